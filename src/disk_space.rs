@@ -75,15 +75,19 @@ pub(crate) struct LauncherSpace {
 enum Order {
     #[default]
     None,
-    Given,
-    Taken,
+    /// It waits for the next report, whose response carries it.
+    Pending,
+    /// `exec` has received it.
+    Delivered,
     Ended(Result<(), String>),
 }
 
 impl VolumeSpace {
     /// Returns `None` if `dir` is out of reach, or its file system reports no size.
     pub(crate) fn of(dir: &Path) -> Option<Self> {
-        let space = rustix::fs::statvfs(dir).ok().filter(|it| it.f_blocks > 0)?;
+        let space = rustix::fs::statvfs(dir)
+            .ok()
+            .filter(|space| space.f_blocks > 0)?;
         Some(Self {
             path: path::absolute(dir).ok()?.display().to_string(),
             free_bytes: space.f_bavail.saturating_mul(space.f_frsize),
@@ -98,22 +102,26 @@ impl VolumeSpace {
 }
 
 impl LauncherSpace {
+    /// Stores a report from `exec`, follows the progress of a defragmentation in it, and returns what `exec` must do.
     pub(crate) fn handle_report(
         &mut self,
         mut report: SpaceReport,
         now: Instant,
     ) -> SpaceInstruction {
-        let defragment = self.order == Order::Given;
-        match (&self.order, report.defrag) {
-            (Order::Given, _) => self.order = Order::Taken,
-            (Order::Taken, Some(DefragStage::Finished)) => {
-                self.order = Order::Ended(report.error.take().map_or(Ok(()), Err));
-            }
-            (Order::Taken, None) => {
-                self.order = Order::Ended(Err("`exec` was interrupted".to_owned()))
-            }
-            _ => {}
+        let defragment = self.order == Order::Pending;
+        if defragment {
+            self.order = Order::Delivered;
+        } else if self.order == Order::Delivered {
+            self.order = match report.defrag {
+                Some(DefragStage::Running) => Order::Delivered,
+                Some(DefragStage::Finished) => match report.error.take() {
+                    Some(error) => Order::Ended(Err(error)),
+                    None => Order::Ended(Ok(())),
+                },
+                None => Order::Ended(Err("`exec` was interrupted".to_owned())),
+            };
         }
+
         if let Some(copies) = report.old_copies.take() {
             self.old_copies = copies;
         }
@@ -138,18 +146,20 @@ impl LauncherSpace {
     }
 
     pub(crate) fn order_defrag(&mut self) {
-        self.order = Order::Given;
+        self.order = Order::Pending;
     }
 
     /// Returns the result of the order once there is one, and then withdraws the order.
     pub(crate) fn poll_result(&mut self, now: Instant) -> Option<Result<(), String>> {
-        match std::mem::take(&mut self.order) {
-            Order::Ended(result) => Some(result),
-            _ if self.report(now).is_none() => Some(Err("`exec` has stopped reporting".to_owned())),
-            order @ (Order::None | Order::Given | Order::Taken) => {
-                self.order = order;
-                None
-            }
-        }
+        let result = if let Order::Ended(result) = &self.order {
+            result.clone()
+        } else if self.report(now).is_none() {
+            Err("`exec` has stopped reporting".to_owned())
+        } else {
+            return None;
+        };
+
+        self.order = Order::None;
+        Some(result)
     }
 }

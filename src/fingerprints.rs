@@ -41,7 +41,9 @@ impl Secret {
     }
 
     fn from_letter(letter: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|it| it.letter() == letter)
+        Self::ALL
+            .into_iter()
+            .find(|secret| secret.letter() == letter)
     }
 
     pub(crate) fn name(self) -> &'static str {
@@ -66,17 +68,24 @@ pub(crate) struct Fingerprints {
 }
 
 impl Fingerprints {
+    /// Replaces the ids of `secret`. The first of `ids` is the one in use, and the others are only accepted.
     pub(crate) fn set(&mut self, secret: Secret, ids: impl IntoIterator<Item = String>) {
         let mut ids = ids.into_iter();
-        let Some(used) = ids.next() else {
+        let Some(in_use) = ids.next() else {
             self.ids.remove(&secret);
             return;
         };
-        let others = BTreeSet::from_iter(ids.filter(|id| *id != used && secret != Secret::Backup));
-        self.ids.insert(
-            secret,
-            [used].into_iter().chain(others).take(MAX_IDS).collect(),
-        );
+
+        // The others are sorted, so that two hosts with the same secrets have equal lists.
+        let mut others: BTreeSet<String> = ids.collect();
+        others.remove(&in_use);
+
+        let mut kept = vec![in_use];
+        if secret != Secret::Backup {
+            kept.extend(others);
+            kept.truncate(MAX_IDS);
+        }
+        self.ids.insert(secret, kept);
     }
 
     /// Empty if the host has no such secret.
@@ -84,32 +93,48 @@ impl Fingerprints {
         self.ids.get(&secret).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns the ids of `secret`, or `None` if the host has no such secret or has not read it.
     pub(crate) fn known(&self, secret: Secret) -> Option<&[String]> {
         Some(self.of(secret)).filter(|ids| !ids.is_empty() && *ids != [UNKNOWN])
     }
 
     /// Returns true if the running server accepts certificates that its host's CA file does not.
     pub(crate) fn needs_restart(&self) -> bool {
-        let trusted = self.known(Secret::Ca).filter(|ids| ids.len() < MAX_IDS);
-        trusted.is_some_and(|ids| {
-            self.loaded
-                .iter()
-                .any(|id| id != UNKNOWN && !ids.contains(id))
-        })
+        let Some(trusted) = self.known(Secret::Ca) else {
+            return false;
+        };
+        let may_be_truncated = trusted.len() >= MAX_IDS;
+        if may_be_truncated {
+            return false;
+        }
+
+        self.loaded
+            .iter()
+            .any(|id| id != UNKNOWN && !trusted.contains(id))
     }
 
     /// Returns the value of the reserved tag.
     pub(crate) fn encode(&self) -> Option<String> {
-        let lists = self
-            .ids
-            .iter()
-            .map(|(secret, ids)| (secret.letter(), ids))
-            .chain([("s", &self.loaded)]);
-        let lists = lists.filter(|(_, ids)| !ids.is_empty());
-        let fields =
-            lists.map(|(key, ids)| format!("{key}={}", ids[..ids.len().min(MAX_IDS)].join(",")));
-        let revision = (self.revision > 0).then(|| format!("r={}", self.revision));
-        Some(Vec::from_iter(fields.chain(revision)).join(" ")).filter(|it| !it.is_empty())
+        let mut fields = Vec::new();
+        let mut add_list = |key: &str, ids: &[String]| {
+            if !ids.is_empty() {
+                let ids = &ids[..ids.len().min(MAX_IDS)];
+                fields.push(format!("{key}={}", ids.join(",")));
+            }
+        };
+
+        for (secret, ids) in &self.ids {
+            add_list(secret.letter(), ids);
+        }
+        add_list("s", &self.loaded);
+        if self.revision > 0 {
+            fields.push(format!("r={}", self.revision));
+        }
+
+        if fields.is_empty() {
+            return None;
+        }
+        Some(fields.join(" "))
     }
 
     /// Ignores the fields of later releases.
@@ -117,11 +142,12 @@ impl Fingerprints {
         let mut decoded = Self::default();
         for (key, value) in tag.split(' ').filter_map(|field| field.split_once('=')) {
             let ids = value.split(',').take(MAX_IDS).map(str::to_owned);
-            match (key, Secret::from_letter(key)) {
-                (_, Some(secret)) => decoded.set(secret, ids),
-                ("s", None) => decoded.loaded = ids.collect(),
-                ("r", None) => decoded.revision = value.parse().unwrap_or_default(),
-                (_, None) => {}
+            if let Some(secret) = Secret::from_letter(key) {
+                decoded.set(secret, ids);
+            } else if key == "s" {
+                decoded.loaded = ids.collect();
+            } else if key == "r" {
+                decoded.revision = value.parse().unwrap_or_default();
             }
         }
         decoded
@@ -144,23 +170,20 @@ pub(crate) struct History {
 impl History {
     /// Finds the comment in a file. Returns `None` if it is damaged.
     pub(crate) fn find(text: &str) -> Option<Self> {
-        let Some(line) = text
+        let line = text
             .lines()
-            .find_map(|line| line.trim().strip_prefix(HISTORY))
-        else {
+            .find_map(|line| line.trim().strip_prefix(HISTORY));
+        let Some(line) = line else {
             return Some(Self::default());
         };
+
+        // The rest of the line is `REVISION replacing [LIST] retired [LIST]`.
         let (revision, lists) = line.strip_suffix(']')?.split_once("replacing [")?;
         let (replacing, retired) = lists.split_once("] retired [")?;
-        let entry = |word: &str| {
-            let (letter, id) = word.split_once('=')?;
-            Some((Secret::from_letter(letter)?, id.to_owned()))
-        };
-        let list = |words: &str| words.split_whitespace().map(entry).collect::<Option<_>>();
         Some(Self {
             revision: revision.trim().parse().ok()?,
-            replacing: list(replacing)?,
-            retired: list(retired)?,
+            replacing: parse_secrets(replacing)?,
+            retired: parse_secrets(retired)?,
         })
     }
 }
@@ -171,19 +194,34 @@ impl fmt::Display for History {
         if self.revision == 0 {
             return Ok(());
         }
-        let [replacing, retired] = [&self.replacing, &self.retired].map(|list| {
-            Vec::from_iter(
-                list.iter()
-                    .map(|(secret, id)| format!("{}={id}", secret.letter())),
-            )
-            .join(" ")
-        });
+
+        let replacing = format_secrets(&self.replacing);
+        let retired = format_secrets(&self.retired);
         writeln!(
             f,
             "{HISTORY} {} replacing [{replacing}] retired [{retired}]",
             self.revision
         )
     }
+}
+
+/// Parses the result of [`format_secrets`]. Returns `None` if any entry is invalid.
+fn parse_secrets(list: &str) -> Option<BTreeSet<(Secret, String)>> {
+    let mut secrets = BTreeSet::new();
+    for entry in list.split_whitespace() {
+        let (letter, id) = entry.split_once('=')?;
+        secrets.insert((Secret::from_letter(letter)?, id.to_owned()));
+    }
+    Some(secrets)
+}
+
+/// Formats secrets as `LETTER=ID`, separated by spaces.
+fn format_secrets(secrets: &BTreeSet<(Secret, String)>) -> String {
+    let entries: Vec<_> = secrets
+        .iter()
+        .map(|(secret, id)| format!("{}={id}", secret.letter()))
+        .collect();
+    entries.join(" ")
 }
 
 /// Returns the id of a public key, or of a secret that is too long to be guessed.
@@ -214,47 +252,100 @@ pub(crate) fn list_names(names: &[&str]) -> String {
 
 /// Names the hosts whose secrets differ from those with the latest revision, or else from the most common ones.
 pub(crate) fn differences(hosts: &[(Fingerprints, Vec<&str>)]) -> Vec<Problem> {
-    let mut lagging = BTreeMap::<_, Vec<_>>::new();
+    // All secrets in which the same hosts differ share one note.
+    let mut mismatches = BTreeMap::<Mismatch, Vec<String>>::new();
     for secret in Secret::ALL {
-        let mut groups = BTreeMap::<_, (u32, Vec<&str>)>::new();
-        for (host, names) in hosts {
-            let Some(ids) = host.known(secret) else {
-                continue;
-            };
-            let (revision, group) = groups.entry(ids).or_default();
-            *revision = host.revision.max(*revision);
-            group.extend(names);
-        }
-        let mut groups = Vec::from_iter(groups);
-        groups.sort_by_key(|(ids, (revision, names))| (*revision, names.len(), Reverse(ids.len())));
-        let Some((expected, (_, others))) = groups.pop() else {
+        let mut groups = group_hosts(hosts, secret);
+        let Some(reference) = groups.pop() else {
             continue;
         };
-        for (ids, (_, names)) in groups {
+
+        for group in groups {
+            let mismatch = Mismatch {
+                is_admin: secret == Secret::Admin,
+                names: list_names(&group.names),
+                count: group.names.len(),
+                reference_names: list_names(&reference.names),
+            };
             let detail = format!(
                 "the {} is {}, not {}",
                 secret.name(),
-                describe(ids),
-                describe(expected)
+                describe(group.ids),
+                describe(reference.ids)
             );
-            let key = (
-                secret == Secret::Admin,
-                list_names(&names),
-                names.len(),
-                list_names(&others),
-            );
-            lagging.entry(key).or_default().push(detail);
+            mismatches.entry(mismatch).or_default().push(detail);
         }
     }
-    let notes = lagging.into_iter().map(|((is_admin, names, count, others), details)| {
-        let message = format!("the secrets of {names} differ from those of {others}: {}", details.join("; "));
-        Problem::note(Code::SecretsDiffer, (count == 1).then_some(&*names), message).with_fix(if is_admin {
-            "give every host the same --server-secret-file before you restart a server, which could lose messages"
+
+    mismatches
+        .iter()
+        .take(MAX_NAMES)
+        .map(|(mismatch, details)| mismatch.note(details))
+        .collect()
+}
+
+/// The hosts that have the same ids for one secret.
+struct HostGroup<'a> {
+    ids: &'a [String],
+    /// The latest revision of the secrets file among them.
+    revision: u32,
+    names: Vec<&'a str>,
+}
+
+/// Groups the hosts that know `secret` by its ids. The group that the others should match comes last: that with the latest
+/// revision, then the most hosts, then the fewest ids.
+fn group_hosts<'a>(
+    hosts: &'a [(Fingerprints, Vec<&'a str>)],
+    secret: Secret,
+) -> Vec<HostGroup<'a>> {
+    let mut by_ids = BTreeMap::new();
+    for (host, names) in hosts {
+        let Some(ids) = host.known(secret) else {
+            continue;
+        };
+        let group = by_ids.entry(ids).or_insert(HostGroup {
+            ids,
+            revision: 0,
+            names: Vec::new(),
+        });
+        group.revision = group.revision.max(host.revision);
+        group.names.extend(names);
+    }
+
+    let mut groups: Vec<HostGroup<'_>> = by_ids.into_values().collect();
+    groups.sort_by_key(|group| (group.revision, group.names.len(), Reverse(group.ids.len())));
+    groups
+}
+
+/// Hosts whose secrets differ from those of a reference group. The notes are sorted by these fields, in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Mismatch {
+    /// True for the admin API key, which has a fix of its own.
+    is_admin: bool,
+    names: String,
+    count: usize,
+    reference_names: String,
+}
+
+impl Mismatch {
+    /// Returns the note for the status, with one of `details` for each secret that differs.
+    fn note(&self, details: &[String]) -> Problem {
+        let message = format!(
+            "the secrets of {} differ from those of {}: {}",
+            self.names,
+            self.reference_names,
+            details.join("; ")
+        );
+        let fix = if self.is_admin {
+            "give every host the same --server-secret-file before you restart a server, \
+             which could lose messages"
         } else {
             "install the current secrets on every host, as in how-to/secrets.md"
-        })
-    });
-    notes.take(MAX_NAMES).collect()
+        };
+
+        let only_host = (self.count == 1).then_some(self.names.as_str());
+        Problem::note(Code::SecretsDiffer, only_host, message).with_fix(fix)
+    }
 }
 
 #[cfg(test)]

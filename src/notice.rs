@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    fmt::Write as _,
     net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
@@ -253,7 +252,8 @@ const START_SERVERS_FIX: &str =
 const VOTER_UNAVAILABLE_MESSAGE: &str =
     "voter unavailable: {names}; {alive} of {voters} voters are alive, and {required} are needed";
 /// Message for lost quorum.
-const QUORUM_LOST_MESSAGE: &str = "quorum is lost without {names}: {alive} of {voters} voters are alive, and {required} are needed";
+const QUORUM_LOST_MESSAGE: &str = "quorum is lost without {names}: \
+             {alive} of {voters} voters are alive, and {required} are needed";
 
 /// Notice that voters are unavailable while quorum holds.
 pub(crate) const VOTER_FAILED: EventTemplate = row(
@@ -296,7 +296,8 @@ pub(crate) const VOTER_DATA_LOST: EventTemplate = row(
 )
 .with_cause("data_lost");
 /// Advice for a voter whose server must not start with the data that it has.
-const HELD_BACK_FIX: &str = "restore the current data of {hosts}, or replace that voter as `chronik-agent bootstrap` on its host explains";
+const HELD_BACK_FIX: &str = "restore the current data of {hosts}, or replace that voter as \
+             `chronik-agent bootstrap` on its host explains";
 /// Notice that a voter's server has outdated or foreign data, or that its host was reinstalled.
 pub(crate) const VOTER_HELD_BACK: EventTemplate = row(
     EventName::VoterFailed,
@@ -366,7 +367,8 @@ pub(crate) const CONFLICT: EventTemplate =
 pub(crate) const PROVIDER_FAILED: EventTemplate = row(
     EventName::ProviderFailed,
     Level::WARN,
-    "provider {provider} has failed {failures} times in a row, so its {known} previously discovered seeds are used: {reason}",
+    "provider {provider} has failed {failures} times in a row, \
+             so its {known} previously discovered seeds are used: {reason}",
     "fix the cause; the provider is retried automatically, and immediately on SIGHUP",
 );
 /// Notice that a seed provider has recovered.
@@ -448,7 +450,11 @@ const NOTICE_ROWS: &([NoticeRow; TEMPLATES.len()], usize) = &{
         sentence: "",
         remedy: "",
     };
-    let (mut rows, mut count, mut rest) = ([unused; TEMPLATES.len()], 0, TEMPLATES);
+    let mut rows = [unused; TEMPLATES.len()];
+    let mut count = 0;
+
+    // A constant cannot use iterators.
+    let mut rest = TEMPLATES;
     while let [first, others @ ..] = rest {
         if let EventTemplate {
             kind: EventKind::Notice(event),
@@ -527,32 +533,20 @@ impl Notice {
     }
 
     pub(crate) fn to_event(&self) -> Event {
-        let Self {
-            number,
-            event,
-            level,
-            at,
-            since,
-            subjects,
-            tally,
-            sentence,
-            remedy,
-        } = self.clone();
-        let (kind, cause, change, is_past) = (EventKind::Notice(event), None, None, false);
         Event {
-            number,
-            kind,
-            cause,
-            level,
-            at,
-            since,
-            subjects,
-            tally,
-            sentence,
-            remedy,
-            change,
+            number: self.number,
+            kind: EventKind::Notice(self.event),
+            cause: None,
+            level: self.level,
+            at: self.at,
+            since: self.since,
+            subjects: self.subjects.clone(),
+            tally: self.tally,
+            sentence: self.sentence.clone(),
+            remedy: self.remedy.clone(),
+            change: None,
             servers: None,
-            is_past,
+            is_past: false,
         }
     }
 }
@@ -593,25 +587,21 @@ impl Event {
             remark => format!("{} ({remark})", subject.name),
         }));
         let hosts = join_names(subjects.iter().map(|subject| subject.name.clone()));
+
         let mut values = vec![("names", names), ("hosts", hosts)];
-        if let Some(Tally {
-            voters,
-            alive,
-            required,
-        }) = tally
-        {
-            let counts = [("voters", voters), ("alive", alive), ("required", required)];
-            values.extend(counts.map(|(name, count)| (name, count.to_string())));
+        if let Some(tally) = tally {
+            values.push(("voters", tally.voters.to_string()));
+            values.push(("alive", tally.alive.to_string()));
+            values.push(("required", tally.required.to_string()));
         }
         values.extend_from_slice(more);
-        let (message, remedy) = (
-            fill_placeholders(row.sentence, &values),
-            // The status knows the cause, and the template has the fix for the usual one.
-            more.iter().find(|(name, _)| *name == "fix").map_or_else(
-                || fill_placeholders(row.remedy, &values),
-                |(_, fix)| fix.clone(),
-            ),
-        );
+
+        // The status knows the cause, and the template has the fix for the usual one.
+        let remedy = match more.iter().find(|(name, _)| *name == "fix") {
+            Some((_, fix)) => fix.clone(),
+            None => fill_placeholders(row.remedy, &values),
+        };
+
         Self {
             number: 0,
             kind: row.kind,
@@ -621,7 +611,7 @@ impl Event {
             since,
             subjects,
             tally,
-            sentence: message,
+            sentence: fill_placeholders(row.sentence, &values),
             remedy,
             change: None,
             servers: None,
@@ -629,49 +619,37 @@ impl Event {
         }
     }
 
+    /// Returns the public view of this event, or `None` if its type has no [`EventName`].
     fn to_notice(&self) -> Option<Notice> {
-        let Self {
-            number,
-            kind,
-            level,
-            at,
-            since,
-            subjects,
-            tally,
-            sentence,
-            remedy,
-            ..
-        } = self.clone();
-        let EventKind::Notice(event) = kind else {
+        let EventKind::Notice(event) = self.kind else {
             return None;
         };
+
         Some(Notice {
-            number,
+            number: self.number,
             event,
-            level,
-            at,
-            since,
-            subjects,
-            tally,
-            sentence,
-            remedy,
+            level: self.level,
+            at: self.at,
+            since: self.since,
+            subjects: self.subjects.clone(),
+            tally: self.tally,
+            sentence: self.sentence.clone(),
+            remedy: self.remedy.clone(),
         })
     }
 
     /// Logs the notice. `since` is the formatted wall-clock time at which the condition began.
     pub(crate) fn log(&self, since: &str) {
-        let (event, cause, line) = (
-            self.kind.word(),
-            self.cause.as_deref(),
-            line(&self.sentence, &self.remedy),
-        );
+        let event = self.kind.word();
+        let cause = self.cause.as_deref();
+        let line = line(&self.sentence, &self.remedy);
         let who = join_names(self.subjects.iter().map(|subject| subject.name.clone()));
         let who = Some(who).filter(|who| !who.is_empty());
-        let (voters, alive) = (
-            self.tally.map(|tally| tally.voters),
-            self.tally.map(|tally| tally.alive),
-        );
-        macro_rules! say {
+        let voters = self.tally.map(|tally| tally.voters);
+        let alive = self.tally.map(|tally| tally.alive);
+
+        // `tracing` needs the level at compile time.
+        macro_rules! log_at {
             ($level:ident) => {
                 tracing::$level!(
                     event,
@@ -685,10 +663,10 @@ impl Event {
             };
         }
         match self.level {
-            Level::ERROR => say!(error),
-            Level::WARN => say!(warn),
-            Level::INFO => say!(info),
-            _ => say!(debug),
+            Level::ERROR => log_at!(error),
+            Level::WARN => log_at!(warn),
+            Level::INFO => log_at!(info),
+            _ => log_at!(debug),
         }
     }
 }
@@ -706,6 +684,7 @@ fn fill_placeholders(text: &str, values: &[(&str, String)]) -> String {
     let mut filled = String::with_capacity(text.len());
     let mut pieces = text.split('{');
     filled.push_str(pieces.next().unwrap_or_default());
+
     for piece in pieces {
         let (name, rest) = piece.split_once('}').unwrap_or((piece, ""));
         let value = values.iter().find(|(known, _)| *known == name);
@@ -715,19 +694,15 @@ fn fill_placeholders(text: &str, values: &[(&str, String)]) -> String {
     filled
 }
 
-fn join_names(all: impl Iterator<Item = String>) -> String {
-    let all: Vec<String> = all.collect();
-    let mut text = all
-        .iter()
-        .take(MAX_NAMES)
-        .cloned()
-        .collect::<Vec<_>>()
-        .join(", ");
-    if all.len() > MAX_NAMES {
-        write!(text, " and {} more", all.len() - MAX_NAMES)
-            .expect("writing to a String cannot fail");
+/// Joins the first [`MAX_NAMES`] names with commas, and counts the rest.
+fn join_names(names: impl Iterator<Item = String>) -> String {
+    let names: Vec<String> = names.collect();
+    if names.len() <= MAX_NAMES {
+        return names.join(", ");
     }
-    text
+
+    let (shown, rest) = names.split_at(MAX_NAMES);
+    format!("{} and {} more", shown.join(", "), rest.len())
 }
 
 /// The latest notices, oldest first.
@@ -799,12 +774,14 @@ impl History {
     pub(crate) fn add(&mut self, notice: Event) {
         self.last += 1;
         *self.counts.entry(notice.kind).or_default() += u64::from(!notice.is_past);
+
         if notice.kind == EventKind::Notice(EventName::QuorumLost) {
             self.quorum_lost_since = Some(notice.since);
         } else if notice.kind == EventKind::Notice(EventName::QuorumBack) {
             self.past_outage_total = self.quorum_away(notice.at);
             self.quorum_lost_since = None;
         }
+
         if self.events.len() == HISTORY_CAPACITY {
             self.events.pop_front();
         }

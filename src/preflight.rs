@@ -1,14 +1,14 @@
 //! Runs the preflight checks for `--check`: finds what would prevent the agent from starting now, without changing the
 //! host.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, fmt, time::Duration};
 
-use chronik_core::{disaster_recovery::Deployment, node::Role};
+use chronik_core::{bootstrap::ClusterId, disaster_recovery::Deployment, node::Role};
 
 use crate::{
     agent::AgentError,
     backup_state::seed_digests,
-    backup_store::BackupStore,
+    backup_store::{BackupStore, StoreUrl},
     config::{Config, HttpAddr},
     http,
     net::{
@@ -36,33 +36,41 @@ pub struct FileProblems {
 
 /// Opens the server's credential, certificates and hooks, and the seed files, and tries out the backup store.
 pub fn check_files(config: &Config) -> FileProblems {
-    let errors = check_server_files(config);
     let mut problems = FileProblems {
-        errors,
+        errors: check_server_files(config),
         warnings: Vec::new(),
     };
-    problems.errors.extend(
-        check_backup_key(config).or_else(|| check_backup_store(config, &mut problems.warnings)),
-    );
-    if let (Some(server @ servers::ServerFlag::Hooks(dir)), Some(_)) =
-        (&config.server, &config.flags.backup.url)
+
+    // The store is tried only if its keys are usable.
+    let backup =
+        check_backup_key(config).and_then(|()| check_backup_store(config, &mut problems.warnings));
+    if let Err(error) = backup {
+        problems.errors.push(error);
+    }
+
+    if config.flags.backup.url.is_some()
+        && let Some(server @ servers::ServerFlag::Hooks(dir)) = &config.server
         && !server.is_api()
+        && let Err(error) = servers::check_snapshot_hooks(dir)
     {
-        problems
-            .errors
-            .extend(servers::check_snapshot_hooks(dir).err());
+        problems.errors.push(error);
     }
     match check_backup_support(config, false) {
-        Ok(warning) => problems.warnings.extend(warning),
+        Ok(None) => {}
+        Ok(Some(warning)) => problems.warnings.push(warning),
         Err(error) => problems.errors.push(error),
     }
+
     for spec in &config.retry_join {
-        let named = |problem| format!("--retry-join {spec}: {problem}");
+        let with_flag = |problem| format!("--retry-join {spec}: {problem}");
         match spec.check_files() {
-            Ok(warnings) => problems.warnings.extend(warnings.into_iter().map(named)),
-            Err(error) => problems.errors.push(named(error)),
+            Ok(warnings) => problems
+                .warnings
+                .extend(warnings.into_iter().map(with_flag)),
+            Err(error) => problems.errors.push(with_flag(error)),
         }
     }
+
     for http in &config.http {
         // The agent creates the state directory and its parents.
         if let HttpAddr::Unix(path) = http
@@ -87,131 +95,150 @@ pub fn check_files(config: &Config) -> FileProblems {
 #[doc(hidden)]
 pub fn check_backup_support(config: &Config, is_starting: bool) -> Result<Option<String>, String> {
     let backup = &config.flags.backup;
-    let (Some(url), Some(server)) = (&backup.url, &config.server) else {
+    let Some(url) = &backup.url else {
+        return Ok(None);
+    };
+    let Some(server) = &config.server else {
         return Ok(None);
     };
     if backup.is_record_only || config.flags.has_snapshots() {
         return Ok(None);
     }
+
     let problem = format!(
-        "--backup: the agent cannot back up the server of --server {server}, only etcd and servers with the hooks \
-         `snapshot` and `restore`: leave out --backup, or add --backup-record-only for a store that only remembers the cluster"
+        "--backup: the agent cannot back up the server of --server {server}, only etcd and servers \
+         with the hooks `snapshot` and `restore`: leave out --backup, or add --backup-record-only \
+         for a store that only remembers the cluster"
     );
-    let is_member = || {
-        StateDir::peek(&config.state_dir)
-            .is_some_and(|it| !it.founding.cluster_ids(&config.cluster).is_empty())
-    };
-    let is_store_unused = || {
-        let store = BackupStore::open(url, &config.cluster);
-        let head = servers::block_on(Box::pin(async {
-            tokio::time::timeout(STORE_TIMEOUT, store.head()).await
-        }));
-        matches!(head, Ok(Ok(Ok(head))) if head.description().is_none())
-    };
-    let may_be_in_use = cluster_record::read(&config.state_dir).is_some()
-        || (is_starting || config.skips_store) && is_member()
-        || !config.skips_store && !is_store_unused();
-    if may_be_in_use {
+    if may_depend_on_store(config, url, is_starting) {
         Ok(Some(problem))
     } else {
         Err(problem)
     }
 }
 
+/// Returns true if this host's cluster may already use the store at `url`. The store is asked last.
+fn may_depend_on_store(config: &Config, url: &StoreUrl, is_starting: bool) -> bool {
+    let has_used_store = cluster_record::read(&config.state_dir).is_some();
+    if has_used_store {
+        return true;
+    }
+
+    let is_membership_enough = is_starting || config.skips_store;
+    if is_membership_enough && !own_cluster_ids(config).is_empty() {
+        return true;
+    }
+    if config.skips_store {
+        return false;
+    }
+
+    // A store that fails or does not answer in time may be in use.
+    let store = BackupStore::open(url, &config.cluster);
+    let head = servers::block_on(Box::pin(async {
+        tokio::time::timeout(STORE_TIMEOUT, store.head()).await
+    }));
+    let is_empty = matches!(head, Ok(Ok(Ok(head))) if head.description().is_none());
+    !is_empty
+}
+
+/// Returns the ids of the clusters that the state directory knows under the configured name.
+fn own_cluster_ids(config: &Config) -> BTreeSet<ClusterId> {
+    match StateDir::peek(&config.state_dir) {
+        Some(node) => node.founding.cluster_ids(&config.cluster),
+        None => BTreeSet::new(),
+    }
+}
+
+/// Returns the problems with the files that the agent needs to reach its server.
 fn check_server_files(config: &Config) -> Vec<String> {
     let Some(ca_file) = &config.flags.tls.ca_file else {
         return servers::check_files(config.server.as_ref(), &config.server_tls);
     };
+
     // The agent issues the other files when it starts.
     let files = servers::TlsFiles {
         secret: config.server_tls.secret.clone(),
         ..Default::default()
     };
     let mut errors = servers::check_files(config.server.as_ref(), &files);
-    let issued = Authority::read(ca_file).and_then(|ca| {
+
+    let trial_certificate = Authority::read(ca_file).and_then(|ca| {
         ca.issue_client("check", wall_time(), None)
             .map_err(|error| format!("{}: {error}", ca_file.display()))
     });
-    errors.extend(issued.err().map(|error| format!("--tls-ca-file {error}")));
+    if let Err(error) = trial_certificate {
+        errors.push(format!("--tls-ca-file {error}"));
+    }
     errors
 }
 
-/// Returns the reason why `--backup-key-file` cannot be used.
-fn check_backup_key(config: &Config) -> Option<String> {
-    let keys = config
-        .flags
-        .backup
-        .key_file
-        .as_ref()
-        .map(|_| config.flags.backup.keys())?;
-    servers::block_on(Box::pin(keys.ids()))
-        .unwrap_or_else(|error| Err(format!("--backup-key-file: {error}")))
-        .err()
+/// Checks that `--backup-key-file`, if it is set, can be used.
+fn check_backup_key(config: &Config) -> Result<(), String> {
+    let backup = &config.flags.backup;
+    if backup.key_file.is_none() {
+        return Ok(());
+    }
+
+    let keys = backup.keys();
+    let ids = servers::block_on(Box::pin(keys.ids()))
+        .map_err(|error| format!("--backup-key-file: {error}"))?;
+    ids.map(drop)
 }
 
-/// Returns the reason why the store cannot be used.
-fn check_backup_store(config: &Config, warnings: &mut Vec<String>) -> Option<String> {
-    let url = config
-        .flags
-        .backup
-        .url
-        .as_ref()
-        .filter(|_| !config.skips_store)?;
-    let store = BackupStore::open(url, &config.cluster).with_keys(config.flags.backup.keys());
-    let keyring = config
-        .encrypt_key_file
-        .as_deref()
-        .and_then(|path| key_file::read(path).ok());
-    let keys = keyring
-        .iter()
-        .flat_map(|keyring| keyring.ids())
-        .map(|id| id.to_string())
-        .collect();
-    let deployment = Deployment {
-        seeds: seed_digests(&config.retry_join, config.flags.statefulset.as_ref()),
-        keys,
+/// Checks that the backup store can be used, unless there is none or `--skip-store` is set.
+fn check_backup_store(config: &Config, warnings: &mut Vec<String>) -> Result<(), String> {
+    let Some(url) = &config.flags.backup.url else {
+        return Ok(());
     };
-    let own = StateDir::peek(&config.state_dir).map_or_else(BTreeSet::new, |node| {
-        node.founding.cluster_ids(&config.cluster)
-    });
+    if config.skips_store {
+        return Ok(());
+    }
+
+    let store = BackupStore::open(url, &config.cluster).with_keys(config.flags.backup.keys());
+    let deployment = describe_deployment(config);
+    let own_ids = own_cluster_ids(config);
+    let is_new_host = own_ids.is_empty();
+
     let check = async {
-        let head = store
-            .head()
-            .await
-            .map_err(|error| format!("--backup: {error}"))?;
-        if let Some(other) = head.other_owner(&own, &deployment) {
+        // The store must not belong to another cluster.
+        let head = store.head().await.map_err(backup_error)?;
+        if let Some(other) = head.other_owner(&own_ids, &deployment) {
             return Err(format!(
-                "--backup: {url} belongs to another cluster, {other}: to join it, use its secrets and seeds; \
-                 otherwise give this one its own URL, and to start it from that cluster's data, use --restore-from"
+                "--backup: {url} belongs to another cluster, {other}: to join it, use its secrets \
+                 and seeds; otherwise give this one its own URL, and to start it from that \
+                 cluster's data, use --restore-from"
             ));
         }
         let owner = head.description().and_then(|record| record.deployment);
-        if own.is_empty() && owner.is_some_and(|owner| !owner.shares_seeds(&deployment)) {
+        if is_new_host && owner.is_some_and(|owner| !owner.shares_seeds(&deployment)) {
             warnings.push(format!(
-                "--backup: the cluster in {url} has another --retry-join or namespace: unless this host joins it, use another URL"
+                "--backup: the cluster in {url} has another --retry-join or namespace: \
+                 unless this host joins it, use another URL"
             ));
         }
-        let limits = store
-            .check()
-            .await
-            .map_err(|error| format!("--backup: {error}"))?;
+
+        let limits = store.check().await.map_err(backup_error)?;
         warnings.extend(limits.iter().map(|limit| format!("--backup: {limit}")));
-        if let Some(record) = head.description().filter(|_| config.role == Role::Server) {
-            let owner = format!(
-                "{url} holds cluster {}: use its secrets, or give a new cluster its own URL; ",
-                record.cluster_id
-            );
-            let advice = if own.is_empty() { &owner } else { "" };
-            store
-                .check_keys(&record)
-                .await
-                .map_err(|error| format!("--backup: {advice}{error}"))?;
+
+        // A server's host needs the keys of the existing backups.
+        if config.role == Role::Server
+            && let Some(record) = head.description()
+            && let Err(error) = store.check_keys(&record).await
+        {
+            let advice = if is_new_host {
+                format!(
+                    "{url} holds cluster {}: use its secrets, or give a new cluster its own URL; ",
+                    record.cluster_id
+                )
+            } else {
+                String::new()
+            };
+            return Err(format!("--backup: {advice}{error}"));
         }
-        if let (Some(source), None, true) = (
-            &config.flags.backup.restore_from,
-            head.description(),
-            own.is_empty(),
-        ) {
+
+        // `--restore-from` matters only while there is no cluster yet.
+        let is_new_cluster = is_new_host && head.description().is_none();
+        if is_new_cluster && let Some(source) = &config.flags.backup.restore_from {
             source
                 .open(&config.cluster, None, store.keys())
                 .await
@@ -219,35 +246,59 @@ fn check_backup_store(config: &Config, warnings: &mut Vec<String>) -> Option<Str
         }
         Ok(())
     };
-    servers::block_on(Box::pin(check))
-        .unwrap_or_else(|error| Err(format!("--backup: {error}")))
-        .err()
+    servers::block_on(Box::pin(check)).map_err(backup_error)?
+}
+
+/// Returns the seeds and gossip keys by which a store tells this deployment from others.
+fn describe_deployment(config: &Config) -> Deployment {
+    let keyring = config
+        .encrypt_key_file
+        .as_deref()
+        .and_then(|path| key_file::read(path).ok());
+    let key_ids = keyring.iter().flat_map(|keyring| keyring.ids());
+
+    Deployment {
+        seeds: seed_digests(&config.retry_join, config.flags.statefulset.as_ref()),
+        keys: key_ids.map(|id| id.to_string()).collect(),
+    }
+}
+
+fn backup_error(error: impl fmt::Display) -> String {
+    format!("--backup: {error}")
 }
 
 /// Returns every problem with the state directory or the listen addresses that would prevent the agent from starting.
 /// If an agent is already running on that state directory, returns no problems: the ports are then expected to be in
 /// use.
 pub fn obstacles(config: &Config, interfaces: &[InterfaceAddr]) -> Vec<AgentError> {
-    let state = match StateDir::look(&config.state_dir) {
+    let mut problems: Vec<AgentError> = Vec::new();
+    match StateDir::look(&config.state_dir) {
+        Ok(true) => {}
+        // A running agent holds the lock.
         Ok(false) => return Vec::new(),
-        Ok(true) => None,
-        Err(error) => Some(error.into()),
-    };
-    let bound = advertise::bound_for(config.bind, interfaces);
-    let http = http::try_bind(&config.http).err().map(AgentError::from);
-    let gossip = sockets::try_bind(bound).err().map(AgentError::from);
-    let metrics = config
-        .flags
-        .metrics
-        .and_then(|addr| http::try_bind_metrics(addr).err())
-        .map(AgentError::from);
-    let problems = state.into_iter().chain(http).chain(metrics).chain(gossip);
+        Err(error) => problems.push(error.into()),
+    }
+
+    if let Err(error) = http::try_bind(&config.http) {
+        problems.push(error.into());
+    }
+
+    // The gossip address is tried before that of the metrics, but reported after it.
+    let gossip = sockets::try_bind(advertise::bound_for(config.bind, interfaces));
+    if let Some(addr) = config.flags.metrics
+        && let Err(error) = http::try_bind_metrics(addr)
+    {
+        problems.push(error.into());
+    }
+    if let Err(error) = gossip {
+        problems.push(error.into());
+    }
+
     #[cfg(feature = "dns")]
-    let problems = problems.chain(
-        config
-            .flags
-            .dns
-            .and_then(|addr| Some(crate::dns::try_bind(addr).err()?.into())),
-    );
-    problems.collect()
+    if let Some(addr) = config.flags.dns
+        && let Err(error) = crate::dns::try_bind(addr)
+    {
+        problems.push(error.into());
+    }
+    problems
 }

@@ -123,13 +123,11 @@ impl ProviderPoller {
             let next = self.schedule.next_poll()?;
             if self.report.next != Some(next) {
                 self.report.next = Some(next);
-                updates
-                    .send(Update {
-                        position: self.position,
-                        report: self.report(),
-                    })
-                    .await
-                    .ok()?;
+                let update = Update {
+                    position: self.position,
+                    report: self.report(),
+                };
+                updates.send(update).await.ok()?;
             }
 
             tokio::select! {
@@ -225,21 +223,24 @@ impl ProviderPoller {
         }
     }
 
+    /// Logs the result of a successful poll, unless it repeats the previous one.
     fn log_seeds(&self, addrs: &[SocketAddr], warnings: &[String]) {
-        let (provider, spec) = (self.report.provider, &self.report.spec);
-        if self.report.answered.is_none()
-            || self.report.error.is_some()
-            || self.report.addrs != addrs
-        {
+        let provider = self.report.provider;
+        let spec = &self.report.spec;
+
+        let last_poll_succeeded = self.report.answered.is_some() && self.report.error.is_none();
+        if !last_poll_succeeded || self.report.addrs != addrs {
             tracing::info!(provider, spec, ?addrs, "seeds");
         }
+
         if self.report.warnings != warnings {
             for warning in warnings {
                 tracing::warn!(
                     provider,
                     spec,
                     warning,
-                    "the seed addresses from a discovery provider are incomplete: see the `warning` field for the fix"
+                    "the seed addresses from a discovery provider are incomplete: \
+                     see the `warning` field for the fix"
                 );
             }
         }
@@ -247,7 +248,10 @@ impl ProviderPoller {
 
     /// Logs a failure once, not at every poll.
     fn log_failure(&self, error: &DiscoverError) {
-        let (provider, spec, message) = (self.report.provider, &self.report.spec, &error.message);
+        let provider = self.report.provider;
+        let spec = &self.report.spec;
+        let message = &error.message;
+
         if self.report.error.as_ref() == Some(message) {
             tracing::debug!(provider, spec, message, "the provider still fails");
         } else {

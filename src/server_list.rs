@@ -41,11 +41,14 @@ impl ServerClaim {
 pub(crate) fn claimed_leader(agents: &Membership) -> Option<NodeId> {
     let mut leaders = agents
         .active_servers()
-        .filter(|it| ServerClaim::of(it) == Some(ServerClaim::Leader));
-    leaders
-        .next()
-        .filter(|_| leaders.next().is_none())
-        .map(|leader| leader.id)
+        .filter(|agent| ServerClaim::of(agent) == Some(ServerClaim::Leader));
+
+    let leader = leaders.next()?;
+    let rival = leaders.next();
+    if rival.is_some() {
+        return None;
+    }
+    Some(leader.id)
 }
 
 /// The servers that clients should use.

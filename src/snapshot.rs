@@ -39,37 +39,35 @@ pub(crate) struct LostVoters {
 impl LostVoters {
     /// Returns the voters of an established cluster whose servers have no data, according to gossip.
     pub(crate) fn candidates(snapshot: &Snapshot) -> BTreeSet<NodeId> {
-        let Some(cluster) = snapshot
-            .founding
-            .cluster
-            .as_ref()
-            .filter(|cluster| cluster.established)
-        else {
+        let cluster = snapshot.founding.cluster.as_ref();
+        let Some(cluster) = cluster.filter(|cluster| cluster.established) else {
             return BTreeSet::new();
         };
-        let is_candidate = |member: &&Member| {
-            member.founding.attestation == Attestation::Blank
-                && cluster
-                    .voters
-                    .iter()
-                    .any(|voter| voter.is(member.id, &member.endpoints))
-        };
-        snapshot
-            .membership
-            .members
-            .values()
-            .filter(is_candidate)
-            .map(|member| member.id)
-            .collect()
+
+        let mut candidates = BTreeSet::new();
+        for member in snapshot.membership.members.values() {
+            if member.founding.attestation != Attestation::Blank {
+                continue;
+            }
+            let is_voter = cluster
+                .voters
+                .iter()
+                .any(|voter| voter.is(member.id, &member.endpoints));
+            if is_voter {
+                candidates.insert(member.id);
+            }
+        }
+        candidates
     }
 
     /// Returns the voters whose data loss was confirmed, and that still have no data according to `snapshot`.
     pub(crate) fn voters(&self, snapshot: &Snapshot) -> BTreeSet<NodeId> {
         if self.confirmed.is_empty() {
-            BTreeSet::new()
-        } else {
-            &self.confirmed & &Self::candidates(snapshot)
+            return BTreeSet::new();
         }
+
+        let candidates = Self::candidates(snapshot);
+        self.confirmed.intersection(&candidates).copied().collect()
     }
 }
 
@@ -85,25 +83,22 @@ pub(crate) struct ShownVerdict {
 impl ShownVerdict {
     /// Returns the value to publish with `snapshot`.
     pub(crate) fn next(&self, shared: &SharedState, snapshot: &Snapshot) -> Self {
-        let Snapshot {
-            about,
-            membership,
-            quorum,
-            taken,
-            ..
-        } = snapshot;
+        let me = snapshot.about.id;
+        let latest = shared.verdict(me, &snapshot.membership, snapshot.taken);
+
         // An isolated agent still lists the author as alive, so it believes only a report of failing writes.
-        let current = shared.verdict(about.id, membership, *taken);
-        let current = current.filter(|(verdict, _)| {
-            !quorum.stale || verdict.author == about.id || !verdict.is_writable
-        });
-        let is_same = match (&self.current, current) {
-            (Some((before, _)), Some((after, _))) => before.is_same_as(after),
-            (before, after) => before.is_none() && after.is_none(),
+        let is_isolated = snapshot.quorum.stale;
+        let believed = latest
+            .filter(|(verdict, _)| !is_isolated || verdict.author == me || !verdict.is_writable);
+
+        let has_changed = match (&self.current, believed) {
+            (Some((before, _)), Some((after, _))) => !before.is_same_as(after),
+            (Some(_), None) | (None, Some(_)) => true,
+            (None, None) => false,
         };
         Self {
-            index: self.index + u64::from(!is_same),
-            current: current.map(|(it, at)| (it.clone(), at)),
+            index: self.index + u64::from(has_changed),
+            current: believed.map(|(verdict, observed_at)| (verdict.clone(), observed_at)),
         }
     }
 }
@@ -161,16 +156,17 @@ impl Snapshot {
 
     /// Returns a reason to wait, with the fix that applies to this agent.
     pub(crate) fn explain(&self, reason: &Reason) -> String {
+        let has_readable_data = self.server.as_deref().map(|status| {
+            let flag = status.server.parse::<ServerFlag>();
+            flag.is_ok_and(|server| server.kind().facts().data.is_some())
+        });
+
         let context = ReasonContext {
             me: self.about.id,
             membership: &self.membership,
             bootstrap: &self.founding,
             quorum: &self.quorum,
-            has_readable_data: self.server.as_deref().map(|it| {
-                it.server
-                    .parse::<ServerFlag>()
-                    .is_ok_and(|server| server.kind().facts().data.is_some())
-            }),
+            has_readable_data,
             has_key: !self.encryption.keys.is_empty(),
             has_providers: !self.discovery.providers.is_empty(),
         };

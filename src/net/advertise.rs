@@ -63,8 +63,8 @@ pub struct Advertised {
 pub enum AdvertiseError {
     /// The requested interface does not exist, or has no usable address.
     #[error(
-        "--advertise {name}: no interface of that name has a usable address here; available: {there}; specify one of \
-         these, a network or an address"
+        "--advertise {name}: no interface of that name has a usable address here; \
+         available: {there}; specify one of these, a network or an address"
     )]
     NoInterface {
         /// The requested interface name.
@@ -74,7 +74,8 @@ pub enum AdvertiseError {
     },
     /// This host has no address in the requested network.
     #[error(
-        "--advertise {network}: no address of this host is in that network; available: {there}; specify one of these"
+        "--advertise {network}: no address of this host is in that network; \
+             available: {there}; specify one of these"
     )]
     NotInNetwork {
         /// The requested network.
@@ -84,8 +85,8 @@ pub enum AdvertiseError {
     },
     /// The bound socket does not support the requested address's IP family.
     #[error(
-        "--advertise {asked}: --bind {bound} does not support that IP family; bind [::] for both, or advertise an \
-             address of the same family"
+        "--advertise {asked}: --bind {bound} does not support that IP family; \
+         bind [::] for both, or advertise an address of the same family"
     )]
     OtherFamily {
         /// The requested address.
@@ -108,46 +109,54 @@ pub fn choose(
     bound: SocketAddr,
     interfaces: &[InterfaceAddr],
 ) -> Result<Advertised, AdvertiseError> {
-    let at = |ip: IpAddr, port: Option<u16>, because: String| {
-        let addr = SocketAddr::new(ip, port.unwrap_or(bound.port()));
-        Ok(Advertised { addr, because })
+    let advertise = |ip: IpAddr, port: Option<u16>, because: String| Advertised {
+        addr: SocketAddr::new(ip, port.unwrap_or(bound.port())),
+        because,
     };
+
     match asked {
-        Some(Advertise::Addr(ip, _)) if !supports_family(bound, *ip) => {
-            Err(AdvertiseError::OtherFamily { asked: *ip, bound })
+        Some(Advertise::Addr(ip, port)) => {
+            if !supports_family(bound, *ip) {
+                return Err(AdvertiseError::OtherFamily { asked: *ip, bound });
+            }
+            Ok(advertise(*ip, *port, "selected by --advertise".to_owned()))
         }
-        Some(Advertise::Addr(ip, port)) => at(*ip, *port, "selected by --advertise".to_owned()),
         Some(Advertise::Interface(name, port)) => {
-            let own = candidates(interfaces, bound, |addr| addr.name == *name);
-            let first = own.first().ok_or_else(|| AdvertiseError::NoInterface {
-                name: name.clone(),
-                there: format_available(interfaces, |addr| addr.name.clone()),
-            })?;
-            at(
-                first.ip,
-                *port,
-                format!("the address of {name}, selected by --advertise"),
-            )
+            let matching = candidates(interfaces, bound, |addr| addr.name == *name);
+            let best = matching
+                .first()
+                .ok_or_else(|| AdvertiseError::NoInterface {
+                    name: name.clone(),
+                    there: format_available(interfaces, |addr| addr.name.clone()),
+                })?;
+
+            let because = format!("the address of {name}, selected by --advertise");
+            Ok(advertise(best.ip, *port, because))
         }
         Some(Advertise::Network(network, port)) => {
-            let inside = candidates(interfaces, bound, |addr| network.contains(&addr.ip));
-            let first = inside.first().ok_or_else(|| AdvertiseError::NotInNetwork {
-                network: network.to_string(),
-                there: format_available(interfaces, |addr| addr.ip.to_string()),
-            })?;
+            let matching = candidates(interfaces, bound, |addr| network.contains(&addr.ip));
+            let best = matching
+                .first()
+                .ok_or_else(|| AdvertiseError::NotInNetwork {
+                    network: network.to_string(),
+                    there: format_available(interfaces, |addr| addr.ip.to_string()),
+                })?;
+
             let because = format!(
                 "the address of {} in {network}, selected by --advertise",
-                first.name
+                best.name
             );
-            at(first.ip, *port, because)
-        }
-        None if !bound.ip().is_unspecified() => {
-            at(bound.ip(), None, "the address that --bind names".to_owned())
+            Ok(advertise(best.ip, *port, because))
         }
         None => {
+            if !bound.ip().is_unspecified() {
+                let because = "the address that --bind names".to_owned();
+                return Ok(advertise(bound.ip(), None, because));
+            }
+
             let all = candidates(interfaces, bound, |_| true);
-            let first = all.first().ok_or(AdvertiseError::Nothing)?;
-            at(first.ip, None, explain_choice(first, all.len()))
+            let best = all.first().ok_or(AdvertiseError::Nothing)?;
+            Ok(advertise(best.ip, None, explain_choice(best, all.len())))
         }
     }
 }
@@ -159,14 +168,18 @@ pub fn bound_for(asked: SocketAddr, interfaces: &[InterfaceAddr]) -> SocketAddr 
         return asked;
     }
 
-    let any = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), asked.port());
-    let best_rank = |bound| {
-        candidates(interfaces, bound, |_| true)
-            .first()
-            .map_or(Rank::Loopback, |it| rank(it))
-    };
-    let is_ipv6_only = best_rank(asked) >= Rank::Bridge && best_rank(any) < best_rank(asked);
-    if is_ipv6_only { any } else { asked }
+    let dual_stack = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), asked.port());
+    let ipv4_rank = best_rank(interfaces, asked);
+
+    // A lower rank is better.
+    let is_ipv6_only = ipv4_rank >= Rank::Bridge && best_rank(interfaces, dual_stack) < ipv4_rank;
+    if is_ipv6_only { dual_stack } else { asked }
+}
+
+/// Returns the rank of the best address that a socket bound to `bound` can use.
+fn best_rank(interfaces: &[InterfaceAddr], bound: SocketAddr) -> Rank {
+    let usable = candidates(interfaces, bound, |_| true);
+    usable.first().map_or(Rank::Loopback, |best| rank(best))
 }
 
 /// Returns true if the agent chooses its address itself, because neither `--advertise` nor `--bind` names one.
@@ -183,9 +196,12 @@ pub(crate) fn keep_previous(
     interfaces: &[InterfaceAddr],
 ) -> Option<Advertised> {
     let interface = *candidates(interfaces, bound, |addr| addr.ip == previous).first()?;
-    let is_kept = interface.is_external() || is_configured && !previous.is_loopback();
+    let may_be_in_configuration = is_configured && !previous.is_loopback();
+    if !interface.is_external() && !may_be_in_configuration {
+        return None;
+    }
 
-    is_kept.then(|| Advertised {
+    Some(Advertised {
         addr: SocketAddr::new(previous, bound.port()),
         because: format!(
             "the address of {}, as before the restart; --advertise picks another",
@@ -203,16 +219,21 @@ pub fn moved(
     now: SocketAddr,
     interfaces: &[InterfaceAddr],
 ) -> Option<Advertised> {
-    if matches!(asked, Some(Advertise::Addr(..))) || asked.is_none() && !bound.ip().is_unspecified()
-    {
+    let is_fixed_by_advertise = matches!(asked, Some(Advertise::Addr(..)));
+    let is_fixed_by_bind = asked.is_none() && !bound.ip().is_unspecified();
+    if is_fixed_by_advertise || is_fixed_by_bind {
         return None;
     }
+
     let next = choose(asked, bound_for(bound, interfaces), interfaces).ok()?;
     let is_present = interfaces.iter().any(|addr| addr.ip == now.ip());
-    let should_move = next.addr.ip() != now.ip()
-        && !next.addr.ip().is_loopback()
-        && (!is_present || now.ip().is_loopback());
-    should_move.then(|| Advertised {
+    let needs_replacement = !is_present || now.ip().is_loopback();
+    let is_replacement = next.addr.ip() != now.ip() && !next.addr.ip().is_loopback();
+    if !needs_replacement || !is_replacement {
+        return None;
+    }
+
+    Some(Advertised {
         addr: SocketAddr::new(next.addr.ip(), now.port()),
         ..next
     })
@@ -231,13 +252,12 @@ fn candidates(
             && wanted(addr)
     };
     let mut found: Vec<&InterfaceAddr> = interfaces.iter().filter(usable).collect();
-    // The sort is stable, so ties keep the operating system's order.
+
+    // Within a rank, `false` sorts first. The sort is stable, so ties keep the operating system's order.
     found.sort_by_key(|addr| {
-        (
-            rank(addr),
-            addr.ip.is_ipv4() != bound.is_ipv4(),
-            !addr.has_network,
-        )
+        let is_other_family = addr.ip.is_ipv4() != bound.is_ipv4();
+        let may_be_virtual_ip = !addr.has_network;
+        (rank(addr), is_other_family, may_be_virtual_ip)
     });
     found
 }
@@ -261,19 +281,19 @@ enum Rank {
 }
 
 fn rank(addr: &InterfaceAddr) -> Rank {
-    let private = match addr.ip {
+    let is_private = match addr.ip {
         IpAddr::V4(ip) => ip.is_private(),
         IpAddr::V6(ip) => ip.is_unique_local(),
     };
-    match (
-        addr.ip.is_loopback(),
-        is_bridge(&addr.name) || !addr.is_up,
-        private,
-    ) {
-        (true, _, _) => Rank::Loopback,
-        (false, true, _) => Rank::Bridge,
-        (false, false, true) => Rank::Private,
-        (false, false, false) => Rank::Public,
+
+    if addr.ip.is_loopback() {
+        Rank::Loopback
+    } else if is_bridge(&addr.name) || !addr.is_up {
+        Rank::Bridge
+    } else if is_private {
+        Rank::Private
+    } else {
+        Rank::Public
     }
 }
 
@@ -294,38 +314,45 @@ fn is_link_local(ip: IpAddr) -> bool {
     }
 }
 
-fn explain_choice(chosen: &InterfaceAddr, of: usize) -> String {
-    let others = match of {
-        1 => String::new(),
-        of => format!(", preferred to {} more; --advertise picks another", of - 1),
-    };
+/// Says why `chosen` was picked automatically from `candidate_count` addresses.
+fn explain_choice(chosen: &InterfaceAddr, candidate_count: usize) -> String {
     let name = &chosen.name;
+    let others = match candidate_count {
+        1 => String::new(),
+        count => format!(
+            ", preferred to {} more; --advertise picks another",
+            count - 1
+        ),
+    };
+
     match rank(chosen) {
         Rank::Private => format!("the private address of {name}{others}"),
-        Rank::Public => format!("the address of {name}, because this host has no private address{others}"),
+        Rank::Public => {
+            format!("the address of {name}, because this host has no private address{others}")
+        }
         Rank::Bridge => {
-            let but = if chosen.is_up { "that looks like a container network" } else { "that has no link" };
-            format!("the address of {name}, though {but}{others}")
+            let drawback = if chosen.is_up {
+                "that looks like a container network"
+            } else {
+                "that has no link"
+            };
+            format!("the address of {name}, though {drawback}{others}")
         }
-        Rank::Loopback => {
-            "only this host can reach this address: no other address was found; name one with --advertise"
-                .to_owned()
-        }
+        Rank::Loopback => "only this host can reach this address: no other address was found; \
+                           name one with --advertise"
+            .to_owned(),
     }
 }
 
 /// Returns a comma-separated list of the distinct addresses or interface names, for error messages.
 fn format_available(
     interfaces: &[InterfaceAddr],
-    what: impl Fn(&InterfaceAddr) -> String,
+    describe: impl Fn(&InterfaceAddr) -> String,
 ) -> String {
     let mut names: Vec<String> = Vec::new();
-    for name in interfaces
-        .iter()
-        .filter(|addr| !is_link_local(addr.ip))
-        .map(what)
-    {
-        if !names.contains(&name) {
+    for addr in interfaces {
+        let name = describe(addr);
+        if !is_link_local(addr.ip) && !names.contains(&name) {
             names.push(name);
         }
     }

@@ -29,7 +29,11 @@ pub(crate) fn choose(
         return None;
     }
 
-    let interface_of = |ip: IpAddr| interfaces.iter().find(|it| it.ip == ip && it.is_external());
+    let interface_of = |ip: IpAddr| {
+        interfaces
+            .iter()
+            .find(|interface| interface.ip == ip && interface.is_external())
+    };
     let advertise = |interface: &InterfaceAddr, why: &str| Advertised {
         addr: SocketAddr::new(interface.ip, current.port()),
         because: format!("the address of {}, {why}", interface.name),

@@ -19,7 +19,8 @@ impl SendErrorLog {
         {
             tracing::warn!(
                 %to, %error, remedy,
-                "cannot send to peer because of a problem on this host (logged at most once a minute)"
+                "cannot send to peer because of a problem on this host \
+             (logged at most once a minute)"
             );
         }
     }
@@ -29,18 +30,20 @@ impl SendErrorLog {
 fn remedy(error: Errno) -> Option<&'static str> {
     Some(match error {
         Errno::PERM | Errno::ACCESS => {
-            "a rule of this host's firewall forbids it, or its connection tracking table is full: see `nft list \
-             ruleset`, and `dmesg` for nf_conntrack"
+            "a rule of this host's firewall forbids it, or its connection tracking table is \
+             full: see `nft list ruleset`, and `dmesg` for nf_conntrack"
         }
         Errno::ADDRINUSE | Errno::ADDRNOTAVAIL => {
-            "this host has no free port for one more connection: see what is using the ports with `ss -s`, or widen \
-             net.ipv4.ip_local_port_range"
+            "this host has no free port for one more connection: see what is using the ports \
+             with `ss -s`, or widen net.ipv4.ip_local_port_range"
         }
         Errno::INVAL => {
-            "other hosts cannot be reached from the --bind address: bind an address that they can reach"
+            "other hosts cannot be reached from the --bind address: \
+             bind an address that they can reach"
         }
         Errno::NOBUFS => {
-            "a queue or the neighbour (ARP) table is full: see `dmesg`, and net.ipv4.neigh.default.gc_thresh3"
+            "a queue or the neighbour (ARP) table is full: \
+             see `dmesg`, and net.ipv4.neigh.default.gc_thresh3"
         }
         Errno::MFILE | Errno::NFILE => {
             "too many files are open: raise the limit (ulimit -n, LimitNOFILE=)"

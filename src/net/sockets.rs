@@ -37,7 +37,8 @@ pub struct BindError {
 
 fn remedy(error: &io::Error) -> &'static str {
     if error.kind() == io::ErrorKind::AddrNotAvailable {
-        "this host has no such address: specify one that it has, or start the agent once the network is up"
+        "this host has no such address: specify one that it has, \
+             or start the agent once the network is up"
     } else {
         "another agent may be running here: choose another --bind"
     }
@@ -89,10 +90,12 @@ pub async fn bind(addr: SocketAddr) -> Result<Sockets, BindError> {
             error,
         }
     };
+
     let tcp = TcpListener::bind(addr).await.map_err(failed("TCP"))?;
     SockRef::from(&tcp)
         .set_tcp_mss(TCP_MSS)
         .map_err(failed("TCP"))?;
+
     let bound = tcp.local_addr().map_err(failed("TCP"))?;
     let datagrams = Datagrams::bind(bound).map_err(failed("UDP"))?;
     Ok(Sockets {
@@ -143,8 +146,10 @@ impl Datagrams {
 
 /// Enlarges the socket's receive buffer, as far as the kernel allows.
 fn enlarge_buffer(udp: &UdpSocket) {
-    let asked = sockopt::set_socket_recv_buffer_size(udp, RECEIVE_BUFFER);
-    match asked.and_then(|()| sockopt::socket_recv_buffer_size(udp)) {
+    let resized = sockopt::set_socket_recv_buffer_size(udp, RECEIVE_BUFFER);
+
+    // The kernel reports twice the size that it has granted.
+    match resized.and_then(|()| sockopt::socket_recv_buffer_size(udp)) {
         Ok(bytes) if bytes / 2 >= RECEIVE_BUFFER => {}
         Ok(bytes) => tracing::debug!(
             bytes = bytes / 2,

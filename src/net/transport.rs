@@ -185,7 +185,9 @@ pub async fn accept(
     quotas: TransportQuotas,
 ) {
     let mut failures = AcceptFailures::default();
-    let (mut streams, mut idle) = (JoinSet::new(), EvictionQueue::default());
+    let mut connections = JoinSet::new();
+    let mut idle = EvictionQueue::default();
+
     loop {
         let (stream, from) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -194,16 +196,24 @@ pub async fn accept(
                 continue;
             }
         };
-        while streams.try_join_next().is_some() {}
+        while connections.try_join_next().is_some() {}
+
+        // At the total limit, make room by evicting a connection that has sent nothing, or wait for one to end.
         let mut slot = quotas.streams.reserve(from.ip(), 1);
         while matches!(slot, Err(QuotaRejection::All)) {
             idle.evict_oldest();
-            streams.join_next().await;
+            connections.join_next().await;
             slot = quotas.streams.reserve(from.ip(), 1);
         }
-        let Ok(slot) = slot else { continue };
-        let (requests, quotas, evicted) = (requests.clone(), quotas.clone(), idle.register());
-        streams.spawn(async move {
+        let Ok(slot) = slot else {
+            // This source is at its own limit.
+            continue;
+        };
+
+        let requests = requests.clone();
+        let quotas = quotas.clone();
+        let evicted = idle.register();
+        connections.spawn(async move {
             let _slot = slot;
             let answered = answer(stream, from, requests, &quotas, evicted);
             if let Err(error) = timeout(EXCHANGE_TIMEOUT, answered).await {
@@ -233,16 +243,13 @@ async fn answer(
     for _ in 0..MAX_REQUESTS {
         let (frame, reservation) = read_request(&mut stream, start, from, quotas).await;
         let (reply, answered) = oneshot::channel();
-        if requests
-            .send(Request {
-                from,
-                frame,
-                reply,
-                reservation,
-            })
-            .await
-            .is_err()
-        {
+        let request = Request {
+            from,
+            frame,
+            reply,
+            reservation,
+        };
+        if requests.send(request).await.is_err() {
             return;
         }
 
@@ -433,24 +440,31 @@ async fn read_rest(
     request: Option<PacketId>,
     quotas: &TransportQuotas,
 ) -> io::Result<(Frame, Option<QuotaReservation>)> {
-    if first.len() == length || !quotas.gate.borrow().admits(&first, length, request) {
+    let is_complete = first.len() == length;
+    if is_complete || !quotas.gate.borrow().admits(&first, length, request) {
         return Ok((Frame::Short(first), None));
     }
+
     let mut frame = MmapMut::map_anon(length)?;
-    let (begin, rest) = frame.split_at_mut(first.len());
-    begin.copy_from_slice(&first);
+    let (start, rest) = frame.split_at_mut(first.len());
+    start.copy_from_slice(&first);
+
+    let over_quota = |rejection: QuotaRejection| {
+        io::Error::other(format!("frame exceeds the memory quota: {rejection:?}"))
+    };
     let mut reservation = None::<QuotaReservation>;
     for chunk in rest.chunks_mut(CHUNK_SIZE) {
-        let taken = match &mut reservation {
-            Some(reservation) => reservation.grow(from, chunk.len()),
-            None => quotas
-                .frames
-                .reserve(from, chunk.len())
-                .map(|taken| reservation = Some(taken)),
-        };
-        taken.map_err(|rejection| {
-            io::Error::other(format!("frame exceeds the memory quota: {rejection:?}"))
-        })?;
+        if let Some(reservation) = &mut reservation {
+            reservation.grow(from, chunk.len()).map_err(over_quota)?;
+        } else {
+            reservation = Some(
+                quotas
+                    .frames
+                    .reserve(from, chunk.len())
+                    .map_err(over_quota)?,
+            );
+        }
+
         timeout(CHUNK_TIMEOUT, stream.read_exact(chunk)).await??;
         yield_now().await;
     }

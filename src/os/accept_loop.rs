@@ -37,11 +37,12 @@ impl EvictionQueue {
 
     /// Evicts the oldest connection that is still registered.
     pub(crate) fn evict_oldest(&mut self) {
-        while self
-            .0
-            .pop_front()
-            .is_some_and(|oldest| oldest.send(()).is_err())
-        {}
+        while let Some(oldest) = self.0.pop_front() {
+            let is_evicted = oldest.send(()).is_ok();
+            if is_evicted {
+                return;
+            }
+        }
     }
 }
 
@@ -60,7 +61,8 @@ impl AcceptFailures {
         if let Some(untold) = self.record(now()) {
             tracing::warn!(
                 what, %error, untold,
-                "cannot accept a connection; if too many files are open, raise the limit (ulimit -n, LimitNOFILE=)"
+                "cannot accept a connection; if too many files are open, \
+             raise the limit (ulimit -n, LimitNOFILE=)"
             );
         }
         tokio::time::sleep(ACCEPT_ERROR_DELAY).await;
@@ -68,13 +70,14 @@ impl AcceptFailures {
 
     /// Records an error. If a log message is due, returns the number of errors suppressed since the last one.
     fn record(&mut self, now: Instant) -> Option<u64> {
-        if self
+        let has_logged_recently = self
             .last_logged
-            .is_some_and(|logged| now.duration_since(logged) < LOG_INTERVAL)
-        {
+            .is_some_and(|logged| now.duration_since(logged) < LOG_INTERVAL);
+        if has_logged_recently {
             self.suppressed += 1;
             return None;
         }
+
         self.last_logged = Some(now);
         Some(std::mem::take(&mut self.suppressed))
     }

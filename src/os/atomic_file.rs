@@ -30,12 +30,15 @@ pub(crate) fn create_new(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()>
         .create_new(true)
         .mode(mode)
         .open(path)?;
-    let written = file.write_all(bytes).and_then(|()| file.sync_all());
+
+    let written = file
+        .write_all(bytes)
+        .and_then(|()| file.sync_all())
+        .and_then(|()| sync_dir(&path.with_file_name(".")));
+    if written.is_err() {
+        fs::remove_file(path).ok();
+    }
     written
-        .and_then(|()| sync_dir(&path.with_file_name(".")))
-        .inspect_err(|_| {
-            fs::remove_file(path).ok();
-        })
 }
 
 /// Creates or overwrites a file in place, without a sync.
@@ -92,11 +95,13 @@ impl AtomicFileOps for RealFileOps {
         let file = options
             .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
             .open(path)?;
+
         if let Some((owner, group)) = self.owners {
             // Only root may change a file's owner. On failure the file stays owned by this user, who can still read it.
             fchown(&file, Some(owner), None).ok();
             fchown(&file, None, Some(group)).ok();
         }
+
         // A file left behind by a crash may have a different mode, and changing the owner clears some mode bits.
         file.set_permissions(Permissions::from_mode(self.mode))?;
         Ok(file)
@@ -126,6 +131,7 @@ fn replace_in(files: &impl AtomicFileOps, path: &Path, bytes: &[u8]) -> io::Resu
     files.write(&mut file, bytes)?;
     files.sync(&file)?;
     files.rename(&temporary, path)?;
+
     // The parent of a bare file name is empty, and means the working directory.
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
     files.sync_dir(dir.unwrap_or(Path::new(".")))

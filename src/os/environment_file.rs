@@ -23,38 +23,51 @@ const IDENTITIES: [&str; 7] = [
 pub(crate) fn restart_with_system_file() -> std::io::Result<()> {
     let mut variables = parse(&fs::read_to_string(SYSTEM_FILE).unwrap_or_default());
     variables.retain(|name, _| env::var_os(name).is_none());
-    if variables.is_empty()
-        || IDENTITIES
-            .iter()
-            .filter_map(env::var_os)
-            .any(|value| !value.is_empty())
-    {
+
+    let has_own_credentials = IDENTITIES
+        .iter()
+        .filter_map(env::var_os)
+        .any(|value| !value.is_empty());
+    if variables.is_empty() || has_own_credentials {
         return Ok(());
     }
+
+    // `exec` returns only if it fails.
     Err(Command::new(env::current_exe()?)
         .args(env::args_os().skip(1))
         .envs(variables)
         .exec())
 }
 
-/// Follows systemd.exec(5), which ignores any line that is not an assignment to a valid name.
+/// Parses an environment file. Follows systemd.exec(5), which ignores any line that is not an assignment to a valid name.
 pub(crate) fn parse(text: &str) -> BTreeMap<String, String> {
-    let (mut variables, mut chars) = (BTreeMap::new(), text.chars().peekable());
+    let mut variables = BTreeMap::new();
+    let mut chars = text.chars().peekable();
+
     while let Some(first) = chars.find(|char| !char.is_ascii_whitespace()) {
         let is_comment = matches!(first, '#' | ';');
-        let mut name = String::from(first);
-        while let Some(char) = chars.next_if(|char| *char != '\n' && (is_comment || *char != '=')) {
-            name.push(char);
-        }
-        if chars.next() != Some('=') {
+        if is_comment {
+            while chars.next_if(|char| *char != '\n').is_some() {}
             continue;
         }
-        let (name, value) = (name.trim_end(), value(&mut chars));
-        if !first.is_ascii_digit()
+
+        let mut name = String::from(first);
+        while let Some(char) = chars.next_if(|char| !matches!(char, '\n' | '=')) {
+            name.push(char);
+        }
+        let is_assignment = chars.next() == Some('=');
+        if !is_assignment {
+            continue;
+        }
+
+        // The value may span several lines, so it is consumed even if the name is invalid.
+        let value = read_value(&mut chars);
+        let name = name.trim_end();
+        let is_valid_name = !first.is_ascii_digit()
             && name
                 .chars()
-                .all(|char| char.is_ascii_alphanumeric() || char == '_')
-        {
+                .all(|char| char.is_ascii_alphanumeric() || char == '_');
+        if is_valid_name {
             variables.insert(name.to_owned(), value);
         }
     }
@@ -62,33 +75,60 @@ pub(crate) fn parse(text: &str) -> BTreeMap<String, String> {
 }
 
 /// Consumes quoted parts and then the rest of the line, in which quotes are literal.
-fn value(chars: &mut Peekable<Chars<'_>>) -> String {
+fn read_value(chars: &mut Peekable<Chars<'_>>) -> String {
     let mut value = String::new();
     loop {
         while chars.next_if(|char| matches!(char, ' ' | '\t')).is_some() {}
         let Some(quote) = chars.next_if(|char| matches!(char, '"' | '\'')) else {
             break;
         };
-        while let Some(char) = chars.next().filter(|char| *char != quote) {
-            match chars.next_if(|next| (quote, char) == ('"', '\\') && "\"\\`$\n".contains(*next)) {
-                Some('\n') => {}
-                escaped => value.push(escaped.unwrap_or(char)),
-            }
-        }
+        read_quoted(chars, quote, &mut value);
     }
-    let mut end = value.len();
-    while let Some(char) = chars.next().filter(|char| !matches!(char, '\n' | '\r')) {
-        value.extend(if char == '\\' {
-            chars.next().filter(|next| *next != '\n')
-        } else {
-            Some(char)
-        });
-        if !char.is_ascii_whitespace() {
-            end = value.len();
-        }
-    }
-    value.truncate(end);
+
+    read_rest_of_line(chars, &mut value);
     value
+}
+
+/// Appends the text up to the closing `quote` to `value`. Only double quotes know escapes.
+fn read_quoted(chars: &mut Peekable<Chars<'_>>, quote: char, value: &mut String) {
+    while let Some(char) = chars.next() {
+        if char == quote {
+            return;
+        }
+        if quote != '"' || char != '\\' {
+            value.push(char);
+            continue;
+        }
+
+        match chars.next_if(|next| "\"\\`$\n".contains(*next)) {
+            // The line is continued.
+            Some('\n') => {}
+            Some(escaped) => value.push(escaped),
+            // Before any other character, the backslash is literal.
+            None => value.push('\\'),
+        }
+    }
+}
+
+/// Appends the rest of the line to `value`, without trailing whitespace. A backslash escapes any character.
+fn read_rest_of_line(chars: &mut Peekable<Chars<'_>>, value: &mut String) {
+    let mut trimmed_len = value.len();
+    while let Some(char) = chars.next() {
+        match char {
+            '\n' | '\r' => break,
+            '\\' => match chars.next() {
+                // The line is continued, or the file ends.
+                Some('\n') | None => {}
+                Some(escaped) => value.push(escaped),
+            },
+            _ => value.push(char),
+        }
+
+        if !char.is_ascii_whitespace() {
+            trimmed_len = value.len();
+        }
+    }
+    value.truncate(trimmed_len);
 }
 
 #[cfg(test)]

@@ -10,17 +10,20 @@ pub(crate) fn is_in_pod() -> bool {
 
 /// Returns the namespace of this pod, if it has a service account.
 pub(crate) fn namespace() -> Option<String> {
-    let file = is_in_pod().then_some("/var/run/secrets/kubernetes.io/serviceaccount/namespace")?;
+    if !is_in_pod() {
+        return None;
+    }
+
+    let file = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
     Some(std::fs::read_to_string(file).ok()?.trim().to_owned())
 }
 
 /// Returns a text that tells this pod's namespace from those of the same name in other Kubernetes clusters.
 pub(crate) fn namespace_identity() -> Option<String> {
-    Some(
-        namespace()?
-            + &std::fs::read_to_string("/var/run/secrets/kubernetes.io/serviceaccount/ca.crt")
-                .ok()?,
-    )
+    let namespace = namespace()?;
+    let ca_file = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt";
+    let cluster_ca = std::fs::read_to_string(ca_file).ok()?;
+    Some(namespace + &cluster_ca)
 }
 
 /// Returns the name of this pod's node, which the chart passes through the downward API.

@@ -32,29 +32,22 @@ pub(crate) fn is_listening(addr: SocketAddr) -> io::Result<bool> {
         Some(netlink::SOCK_DIAG),
     )?;
     rustix::net::send(&socket, &request(addr), SendFlags::empty())?;
+
     // The kernel answers before `send` returns. Only the start of the answer matters.
     let mut reply = [0; HEADER_LEN + 4];
     rustix::net::recv(&socket, &mut reply, RecvFlags::empty())?;
-    let [
-        _,
-        _,
-        _,
-        _,
-        kind_0,
-        kind_1,
-        ..,
-        code_0,
-        code_1,
-        code_2,
-        code_3,
-    ] = reply;
-    match (
-        u16::from_ne_bytes([kind_0, kind_1]),
-        i32::from_ne_bytes([code_0, code_1, code_2, code_3]),
-    ) {
-        (SOCK_DIAG_BY_FAMILY, _) => Ok(true),
-        (NLMSG_ERROR, code) if code == -Errno::NOENT.raw_os_error() => Ok(false),
-        (_, code) => Err(io::Error::from_raw_os_error(code.saturating_neg())),
+
+    // The header has the message type after its four bytes of length. An error's negated errno follows the header.
+    let message_type = u16::from_ne_bytes([reply[4], reply[5]]);
+    let [.., code_0, code_1, code_2, code_3] = reply;
+    let errno = i32::from_ne_bytes([code_0, code_1, code_2, code_3]).saturating_neg();
+
+    if message_type == SOCK_DIAG_BY_FAMILY {
+        Ok(true)
+    } else if message_type == NLMSG_ERROR && errno == Errno::NOENT.raw_os_error() {
+        Ok(false)
+    } else {
+        Err(io::Error::from_raw_os_error(errno))
     }
 }
 
@@ -65,13 +58,21 @@ fn request(addr: SocketAddr) -> Vec<u8> {
         IpAddr::V6(ip) => (AddressFamily::INET6, ip.octets().to_vec()),
     };
     local.resize(16, 0);
-    let (sequence_and_sender, every_state, no_cookie) = ([0; 8], [0xFF; 4], [0xFF; 8]);
-    let (peer_port, peer_addr, interface) = ([0; 2], [0; 16], [0; 4]);
+
+    let sequence_and_sender = [0; 8];
+    let every_state = [0xFF; 4];
+    let peer_port = [0; 2];
+    let peer_addr = [0; 16];
+    let interface = [0; 4];
+    let no_cookie = [0xFF; 8];
+
     let fields: [&[u8]; 12] = [
+        // `nlmsghdr`
         &REQUEST_LEN.to_ne_bytes(),
         &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),
         &NLM_F_REQUEST.to_ne_bytes(),
         &sequence_and_sender,
+        // `inet_diag_req_v2`
         &[family.as_raw().to_le_bytes()[0], IPPROTO_TCP, 0, 0],
         &every_state,
         &addr.port().to_be_bytes(),

@@ -81,18 +81,19 @@ impl Log {
         has_priorities: bool,
     ) -> io::Result<Self> {
         let (lines, entries) = channel();
-        let (waiting, lost) = Default::default();
         let queue = Queue {
             lines,
-            queued_bytes: waiting,
-            dropped: lost,
+            queued_bytes: Arc::default(),
+            dropped: Arc::default(),
             has_colours,
             has_priorities,
         };
-        let (waiting, lost) = (queue.queued_bytes.clone(), queue.dropped.clone());
+
+        let queued_bytes = queue.queued_bytes.clone();
+        let dropped = queue.dropped.clone();
         thread::Builder::new()
             .name("log".to_owned())
-            .spawn(move || write_lines(sink, &entries, &waiting, &lost))?;
+            .spawn(move || write_lines(sink, &entries, &queued_bytes, &dropped))?;
         Ok(Self(Arc::new(queue)))
     }
 
@@ -104,41 +105,44 @@ impl Log {
         }
     }
 
+    /// Queues a line, or counts it as dropped if the queue is full.
     fn enqueue(&self, line: Vec<u8>) {
-        let capacity = line.len() + LINE_OVERHEAD;
-        let has_room = self.0.queued_bytes.fetch_add(capacity, Ordering::Relaxed) + capacity
-            <= MAX_QUEUED_BYTES;
-        let is_sent = has_room && self.0.lines.send(Entry::Line(line)).is_ok();
+        let size = line.len() + LINE_OVERHEAD;
+        let queued = self.0.queued_bytes.fetch_add(size, Ordering::Relaxed) + size;
+
+        let is_sent = queued <= MAX_QUEUED_BYTES && self.0.lines.send(Entry::Line(line)).is_ok();
         if !is_sent {
-            self.0.queued_bytes.fetch_sub(capacity, Ordering::Relaxed);
+            self.0.queued_bytes.fetch_sub(size, Ordering::Relaxed);
             self.0.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
 
+/// Runs the writer thread, until every sender of `entries` is gone.
 fn write_lines(
     mut sink: impl Write,
     entries: &Receiver<Entry>,
-    waiting: &AtomicUsize,
-    lost: &AtomicU64,
+    queued_bytes: &AtomicUsize,
+    dropped: &AtomicU64,
 ) {
     while let Ok(entry) = entries.recv() {
         match entry {
             Entry::Line(line) => {
-                waiting.fetch_sub(line.len() + LINE_OVERHEAD, Ordering::Relaxed);
-                let missing = lost.swap(0, Ordering::Relaxed);
-                let before = if missing > 0 {
-                    dropped_lines_warning(missing)
+                queued_bytes.fetch_sub(line.len() + LINE_OVERHEAD, Ordering::Relaxed);
+
+                let dropped_before = dropped.swap(0, Ordering::Relaxed);
+                let warning = if dropped_before > 0 {
+                    dropped_lines_warning(dropped_before)
                 } else {
                     String::new()
                 };
+
                 // A failed write may leave a partial line, and there is nowhere to report the error.
-                if sink
-                    .write_all(before.as_bytes())
-                    .and_then(|()| sink.write_all(&line))
-                    .is_err()
-                {
-                    lost.fetch_add(missing + 1, Ordering::Relaxed);
+                let written = sink
+                    .write_all(warning.as_bytes())
+                    .and_then(|()| sink.write_all(&line));
+                if written.is_err() {
+                    dropped.fetch_add(dropped_before + 1, Ordering::Relaxed);
                 }
             }
             Entry::Flush(written) => {
@@ -152,7 +156,8 @@ fn write_lines(
 /// Returns a warning about dropped lines. It is JSON, which is readable in either log format.
 fn dropped_lines_warning(lost: u64) -> String {
     format!(
-        "{{\"level\":\"WARN\",\"message\":\"{lost} log lines were lost: they could not be written\"}}\n"
+        "{{\"level\":\"WARN\",\"message\":\"{lost} log lines were lost: \
+             they could not be written\"}}\n"
     )
 }
 
@@ -202,15 +207,16 @@ impl<'a> MakeWriter<'a> for Log {
         }
     }
 
-    fn make_writer_for(&'a self, what: &Metadata<'_>) -> Line {
-        let (number, priority) = match *what.level() {
+    fn make_writer_for(&'a self, metadata: &Metadata<'_>) -> Line {
+        let (index, priority) = match *metadata.level() {
             Level::ERROR => (0, "<3>"),
             Level::WARN => (1, "<4>"),
             Level::INFO => (2, "<6>"),
             Level::DEBUG => (3, "<7>"),
             Level::TRACE => (4, "<7>"),
         };
-        LINE_COUNTS[number].fetch_add(1, Ordering::Relaxed);
+        LINE_COUNTS[index].fetch_add(1, Ordering::Relaxed);
+
         let priority = if self.0.has_priorities { priority } else { "" };
         Line {
             log: self.clone(),

@@ -40,13 +40,15 @@ pub(crate) fn disk_fault(error: &std::io::Error) -> Option<ObstacleKind> {
 }
 
 /// Follows the links in `path`, even those whose target does not exist.
-fn resolve(path: &Path, links: u32) -> Option<PathBuf> {
-    fs::canonicalize(path).ok().or_else(|| {
-        let parent = resolve(path.parent()?, links)?;
-        let path = parent.join(path.file_name()?);
-        match fs::read_link(&path) {
-            Ok(target) => resolve(&parent.join(target), links.checked_sub(1)?),
-            Err(_) => Some(path),
-        }
-    })
+fn resolve(path: &Path, links_left: u32) -> Option<PathBuf> {
+    if let Ok(existing) = fs::canonicalize(path) {
+        return Some(existing);
+    }
+
+    let parent = resolve(path.parent()?, links_left)?;
+    let path = parent.join(path.file_name()?);
+    match fs::read_link(&path) {
+        Ok(target) => resolve(&parent.join(target), links_left.checked_sub(1)?),
+        Err(_) => Some(path),
+    }
 }

@@ -52,9 +52,9 @@ pub(crate) enum PrivateFileError {
 /// Returns the variable's name if `path` is `env:NAME`. An existing file of that name stays a file, as in earlier
 /// versions.
 pub(crate) fn variable(path: &Path) -> Option<&str> {
-    path.to_str()?
-        .strip_prefix("env:")
-        .filter(|_| path.symlink_metadata().is_err())
+    let name = path.to_str()?.strip_prefix("env:")?;
+    let is_existing_file = path.symlink_metadata().is_ok();
+    if is_existing_file { None } else { Some(name) }
 }
 
 /// Returns true for a character of a variable's name. Kubernetes allows `-` and `.` too.
@@ -65,20 +65,23 @@ pub(crate) fn is_name_char(char: char) -> bool {
 /// Returns the variable's value, or `None` if `path` names a file.
 pub(crate) fn read_variable(path: &Path) -> Option<io::Result<Zeroizing<Vec<u8>>>> {
     let name = variable(path)?;
-    let is_name = !name.is_empty() && name.chars().all(is_name_char);
-    let value = is_name
-        .then(|| std::env::var_os(name))
-        .flatten()
-        .map(|it| Zeroizing::new(it.into_vec()));
-    let problem = match value {
-        Some(value) if !value.trim_ascii().is_empty() => return Some(Ok(value)),
-        Some(_) => "the environment variable is empty: set it to the secret",
-        None if is_name => {
-            "the environment variable is not set for this process: set it, or name a file"
-        }
-        None => "that is not the name of an environment variable: write env:NAME, without `$`",
+    Some(secret_in_variable(name).map_err(|problem| io::Error::new(ErrorKind::NotFound, problem)))
+}
+
+/// Returns the value of the environment variable `name`, or the problem with it and a fix.
+fn secret_in_variable(name: &str) -> Result<Zeroizing<Vec<u8>>, &'static str> {
+    if name.is_empty() || !name.chars().all(is_name_char) {
+        return Err("that is not the name of an environment variable: write env:NAME, without `$`");
+    }
+    let Some(value) = std::env::var_os(name) else {
+        return Err("the environment variable is not set for this process: set it, or name a file");
     };
-    Some(Err(io::Error::new(ErrorKind::NotFound, problem)))
+
+    let value = Zeroizing::new(value.into_vec());
+    if value.trim_ascii().is_empty() {
+        return Err("the environment variable is empty: set it to the secret");
+    }
+    Ok(value)
 }
 
 /// Fails if `path` names a variable, for a command that is about to write to it.
@@ -87,13 +90,17 @@ pub(crate) fn require_file(path: &Path) -> Result<(), String> {
         return Ok(());
     };
     Err(format!(
-        "cannot write to the environment variable {name}: name a file, and set the variable from it"
+        "cannot write to the environment variable {name}: \
+             name a file, and set the variable from it"
     ))
 }
 
 /// Reads PEM from a variable, or from a file of any mode.
 pub(crate) fn read_pem(path: &Path) -> io::Result<String> {
-    read_variable(path).map_or_else(|| text::read_pem(path), |value| text::decode_pem(&value?))
+    match read_variable(path) {
+        Some(value) => text::decode_pem(&value?),
+        None => text::read_pem(path),
+    }
 }
 
 /// Reads the variable, or the file if it is private. Pass the bytes to [`text::decode`].
@@ -116,6 +123,7 @@ pub(crate) fn read_from(source: impl Read, length: usize) -> io::Result<Zeroizin
     Ok(bytes)
 }
 
+/// Opens a secret's file, and checks its type, mode and owner.
 fn open(path: &Path, owner: AllowedOwner) -> Result<File, PrivateFileError> {
     if owner != AllowedOwner::Any {
         // The agent rereads its secrets later, which is impossible with a pipe.
@@ -125,6 +133,7 @@ fn open(path: &Path, owner: AllowedOwner) -> Result<File, PrivateFileError> {
     }
     let file =
         text::open(path).map_err(|error| PrivateFileError::Io(explain_denial(error, owner)))?;
+
     // Check the open file rather than the path, so that the file cannot be swapped in between.
     let metadata = file.metadata().map_err(PrivateFileError::Io)?;
     check_mode(metadata.mode())?;

@@ -35,12 +35,16 @@ impl ProcessStats {
             .split_whitespace()
             .map(|field| field.parse().unwrap_or_default())
             .collect();
-        let (user, kernel, pages) = (fields.get(11)?, fields.get(12)?, fields.get(21)?);
-        let ticks = u32::try_from(user + kernel).unwrap_or(u32::MAX);
+
+        let user_ticks = fields.get(11)?;
+        let kernel_ticks = fields.get(12)?;
+        let resident_pages = fields.get(21)?;
+
+        let ticks = u32::try_from(user_ticks + kernel_ticks).unwrap_or(u32::MAX);
+        let ticks_per_second = u32::try_from(clock_ticks_per_second()).ok()?;
         Some(Self {
-            cpu_time: Duration::from_secs(1) * ticks
-                / u32::try_from(clock_ticks_per_second()).ok()?,
-            resident_bytes: pages * u64::try_from(page_size()).ok()?,
+            cpu_time: Duration::from_secs(1) * ticks / ticks_per_second,
+            resident_bytes: resident_pages * u64::try_from(page_size()).ok()?,
             open_fds: 0,
         })
     }

@@ -84,7 +84,8 @@ impl Quota {
             bucket: self.bucket(from),
             amount: 0,
         };
-        reservation.grow(from, amount).map(|()| reservation)
+        reservation.grow(from, amount)?;
+        Ok(reservation)
     }
 
     fn bucket(&self, from: IpAddr) -> usize {
@@ -92,6 +93,7 @@ impl Quota {
         usize::try_from(digest % BUCKETS as u64).unwrap_or_default()
     }
 
+    /// Counts a rejection, logs it at a limited rate, and returns it.
     fn refuse(&self, from: IpAddr, rejection: QuotaRejection) -> QuotaRejection {
         let refused = self.refused.fetch_add(1, Ordering::Relaxed) + 1;
         if self.log_throttle.is_due() {
@@ -100,8 +102,14 @@ impl Quota {
                 QuotaRejection::All => "total limit reached",
             };
             tracing::warn!(
-                budget = self.name, %from, of, limit = self.limit, share = self.per_source_limit, refused,
-                "peer or client refused: resource limit named in `budget` reached (logged at most once a minute)"
+                budget = self.name,
+                %from,
+                of,
+                limit = self.limit,
+                share = self.per_source_limit,
+                refused,
+                "peer or client refused: resource limit named in `budget` reached \
+             (logged at most once a minute)"
             );
         }
         rejection
@@ -139,16 +147,20 @@ impl Default for LogThrottle {
 impl LogThrottle {
     /// Returns true if the caller may log now, and if so starts the next interval.
     pub(crate) fn is_due(&self) -> bool {
-        let at = u64::try_from(self.created.elapsed().as_millis())
+        let now_ms = u64::try_from(self.created.elapsed().as_millis())
             .unwrap_or(u64::MAX)
             .saturating_add(1);
-        let last = self.last_logged_ms.load(Ordering::Relaxed);
-        let is_due = last == 0 || u128::from(at - last.min(at)) >= LOG_INTERVAL.as_millis();
-        is_due
-            && self
-                .last_logged_ms
-                .compare_exchange(last, at, Ordering::Relaxed, Ordering::Relaxed)
-                .is_ok()
+        let last_ms = self.last_logged_ms.load(Ordering::Relaxed);
+
+        let has_logged = last_ms != 0;
+        if has_logged && u128::from(now_ms.saturating_sub(last_ms)) < LOG_INTERVAL.as_millis() {
+            return false;
+        }
+
+        // If several threads get here at once, only one of them logs.
+        self.last_logged_ms
+            .compare_exchange(last_ms, now_ms, Ordering::Relaxed, Ordering::Relaxed)
+            .is_ok()
     }
 }
 
@@ -172,23 +184,23 @@ pub struct QuotaReservation {
 impl QuotaReservation {
     /// Increases the reservation by `more`, unless that would exceed a limit.
     pub(crate) fn grow(&mut self, from: IpAddr, more: usize) -> Result<(), QuotaRejection> {
-        let Quota {
-            limit,
-            per_source_limit: share,
-            used,
-            buckets,
-            ..
-        } = &*self.quota;
-        let bucket = &buckets[self.bucket];
-        if bucket.fetch_add(more, Ordering::Relaxed) + more > *share {
+        let quota = &*self.quota;
+        let bucket = &quota.buckets[self.bucket];
+
+        // Each counter is raised first and lowered again on a rejection, so that no lock is needed.
+        let used_by_source = bucket.fetch_add(more, Ordering::Relaxed) + more;
+        if used_by_source > quota.per_source_limit {
             bucket.fetch_sub(more, Ordering::Relaxed);
-            return Err(self.quota.refuse(from, QuotaRejection::Source));
+            return Err(quota.refuse(from, QuotaRejection::Source));
         }
-        if used.fetch_add(more, Ordering::Relaxed) + more > *limit {
-            used.fetch_sub(more, Ordering::Relaxed);
+
+        let used_in_total = quota.used.fetch_add(more, Ordering::Relaxed) + more;
+        if used_in_total > quota.limit {
+            quota.used.fetch_sub(more, Ordering::Relaxed);
             bucket.fetch_sub(more, Ordering::Relaxed);
-            return Err(self.quota.refuse(from, QuotaRejection::All));
+            return Err(quota.refuse(from, QuotaRejection::All));
         }
+
         self.amount += more;
         Ok(())
     }

@@ -13,29 +13,34 @@ pub(crate) fn is_scheduled() -> bool {
 
 /// Returns true if a shutdown is scheduled, is delayed by an inhibitor, or has begun.
 pub(crate) async fn is_pending() -> bool {
-    let login = [
+    let has_systemd = Path::new("/run/systemd/system").exists();
+    if !has_systemd {
+        return false;
+    }
+
+    // The checks follow the order of the stages, so that a shutdown cannot pass between two of them.
+    is_scheduled() || is_delayed_by_inhibitor().await || has_begun().await
+}
+
+async fn is_delayed_by_inhibitor() -> bool {
+    let mut query = Command::new("busctl");
+    query.args([
+        "get-property",
         "org.freedesktop.login1",
         "/org/freedesktop/login1",
         "org.freedesktop.login1.Manager",
-    ];
-    // The checks follow the order of the stages, so that a shutdown cannot pass between two of them.
-    Path::new("/run/systemd/system").exists()
-        && (is_scheduled()
-            || prints(
-                Command::new("busctl")
-                    .arg("get-property")
-                    .args(login)
-                    .arg("PreparingForShutdown"),
-                "b true",
-            )
-            .await
-            || prints(
-                Command::new("systemctl").arg("is-system-running"),
-                "stopping",
-            )
-            .await)
+        "PreparingForShutdown",
+    ]);
+    prints(&mut query, "b true").await
 }
 
+async fn has_begun() -> bool {
+    let mut query = Command::new("systemctl");
+    query.arg("is-system-running");
+    prints(&mut query, "stopping").await
+}
+
+/// Runs `command`, and returns true if it prints `expected` in time.
 async fn prints(command: &mut Command, expected: &str) -> bool {
     let output = tokio::time::timeout(
         QUERY_TIMEOUT,

@@ -36,11 +36,11 @@ impl Signals {
 
     /// Waits for a second stop request, ignoring duplicates that arrive just after the first signal.
     pub async fn next_stop(&mut self) {
-        let same = sleep(DUPLICATE_SIGNAL_WINDOW);
-        tokio::pin!(same);
+        let duplicate_window = sleep(DUPLICATE_SIGNAL_WINDOW);
+        tokio::pin!(duplicate_window);
         loop {
             tokio::select! {
-                () = &mut same => break,
+                () = &mut duplicate_window => break,
                 () = self.next() => {}
             }
         }

@@ -12,13 +12,21 @@ pub(crate) async fn unless_stalled<T, P: PartialEq>(
     work: impl Future<Output = T>,
 ) -> Option<T> {
     let stalled = async {
-        let (mut last, mut unchanged) = (progress(), 0);
-        while unchanged < CHECKS {
+        let mut last = progress();
+        let mut checks_without_progress = 0;
+        while checks_without_progress < CHECKS {
             tokio::time::sleep(limit / CHECKS).await;
-            let before = std::mem::replace(&mut last, progress());
-            unchanged = if before == last { unchanged + 1 } else { 0 };
+
+            let current = progress();
+            if current == last {
+                checks_without_progress += 1;
+            } else {
+                checks_without_progress = 0;
+            }
+            last = current;
         }
     };
+
     tokio::select! {
         biased;
         done = work => Some(done),

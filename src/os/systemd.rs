@@ -69,7 +69,10 @@ impl ServiceManager {
     pub fn of_this_process() -> Self {
         let watchdog = sd_notify::watchdog_enabled();
         if let Some(period) = watchdog.filter(|period| *period < MIN_WATCHDOG_PERIOD) {
-            tracing::warn!(?period, least = ?MIN_WATCHDOG_PERIOD, "the watchdog timeout is too short; raise WatchdogSec");
+            tracing::warn!(
+                ?period, least = ?MIN_WATCHDOG_PERIOD,
+                "the watchdog timeout is too short; raise WatchdogSec"
+            );
         }
         Self {
             is_enabled: true,
@@ -84,27 +87,25 @@ impl ServiceManager {
         if !self.is_enabled {
             return;
         }
-        let now = match stage {
-            Stage::Running => NotifiedState::Ready,
-            Stage::Stopping => NotifiedState::Stopping,
+
+        let (state, notification) = match stage {
+            Stage::Running => (NotifiedState::Ready, NotifyState::Ready),
+            Stage::Stopping => (NotifiedState::Stopping, NotifyState::Stopping),
         };
-        let notification = match now {
-            NotifiedState::Stopping => NotifyState::Stopping,
-            NotifiedState::Nothing | NotifiedState::Ready => NotifyState::Ready,
-        };
-        let mut states = Vec::with_capacity(2);
-        if self.last_sent != now {
-            states.push(notification);
+        let mut notifications = Vec::with_capacity(2);
+        if self.last_sent != state {
+            notifications.push(notification);
+            self.last_sent = state;
         }
         if self.watchdog {
-            states.push(NotifyState::Watchdog);
+            notifications.push(NotifyState::Watchdog);
         }
-        self.last_sent = now;
-        if states.is_empty() {
+        if notifications.is_empty() {
             return;
         }
+
         // Without a `NOTIFY_SOCKET` this sends nothing, and succeeds.
-        if let Err(error) = sd_notify::notify(&states) {
+        if let Err(error) = sd_notify::notify(&notifications) {
             tracing::warn!(%error, "cannot notify the service manager");
         }
     }

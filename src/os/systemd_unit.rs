@@ -20,8 +20,10 @@ impl UnitProperties {
             .args(["show", unit])
             .output()
             .ok()?;
-        Some(Self(String::from_utf8_lossy(&output.stdout).into()))
-            .filter(|it| it.get("LoadState") == "loaded")
+
+        let properties = Self(String::from_utf8_lossy(&output.stdout).into());
+        let is_loaded = properties.get("LoadState") == "loaded";
+        is_loaded.then_some(properties)
     }
 
     /// A property with commands occurs once for each.

@@ -110,17 +110,19 @@ fn monitor_heartbeat(heartbeat: &Weak<AtomicU64>) -> WatchdogExit {
     }
 }
 
+/// Logs the stall on another thread, because logging may block too, and exits the process.
 fn log_and_exit(log: Log) {
     let (logged, wait) = mpsc::sync_channel(1);
     let log_stall = move || {
         tracing::error!(
-            "the agent's event loop has been stalled for {MAX_MISSED_CHECKS} s, possibly on an unresponsive disk: exiting so that \
-             it can be restarted"
+            "the agent's event loop has been stalled for {MAX_MISSED_CHECKS} s, \
+             possibly on an unresponsive disk: exiting so that it can be restarted"
         );
         // The log thread writes the line, and would be killed by the exit, so wait for it.
         log.flush();
         logged.send(()).ok();
     };
+
     // If the thread cannot be spawned, exit without logging.
     thread::Builder::new().spawn(log_stall).ok();
     wait.recv_timeout(FINAL_LOG_TIMEOUT).ok();

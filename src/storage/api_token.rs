@@ -53,31 +53,15 @@ impl Token {
     }
 
     fn read_from(path: &Path, owner: AllowedOwner) -> Result<Self, TokenError> {
-        let fault = |problem: String| TokenError {
+        let failed = |problem: String| TokenError {
             path: path.to_owned(),
             problem,
         };
-        let unreadable = |error: io::Error| {
-            fault(format!(
-                "cannot be read: {error}; specify a file that contains the token on one line"
-            ))
-        };
-        let bytes = private_file::read(path, owner).map_err(|refused| match refused {
-            PrivateFileError::Io(error) if private_file::variable(path).is_some() => fault(error.to_string()),
-            PrivateFileError::Io(error) if error.kind() == io::ErrorKind::PermissionDenied => fault(format!(
-                "cannot be read: {error}; give it mode 0640, the agent's user as its owner and a group of the users \
-                 who run commands"
-            )),
-            PrivateFileError::Io(error) => unreadable(error),
-            PrivateFileError::TooPermissive { mode } => fault(format!(
-                "others can read or change it (mode {mode:04o}): chmod 640 or 600; {KUBERNETES_MODE_HINT}"
-            )),
-            PrivateFileError::WrongOwner { owner, user } => fault(format!(
-                "it belongs to user {owner}, and this agent runs as user {user}: chown {user} {}",
-                path.display()
-            )),
-        })?;
-        Self::parse(&text::decode(&bytes).map_err(unreadable)?).map_err(fault)
+
+        let bytes = private_file::read(path, owner)
+            .map_err(|error| failed(explain_rejection(path, error)))?;
+        let text = text::decode(&bytes).map_err(|error| failed(explain_unreadable(&error)))?;
+        Self::parse(&text).map_err(failed)
     }
 
     /// Returns true if both tokens are equal. Not constant-time, so never use it on a client's input.
@@ -88,6 +72,7 @@ impl Token {
     fn parse(text: &str) -> Result<Self, String> {
         let line = text.trim();
         let remedy = "make one with `openssl rand -hex 32`";
+
         if line.len() > MAX_LEN || line.contains('\n') {
             return Err(format!(
                 "holds more than one line, or more than {MAX_LEN} characters: {remedy}"
@@ -96,11 +81,10 @@ impl Token {
         if line.len() < MIN_LEN {
             return Err(format!("holds less than {MIN_LEN} characters: {remedy}"));
         }
+
         // RFC 6750 allows these characters in a bearer token.
-        if !line
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte))
-        {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte);
+        if !line.bytes().all(is_allowed) {
             return Err(format!(
                 "holds characters other than letters, digits and -._~+/=: {remedy}"
             ));
@@ -132,6 +116,37 @@ impl Token {
         };
         scheme.eq_ignore_ascii_case(b"Bearer ") && bool::from(given.ct_eq(self.0.as_bytes()))
     }
+}
+
+/// Returns the problem with the token's file or variable, and a fix.
+fn explain_rejection(path: &Path, error: PrivateFileError) -> String {
+    match error {
+        PrivateFileError::Io(error) => {
+            if private_file::variable(path).is_some() {
+                // The error about a variable already includes its fix.
+                error.to_string()
+            } else if error.kind() == io::ErrorKind::PermissionDenied {
+                format!(
+                    "cannot be read: {error}; give it mode 0640, the agent's user as its owner \
+                     and a group of the users who run commands"
+                )
+            } else {
+                explain_unreadable(&error)
+            }
+        }
+        PrivateFileError::TooPermissive { mode } => format!(
+            "others can read or change it (mode {mode:04o}): chmod 640 or 600; \
+             {KUBERNETES_MODE_HINT}"
+        ),
+        PrivateFileError::WrongOwner { owner, user } => format!(
+            "it belongs to user {owner}, and this agent runs as user {user}: chown {user} {}",
+            path.display()
+        ),
+    }
+}
+
+fn explain_unreadable(error: &io::Error) -> String {
+    format!("cannot be read: {error}; specify a file that contains the token on one line")
 }
 
 impl fmt::Debug for Token {

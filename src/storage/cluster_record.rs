@@ -12,10 +12,10 @@ pub(crate) fn read(state_dir: &Path) -> Option<ClusterRecord> {
 }
 
 pub(crate) fn write(state_dir: &Path, record: Option<&ClusterRecord>) -> io::Result<()> {
-    record.map_or_else(
-        || STORE_RECORD.remove(state_dir),
-        |record| STORE_RECORD.write(state_dir, record),
-    )
+    match record {
+        Some(record) => STORE_RECORD.write(state_dir, record),
+        None => STORE_RECORD.remove(state_dir),
+    }
 }
 
 #[cfg(test)]

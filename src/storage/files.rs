@@ -67,6 +67,7 @@ const ALL: [StateFile; 15] = [
     EJECTED,
 ];
 
+/// One file of the state directory, with the rules for reading and writing it.
 #[derive(Clone, Copy)]
 pub(crate) struct StateFile {
     name: &'static str,
@@ -84,12 +85,14 @@ enum Encoding {
     Own,
 }
 
+/// Whether an unreadable file is an error, or counts as missing.
 #[derive(Clone, Copy, PartialEq)]
 enum OnDamage {
     Refuse,
     Ignore,
 }
 
+/// What happens to the file when a copy becomes a new node.
 #[derive(Clone, Copy, PartialEq)]
 enum OnClone {
     MoveAside,
@@ -154,15 +157,14 @@ impl StateFile {
         struct Header {
             version: u32,
         }
+
         self.read_with(dir, |bytes| {
-            match serde_json::from_slice::<Header>(bytes)?.version {
-                version if (1..=self.version()).contains(&version) => {
-                    Ok(serde_json::from_slice(bytes)?)
-                }
-                other => Err(io::Error::other(format!(
-                    "it has the unknown version {other}"
-                ))),
+            let Header { version } = serde_json::from_slice(bytes)?;
+            if !(1..=self.version()).contains(&version) {
+                let problem = format!("it has the unknown version {version}");
+                return Err(io::Error::other(problem));
             }
+            Ok(serde_json::from_slice(bytes)?)
         })
     }
 
@@ -177,26 +179,23 @@ impl StateFile {
 
     /// Replaces the file atomically and durably, and then renews the reserve if there is room.
     pub(super) fn replace(self, dir: &Path, bytes: &[u8]) -> io::Result<()> {
-        let (path, reserve) = (self.path(dir), dir.join(RESERVE));
+        let path = self.path(dir);
+
         if let Err(error) = atomic_file::replace(&path, bytes, MODE) {
             let is_full = matches!(
                 error.kind(),
                 io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
             );
-            // Overwriting the reserve, instead of deleting it, keeps other programs from taking its space.
-            let take = || {
-                lock(dir).and_then(|_lock| fs::rename(&reserve, atomic_file::temporary_path(&path)))
-            };
-            if !is_full || self.on_full_disk == Fail || take().is_err() {
+            if !is_full || self.on_full_disk == Fail {
                 return Err(error);
             }
+
+            // Without a reserve, the full disk is the error to report.
+            take_reserve(dir, &path).map_err(|_| error)?;
             atomic_file::replace(&path, bytes, MODE)?;
         }
-        if !fs::metadata(&reserve).is_ok_and(|it| it.len() >= RESERVE_BYTES as u64) {
-            lock(dir)
-                .and_then(|_lock| atomic_file::overwrite(&reserve, &[0xff; RESERVE_BYTES], MODE))
-                .ok();
-        }
+
+        renew_reserve(dir).ok();
         Ok(())
     }
 
@@ -209,19 +208,37 @@ impl StateFile {
     }
 }
 
+/// Turns the reserve into the temporary file through which `path` is replaced.
+fn take_reserve(dir: &Path, path: &Path) -> io::Result<()> {
+    let _lock = lock(dir)?;
+    // Overwriting the reserve, instead of deleting it, keeps other programs from taking its space.
+    fs::rename(dir.join(RESERVE), atomic_file::temporary_path(path))
+}
+
+/// Writes the reserve, unless it has its full size already.
+fn renew_reserve(dir: &Path) -> io::Result<()> {
+    let reserve = dir.join(RESERVE);
+    let is_complete = fs::metadata(&reserve).is_ok_and(|file| file.len() >= RESERVE_BYTES as u64);
+    if is_complete {
+        return Ok(());
+    }
+
+    let _lock = lock(dir)?;
+    atomic_file::overwrite(&reserve, &[0xff; RESERVE_BYTES], MODE)
+}
+
 /// Keeps one thread from filling the reserve while another turns it into a state file.
 fn lock(dir: &Path) -> io::Result<File> {
-    File::open(dir).and_then(|dir| dir.lock().map(|()| dir))
+    let dir = File::open(dir)?;
+    dir.lock()?;
+    Ok(dir)
 }
 
 /// Renames the files of a copied identity to `NAME.copy-UNIX_MS.json`.
 pub(crate) fn move_identity_aside(dir: &Path, unix_ms: u64) -> io::Result<()> {
-    for path in ALL
-        .iter()
-        .filter(|file| file.on_clone == MoveAside)
-        .map(|file| file.path(dir))
-    {
-        if path.try_exists()? {
+    for file in ALL {
+        let path = file.path(dir);
+        if file.on_clone == MoveAside && path.try_exists()? {
             fs::rename(&path, path.with_extension(format!("copy-{unix_ms}.json")))?;
         }
     }

@@ -16,49 +16,33 @@ struct Stored {
     until: Until,
 }
 
+/// Returns the id and the request of the stored turn, or `None` if there is no usable file.
 pub(crate) fn load(state_dir: &Path) -> Option<(u64, Ask)> {
-    let Stored {
-        id,
-        owner,
-        timeout_s,
-        until,
-        ..
-    } = TURN.read(state_dir).ok()??;
-    Some((
-        id,
-        Ask {
-            owner,
-            purpose: Purpose::Restart,
-            timeout: Duration::from_secs(timeout_s.into()),
-            until,
-        },
-    ))
+    let stored: Stored = TURN.read(state_dir).ok().flatten()?;
+
+    let request = Ask {
+        owner: stored.owner,
+        purpose: Purpose::Restart,
+        timeout: Duration::from_secs(stored.timeout_s.into()),
+        until: stored.until,
+    };
+    Some((stored.id, request))
 }
 
+/// Stores the id and the request of the `held` turn, or removes the file if there is none.
 pub(crate) fn save(state_dir: &Path, held: Option<(u64, Ask)>) -> io::Result<()> {
-    let Some((
-        id,
-        Ask {
-            owner,
-            timeout,
-            until,
-            ..
-        },
-    )) = held
-    else {
+    let Some((id, request)) = held else {
         return TURN.remove(state_dir);
     };
-    let timeout_s = timeout.as_secs().try_into().unwrap_or(u32::MAX);
-    TURN.write(
-        state_dir,
-        &Stored {
-            version: TURN.version(),
-            id,
-            owner,
-            timeout_s,
-            until,
-        },
-    )
+
+    let stored = Stored {
+        version: TURN.version(),
+        id,
+        owner: request.owner,
+        timeout_s: request.timeout.as_secs().try_into().unwrap_or(u32::MAX),
+        until: request.until,
+    };
+    TURN.write(state_dir, &stored)
 }
 
 #[cfg(test)]

@@ -29,7 +29,8 @@ pub enum KeyFileError {
     },
     /// Other users can read or modify the file.
     #[error(
-        "--encrypt-key-file {0}: others can read or change it (mode {mode:04o}): chmod 600 {0}; {KUBERNETES_MODE_HINT}",
+        "--encrypt-key-file {0}: others can read or change it (mode {mode:04o}): \
+             chmod 600 {0}; {KUBERNETES_MODE_HINT}",
         path.display()
     )]
     Open {
@@ -40,7 +41,8 @@ pub enum KeyFileError {
     },
     /// The file is owned by neither the agent's user nor root.
     #[error(
-        "--encrypt-key-file {0}: it belongs to user {owner}, and this agent runs as user {user}: chown {user} {0}",
+        "--encrypt-key-file {0}: it belongs to user {owner}, and this agent runs as user {user}: \
+             chown {user} {0}",
         path.display()
     )]
     Owner {
@@ -62,7 +64,8 @@ pub enum KeyFileError {
 }
 
 /// The reason why `keys install`, `use` and `remove` cannot change keys that come from `env:NAME`.
-pub(crate) const IN_VARIABLE: &str = "the agent cannot change an environment variable: set the keys there and restart each agent, as in encryption.md";
+pub(crate) const IN_VARIABLE: &str = "the agent cannot change an environment variable: \
+             set the keys there and restart each agent, as in encryption.md";
 
 /// A fingerprint of the key file's metadata, used to detect changes without reading the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,8 +105,9 @@ pub fn read(path: &Path) -> Result<Keyring, KeyFileError> {
         path: path.to_owned(),
         error,
     };
+
     let bytes =
-        private_file::read(path, AllowedOwner::CurrentUserOrRoot).map_err(|fault| match fault {
+        private_file::read(path, AllowedOwner::CurrentUserOrRoot).map_err(|error| match error {
             PrivateFileError::Io(error) => failed(error),
             PrivateFileError::TooPermissive { mode } => KeyFileError::Open {
                 path: path.to_owned(),
@@ -115,6 +119,7 @@ pub fn read(path: &Path) -> Result<Keyring, KeyFileError> {
                 user,
             },
         })?;
+
     let text = Zeroizing::new(text::decode_commented(&bytes).map_err(failed)?);
     Keyring::parse(&text).map_err(|error| KeyFileError::Keys {
         path: path.to_owned(),
@@ -147,25 +152,29 @@ fn explain_read_only(error: io::Error) -> io::Error {
     }
 }
 
+/// Rewrites the key file with its comments first, followed by the keys of `keyring`.
 fn replace(path: &Path, keyring: &Keyring) -> io::Result<()> {
     if private_file::variable(path).is_some() {
         return Err(io::Error::other(IN_VARIABLE));
     }
+
     let target = fs::canonicalize(path)?;
     let mode = fs::metadata(&target)?.mode() & 0o777;
     let old = private_file::read_from(text::open(&target)?, SECRET_LIMIT)?;
     let old = Zeroizing::new(text::decode_commented(&old)?);
-    let mut text = Zeroizing::new(String::with_capacity(
-        old.len() + keyring.to_text().len() + 1,
-    ));
-    for comment in old
-        .lines()
-        .filter(|line| line.trim_start().starts_with('#'))
-    {
-        text.push_str(comment);
-        text.push('\n');
+
+    // The buffer never grows, which would leave copies of the keys in memory.
+    let capacity = old.len() + keyring.to_text().len() + 1;
+    let mut text = Zeroizing::new(String::with_capacity(capacity));
+    for line in old.lines() {
+        let is_comment = line.trim_start().starts_with('#');
+        if is_comment {
+            text.push_str(line);
+            text.push('\n');
+        }
     }
     text.push_str(&keyring.to_text());
+
     atomic_file::replace(&target, text.as_bytes(), mode)
 }
 

@@ -1,4 +1,4 @@
-//! Records where a node's identity belongs, and what is known about it if it has woken up elsewhere.
+//! Records where a node's identity belongs, and what is known about it if it is started elsewhere.
 
 #[cfg(test)]
 mod model_check;
@@ -87,16 +87,19 @@ impl LocationRecord {
     /// Returns true if the state may be used at `here` without a search for its original.
     pub(crate) fn belongs_at(&self, here: &Location) -> bool {
         let home = &self.home;
+
         // The lock keeps a second agent out of the very same directory.
         let is_same_directory = home.directory.is_some() && home.directory == here.directory;
-        let is_same_host =
-            (&home.machine, home.addr, home.has_addr) == (&here.machine, here.addr, here.has_addr);
-        (is_same_directory || is_same_host)
-            && !home.is_other_workload(here)
-            && self.findings == Findings::default()
-            && !self.awaits_exec()
+        let is_same_host = home.machine == here.machine
+            && home.addr == here.addr
+            && home.has_addr == here.has_addr;
+        let is_same_place = (is_same_directory || is_same_host) && !home.is_other_workload(here);
+
+        let may_be_copy = self.findings != Findings::default() || self.awaits_exec();
+        is_same_place && !may_be_copy
     }
 
+    /// Returns true if the next step is for `exec`, because it concerns the server's data.
     pub(crate) fn awaits_exec(&self) -> bool {
         matches!(self.step, Some(Step::Detach(_) | Step::MoveAside))
     }
@@ -111,10 +114,14 @@ impl Location {
         own_ips: &[IpAddr],
     ) -> Self {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
-        let directory = boot.zip(fs::metadata(&config.state_dir).ok());
+        let metadata = fs::metadata(&config.state_dir).ok();
+        let directory = boot
+            .zip(metadata)
+            .map(|(boot, dir)| (boot.trim().to_owned(), dir.dev(), dir.ino()));
+
         Self {
             machine: copy_detection::machine_digest(),
-            directory: directory.map(|(boot, dir)| (boot.trim().to_owned(), dir.dev(), dir.ino())),
+            directory,
             name: config.node_name.clone(),
             addr,
             has_addr: own_ips.contains(&addr.ip()),
@@ -128,54 +135,50 @@ impl Location {
     /// there is no entry, or if it shares an endpoint with `here`.
     pub(crate) fn infer(state: &BootstrapRecord, here: &Self) -> Option<Self> {
         let me = state.node_id();
-        let founder = state
-            .knowledge
-            .foundings
-            .values()
-            .find_map(|it| it.founder(me));
-        let lists = state
-            .knowledge
-            .reports
-            .values()
-            .filter_map(|report| report.group.as_ref());
-        let newest = lists.max_by_key(|list| (list.generation.number, list.index.value))?;
-        let voter = newest.voters.iter().find(|voter| voter.id == Some(me))?;
-        let (name, endpoints) = (
-            voter
-                .name
-                .as_ref()
-                .map_or(&here.name, |name| &name.0)
-                .clone(),
-            voter.endpoints.clone(),
-        );
-        if endpoints.is_empty()
-            || endpoints
-                .iter()
-                .any(|(name, it)| here.endpoints.get(name) == Some(it))
-        {
+
+        // A later generation is newer whatever its index.
+        let reports = state.knowledge.reports.values();
+        let newest_list = reports
+            .filter_map(|report| report.group.as_ref())
+            .max_by_key(|list| (list.generation.number, list.index.value))?;
+        let voter = newest_list
+            .voters
+            .iter()
+            .find(|voter| voter.id == Some(me))?;
+
+        let endpoints = &voter.endpoints;
+        let shares_endpoint = endpoints
+            .iter()
+            .any(|(name, endpoint)| here.endpoints.get(name) == Some(endpoint));
+        if endpoints.is_empty() || shares_endpoint {
             return None;
         }
+
+        // Only a founder's gossip address is stored. An endpoint that has an IP address overrides its host.
+        let mut foundings = state.knowledge.foundings.values();
+        let founder = foundings.find_map(|founding| founding.founder(me));
         let mut addr = founder.map_or(here.addr, |founder| founder.addr);
-        if let Some(endpoint) = endpoints
+        let numeric_endpoint = endpoints
             .values()
-            .find_map(|it| it.parse::<SocketAddr>().ok())
-        {
+            .find_map(|endpoint| endpoint.parse::<SocketAddr>().ok());
+        if let Some(endpoint) = numeric_endpoint {
             addr.set_ip(endpoint.ip());
         }
-        // A pod's name is POD.SERVICE.NAMESPACE.svc.
-        let namespace = endpoints
-            .values()
-            .find_map(|it| Some(it.split_once(".svc")?.0.split('.').nth(2)?.to_owned()));
+
+        let name = voter.name.as_ref().map_or(&here.name, |name| &name.0);
         Some(Self {
             directory: None,
-            name,
+            name: name.clone(),
             addr,
-            endpoints,
-            namespace,
+            endpoints: endpoints.clone(),
+            namespace: endpoints
+                .values()
+                .find_map(|endpoint| pod_namespace(endpoint)),
             ..here.clone()
         })
     }
 
+    /// Returns true if the namespaces or the StatefulSets are known to differ.
     pub(crate) fn is_other_workload(&self, other: &Self) -> bool {
         let differ = |a: &Option<String>, b: &Option<String>| a.is_some() && b.is_some() && a != b;
         differ(&self.namespace, &other.namespace) || differ(&self.statefulset, &other.statefulset)
@@ -188,6 +191,12 @@ impl Location {
             && self.name == other.name
             && !self.is_other_workload(other)
     }
+}
+
+/// Returns the namespace in an endpoint that has a pod's DNS name, which is POD.SERVICE.NAMESPACE.svc.
+fn pod_namespace(endpoint: &str) -> Option<String> {
+    let (name, _) = endpoint.split_once(".svc")?;
+    name.split('.').nth(2).map(str::to_owned)
 }
 
 impl fmt::Display for Location {

@@ -20,7 +20,7 @@ pub(crate) fn load(state_dir: &Path) -> History {
         .read::<Stored>(state_dir)
         .ok()
         .flatten()
-        .map(|it| it.history)
+        .map(|stored| stored.history)
         .unwrap_or_default()
 }
 

@@ -18,7 +18,7 @@ pub(crate) fn load(state_dir: &Path) -> Outlived {
         .read::<Stored>(state_dir)
         .ok()
         .flatten()
-        .map(|it| it.voters)
+        .map(|stored| stored.voters)
         .unwrap_or_default()
 }
 

@@ -20,7 +20,7 @@ pub(crate) fn load(state_dir: &Path, cached: &[SocketAddr]) -> BTreeMap<SocketAd
         .read::<Stored>(state_dir)
         .ok()
         .flatten()
-        .map(|it| it.peers)
+        .map(|stored| stored.peers)
         .unwrap_or_default();
     cached
         .iter()

@@ -25,13 +25,21 @@ pub(crate) fn exists(config: &Config) -> bool {
 /// Returns true if a recorded removal keeps the server out of the cluster. Raising `--voters` afterwards asks for more
 /// servers, and so ends that.
 pub(crate) fn is_in_effect(config: &Config) -> bool {
-    match REMOVED.read_with(&config.state_dir, |bytes| {
+    let record = REMOVED.read_with(&config.state_dir, |bytes| {
         Ok(serde_json::from_slice::<Option<usize>>(bytes)?)
-    }) {
-        Ok(None) => false,
-        Ok(Some(Some(before))) => config.voters.map(VoterCount::get) <= Some(before),
-        Ok(Some(None)) | Err(_) => true,
-    }
+    });
+    let voters_at_removal = match record {
+        Ok(Some(voters)) => voters,
+        Ok(None) => return false,
+        // A file that cannot be read still records a removal.
+        Err(_) => return true,
+    };
+
+    let is_voters_raised = match (voters_at_removal, config.voters) {
+        (Some(before), Some(now)) => now.get() > before,
+        (None, _) | (_, None) => false,
+    };
+    !is_voters_raised
 }
 
 /// Deletes the record, once the server is a member again or its removal turns out to have been automatic.

@@ -20,7 +20,7 @@ pub(crate) fn load(state_dir: &Path) -> RunningSettings {
         .read::<Stored>(state_dir)
         .ok()
         .flatten()
-        .map(|it| it.settings)
+        .map(|stored| stored.settings)
         .unwrap_or_default()
 }
 

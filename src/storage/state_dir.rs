@@ -47,29 +47,14 @@ impl StateDir {
     /// # Errors
     /// Fails if the directory cannot be set up, or another agent holds the lock.
     pub fn open(path: &Path) -> Result<Self, StateError> {
-        let failed = |action| {
-            move |error| StateError::Io {
-                path: path.to_owned(),
-                action,
-                error,
-            }
-        };
         DirBuilder::new()
             .recursive(true)
             .mode(DIR_MODE)
             .create(path)
-            .map_err(failed("make the directory"))?;
+            .map_err(|error| io_error(path, "make the directory", error))?;
         permissions::restrict_permissions(path)?;
-        let mut lock = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .mode(MODE)
-            .open(path.join("lock"))
-            // An existing lock works on a disk that cannot be written.
-            .or_else(|error| File::open(path.join("lock")).map_err(|_| error))
-            .map_err(failed("open its lock"))?;
+
+        let mut lock = open_lock(path).map_err(|error| io_error(path, "open its lock", error))?;
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
@@ -81,8 +66,10 @@ impl StateDir {
                     pid: holder.trim().parse().ok(),
                 });
             }
-            Err(TryLockError::Error(error)) => return Err(failed("lock it")(error)),
+            Err(TryLockError::Error(error)) => return Err(io_error(path, "lock it", error)),
         }
+
+        // Leave this process's id for the error message of a second agent.
         lock.set_len(0)
             .and_then(|()| writeln!(lock, "{}", std::process::id()))
             .ok();
@@ -98,65 +85,53 @@ impl StateDir {
     /// # Errors
     /// Fails if the directory could not be created or written, or if the node's state file in it is unusable.
     pub fn look(path: &Path) -> Result<bool, StateError> {
-        let failed = |action| {
-            move |error| StateError::Io {
-                path: path.to_owned(),
-                action,
-                error,
-            }
-        };
-        let writable =
-            |path: &Path| access(path, Access::WRITE_OK | Access::EXEC_OK).map_err(io::Error::from);
         if !path.exists() {
-            let above = path
-                .ancestors()
-                .skip(1)
-                .find(|above| above.exists())
-                .unwrap_or(Path::new("."));
-            return writable(above)
-                .map(|()| true)
-                .map_err(failed("make the directory"));
+            let existing_parent = path.ancestors().skip(1).find(|parent| parent.exists());
+            check_writable(existing_parent.unwrap_or(Path::new(".")))
+                .map_err(|error| io_error(path, "make the directory", error))?;
+            return Ok(true);
         }
-        writable(path).map_err(failed("write to it"))?;
+        check_writable(path).map_err(|error| io_error(path, "write to it", error))?;
+
         let lock = match File::open(path.join("lock")) {
             // No agent has ever locked this directory.
             Err(error) if error.kind() == io::ErrorKind::NotFound => File::open(path),
             opened => opened,
         };
-        let lock = lock.map_err(failed("open its lock"))?;
+        let lock = lock.map_err(|error| io_error(path, "open its lock", error))?;
         if matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)) {
             return Ok(false);
         }
+
+        // A record that the agent would migrate is usable, although `node` may reject it.
         let dir = Self {
             path: path.to_owned(),
             _lock: lock,
         };
-        if dir.legacy_record().is_some() {
-            Ok(true)
-        } else {
-            dir.node().map(|_| true)
+        if dir.legacy_record().is_none() {
+            dir.node()?;
         }
+        Ok(true)
     }
 
     /// Reads the node's state without the lock, which a running agent may hold.
     pub(crate) fn peek(path: &Path) -> Option<NodeRecord> {
-        Self {
-            path: path.to_owned(),
-            _lock: File::open(path).ok()?,
-        }
-        .node()
-        .ok()?
+        Self::open_unlocked(path)?.node().ok().flatten()
     }
 
     /// Checks without the lock that the node's state, if there is any, can be read.
     pub(crate) fn check_record(path: &Path) -> Result<(), StateError> {
-        File::open(path).map_or(Ok(()), |dir| {
-            Self {
-                path: path.to_owned(),
-                _lock: dir,
-            }
-            .node()
-            .map(drop)
+        if let Some(dir) = Self::open_unlocked(path) {
+            dir.node()?;
+        }
+        Ok(())
+    }
+
+    /// Opens an existing directory for reading, without taking its lock.
+    fn open_unlocked(path: &Path) -> Option<Self> {
+        Some(Self {
+            path: path.to_owned(),
+            _lock: File::open(path).ok()?,
         })
     }
 
@@ -227,49 +202,75 @@ impl StateDir {
     /// Saves the state directory's current machine id and inode in it, so that a later start can detect that it was
     /// copied. A failure is only logged, because nothing else depends on this.
     pub(crate) fn record_location(&self, DirLocations { recorded, current }: DirLocations) {
-        let kept = match current {
+        let result = match current {
             Ok(current) if recorded.as_ref() == Some(&current) => Ok(()),
             // No sync is needed: a torn file is simply ignored.
             Ok(current) => fs::write(HOME.path(&self.path), encode_record(&current)),
             Err(error) => Err(error),
         };
-        if let Err(error) = kept {
+        if let Err(error) = result {
             tracing::warn!(
                 %error,
-                "cannot record the state directory's location; a copy of it will not be recognised at startup"
+                "cannot record the state directory's location; a copy of it will not be \
+             recognised at startup"
             );
         }
     }
 
+    /// Reads and decodes a record file. Returns `None` if it is missing, or is damaged and may be ignored.
     fn load<T: DeserializeOwned>(
         &self,
         file: StateFile,
     ) -> Result<Option<DecodedRecordFile<T>>, StateError> {
-        let path = file.path(&self.path);
-        file.read_with(&self.path, |bytes| {
+        let decoded = file.read_with(&self.path, |bytes| {
             decode_record(bytes).map_err(io::Error::other)
-        })
-        .map_err(|error| match error.raw_os_error() {
-            Some(_) => StateError::Io {
-                path,
-                action: "read it",
-                error,
-            },
-            None => StateError::Damaged {
-                path,
-                problem: error.to_string(),
-            },
+        });
+
+        decoded.map_err(|error| {
+            // An error that does not come from the operating system comes from decoding.
+            let path = file.path(&self.path);
+            if error.raw_os_error().is_some() {
+                io_error(&path, "read it", error)
+            } else {
+                StateError::Damaged {
+                    path,
+                    problem: error.to_string(),
+                }
+            }
         })
     }
 
     fn store<T: Serialize>(&self, file: StateFile, record: &T) -> Result<(), StateError> {
-        let failed = |error| StateError::Io {
-            path: file.path(&self.path),
-            action: "write it",
-            error,
-        };
         file.replace(&self.path, &encode_record(record))
-            .map_err(failed)
+            .map_err(|error| io_error(&file.path(&self.path), "write it", error))
+    }
+}
+
+/// Opens the lock file in `dir`, and creates it if it is missing.
+fn open_lock(dir: &Path) -> io::Result<File> {
+    let path = dir.join("lock");
+    let writable = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(MODE)
+        .open(&path);
+
+    // An existing lock works on a disk that cannot be written.
+    writable.or_else(|write_error| File::open(&path).map_err(|_| write_error))
+}
+
+/// Checks that this process may create files in `dir`.
+fn check_writable(dir: &Path) -> io::Result<()> {
+    access(dir, Access::WRITE_OK | Access::EXEC_OK).map_err(io::Error::from)
+}
+
+fn io_error(path: &Path, action: &'static str, error: io::Error) -> StateError {
+    StateError::Io {
+        path: path.to_owned(),
+        action,
+        error,
     }
 }
 

@@ -13,15 +13,17 @@ pub(crate) fn write(state_dir: &Path, record: &VolumeRecord) -> io::Result<()> {
 /// Reads the record. Do so for each check, so that deleting it takes effect at once. A failing disk or a damaged file counts as
 /// no record if the server `is_safe_without` one. An unknown version does not.
 pub(crate) fn read(state_dir: &Path, is_safe_without: bool) -> io::Result<VolumeRecord> {
-    match VOLUMES.read(state_dir) {
-        Err(error)
-            if is_safe_without && error.kind() != io::ErrorKind::Other
-                || !VOLUMES.path(state_dir).exists() =>
-        {
-            Ok(VolumeRecord::default())
-        }
-        result => result.map(Option::unwrap_or_default),
+    let error = match VOLUMES.read::<VolumeRecord>(state_dir) {
+        Ok(record) => return Ok(record.unwrap_or_default()),
+        Err(error) => error,
+    };
+
+    let has_unknown_version = error.kind() == io::ErrorKind::Other;
+    let may_ignore = is_safe_without && !has_unknown_version;
+    if may_ignore || !VOLUMES.path(state_dir).exists() {
+        return Ok(VolumeRecord::default());
     }
+    Err(error)
 }
 
 #[cfg(test)]

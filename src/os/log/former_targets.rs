@@ -272,21 +272,26 @@ const MOVED: &[(&str, &str)] = &[
 /// `levels` plus an entry for the current path of each renamed module that the filter matches. The longest matching
 /// prefix determines the level.
 pub(super) fn translate(levels: &Targets) -> Targets {
-    let moved = MOVED.iter().filter_map(|(_, current)| {
-        let paths = || {
-            MOVED
-                .iter()
-                .filter(|(_, to)| to == current)
-                .map(|(former, _)| former)
-                .chain([current])
-        };
-        let matching = levels
+    let mut translated = levels.clone();
+    for (_, current) in MOVED {
+        let most_specific = levels
             .iter()
-            .filter(|(prefix, _)| paths().any(|path| path.starts_with(prefix)));
-        let (_, level) = matching.max_by_key(|(prefix, _)| prefix.len())?;
-        Some((*current, level))
-    });
-    levels.clone().with_targets(moved)
+            .filter(|(prefix, _)| matches_any_path(prefix, current))
+            .max_by_key(|(prefix, _)| prefix.len());
+
+        if let Some((_, level)) = most_specific {
+            translated = translated.with_target(*current, level);
+        }
+    }
+    translated
+}
+
+/// Returns true if `prefix` matches the module's `current` path, or any of its former ones.
+fn matches_any_path(prefix: &str, current: &str) -> bool {
+    let matches_former = MOVED
+        .iter()
+        .any(|(former, moved_to)| *moved_to == current && former.starts_with(prefix));
+    matches_former || current.starts_with(prefix)
 }
 
 #[cfg(test)]

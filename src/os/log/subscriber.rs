@@ -55,6 +55,7 @@ impl LogDestination {
         };
         let device =
             rustix::fs::fstat(io::stderr()).map(|file| format!("{}:{}", file.st_dev, file.st_ino));
+
         Self::from_environment(
             io::stderr().is_terminal(),
             &device.unwrap_or_default(),
@@ -94,12 +95,14 @@ pub fn begin(is_json: bool, levels: &Targets) -> io::Result<(Log, Levels)> {
         destination == LogDestination::ColourTerminal,
         destination == LogDestination::Journal,
     )?;
+
     let lines = tracing_subscriber::fmt()
         .with_max_level(LevelFilter::TRACE)
         .with_writer(log.clone())
         // Internal errors would be printed by a macro that panics if standard error is closed.
         .log_internal_errors(false)
         .with_ansi(destination == LogDestination::ColourTerminal);
+
     let levels = match (is_json, destination) {
         (true, _) => install_with_filter(lines.json().flatten_event(true).finish(), levels),
         (false, LogDestination::Journal) => {
@@ -112,25 +115,28 @@ pub fn begin(is_json: bool, levels: &Targets) -> io::Result<(Log, Levels)> {
     Ok((log, levels))
 }
 
+/// Makes `lines` the global subscriber, behind a level filter that the returned handle can replace.
 fn install_with_filter<S>(lines: S, levels: &Targets) -> Levels
 where
     S: Subscriber + for<'a> LookupSpan<'a> + Send + Sync,
 {
     // At debug and trace level, the AWS SDK logs requests with session tokens and key ids. Always suppress those.
     let hide_aws_secrets =
-        filter_fn(|what| !what.target().starts_with("aws_") || *what.level() <= Level::INFO);
+        filter_fn(|event| !event.target().starts_with("aws_") || *event.level() <= Level::INFO);
     let (level_filter, handle) = reload::Layer::new(former_targets::translate(levels));
     // These clients log every retry or credential lookup. The agent reports a failure once, with its fix.
-    let hide_clients = filter_fn(|what| {
+    let hide_clients = filter_fn(|event| {
         !["kube_", "object_store", "aws_config::profile::credentials"]
             .iter()
-            .any(|name| what.target().starts_with(name))
+            .any(|name| event.target().starts_with(name))
     });
+
     lines
         .with(hide_aws_secrets)
         .with(hide_clients)
         .with(level_filter)
         .init();
+
     // A reload fails only if the subscriber was dropped, and it lives as long as the process.
     Levels(Arc::new(move |levels| {
         drop(handle.reload(former_targets::translate(&levels)))

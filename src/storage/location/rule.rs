@@ -1,4 +1,4 @@
-//! Decides whether state that has woken up in another place was moved or copied.
+//! Decides whether state that is started in another place was moved or copied.
 
 use std::time::Duration;
 
@@ -66,40 +66,52 @@ pub(crate) enum Verdict {
 
 /// Adds `evidence` to the earlier findings. A finding is withdrawn only by evidence against it, never by silence.
 pub(crate) fn judge(earlier: Findings, evidence: Evidence) -> (Findings, Verdict) {
-    let Evidence {
-        occupant,
-        cluster,
-        has_run_since,
-        listed_alive_for,
-        is_other_workload,
-    } = evidence;
-    let findings = Findings {
-        saw_original: earlier.saw_original
-            || occupant == Occupant::Original
-            || has_run_since
-            || listed_alive_for.is_some_and(|time| time >= DETECTION_LIMIT),
-        address_in_use: occupant == Occupant::Unidentified
-            || earlier.address_in_use && occupant != Occupant::Other,
-        cluster_elsewhere: cluster == ClusterSighting::OutsideSeeds
-            || earlier.cluster_elsewhere && cluster != ClusterSighting::AtSeeds,
-    };
-    let obstacles = [
-        (findings.saw_original, Verdict::Copied),
+    let findings = update_findings(earlier, evidence);
+
+    let verdict = if findings.saw_original {
+        Verdict::Copied
+    } else if evidence.is_other_workload {
         // The data names its peers by the original's Service, which can come back at any time.
-        (is_other_workload, Verdict::OtherWorkload),
-        (findings.address_in_use, Verdict::AddressInUse),
-        (findings.cluster_elsewhere, Verdict::ClusterElsewhere),
-        (listed_alive_for.is_some(), Verdict::ListedAlive),
-        (
-            cluster == ClusterSighting::SeedsUnknown,
-            Verdict::SeedsUnknown,
-        ),
-    ];
-    (
-        findings,
-        obstacles
-            .into_iter()
-            .find(|(applies, _)| *applies)
-            .map_or(Verdict::Moved, |(_, it)| it),
-    )
+        Verdict::OtherWorkload
+    } else if findings.address_in_use {
+        Verdict::AddressInUse
+    } else if findings.cluster_elsewhere {
+        Verdict::ClusterElsewhere
+    } else if evidence.listed_alive_for.is_some() {
+        Verdict::ListedAlive
+    } else if evidence.cluster == ClusterSighting::SeedsUnknown {
+        Verdict::SeedsUnknown
+    } else {
+        Verdict::Moved
+    };
+    (findings, verdict)
+}
+
+/// Sets each finding that `evidence` proves, clears each that it disproves, and keeps the others.
+fn update_findings(earlier: Findings, evidence: Evidence) -> Findings {
+    // Nothing disproves that the original has run since the copy was made.
+    let is_listed_too_long = evidence
+        .listed_alive_for
+        .is_some_and(|time| time >= DETECTION_LIMIT);
+    let saw_original = earlier.saw_original
+        || evidence.occupant == Occupant::Original
+        || evidence.has_run_since
+        || is_listed_too_long;
+
+    let address_in_use = match evidence.occupant {
+        Occupant::Unidentified => true,
+        Occupant::Other => false,
+        Occupant::Original | Occupant::Nobody => earlier.address_in_use,
+    };
+    let cluster_elsewhere = match evidence.cluster {
+        ClusterSighting::OutsideSeeds => true,
+        ClusterSighting::AtSeeds => false,
+        ClusterSighting::Nowhere | ClusterSighting::SeedsUnknown => earlier.cluster_elsewhere,
+    };
+
+    Findings {
+        saw_original,
+        address_in_use,
+        cluster_elsewhere,
+    }
 }

@@ -51,6 +51,9 @@ impl DirLocations {
 
     /// Returns true if the directory is known to be a copy, or to come from another machine.
     pub(crate) fn has_moved(&self) -> bool {
-        matches!((&self.recorded, &self.current), (Some(recorded), Ok(current)) if recorded != current)
+        match (&self.recorded, &self.current) {
+            (Some(recorded), Ok(current)) => recorded != current,
+            (None, _) | (_, Err(_)) => false,
+        }
     }
 }

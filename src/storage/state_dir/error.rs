@@ -20,7 +20,8 @@ pub enum StateError {
     },
     /// Another agent holds the directory's lock.
     #[error(
-        "--state-dir {} is in use by another agent{}; stop that one, or give this one a directory of its own",
+        "--state-dir {} is in use by another agent{}; \
+             stop that one, or give this one a directory of its own",
         .path.display(),
         .pid.map(|pid| format!(" (process {pid})")).unwrap_or_default()
     )]
@@ -33,7 +34,8 @@ pub enum StateError {
     /// Other users can access the directory, and the agent cannot restrict its mode because it contains unrelated
     /// files.
     #[error(
-        "--state-dir {} is open to others (mode {mode:04o}) and contains the unrelated entry {other:?}: give the agent a directory of its own, or chmod 700 this one",
+        "--state-dir {} is open to others (mode {mode:04o}) and contains the unrelated entry \
+             {other:?}: give the agent a directory of its own, or chmod 700 this one",
         .path.display()
     )]
     Open {
@@ -46,10 +48,10 @@ pub enum StateError {
     },
     /// The node's state file is in a legacy format without node keys, and holds a bootstrap vote or a cluster.
     #[error(
-        "{} was written by an earlier version, in which nodes had no keys, and shows that this node has taken part in \
-         a bootstrap or knows a cluster: run \
-         `chronik-agent bootstrap reset`, and if the servers hold data, run `chronik-agent bootstrap adopt` once \
-         every node has been reset",
+        "{} was written by an earlier version, in which nodes had no keys, and shows that this \
+         node has taken part in a bootstrap or knows a cluster: \
+         run `chronik-agent bootstrap reset`, and if the servers hold data, \
+         run `chronik-agent bootstrap adopt` once every node has been reset",
         .path.display()
     )]
     Former {
@@ -58,8 +60,9 @@ pub enum StateError {
     },
     /// The file is corrupt, or is not one of the agent's state files.
     #[error(
-        "{} is unreadable ({problem}); restoring an older copy would undo bootstrap votes: run `chronik-agent \
-         bootstrap reset`, or move the whole directory aside, to start as a new node",
+        "{} is unreadable ({problem}); restoring an older copy would undo bootstrap votes: \
+         run `chronik-agent bootstrap reset`, or move the whole directory aside, \
+         to start as a new node",
         .path.display()
     )]
     Damaged {
@@ -86,38 +89,36 @@ impl StateError {
 
 /// Returns a suggested fix for an I/O error.
 fn remedy(error: &io::Error) -> &'static str {
-    let is = |errnos: &[Errno]| {
-        errnos
-            .iter()
-            .any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
-    };
+    let kind = error.kind();
     if matches!(
-        error.kind(),
+        kind,
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
     ) {
-        "free some disk space"
-    } else if error.kind() == io::ErrorKind::ReadOnlyFilesystem {
-        "find out why the file system is mounted read-only, and mount it for writing"
-    } else if is(&[Errno::IO]) {
-        "check the disk"
-    } else if is(&[Errno::MFILE, Errno::NFILE]) {
-        "raise the limit of open files (ulimit -n, LimitNOFILE=)"
-    } else if is(&[Errno::NOLCK, Errno::NOSYS, Errno::OPNOTSUPP]) {
-        "that file system does not support locks, like NFS without its lock service: put the directory on a local \
-         disk, or mount it with locks"
-    } else if is(&[Errno::INVAL]) {
-        "that file system does not support durable writes, like some shared folders, CIFS and 9p: put the directory \
-         on a local disk"
-    } else if is(&[
-        Errno::STALE,
-        Errno::TIMEDOUT,
-        Errno::NOTCONN,
-        Errno::HOSTDOWN,
-    ]) {
-        "check the network file server that holds the directory"
-    } else if is(&[Errno::NOTDIR, Errno::LOOP, Errno::NAMETOOLONG]) {
-        "part of the path is not a valid directory: specify another path"
-    } else {
-        "give the agent's user a directory it may write to"
+        return "free some disk space";
+    }
+    if kind == io::ErrorKind::ReadOnlyFilesystem {
+        return "find out why the file system is mounted read-only, and mount it for writing";
+    }
+
+    match Errno::from_io_error(error) {
+        Some(Errno::IO) => "check the disk",
+        Some(Errno::MFILE | Errno::NFILE) => {
+            "raise the limit of open files (ulimit -n, LimitNOFILE=)"
+        }
+        Some(Errno::NOLCK | Errno::NOSYS | Errno::OPNOTSUPP) => {
+            "that file system does not support locks, like NFS without its lock service: \
+             put the directory on a local disk, or mount it with locks"
+        }
+        Some(Errno::INVAL) => {
+            "that file system does not support durable writes, like some shared folders, CIFS \
+             and 9p: put the directory on a local disk"
+        }
+        Some(Errno::STALE | Errno::TIMEDOUT | Errno::NOTCONN | Errno::HOSTDOWN) => {
+            "check the network file server that holds the directory"
+        }
+        Some(Errno::NOTDIR | Errno::LOOP | Errno::NAMETOOLONG) => {
+            "part of the path is not a valid directory: specify another path"
+        }
+        Some(_) | None => "give the agent's user a directory it may write to",
     }
 }

@@ -34,24 +34,32 @@ pub(super) enum DecodedRecordFile<T> {
     Legacy(Vec<u8>),
 }
 
+/// Verifies a record file's header and checksum, and parses its JSON unless it is in a legacy format.
 pub(super) fn decode_record<T: DeserializeOwned>(
     file: &[u8],
 ) -> Result<DecodedRecordFile<T>, String> {
-    let former = LEGACY_FORMATS
+    let after_legacy_prefix = LEGACY_FORMATS
         .iter()
         .find_map(|format| file.strip_prefix(format.as_bytes()));
-    let text = former.or_else(|| file.strip_prefix(FORMAT.as_bytes()));
-    let text = text.ok_or("it is not a chronik-agent state file")?;
-    let end = text
+    let is_legacy = after_legacy_prefix.is_some();
+    let rest = after_legacy_prefix
+        .or_else(|| file.strip_prefix(FORMAT.as_bytes()))
+        .ok_or("it is not a chronik-agent state file")?;
+
+    // The rest of the header line is the checksum of the JSON that follows.
+    let header_end = rest
         .iter()
         .position(|byte| *byte == b'\n')
         .ok_or("it is truncated")?;
-    let (sum, json) = (&text[..end], &text[end + 1..]);
-    let json = json.strip_suffix(b"\n").ok_or("it is truncated")?;
-    if sum != checksum(json).as_bytes() {
+    let stored_checksum = &rest[..header_end];
+    let json = rest[header_end + 1..]
+        .strip_suffix(b"\n")
+        .ok_or("it is truncated")?;
+    if stored_checksum != checksum(json).as_bytes() {
         return Err("its checksum does not match".to_owned());
     }
-    if former.is_some() {
+
+    if is_legacy {
         return Ok(DecodedRecordFile::Legacy(json.to_owned()));
     }
     serde_json::from_slice(json)

@@ -11,10 +11,12 @@ pub(super) fn is_empty_record(json: &[u8]) -> bool {
     let Some(Value::Object(founding)) = record.get("founding") else {
         return false;
     };
-    let is_named = |name: &str| ["node_id", "cluster_name"].contains(&name);
+
+    // Even a node that has done nothing has these fields.
+    let is_identity = |name: &str| ["node_id", "cluster_name"].contains(&name);
     founding
         .iter()
-        .all(|(name, value)| is_named(name) || is_empty_value(value))
+        .all(|(name, value)| is_identity(name) || is_empty_value(value))
 }
 
 fn is_empty_value(value: &Value) -> bool {

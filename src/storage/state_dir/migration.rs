@@ -32,6 +32,7 @@ impl StateDir {
         let Some((record, bytes)) = self.legacy_record() else {
             return Ok(());
         };
+
         let backup = self.path.join(BACKUP);
         if let Err(error) = atomic_file::replace(&backup, &bytes, MODE) {
             return Err(StateError::Io {
@@ -40,6 +41,7 @@ impl StateDir {
                 error,
             });
         }
+
         let former_id = record.node_id();
         let record = convert(record);
         self.keep_node(&record)?;

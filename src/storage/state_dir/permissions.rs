@@ -25,46 +25,61 @@ pub(super) fn restrict_permissions(dir: &Path) -> Result<(), StateError> {
         action: "read its permissions",
         error,
     };
-    let found = fs::metadata(dir).map_err(failed)?;
-    let mode = found.permissions().mode() & 0o777;
-    if found.uid() != rustix::process::geteuid().as_raw() {
-        // The kubelet gives a volume to the pod's `fsGroup` and sets this bit. No other pod can reach the volume.
-        let is_pod_volume = found.mode() & SETGID != 0 && crate::os::kubernetes::is_in_pod();
-        if mode & 0o022 != 0 && !is_pod_volume {
-            tracing::warn!(
-                path = %dir.display(), owner = found.uid(), mode = format_args!("{mode:04o}"),
-                "the state directory belongs to another user, and other users can modify its contents"
-            );
-        }
+
+    let metadata = fs::metadata(dir).map_err(failed)?;
+    if metadata.uid() != rustix::process::geteuid().as_raw() {
+        warn_if_writable_by_others(dir, &metadata);
         return Ok(());
     }
-    let open = mode & !DIR_MODE & 0o777 != 0;
+
+    let mode = permission_bits(&metadata);
+    let is_open_to_others = mode & !DIR_MODE != 0;
     for entry in fs::read_dir(dir).map_err(failed)? {
         let entry = entry.map_err(failed)?;
-        if !is_expected_entry(&entry.file_name()) {
-            if open {
-                let other = entry.file_name().to_string_lossy().into_owned();
-                return Err(StateError::Open {
-                    path: dir.to_owned(),
-                    mode,
-                    other,
-                });
+
+        if is_expected_entry(&entry.file_name()) {
+            let file = fs::symlink_metadata(entry.path()).map_err(failed)?;
+            let has_extra_permissions = permission_bits(&file) & !files::MODE != 0;
+            if file.is_file() && has_extra_permissions {
+                set_mode(&entry.path(), files::MODE)?;
             }
-            continue;
-        }
-        let file = fs::symlink_metadata(entry.path()).map_err(failed)?;
-        if file.is_file() && file.permissions().mode() & !files::MODE & 0o777 != 0 {
-            set_mode(&entry.path(), files::MODE)?;
+        } else if is_open_to_others {
+            return Err(StateError::Open {
+                path: dir.to_owned(),
+                mode,
+                other: entry.file_name().to_string_lossy().into_owned(),
+            });
         }
     }
-    if open {
+
+    if is_open_to_others {
         tracing::warn!(
             path = %dir.display(), was = format_args!("{mode:04o}"),
-            "the state directory was accessible to other users; its permissions have been restricted"
+            "the state directory was accessible to other users; \
+             its permissions have been restricted"
         );
         set_mode(dir, DIR_MODE)?;
     }
     Ok(())
+}
+
+/// Warns if a state directory that belongs to another user is writable by its group or by everyone.
+fn warn_if_writable_by_others(dir: &Path, metadata: &fs::Metadata) {
+    let mode = permission_bits(metadata);
+    let is_writable_by_others = mode & 0o022 != 0;
+    // The kubelet gives a volume to the pod's `fsGroup` and sets this bit. No other pod can reach the volume.
+    let is_pod_volume = metadata.mode() & SETGID != 0 && crate::os::kubernetes::is_in_pod();
+
+    if is_writable_by_others && !is_pod_volume {
+        tracing::warn!(
+            path = %dir.display(), owner = metadata.uid(), mode = format_args!("{mode:04o}"),
+            "the state directory belongs to another user, and other users can modify its contents"
+        );
+    }
+}
+
+fn permission_bits(metadata: &fs::Metadata) -> u32 {
+    metadata.permissions().mode() & 0o777
 }
 
 fn set_mode(path: &Path, mode: u32) -> Result<(), StateError> {
@@ -79,9 +94,9 @@ fn set_mode(path: &Path, mode: u32) -> Result<(), StateError> {
 
 /// Returns true for names expected in a state directory: the lock, state files, temporary files and `lost+found`.
 fn is_expected_entry(name: &OsStr) -> bool {
-    let record = matches!(
+    let is_state_file = matches!(
         Path::new(name).extension().and_then(OsStr::to_str),
         Some("json" | "new" | "chronik-agent")
     );
-    record || name == "lock" || name == "lost+found"
+    is_state_file || name == "lock" || name == "lost+found"
 }

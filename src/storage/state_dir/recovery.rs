@@ -39,22 +39,24 @@ pub(crate) fn store(
     request: Option<RecoveryRequest>,
     now: SystemTime,
 ) -> Result<(), StateError> {
-    let path = RECOVERY.path(&dir.path);
-    match request {
-        Some(request) if read(dir).is_some_and(|stored| stored.request == request) => Ok(()),
-        Some(request) => dir.store(
-            RECOVERY,
-            &StoredRecovery {
-                request,
-                requested_at: now,
-            },
-        ),
-        None => RECOVERY.remove(&dir.path).map_err(|error| StateError::Io {
-            path,
+    let Some(request) = request else {
+        return RECOVERY.remove(&dir.path).map_err(|error| StateError::Io {
+            path: RECOVERY.path(&dir.path),
             action: "write it",
             error,
-        }),
+        });
+    };
+
+    let is_stored = read(dir).is_some_and(|stored| stored.request == request);
+    if is_stored {
+        return Ok(());
     }
+
+    let stored = StoredRecovery {
+        request,
+        requested_at: now,
+    };
+    dir.store(RECOVERY, &stored)
 }
 
 fn read(dir: &StateDir) -> Option<StoredRecovery> {
