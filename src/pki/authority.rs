@@ -63,20 +63,21 @@ impl Authority {
 
     fn create(now: SystemTime, previous: Option<&Self>) -> Result<Self, String> {
         let key = x509::generate_key()?;
-        let [not_before, not_after] = [now - BACKDATING, now + CA_LIFETIME].map(unix_seconds);
         let request = Request {
             common_name: &format!("chronik-agent CA {:08x}", rand::random::<u32>()),
             usage: Usage::Ca,
             names: &[],
             validity: Validity {
-                not_before,
-                not_after,
+                not_before: unix_seconds(now - BACKDATING),
+                not_after: unix_seconds(now + CA_LIFETIME),
             },
             key: &key,
         };
         let signer = x509::sign(&request, None)?;
+
         let mut certificates = vec![signer.clone()];
         if let Some(previous) = previous {
+            // The cross-signed certificate makes the new CA acceptable to those that know only the previous one.
             certificates.push(previous.sign(&request)?);
             certificates.extend_from_slice(&previous.certificates);
         }
@@ -93,43 +94,53 @@ impl Authority {
         let mut retired = self.clone();
         retired
             .certificates
-            .retain(|it| it.public_key == self.signer.public_key);
+            .retain(|certificate| certificate.public_key == self.signer.public_key);
         retired
     }
 
     pub(crate) fn read(path: &Path) -> Result<Self, String> {
         read_private(path)
-            .and_then(|it| Self::parse(&it))
+            .and_then(|text| Self::parse(&text))
             .map_err(|error| format!("{}: {error}", path.display()))
     }
 
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let (blocks, certificates) = (pem::blocks(text)?, parse_certificates(text)?);
-        let keys = Vec::from_iter(blocks.iter().filter(|it| it.label.ends_with(PRIVATE_KEY)));
-        let [block] = keys[..] else {
+        let blocks = pem::blocks(text)?;
+        let certificates = parse_certificates(text)?;
+
+        let key_blocks: Vec<_> = blocks
+            .iter()
+            .filter(|block| block.label.ends_with(PRIVATE_KEY))
+            .collect();
+        let [key_block] = key_blocks[..] else {
             return Err(format!(
                 "it has {} private keys: put the CA's certificate and its key in one PEM file",
-                keys.len()
+                key_blocks.len()
             ));
         };
-        let key = Zeroizing::new(block.decode()?);
+        let key = Zeroizing::new(key_block.decode()?);
         let public_key = x509::public_key(&key)?;
-        let own = certificates.iter().filter(|it| it.public_key == public_key);
-        let signer = own
-            .max_by_key(|it| (it.validity.not_after, it.is_self_signed))
-            .cloned();
-        let signer = signer.ok_or("it has no certificate for its key: add the CA's certificate")?;
+
+        // The key may have several certificates. The one that expires last signs, and in a tie a self-signed one.
+        let signer = certificates
+            .iter()
+            .filter(|certificate| certificate.public_key == public_key)
+            .max_by_key(|certificate| (certificate.validity.not_after, certificate.is_self_signed))
+            .cloned()
+            .ok_or("it has no certificate for its key: add the CA's certificate")?;
         if !signer.is_ca || signer.has_name_constraints {
             return Err(format!(
-                "{:?} cannot sign for every host: use a certificate with CA:TRUE, keyCertSign and no name constraints",
+                "{:?} cannot sign for every host: use a certificate with CA:TRUE, keyCertSign and \
+                 no name constraints",
                 signer.subject
             ));
         }
+
         Ok(Self {
             certificates,
             signer,
             key,
-            key_label: block.label.to_owned(),
+            key_label: key_block.label.to_owned(),
         })
     }
 
@@ -154,20 +165,20 @@ impl Authority {
     /// Returns a client's bundle, and whether it has the root, without which OpenSSL rejects an intermediate CA. The CAs
     /// above this one are kept from the client's `previous` bundle.
     pub(crate) fn client_bundle(&self, previous: &[Certificate]) -> (String, bool) {
-        let issuer = |last: &&Certificate| {
-            let mut all = self.certificates.iter().chain(previous);
-            all.find(|it| !last.is_self_signed && x509::is_signed_by(last, it))
-        };
-        let chain =
-            Vec::from_iter(successors(Some(&self.signer), issuer).take(MAX_INTERMEDIATES + 1));
-        let added = chain
-            .iter()
-            .copied()
-            .filter(|it| !self.certificates.contains(it));
-        (
-            self.bundle() + &encode(added),
-            chain.iter().any(|it| it.is_self_signed),
-        )
+        let mut chain = vec![&self.signer];
+        let mut last = &self.signer;
+        while !last.is_self_signed && chain.len() <= MAX_INTERMEDIATES {
+            let mut known = self.certificates.iter().chain(previous);
+            let Some(issuer) = known.find(|ca| x509::is_signed_by(last, ca)) else {
+                break;
+            };
+            chain.push(issuer);
+            last = issuer;
+        }
+        let has_root = last.is_self_signed;
+
+        chain.retain(|ca| !self.certificates.contains(ca));
+        (self.bundle() + &encode(chain), has_root)
     }
 
     /// Returns the ids of the trusted CAs, beginning with the one that signs.
@@ -185,11 +196,9 @@ impl Authority {
 
     /// Returns true if a server that has loaded the CAs `trusted` accepts this one's certificates.
     pub(crate) fn is_trusted_by(&self, trusted: &[Certificate]) -> bool {
-        find_anchor(
-            trusted,
-            &Vec::from_iter(once(&self.signer).chain(self.intermediates()).cloned()),
-        )
-        .is_some()
+        let mut chain = vec![self.signer.clone()];
+        chain.extend(self.intermediates().cloned());
+        find_anchor(trusted, &chain).is_some()
     }
 
     /// Returns true if hosts with this file and hosts with the `installed` one accept each other, and if it brings
@@ -199,19 +208,19 @@ impl Authority {
         expect(dead_code, reason = "only `setup` asks")
     )]
     pub(crate) fn can_follow(&self, installed: &Self) -> bool {
+        // A retired CA is gone from the installed file, but a certificate that it cross-signed is still there.
         let is_retired = |ca: &Certificate| {
-            installed
-                .certificates
+            let remaining = &installed.certificates;
+            let is_present = remaining
                 .iter()
-                .all(|it| it.public_key != ca.public_key)
-                && installed
-                    .certificates
-                    .iter()
-                    .any(|it| x509::is_signed_by(it, ca))
+                .any(|other| other.public_key == ca.public_key);
+            !is_present && remaining.iter().any(|other| x509::is_signed_by(other, ca))
         };
-        !self.certificates.iter().any(is_retired)
-            && self.is_trusted_by(&installed.certificates)
-            && installed.is_trusted_by(&self.certificates)
+        if self.certificates.iter().any(is_retired) {
+            return false;
+        }
+
+        self.is_trusted_by(&installed.certificates) && installed.is_trusted_by(&self.certificates)
     }
 
     /// Without a `lifetime`, the certificate lasts as long as the CA.
@@ -222,7 +231,9 @@ impl Authority {
         lifetime: Option<Duration>,
     ) -> Result<Credential, String> {
         check_client_name(name).map_err(|problem| format!("{name:?} {problem}"))?;
-        let (validity, key) = (self.validity(now, lifetime)?, x509::generate_key()?);
+
+        let validity = self.validity(now, lifetime)?;
+        let key = x509::generate_key()?;
         self.issue(&Request {
             common_name: name,
             usage: Usage::Client,
@@ -237,11 +248,17 @@ impl Authority {
         now: SystemTime,
         lifetime: Option<Duration>,
     ) -> Result<Validity, String> {
-        let own = self.signer.validity;
-        own.for_issue(unix_seconds(now), lifetime.map(|it| it.as_secs())).ok_or_else(|| {
-            let [from, to] = [own.not_before, own.not_after].map(format_time);
-            format!("the CA is valid only from {from} to {to}: correct this host's clock, or rotate the CA")
-        })
+        let ca_validity = self.signer.validity;
+        let lifetime_seconds = lifetime.map(|lifetime| lifetime.as_secs());
+        if let Some(validity) = ca_validity.for_issue(unix_seconds(now), lifetime_seconds) {
+            return Ok(validity);
+        }
+
+        let from = format_time(ca_validity.not_before);
+        let to = format_time(ca_validity.not_after);
+        Err(format!(
+            "the CA is valid only from {from} to {to}: correct this host's clock, or rotate the CA"
+        ))
     }
 
     pub(super) fn issue(&self, request: &Request<'_>) -> Result<Credential, String> {
@@ -254,23 +271,25 @@ impl Authority {
 
     fn sign(&self, request: &Request<'_>) -> Result<Certificate, String> {
         let signed = x509::sign(request, Some((&self.signer, &self.key)))?;
+
         // rcgen keeps only one attribute of each type in the issuer's name.
-        x509::is_signed_by(&signed, &self.signer).then_some(signed).ok_or_else(|| {
-            format!(
+        if !x509::is_signed_by(&signed, &self.signer) {
+            return Err(format!(
                 "cannot sign as {:?}: use a P-256, P-384 or RSA CA whose name repeats no attribute",
                 self.signer.subject
-            )
-        })
+            ));
+        }
+        Ok(signed)
     }
 
     /// Returns the certificates that lead from the key to a root, or to the CAs before a rotation.
     fn intermediates(&self) -> impl Iterator<Item = &Certificate> {
-        let all = || self.certificates.iter().filter(|it| !it.is_self_signed);
-        let first = all().find(|it| it.public_key == self.signer.public_key);
-        successors(first, move |last| {
-            all().find(|it| x509::is_signed_by(last, it))
-        })
-        .take(MAX_INTERMEDIATES)
+        let non_roots = || self.certificates.iter().filter(|ca| !ca.is_self_signed);
+        let first = non_roots().find(|ca| ca.public_key == self.signer.public_key);
+        let chain = successors(first, move |last| {
+            non_roots().find(|issuer| x509::is_signed_by(last, issuer))
+        });
+        chain.take(MAX_INTERMEDIATES)
     }
 }
 
@@ -279,16 +298,16 @@ pub(crate) fn find_anchor<'a>(
     trusted: &'a [Certificate],
     chain: &[Certificate],
 ) -> Option<&'a Certificate> {
-    let vouches = |ca: &&Certificate| {
-        chain.iter().any(|it| {
-            (&it.public_key, &it.subject) == (&ca.public_key, &ca.subject)
-                || x509::is_signed_by(it, ca)
-        })
-    };
     trusted
         .iter()
-        .filter(vouches)
-        .max_by_key(|it| it.validity.not_after)
+        .filter(|ca| chain.iter().any(|link| leads_to(link, ca)))
+        .max_by_key(|ca| ca.validity.not_after)
+}
+
+/// Returns true if `certificate` is one of `ca` itself, or is signed by it.
+fn leads_to(certificate: &Certificate, ca: &Certificate) -> bool {
+    let is_same_ca = certificate.public_key == ca.public_key && certificate.subject == ca.subject;
+    is_same_ca || x509::is_signed_by(certificate, ca)
 }
 
 /// The error is worded to follow the name.
@@ -296,11 +315,12 @@ pub(crate) fn check_client_name(name: &str) -> Result<(), String> {
     if name.eq_ignore_ascii_case(HOST_NAME) {
         return Err("is reserved for the servers: choose another name".to_owned());
     }
+
     let is_valid = name.starts_with(char::is_alphanumeric)
         && name.len() <= MAX_COMMON_NAME
         && name
             .chars()
-            .all(|it| it.is_alphanumeric() || "-_.:@".contains(it));
+            .all(|char| char.is_alphanumeric() || "-_.:@".contains(char));
     if is_valid {
         Ok(())
     } else {
@@ -314,15 +334,15 @@ pub(crate) fn check_client_name(name: &str) -> Result<(), String> {
 pub(crate) fn read_certificates(path: &Path) -> Vec<Certificate> {
     private_file::read_pem(path)
         .ok()
-        .and_then(|it| parse_certificates(&it).ok())
+        .and_then(|text| parse_certificates(&text).ok())
         .unwrap_or_default()
 }
 
 pub(super) fn parse_certificates(text: &str) -> Result<Vec<Certificate>, String> {
     pem::blocks(text)?
         .iter()
-        .filter(|it| it.label == pem::CERTIFICATE)
-        .map(|it| x509::parse(&it.decode()?))
+        .filter(|block| block.label == pem::CERTIFICATE)
+        .map(|block| x509::parse(&block.decode()?))
         .collect()
 }
 
@@ -342,6 +362,6 @@ pub(crate) fn read_private(path: &Path) -> Result<Zeroizing<String>, String> {
 pub(super) fn encode<'a>(certificates: impl IntoIterator<Item = &'a Certificate>) -> String {
     certificates
         .into_iter()
-        .map(|it| pem::encode(pem::CERTIFICATE, &it.der))
+        .map(|certificate| pem::encode(pem::CERTIFICATE, &certificate.der))
         .collect()
 }

@@ -29,18 +29,21 @@ pub(crate) struct Certificate {
 
 impl Certificate {
     pub(crate) fn has_name(&self, name: &str) -> bool {
-        self.names.iter().any(|it| it.eq_ignore_ascii_case(name))
+        self.names.iter().any(|own| own.eq_ignore_ascii_case(name))
     }
 }
 
 /// Returns the ids of the certificates' keys, without repetitions.
 pub(crate) fn key_ids<'a>(certificates: impl IntoIterator<Item = &'a Certificate>) -> Vec<String> {
     let mut seen = BTreeSet::new();
-    let keys = certificates
-        .into_iter()
-        .map(|it| &it.public_key)
-        .filter(|key| seen.insert(*key));
-    keys.map(|key| fingerprints::id(key)).collect()
+    let mut ids = Vec::new();
+    for certificate in certificates {
+        let is_new = seen.insert(&certificate.public_key);
+        if is_new {
+            ids.push(fingerprints::id(&certificate.public_key));
+        }
+    }
+    ids
 }
 
 /// The contents of a new certificate.

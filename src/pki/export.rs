@@ -34,23 +34,22 @@ impl TlsExport {
         now: SystemTime,
     ) -> Result<Self, String> {
         let [ca_file, cert_file, _] = host::files(data_dir);
-        let mut loaded = read_certificates(&ca_file);
-        let mut names = read_certificates(&cert_file)
-            .first()
-            .map(|it| it.names.clone())
-            .ok_or_else(|| {
-                format!(
-                    "{} is not a certificate: restart etcd while its agent runs",
-                    cert_file.display()
-                )
-            })?;
-        if !authority.is_trusted_by(&loaded) {
+        let loaded_cas = read_certificates(&ca_file);
+        let Some(current) = read_certificates(&cert_file).into_iter().next() else {
+            return Err(format!(
+                "{} is not a certificate: restart etcd while its agent runs",
+                cert_file.display()
+            ));
+        };
+        if !authority.is_trusted_by(&loaded_cas) {
             let path = ca_file.display();
             return Err(format!(
                 "--ca-file is not the CA that etcd trusts in {path}: give this cluster's file"
             ));
         }
-        names.extend(peer_hosts.iter().filter_map(|it| parse_name(it).ok()));
+
+        let mut names = current.names;
+        names.extend(peer_hosts.iter().filter_map(|host| parse_name(host).ok()));
         let server = authority.issue(&Request {
             common_name: HOST_NAME,
             usage: Usage::Host,
@@ -58,17 +57,25 @@ impl TlsExport {
             validity: authority.validity(now, None)?,
             key: &x509::generate_key()?,
         })?;
-        loaded.retain(|it| !authority.certificates().contains(it));
+        let root = authority.issue_client("root", now, None)?;
+
+        let mut retired_cas = loaded_cas;
+        retired_cas.retain(|ca| !authority.certificates().contains(ca));
+
+        // The CA file, with the signing certificate in place of all the trusted ones.
+        let issuer: Zeroizing<String> = authority
+            .to_pem()
+            .replace(&authority.bundle(), &encode([authority.signer()]))
+            .into();
+        let chain = encode(parse_certificates(&server.cert)?.iter().skip(1));
+
         Ok(Self {
-            root: authority.issue_client("root", now, None)?,
-            trusted: authority.bundle() + &encode(&loaded),
-            has_retired_ca: !loaded.is_empty(),
-            issuer: authority
-                .to_pem()
-                .replace(&authority.bundle(), &encode([authority.signer()]))
-                .into(),
-            chain: encode(parse_certificates(&server.cert)?.iter().skip(1)),
             server,
+            root,
+            trusted: authority.bundle() + &encode(&retired_cas),
+            has_retired_ca: !retired_cas.is_empty(),
+            issuer,
+            chain,
         })
     }
 }

@@ -96,16 +96,20 @@ impl Finding {
                 fix,
             )
         };
+
         match self {
             Self::CaUnusable(error) => failing(
                 format!("{host} cannot load --tls-ca-file {error}"),
-                "give the agent and the server's user access to the cluster's CA file, with mode 0600 or 0640",
+                "give the agent and the server's user access to the cluster's CA file, with mode \
+                 0600 or 0640",
             ),
             Self::CaUnrelated => failing(
                 format!(
-                    "{host} does not use its --tls-ca-file, because its running server has another CA"
+                    "{host} does not use its --tls-ca-file, because its running server has \
+                     another CA"
                 ),
-                "put the cluster's CA file back; if this one is the cluster's, restart this host's server",
+                "put the cluster's CA file back; if this one is the cluster's, restart this host's \
+                 server",
             ),
             Self::RenewalFailed(error) => failing(
                 format!("{host} cannot issue its certificate: {error}"),
@@ -117,7 +121,8 @@ impl Finding {
             ),
             Self::ForeignPeer(peer) => failing(
                 format!("{host} and {peer} have different CAs"),
-                "install the CA file of one working server on every host, and then restart a server that is cut off",
+                "install the CA file of one working server on every host, and then restart a \
+                 server that is cut off",
             ),
             Self::OutdatedPeer(peer) => failing(
                 format!("the certificate of {peer} is not valid by the clock of {host}"),
@@ -137,7 +142,8 @@ impl Finding {
                 Code::TlsIncomplete,
                 format!("the server of {host} still accepts connections without TLS"),
                 format!(
-                    "once all servers and clients use TLS, unset --tls-allow-plain and restart them, {MIGRATION}"
+                    "once all servers and clients use TLS, unset --tls-allow-plain and restart \
+                     them, {MIGRATION}"
                 ),
             ),
             Self::PeerUrlUnchanged => plain_peer(
@@ -164,31 +170,46 @@ impl TlsState {
         is_automatic: bool,
         now: u64,
     ) -> Self {
-        let expiring = certificates.iter().filter(|it| now >= it.expiry.warn_at).map(|it| {
-            let (what, at) = (
-                format!("the {} certificate of {host} ({})", it.role, it.subject),
-                format_time(it.expiry.at),
-            );
-            let problem = if now >= it.expiry.at {
-                Problem::new(Code::CertificateExpired, Some(host), format!("{what} expired at {at}"))
-            } else {
-                Problem::note(Code::CertificateExpiring, Some(host), format!("{what} expires at {at}"))
-            };
-            problem.with_fix(if is_automatic {
-                "see \"Expiry\" in how-to/tls.md"
-            } else {
-                "renew it before you restart a server, which could not reconnect with an expired one"
-            })
-        });
-        let mut problems = Vec::from_iter(expiring);
-        for (code, message, fix) in findings.iter().map(|it| it.explain(host)) {
-            if problems.iter().all(|it| it.message != message) {
+        let mut problems = Vec::new();
+        for certificate in &certificates {
+            if now >= certificate.expiry.warn_at {
+                problems.push(certificate.expiry_problem(host, is_automatic, now));
+            }
+        }
+
+        for finding in findings {
+            let (code, message, fix) = finding.explain(host);
+            let is_duplicate = problems.iter().any(|problem| problem.message == message);
+            if !is_duplicate {
                 problems.push(Problem::note(code, Some(host), message).with_fix(fix));
             }
         }
+
         Self {
             certificates,
             problems,
         }
+    }
+}
+
+impl Watched {
+    /// Describes a certificate that has expired, or will soon.
+    fn expiry_problem(&self, host: &str, is_automatic: bool, now: u64) -> Problem {
+        let what = format!("the {} certificate of {host} ({})", self.role, self.subject);
+        let at = format_time(self.expiry.at);
+        let problem = if now >= self.expiry.at {
+            let message = format!("{what} expired at {at}");
+            Problem::new(Code::CertificateExpired, Some(host), message)
+        } else {
+            let message = format!("{what} expires at {at}");
+            Problem::note(Code::CertificateExpiring, Some(host), message)
+        };
+
+        let fix = if is_automatic {
+            "see \"Expiry\" in how-to/tls.md"
+        } else {
+            "renew it before you restart a server, which could not reconnect with an expired one"
+        };
+        problem.with_fix(fix)
     }
 }

@@ -31,12 +31,16 @@ pub(crate) fn files(dir: &Path) -> [PathBuf; 3] {
 
 /// Returns the names under which clients and peers know a server, apart from those that the host itself has.
 pub(crate) fn server_names(cluster: &ClusterName, endpoints: &Endpoints) -> Vec<String> {
-    let zone = ["", "leader.", "*.ip."].map(|prefix| format!("{prefix}{cluster}.internal"));
-    endpoints
-        .values()
-        .filter_map(|it| Some(it.rsplit_once(':')?.0.to_owned()))
-        .chain(zone)
-        .collect()
+    let mut names = Vec::new();
+    for address in endpoints.values() {
+        if let Some((host, _)) = address.rsplit_once(':') {
+            names.push(host.to_owned());
+        }
+    }
+    for prefix in ["", "leader.", "*.ip."] {
+        names.push(format!("{prefix}{cluster}.internal"));
+    }
+    names
 }
 
 #[derive(Clone)]
@@ -83,29 +87,35 @@ impl HostCertificate {
 
     /// Returns the ids of the CAs in use, or else those in the file, which may have expired.
     pub(crate) fn authority_ids(&self) -> Option<Vec<String>> {
-        let used = self.issued.as_ref().map(|it| it.authority.ids());
-        used.or_else(|| Some(Authority::read(&self.ca_file).ok()?.ids()))
+        match &self.issued {
+            Some(issued) => Some(issued.authority.ids()),
+            None => Some(Authority::read(&self.ca_file).ok()?.ids()),
+        }
     }
 
     pub(crate) fn trusts_retired_ca(&self) -> bool {
         self.issued
             .as_ref()
-            .is_some_and(|it| self.retired_by(&it.authority).next().is_some())
+            .is_some_and(|issued| self.retired_by(&issued.authority).next().is_some())
     }
 
     fn retired_by(&self, authority: &Authority) -> impl Iterator<Item = &Certificate> {
         self.kept
             .iter()
-            .filter(|it| !authority.certificates().contains(it))
+            .filter(|ca| !authority.certificates().contains(ca))
     }
 
     /// Returns true if the files, which may be from an earlier run, are valid now.
     pub(crate) fn is_usable(&self, now: SystemTime) -> bool {
         let files = self.files();
-        files.iter().all(|it| it.exists())
-            && read_certificates(&files[1])
-                .first()
-                .is_some_and(|it| it.validity.contains(unix_seconds(now)))
+        if !files.iter().all(|file| file.exists()) {
+            return false;
+        }
+
+        let [_, cert_file, _] = &files;
+        read_certificates(cert_file)
+            .first()
+            .is_some_and(|certificate| certificate.validity.contains(unix_seconds(now)))
     }
 
     /// Renews the certificate if that is due, and returns whether it did. If the CA file is unusable, or the running
@@ -115,62 +125,56 @@ impl HostCertificate {
         is_accepted: impl Fn(&Authority) -> bool,
         now: SystemTime,
     ) -> (bool, Option<Finding>) {
-        let read = Authority::read(&self.ca_file).map_err(Finding::CaUnusable);
-        let read = read.and_then(|it| {
-            if is_accepted(&it) {
-                Ok(it)
-            } else {
-                Err(Finding::CaUnrelated)
-            }
-        });
-        match read.and_then(|it| self.renew(it, now).map_err(Finding::RenewalFailed)) {
-            Ok(is_renewed) => (is_renewed, None),
-            Err(finding) => {
-                let previous = self.issued.as_ref().map(|it| it.authority.clone());
-                (
-                    previous.is_some_and(|it| self.renew(it, now) == Ok(true)),
-                    Some(finding),
-                )
-            }
-        }
+        let finding = match self.renew_from_file(is_accepted, now) {
+            Ok(is_renewed) => return (is_renewed, None),
+            Err(finding) => finding,
+        };
+
+        let Some(issued) = &self.issued else {
+            return (false, Some(finding));
+        };
+        let previous_authority = issued.authority.clone();
+        let is_renewed = self.renew(previous_authority, now).unwrap_or(false);
+        (is_renewed, Some(finding))
     }
 
+    /// Like [`Self::renew`], with the CA that is now in the file.
+    fn renew_from_file(
+        &mut self,
+        is_accepted: impl Fn(&Authority) -> bool,
+        now: SystemTime,
+    ) -> Result<bool, Finding> {
+        let authority = Authority::read(&self.ca_file).map_err(Finding::CaUnusable)?;
+        if !is_accepted(&authority) {
+            return Err(Finding::CaUnrelated);
+        }
+        self.renew(authority, now).map_err(Finding::RenewalFailed)
+    }
+
+    /// Issues and writes a certificate unless the current one is up to date. Returns true if it did.
     fn renew(&mut self, authority: Authority, now: SystemTime) -> Result<bool, String> {
         let names = self.current_names();
-        let is_current = |it: &Issued| {
-            let is_due = |lifetime: Duration| {
-                it.validity.is_renewal_due(
-                    authority.signer().validity,
-                    unix_seconds(now),
-                    lifetime.as_secs(),
-                )
-            };
-            it.authority == authority
-                && names.is_subset(&it.names)
-                && !self.lifetime.is_some_and(is_due)
-        };
-        if self.issued.as_ref().is_some_and(is_current) && self.is_usable(now) {
+        if self.is_up_to_date(&authority, &names, now) && self.is_usable(now) {
             return Ok(false);
         }
-        let key = self
-            .issued
-            .as_ref()
-            .map_or_else(x509::generate_key, |it| Ok(it.key.clone()))?;
-        let (validity, listed) = (
-            authority.validity(now, self.lifetime)?,
-            Vec::from_iter(names.clone()),
-        );
-        let request = Request {
+
+        let key = match &self.issued {
+            Some(issued) => issued.key.clone(),
+            None => x509::generate_key()?,
+        };
+        let validity = authority.validity(now, self.lifetime)?;
+        let credential = authority.issue(&Request {
             common_name: HOST_NAME,
             usage: Usage::Host,
-            names: &listed,
+            names: &Vec::from_iter(names.clone()),
             validity,
             key: &key,
-        };
-        let credential = authority.issue(&request)?;
+        })?;
+
         let bundle = authority.bundle() + &encode(self.retired_by(&authority));
         self.write([&bundle, &credential.cert, &credential.key])
             .map_err(|error| format!("cannot write to {}: {error}", self.dir.display()))?;
+
         self.issued = Some(Issued {
             authority,
             names,
@@ -180,36 +184,63 @@ impl HostCertificate {
         Ok(true)
     }
 
+    /// Returns true if the last certificate is from `authority`, covers `names` and is not due for renewal.
+    fn is_up_to_date(
+        &self,
+        authority: &Authority,
+        names: &BTreeSet<String>,
+        now: SystemTime,
+    ) -> bool {
+        let Some(issued) = &self.issued else {
+            return false;
+        };
+        if issued.authority != *authority || !names.is_subset(&issued.names) {
+            return false;
+        }
+
+        let is_due = self.lifetime.is_some_and(|lifetime| {
+            let ca_validity = authority.signer().validity;
+            issued
+                .validity
+                .is_renewal_due(ca_validity, unix_seconds(now), lifetime.as_secs())
+        });
+        !is_due
+    }
+
     /// Includes every interface, because etcd compares a peer's certificate with the connection's source address.
     fn current_names(&self) -> BTreeSet<String> {
-        let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
-        let addresses = interfaces
+        let mut names = self.names.clone();
+        for interface in if_addrs::get_if_addrs().unwrap_or_default() {
+            if !interface.is_link_local() {
+                names.push(interface.ip().to_string());
+            }
+        }
+
+        let system = rustix::system::uname();
+        names.push(system.nodename().to_string_lossy().into_owned());
+        names.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
+
+        names
             .iter()
-            .filter(|it| !it.is_link_local())
-            .map(|it| it.ip().to_string());
-        let host = rustix::system::uname()
-            .nodename()
-            .to_string_lossy()
-            .into_owned();
-        let own = ["localhost", "127.0.0.1", "::1", &host].map(str::to_owned);
-        addresses
-            .chain(own)
-            .chain(self.names.clone())
-            .filter_map(|it| parse_name(&it).ok())
+            .filter_map(|name| parse_name(name).ok())
             .collect()
     }
 
     /// Replaces no file until all are written, so that a full disk leaves the old ones working.
     fn write(&self, contents: [&str; 3]) -> io::Result<()> {
-        let (files, owner) = (self.files(), fs::metadata(&self.dir)?);
+        let files = self.files();
+        let owner = fs::metadata(&self.dir)?;
+
         for (path, text) in files.iter().zip(contents) {
             let temporary = atomic_file::temporary_path(path);
             atomic_file::overwrite(&temporary, text.as_bytes(), 0o600)?;
             // For a server that drops root privileges. It fails for any other user, whose server needs no change.
             lchown(&temporary, Some(owner.uid()), None).ok();
         }
-        files
-            .iter()
-            .try_for_each(|path| fs::rename(atomic_file::temporary_path(path), path))
+
+        for path in &files {
+            fs::rename(atomic_file::temporary_path(path), path)?;
+        }
+        Ok(())
     }
 }

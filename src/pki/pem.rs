@@ -5,6 +5,7 @@ use std::ops::Range;
 use data_encoding::BASE64;
 
 pub(super) const CERTIFICATE: &str = "CERTIFICATE";
+const BEGIN: &str = "-----BEGIN ";
 
 pub(super) struct Block<'a> {
     pub(super) label: &'a str,
@@ -25,21 +26,25 @@ impl Block<'_> {
 }
 
 pub(super) fn blocks(text: &str) -> Result<Vec<Block<'_>>, String> {
-    const BEGIN: &str = "-----BEGIN ";
-    let block = |start: usize| {
-        let (label, rest) = text[start + BEGIN.len()..].split_once("-----")?;
-        let (body, rest) = rest.split_once(&format!("-----END {label}-----"))?;
-        Some(Block {
-            label,
-            body,
-            range: start..text.len() - rest.trim_start().len(),
-        })
-    };
-    let blocks: Option<_> = text
-        .match_indices(BEGIN)
-        .map(|(start, _)| block(start))
-        .collect();
-    blocks.ok_or_else(|| "a PEM block has no END line: copy the file again".to_owned())
+    let mut blocks = Vec::new();
+    for (start, _) in text.match_indices(BEGIN) {
+        let block =
+            block_at(text, start).ok_or("a PEM block has no END line: copy the file again")?;
+        blocks.push(block);
+    }
+    Ok(blocks)
+}
+
+/// Returns the block whose BEGIN line is at `start`. Its range includes the whitespace after it.
+fn block_at(text: &str, start: usize) -> Option<Block<'_>> {
+    let (label, rest) = text[start + BEGIN.len()..].split_once("-----")?;
+    let (body, rest) = rest.split_once(&format!("-----END {label}-----"))?;
+    let end = text.len() - rest.trim_start().len();
+    Some(Block {
+        label,
+        body,
+        range: start..end,
+    })
 }
 
 /// Returns the text outside the blocks.
@@ -47,7 +52,7 @@ pub(super) fn other_text(text: &str) -> Result<String, String> {
     let blocks = blocks(text)?;
     let kept = text
         .char_indices()
-        .filter(|(at, _)| !blocks.iter().any(|it| it.range.contains(at)));
+        .filter(|(at, _)| !blocks.iter().any(|block| block.range.contains(at)));
     Ok(kept.map(|(_, char)| char).collect())
 }
 

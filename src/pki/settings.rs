@@ -47,7 +47,7 @@ impl TryFrom<String> for Lifetime {
     fn try_from(text: String) -> Result<Self, String> {
         let lifetime = humantime::parse_duration(&text)
             .ok()
-            .filter(|it| (30..=3_653 * 86_400).contains(&it.as_secs()));
+            .filter(|lifetime| (30..=3_653 * 86_400).contains(&lifetime.as_secs()));
         lifetime
             .map(Self)
             .ok_or_else(|| "is not a duration from 30s to 10y: write 7d, for example".to_owned())
@@ -65,11 +65,13 @@ pub(crate) fn parse_name(text: &str) -> Result<String, String> {
     if let Ok(ip) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
         return Ok(ip.to_string());
     }
-    match text.strip_prefix("*.").unwrap_or(text).parse() {
-        Ok(Host::Name(_)) if text.is_ascii() => Ok(text.trim_end_matches('.').to_lowercase()),
-        _ => {
-            Err("is not a DNS name or IP address: write it without scheme and port, such as etcd.example.com"
-                .to_owned())
-        }
+
+    let without_wildcard = text.strip_prefix("*.").unwrap_or(text);
+    let is_dns_name = matches!(without_wildcard.parse(), Ok(Host::Name(_)));
+    if !is_dns_name || !text.is_ascii() {
+        let problem = "is not a DNS name or IP address: write it without scheme and port, such as \
+                       etcd.example.com";
+        return Err(problem.to_owned());
     }
+    Ok(text.trim_end_matches('.').to_lowercase())
 }

@@ -21,56 +21,69 @@ fn name_as_text(name: &GeneralName<'_>) -> Option<String> {
     let GeneralName::IPAddress(bytes) = *name else {
         return None;
     };
-    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    Some(
-        v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
-            .ok()?
-            .to_string(),
-    )
+    if let Ok(v4) = <[u8; 4]>::try_from(bytes) {
+        return Some(IpAddr::from(v4).to_string());
+    }
+    let v6 = <[u8; 16]>::try_from(bytes).ok()?;
+    Some(IpAddr::from(v6).to_string())
 }
 
 pub(crate) fn parse(der: &[u8]) -> Result<Certificate, String> {
     let (_, parsed) = parse_x509_certificate(der)
         .map_err(|error| format!("a certificate is invalid ({error})"))?;
-    let [not_before, not_after] = [parsed.validity.not_before, parsed.validity.not_after]
-        .map(|time| time.timestamp().try_into().unwrap_or(0));
-    let constraints = parsed.basic_constraints().ok().flatten();
-    let names = parsed
-        .subject_alternative_name()
-        .ok()
-        .flatten()
-        .map(|it| &it.value.general_names);
+
+    // A time before 1970 becomes 0.
+    let validity = Validity {
+        not_before: parsed
+            .validity
+            .not_before
+            .timestamp()
+            .try_into()
+            .unwrap_or(0),
+        not_after: parsed
+            .validity
+            .not_after
+            .timestamp()
+            .try_into()
+            .unwrap_or(0),
+    };
+
+    // An invalid extension counts as absent.
+    let alternative_names = parsed.subject_alternative_name().ok().flatten();
+    let key_usage = parsed.key_usage().ok().flatten();
+    let basic_constraints = parsed.basic_constraints().ok().flatten();
+    let name_constraints = parsed.name_constraints().ok().flatten();
+
+    let names = alternative_names
+        .iter()
+        .flat_map(|extension| &extension.value.general_names)
+        .filter_map(name_as_text)
+        .collect();
+    let may_sign_certificates = key_usage.is_none_or(|usage| usage.value.key_cert_sign());
+    let can_delegate = basic_constraints
+        .is_some_and(|constraints| constraints.value.path_len_constraint != Some(0));
+
     Ok(Certificate {
-        names: names
-            .into_iter()
-            .flatten()
-            .filter_map(name_as_text)
-            .collect(),
+        names,
         der: der.to_vec(),
         public_key: parsed.public_key().subject_public_key.data.to_vec(),
         subject: parsed.subject.to_string(),
-        validity: Validity {
-            not_before,
-            not_after,
-        },
+        validity,
         is_self_signed: parsed.subject == parsed.issuer,
-        is_ca: parsed.is_ca()
-            && parsed
-                .key_usage()
-                .ok()
-                .flatten()
-                .is_none_or(|it| it.value.key_cert_sign()),
-        can_delegate: constraints.is_some_and(|it| it.value.path_len_constraint != Some(0)),
-        has_name_constraints: parsed.name_constraints().ok().flatten().is_some(),
+        is_ca: parsed.is_ca() && may_sign_certificates,
+        can_delegate,
+        has_name_constraints: name_constraints.is_some(),
     })
 }
 
 pub(super) fn is_signed_by(certificate: &Certificate, issuer: &Certificate) -> bool {
-    let [Ok((_, certificate)), Ok((_, issuer))] =
-        [certificate, issuer].map(|it| parse_x509_certificate(&it.der))
-    else {
+    let Ok((_, certificate)) = parse_x509_certificate(&certificate.der) else {
         return false;
     };
+    let Ok((_, issuer)) = parse_x509_certificate(&issuer.der) else {
+        return false;
+    };
+
     certificate.issuer.as_raw() == issuer.subject.as_raw()
         && certificate
             .verify_signature(Some(issuer.public_key()))
@@ -94,6 +107,7 @@ pub(super) fn sign(
     issuer: Option<(&Certificate, &[u8])>,
 ) -> Result<Certificate, String> {
     let failed = |error: rcgen::Error| format!("cannot issue a certificate: {error}");
+
     let mut params = CertificateParams::new(request.names).map_err(failed)?;
     params.distinguished_name = DistinguishedName::new();
     params
@@ -104,6 +118,7 @@ pub(super) fn sign(
     // The default is derived from the key, which a renewal keeps.
     params.serial_number = Some(rand::random::<[u8; 16]>().to_vec().into());
     params.use_authority_key_identifier_extension = true;
+
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.is_ca = IsCa::ExplicitNoCa;
     match request.usage {
@@ -116,11 +131,14 @@ pub(super) fn sign(
         Usage::Host => params.extended_key_usages = vec![ServerAuth, ClientAuth],
         Usage::Client => params.extended_key_usages = vec![ClientAuth],
     }
+
     let key = key_pair(request.key)?;
     let signed = match issuer {
         Some((ca, ca_key)) => {
-            Issuer::from_ca_cert_der(&ca.der.as_slice().into(), &*key_pair(ca_key)?)
-                .and_then(|issuer| params.signed_by(&*key, &issuer))
+            let ca_key = key_pair(ca_key)?;
+            let ca_der = ca.der.as_slice().into();
+            let issuer = Issuer::from_ca_cert_der(&ca_der, &*ca_key).map_err(failed)?;
+            params.signed_by(&*key, &issuer)
         }
         None => params.self_signed(&*key),
     };

@@ -25,22 +25,32 @@ pub(super) fn read(path: &Path) -> Result<String, Fault> {
 
 /// Reads a credential that may have several lines, without surrounding whitespace.
 pub(super) fn read_lines(path: &Path) -> Result<String, Fault> {
-    let fault =
-        |problem: &dyn std::fmt::Display| Fault::Secret(format!("{}: {problem}", path.display()));
-    let bytes = private_file::read(path, AllowedOwner::Shared).map_err(|refused| match refused {
-        PrivateFileError::Io(error) => fault(&error),
-        PrivateFileError::TooPermissive { mode } => fault(&format!(
-            "others can read or change it (mode {mode:04o}): chmod 640 or 600; {KUBERNETES_MODE_HINT}"
-        )),
-        PrivateFileError::WrongOwner { owner, .. } => fault(&format!("it belongs to user {owner}")),
-    })?;
-    match text::decode(&bytes).map_err(|error| fault(&error))?.trim() {
-        "" => Err(fault(&"it is empty")),
-        secret if secret.len() > MAX_LENGTH => Err(fault(&format!(
-            "it is longer than the limit of {MAX_LENGTH} bytes; if an earlier version configured the server, \
-             its password is the first {MAX_LENGTH} bytes"
-        ))),
-        secret => Ok(secret.to_owned()),
+    let fault = |problem: String| Fault::Secret(format!("{}: {problem}", path.display()));
+    let bytes = private_file::read(path, AllowedOwner::Shared)
+        .map_err(|error| fault(describe_file_error(error)))?;
+    let content = text::decode(&bytes).map_err(|error| fault(error.to_string()))?;
+
+    let secret = content.trim();
+    if secret.is_empty() {
+        return Err(fault("it is empty".to_owned()));
+    }
+    if secret.len() > MAX_LENGTH {
+        return Err(fault(format!(
+            "it is longer than the limit of {MAX_LENGTH} bytes; if an earlier version configured \
+             the server, its password is the first {MAX_LENGTH} bytes"
+        )));
+    }
+    Ok(secret.to_owned())
+}
+
+fn describe_file_error(error: PrivateFileError) -> String {
+    match error {
+        PrivateFileError::Io(error) => error.to_string(),
+        PrivateFileError::TooPermissive { mode } => format!(
+            "others can read or change it (mode {mode:04o}): chmod 640 or 600; \
+             {KUBERNETES_MODE_HINT}"
+        ),
+        PrivateFileError::WrongOwner { owner, .. } => format!("it belongs to user {owner}"),
     }
 }
 

@@ -61,12 +61,13 @@ const HANG_HINT: &str =
 /// A replicating version has no known hang, and can take minutes to recover its logs.
 const RECOVERY_HINT: &str =
     "Chronik opens its API after it has recovered its logs; its own log shows the progress";
-const LEADERLESS: &str = "does not follow the cluster's leader, so it does not count for the quorum: it is still joining, \
-                          is cut off, or its Raft has stopped; see \"A server that follows no leader\" in chronik.md";
-const SINGLE_COPY_RESTART_COST: &str = "this server may hold the only copy of some data, which is unavailable while it \
-                                        is down and can stay unreadable after a restart";
-const FEW_REPLICAS_RESTART_COST: &str = "this server has a partition with fewer than three replicas, which takes no \
-                                         writes while it is down";
+const LEADERLESS: &str = "does not follow the cluster's leader, so it does not count for the quorum: it is still \
+     joining, is cut off, or its Raft has stopped; see \"A server that follows no leader\" in \
+     chronik.md";
+const SINGLE_COPY_RESTART_COST: &str = "this server may hold the only copy of some data, which is unavailable while it is down and \
+     can stay unreadable after a restart";
+const FEW_REPLICAS_RESTART_COST: &str = "this server has a partition with fewer than three replicas, which takes no writes while it \
+     is down";
 /// The membership changes that Chronik supports. It has no learners, and cannot make a change conditional on the
 /// configuration's version.
 const CAPABILITIES: admission::ReconfigCapabilities = admission::ReconfigCapabilities {
@@ -150,9 +151,11 @@ impl Chronik {
 
     /// Fails if the local server is not one of its own voters.
     fn check_membership(&self, view: &ChronikMemberView) -> Result<(), ServerRequestError> {
-        let fault = if view.voters.contains(&view.node_id) {
+        if view.voters.contains(&view.node_id) {
             return Ok(());
-        } else if !view.voters.is_empty() {
+        }
+
+        let fault = if !view.voters.is_empty() {
             Fault::refused("it was removed from the cluster; stop it")
         } else if view.is_leader {
             Fault::refused("it runs in single-node mode; start it with `chronik-agent exec`")
@@ -187,18 +190,28 @@ impl Chronik {
             }
         };
 
+        let Some(leader) = named else {
+            troubles.push(views.missing_leader());
+            return None;
+        };
+
         let me = view.node_id;
-        match named {
-            Some(leader) if !view.voters.contains(&leader) => troubles.push(format!(
-                "node {me} missed a membership change: its leader, node {leader}, is not among its voters; restart \
-                 Chronik on node {me}{}",
+        if !view.voters.contains(&leader) {
+            troubles.push(format!(
+                "node {me} missed a membership change: its leader, node {leader}, is not among its \
+                 voters; restart Chronik on node {me}{}",
                 views.restart_cost()
-            )),
-            // The replies contradict each other if an election fell between them.
-            Some(leader) if view.is_leader == (leader == me) => return Some(leader),
-            _ => troubles.push(views.missing_leader()),
+            ));
+            return None;
         }
-        None
+
+        // The replies contradict each other if an election fell between them.
+        let is_named_leader = leader == me;
+        if view.is_leader != is_named_leader {
+            troubles.push(views.missing_leader());
+            return None;
+        }
+        Some(leader)
     }
 
     /// Adds a hint to the `error` of a failed API request if the local Chronik server seems hung rather than stopped.
@@ -213,21 +226,22 @@ impl Chronik {
             .send_replace(ChronikMemberViews::default());
         self.lists.discard();
 
-        match &self.raft_addr {
-            Some(addr) if connect(addr).await.is_ok() => {
-                let hint = if self.rules().is_replicated {
-                    RECOVERY_HINT
-                } else {
-                    HANG_HINT
-                };
-                let cause =
-                    format!("{symptom}, although the server's Raft port {addr} is open; {hint}");
-                ServerRequestError {
-                    fault: Fault::Unreachable(cause),
-                    ..error
-                }
-            }
-            _ => error,
+        let Some(addr) = &self.raft_addr else {
+            return error;
+        };
+        if connect(addr).await.is_err() {
+            return error;
+        }
+
+        let hint = if self.rules().is_replicated {
+            RECOVERY_HINT
+        } else {
+            HANG_HINT
+        };
+        let cause = format!("{symptom}, although the server's Raft port {addr} is open; {hint}");
+        ServerRequestError {
+            fault: Fault::Unreachable(cause),
+            ..error
         }
     }
 
@@ -236,12 +250,12 @@ impl Chronik {
         let mut peers = BTreeMap::from_iter(join_all(probes).await);
 
         let behaviour = poll.version.as_deref().and_then(Behaviour::of);
-        if !behaviour.is_some_and(|it| it.discards_raft_log) {
-            for peer in peers
-                .values_mut()
-                .filter(|peer| **peer == ChronikPeerProbe::Stopped)
-            {
-                *peer = ChronikPeerProbe::Down;
+        // `Stopped` differs from `Down` only in marking a member that loses its Raft log.
+        if !behaviour.is_some_and(|behaviour| behaviour.discards_raft_log) {
+            for peer in peers.values_mut() {
+                if *peer == ChronikPeerProbe::Stopped {
+                    *peer = ChronikPeerProbe::Down;
+                }
             }
         }
 
@@ -249,9 +263,11 @@ impl Chronik {
         health.up.insert(poll.identity.member.clone());
         for (id, peer) in &peers {
             match peer {
-                ChronikPeerProbe::Up(_) => health.up.extend([id.to_string()]),
+                ChronikPeerProbe::Up(_) => {
+                    health.up.insert(id.to_string());
+                }
                 ChronikPeerProbe::Unknown(error) => {
-                    health.unknown.extend([(id.to_string(), error.clone())])
+                    health.unknown.insert(id.to_string(), error.clone());
                 }
                 ChronikPeerProbe::Stopped | ChronikPeerProbe::Down => {}
             }
@@ -266,7 +282,7 @@ impl Chronik {
         let addresses = poll
             .members
             .iter()
-            .filter_map(|it| Some((it.number?, it.addresses.first()?.clone())));
+            .filter_map(|member| Some((member.number?, member.addresses.first()?.clone())));
         self.member_views.send_modify(|views| {
             views.handle_addresses(addresses.collect());
             views.handle_peers(peers);
@@ -285,23 +301,31 @@ impl Chronik {
             Err(problem) => return ChronikPeerProbe::Unknown(problem),
         };
 
-        match peer.health(PROBE_TIMEOUT).await {
-            Ok(_) if self.lists.get().is_stalled(id) => ChronikPeerProbe::Down,
-            Ok(view) if view.node_id == id && !view.voters.is_empty() => ChronikPeerProbe::Up(view),
-            Ok(_) => ChronikPeerProbe::Down,
-            Err(error) if error.fault.is_inconclusive() => {
-                ChronikPeerProbe::Unknown(error.to_string())
-            }
-            Err(_) => match connect(raft_addr).await {
-                Ok(()) => ChronikPeerProbe::Unknown(format!(
-                    "its Raft port is open but {} does not respond; if this lasts, make that port reachable or restart the server",
-                    peer.client.url()
-                )),
-                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                    ChronikPeerProbe::Stopped
+        let error = match peer.health(PROBE_TIMEOUT).await {
+            Ok(view) => {
+                let is_this_member = view.node_id == id && !view.voters.is_empty();
+                if !is_this_member || self.lists.get().is_stalled(id) {
+                    return ChronikPeerProbe::Down;
                 }
-                Err(_) => ChronikPeerProbe::Down,
-            },
+                return ChronikPeerProbe::Up(view);
+            }
+            Err(error) => error,
+        };
+        if error.fault.is_inconclusive() {
+            return ChronikPeerProbe::Unknown(error.to_string());
+        }
+
+        // The API does not respond, so the Raft port shows whether the process is running.
+        match connect(raft_addr).await {
+            Ok(()) => ChronikPeerProbe::Unknown(format!(
+                "its Raft port is open but {} does not respond; if this lasts, make that port \
+                 reachable or restart the server",
+                peer.client.url()
+            )),
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                ChronikPeerProbe::Stopped
+            }
+            Err(_) => ChronikPeerProbe::Down,
         }
     }
 
@@ -309,13 +333,12 @@ impl Chronik {
         let mut lists = BTreeMap::new();
         let mut sources = Vec::new();
         for (id, member) in others(poll) {
-            match member
-                .addresses
-                .first()
-                .map(|raft_addr| self.api.peer(raft_addr))
+            if let Some(raft_addr) = member.addresses.first()
+                && let Ok(peer) = self.api.peer(raft_addr)
             {
-                Some(Ok(peer)) => sources.push((id, Source::Peer(peer))),
-                Some(Err(_)) | None => lists.extend([(id, List::Absent)]),
+                sources.push((id, Source::Peer(peer)));
+            } else {
+                lists.insert(id, List::Absent);
             }
         }
         self.lists.refresh(sources, PLACEMENT_TIMEOUT).await;
@@ -349,12 +372,12 @@ impl Chronik {
     /// Returns the means to change the members, once the version of each one that runs is known.
     fn member_changes(&self) -> Result<MemberChanges<'_>, ServerRequestError> {
         let servers = self.lists.get();
-        if let Some(id) = self
+        let peer_without_version = self
             .member_views
             .borrow()
             .running_peers()
-            .find(|id| servers.version(*id).is_none())
-        {
+            .find(|id| servers.version(*id).is_none());
+        if let Some(id) = peer_without_version {
             let problem = format!("blocked by the agent: node {id} has not reported its version");
             return Err(self.api.fault("", Fault::Refused(problem)));
         }
@@ -439,18 +462,19 @@ impl Driver for Chronik {
             .client
             .secret()
             .map_err(|fault| self.api.client.fault("", fault))?;
-        let port = ("api_port", self.api.client.url().port.to_string());
-        Ok([port]
-            .into_iter()
-            .chain(key.map(|key| ("api_key", key)))
-            .collect())
+
+        let mut values = vec![("api_port", self.api.client.url().port.to_string())];
+        if let Some(key) = key {
+            values.push(("api_key", key));
+        }
+        Ok(values)
     }
 
     fn running_settings<'a>(&'a self, poll: &'a ServerPollResult) -> SettingsFuture<'a> {
-        let settings = RunningSettings::default().own(NODE_ID, &poll.identity.member);
-        Box::pin(std::future::ready(Ok(
-            settings.shared("api_port", self.api.client.url().port)
-        )))
+        let settings = RunningSettings::default()
+            .own(NODE_ID, &poll.identity.member)
+            .shared("api_port", self.api.client.url().port);
+        Box::pin(std::future::ready(Ok(settings)))
     }
 
     fn check_adoption<'a>(
@@ -463,7 +487,10 @@ impl Driver for Chronik {
                 return Ok(());
             };
             connect(addr).await.map_err(|error| {
-                format!("Chronik has no Raft port at {addr} ({error}); set it with --endpoint raft=HOST:PORT")
+                format!(
+                    "Chronik has no Raft port at {addr} ({error}); set it with --endpoint \
+                     raft=HOST:PORT"
+                )
             })
         })
     }
@@ -530,6 +557,9 @@ impl Driver for Chronik {
         let List::Finished { status, .. } = self.lists.get().list(me) else {
             return None;
         };
-        partitions::is_indispensable(me, &status.partitions).then_some(FEW_REPLICAS_RESTART_COST)
+        if partitions::is_indispensable(me, &status.partitions) {
+            return Some(FEW_REPLICAS_RESTART_COST);
+        }
+        None
     }
 }

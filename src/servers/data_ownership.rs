@@ -33,6 +33,7 @@ impl ClusterMatch {
             return Self::Open;
         };
         let adopted = adopted(driver, name, identity);
+
         let Some(initial_config) = &cluster.founding else {
             // A cluster that was adopted while its servers were stopped has an id that is not derived from their
             // identifier. They are checked like the servers of a bootstrapped cluster: they either have no identifier,
@@ -46,13 +47,20 @@ impl ClusterMatch {
                 Self::Open
             };
         };
-        match driver.founded_as(initial_config) {
-            names if names.is_empty() => Self::Open,
-            names if names.contains(&identity.group) => Self::Same(cluster.id),
-            // Before drivers existed, a server may have been initialised with any token or group name.
-            _ if initial_config.is_legacy() => Self::Open,
-            _ => Self::Other(adopted),
+
+        let expected_groups = driver.founded_as(initial_config);
+        if expected_groups.is_empty() {
+            return Self::Open;
         }
+        if expected_groups.contains(&identity.group) {
+            return Self::Same(cluster.id);
+        }
+
+        // Before drivers existed, a server may have been initialised with any token or group name.
+        if initial_config.is_legacy() {
+            return Self::Open;
+        }
+        Self::Other(adopted)
     }
 
     /// Returns the cluster id, if the server's identity proves it.

@@ -284,11 +284,10 @@ pub trait Driver: fmt::Debug + Send + Sync {
         poll: &'a ServerPollResult,
     ) -> BoxFuture<'a, Result<Replication, ServerRequestError>> {
         Box::pin(async {
-            Ok(self
-                .placement(poll)
-                .await?
-                .pending
-                .map_or(Replication::Complete, Replication::Pending))
+            match self.placement(poll).await?.pending {
+                Some(reason) => Ok(Replication::Pending(reason)),
+                None => Ok(Replication::Complete),
+            }
         })
     }
 
@@ -547,7 +546,10 @@ pub struct ServerMember {
 
 /// An error from reading a server's data, for example when the data does not identify its server.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot read the data in {} ({problem}): restore it, or replace this server", path.display())]
+#[error(
+    "cannot read the data in {} ({problem}): restore it, or replace this server",
+    path.display()
+)]
 pub struct DataError {
     /// The file or directory that could not be read.
     pub path: PathBuf,

@@ -44,12 +44,14 @@ pub enum Fault {
     TooLong(usize),
     /// The response is not in the format expected from this kind of server.
     #[error(
-        "gave no usable reply ({0}): fix the reported problem, or check the kind and address in --server"
+        "gave no usable reply ({0}): fix the reported problem, or check the kind and address in \
+         --server"
     )]
     NotUnderstood(String),
     /// Two responses in the same poll came from different servers, as happens behind a load balancer.
     #[error(
-        "answered for two servers, {0} and {1}: set --server to the local server, not a load balancer"
+        "answered for two servers, {0} and {1}: set --server to the local server, not a load \
+         balancer"
     )]
     TwoServers(String, String),
     /// A hook reported that the server is down, or failed to make a change.
@@ -60,7 +62,8 @@ pub enum Fault {
     Secret(String),
     /// TLS failed: the server's certificate could not be verified, or the server rejected the agent's.
     #[error(
-        "cannot be reached over TLS ({0}): look at --server-ca-file, --server-cert-file and --server-key-file"
+        "cannot be reached over TLS ({0}): look at --server-ca-file, --server-cert-file and \
+         --server-key-file"
     )]
     Tls(String),
 }

@@ -65,13 +65,13 @@ pub(crate) fn hooks_driver(
     } else {
         Transport::Programs(Programs::new(dir, own, timeout))
     };
-    let (status, forming, running, added) = Default::default();
+
     Box::new(Hooks {
         transport,
-        status,
-        forming,
-        running,
-        added,
+        status: watch::Sender::default(),
+        forming: watch::Sender::default(),
+        running: watch::Sender::default(),
+        added: watch::Sender::default(),
     })
 }
 
@@ -91,28 +91,41 @@ impl Hooks {
             Transport::Programs(programs) => programs.status().await?,
             Transport::Api(link, _) => link.status().await.map_err(|fault| self.error(fault))?,
         };
+
+        // A server without members waits to be initialised or added.
         if status.members.is_empty() {
             let forming = self.forming.borrow().clone();
-            if let (Transport::Programs(programs), Some(founders)) = (&self.transport, forming) {
+            if let Transport::Programs(programs) = &self.transport
+                && let Some(founders) = forming
+            {
                 programs.initialize(&founders).await?;
             }
             return Err(self.error(Fault::Leaderless));
         }
+
         let mut poll = status.to_poll();
-        let added = self
-            .added
-            .send_replace(None)
-            .filter(|it| status.leads() && !self.running.borrow().contains(it));
-        let new = poll
-            .members
-            .iter_mut()
-            .find(|it| it.addresses.first() == added.as_ref() && it.is_up != Some(true));
-        if let Some(new) = new {
-            new.has_run = Some(false);
-            self.added.send_replace(added);
-        }
+        self.mark_added_voter(&mut poll, &status);
         self.status.send_replace(status);
         Ok(poll)
+    }
+
+    /// Marks the voter that this agent has just added as not yet started. Forgets that voter once it is running or no
+    /// longer listed, or once the local server stops leading.
+    fn mark_added_voter(&self, poll: &mut ServerPollResult, status: &ServerStatus) {
+        let Some(address) = self.added.send_replace(None) else {
+            return;
+        };
+        if !status.leads() || self.running.borrow().contains(&address) {
+            return;
+        }
+
+        let unstarted = poll.members.iter_mut().find(|member| {
+            member.addresses.first() == Some(&address) && member.is_up != Some(true)
+        });
+        if let Some(member) = unstarted {
+            member.has_run = Some(false);
+            self.added.send_replace(Some(address));
+        }
     }
 
     async fn apply(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
@@ -120,11 +133,13 @@ impl Hooks {
         let step = self
             .step(change, &status)
             .map_err(|problem| self.error(Fault::refused(problem)))?;
+
         // A step that times out may still take effect.
         if step.action == StepAction::Add && step.votes && step.number.is_none() {
             self.added.send_replace(Some(step.address.clone()));
         }
         self.perform(&step, &status).await?;
+
         if step.action == StepAction::Handover {
             return Err(self.error(Fault::refused(
                 "leadership moved, and the new leader will remove this member",
@@ -159,6 +174,7 @@ impl Hooks {
                 .cloned()
                 .ok_or("it no longer lists that member")
         };
+
         let (action, member) = match change.clone() {
             MemberChange::Admit {
                 name,
@@ -166,43 +182,49 @@ impl Hooks {
                 number,
                 votes,
                 ..
-            } => (
-                StepAction::Add,
-                ReportedMember {
+            } => {
+                let joining = ReportedMember {
                     name,
                     number,
                     votes,
                     ..ReportedMember::new("", address)
-                },
-            ),
-            MemberChange::Remove { member, .. }
-                if member == status.member && self.supports(StepAction::Handover) =>
-            {
-                let others = status.members.iter().filter(|it| it.member != member);
-                let mut voters = others.filter(|it| it.votes && it.up != Some(false));
-                let successor = voters.find(|it| self.running.borrow().contains(&it.address));
-                (
-                    StepAction::Handover,
-                    successor
-                        .cloned()
-                        .ok_or("no other voter runs with an agent")?,
-                )
+                };
+                (StepAction::Add, joining)
             }
-            MemberChange::Remove { member, .. } => (StepAction::Remove, listed(&member)?),
+            MemberChange::Remove { member, .. } => {
+                let is_local_server = member == status.member;
+                if is_local_server && self.supports(StepAction::Handover) {
+                    let successor = self
+                        .successor(status)
+                        .ok_or("no other voter runs with an agent")?;
+                    (StepAction::Handover, successor.clone())
+                } else {
+                    (StepAction::Remove, listed(&member)?)
+                }
+            }
             MemberChange::Promote { member } => (StepAction::Promote, listed(&member)?),
-            MemberChange::Move { member, address } => (
-                StepAction::Move,
-                ReportedMember {
-                    address,
-                    ..listed(&member)?
-                },
-            ),
+            MemberChange::Move { member, address } => {
+                let mut moved = listed(&member)?;
+                moved.address = address;
+                (StepAction::Move, moved)
+            }
             MemberChange::Swap { .. } => return Err("it cannot make two changes at once"),
         };
-        let step = self
-            .supports(action)
-            .then(|| ServerStep::new(action, member, status));
-        step.ok_or("it does not support this step")
+
+        if !self.supports(action) {
+            return Err("it does not support this step");
+        }
+        Ok(ServerStep::new(action, member, status))
+    }
+
+    /// Returns the first other voter that is not reported as down, and whose agent reports it as up.
+    fn successor<'a>(&self, status: &'a ServerStatus) -> Option<&'a ReportedMember> {
+        status
+            .members
+            .iter()
+            .filter(|member| member.votes && member.member != status.member)
+            .filter(|voter| voter.up != Some(false))
+            .find(|voter| self.running.borrow().contains(&voter.address))
     }
 
     fn error(&self, fault: Fault) -> ServerRequestError {
@@ -259,19 +281,17 @@ impl Driver for Hooks {
     }
 
     fn observe_agents(&self, cluster: Option<&Cluster>, agents: &Membership) {
-        self.forming.send_replace(
-            cluster
-                .filter(|it| !it.established)
-                .and_then(|it| it.founding.clone()),
-        );
+        let forming = cluster
+            .filter(|cluster| !cluster.established)
+            .and_then(|cluster| cluster.founding.clone());
+        self.forming.send_replace(forming);
+
         let running = agents
             .active()
-            .filter(|it| it.founding.server_up == Some(true));
-        self.running.send_replace(
-            running
-                .flat_map(|it| it.endpoints.values().cloned())
-                .collect(),
-        );
+            .filter(|agent| agent.founding.server_up == Some(true))
+            .flat_map(|agent| agent.endpoints.values().cloned())
+            .collect();
+        self.running.send_replace(running);
     }
 
     fn ask(&self) -> ServerPollFuture<'_> {
@@ -291,18 +311,18 @@ impl Driver for Hooks {
         _: &'a ServerPollResult,
         successor: &'a str,
     ) -> Option<ServerChangeFuture<'a>> {
-        let transfer = async {
+        if !self.supports(StepAction::Handover) {
+            return None;
+        }
+
+        Some(Box::pin(async {
             let status = self.status.borrow().clone();
-            let unlisted = || self.error(Fault::refused("it no longer lists that member"));
-            let member = status.find(successor).cloned().ok_or_else(unlisted)?;
-            self.perform(
-                &ServerStep::new(StepAction::Handover, member, &status),
-                &status,
-            )
-            .await
-        };
-        self.supports(StepAction::Handover)
-            .then_some(Box::pin(transfer))
+            let Some(member) = status.find(successor) else {
+                return Err(self.error(Fault::refused("it no longer lists that member")));
+            };
+            let step = ServerStep::new(StepAction::Handover, member.clone(), &status);
+            self.perform(&step, &status).await
+        }))
     }
 
     /// Hooks for earlier releases, which report no progress, need not name a leader.
@@ -320,13 +340,16 @@ impl Driver for Hooks {
     /// Earlier releases never ran a `promote` hook without `applied`, so such a hook may not check the learner's progress.
     /// It is used only if the report also lists it in `supports`.
     fn ability(&self) -> Option<ReconfigCapabilities> {
-        let is_checked = self.has_comparable_index()
+        let is_progress_checked = self.has_comparable_index()
             || self.status.borrow().supports.contains(&StepAction::Promote);
-        let learner_room = usize::from(self.supports(StepAction::Promote) && is_checked);
-        ((self.supports(StepAction::Add) || self.joins_itself())
-            && self.supports(StepAction::Remove))
-        .then_some(ReconfigCapabilities {
-            learner_room,
+        let has_learners = self.supports(StepAction::Promote) && is_progress_checked;
+
+        let can_grow = self.supports(StepAction::Add) || self.joins_itself();
+        if !can_grow || !self.supports(StepAction::Remove) {
+            return None;
+        }
+        Some(ReconfigCapabilities {
+            learner_room: usize::from(has_learners),
             can_swap: false,
             admits_beside_the_dead: true,
         })

@@ -8,39 +8,33 @@ use super::{admin_credential, client::tls::TlsFiles, error::Fault, server_flag::
 
 /// Opens and parses each configured file. Returns one message for each unusable file, beginning with its flag.
 pub(crate) fn check_files(server: Option<&ServerFlag>, files: &TlsFiles) -> Vec<String> {
-    let checks = [
-        ("--server", server.map(ServerFlag::check_address)),
-        (
-            "--server-secret-file",
-            files
-                .secret
-                .as_deref()
-                .map(|path| check_secret(server, path)),
-        ),
-        #[cfg(feature = "tls")]
-        (
-            "--server-ca-file",
-            files.ca.as_deref().map(connector::check_ca),
-        ),
-        #[cfg(feature = "tls")]
-        (
-            "--server-cert-file",
-            files.cert.as_deref().map(connector::check_cert),
-        ),
-        #[cfg(feature = "tls")]
-        (
-            "--server-key-file",
-            files
-                .key
-                .as_deref()
-                .zip(files.cert.as_deref())
-                .map(|(key, cert)| connector::check_key(key, cert)),
-        ),
-    ];
-    checks
-        .into_iter()
-        .filter_map(|(flag, checked)| Some(format!("{flag} {}", checked?.err()?)))
-        .collect()
+    let mut problems = Vec::new();
+    let mut record = |flag: &str, result: Result<(), String>| {
+        if let Err(problem) = result {
+            problems.push(format!("{flag} {problem}"));
+        }
+    };
+
+    if let Some(server) = server {
+        record("--server", server.check_address());
+    }
+    if let Some(secret) = &files.secret {
+        record("--server-secret-file", check_secret(server, secret));
+    }
+
+    #[cfg(feature = "tls")]
+    {
+        if let Some(ca) = &files.ca {
+            record("--server-ca-file", connector::check_ca(ca));
+        }
+        if let Some(cert) = &files.cert {
+            record("--server-cert-file", connector::check_cert(cert));
+            if let Some(key) = &files.key {
+                record("--server-key-file", connector::check_key(key, cert));
+            }
+        }
+    }
+    problems
 }
 
 fn check_secret(server: Option<&ServerFlag>, path: &Path) -> Result<(), String> {

@@ -38,20 +38,22 @@ impl RunningSettings {
     /// Adds a setting that all servers must have in common. An empty or unprintable value is left out.
     #[must_use]
     pub fn shared(mut self, key: &str, value: impl ToString) -> Self {
-        self.shared.extend(entry(key, value.to_string()));
+        insert_if_valid(&mut self.shared, key, value.to_string());
         self
     }
 
     /// Adds a setting that this server keeps for as long as it has its data. An empty or unprintable value is left out.
     #[must_use]
     pub fn own(mut self, key: &str, value: impl ToString) -> Self {
-        self.own.extend(entry(key, value.to_string()));
+        insert_if_valid(&mut self.own, key, value.to_string());
         self
     }
 }
 
-fn entry(key: &str, value: String) -> Option<(String, String)> {
-    (!value.is_empty() && check_tag_value(&value).is_ok()).then(|| (key.to_owned(), value))
+fn insert_if_valid(values: &mut Values, key: &str, value: String) {
+    if !value.is_empty() && check_tag_value(&value).is_ok() {
+        values.insert(key.to_owned(), value);
+    }
 }
 
 /// What an agent tells the others about its server.
@@ -86,10 +88,15 @@ pub(super) fn check_port(
     own: &Endpoints,
     port: u16,
 ) -> Result<(), String> {
-    match endpoint.of(own) {
-        Some((name, address)) if !address.ends_with(&format!(":{port}")) => Err(format!(
-            "the server's `{name}` port is {port}, but its agent announces {address}; start the agent with --endpoint {name}=:{port}"
-        )),
-        _ => Ok(()),
+    let Some((name, address)) = endpoint.of(own) else {
+        return Ok(());
+    };
+    if address.ends_with(&format!(":{port}")) {
+        return Ok(());
     }
+
+    Err(format!(
+        "the server's `{name}` port is {port}, but its agent announces {address}; start the agent \
+         with --endpoint {name}=:{port}"
+    ))
 }

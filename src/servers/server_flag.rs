@@ -76,27 +76,39 @@ macro_rules! define_dispatch {
             }
 
             pub(crate) fn defrag(&self, tls: &TlsFiles) -> Option<Arc<dyn Defrag>> {
-                Some(match self {
-                    $(Self::$variant(it) => $module::DESCRIPTOR.capabilities.defrag?(it.clone(), tls.clone()),)*
-                })
+                match self {
+                    $(Self::$variant(address) => {
+                        let create = $module::DESCRIPTOR.capabilities.defrag?;
+                        Some(create(address.clone(), tls.clone()))
+                    })*
+                }
             }
 
             pub(crate) fn managed_tls(&self, tls: &TlsFiles) -> Option<Arc<dyn ManagedTls>> {
-                Some(match self {
-                    $(Self::$variant(it) => $module::DESCRIPTOR.capabilities.managed_tls?(it.clone(), tls.clone()),)*
-                })
+                match self {
+                    $(Self::$variant(address) => {
+                        let create = $module::DESCRIPTOR.capabilities.managed_tls?;
+                        Some(create(address.clone(), tls.clone()))
+                    })*
+                }
             }
 
             pub(crate) fn peer_inspection(&self, tls: &TlsFiles) -> Option<Arc<dyn PeerInspection>> {
-                Some(match self {
-                    $(Self::$variant(it) => $module::DESCRIPTOR.capabilities.peer_inspection?(it.clone(), tls.clone()),)*
-                })
+                match self {
+                    $(Self::$variant(address) => {
+                        let create = $module::DESCRIPTOR.capabilities.peer_inspection?;
+                        Some(create(address.clone(), tls.clone()))
+                    })*
+                }
             }
 
             pub(crate) fn start_guard(&self, tls: &TlsFiles) -> Option<Arc<dyn StartGuard>> {
-                Some(match self {
-                    $(Self::$variant(it) => $module::DESCRIPTOR.capabilities.start_guard?(it.clone(), tls.clone()),)*
-                })
+                match self {
+                    $(Self::$variant(address) => {
+                        let create = $module::DESCRIPTOR.capabilities.start_guard?;
+                        Some(create(address.clone(), tls.clone()))
+                    })*
+                }
             }
 
             /// Returns true if the agent connects to the server over TLS.
@@ -180,11 +192,10 @@ impl ServerFlag {
 
     /// Returns the `HOST:PORT` that the agent connects to.
     pub(crate) fn address(&self) -> Option<String> {
-        self.place()
-            .rsplit("://")
-            .next()
-            .filter(|_| self.kind() != Kind::Hooks)
-            .map(str::to_owned)
+        if self.kind() == Kind::Hooks {
+            return None;
+        }
+        self.place().rsplit("://").next().map(str::to_owned)
     }
 
     pub(crate) fn is_api(&self) -> bool {
@@ -197,32 +208,50 @@ impl FromStr for ServerFlag {
 
     /// Parses the flag's value. The error message is worded to follow that value.
     fn from_str(text: &str) -> Result<Self, String> {
-        let (word, place) = text
-            .split_once('=')
-            .map_or((text, None), |(word, place)| (word, Some(place)));
-        match (word, place) {
-            (Self::API, None) => return Ok(Self::api()),
-            (Self::API, Some(_)) => {
+        let (word, address) = match text.split_once('=') {
+            Some((word, address)) => (word, Some(address)),
+            None => (text, None),
+        };
+
+        if word == Self::API {
+            if address.is_some() {
                 return Err(
                     "takes no address, because the server calls the agent: write api".to_owned(),
                 );
             }
-            _ => {}
+            return Ok(Self::api());
         }
-        let kind = Kind::named(word).ok_or_else(|| {
-            let words: Vec<_> = Kind::ALL.iter().map(|kind| kind.word()).chain([Self::API]).collect();
-            let all = words.join(", ");
-            match nearest(word, words) {
-                Some(near) => format!("is not a known kind of server: did you mean `{near}`?"),
-                None => format!(
-                    "is not a known kind of server: write KIND or KIND=URL, where KIND is one of {all}"
-                ),
-            }
-        })?;
+
+        let kind = Kind::named(word).ok_or_else(|| unknown_kind(word))?;
         let default = kind.facts().default_url;
-        let completed = || Self::new(kind, &complete_url(place?, default?)?).ok();
-        Self::new(kind, place.or(default).unwrap_or_default())
-            .or_else(|error| completed().ok_or(error))
+        let error = match Self::new(kind, address.or(default).unwrap_or_default()) {
+            Ok(flag) => return Ok(flag),
+            Err(error) => error,
+        };
+
+        // Try the address as a shorthand. If that fails too, the error is about what the user wrote.
+        if let Some(address) = address
+            && let Some(default) = default
+            && let Some(completed) = complete_url(address, default)
+            && let Ok(flag) = Self::new(kind, &completed)
+        {
+            return Ok(flag);
+        }
+        Err(error)
+    }
+}
+
+/// Returns the error for a `word` that names no kind of server.
+fn unknown_kind(word: &str) -> String {
+    let mut words: Vec<_> = Kind::ALL.iter().map(|kind| kind.word()).collect();
+    words.push(ServerFlag::API);
+
+    let all = words.join(", ");
+    match nearest(word, words) {
+        Some(near) => format!("is not a known kind of server: did you mean `{near}`?"),
+        None => format!(
+            "is not a known kind of server: write KIND or KIND=URL, where KIND is one of {all}"
+        ),
     }
 }
 
@@ -231,17 +260,19 @@ fn complete_url(text: &str, default: &str) -> Option<String> {
     if let Some((scheme, rest)) = text.split_once("://") {
         return Some(format!("{}://{rest}", scheme.to_ascii_lowercase()));
     }
-    let (scheme, default) = default.split_at(default.find("://").map_or(0, |at| at + "://".len()));
+
+    let address_start = default.find("://").map_or(0, |at| at + "://".len());
+    let (scheme_prefix, default_address) = default.split_at(address_start);
+
     // The agent connects to this address, so `:PORT` is on loopback.
     let text = text
         .strip_prefix(':')
         .filter(|port| !port.contains(':'))
         .unwrap_or(text);
-    let addr = crate::os::spelling::listener(text, default.parse().ok()?);
-    Some(format!(
-        "{scheme}{}",
-        addr.map_or_else(|| text.to_owned(), |addr| addr.to_string())
-    ))
+    match crate::os::spelling::listener(text, default_address.parse().ok()?) {
+        Some(addr) => Some(format!("{scheme_prefix}{addr}")),
+        None => Some(format!("{scheme_prefix}{text}")),
+    }
 }
 
 impl fmt::Display for ServerFlag {

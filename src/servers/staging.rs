@@ -52,26 +52,32 @@ impl Staging {
         // The name is new, because a program from an interrupted attempt may still be writing.
         let work = self.root.join(unix_ms().to_string());
         create_dir_inheriting_owner(&work)?;
-        let (result, removed) = (run(&work), remove_tree(&work));
+
+        let result = run(&work);
+
+        let cleanup = remove_tree(&work);
         // This fails if something is staged.
         fs::remove_dir(&self.root).ok();
-        result.and_then(|value| removed.map(|()| value))
+
+        let value = result?;
+        cleanup?;
+        Ok(value)
     }
 
     /// Moves a staged entry into place. Anything that is already there, such as the remains of a failed start, goes to
     /// the archive.
     pub(super) fn place(&self, from: &Path, to: &Path) -> io::Result<()> {
-        if fs::symlink_metadata(to).is_ok() {
+        let is_occupied = fs::symlink_metadata(to).is_ok();
+        if is_occupied {
             let archive = parent_dir(&self.root);
-            let to = path::absolute(to)?;
-            let name = to
-                .strip_prefix(parent_dir(archive))
-                .map_err(io::Error::other)?;
-            rename(
-                &to,
-                &archive.join(format!("replaced-{}", unix_ms())).join(name),
-            )?;
+            let data_dir = parent_dir(archive);
+            let occupant = path::absolute(to)?;
+            let relative = occupant.strip_prefix(data_dir).map_err(io::Error::other)?;
+
+            let replaced_dir = archive.join(format!("replaced-{}", unix_ms()));
+            rename(&occupant, &replaced_dir.join(relative))?;
         }
+
         rename(from, to)
     }
 
@@ -91,8 +97,10 @@ pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
         create_dir_inheriting_owner(parent)?;
         sync_dir(parent_dir(parent))?;
     }
+
     fs::rename(from, to)?;
-    sync_dir(parent).and_then(|()| sync_dir(parent_dir(from)))
+    sync_dir(parent)?;
+    sync_dir(parent_dir(from))
 }
 
 /// Deletes a directory of staged files, if it exists.

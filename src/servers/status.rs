@@ -96,16 +96,18 @@ impl PolledServerStatus {
     /// Replaces the state with `next`. If anything other than `applied` changed, increments `index` and returns true,
     /// so that waiting readers can be woken.
     pub fn update(&mut self, next: Self) -> bool {
-        let changed = *self
-            != Self {
-                index: self.index,
-                applied: self.applied,
-                ..next.clone()
-            };
-        *self = Self {
-            index: self.index + u64::from(changed),
+        // Take over the fields that do not count as a change, so that the comparison covers only the others.
+        self.applied = next.applied;
+        let next = Self {
+            index: self.index,
             ..next
         };
-        changed
+        if *self == next {
+            return false;
+        }
+
+        *self = next;
+        self.index += 1;
+        true
     }
 }

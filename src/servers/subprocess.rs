@@ -145,17 +145,29 @@ pub(super) fn stream(
     stall: Duration,
 ) -> Result<impl Stream<Item = Result<Bytes, SubprocessError>>, SubprocessError> {
     let mut group = SubprocessGroup::spawn(command)?;
-    let (stdin, stderr) = (group.child.stdin.take(), group.child.stderr.take());
+    let stdin = group.child.stdin.take();
+    let stderr = group.child.stderr.take();
+
+    // A task serves the other two pipes, so that the program cannot block on them.
     let mut stderr_tail = JoinSet::new();
-    stderr_tail.spawn(async move { tokio::join!(write_input(stdin, &input), read_tail(stderr)).1 });
-    Ok(try_unfold(
+    stderr_tail.spawn(async move {
+        let ((), tail) = tokio::join!(write_input(stdin, &input), read_tail(stderr));
+        tail
+    });
+
+    let chunks = try_unfold(
         (group, stderr_tail),
         move |(mut group, mut stderr_tail)| async move {
-            let chunk = tokio::time::timeout(stall, read_chunk(&mut group, &mut stderr_tail)).await;
-            let chunk = chunk.unwrap_or(Err(SubprocessError::Late(stall)));
-            chunk.map(|chunk| chunk.map(|chunk| (chunk, (group, stderr_tail))))
+            let read = tokio::time::timeout(stall, read_chunk(&mut group, &mut stderr_tail)).await;
+            match read {
+                Ok(Ok(Some(chunk))) => Ok(Some((chunk, (group, stderr_tail)))),
+                Ok(Ok(None)) => Ok(None),
+                Ok(Err(failure)) => Err(failure),
+                Err(_) => Err(SubprocessError::Late(stall)),
+            }
         },
-    ))
+    );
+    Ok(chunks)
 }
 
 /// Waits for a future from blocking code. It gets its own thread, because runtimes cannot nest.
@@ -169,6 +181,7 @@ pub(crate) fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> io::R
         runtime.shutdown_background();
         Ok(output)
     };
+
     std::thread::scope(|scope| {
         scope
             .spawn(run)
@@ -177,27 +190,30 @@ pub(crate) fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> io::R
     })
 }
 
+/// Reads the next chunk of standard output. At its end, returns `None` if the program has succeeded.
 async fn read_chunk(
     group: &mut SubprocessGroup,
     stderr_tail: &mut JoinSet<Vec<u8>>,
 ) -> Result<Option<Bytes>, SubprocessError> {
     let mut chunk = BytesMut::with_capacity(PIPE_BYTES);
-    if let Some(stdout) = &mut group.child.stdout
-        && stdout
+    if let Some(stdout) = &mut group.child.stdout {
+        let length = stdout
             .read_buf(&mut chunk)
             .await
-            .map_err(|error| SubprocessError::Failed(error.to_string()))?
-            > 0
-    {
-        // The copy keeps a short read from holding a whole buffer.
-        return Ok(Some(Bytes::copy_from_slice(&chunk)));
+            .map_err(|error| SubprocessError::Failed(error.to_string()))?;
+        if length > 0 {
+            // The copy keeps a short read from holding a whole buffer.
+            return Ok(Some(Bytes::copy_from_slice(&chunk)));
+        }
     }
+
     let stderr_tail = stderr_tail
         .join_next()
         .await
         .and_then(Result::ok)
         .unwrap_or_default();
-    check_exit(group, &stderr_tail).await.map(|()| None)
+    check_exit(group, &stderr_tail).await?;
+    Ok(None)
 }
 
 async fn write_input(stdin: Option<ChildStdin>, input: &[u8]) {
@@ -222,12 +238,14 @@ async fn run_to_completion(
         write_input(stdin.take(), input).await;
         Ok(())
     };
+    let read_output = read_limited(stdout.take(), max);
+    let read_errors = async { Ok(read_tail(stderr.take()).await) };
+
     // Serve all three pipes at once, because the program may fill an output pipe before it has read its input.
-    let ((), output, stderr_tail) =
-        tokio::try_join!(write, read_limited(stdout.take(), max), async {
-            Ok(read_tail(stderr.take()).await)
-        })?;
-    check_exit(group, &stderr_tail).await.map(|()| output)
+    let ((), output, stderr_tail) = tokio::try_join!(write, read_output, read_errors)?;
+
+    check_exit(group, &stderr_tail).await?;
+    Ok(output)
 }
 
 /// Waits for the program to exit, and fails with the last line of its standard error unless it succeeded.
@@ -242,19 +260,20 @@ async fn check_exit(
     if status.success() {
         return Ok(());
     }
+
     let stderr_tail = String::from_utf8_lossy(stderr_tail);
-    let last = stderr_tail
-        .lines()
-        .last()
-        .unwrap_or_default()
+    let last_line = stderr_tail.lines().last().unwrap_or_default();
+    let message: String = last_line
         .chars()
-        .filter(|char| !char.is_control());
-    let last: String = last.take(MAX_ERROR_CHARS).collect();
-    let why = if last.is_empty() {
+        .filter(|char| !char.is_control())
+        .take(MAX_ERROR_CHARS)
+        .collect();
+    let why = if message.is_empty() {
         status.to_string()
     } else {
-        format!("{status}: {last}")
+        format!("{status}: {message}")
     };
+
     let is_inconclusive = status
         .code()
         .is_some_and(|code| INCONCLUSIVE_CODES.contains(&code));

@@ -188,7 +188,7 @@ impl Status {
     pub(super) fn led_row(&self, partition: &Partition) -> Option<&Partition> {
         let position = self
             .partitions
-            .binary_search_by(|it| it.key().cmp(&partition.key()))
+            .binary_search_by(|row| row.key().cmp(&partition.key()))
             .ok()?;
         let row = &self.partitions[position];
         (row.leader == partition.leader).then_some(row)

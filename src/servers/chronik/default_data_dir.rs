@@ -24,9 +24,12 @@ pub(super) fn choose(
     if !uses_default(file) || !has_data_only_in_default(&named, outputs) {
         return (named, None);
     }
-    let (file, named) = (file.display(), named.display());
+
+    let file = file.display();
+    let named = named.display();
     let note = format!(
-        "using the data in {DEFAULT_DATA_DIR}, the directory set in {file}: pass --attest {DEFAULT_DATA_DIR}, or delete that file to use {named}"
+        "using the data in {DEFAULT_DATA_DIR}, the directory set in {file}: pass --attest \
+         {DEFAULT_DATA_DIR}, or delete that file to use {named}"
     );
     (DEFAULT_DATA_DIR.into(), Some(note))
 }
@@ -42,15 +45,20 @@ fn uses_default(file: &Path) -> bool {
 /// Returns true if Chronik's data is in its default directory and not in `named`, the directory given on the command
 /// line. Returns false if both have data, so that data which the user has copied to `named` is used.
 fn has_data_only_in_default(named: &Path, outputs: &[PathBuf]) -> bool {
-    let has_data = |dir: &Path| data_dir::has_data(dir, outputs).ok();
     let Ok(default) = fs::canonicalize(DEFAULT_DATA_DIR) else {
         return false;
     };
-    let is_unused = match fs::canonicalize(named) {
+
+    let is_named_unused = match fs::canonicalize(named) {
         Ok(named) => {
-            named != default && (default.starts_with(&named) || has_data(&named) == Some(false))
+            if named == default {
+                return false;
+            }
+            // A parent of the default directory would seem to have data merely by containing it.
+            let contains_default = default.starts_with(&named);
+            contains_default || matches!(data_dir::has_data(&named, outputs), Ok(false))
         }
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     };
-    is_unused && has_data(&default) == Some(true)
+    is_named_unused && matches!(data_dir::has_data(&default, outputs), Ok(true))
 }

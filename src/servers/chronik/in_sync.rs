@@ -22,8 +22,11 @@ impl InSyncTracker {
     pub(super) fn confirm(&mut self, leader: u16, partitions: &mut [Partition], now: Instant) {
         let previous = std::mem::take(&mut self.0);
 
-        for partition in partitions.iter_mut().filter(|it| it.leader == Some(leader)) {
-            let earlier = previous.get(&partition.topic);
+        for partition in partitions {
+            if partition.leader != Some(leader) {
+                continue;
+            }
+            let previous_times = previous.get(&partition.topic);
             let times = self.0.entry(partition.topic.clone()).or_default();
             let mut confirmed = vec![leader];
 
@@ -32,14 +35,12 @@ impl InSyncTracker {
                 let has_no_lag = partition
                     .replica_lag
                     .iter()
-                    .any(|it| it.node_id == follower && it.lag == 0);
+                    .any(|replica| replica.node_id == follower && replica.lag == 0);
+                let previous_time = previous_times.and_then(|times| times.get(&key)).copied();
                 let counts_from = if has_no_lag {
                     now
                 } else {
-                    earlier
-                        .and_then(|it| it.get(&key))
-                        .copied()
-                        .unwrap_or(now + GRACE_PERIOD)
+                    previous_time.unwrap_or(now + GRACE_PERIOD)
                 };
 
                 times.insert(key, counts_from);

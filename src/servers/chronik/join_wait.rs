@@ -55,27 +55,30 @@ impl JoinWait {
             return None;
         }
 
-        if now < self.began + REASSIGNMENT_DELAY || now < self.changed_at + QUIET_TIME {
+        let reassignment_may_begin = now < self.began + REASSIGNMENT_DELAY;
+        let reassignment_may_continue = now < self.changed_at + QUIET_TIME;
+        if reassignment_may_begin || reassignment_may_continue {
             return Some(format!(
-                "Chronik may yet make this empty server the leader of a partition, which would delete its messages, so it \
-                 stays stopped for {} s or more",
+                "Chronik may yet make this empty server the leader of a partition, which would \
+                 delete its messages, so it stays stopped for {} s or more",
                 REASSIGNMENT_DELAY.as_secs()
             ));
         }
-        if self
+
+        let has_failover_timed_out = self
             .all_running_since
-            .is_some_and(|since| now >= since + FAILOVER_TIMEOUT)
-        {
+            .is_some_and(|since| now >= since + FAILOVER_TIMEOUT);
+        if has_failover_timed_out {
             return None;
         }
 
-        let led = partitions
+        let led_partition = partitions
             .iter()
-            .find(|it| it.leader == Some(me) && it.replicas.len() > 1)?;
+            .find(|partition| partition.leader == Some(me) && partition.replicas.len() > 1)?;
         Some(format!(
-            "this empty server is the leader of {}, whose messages it would delete; it starts when the partition has failed \
-             over, which needs its other replicas to run",
-            led.name()
+            "this empty server is the leader of {}, whose messages it would delete; it starts when \
+             the partition has failed over, which needs its other replicas to run",
+            led_partition.name()
         ))
     }
 

@@ -98,7 +98,8 @@ impl MemberChanges<'_> {
         if id == view.node_id {
             let cost = self.views.borrow().restart_cost();
             let problem = format!(
-                "Chronik cannot transfer leadership; restart this server so that another one is elected{cost}"
+                "Chronik cannot transfer leadership; restart this server so that another one is \
+                 elected{cost}"
             );
             return Err(self.refusal(REMOVE, &problem));
         }
@@ -110,15 +111,19 @@ impl MemberChanges<'_> {
     }
 
     fn add_request(&self, id: u16, endpoints: &Endpoints) -> Result<Value, ServerRequestError> {
-        let address = |at: usize| {
-            Kind::Chronik.facts().endpoints[at]
-                .of(endpoints)
-                .map(|(_, address)| address)
+        let address = |index: usize| match Kind::Chronik.facts().endpoints[index].of(endpoints) {
+            Some((_, address)) => Ok(address),
+            None => Err(self.refusal(
+                ADD,
+                "the joining agent does not advertise the raft, kafka and wal endpoints; run it \
+                 with --server chronik",
+            )),
         };
-        let (Some(raft), Some(kafka), Some(wal)) = (address(0), address(1), address(2)) else {
-            let problem = "the joining agent does not advertise the raft, kafka and wal endpoints; run it with --server chronik";
-            return Err(self.refusal(ADD, problem));
-        };
+
+        // The indices are the positions of the endpoints in Chronik's descriptor.
+        let raft = address(0)?;
+        let kafka = address(1)?;
+        let wal = address(2)?;
         Ok(json!({"node_id": id, "raft_addr": raft, "kafka_addr": kafka, "wal_addr": wal}))
     }
 
@@ -156,15 +161,16 @@ impl MemberChanges<'_> {
             }
         };
 
-        match timeout(limit, applied).await {
-            Ok(result) => result,
-            Err(_) if is_accepted => {
-                self.views
-                    .send_modify(ChronikMemberViews::handle_uncommitted_change);
-                Err(self.refusal(path, &self.views.borrow().uncommitted_change()))
-            }
-            Err(_) => Err(self.api.fault(path, Fault::Silent(limit))),
+        if let Ok(result) = timeout(limit, applied).await {
+            return result;
         }
+        if !is_accepted {
+            return Err(self.api.fault(path, Fault::Silent(limit)));
+        }
+
+        self.views
+            .send_modify(ChronikMemberViews::handle_uncommitted_change);
+        Err(self.refusal(path, &self.views.borrow().uncommitted_change()))
     }
 
     fn refusal(&self, path: &str, problem: &str) -> ServerRequestError {

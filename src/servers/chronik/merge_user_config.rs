@@ -15,56 +15,81 @@ use crate::servers::launch::{
 pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
     let mut merged = parse(context, context.path)?;
     let flag = context.launch.flag(&["c", "config"]);
-    let named = flag
-        .clone()
-        .or_else(|| context.launch.variable("CHRONIK_CONFIG"));
-    let is_readable = |named: &Setting| named.is_literal() && !context.launch.is_in_container();
-    if let Some(named) =
-        named.filter(|named| is_readable(named) && !context.is_generated(&named.value))
+    let has_flag = flag.is_some();
+    let user_file = flag.or_else(|| context.launch.variable("CHRONIK_CONFIG"));
+
+    if let Some(user_file) = user_file
+        && user_file.is_literal()
+        && !context.launch.is_in_container()
+        && !context.is_generated(&user_file.value)
     {
-        let file = Path::new(&named.value);
-        let own = parse(context, file)?;
-        setting(file, &own, "data_dir").map_or(Ok(()), |dir| context.check_data_dir(&dir))?;
-        if context.has_data && flag.is_some() && own.contains_key("peers") {
+        let path = Path::new(&user_file.value);
+        let user_config = parse(context, path)?;
+        check_data_dir(context, path, &user_config)?;
+
+        if context.has_data && has_flag && user_config.contains_key("peers") {
             // A member of a cluster that predates the agents. Chronik reads its voters from the file at each start, so
             // the list must be superseded if a driver changes the members.
-            if context.evaluate("api_port").is_err() {
+            let has_driver = context.evaluate("api_port").is_ok();
+            if !has_driver {
                 return Ok(());
             }
-            check_identity(context, &merged, file, &own)?;
+            check_identity(context, &merged, path, &user_config)?;
         }
-        merge(context, &mut merged, file, own)?;
+
+        merge(context, &mut merged, path, user_config)?;
         context.text = merged.to_string();
-        if flag.is_some() {
-            context.launch.replace_path(&named.value, context.path)?;
+        if has_flag {
+            context
+                .launch
+                .replace_path(&user_file.value, context.path)?;
         }
     }
-    setting(context.path, &merged, "data_dir")
-        .map_or(Ok(()), |dir| context.check_data_dir(&dir))?;
+
+    check_data_dir(context, context.path, &merged)?;
+    check_overrides(context, &merged)?;
+    if !has_flag {
+        context.pass_file(Some("--config"))?;
+    }
+    Ok(())
+}
+
+/// Fails if `config`, the content of `file`, names a data directory that `exec` does not watch.
+fn check_data_dir(
+    context: &ConfigMergeContext<'_>,
+    file: &Path,
+    config: &Table,
+) -> Result<(), ExecError> {
+    match setting(file, config, "data_dir") {
+        Some(dir) => context.check_data_dir(&dir),
+        None => Ok(()),
+    }
+}
+
+/// Fails if a flag or variable contradicts the node id in `merged`, or the agent's API key or port.
+fn check_overrides(context: &ConfigMergeContext<'_>, merged: &Table) -> Result<(), ExecError> {
     let node_id = context
         .launch
         .flag(&["node-id"])
         .or_else(|| context.launch.variable("CHRONIK_NODE_ID"));
-    if let Some((own, ours)) = node_id.zip(setting(context.path, &merged, "node_id")) {
-        own.require(&ours.value)?;
+    if let Some(node_id) = node_id
+        && let Some(expected) = setting(context.path, merged, "node_id")
+    {
+        node_id.require(&expected.value)?;
     }
-    if let (Some(own), Ok(key)) = (
-        context.launch.variable("CHRONIK_ADMIN_API_KEY"),
-        context.evaluate("api_key"),
-    ) {
-        own.require_secret(&key)?;
+
+    if let Some(key) = context.launch.variable("CHRONIK_ADMIN_API_KEY")
+        && let Ok(expected) = context.evaluate("api_key")
+    {
+        key.require_secret(&expected)?;
     }
-    if let (Some(own), Ok(port)) = (
-        context.launch.variable("CHRONIK_UNIFIED_API_PORT"),
-        context.evaluate("api_port"),
-    ) {
-        own.require(&port)?;
+
+    if let Some(port) = context.launch.variable("CHRONIK_UNIFIED_API_PORT")
+        && let Ok(expected) = context.evaluate("api_port")
+    {
+        port.require(&expected)?;
     }
-    if flag.is_some() {
-        Ok(())
-    } else {
-        context.pass_file(Some("--config"))
-    }
+    Ok(())
 }
 
 /// Fails if the generated settings would change the node id or the ports of an existing member.
@@ -72,65 +97,72 @@ fn check_identity(
     context: &ConfigMergeContext<'_>,
     generated: &Table,
     file: &Path,
-    own: &Table,
+    user_config: &Table,
 ) -> Result<(), ExecError> {
-    if let Some((own, ours)) =
-        setting(file, own, "node_id").zip(setting(file, generated, "node_id"))
+    if let Some(node_id) = setting(file, user_config, "node_id")
+        && let Some(expected) = setting(file, generated, "node_id")
     {
-        own.require(&ours.value)?;
+        node_id.require(&expected.value)?;
     }
-    let Some(Value::Table(advertised)) = own.get("advertise") else {
+
+    let Some(Value::Table(advertised)) = user_config.get("advertise") else {
         return Ok(());
     };
-    ["kafka", "wal", "raft"].into_iter().try_for_each(|name| {
+    for name in ["kafka", "wal", "raft"] {
         let port = context.evaluate(&format!("port(endpoint(node, '{name}'))"))?;
-        setting(file, advertised, name).map_or(Ok(()), |own| own.require_port(name, &port))
-    })
+        if let Some(address) = setting(file, advertised, name) {
+            address.require_port(name, &port)?;
+        }
+    }
+    Ok(())
 }
 
+/// Adds the user's settings from `file` to the generated ones in `merged`. The user's value wins, except in the
+/// settings that the agents decide.
 fn merge(
     context: &mut ConfigMergeContext<'_>,
     merged: &mut Table,
     file: &Path,
-    own: Table,
+    user_config: Table,
 ) -> Result<(), ExecError> {
-    for (key, value) in own {
-        let is_decided =
+    for (key, value) in user_config {
+        let is_decided_by_agents =
             ["enabled", "node_id", "peers", "advertise", "auto_recover"].contains(&key.as_str());
-        match (merged.get_mut(&key), value) {
-            (Some(ours), value) if is_decided && *ours != value => {
-                let own = Setting::in_file(file, &key, "");
-                if !context.has_data {
-                    return Err(own.overrides_membership());
-                }
-                context.note_replaced(&own);
+        let differs = merged
+            .get(&key)
+            .is_some_and(|generated| *generated != value);
+        if is_decided_by_agents && differs {
+            let conflicting = Setting::in_file(file, &key, "");
+            if !context.has_data {
+                return Err(conflicting.overrides_membership());
             }
-            (Some(Value::Table(ours)), Value::Table(own)) => ours.extend(own),
-            (_, value) => merged.extend([(key, value)]),
+            context.note_replaced(&conflicting);
+            continue;
+        }
+
+        match (merged.get_mut(&key), value) {
+            (Some(Value::Table(generated)), Value::Table(user)) => generated.extend(user),
+            (_, value) => {
+                merged.insert(key, value);
+            }
         }
     }
     Ok(())
 }
 
 fn parse(context: &ConfigMergeContext<'_>, file: &Path) -> Result<Table, ExecError> {
-    context
-        .read(file)?
-        .parse()
-        .map_err(|error: toml::de::Error| {
-            config_error(
-                format!("{} is not valid TOML ({})", file.display(), error.message()),
-                "correct the file",
-            )
-        })
+    let text = context.read(file)?;
+    text.parse().map_err(|error: toml::de::Error| {
+        let cause = format!("{} is not valid TOML ({})", file.display(), error.message());
+        config_error(cause, "correct the file")
+    })
 }
 
 fn setting(file: &Path, table: &Table, key: &str) -> Option<Setting> {
     let value = table.get(key)?;
-    Some(Setting::in_file(
-        file,
-        key,
-        value
-            .as_str()
-            .map_or_else(|| value.to_string(), str::to_owned),
-    ))
+    let text = match value.as_str() {
+        Some(text) => text.to_owned(),
+        None => value.to_string(),
+    };
+    Some(Setting::in_file(file, key, text))
 }

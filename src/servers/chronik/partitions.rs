@@ -32,22 +32,21 @@ pub(super) fn single_copy(list: &List, members: BTreeSet<String>) -> Placement {
     };
 
     let mut groups = Groups::default();
-    let mut has_gap = false;
+    let mut has_unknown_leader = false;
     for partition in &status.partitions {
-        match partition.leader {
-            Some(leader) => groups.add(
-                partition,
-                Copies {
-                    assigned: [leader].into(),
-                    in_sync: [leader].into(),
-                },
-            ),
-            None => has_gap = true,
-        }
+        let Some(leader) = partition.leader else {
+            has_unknown_leader = true;
+            continue;
+        };
+        let copies = Copies {
+            assigned: [leader].into(),
+            in_sync: [leader].into(),
+        };
+        groups.add(partition, copies);
     }
 
     let mut placement = Placement::new(groups.finish(), None).pinned();
-    if has_gap {
+    if has_unknown_leader {
         placement.unlisted = members;
     }
     placement
@@ -66,21 +65,22 @@ pub(super) fn replicated(me: u16, lists: &BTreeMap<u16, List>) -> Placement {
     };
 
     let mut groups = Groups::default();
-    let mut behind = None;
-    let mut unknown = None;
+    let mut lag_reason = None;
+    let mut unknown_reason = None;
     for partition in &status.partitions {
         let in_sync = match in_sync_replicas(partition, lists) {
             Ok(in_sync) => in_sync,
             Err(reason) => {
-                unknown = Some(reason);
+                unknown_reason = Some(reason);
                 continue;
             }
         };
 
         let assigned = BTreeSet::from_iter(partition.replicas.iter().copied());
-        if behind.is_none() && !assigned.is_subset(&in_sync) {
-            let (current, all) = (assigned.intersection(&in_sync).count(), assigned.len());
-            behind = Some(format!(
+        if lag_reason.is_none() && !assigned.is_subset(&in_sync) {
+            let current = assigned.intersection(&in_sync).count();
+            let all = assigned.len();
+            lag_reason = Some(format!(
                 "{} has {current} of {all} replicas in sync",
                 partition.name()
             ));
@@ -88,8 +88,9 @@ pub(super) fn replicated(me: u16, lists: &BTreeMap<u16, List>) -> Placement {
         groups.add(partition, Copies { assigned, in_sync });
     }
 
-    let is_unfinished = unknown.is_some();
-    let placement = Placement::new(groups.finish(), unknown.or(behind))
+    let is_unfinished = unknown_reason.is_some();
+    let pending = unknown_reason.or(lag_reason);
+    let placement = Placement::new(groups.finish(), pending)
         .pinned()
         .replicated();
     if is_unfinished {
@@ -101,9 +102,9 @@ pub(super) fn replicated(me: u16, lists: &BTreeMap<u16, List>) -> Placement {
 
 /// Returns true if node `id` has a replica of a partition that takes no writes without it, even if all others are in sync.
 pub(super) fn is_indispensable(id: u16, partitions: &[Partition]) -> bool {
-    partitions
-        .iter()
-        .any(|it| it.replicas.contains(&id) && it.replicas.len() <= MIN_IN_SYNC)
+    partitions.iter().any(|partition| {
+        partition.replicas.contains(&id) && partition.replicas.len() <= MIN_IN_SYNC
+    })
 }
 
 /// Returns the replicas that the partition's leader reports as in sync, or says why they are unknown.

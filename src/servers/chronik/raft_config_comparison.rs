@@ -42,8 +42,14 @@ pub(super) struct ChronikMemberViews {
     previous: BTreeMap<u16, ChronikPeerProbe>,
     /// Set while the local server is the leader and its configuration is trusted.
     leadership: Option<Leadership>,
-    /// Each member's Raft address when the local server first listed it, and now. Chronik keeps using the first.
-    addresses: BTreeMap<u16, (String, String)>,
+    addresses: BTreeMap<u16, RaftAddress>,
+}
+
+/// A member's Raft address when the local server first listed it, and now. Chronik keeps using the first.
+#[derive(Debug)]
+struct RaftAddress {
+    first: String,
+    current: String,
 }
 
 /// What the agent has seen while the local server is the leader. It is valid only until the next election.
@@ -67,6 +73,7 @@ impl ChronikMemberViews {
                 leadership.has_uncommitted_change = false;
             }
         }
+
         self.local = view;
         if !self.local.is_leader {
             self.leadership = None;
@@ -88,23 +95,19 @@ impl ChronikMemberViews {
                 }
             }
         }
+
         self.previous = std::mem::replace(&mut self.peers, peers);
     }
 
     pub(super) fn handle_addresses(&mut self, addresses: BTreeMap<u16, String>) {
-        let entry = |(id, now): (u16, String)| {
-            (
-                id,
-                (
-                    self.addresses
-                        .get(&id)
-                        .map_or(&now, |(first, _)| first)
-                        .clone(),
-                    now,
-                ),
-            )
-        };
-        self.addresses = addresses.into_iter().map(entry).collect();
+        let mut previous = std::mem::take(&mut self.addresses);
+        for (id, current) in addresses {
+            let first = match previous.remove(&id) {
+                Some(address) => address.first,
+                None => current.clone(),
+            };
+            self.addresses.insert(id, RaftAddress { first, current });
+        }
     }
 
     pub(super) fn local_id(&self) -> u16 {
@@ -147,13 +150,14 @@ impl ChronikMemberViews {
     /// Explains why the local server names no leader.
     pub(super) fn missing_leader(&self) -> String {
         let me = self.local.node_id;
-        if 2 * self.views().count() <= self.local.voters.len() {
+        let is_majority_of_others_up = 2 * self.views().count() > self.local.voters.len();
+        if !is_majority_of_others_up {
             return "Chronik has no leader; start a majority of the members and check their logs"
                 .to_owned();
         }
         format!(
-            "node {me} knows no leader, although a majority of the others is running; if this persists after a change of \
-             its address, see \"A new address\" in chronik.md"
+            "node {me} knows no leader, although a majority of the others is running; if this \
+             persists after a change of its address, see \"A new address\" in chronik.md"
         )
     }
 
@@ -177,46 +181,57 @@ impl ChronikMemberViews {
     /// Raft is safe only while the members' configurations differ by at most one change, so no member may fall two
     /// changes behind.
     pub(super) fn change_blocker(&self, leaving: Option<u16>) -> Option<String> {
-        self.peers
-            .iter()
-            .filter(|(id, _)| Some(**id) != leaving)
-            .find_map(|(id, peer)| match peer {
+        for (&id, peer) in &self.peers {
+            if Some(id) == leaving {
+                continue;
+            }
+
+            let blocker = match peer {
                 ChronikPeerProbe::Up(view) => self
                     .problem(view)
-                    .or_else(|| self.lost_log(*id))
-                    .or_else(|| self.moved(*id)),
+                    .or_else(|| self.lost_log(id))
+                    .or_else(|| self.moved(id)),
                 ChronikPeerProbe::Unknown(error) => {
                     Some(format!("cannot verify the voters of node {id}: {error}"))
                 }
                 // It gets the current configuration from its agent when it starts.
                 ChronikPeerProbe::Stopped | ChronikPeerProbe::Down => None,
-            })
+            };
+            if blocker.is_some() {
+                return blocker;
+            }
+        }
+        None
     }
 
     /// Describes disagreements between the Chronik members about the leader or the voters, each with its fix. A
     /// difference seen in only one probe is left out, because followers apply changes slightly after the leader.
     pub(super) fn problems(&self) -> Vec<String> {
-        let ChronikMemberView {
-            node_id, voters, ..
-        } = &self.local;
-        let cost = self.restart_cost();
         if self.is_disputed_leader() && !self.is_in_majority() {
+            let node_id = self.local.node_id;
+            let voters = &self.local.voters;
+            let cost = self.restart_cost();
             return vec![format!(
-                "node {node_id} was elected with voters {voters:?}, which a majority of the running members does not confirm, \
-                 so it may have missed a membership change; restart Chronik on node {node_id}{cost}"
+                "node {node_id} was elected with voters {voters:?}, which a majority of the \
+                 running members does not confirm, so it may have missed a membership change; \
+                 restart Chronik on node {node_id}{cost}"
             )];
         }
-        let persistent = self
-            .views()
-            .filter(|view| self.previous.get(&view.node_id) == self.peers.get(&view.node_id));
-        let mut problems: Vec<_> = persistent.filter_map(|view| self.problem(view)).collect();
-        if self
-            .leadership
-            .as_ref()
-            .is_some_and(|leadership| leadership.has_uncommitted_change)
+
+        let mut problems = Vec::new();
+        for view in self.views() {
+            let is_persistent = self.previous.get(&view.node_id) == self.peers.get(&view.node_id);
+            if is_persistent && let Some(problem) = self.problem(view) {
+                problems.push(problem);
+            }
+        }
+
+        if let Some(leadership) = &self.leadership
+            && leadership.has_uncommitted_change
         {
             problems.push(self.uncommitted_change());
         }
+
         problems.extend(self.views().filter_map(|view| self.moved(view.node_id)));
         problems
     }
@@ -224,8 +239,8 @@ impl ChronikMemberViews {
     /// Returns the message for a change that the local server accepted and did not commit.
     pub(super) fn uncommitted_change(&self) -> String {
         format!(
-            "a membership change was accepted but not committed, probably because followers lost their Raft logs in a \
-             restart; restart Chronik on the leader, node {}{}",
+            "a membership change was accepted but not committed, probably because followers lost \
+             their Raft logs in a restart; restart Chronik on the leader, node {}{}",
             self.local.node_id,
             self.restart_cost()
         )
@@ -233,43 +248,58 @@ impl ChronikMemberViews {
 
     /// This matters only to a membership change, so it is no reason for a restart until one is due.
     fn lost_log(&self, id: u16) -> Option<String> {
-        let cost = self.restart_cost();
-        self.leadership.as_ref()?.lost_log.contains(&id).then(|| {
-            format!(
-                "node {id} lost its Raft log in a restart and cannot apply membership changes until the next election; \
-                 restart Chronik on the leader, node {}{cost}",
-                self.local.node_id
-            )
-        })
-    }
+        let leadership = self.leadership.as_ref()?;
+        if !leadership.lost_log.contains(&id) {
+            return None;
+        }
 
-    fn moved(&self, id: u16) -> Option<String> {
-        let (first, now) = self
-            .addresses
-            .get(&id)
-            .filter(|(first, now)| first != now)?;
-        let me = self.local.node_id;
         let cost = self.restart_cost();
         Some(format!(
-            "node {id} has moved to {now}, but node {me} still connects to {first}; to correct that, restart \
-             Chronik on node {me}{cost}; see \"A new address\" in chronik.md"
+            "node {id} lost its Raft log in a restart and cannot apply membership changes until \
+             the next election; restart Chronik on the leader, node {}{cost}",
+            self.local.node_id
         ))
     }
 
-    fn problem(&self, peer: &ChronikMemberView) -> Option<String> {
-        let (local, me, id) = (&self.local, self.local.node_id, peer.node_id);
-        let cost = self.restart_cost();
-        let differs = peer.voters != local.voters;
-        match (local.is_leader, peer.is_leader) {
-            (true, true) => Some(format!(
-                "nodes {me} and {id} both claim to be the leader; restart Chronik on both, one at a time{cost}"
-            )),
-            (true, false) if differs => Some(missed_change(peer, local, cost)),
-            (false, true) if differs && !self.is_in_majority() => {
-                Some(missed_change(local, peer, cost))
-            }
-            _ => None,
+    fn moved(&self, id: u16) -> Option<String> {
+        let RaftAddress { first, current } = self.addresses.get(&id)?;
+        if first == current {
+            return None;
         }
+
+        let me = self.local.node_id;
+        let cost = self.restart_cost();
+        Some(format!(
+            "node {id} has moved to {current}, but node {me} still connects to {first}; to correct \
+             that, restart Chronik on node {me}{cost}; see \"A new address\" in chronik.md"
+        ))
+    }
+
+    /// Describes a disagreement between the local server and `peer` about the leader or the voters.
+    fn problem(&self, peer: &ChronikMemberView) -> Option<String> {
+        let local = &self.local;
+        let cost = self.restart_cost();
+
+        if local.is_leader && peer.is_leader {
+            let me = local.node_id;
+            let id = peer.node_id;
+            return Some(format!(
+                "nodes {me} and {id} both claim to be the leader; restart Chronik on both, one at \
+                 a time{cost}"
+            ));
+        }
+
+        if peer.voters == local.voters {
+            return None;
+        }
+        if local.is_leader {
+            return Some(missed_change(peer, local, cost));
+        }
+        // If the majority shares the local configuration, it is the leader that has missed a change.
+        if peer.is_leader && !self.is_in_majority() {
+            return Some(missed_change(local, peer, cost));
+        }
+        None
     }
 
     /// Returns true if more than half of the responding members, including the local one, have the local configuration.
@@ -297,8 +327,8 @@ fn missed_change(follower: &ChronikMemberView, leader: &ChronikMemberView, cost:
         node_id, voters, ..
     } = follower;
     format!(
-        "node {node_id} missed a membership change: it has voters {voters:?} and the leader has {:?}; \
-         restart Chronik on node {node_id}{cost}",
+        "node {node_id} missed a membership change: it has voters {voters:?} and the leader has \
+         {:?}; restart Chronik on node {node_id}{cost}",
         leader.voters
     )
 }

@@ -21,7 +21,7 @@ use crate::{
 /// How long a server may know no leader while a majority follows one. An election takes two to four seconds.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What each server has said, and the requests in progress.
+/// The latest replies of each server, and the requests in progress.
 #[derive(Debug, Default)]
 pub(super) struct ServerLists {
     servers: watch::Sender<Servers>,
@@ -94,10 +94,8 @@ impl ServerLists {
         }
 
         let mut changes = self.servers.subscribe();
-        let is_running =
-            |servers: &Servers, id| servers.0.get(id).is_some_and(|it| it.is_request_running);
         let finished =
-            changes.wait_for(|servers| !started.iter().any(|id| is_running(servers, id)));
+            changes.wait_for(|servers| !started.iter().any(|id| servers.is_request_running(*id)));
         timeout(within, finished).await.ok();
     }
 
@@ -136,9 +134,10 @@ impl ServerLists {
 
         let servers = self.servers.clone();
         self.requests.send_modify(|requests| {
+            // Reap the finished requests.
             while requests.try_join_next().is_some() {}
             requests.spawn(async move {
-                let reply = source.ask(id).await;
+                let reply = source.query(id).await;
                 servers.send_modify(|servers| {
                     servers.0.entry(id).or_default().record(id, reply, now())
                 });
@@ -171,6 +170,12 @@ impl Servers {
         self.0.get(&id).is_some_and(|server| server.is_stalled)
     }
 
+    fn is_request_running(&self, id: u16) -> bool {
+        self.0
+            .get(&id)
+            .is_some_and(|server| server.is_request_running)
+    }
+
     fn review(&mut self, voters: &[u16]) {
         self.0.retain(|id, _| voters.contains(id));
 
@@ -179,25 +184,31 @@ impl Servers {
             return;
         }
 
-        let named: Vec<(u16, Instant)> = self.0.values().filter_map(Server::named_leader).collect();
+        let named_leaders: Vec<(u16, Instant)> =
+            self.0.values().filter_map(Server::named_leader).collect();
         for server in self.0.values_mut() {
-            let (Some(since), List::Finished { began, .. }) =
-                (server.leaderless_since, &server.list)
+            let Some(leaderless_since) = server.leaderless_since else {
+                continue;
+            };
+            let List::Finished {
+                began: listed_at, ..
+            } = server.list
             else {
                 continue;
             };
 
-            // Only what the others have said meanwhile shows that there is a leader.
-            let followers = |leader: u16| {
-                named
-                    .iter()
-                    .filter(|(other, at)| *other == leader && *at >= since)
-                    .count()
-            };
-            let has_leader = named
-                .iter()
-                .any(|(leader, _)| followers(*leader) > voters.len() / 2);
-            if has_leader && *began >= since + STALL_TIMEOUT {
+            // Only what the others have reported meanwhile shows that there is a leader.
+            let mut followers_by_leader = BTreeMap::<u16, usize>::new();
+            for &(leader, named_at) in &named_leaders {
+                if named_at >= leaderless_since {
+                    *followers_by_leader.entry(leader).or_default() += 1;
+                }
+            }
+            let majority_has_leader = followers_by_leader
+                .values()
+                .any(|followers| *followers > voters.len() / 2);
+
+            if majority_has_leader && listed_at >= leaderless_since + STALL_TIMEOUT {
                 server.is_stalled = true;
             }
         }
@@ -242,40 +253,49 @@ impl Server {
 }
 
 impl Source {
-    async fn ask(self, id: u16) -> Reply {
+    async fn query(self, id: u16) -> Reply {
         let peer = match self {
             Self::Local(api) => return read_list(&api).await,
             Self::Peer(peer) => peer,
         };
 
-        let without_list = |version, list| Reply {
-            version,
-            list,
-            pause: Duration::ZERO,
-        };
-        let failed = |error: ServerRequestError| {
-            let list = if error.fault.is_inconclusive() {
-                List::Failed(error)
-            } else {
-                List::Absent
-            };
-            without_list(None, list)
-        };
         let api = match peer.identify(id).await {
             Ok(api) => api,
-            Err(error) => return failed(error),
+            Err(error) => return Reply::failed(error),
         };
         let version = match peer.version(PROBE_TIMEOUT).await {
             Ok(version) => version,
-            Err(error) => return failed(error),
+            Err(error) => return Reply::failed(error),
         };
 
-        if !Behaviour::of(&version).is_some_and(|it| it.is_replicated) {
-            return without_list(Some(version), List::Unknown);
+        let is_replicated =
+            Behaviour::of(&version).is_some_and(|behaviour| behaviour.is_replicated);
+        if !is_replicated {
+            return Reply {
+                version: Some(version),
+                list: List::Unknown,
+                pause: Duration::ZERO,
+            };
         }
-        Reply {
-            version: Some(version),
-            ..read_list(&api).await
+
+        let mut reply = read_list(&api).await;
+        reply.version = Some(version);
+        reply
+    }
+}
+
+impl Reply {
+    /// Returns the result for a peer that has not reported its id or version.
+    fn failed(error: ServerRequestError) -> Self {
+        let list = if error.fault.is_inconclusive() {
+            List::Failed(error)
+        } else {
+            List::Absent
+        };
+        Self {
+            version: None,
+            list,
+            pause: Duration::ZERO,
         }
     }
 }

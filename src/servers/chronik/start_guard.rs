@@ -88,8 +88,14 @@ impl ChronikStartGuard {
         // A server that stores its own topics restarts whatever the others say.
         let needs_lists = start.is_joining || origin != DataOrigin::Replicated;
         let others = self.other_voters(start);
-        let asked = others.iter().filter(|_| !start.is_first);
-        let peers = join_all(asked.map(|(id, api)| ask(*id, api.as_ref(), needs_lists))).await;
+        let peers = if start.is_first {
+            Vec::new()
+        } else {
+            let queries = others
+                .iter()
+                .map(|(id, api)| query_peer(*id, api.as_ref(), needs_lists));
+            join_all(queries).await
+        };
 
         let versions = Vec::from_iter(peers.iter().filter_map(|peer| peer.version));
         if let Some(installed) = installed
@@ -99,24 +105,27 @@ impl ChronikStartGuard {
         }
 
         // A wrapper can hide the version. The data and the other servers then stand in for it.
-        let forgets_topics = match installed.or(versions.first().copied()) {
-            Some(version) => version.behaviour().forgets_topics && origin != DataOrigin::Replicated,
-            None => origin != DataOrigin::Replicated,
-        };
+        let likely_version = installed.or(versions.first().copied());
+        let forgets_topics = origin != DataOrigin::Replicated
+            && likely_version.is_none_or(|version| version.behaviour().forgets_topics);
+
         if start.is_joining || forgets_topics {
             require_list(&peers, start.is_joining).map_err(|why| Delayed.because(why))?;
         }
         if !forgets_topics {
-            return self.await_failover(start, &peers).map(|()| None);
+            self.await_failover(start, &peers)?;
+            return Ok(None);
         }
 
         // Its log must not be rearranged while it runs.
         if self.api.health(PROBE_TIMEOUT).await.is_ok() {
             return Err(Delayed.because(format!(
-                "Chronik already runs at {}: stop that process; a wrapper script must start it with the shell's `exec`",
+                "Chronik already runs at {}: stop that process; a wrapper script must start it \
+                 with the shell's `exec`",
                 self.api.client.url()
             )));
         }
+
         let lists = peers.into_iter().filter_map(Peer::into_list).collect();
         let store = TopicStore::open(self.api.clone(), others, dir, start.me, lists)?;
         Ok(Some(Box::new(StoreTopics {
@@ -140,28 +149,31 @@ impl ChronikStartGuard {
             return Ok(());
         }
 
-        let following = BTreeMap::from_iter(
-            peers
-                .iter()
-                .filter_map(|it| Some((it.id, it.status_with_leader()?))),
-        );
-        let mut wait = self
-            .join_wait
-            .send_replace(None)
-            .unwrap_or_else(|| JoinWait::new(now()));
-        let reason = match following.values().next() {
+        let lists_with_leader: BTreeMap<u16, &Status> = peers
+            .iter()
+            .filter_map(|peer| Some((peer.id, peer.status_with_leader()?)))
+            .collect();
+        let are_all_running = lists_with_leader.len() == peers.len();
+
+        // The wait is taken out of its cell, updated, and put back.
+        let previous_wait = self.join_wait.send_replace(None);
+        let mut wait = previous_wait.unwrap_or_else(|| JoinWait::new(now()));
+        let reason = match lists_with_leader.values().next() {
             Some(status) => {
-                let partitions = with_leaders_in_sync(status, &following);
-                wait.obstacle(start.me, &partitions, following.len() == peers.len(), now())
+                let partitions = with_leaders_in_sync(status, &lists_with_leader);
+                wait.obstacle(start.me, &partitions, are_all_running, now())
             }
             None => {
                 wait.interrupt();
                 Some("the other servers have no leader: start a majority of them".to_owned())
             }
         };
-
         self.join_wait.send_replace(Some(wait));
-        reason.map_or(Ok(()), |reason| Err(Delayed.because(reason)))
+
+        match reason {
+            Some(reason) => Err(Delayed.because(reason)),
+            None => Ok(()),
+        }
     }
 }
 
@@ -181,8 +193,12 @@ impl StartGuard for ChronikStartGuard {
             let began = now();
             let result = self.check_now(start).await;
             let pause = RECHECK_INTERVAL.max(now() - began);
-            self.obstacle
-                .send_replace(result.as_ref().err().map(|it| (it.clone(), now() + pause)));
+
+            let cached = match &result {
+                Ok(_) => None,
+                Err(obstacle) => Some((obstacle.clone(), now() + pause)),
+            };
+            self.obstacle.send_replace(cached);
             result
         })
     }
@@ -243,7 +259,8 @@ fn with_leaders_in_sync(status: &Status, lists: &BTreeMap<u16, &Status>) -> Vec<
     partitions
 }
 
-async fn ask(id: u16, peer: Option<&AdminApi>, needs_list: bool) -> Peer {
+/// Asks voter `id` for its version and, if `needs_list`, for its partitions.
+async fn query_peer(id: u16, peer: Option<&AdminApi>, needs_list: bool) -> Peer {
     let absent = |error: String| Peer {
         id,
         version: None,
@@ -299,19 +316,20 @@ fn require_list(peers: &[Peer], is_joining: bool) -> Result<(), String> {
         return Ok(());
     }
 
-    let (errors, fix) = if withheld.is_empty() {
-        (
-            absent,
-            "start a voter, and make its API port reachable from this host",
-        )
+    let fix = if withheld.is_empty() {
+        "start a voter, and make its API port reachable from this host"
     } else {
-        (
-            withheld,
-            "give this host the same admin API key as the running servers, or see in their logs why they fail",
-        )
+        "give this host the same admin API key as the running servers, or see in their logs why \
+         they fail"
+    };
+    let errors = if withheld.is_empty() {
+        absent
+    } else {
+        withheld
     };
     Err(format!(
-        "the server could lose messages if it started without the topics, and no voter lists them: {fix} ({})",
+        "the server could lose messages if it started without the topics, and no voter lists them: \
+         {fix} ({})",
         errors.join("; ")
     ))
 }
@@ -329,6 +347,7 @@ fn data_dir(attested: &Path, outputs: &[PathBuf], set: &[(String, String)]) -> P
     given.or(configured).unwrap_or_else(|| attested.to_owned())
 }
 
+/// Infers from the files in `dir`, or from `--set data_version`, which version wrote the data.
 fn data_origin(dir: &Path, set: &[(String, String)]) -> Result<DataOrigin, Obstacle> {
     let has = |name: &str| dir.join(name).exists();
     if has("catalog-raft") || has("leader-epochs") {
@@ -345,6 +364,7 @@ fn data_origin(dir: &Path, set: &[(String, String)]) -> Result<DataOrigin, Obsta
             .map(DataOrigin::of)
             .ok_or_else(|| Refused.because(problem));
     }
+
     Ok(if topic_store::exists(dir) {
         DataOrigin::Unreplicated
     } else {
@@ -354,40 +374,29 @@ fn data_origin(dir: &Path, set: &[(String, String)]) -> Result<DataOrigin, Obsta
 
 /// Runs `chronik-server --version`. Returns `None` if a container or a script hides the program.
 async fn installed_version(command: &[OsString], given: &[(String, String)]) -> Option<Version> {
-    let given = given
-        .iter()
-        .map(|(name, value)| (name.into(), value.into()));
-    let env = std::env::vars_os().chain(given).collect();
     let mut launch = ServerCommandLine {
         argv: command.to_vec(),
-        env,
+        env: std::env::vars_os().collect(),
         programs: &["chronik-server*"],
     };
+    for (name, value) in given {
+        launch.env.insert(name.into(), value.into());
+    }
+    // A wrapper can set variables too, as in `env NAME=VALUE chronik-server`.
     for word in launch.wrapper() {
-        if let Some((name, value)) = word
-            .split_once('=')
-            .filter(|(name, _)| !name.starts_with('-'))
+        if let Some((name, value)) = word.split_once('=')
+            && !name.starts_with('-')
         {
             launch.env.insert(name.into(), value.into());
         }
     }
+
     if launch.is_in_container() {
         return None;
     }
     let program = launch.executable()?;
-
     // A script that drops its arguments would start the server.
-    let mut start = Vec::new();
-    fs::File::open(&program)
-        .ok()?
-        .take(MAX_TEXT_BYTES as u64)
-        .read_to_end(&mut start)
-        .ok()?;
-    let script = String::from_utf8_lossy(&start);
-    let forwards_arguments = ["$@", "${@}", "$*", "${*}"]
-        .iter()
-        .any(|it| script.contains(it));
-    if !start.starts_with(b"\x7fELF") && !forwards_arguments {
+    if !receives_arguments(&program).ok()? {
         return None;
     }
 
@@ -402,6 +411,21 @@ async fn installed_version(command: &[OsString], given: &[(String, String)]) -> 
     String::from_utf8_lossy(&output)
         .split_whitespace()
         .find_map(Version::parse)
+}
+
+/// Returns true if `program` is a binary, or a script that forwards its arguments.
+fn receives_arguments(program: &Path) -> io::Result<bool> {
+    let mut head = Vec::new();
+    fs::File::open(program)?
+        .take(MAX_TEXT_BYTES as u64)
+        .read_to_end(&mut head)?;
+
+    let is_binary = head.starts_with(b"\x7fELF");
+    let script = String::from_utf8_lossy(&head);
+    let forwards_arguments = ["$@", "${@}", "$*", "${*}"]
+        .iter()
+        .any(|mark| script.contains(mark));
+    Ok(is_binary || forwards_arguments)
 }
 
 #[cfg(test)]

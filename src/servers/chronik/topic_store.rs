@@ -94,7 +94,8 @@ impl TopicStore {
                 dir.display()
             ))
         };
-        let voters = Vec::from_iter(peers.keys().copied().chain([me]));
+        let mut voters: Vec<u16> = peers.keys().copied().collect();
+        voters.push(me);
         let (log, mut catalog) = MetadataLog::read(&dir, me, &voters).map_err(unreadable)?;
 
         // A topic that was created again just before the server stopped is as unknown as any new one.
@@ -143,7 +144,8 @@ impl TopicStore {
     ) -> io::Result<()> {
         self.segment = metadata_log::first_segment(&dir);
         self.dir = dir;
-        notes.extend(self.set_deleted_topics_aside()?);
+        let moved_topic_notes = self.set_deleted_topics_aside()?;
+        notes.extend(moved_topic_notes);
 
         let bytes = self.log.encode(&self.catalog, wall_time());
         if !bytes.is_empty() {
@@ -161,23 +163,21 @@ impl TopicStore {
 
     /// Keeps the segment up to date while the server runs. Returns only if that server stores its topics itself.
     pub(super) async fn follow_server(mut self) {
-        loop {
-            match self.local.version(PROBE_TIMEOUT).await {
-                Ok(version) if Behaviour::of(&version).is_some_and(|it| it.forgets_topics) => break,
-                Ok(_) => return,
-                Err(_) => sleep(POLL_INTERVAL).await,
-            }
+        let version = self.wait_for_version().await;
+        let forgets_topics =
+            Behaviour::of(&version).is_some_and(|behaviour| behaviour.forgets_topics);
+        if !forgets_topics {
+            return;
         }
 
         let mut saved = self.catalog.clone();
         let mut last_problem = None;
         loop {
             let listed_at = wall_time();
-            let (result, pause) = self.compare().await;
-            let result = match result {
-                Ok(()) if !self.catalog.has_same_topics(&saved) => self.save(listed_at).await,
-                unchanged => unchanged,
-            };
+            let (mut result, pause) = self.compare().await;
+            if result.is_ok() && !self.catalog.has_same_topics(&saved) {
+                result = self.save(listed_at).await;
+            }
 
             match result {
                 Ok(()) => {
@@ -185,18 +185,31 @@ impl TopicStore {
                     saved.clone_from(&self.catalog);
                     last_problem = None;
                 }
-                Err(problem) if last_problem.as_ref() == Some(&problem) => {}
                 Err(problem) => {
-                    writeln!(
-                        io::stderr(),
-                        "chronik-agent: warning: cannot store the topics: {}",
-                        shown(&problem)
-                    )
-                    .ok();
+                    let is_repeated = last_problem.as_ref() == Some(&problem);
+                    if !is_repeated {
+                        writeln!(
+                            io::stderr(),
+                            "chronik-agent: warning: cannot store the topics: {}",
+                            shown(&problem)
+                        )
+                        .ok();
+                    }
                     last_problem = Some(problem);
                 }
             }
+
             sleep(pause.max(POLL_INTERVAL)).await;
+        }
+    }
+
+    /// Polls the local server until it reports its version.
+    async fn wait_for_version(&self) -> String {
+        loop {
+            if let Ok(version) = self.local.version(PROBE_TIMEOUT).await {
+                return version;
+            }
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -206,8 +219,8 @@ impl TopicStore {
             if self.catalog.is_deleted(name) && !before.is_deleted(name) {
                 writeln!(
                     io::stderr(),
-                    "chronik-agent: warning: this server has missed the deletion of the topic {name:?}, and still \
-                     serves it: delete it again, or restart this server"
+                    "chronik-agent: warning: this server has missed the deletion of the topic \
+                     {name:?}, and still serves it: delete it again, or restart this server"
                 )
                 .ok();
             }
@@ -235,15 +248,12 @@ impl TopicStore {
             let status = api.status(PEER_TIMEOUT + 3 * took).await.ok()?;
             Some((*id, topic_list(&status)))
         };
-        let mut answers = BTreeMap::from_iter(
-            join_all(self.peers.iter().map(list_of))
-                .await
-                .into_iter()
-                .flatten(),
-        );
+        let peer_lists = join_all(self.peers.iter().map(list_of)).await;
+        let mut answers = BTreeMap::from_iter(peer_lists.into_iter().flatten());
         answers.insert(self.me, topic_list(&own));
 
-        let voters = self.peers.keys().copied().chain([self.me]).collect();
+        let mut voters: Vec<u16> = self.peers.keys().copied().collect();
+        voters.push(self.me);
         self.catalog.update(&Lists {
             me: self.me,
             voters,
@@ -275,6 +285,7 @@ impl TopicStore {
             if !self.catalog.is_deleted(&name) {
                 continue;
             }
+
             let target = archive.join(&name);
             create_dir_inheriting_owner(&archive)?;
             fs::rename(self.dir.join(MESSAGE_LOGS).join(&name), &target)?;
@@ -326,16 +337,17 @@ fn stored_topics(dir: &Path) -> io::Result<BTreeMap<String, SystemTime>> {
 fn last_write(path: &Path) -> io::Result<Option<SystemTime>> {
     let metadata = fs::metadata(path)?;
     if !metadata.is_dir() {
-        return if metadata.len() > 0 {
-            metadata.modified().map(Some)
-        } else {
-            Ok(None)
-        };
+        if metadata.len() == 0 {
+            return Ok(None);
+        }
+        return metadata.modified().map(Some);
     }
 
     let mut times = Vec::new();
     for entry in fs::read_dir(path)? {
-        times.extend(last_write(&entry?.path())?);
+        if let Some(time) = last_write(&entry?.path())? {
+            times.push(time);
+        }
     }
     Ok(times.into_iter().max())
 }
@@ -347,8 +359,9 @@ fn unknown_topics(dir: &Path, names: &[&String]) -> Obstacle {
         list += &format!(" and {} more", names.len() - MAX_NAMES);
     }
     ObstacleKind::Refused.because(format!(
-        "Chronik would delete its messages of the topics {list}, which neither this host nor a running voter knows: start \
-         the other servers; or, to accept their loss, move those topics' directories out of {}. If every server waits, see \
+        "Chronik would delete its messages of the topics {list}, which neither this host nor a \
+         running voter knows: start the other servers; or, to accept their loss, move those \
+         topics' directories out of {}. If every server waits, see \
          \"A server waits for a topic\" in chronik-2.10.md",
         dir.join(MESSAGE_LOGS).display()
     ))

@@ -32,46 +32,60 @@ impl DataOrigin {
 
 /// Returns why the `installed` version must not start, given the versions of the other voters that answer.
 pub(super) fn refusal(installed: Version, data: DataOrigin, peers: &[Version]) -> Option<String> {
-    let own = DataOrigin::of(installed);
-    let other_kind = peers.iter().find(|peer| DataOrigin::of(**peer) != own);
+    let installed_kind = DataOrigin::of(installed);
+    let is_replicating = installed_kind == DataOrigin::Replicated;
+    let is_compatible = |peer: &Version| DataOrigin::of(*peer) == installed_kind;
 
     match data {
         DataOrigin::Empty => {
-            let has_same_kind = peers.iter().any(|peer| DataOrigin::of(*peer) == own);
-            if has_same_kind {
+            if peers.iter().any(is_compatible) {
                 return None;
             }
-            let peer = other_kind?;
+            let peer = peers.first()?;
             Some(format!(
-                "Chronik {installed} cannot join servers of version {peer}: install {peer} on this host"
+                "Chronik {installed} cannot join servers of version {peer}: install {peer} on this \
+                 host"
             ))
         }
-        DataOrigin::Replicated if own == DataOrigin::Unreplicated => Some(format!(
-            "Chronik {installed} would delete the messages that a later version has stored here: install that version again"
-        )),
-        DataOrigin::Unreplicated if own == DataOrigin::Replicated => {
-            Some(old_data(installed, "is"))
-        }
-        DataOrigin::Unknown if own == DataOrigin::Replicated => {
-            // These versions leave no trace of their own, so the data may well be theirs.
-            let is_between = |version: &Version| (REPLICATION..RAFT_CATALOG).contains(version);
-            let is_plausible = is_between(&installed) || peers.iter().any(is_between);
-            if is_plausible && other_kind.is_none() {
+        DataOrigin::Replicated => {
+            if is_replicating {
                 return None;
             }
             Some(format!(
-                "{}; if 2.12 or later wrote it, name that version with --set {DATA_VERSION}=VERSION",
+                "Chronik {installed} would delete the messages that a later version has stored \
+                 here: install that version again"
+            ))
+        }
+        DataOrigin::Unreplicated => {
+            if !is_replicating {
+                return None;
+            }
+            Some(old_data(installed, "is"))
+        }
+        DataOrigin::Unknown => {
+            if !is_replicating {
+                return None;
+            }
+
+            // These versions leave no trace of their own, so the data may well be theirs.
+            let leaves_no_trace = |version: &Version| (REPLICATION..RAFT_CATALOG).contains(version);
+            let is_plausible = leaves_no_trace(&installed) || peers.iter().any(leaves_no_trace);
+            if is_plausible && peers.iter().all(is_compatible) {
+                return None;
+            }
+            Some(format!(
+                "{}; if 2.12 or later wrote it, name that version with --set \
+                 {DATA_VERSION}=VERSION",
                 old_data(installed, "may be")
             ))
         }
-        DataOrigin::Replicated | DataOrigin::Unreplicated | DataOrigin::Unknown => None,
     }
 }
 
 fn old_data(installed: Version, verb: &str) -> String {
     format!(
-        "the data {verb} from Chronik 2.10, which {installed} cannot use without losing messages: install the earlier \
-         version again, and see \"Move to a new cluster\" in chronik-2.10.md"
+        "the data {verb} from Chronik 2.10, which {installed} cannot use without losing messages: \
+         install the earlier version again, and see \"Move to a new cluster\" in chronik-2.10.md"
     )
 }
 

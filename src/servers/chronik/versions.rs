@@ -132,7 +132,8 @@ impl Behaviour {
 impl ClusterRules {
     /// Combines the versions that the servers report.
     pub(super) fn of(versions: &[&str]) -> Self {
-        let replicates = |text: &&str| Behaviour::of(text).is_some_and(|it| it.is_replicated);
+        let replicates =
+            |text: &&str| Behaviour::of(text).is_some_and(|behaviour| behaviour.is_replicated);
         Self {
             is_replicated: !versions.is_empty() && versions.iter().all(replicates),
             refusal: refusal(versions),
@@ -140,8 +141,9 @@ impl ClusterRules {
     }
 }
 
+/// Returns why the members of a cluster with these versions must not be changed, if so.
 fn refusal(versions: &[&str]) -> Option<String> {
-    let mut procedure = None;
+    let mut first_server = None;
     for text in versions {
         let Some(behaviour) = Behaviour::of(text) else {
             return Some(format!("Chronik reports the unknown version {text:?}"));
@@ -150,8 +152,12 @@ fn refusal(versions: &[&str]) -> Option<String> {
             return Some(format!("Chronik {text} {why}"));
         }
 
-        let (first, changes) = *procedure.get_or_insert((text, behaviour.changes));
-        if changes != behaviour.changes {
+        // All servers must change members by the same procedure.
+        let Some((first, first_changes)) = first_server else {
+            first_server = Some((text, behaviour.changes));
+            continue;
+        };
+        if first_changes != behaviour.changes {
             return Some(format!("Chronik {first} and {text} cannot share a cluster"));
         }
     }

@@ -32,12 +32,14 @@ pub(crate) async fn presented_chain(
             .await
             .ok();
     }
+
     let chain = timeout(TIMEOUT, Box::pin(handshake(stream, address, files)))
         .await
         .ok()??;
     chain.iter().map(|der| x509::parse(der).ok()).collect()
 }
 
+/// Returns the certificates that the server presents, in DER: none for a plain port, and `None` if that is unknown.
 #[cfg(feature = "tls")]
 async fn handshake(stream: TcpStream, address: &str, files: &TlsFiles) -> Option<Vec<Vec<u8>>> {
     use std::io::ErrorKind::{ConnectionReset, UnexpectedEof};
@@ -47,11 +49,9 @@ async fn handshake(stream: TcpStream, address: &str, files: &TlsFiles) -> Option
 
     let (connector, chain) =
         super::tls::connector::recording(files.cert.as_deref(), files.key.as_deref()).ok()?;
-    let name = address
-        .rsplit_once(':')?
-        .0
-        .trim_matches(['[', ']'])
-        .to_owned();
+    let (host, _) = address.rsplit_once(':')?;
+    let name = host.trim_matches(['[', ']']).to_owned();
+
     let is_plain = match connector.connect(name.try_into().ok()?, stream).await {
         Ok(mut stream) => {
             stream.shutdown().await.ok();
@@ -60,14 +60,17 @@ async fn handshake(stream: TcpStream, address: &str, files: &TlsFiles) -> Option
             false
         }
         Err(error) => {
-            matches!(error.kind(), UnexpectedEof | ConnectionReset)
-                || matches!(
-                    error.get_ref().and_then(|it| it.downcast_ref()),
-                    Some(Error::InvalidMessage(_))
-                )
+            let is_closed = matches!(error.kind(), UnexpectedEof | ConnectionReset);
+            let tls_error = error.get_ref().and_then(|cause| cause.downcast_ref());
+            is_closed || matches!(tls_error, Some(Error::InvalidMessage(_)))
         }
     };
-    chain.get().cloned().or(is_plain.then(Vec::new))
+
+    // The chain may have been recorded even if the handshake then failed.
+    if let Some(chain) = chain.get() {
+        return Some(chain.clone());
+    }
+    if is_plain { Some(Vec::new()) } else { None }
 }
 
 #[cfg(not(feature = "tls"))]

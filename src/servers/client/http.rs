@@ -234,38 +234,46 @@ impl Client {
         content: (Method, Bytes),
         read_mode: BodyReadMode,
     ) -> Result<Reply, Fault> {
-        let Self {
-            url, credential, ..
-        } = self;
-        let mut request = request(url, path, content);
-        let auth_header = match credential {
-            RequestCredential::Anonymous => None,
-            RequestCredential::Secret(header) => match self.secret()? {
-                Some(secret) => Some((
-                    HeaderName::from_static(header),
-                    sensitive_header_value(&secret)?,
-                )),
-                None => None,
-            },
-            RequestCredential::Token(token) => Some((AUTHORIZATION, token.clone())),
-        };
-        request.headers_mut().extend(auth_header);
-        let (client, is_read) = (self.clone(), request.method() == Method::GET);
+        let mut request = request(&self.url, path, content);
+        if let Some((name, value)) = self.credential_header()? {
+            request.headers_mut().insert(name, value);
+        }
+
+        let is_read = request.method() == Method::GET;
+        let client = self.clone();
         let delivery = Box::pin(async move { client.deliver(request, read_mode).await });
         let reply = if is_read {
             self.reads.run(delivery).await
         } else {
             delivery.await
         };
-        match reply {
-            // If the credential is missing, the server's error names the header that it expects.
-            Err(Fault::Refused(message)) if matches!(credential, RequestCredential::Secret(header) if mentions_header(&message, header)) => {
-                Err(Fault::Secret(message))
+
+        // If the credential is missing, the server's error names the header that it expects.
+        if let RequestCredential::Secret(header) = self.credential
+            && let Err(Fault::Refused(message)) = &reply
+            && mentions_header(message, header)
+        {
+            return Err(Fault::Secret(message.clone()));
+        }
+        reply
+    }
+
+    /// Returns the header that carries this client's credential, if it has one.
+    fn credential_header(&self) -> Result<Option<(HeaderName, HeaderValue)>, Fault> {
+        match &self.credential {
+            RequestCredential::Anonymous => Ok(None),
+            RequestCredential::Secret(header) => {
+                let Some(secret) = self.secret()? else {
+                    return Ok(None);
+                };
+                let name = HeaderName::from_static(header);
+                Ok(Some((name, sensitive_header_value(&secret)?)))
             }
-            reply => reply,
+            RequestCredential::Token(token) => Ok(Some((AUTHORIZATION, token.clone()))),
         }
     }
 
+    /// Sends `request` on a new connection. A `GET` request first tries an idle one, and leaves its own for the next.
     async fn deliver(
         &self,
         request: Request<Full<Bytes>>,
@@ -273,6 +281,7 @@ impl Client {
     ) -> Result<Reply, Fault> {
         let Self { url, tls, idle, .. } = self;
         let is_read = request.method() == Method::GET;
+
         if is_read
             && let Some(mut connection) = idle.take(url, now())
             && connection.sender.ready().await.is_ok()
@@ -281,6 +290,7 @@ impl Client {
             idle.put(connection);
             return Ok(reply);
         }
+
         // This also resolves a host name, within the same timeout.
         let stream = TcpStream::connect(url.authority())
             .await
@@ -290,6 +300,7 @@ impl Client {
         } else {
             handshake(url, stream).await?
         };
+
         let reply = exchange(&mut connection.sender, request, read_mode).await?;
         if is_read {
             idle.put(connection);
@@ -350,29 +361,21 @@ async fn exchange(
 ) -> Result<Reply, Fault> {
     let response = sender.send_request(request).await.map_err(broken)?;
     let (head, body) = response.into_parts();
-    match head.status {
-        StatusCode::OK => {}
-        status if status.is_redirection() => {
-            let to = head
-                .headers
-                .get(LOCATION)
-                .map(|to| String::from_utf8_lossy(to.as_bytes()));
-            return Err(Fault::Redirect(
-                to.unwrap_or_default().chars().take(200).collect(),
-            ));
-        }
-        status => {
-            let body = Limited::new(body, MAX_ERROR_BODY_BYTES).collect().await;
-            return Err(refusal(
-                status,
-                &body.map(|body| body.to_bytes()).unwrap_or_default(),
-            ));
-        }
+
+    if head.status.is_redirection() {
+        let location = head.headers.get(LOCATION).map(HeaderValue::as_bytes);
+        let location = String::from_utf8_lossy(location.unwrap_or_default());
+        return Err(Fault::Redirect(location.chars().take(200).collect()));
     }
-    let body = if let BodyReadMode::Prefix(limit) = read_mode {
-        read_body_prefix(body, limit).await.map_err(broken)?
-    } else {
-        read_whole_body(body).await?
+    if head.status != StatusCode::OK {
+        let collected = Limited::new(body, MAX_ERROR_BODY_BYTES).collect().await;
+        let body = collected.map(|body| body.to_bytes()).unwrap_or_default();
+        return Err(refusal(head.status, &body));
+    }
+
+    let body = match read_mode {
+        BodyReadMode::Prefix(limit) => read_body_prefix(body, limit).await.map_err(broken)?,
+        BodyReadMode::Whole => read_whole_body(body).await?,
     };
     Ok(Reply {
         headers: head.headers,
@@ -411,7 +414,9 @@ async fn read_whole_body(body: Incoming) -> Result<Bytes, Fault> {
 async fn read_body_prefix(mut body: Incoming, limit: usize) -> Result<Bytes, hyper::Error> {
     let mut start = BytesMut::new();
     while let Some(frame) = body.frame().await {
-        start.extend(frame?.into_data().ok());
+        if let Ok(data) = frame?.into_data() {
+            start.extend_from_slice(&data);
+        }
         if start.len() >= limit {
             break;
         }

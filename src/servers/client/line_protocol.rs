@@ -60,7 +60,8 @@ impl LineConnection {
 
     /// Allows `limit` bytes to be read from now on.
     pub(crate) fn reset_limit(&mut self, limit: u64) {
-        (self.limit, self.remaining) = (limit, limit);
+        self.limit = limit;
+        self.remaining = limit;
     }
 
     pub(crate) async fn send(&mut self, text: &str) -> Result<(), Fault> {
@@ -118,7 +119,10 @@ impl LineConnection {
             .take(self.remaining)
             .read_to_end(&mut bytes)
             .await;
-        self.finish_read(read, (1..self.remaining).contains(&(bytes.len() as u64)))?;
+
+        // A reply that reaches the limit may have been cut off.
+        let is_complete = !bytes.is_empty() && (bytes.len() as u64) < self.remaining;
+        self.finish_read(read, is_complete)?;
         Ok(bytes)
     }
 
@@ -126,16 +130,20 @@ impl LineConnection {
     /// read was incomplete, fails with the cause: either the size limit was reached or the server closed the
     /// connection.
     fn finish_read(&mut self, read: io::Result<usize>, is_complete: bool) -> Result<(), Fault> {
-        let read = read.map_err(|error| self.fault(&error))?;
-        self.is_handshake_unconfirmed &= read == 0;
-        self.remaining = self.remaining.saturating_sub(read as u64);
-        match (is_complete, self.remaining) {
-            (true, _) => Ok(()),
-            (false, 0) => Err(Fault::TooLong(
-                usize::try_from(self.limit).unwrap_or(usize::MAX),
-            )),
-            (false, _) => Err(self.fault(&io::Error::other("it closed the connection"))),
+        let bytes_read = read.map_err(|error| self.fault(&error))?;
+        if bytes_read > 0 {
+            self.is_handshake_unconfirmed = false;
         }
+        self.remaining = self.remaining.saturating_sub(bytes_read as u64);
+
+        if is_complete {
+            return Ok(());
+        }
+        if self.remaining == 0 {
+            let limit = usize::try_from(self.limit).unwrap_or(usize::MAX);
+            return Err(Fault::TooLong(limit));
+        }
+        Err(self.fault(&io::Error::other("it closed the connection")))
     }
 
     fn fault(&self, error: &io::Error) -> Fault {

@@ -40,21 +40,26 @@ pub(crate) struct Pool<S>(watch::Sender<Vec<Connection<S>>>);
 pub(crate) struct Reads(watch::Sender<JoinSet<()>>);
 
 impl Reads {
+    /// Runs `read` in its own task, and returns its result. If the caller gives up, the task goes on for a while.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         mut read: BoxFuture<'static, Result<T, Fault>>,
     ) -> Result<T, Fault> {
-        let (mut reply, result) = oneshot::channel();
+        let (mut sender, receiver) = oneshot::channel();
+        let task = async move {
+            tokio::select! {
+                result = &mut read => drop(sender.send(result)),
+                () = sender.closed() => drop(timeout(LINGER_TIME, read).await),
+            }
+        };
+
         self.0.send_modify(|tasks| {
+            // Reap the finished reads.
             while tasks.try_join_next().is_some() {}
-            tasks.spawn(async move {
-                tokio::select! {
-                    result = &mut read => drop(reply.send(result)),
-                    () = reply.closed() => drop(timeout(LINGER_TIME, read).await),
-                }
-            });
+            tasks.spawn(task);
         });
-        result
+
+        receiver
             .await
             .map_err(|error| Fault::Broken(error.to_string()))?
     }
@@ -80,15 +85,14 @@ impl<S> Pool<S> {
     }
 
     pub(crate) fn take(&self, url: &Url, now: Instant) -> Option<Connection<S>> {
-        let mut taken = None;
+        let mut found = None;
         self.0.send_modify(|idle| {
-            idle.retain(|it| now < it.opened_at + MAX_AGE);
-            taken = idle
-                .iter()
-                .rposition(|it| it.url == *url)
-                .map(|at| idle.remove(at));
+            idle.retain(|connection| now < connection.opened_at + MAX_AGE);
+            if let Some(index) = idle.iter().rposition(|connection| connection.url == *url) {
+                found = Some(idle.remove(index));
+            }
         });
-        taken
+        found
     }
 
     pub(crate) fn put(&self, connection: Connection<S>) {

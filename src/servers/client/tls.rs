@@ -61,21 +61,21 @@ pub(crate) async fn secured_with_alpn<S: AsyncRead + AsyncWrite + Unpin>(
     let connector = connector.map_err(Fault::Tls)?;
     let name = url.host.to_string().trim_matches(['[', ']']).to_owned();
     let name = ServerName::try_from(name).map_err(|error| Fault::Tls(error.to_string()))?;
-    Box::pin(connector.connect(name, stream))
-        .await
-        .map_err(|error| {
-            Fault::Tls(
-                match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-                    None | Some(Error::InvalidMessage(_)) => {
-                        format!(
-                            "{error}; if the port does not use TLS, use {}:// in --server",
-                            url.schemes.plain
-                        )
-                    }
-                    Some(_) => error.to_string(),
-                },
-            )
-        })
+
+    let error = match Box::pin(connector.connect(name, stream)).await {
+        Ok(stream) => return Ok(stream),
+        Err(error) => error,
+    };
+
+    let tls_error = error.get_ref().and_then(|cause| cause.downcast_ref());
+    let may_be_plain_port = matches!(tls_error, None | Some(Error::InvalidMessage(_)));
+    if may_be_plain_port {
+        return Err(Fault::Tls(format!(
+            "{error}; if the port does not use TLS, use {}:// in --server",
+            url.schemes.plain
+        )));
+    }
+    Err(Fault::Tls(error.to_string()))
 }
 
 /// Always fails in a build without TLS.
@@ -97,31 +97,41 @@ pub(crate) async fn secured_with_alpn<S: AsyncRead + AsyncWrite + Unpin>(
 /// connection, without sending a password, to tell the two apart. Do not use it for protocols that send a plain-text
 /// greeting before TLS.
 pub(crate) async fn diagnose(url: &Url, files: &TlsFiles, fault: Fault) -> Fault {
-    let mismatch = async {
-        match (&fault, url.is_secure) {
-            (Fault::Broken(_) | Fault::NotUnderstood(_) | Fault::Silent(_), false) => {
-                let problem = format!(
-                    "the port requires TLS; use {}:// in --server",
-                    url.schemes.secure
-                );
-                replies_with_tls(url, &client_hello())
-                    .await?
-                    .then_some(problem)
+    let check = Box::pin(find_mismatch(url, files, &fault));
+    let result = tokio::time::timeout(DIAGNOSIS_TIMEOUT, check).await;
+    match result {
+        Ok(Some(problem)) => Fault::Tls(problem),
+        Ok(None) | Err(_) => fault,
+    }
+}
+
+/// Tests for the TLS mismatch that could have caused `fault`, and describes it if there is one.
+async fn find_mismatch(url: &Url, files: &TlsFiles, fault: &Fault) -> Option<String> {
+    match (fault, url.is_secure) {
+        (Fault::Broken(_) | Fault::NotUnderstood(_) | Fault::Silent(_), false) => {
+            let port_uses_tls = replies_with_tls(url, &client_hello()).await?;
+            if !port_uses_tls {
+                return None;
             }
-            (Fault::Broken(_), true) => detect_certificate_rejection(url, files).await,
-            // A line-based server is still waiting for the end of what it takes for a command.
-            (Fault::Silent(_), true) => {
-                let problem = format!(
-                    "the port does not use TLS; use {}:// in --server",
-                    url.schemes.plain
-                );
-                (!replies_with_tls(url, b"PING\r\n").await?).then_some(problem)
-            }
-            _ => None,
+            Some(format!(
+                "the port requires TLS; use {}:// in --server",
+                url.schemes.secure
+            ))
         }
-    };
-    let mismatch = tokio::time::timeout(DIAGNOSIS_TIMEOUT, Box::pin(mismatch)).await;
-    mismatch.ok().flatten().map_or(fault, Fault::Tls)
+        (Fault::Broken(_), true) => detect_certificate_rejection(url, files).await,
+        // A line-based server is still waiting for the end of what it takes for a command.
+        (Fault::Silent(_), true) => {
+            let port_uses_tls = replies_with_tls(url, b"PING\r\n").await?;
+            if port_uses_tls {
+                return None;
+            }
+            Some(format!(
+                "the port does not use TLS; use {}:// in --server",
+                url.schemes.plain
+            ))
+        }
+        _ => None,
+    }
 }
 
 /// Sends `message`, and returns true if the reply is a TLS alert or handshake record; `None` without a reply.
@@ -134,12 +144,17 @@ async fn replies_with_tls(url: &Url, message: &[u8]) -> Option<bool> {
 /// Builds a minimal TLS 1.2 ClientHello (RFC 5246, section 7.4.1.2), spelled out so that a build without TLS can send
 /// it too.
 fn client_hello() -> Vec<u8> {
-    let (record, handshake, version, random) =
-        ([0x16, 3, 1, 0, 45], [1, 0, 0, 41], [3, 3], [0; 32]);
-    let (no_session, one_cipher_suite, no_compression) = ([0], [0, 2, 0xc0, 0x2f], [1, 0]);
+    let record_header = [0x16, 3, 1, 0, 45];
+    let handshake_header = [1, 0, 0, 41];
+    let version = [3, 3];
+    let random = [0; 32];
+    let no_session = [0];
+    let one_cipher_suite = [0, 2, 0xc0, 0x2f];
+    let no_compression = [1, 0];
+
     [
-        &record[..],
-        &handshake,
+        &record_header[..],
+        &handshake_header,
         &version,
         &random,
         &no_session,
@@ -153,19 +168,17 @@ fn client_hello() -> Vec<u8> {
 /// that it rejects the client certificate.
 async fn detect_certificate_rejection(url: &Url, files: &TlsFiles) -> Option<String> {
     let stream = TcpStream::connect(url.authority()).await.ok()?;
-    let error = connect_tls(stream, url, files)
-        .await
-        .ok()?
-        .read_u8()
-        .await
-        .err()?;
+    let mut stream = connect_tls(stream, url, files).await.ok()?;
+    let error = stream.read_u8().await.err()?;
+
     let cause = if files.cert.is_some() {
         "rejects the"
     } else {
         "requires a"
     };
     Some(format!(
-        "the server closes the connection after the handshake, so it probably {cause} client certificate: {error}"
+        "the server closes the connection after the handshake, so it probably {cause} client \
+         certificate: {error}"
     ))
 }
 

@@ -42,23 +42,22 @@ impl Url {
     /// # Errors
     /// Fails if the URL is invalid. The message is worded to follow the flag's value.
     pub(crate) fn read(text: &str, schemes: Schemes) -> Result<Self, String> {
-        let Schemes {
-            plain,
-            secure,
-            port,
-        } = schemes;
-        let shape = || {
+        let invalid = || {
+            let Schemes { plain, port, .. } = schemes;
             format!(
-                "has an invalid URL `{text}`: write {plain}://HOST:PORT, such as {plain}://127.0.0.1:{port}"
+                "has an invalid URL `{text}`: write {plain}://HOST:PORT, such as \
+                 {plain}://127.0.0.1:{port}"
             )
         };
-        let (is_secure, rest) = match text.split_once("://") {
-            Some((scheme, rest)) if scheme == plain => (false, rest),
-            Some((scheme, rest)) if scheme == secure => (true, rest),
-            _ => return Err(shape()),
-        };
-        let Address { host, port } = rest.trim_end_matches('/').parse().map_err(|_| shape())?;
-        let port = port.ok_or_else(shape)?.get();
+
+        let (scheme, rest) = text.split_once("://").ok_or_else(invalid)?;
+        if scheme != schemes.plain && scheme != schemes.secure {
+            return Err(invalid());
+        }
+        let is_secure = scheme != schemes.plain;
+
+        let Address { host, port } = rest.trim_end_matches('/').parse().map_err(|_| invalid())?;
+        let port = port.ok_or_else(invalid)?.get();
         Ok(Self {
             schemes,
             is_secure,

@@ -134,20 +134,31 @@ impl ServerStatus {
 
     /// Rejects a list from which the planner would count the wrong number of voters.
     pub(super) fn check(&self) -> Result<(), String> {
-        let mut seen = BTreeSet::new();
-        if let Some(twice) = self.members.iter().find(|it| !seen.insert(&it.member)) {
+        let mut ids = BTreeSet::new();
+        for listed in &self.members {
+            let is_new = ids.insert(&listed.member);
+            if !is_new {
+                return Err(format!(
+                    "`members` lists {:?} twice: give each member its own id",
+                    listed.member
+                ));
+            }
+        }
+
+        for id in ids {
+            self.check_member_id(id)?;
+        }
+        self.check_member_id(&self.member)
+    }
+
+    /// Fails if the agents cannot make a server id from the member id `id`.
+    fn check_member_id(&self, id: &str) -> Result<(), String> {
+        if self.identity(id).server_id(Kind::Hooks).is_none() {
             return Err(format!(
-                "`members` lists {:?} twice: give each member its own id",
-                twice.member
+                "the member id {id:?} is too long or not printable: use a short one"
             ));
         }
-        let is_invalid = |id: &&String| self.identity(id).server_id(Kind::Hooks).is_none();
-        match seen.into_iter().chain([&self.member]).find(is_invalid) {
-            Some(id) => Err(format!(
-                "the member id {id:?} is too long or not printable: use a short one"
-            )),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     pub(super) fn leads(&self) -> bool {
@@ -155,27 +166,33 @@ impl ServerStatus {
     }
 
     pub(super) fn find(&self, member: &str) -> Option<&ReportedMember> {
-        self.members.iter().find(|it| it.member == member)
+        self.members.iter().find(|listed| listed.member == member)
     }
 
     /// Returns true if a step that was planned for `other` may be carried out in this state.
     pub(super) fn has_configuration_of(&self, other: &Self) -> bool {
-        let configuration = |it: &Self| {
-            let members = it
-                .members
-                .iter()
-                .map(|it| (it.member.clone(), it.address.clone(), it.votes));
-            (
-                it.identity(&it.member),
-                it.leader.clone(),
-                members.collect::<BTreeSet<_>>(),
-            )
-        };
-        configuration(self) == configuration(other)
+        self.group == other.group
+            && self.member == other.member
+            && self.leader == other.leader
+            && self.configured_members() == other.configured_members()
+    }
+
+    /// Returns each member's id and address, and whether it votes.
+    fn configured_members(&self) -> BTreeSet<(&str, &str, bool)> {
+        self.members
+            .iter()
+            .map(|listed| {
+                (
+                    listed.member.as_str(),
+                    listed.address.as_str(),
+                    listed.votes,
+                )
+            })
+            .collect()
     }
 
     pub(super) fn to_poll(&self) -> ServerPollResult {
-        let member = |listed: ReportedMember| ServerMember {
+        let convert = |listed: ReportedMember| ServerMember {
             member: listed.member,
             name: listed.name,
             addresses: vec![listed.address],
@@ -184,8 +201,9 @@ impl ServerStatus {
             has_run: None,
             is_up: listed.up,
         };
-        let mut members: Vec<_> = self.members.iter().cloned().map(member).collect();
+        let mut members: Vec<_> = self.members.iter().cloned().map(convert).collect();
         members.sort_by(|a, b| a.member.cmp(&b.member));
+
         ServerPollResult {
             identity: self.identity(&self.member),
             version: self.version.clone(),
@@ -208,10 +226,9 @@ impl ServerStatus {
 impl ReportedMember {
     /// Creates a voter. Set the other fields afterwards.
     pub fn new(member: impl Into<String>, address: impl Into<String>) -> Self {
-        let (member, address) = (member.into(), address.into());
         Self {
-            member,
-            address,
+            member: member.into(),
+            address: address.into(),
             name: String::new(),
             votes: true,
             number: None,
@@ -234,7 +251,13 @@ impl ServerStep {
             number,
             ..
         } = member;
-        let member = (action != StepAction::Add).then_some(member);
+
+        // A member has no id before it is added.
+        let member = if action == StepAction::Add {
+            None
+        } else {
+            Some(member)
+        };
         Self {
             action,
             member,
@@ -259,10 +282,11 @@ impl ServerStep {
     pub(super) fn is_done(&self, status: &ServerStatus) -> bool {
         let listed = self.member.as_ref().and_then(|member| status.find(member));
         match self.action {
-            StepAction::Add | StepAction::Move => {
-                status.members.iter().any(|it| it.address == self.address)
-            }
-            StepAction::Promote => listed.is_some_and(|it| it.votes),
+            StepAction::Add | StepAction::Move => status
+                .members
+                .iter()
+                .any(|member| member.address == self.address),
+            StepAction::Promote => listed.is_some_and(|member| member.votes),
             StepAction::Remove => listed.is_none(),
             StepAction::Handover | StepAction::Stop => !status.leads(),
         }

@@ -61,32 +61,32 @@ struct Input<'a, T> {
 
 /// Checks that `members` is executable, and also the optional programs that exist.
 pub(super) fn check(dir: &Path) -> Result<(), String> {
-    let optional = STEPS
-        .iter()
-        .map(|(_, name)| *name)
-        .chain([INITIALIZE])
-        .map(|name| dir.join(name));
-    check_executable(
-        [dir.join(MEMBERS)]
-            .into_iter()
-            .chain(optional.filter(|path| path.exists())),
-    )
+    check_executable(&dir.join(MEMBERS))?;
+    for (_, name) in STEPS {
+        check_optional(&dir.join(name))?;
+    }
+    check_optional(&dir.join(INITIALIZE))
 }
 
-fn check_executable(paths: impl Iterator<Item = PathBuf>) -> Result<(), String> {
-    for path in paths {
-        let regular = fs::metadata(&path).and_then(|metadata| text::require_regular(&metadata));
-        let executable = regular.and_then(|()| Ok(access(&path, Access::EXEC_OK)?));
-        executable
-            .map_err(|error| format!("hook {} is not executable: {error}", path.display()))?;
+fn check_optional(path: &Path) -> Result<(), String> {
+    if !path.exists() {
+        return Ok(());
     }
-    Ok(())
+    check_executable(path)
+}
+
+fn check_executable(path: &Path) -> Result<(), String> {
+    let regular = fs::metadata(path).and_then(|metadata| text::require_regular(&metadata));
+    let executable = regular.and_then(|()| Ok(access(path, Access::EXEC_OK)?));
+    executable.map_err(|error| format!("hook {} is not executable: {error}", path.display()))
 }
 
 /// Checks the programs that only `--backup` uses.
 pub(crate) fn check_snapshot_hooks(dir: &Path) -> Result<(), String> {
-    let paths = [SNAPSHOT, RESTORE, STORED_INDEX].map(|name| dir.join(name));
-    check_executable(paths.into_iter().filter(|path| path.exists()))?;
+    for name in [SNAPSHOT, RESTORE, STORED_INDEX] {
+        check_optional(&dir.join(name))?;
+    }
+
     for (present, missing) in [(SNAPSHOT, RESTORE), (RESTORE, SNAPSHOT)] {
         if dir.join(present).exists() && !dir.join(missing).exists() {
             return Err(format!(
@@ -101,7 +101,7 @@ pub(crate) fn check_snapshot_hooks(dir: &Path) -> Result<(), String> {
 fn program(action: StepAction) -> Option<&'static str> {
     STEPS
         .iter()
-        .find(|(it, _)| *it == action)
+        .find(|(step, _)| *step == action)
         .map(|(_, name)| *name)
 }
 
@@ -126,11 +126,13 @@ impl Programs {
 
     pub(super) async fn status(&self) -> Result<ServerStatus, ServerRequestError> {
         let output = self.run(MEMBERS, ()).await?;
-        let parsed = text::decode(&output).and_then(|output| Ok(serde_json::from_str(&output)?));
-        let checked = parsed
-            .map_err(|it| it.to_string())
-            .and_then(|it: ServerStatus| it.check().map(|()| it));
-        checked.map_err(|problem| self.error(MEMBERS, Fault::NotUnderstood(problem)))
+
+        let invalid = |problem| self.error(MEMBERS, Fault::NotUnderstood(problem));
+        let status: ServerStatus = text::decode(&output)
+            .and_then(|json| Ok(serde_json::from_str(&json)?))
+            .map_err(|error| invalid(error.to_string()))?;
+        status.check().map_err(invalid)?;
+        Ok(status)
     }
 
     pub(super) async fn apply(&self, step: &ServerStep) -> Result<(), ServerRequestError> {
@@ -144,26 +146,30 @@ impl Programs {
         &self,
         config: &InitialConfig,
     ) -> Result<(), ServerRequestError> {
-        let founders = || (1u32..).zip(config.founders());
-        let Some((ordinal, _)) = founders().find(|(_, it)| it.endpoints == self.own) else {
+        let numbered_founders = || (1u32..).zip(config.founders());
+        let own_entry = numbered_founders().find(|(_, founder)| founder.endpoints == self.own);
+        let Some((own_ordinal, _)) = own_entry else {
             return Ok(());
         };
+
         let since = self.uninitialized_since.borrow().unwrap_or_else(now);
         self.uninitialized_since.send_replace(Some(since));
-        if since.elapsed() < INITIALIZE_DELAY * (ordinal - 1) || !self.dir.join(INITIALIZE).exists()
-        {
+        let is_own_turn = since.elapsed() >= INITIALIZE_DELAY * (own_ordinal - 1);
+        if !is_own_turn || !self.dir.join(INITIALIZE).exists() {
             return Ok(());
         }
-        let founders: Vec<_> = founders()
-            .map(|(ordinal, it)| json!({"ordinal": ordinal, "name": it.name, "endpoints": it.endpoints}))
-            .collect();
-        match self
-            .run(
-                INITIALIZE,
-                json!({"cluster_id": config.id(), "founders": founders}),
-            )
-            .await
-        {
+
+        let mut founders = Vec::new();
+        for (ordinal, founder) in numbered_founders() {
+            founders.push(json!({
+                "ordinal": ordinal,
+                "name": founder.name,
+                "endpoints": founder.endpoints,
+            }));
+        }
+        let request = json!({"cluster_id": config.id(), "founders": founders});
+
+        match self.run(INITIALIZE, request).await {
             // The server has just answered, so it is not down.
             Err(ServerRequestError {
                 fault: Fault::Program(why),
@@ -173,6 +179,7 @@ impl Programs {
         }
     }
 
+    /// Runs the hook `name` with `request` on its standard input, and returns its output.
     async fn run(
         &self,
         name: &str,
@@ -184,19 +191,17 @@ impl Programs {
         })
         .expect("strings and numbers always serialise");
         let command = Command::new(self.dir.join(name));
-        subprocess::run(command, &input, self.timeout, MAX_OUTPUT_BYTES)
-            .await
-            .map_err(|failure| {
-                // A slow hook says nothing about the server.
-                let SubprocessError::Late(timeout) = failure else {
-                    return self.error(name, failure.into());
-                };
+
+        let fault = match subprocess::run(command, &input, self.timeout, MAX_OUTPUT_BYTES).await {
+            Ok(output) => return Ok(output),
+            // A slow hook says nothing about the server.
+            Err(SubprocessError::Late(timeout)) => {
                 let timeout = humantime::format_duration(timeout);
-                self.error(
-                    name,
-                    Fault::NotUnderstood(format!("it ran longer than --server-timeout {timeout}")),
-                )
-            })
+                Fault::NotUnderstood(format!("it ran longer than --server-timeout {timeout}"))
+            }
+            Err(failure) => failure.into(),
+        };
+        Err(self.error(name, fault))
     }
 
     fn error(&self, name: &str, fault: Fault) -> ServerRequestError {

@@ -39,40 +39,60 @@ pub(super) fn of(dir: &Path, own: &Endpoints) -> Option<Arc<dyn Snapshots>> {
         && [SNAPSHOT, RESTORE]
             .iter()
             .all(|name| dir.join(name).exists());
-    has_hooks.then(|| {
-        Arc::new(HookSnapshots {
-            programs: Programs::new(dir, own, INDEX_TIMEOUT),
-        }) as _
-    })
+    if !has_hooks {
+        return None;
+    }
+
+    let programs = Programs::new(dir, own, INDEX_TIMEOUT);
+    Some(Arc::new(HookSnapshots { programs }))
 }
 
 impl HookSnapshots {
+    /// Runs the hook `name`, and returns its output. `limit` is the stall timeout and the measure of progress.
     fn run(
         &self,
         name: &str,
         input: &Value,
         limit: (Duration, impl Fn() -> u64 + Send),
     ) -> io::Result<Vec<u8>> {
-        let (hook, input) = (self.programs.dir.join(name), input.to_string());
-        subprocess::block_on(subprocess::run_while(
-            Command::new(&hook),
-            input.as_bytes(),
-            limit,
-            MAX_OUTPUT_BYTES,
-        ))?
-        .map_err(|why| failed(&hook, why))
+        let hook = self.programs.dir.join(name);
+        let input = input.to_string();
+        let command = Command::new(&hook);
+
+        let running = subprocess::run_while(command, input.as_bytes(), limit, MAX_OUTPUT_BYTES);
+        subprocess::block_on(running)?.map_err(|why| failed(&hook, why))
+    }
+
+    /// Has the `restore` hook write the new cluster's data to `staging_dir`.
+    fn restore_into(&self, job: &RestoreJob, staging_dir: &Path) -> io::Result<()> {
+        let input = json!({
+            "endpoints": job.endpoints,
+            "name": job.name,
+            "cluster_id": job.token,
+            "snapshot": job.snapshot.as_deref().map(path_value).transpose()?,
+            "data_dir": path_value(&job.dirs.dir)?,
+            "staging_dir": path_value(staging_dir)?,
+            "set": job.set.iter().cloned().collect::<BTreeMap<_, _>>(),
+        });
+        self.run(
+            RESTORE,
+            &input,
+            (RESTORE_TIMEOUT, || data_bytes(staging_dir)),
+        )?;
+
+        if !has_data(staging_dir, &[])? {
+            let hook = self.programs.dir.join(RESTORE);
+            return Err(failed(&hook, "it left staging_dir empty"));
+        }
+        Ok(())
     }
 }
 
 impl Snapshots for HookSnapshots {
     fn position(&self) -> BoxFuture<'_, Result<DataPosition, String>> {
         Box::pin(async {
-            let index = self
-                .programs
-                .status()
-                .await
-                .map_err(|error| error.to_string())?
-                .applied;
+            let status = self.programs.status().await;
+            let index = status.map_err(|error| error.to_string())?.applied;
             Ok(DataPosition {
                 index,
                 data_version: index.map(|index| index.to_string()),
@@ -82,10 +102,9 @@ impl Snapshots for HookSnapshots {
 
     fn stream(&self) -> BoxFuture<'_, Result<SnapshotStream, String>> {
         Box::pin(async {
-            let (hook, input) = (
-                self.programs.dir.join(SNAPSHOT),
-                json!({"endpoints": self.programs.own}),
-            );
+            let hook = self.programs.dir.join(SNAPSHOT);
+            let input = json!({"endpoints": self.programs.own});
+
             let output =
                 subprocess::stream(Command::new(&hook), input.to_string().into(), STALL_TIMEOUT);
             let output = output.map_err(|why| failed(&hook, why).to_string())?;
@@ -98,38 +117,24 @@ impl Snapshots for HookSnapshots {
         if !hook.exists() {
             return Ok(StoredPosition::default());
         }
+
         let input = json!({"data_dir": path_value(&dirs.dir)?});
-        serde_json::from_slice(&self.run(STORED_INDEX, &input, (INDEX_TIMEOUT, || 0))?)
-            .map(|index| StoredPosition {
-                index,
-                log_end: None,
-            })
-            .map_err(|_| failed(&hook, "it printed neither a number nor null"))
+        let no_progress = || 0;
+        let output = self.run(STORED_INDEX, &input, (INDEX_TIMEOUT, no_progress))?;
+        let index = serde_json::from_slice(&output)
+            .map_err(|_| failed(&hook, "it printed neither a number nor null"))?;
+        Ok(StoredPosition {
+            index,
+            log_end: None,
+        })
     }
 
     fn prepare(&self, job: &RestoreJob) -> io::Result<Option<Identity>> {
-        let fill = |work: &Path| {
-            let input = json!({
-                "endpoints": job.endpoints,
-                "name": job.name,
-                "cluster_id": job.token,
-                "snapshot": job.snapshot.as_deref().map(path_value).transpose()?,
-                "data_dir": path_value(&job.dirs.dir)?,
-                "staging_dir": path_value(work)?,
-                "set": job.set.iter().cloned().collect::<BTreeMap<_, _>>(),
-            });
-            self.run(RESTORE, &input, (RESTORE_TIMEOUT, || data_bytes(work)))?;
-            let empty = || {
-                failed(
-                    &self.programs.dir.join(RESTORE),
-                    "it left staging_dir empty",
-                )
-            };
-            has_data(work, &[])?
-                .then(|| work.to_owned())
-                .ok_or_else(empty)
-        };
-        Staging::of(&job.dirs.dir)?.build(fill).map(|()| None)
+        Staging::of(&job.dirs.dir)?.build(|work| {
+            self.restore_into(job, work)?;
+            Ok(work.to_owned())
+        })?;
+        Ok(None)
     }
 
     fn install(&self, dirs: &ServerDataDirs) -> io::Result<()> {
@@ -150,15 +155,13 @@ impl Snapshots for HookSnapshots {
 /// Moves the entries of `from` into `to`. Existing subdirectories stay, because they may hold generated configuration.
 fn merge(staging: &Staging, from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
-        let target = to.join(entry.file_name());
         // A hook that copies the old directory also copies the old server's id.
-        if entry
-            .file_name()
-            .as_encoded_bytes()
-            .starts_with(b".chronik-")
-        {
+        let name = entry.file_name();
+        if name.as_encoded_bytes().starts_with(b".chronik-") {
             continue;
         }
+
+        let target = to.join(name);
         if entry.file_type()?.is_dir() && target.is_dir() {
             merge(staging, &entry.path(), &target)?;
         } else {

@@ -79,7 +79,8 @@ impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
         self.link.0.send_modify(|state| {
             if state.calls == self.number {
-                (state.held, state.connection) = (None, self.afterwards);
+                state.held = None;
+                state.connection = self.afterwards;
             }
         });
     }
@@ -94,12 +95,17 @@ impl StatusLink {
         is_removed: bool,
     ) -> Result<Option<ServerStep>, StatusRefused> {
         status.check().map_err(StatusRefused::Invalid)?;
+
         // Such a server may demote itself, as Consul does after a move. Only the leader's agent could confirm that.
         let is_rejoining = status.joins_itself
             && status.leader.is_some()
             && status.find(&status.member).is_some_and(|me| !me.votes);
-        let (is_removed, stop) = (is_removed && !is_rejoining, ServerStep::stop(&status));
-        let (at, (reply, answer)) = (now(), oneshot::channel());
+        let counts_as_removed = is_removed && !is_rejoining;
+        let stop = ServerStep::stop(&status);
+
+        // Hold the call for the driver to answer. If this future is dropped, the guard marks the connection as closed.
+        let at = now();
+        let (reply, answer) = oneshot::channel();
         let mut guard = CallGuard {
             link: self,
             number: 0,
@@ -108,9 +114,16 @@ impl StatusLink {
         self.0.send_modify(|state| {
             state.calls += 1;
             guard.number = state.calls;
-            state.removed_since = is_removed.then(|| state.removed_since.unwrap_or(at));
-            (state.held, state.connection) = (Some(Call { status, at, reply }), Connection::Open);
+            state.held = Some(Call { status, at, reply });
+            state.connection = Connection::Open;
+
+            if !counts_as_removed {
+                state.removed_since = None;
+            } else if state.removed_since.is_none() {
+                state.removed_since = Some(at);
+            }
         });
+
         let step = match timeout(MAX_HOLD, answer).await {
             Ok(Ok(step)) => step,
             // Two callers would displace each other in a busy loop.
@@ -119,16 +132,14 @@ impl StatusLink {
                 None
             }
         };
-        if step.is_none()
-            && self
-                .0
-                .borrow()
-                .removed_since
-                .is_some_and(|since| at >= since + STOP_DELAY)
-        {
+
+        let removed_since = self.0.borrow().removed_since;
+        let is_stop_due = removed_since.is_some_and(|since| at >= since + STOP_DELAY);
+        if step.is_none() && is_stop_due {
             self.0.send_modify(|state| state.removed_since = None);
             return Ok(Some(stop));
         }
+
         guard.afterwards = Connection::Open;
         Ok(step)
     }
@@ -136,7 +147,8 @@ impl StatusLink {
     /// Answers a report with `stop` at once.
     pub(crate) fn stop(&self, status: &ServerStatus) -> ServerStep {
         self.0.send_modify(|state| {
-            (state.connection, state.removed_since) = (Connection::Closed, None)
+            state.connection = Connection::Closed;
+            state.removed_since = None;
         });
         ServerStep::stop(status)
     }
@@ -149,23 +161,25 @@ impl StatusLink {
     /// Returns the server's present state.
     pub(super) async fn status(&self) -> Result<ServerStatus, Fault> {
         let mut states = self.0.subscribe();
-        if timeout(
-            FIRST_CALL_GRACE,
-            states.wait_for(|it| it.connection != Connection::Expected),
-        )
-        .await
-        .is_err()
-        {
-            self.0
-                .send_modify(|state| state.connection = Connection::Silent);
+        let first_call = states.wait_for(|state| state.connection != Connection::Expected);
+        let has_timed_out = timeout(FIRST_CALL_GRACE, first_call).await.is_err();
+        if has_timed_out {
+            self.mark_silent();
         }
+
+        // Answering a stale report makes the server send a new one.
         self.answer_if(|call| call.at.elapsed() >= FRESH, None);
-        let reported = self.next_report(SERVER_POLL_TIMEOUT).await;
-        if matches!(reported, Err(Fault::Silent(_))) {
-            self.0
-                .send_modify(|state| state.connection = Connection::Silent);
+
+        let report = self.next_report(SERVER_POLL_TIMEOUT).await;
+        if matches!(report, Err(Fault::Silent(_))) {
+            self.mark_silent();
         }
-        reported
+        report
+    }
+
+    fn mark_silent(&self) {
+        self.0
+            .send_modify(|state| state.connection = Connection::Silent);
     }
 
     /// Gives `step` to the server, but only in response to a report of the configuration that it was planned for. Then
@@ -176,27 +190,19 @@ impl StatusLink {
         planned_for: &ServerStatus,
         within: Duration,
     ) -> Result<(), Fault> {
+        // After this, the call of a current report is held.
         self.status().await?;
-        if !self.answer_if(
+        let is_delivered = self.answer_if(
             |call| call.status.has_configuration_of(planned_for),
             Some(step),
-        ) {
+        );
+        if !is_delivered {
             return Err(Fault::refused("its leader or members have just changed"));
         }
+
         let deadline = now() + within;
-        let outcome = async {
-            loop {
-                match self.next_report(within).await? {
-                    ServerStatus {
-                        error: Some(error), ..
-                    } => return Err(Fault::refused(&error)),
-                    status if step.is_done(&status) => return Ok(()),
-                    _ => sleep(FRESH).await,
-                }
-                self.answer_if(|_| true, None);
-            }
-        };
-        timeout_at(deadline, outcome).await.unwrap_or_else(|_| {
+        let outcome = timeout_at(deadline, self.wait_until_done(step, within)).await;
+        outcome.unwrap_or_else(|_| {
             let within = humantime::format_duration(within);
             Err(Fault::Refused(format!(
                 "its reports show no result after --server-timeout {within}"
@@ -204,33 +210,52 @@ impl StatusLink {
         })
     }
 
+    /// Asks for reports, each due `within` this time, until one shows the result of `step` or an error.
+    async fn wait_until_done(&self, step: &ServerStep, within: Duration) -> Result<(), Fault> {
+        loop {
+            let status = self.next_report(within).await?;
+            if let Some(error) = &status.error {
+                return Err(Fault::refused(error));
+            }
+            if step.is_done(&status) {
+                return Ok(());
+            }
+
+            sleep(FRESH).await;
+            self.answer_if(|_| true, None);
+        }
+    }
+
     /// Answers the held call if it passes `test`. Returns true if it did.
     fn answer_if(&self, test: impl FnOnce(&mut Call) -> bool, step: Option<&ServerStep>) -> bool {
         self.0.send_if_modified(|state| {
-            state
-                .held
-                .take_if(test)
-                .is_some_and(|call| call.reply.send(step.cloned()).is_ok())
+            let Some(call) = state.held.take_if(test) else {
+                return false;
+            };
+            call.reply.send(step.cloned()).is_ok()
         })
     }
 
+    /// Returns the report of the held call, after waiting for one if necessary.
     async fn next_report(&self, within: Duration) -> Result<ServerStatus, Fault> {
         let mut states = self.0.subscribe();
-        let is_settled =
-            |state: &State| state.held.is_some() || state.connection != Connection::Open;
-        timeout(within, states.wait_for(is_settled))
-            .await
-            .map(drop)
-            .map_err(|_| Fault::Silent(within))?;
-        let called = timeout(
-            RECONNECT_GRACE,
-            states.wait_for(|state| state.held.is_some()),
-        )
-        .await;
-        let status = called
-            .ok()
-            .and_then(|state| Some(state.ok()?.held.as_ref()?.status.clone()));
-        status.ok_or_else(|| Fault::Unreachable("it sends no status reports".to_owned()))
+
+        // A connected server has `within` to call again.
+        let call_or_disconnect =
+            states.wait_for(|state| state.held.is_some() || state.connection != Connection::Open);
+        let has_timed_out = timeout(within, call_or_disconnect).await.is_err();
+        if has_timed_out {
+            return Err(Fault::Silent(within));
+        }
+
+        // Any other has only a short grace period.
+        let next_call = states.wait_for(|state| state.held.is_some());
+        if let Ok(Ok(state)) = timeout(RECONNECT_GRACE, next_call).await
+            && let Some(call) = &state.held
+        {
+            return Ok(call.status.clone());
+        }
+        Err(Fault::Unreachable("it sends no status reports".to_owned()))
     }
 }
 

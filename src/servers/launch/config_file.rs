@@ -39,53 +39,58 @@ impl RenderedConfigFile {
     /// Writes the file in place, because the path may be a mount point or a symlink. Syncs it to disk, because it may
     /// never be written again once the server has data.
     pub(crate) fn write(&self) -> Result<(), ExecError> {
-        let write = || {
-            let dir = data_dir::parent_dir(&self.path);
-            data_dir::create_dir_inheriting_owner(dir)?;
-            let is_new = !self.path.exists();
-            let mode = if self.is_private { 0o600 } else { 0o666 };
-            let mut file = fs::File::options()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(mode)
-                .open(&self.path)?;
-            let found = file.metadata()?;
-            if self.is_private && found.is_file() {
-                // Both steps are best effort: a failure must not leave the file truncated.
-                if is_new && found.uid() == 0 {
-                    // Give the file to the directory's owner, so that a server that drops root privileges can still
-                    // read it.
-                    fs::metadata(dir)
-                        .and_then(|owner| fchown(&file, Some(owner.uid()), Some(owner.gid())))
-                        .ok();
-                } else if found.uid() != 0 {
-                    // An existing file owned by root keeps its mode, because the server may rely on it being
-                    // world-readable.
-                    file.set_permissions(fs::Permissions::from_mode(found.mode() & !0o007))
-                        .ok();
+        self.write_in_place()
+            .map_err(map_file_error("cannot write", &self.path))
+    }
+
+    fn write_in_place(&self) -> io::Result<()> {
+        let dir = data_dir::parent_dir(&self.path);
+        data_dir::create_dir_inheriting_owner(dir)?;
+
+        let is_new = !self.path.exists();
+        let mode = if self.is_private { 0o600 } else { 0o666 };
+        let mut file = fs::File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(mode)
+            .open(&self.path)?;
+
+        let metadata = file.metadata()?;
+        if self.is_private && metadata.is_file() {
+            // Both steps are best effort: a failure must not leave the file truncated.
+            let is_owned_by_root = metadata.uid() == 0;
+            if is_new && is_owned_by_root {
+                // Give the file to the directory's owner, so that a server that drops root privileges can still
+                // read it.
+                if let Ok(owner) = fs::metadata(dir) {
+                    fchown(&file, Some(owner.uid()), Some(owner.gid())).ok();
                 }
+            } else if !is_owned_by_root {
+                // An existing file owned by root keeps its mode, because the server may rely on it being
+                // world-readable.
+                let without_others = fs::Permissions::from_mode(metadata.mode() & !0o007);
+                file.set_permissions(without_others).ok();
             }
-            file.write_all(self.text.as_bytes())?;
-            if found.is_file() {
-                file.sync_all()
-            } else {
-                Ok(())
-            }
-        };
-        write().map_err(map_file_error("cannot write", &self.path))
+        }
+
+        file.write_all(self.text.as_bytes())?;
+        if metadata.is_file() {
+            file.sync_all()?;
+        }
+        Ok(())
     }
 }
 
 /// Reads a server configuration file. If `path` is one of the `pending` files, which are rendered but not written yet,
 /// returns that text instead. Invalid UTF-8 is tolerated in comment lines only.
 pub(crate) fn read(path: &Path, pending: &[RenderedConfigFile]) -> Result<String, ExecError> {
-    if let Some(file) = pending
-        .iter()
-        .find(|file| resolve(&file.path) == resolve(path))
-    {
-        return Ok(file.text.clone());
+    for file in pending {
+        if resolve(&file.path) == resolve(path) {
+            return Ok(file.text.clone());
+        }
     }
+
     // Not transcoded, because the server reads the same bytes.
     let bytes = text::read_bytes(path, MAX_CONFIG_FILE_BYTES)
         .map_err(map_file_error("cannot read", path))?;
@@ -97,9 +102,10 @@ pub(crate) fn read(path: &Path, pending: &[RenderedConfigFile]) -> Result<String
             "save it as UTF-8",
         ));
     }
-    Ok(String::from_utf8_lossy(&bytes)
-        .trim_start_matches('\u{feff}')
-        .to_owned())
+
+    let text = String::from_utf8_lossy(&bytes);
+    let without_byte_order_mark = text.trim_start_matches('\u{feff}');
+    Ok(without_byte_order_mark.to_owned())
 }
 
 /// Reads an `--output` file that `exec` wrote on an earlier start. Returns an empty string if the file is unreadable or
@@ -111,12 +117,10 @@ pub(crate) fn read_previous(path: &Path) -> String {
 
 /// Returns the files that match a glob pattern, in alphabetical order.
 pub(crate) fn glob_files(pattern: &str) -> Vec<PathBuf> {
-    glob::glob(pattern)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter(|path| path.is_file())
-        .collect()
+    let Ok(paths) = glob::glob(pattern) else {
+        return Vec::new();
+    };
+    paths.flatten().filter(|path| path.is_file()).collect()
 }
 
 pub(crate) fn map_file_error(

@@ -23,11 +23,13 @@ impl ReportedDataDir {
     /// Fails if the server's data directory `setting` points away from the directory that `exec` reports to the agent.
     /// The agent would then watch the wrong directory and not notice data loss.
     pub(crate) fn check(&self, setting: &Setting) -> Result<(), ExecError> {
-        let (used, attested) = (resolve(&setting.value), resolve(&self.dir));
-        if !setting.is_literal() || used == attested || !self.is_exact && used.starts_with(attested)
-        {
+        let used = resolve(&setting.value);
+        let attested = resolve(&self.dir);
+        let is_accepted_subdir = !self.is_exact && used.starts_with(&attested);
+        if !setting.is_literal() || used == attested || is_accepted_subdir {
             return Ok(());
         }
+
         let cause = format!(
             "{setting}, but `exec` looks for the server's data in {} (--attest)",
             self.dir.display()
@@ -70,8 +72,14 @@ impl ConfigMergeContext<'_> {
     }
 
     pub(crate) fn check_data_dir(&self, setting: &Setting) -> Result<(), ExecError> {
-        let attested = self.reported_dir.filter(|_| !self.launch.is_in_container());
-        attested.map_or(Ok(()), |attested| attested.check(setting))
+        let Some(reported_dir) = self.reported_dir else {
+            return Ok(());
+        };
+        // Paths in a container differ from those that `exec` sees.
+        if self.launch.is_in_container() {
+            return Ok(());
+        }
+        reported_dir.check(setting)
     }
 
     pub(crate) fn is_generated(&self, path: impl AsRef<Path>) -> bool {
@@ -91,17 +99,18 @@ impl ConfigMergeContext<'_> {
     /// Appends `flag`, if given, and the path of the generated configuration file to the server's command line. Does
     /// nothing if the command line already names that file.
     pub(crate) fn pass_file(&mut self, flag: Option<&str>) -> Result<(), ExecError> {
-        if !self
-            .launch
-            .arguments()
-            .iter()
-            .any(|word| self.is_generated(word))
-        {
-            self.launch
-                .require_forwarding(&self.path.file_name().unwrap_or_default().to_string_lossy())?;
-            flag.into_iter().for_each(|flag| self.launch.append(flag));
-            self.launch.append(self.path);
+        let arguments = self.launch.arguments();
+        if arguments.iter().any(|word| self.is_generated(word)) {
+            return Ok(());
         }
+
+        let file_name = self.path.file_name().unwrap_or_default().to_string_lossy();
+        self.launch.require_forwarding(&file_name)?;
+
+        if let Some(flag) = flag {
+            self.launch.append(flag);
+        }
+        self.launch.append(self.path);
         Ok(())
     }
 
@@ -117,7 +126,8 @@ impl ConfigMergeContext<'_> {
     pub(crate) fn use_copy_of(&mut self, file: &str) -> Result<(), ExecError> {
         let path = self.path.display();
         self.notes.push(format!(
-            "{file} is merged into {path} only until the server has data; after that, edit {path} instead"
+            "{file} is merged into {path} only until the server has data; \
+             after that, edit {path} instead"
         ));
         self.launch.replace_path(file, self.path)
     }

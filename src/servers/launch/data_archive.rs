@@ -8,7 +8,7 @@ mod open_files;
 mod tests;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io,
     os::unix::fs::MetadataExt as _,
@@ -55,8 +55,10 @@ impl DataEntries {
     /// Makes the generated configuration files move with the data, and takes them out of the `needed` paths.
     pub(crate) fn include_configuration(&mut self, needed: &mut Vec<PathBuf>) {
         needed.retain(|path| !fs::canonicalize(path).is_ok_and(|path| self.copied.contains(&path)));
-        self.moved
-            .extend(self.copied.drain(..).map(|file| (self.dir.clone(), file)));
+
+        for file in self.copied.drain(..) {
+            self.moved.push((self.dir.clone(), file));
+        }
     }
 
     /// Moves the data aside, and returns the directories that now hold it. `needed` lists paths that must stay usable.
@@ -121,62 +123,75 @@ impl DataEntries {
         self.write_journal(now)
     }
 
+    /// Prepares a move and commits to it by writing the journal. Returns the directories that will hold the data.
     fn write_journal(&self, now: SystemTime) -> io::Result<BTreeSet<PathBuf>> {
-        let name = humantime::format_rfc3339_seconds(now).to_string();
-        let copy_in = |root: &Path| root.join(ARCHIVE_DIR).join(&name);
-        let target =
-            |root: &Path, path: &Path| copy_in(root).join(path.strip_prefix(root).unwrap_or(path));
-        let renames = self.moved.iter().map(|(root, from)| Rename {
-            from: from.clone(),
-            to: target(root, from),
-        });
-        let renames: Vec<Rename> = renames.collect();
-        if let Some(taken) = renames.iter().find(|rename| exists(&rename.to)) {
-            return Err(io::Error::other(format!(
-                "{} already exists",
-                taken.to.display()
-            )));
+        let copy_name = humantime::format_rfc3339_seconds(now).to_string();
+        let copy_dir = |root: &Path| root.join(ARCHIVE_DIR).join(&copy_name);
+        let archived_path = |root: &Path, path: &Path| {
+            let relative = path.strip_prefix(root).unwrap_or(path);
+            copy_dir(root).join(relative)
+        };
+
+        let mut renames = Vec::new();
+        for (root, entry) in &self.moved {
+            let to = archived_path(root, entry);
+            if exists(&to) {
+                return Err(io::Error::other(format!("{} already exists", to.display())));
+            }
+            renames.push(Rename {
+                from: entry.clone(),
+                to,
+            });
         }
         let journal = serde_json::to_vec(&renames)?;
-        create_durable_dir(&copy_in(&self.dir))?;
+
+        create_durable_dir(&copy_dir(&self.dir))?;
         for rename in &renames {
             create_durable_dir(parent_dir(&rename.to))?;
         }
+
         for file in &self.copied {
-            let copy = target(&self.dir, file);
+            let copy = archived_path(&self.dir, file);
             create_durable_dir(parent_dir(&copy))?;
-            atomic_file::replace(&copy, &fs::read(file)?, fs::metadata(file)?.mode() & 0o777)?;
+            let content = fs::read(file)?;
+            let mode = fs::metadata(file)?.mode() & 0o777;
+            atomic_file::replace(&copy, &content, mode)?;
         }
+
+        // The journal comes last: once it exists, `finish_move` completes the move after a crash.
         atomic_file::replace(&journal_path(&self.dir), &journal, JOURNAL_MODE)?;
-        Ok(self.moved.iter().map(|(root, _)| copy_in(root)).collect())
+        Ok(self.moved.iter().map(|(root, _)| copy_dir(root)).collect())
     }
 
-    /// Checks that each entry can be renamed, that nothing uses it, and that there is room for its replacement.
     /// Checks those preconditions of a move that do not need the server to be stopped.
     pub(crate) fn check_paths(&self, needed: &[PathBuf]) -> io::Result<()> {
         let marker = self.dir.join(EJECTED_FILE);
         if exists(&marker) {
             return Err(io::Error::other(format!(
-                "the server has run without its agent, as after `eject`, and may have writes that the cluster lacks; to give those up, delete {}",
+                "the server has run without its agent, as after `eject`, and may have writes that \
+                 the cluster lacks; to give those up, delete {}",
                 marker.display()
             )));
         }
+
         let needed: Vec<PathBuf> = needed
             .iter()
             .filter_map(|path| fs::canonicalize(path).ok())
             .collect();
         for (root, entry) in &self.moved {
-            let device = fs::metadata(root)?.dev();
+            let root_device = fs::metadata(root)?.dev();
             rustix::fs::access(root, rustix::fs::Access::WRITE_OK).map_err(|error| {
                 io::Error::other(format!("{} is not writable ({error})", root.display()))
             })?;
-            if entry.is_symlink() && entry.is_dir() || fs::symlink_metadata(entry)?.dev() != device
-            {
+
+            let is_link_to_dir = entry.is_symlink() && entry.is_dir();
+            if is_link_to_dir || fs::symlink_metadata(entry)?.dev() != root_device {
                 let entry = entry.display();
                 return Err(io::Error::other(format!(
                     "{entry} is a mount point or a link to a directory"
                 )));
             }
+
             if let Some(path) = needed.iter().find(|path| path.starts_with(entry)) {
                 return Err(io::Error::other(format!(
                     "{} would move with it",
@@ -187,32 +202,31 @@ impl DataEntries {
         Ok(())
     }
 
+    /// Checks that each entry can be renamed, that nothing uses it, and that there is room for its replacement.
     fn check_movable(&self, needed: &[PathBuf], space_percent: u64) -> io::Result<()> {
         self.check_paths(needed)?;
-        let mut sizes = Vec::new();
+
+        let mut roots = Vec::new();
+        let mut bytes_by_device = BTreeMap::<u64, u64>::new();
         for (root, entry) in &self.moved {
-            let (device, files) = (fs::metadata(root)?.dev(), list_files(entry)?);
+            let device = fs::metadata(root)?.dev();
+            let files = list_files(entry)?;
             open_files::check_unused(&files)?;
-            sizes.push((
-                root,
-                device,
-                files
-                    .iter()
-                    .map(|(_, file)| file.blocks() * 512)
-                    .sum::<u64>(),
-            ));
+
+            let allocated_bytes: u64 = files.iter().map(|(_, file)| file.blocks() * 512).sum();
+            *bytes_by_device.entry(device).or_default() += allocated_bytes;
+            roots.push((root, device));
         }
-        for (root, device, _) in &sizes {
-            let size: u64 = sizes
-                .iter()
-                .filter(|(_, other, _)| other == device)
-                .map(|(.., size)| size)
-                .sum();
-            let wanted = size.saturating_mul(space_percent) / 100;
-            if mounts::free_bytes(root)? < wanted {
-                let (root, wanted) = (root.display(), wanted.div_ceil(1 << 20));
+
+        // Entries on the same file system share its free space.
+        for (root, device) in roots {
+            let required_bytes = bytes_by_device[&device].saturating_mul(space_percent) / 100;
+            if mounts::free_bytes(root)? < required_bytes {
+                let root = root.display();
+                let wanted = required_bytes.div_ceil(1 << 20);
                 return Err(io::Error::other(format!(
-                    "there is no room for a second copy in {root}: make {wanted} MiB available there"
+                    "there is no room for a second copy in {root}: make {wanted} MiB available \
+                     there"
                 )));
             }
         }
@@ -225,41 +239,47 @@ impl DataEntries {
 /// # Errors
 /// Fails if the move cannot be completed, in which case no server may start on `dir`.
 pub(crate) fn finish_move(dir: &Path) -> io::Result<bool> {
-    // An archive that this user cannot read may hide a journal, so only a missing one counts as none.
-    match fs::symlink_metadata(journal_path(dir)) {
-        Err(error)
-            if matches!(
-                error.kind(),
-                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-            ) =>
-        {
-            Ok(false)
+    if let Err(error) = fs::symlink_metadata(journal_path(dir)) {
+        // An archive that this user cannot read may hide a journal, so only a missing one counts as none.
+        let is_journal_missing = matches!(
+            error.kind(),
+            io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+        );
+        if is_journal_missing || !exists(&dir.join(ARCHIVE_DIR)) {
+            return Ok(false);
         }
-        Err(_) if !exists(&dir.join(ARCHIVE_DIR)) => Ok(false),
-        Err(error) => Err(error),
-        Ok(_) => lock(dir)
-            .and_then(|_lock| replay_journal(dir))
-            .map(|()| true),
+        return Err(error);
     }
+
+    let _lock = lock(dir)?;
+    replay_journal(dir)?;
+    Ok(true)
 }
 
+/// Carries out the renames in the journal of `dir`, and then deletes the journal.
 fn replay_journal(dir: &Path) -> io::Result<()> {
     let journal = journal_path(dir);
     let renames: Vec<Rename> = serde_json::from_slice(&fs::read(&journal)?)?;
+
     for Rename { from, to } in &renames {
-        let step = || {
-            if !exists(to) {
-                open_files::check_unused(&list_files(from)?)?;
-                fs::rename(from, to)?;
-            }
-            sync_dir(parent_dir(to)).and_then(|()| sync_dir(parent_dir(from)))
-        };
-        step().map_err(|error| {
+        rename_durably(from, to).map_err(|error| {
             io::Error::other(format!("cannot move {} ({error})", from.display()))
         })?;
     }
+
     fs::remove_file(&journal)?;
     sync_dir(parent_dir(&journal))
+}
+
+/// Renames `from`, unless an interrupted move has already done so, and syncs both directories.
+fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
+    if !exists(to) {
+        open_files::check_unused(&list_files(from)?)?;
+        fs::rename(from, to)?;
+    }
+
+    sync_dir(parent_dir(to))?;
+    sync_dir(parent_dir(from))
 }
 
 /// Fails if the newest copy in `archive` is too recent for another.
@@ -267,67 +287,68 @@ fn check_backoff(archive: &Path, now: SystemTime) -> io::Result<()> {
     if !exists(archive) {
         return Ok(());
     }
-    let names = fs::read_dir(archive)?
+
+    let move_times: Vec<SystemTime> = fs::read_dir(archive)?
         .flatten()
-        .map(|entry| entry.file_name());
-    let times: Vec<_> = names
-        .filter_map(|name| humantime::parse_rfc3339(name.to_str()?).ok())
+        .filter_map(|entry| move_time(&entry))
         .collect();
-    let Some(newest) = times.iter().max() else {
+    let Some(newest) = move_times.iter().max() else {
         return Ok(());
     };
-    let due = *newest + FIRST_BACKOFF * (1 << (times.len() - 1).min(20));
+
+    let doublings = (move_times.len() - 1).min(20);
+    let due = *newest + FIRST_BACKOFF * (1 << doublings);
     if now >= due {
         return Ok(());
     }
-    let (archive, due) = (archive.display(), humantime::format_rfc3339_seconds(due));
-    Err(io::Error::new(
-        io::ErrorKind::WouldBlock,
-        format!(
-            "the server's data cannot be moved aside again yet, because data was moved to {archive} recently: wait until \
-         {due}, or delete the copies that you do not need"
-        ),
-    ))
+
+    let archive = archive.display();
+    let due = humantime::format_rfc3339_seconds(due);
+    let reason = format!(
+        "the server's data cannot be moved aside again yet, because data was moved to {archive} \
+         recently: wait until {due}, or delete the copies that you do not need"
+    );
+    Err(io::Error::new(io::ErrorKind::WouldBlock, reason))
+}
+
+/// Returns the time that a copy in the archive is named after, or `None` if `entry` is not a copy.
+fn move_time(entry: &fs::DirEntry) -> Option<SystemTime> {
+    humantime::parse_rfc3339(entry.file_name().to_str()?).ok()
 }
 
 /// Returns the path and the size in bytes of each copy that was moved aside in `dir`.
 pub(crate) fn copies(dir: &Path) -> impl Iterator<Item = (String, u64)> + use<> {
-    let entries = std::path::absolute(dir.join(ARCHIVE_DIR))
-        .and_then(fs::read_dir)
-        .into_iter()
-        .flatten()
-        .flatten();
-    entries.filter_map(|entry| {
-        humantime::parse_rfc3339(entry.file_name().to_str()?).ok()?;
-        Some((
-            entry.path().display().to_string(),
-            tree_bytes(&entry.path())?,
-        ))
-    })
+    let archive = std::path::absolute(dir.join(ARCHIVE_DIR)).and_then(fs::read_dir);
+    let readable_entries = archive.into_iter().flatten().flatten();
+
+    readable_entries
+        .filter(|entry| move_time(entry).is_some())
+        .filter_map(|copy| {
+            let path = copy.path();
+            let bytes = tree_bytes(&path)?;
+            Some((path.display().to_string(), bytes))
+        })
 }
 
 /// Returns the size of the data in `dir`, without the archive.
 pub(crate) fn data_bytes(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries
-        .filter(|it| it.file_name() != ARCHIVE_DIR)
-        .filter_map(|it| tree_bytes(&it.path()))
+        .filter(|entry| entry.file_name() != ARCHIVE_DIR)
+        .filter_map(|entry| tree_bytes(&entry.path()))
         .sum()
 }
 
 fn tree_bytes(path: &Path) -> Option<u64> {
-    Some(
-        list_files(path)
-            .ok()?
-            .iter()
-            .map(|(_, file)| file.len())
-            .sum(),
-    )
+    let files = list_files(path).ok()?;
+    Some(files.iter().map(|(_, file)| file.len()).sum())
 }
 
 /// Lists everything at or below `path` other than directories, without following links.
 fn list_files(path: &Path) -> io::Result<Vec<(PathBuf, fs::Metadata)>> {
-    let (mut files, mut pending) = (Vec::new(), vec![path.to_owned()]);
+    let mut files = Vec::new();
+    let mut pending = vec![path.to_owned()];
+
     while let Some(path) = pending.pop() {
         let metadata = fs::symlink_metadata(&path)?;
         if metadata.is_dir() {

@@ -111,14 +111,14 @@ impl DataDir {
     /// placeholder server id.
     pub(crate) fn driver_inspected(
         driver: Box<dyn Driver>,
-        place: ServerDataDirs,
+        dirs: ServerDataDirs,
         agent: NodeId,
     ) -> Self {
-        let written = empty_dir_stamp(&driver.first_filled(&place)).unwrap_or_else(|_| new_id());
-        let placeholder_id = format!("{}:blank/{agent}-{written}", driver.kind().word());
+        let stamp = empty_dir_stamp(&driver.first_filled(&dirs)).unwrap_or_else(|_| new_id());
+        let placeholder_id = format!("{}:blank/{agent}-{stamp}", driver.kind().word());
         Self::DriverInspected {
             driver,
-            dirs: place,
+            dirs,
             placeholder_id,
         }
     }
@@ -152,33 +152,38 @@ impl DataDir {
                 unwritten,
                 driver,
             } => {
-                let found =
+                let mut inspection =
                     inspect_dir(dir, generated, name).map_err(|error| cannot_use(dir, error))?;
-                let driver = driver.as_ref().filter(|_| found.has_state);
-                let configured_cluster =
-                    driver.and_then(|driver| driver.configured_cluster(generated));
-                Ok(DataDirInspection {
-                    unwritten: *unwritten && !found.has_state,
-                    configured_cluster,
-                    ..found
-                })
+
+                if !inspection.has_state {
+                    inspection.unwritten = *unwritten;
+                } else if let Some(driver) = driver {
+                    inspection.configured_cluster = driver.configured_cluster(generated);
+                }
+                Ok(inspection)
             }
             Self::DriverInspected {
                 driver,
-                dirs: place,
+                dirs,
                 placeholder_id,
             } => {
-                let identity = driver.look(place)?;
+                let identity = driver.look(dirs)?;
                 let has_state = identity.is_some();
-                let id = identity
+
+                let stored_id = identity
                     .as_ref()
                     .and_then(|identity| identity.server_id(driver.kind()));
+                let server_id = match stored_id {
+                    Some(id) => id.to_string(),
+                    None => placeholder_id.clone(),
+                };
+
                 Ok(DataDirInspection {
-                    server_id: id.map_or_else(|| placeholder_id.clone(), |id| id.to_string()),
+                    server_id,
                     has_state,
                     group: identity.map(|identity| identity.group),
                     configured_cluster: None,
-                    starts: driver.last_entry(place)?,
+                    starts: driver.last_entry(dirs)?,
                     // This is safe, because the placeholder id changes as soon as anything is written.
                     unwritten: !has_state,
                 })
@@ -217,7 +222,7 @@ impl DataDir {
             return Ok(());
         };
         let file = dir.join(ID_FILE);
-        if fs::read_to_string(&file).is_ok_and(|kept| kept == id) {
+        if fs::read_to_string(&file).is_ok_and(|stored| stored == id) {
             return Ok(());
         }
         atomic_file::replace(&file, id.as_bytes(), ID_MODE)
@@ -226,7 +231,14 @@ impl DataDir {
 
     /// Returns true if this kind of server rejoins the cluster just by starting, even after it was removed.
     pub(crate) fn rejoins_on_start(&self) -> bool {
-        matches!(self, Self::Generic { driver: Some(driver), .. } if driver.kind().facts().takes_place_itself)
+        let Self::Generic {
+            driver: Some(driver),
+            ..
+        } = self
+        else {
+            return false;
+        };
+        driver.kind().facts().takes_place_itself
     }
 
     /// Asks the driver whether a server without data may start now. Returns the reason why it must wait, or `None` if
@@ -276,20 +288,20 @@ impl DataDir {
     /// backup.
     pub(crate) fn record_start(&self) -> Result<DataDirInspection, ExecError> {
         let Self::Generic { dir, .. } = self else {
+            let mut inspection = self.inspect()?;
             // A server without data has a placeholder id from `exec`, so this is the first start under that id.
-            let found = self.inspect()?;
-            return Ok(DataDirInspection {
-                starts: found.starts.or((!found.has_state).then_some(1)),
-                ..found
-            });
+            if !inspection.has_state && inspection.starts.is_none() {
+                inspection.starts = Some(1);
+            }
+            return Ok(inspection);
         };
+
         // Write the counter before reporting it, so that a crash in between cannot make the data look like an old
         // backup.
         let starts = advance_start_counter(dir).map_err(|error| cannot_use(dir, error))?;
-        Ok(DataDirInspection {
-            starts: Some(starts),
-            ..self.inspect()?
-        })
+        let mut inspection = self.inspect()?;
+        inspection.starts = Some(starts);
+        Ok(inspection)
     }
 }
 
@@ -309,23 +321,28 @@ pub(crate) fn find_dir_setting(
     what: &str,
 ) -> Option<PathBuf> {
     let is_name = |name: &str| name.trim_start_matches('-').replace('-', "_") == what;
-    let set = set
+    let words: Vec<&str> = command.iter().filter_map(|word| word.to_str()).collect();
+
+    let from_set = set
         .iter()
         .find(|(key, _)| is_name(key))
-        .map(|(_, value)| value.clone());
-    let words: Vec<&str> = command.iter().filter_map(|word| word.to_str()).collect();
-    let follows = words
+        .map(|(_, dir)| dir.as_str());
+    let after_flag = words
         .windows(2)
         .find(|pair| pair[0].starts_with('-') && is_name(pair[0]))
         .map(|pair| pair[1]);
-    let holds = words
+    let after_equals_sign = words
         .iter()
         .filter_map(|word| word.split_once('='))
-        .find(|(name, _)| is_name(name));
-    let found = set.or(follows.or(holds.map(|(_, dir)| dir)).map(str::to_owned));
-    found
-        .filter(|dir| !dir.is_empty() && !dir.contains("{{"))
-        .map(PathBuf::from)
+        .find(|(name, _)| is_name(name))
+        .map(|(_, dir)| dir);
+
+    let dir = from_set.or(after_flag).or(after_equals_sign)?;
+    let is_template = dir.contains("{{");
+    if dir.is_empty() || is_template {
+        return None;
+    }
+    Some(PathBuf::from(dir))
 }
 
 /// Creates `dir` and any missing parents with the owner of the nearest existing ancestor, so that a server that drops
@@ -334,14 +351,17 @@ pub(crate) fn create_dir_inheriting_owner(dir: &Path) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
-    let above = parent_dir(dir);
-    create_dir_inheriting_owner(above)?;
+
+    let parent = parent_dir(dir);
+    create_dir_inheriting_owner(parent)?;
     // Use mode 0700, because etcd warns about a data directory that other users can access.
     fs::DirBuilder::new().mode(0o700).create(dir)?;
-    let (made, above) = (fs::metadata(dir)?, fs::metadata(above)?);
-    if (made.uid(), made.gid()) != (above.uid(), above.gid()) {
+
+    let created = fs::metadata(dir)?;
+    let parent = fs::metadata(parent)?;
+    if created.uid() != parent.uid() || created.gid() != parent.gid() {
         // Only root may change the owner. For any other user the server runs as that user, so a failure is harmless.
-        chown(dir, Some(above.uid()), Some(above.gid())).ok();
+        chown(dir, Some(parent.uid()), Some(parent.gid())).ok();
     }
     Ok(())
 }
@@ -361,41 +381,45 @@ pub(crate) fn parent_dir(path: &Path) -> &Path {
 fn inspect_dir(dir: &Path, generated: &[PathBuf], name: &str) -> io::Result<DataDirInspection> {
     create_dir_inheriting_owner(dir)?;
     let has_state = has_data(dir, generated)?;
-    let file = dir.join(ID_FILE);
-    let kept = match fs::read_to_string(&file) {
-        Ok(kept) => kept.trim().to_owned(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-        Err(error) => return Err(error),
-    };
+    let id_file = dir.join(ID_FILE);
+    let mut server_id = read_or_empty(&id_file)?.trim().to_owned();
     let (starts, _) = read_start_counter(dir)?;
-    let found = |server_id| DataDirInspection {
+
+    if server_id.is_empty() {
+        let random = new_id();
+        let suffix = random.get(..8).unwrap_or(&random);
+        server_id = format!("{}-{suffix}", sanitize_name(name));
+        // Write atomically: a truncated id would identify a different server at the next start.
+        atomic_file::replace(&id_file, server_id.as_bytes(), ID_MODE)?;
+    }
+
+    Ok(DataDirInspection {
         server_id,
         has_state,
         group: None,
         configured_cluster: None,
         starts,
         unwritten: false,
-    };
-    if !kept.is_empty() {
-        return Ok(found(kept));
+    })
+}
+
+/// Reads a text file. A missing one counts as empty.
+fn read_or_empty(file: &Path) -> io::Result<String> {
+    match fs::read_to_string(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        result => result,
     }
-    let id = new_id();
-    let server_id = format!("{}-{}", sanitize_name(name), id.get(..8).unwrap_or(&id));
-    // Write atomically: a truncated id would identify a different server at the next start.
-    atomic_file::replace(&file, server_id.as_bytes(), ID_MODE)?;
-    Ok(found(server_id))
 }
 
 /// Returns true if `dir` contains anything that `exec` did not write. `generated` lists the output files of `exec`.
 pub(crate) fn has_data(dir: &Path, generated: &[PathBuf]) -> io::Result<bool> {
-    let place = |path: &PathBuf| {
-        Some(
-            fs::canonicalize(parent_dir(path))
-                .ok()?
-                .join(path.file_name()?),
-        )
+    // Only the parent is resolved, because the file may not exist yet.
+    let absolute_path = |file: &PathBuf| {
+        let parent = fs::canonicalize(parent_dir(file)).ok()?;
+        Some(parent.join(file.file_name()?))
     };
-    let generated: Vec<PathBuf> = generated.iter().filter_map(place).collect();
+    let generated: Vec<PathBuf> = generated.iter().filter_map(absolute_path).collect();
+
     has_data_recursive(&fs::canonicalize(dir)?, &generated)
 }
 
@@ -404,23 +428,28 @@ pub(crate) fn has_data(dir: &Path, generated: &[PathBuf]) -> io::Result<bool> {
 fn has_data_recursive(dir: &Path, generated: &[PathBuf]) -> io::Result<bool> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        let (path, name) = (entry.path(), entry.file_name());
+        let path = entry.path();
+        let name = entry.file_name();
+
+        let is_ignored = IGNORED_ENTRIES.iter().any(|ignored| name == *ignored);
         // Match by prefix, because servers rewrite a configuration file through a temporary file named after it.
-        let begins_as = |generated: &PathBuf| {
-            path.as_os_str()
-                .as_encoded_bytes()
-                .starts_with(generated.as_os_str().as_encoded_bytes())
-        };
-        let is_ours =
-            IGNORED_ENTRIES.iter().any(|known| name == *known) || generated.iter().any(begins_as);
-        let leads_to_ours = generated
-            .iter()
-            .any(|generated| generated.starts_with(&path));
-        if !is_ours && (!leads_to_ours || has_data_recursive(&path, generated)?) {
+        let is_generated = generated.iter().any(|file| is_named_after(&path, file));
+        if is_ignored || is_generated {
+            continue;
+        }
+
+        let contains_generated = generated.iter().any(|file| file.starts_with(&path));
+        if !contains_generated || has_data_recursive(&path, generated)? {
             return Ok(true);
         }
     }
     Ok(false)
+}
+
+/// Returns true if the text of `path` begins with that of `file`, as `zoo.cfg.tmp` does with `zoo.cfg`.
+pub(super) fn is_named_after(path: &Path, file: &Path) -> bool {
+    let prefix = file.as_os_str().as_encoded_bytes();
+    path.as_os_str().as_encoded_bytes().starts_with(prefix)
 }
 
 /// Advances the start counter in `dir` and returns its new value. Also records the directory's modification stamp, to
@@ -429,38 +458,35 @@ fn has_data_recursive(dir: &Path, generated: &[PathBuf]) -> io::Result<bool> {
 /// # Errors
 /// Fails if the directory cannot be read or written.
 fn advance_start_counter(dir: &Path) -> io::Result<u64> {
-    let Epoch(number) = Epoch::next(read_start_counter(dir)?.0.map(Epoch), unix_ms());
-    let file = dir.join(START_COUNTER_FILE);
-    atomic_file::replace(&file, format!("{number}\n").as_bytes(), ID_MODE)?;
+    let (previous, _) = read_start_counter(dir)?;
+    let Epoch(number) = Epoch::next(previous.map(Epoch), unix_ms());
+    let path = dir.join(START_COUNTER_FILE);
+    atomic_file::replace(&path, format!("{number}\n").as_bytes(), ID_MODE)?;
+
     // Append in place, which does not change the directory's modification time.
-    fs::OpenOptions::new()
-        .append(true)
-        .open(file)?
-        .write_all(modification_stamp(dir)?.as_bytes())?;
+    let mut file = fs::OpenOptions::new().append(true).open(path)?;
+    file.write_all(modification_stamp(dir)?.as_bytes())?;
     Ok(number)
 }
 
 /// Reads the start counter and the directory modification stamp that was recorded at the last start.
 fn read_start_counter(dir: &Path) -> io::Result<(Option<u64>, Option<String>)> {
-    let kept = match fs::read_to_string(dir.join(START_COUNTER_FILE)) {
-        Ok(kept) => kept,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-        Err(error) => return Err(error),
-    };
-    let mut lines = kept.lines();
-    Ok((
-        lines.next().and_then(|number| number.parse().ok()),
-        lines.next().map(str::to_owned),
-    ))
+    let text = read_or_empty(&dir.join(START_COUNTER_FILE))?;
+    let mut lines = text.lines();
+    let counter = lines.next().and_then(|number| number.parse().ok());
+    let stamp = lines.next().map(str::to_owned);
+    Ok((counter, stamp))
 }
 
 /// Returns true if the last start was recent and `dir` has not been modified since.
 fn is_unwritten(dir: &Path) -> io::Result<bool> {
-    let (Some(started), Some(left)) = read_start_counter(dir)? else {
+    // The counter is based on the clock, so it also gives the time of the last start.
+    let (Some(started_ms), Some(stamp_at_start)) = read_start_counter(dir)? else {
         return Ok(false);
     };
-    let is_recent = Duration::from_millis(unix_ms().saturating_sub(started)) < FAILED_START_WINDOW;
-    Ok(is_recent && left == modification_stamp(dir)?)
+
+    let since_start = Duration::from_millis(unix_ms().saturating_sub(started_ms));
+    Ok(since_start < FAILED_START_WINDOW && stamp_at_start == modification_stamp(dir)?)
 }
 
 #[expect(
@@ -498,7 +524,9 @@ fn modification_stamp(dir: &Path) -> io::Result<String> {
         .ok()
         .and_then(|created| created.duration_since(UNIX_EPOCH).ok())
         .unwrap_or_default();
-    let [seconds, nanoseconds] = [found.mtime(), found.mtime_nsec()];
+
+    let seconds = found.mtime();
+    let nanoseconds = found.mtime_nsec();
     Ok(format!(
         "{:x}-{:x}-{seconds:x}.{nanoseconds:x}",
         found.ino(),

@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     data_archive::DataEntries,
-    data_dir::{ARCHIVE_DIR, DataDir, parent_dir},
+    data_dir::{ARCHIVE_DIR, DataDir, is_named_after, parent_dir},
 };
 use crate::servers::driver::{Driver, ServerDataDirs};
 
@@ -16,35 +16,32 @@ impl DataDir {
     ///
     /// If a driver reads the data, only the entries that it knows are listed. Otherwise everything else counts as data.
     pub(crate) fn entries(&self, generated: &[PathBuf]) -> io::Result<DataEntries> {
-        let dir = fs::canonicalize(match self {
+        let dir = match self {
             Self::Generic { dir, .. } => dir,
             Self::DriverInspected { dirs, .. } => &dirs.dir,
-        })?;
-        let generated = generated
+        };
+        let dir = fs::canonicalize(dir)?;
+        let generated: Vec<PathBuf> = generated
             .iter()
-            .filter_map(|file| resolve_parent(file).ok());
-        let generated: Vec<PathBuf> = generated.filter(|file| file.starts_with(&dir)).collect();
-        let all = list_except(&dir, &generated)?;
-        let mut moved: Vec<_> = all.into_iter().map(|entry| (dir.clone(), entry)).collect();
+            .filter_map(|file| resolve_parent(file).ok())
+            .filter(|file| file.starts_with(&dir))
+            .collect();
+
+        let mut moved = Vec::new();
+        for entry in list_except(&dir, &generated)? {
+            moved.push((dir.clone(), entry));
+        }
         if let Self::DriverInspected { driver, dirs, .. } = self {
             // A server names the files that it derives from a configuration file after it.
-            let is_derived = |entry: &Path| {
-                let name = entry.as_os_str().as_encoded_bytes();
-                generated
-                    .iter()
-                    .any(|file| name.starts_with(file.as_os_str().as_encoded_bytes()))
-            };
-            moved.retain(|(_, entry)| is_derived(entry));
+            moved.retain(|(_, entry)| generated.iter().any(|file| is_named_after(entry, file)));
             moved.extend(known_entries(&**driver, &dir, dirs.log_dir.as_deref())?);
         }
-        Ok(DataEntries {
-            dir,
-            moved,
-            copied: generated
-                .into_iter()
-                .filter(|file| file.is_file())
-                .collect(),
-        })
+
+        let copied = generated
+            .into_iter()
+            .filter(|file| file.is_file())
+            .collect();
+        Ok(DataEntries { dir, moved, copied })
     }
 }
 
@@ -54,39 +51,44 @@ fn known_entries(
     dir: &Path,
     log_dir: Option<&Path>,
 ) -> io::Result<Vec<(PathBuf, PathBuf)>> {
-    let first_filled = |log_dir: Option<&Path>| {
+    let first_written_dir = |log_dir: Option<&Path>| {
         driver.first_filled(&ServerDataDirs {
             dir: dir.to_owned(),
             log_dir: log_dir.map(Path::to_owned),
         })
     };
-    let default = first_filled(None);
-    let subdir = default
+
+    // The data is in the subdirectory that leads to the first directory that the server writes.
+    let first_written = first_written_dir(None);
+    let data_subdir = first_written
         .strip_prefix(dir)
         .ok()
-        .and_then(|below| below.iter().next());
-    let subdir =
-        subdir.ok_or_else(|| io::Error::other("the layout of this server's data is unknown"))?;
-    let initial_files = driver
-        .kind()
-        .properties()
-        .templates
-        .iter()
-        .flat_map(|template| template.initial_files);
-    let mut entries: Vec<PathBuf> = initial_files.map(|(name, _)| dir.join(name)).collect();
-    entries.push(dir.join(subdir));
+        .and_then(|relative| relative.iter().next())
+        .ok_or_else(|| io::Error::other("the layout of this server's data is unknown"))?;
+
+    let mut entries = Vec::new();
+    for template in driver.kind().properties().templates {
+        for (name, _) in template.initial_files {
+            entries.push(dir.join(name));
+        }
+    }
+    entries.push(dir.join(data_subdir));
+
     if let Some(log_dir) = log_dir {
         // etcd deletes and replaces its log directory, so no copy may be kept inside it.
-        let is_replaced = first_filled(Some(log_dir)) == log_dir;
-        let log = resolve_parent(&if is_replaced {
-            log_dir.to_owned()
+        let is_replaced_by_server = first_written_dir(Some(log_dir)) == log_dir;
+        let log = if is_replaced_by_server {
+            resolve_parent(log_dir)?
         } else {
-            log_dir.join(subdir)
-        })?;
-        if !entries.iter().any(|entry| log.starts_with(entry)) {
+            resolve_parent(&log_dir.join(data_subdir))?
+        };
+
+        let is_already_listed = entries.iter().any(|entry| log.starts_with(entry));
+        if !is_already_listed {
             entries.push(log);
         }
     }
+
     entries.retain(|entry| fs::symlink_metadata(entry).is_ok());
     Ok(entries
         .into_iter()

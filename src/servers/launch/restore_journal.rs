@@ -58,21 +58,21 @@ impl RestoreJournal {
     /// Removes the journal, and then any downloaded, staged or exported copy.
     pub(crate) fn clear(dir: &Path) -> io::Result<()> {
         let archive = dir.join(ARCHIVE_DIR);
-        for path in [FILE, DOWNLOAD]
-            .map(|name| archive.join(name))
-            .iter()
-            .filter(|path| path.exists())
-        {
-            fs::remove_file(path)?;
-            atomic_file::sync_dir(&archive)?;
+        for name in [FILE, DOWNLOAD] {
+            let path = archive.join(name);
+            if path.exists() {
+                fs::remove_file(path)?;
+                atomic_file::sync_dir(&archive)?;
+            }
         }
-        if archive.exists() {
-            Staging::of(dir)?
-                .remove()
-                .and(Staging::for_export(dir)?.remove())
-        } else {
-            Ok(())
+        if !archive.exists() {
+            return Ok(());
         }
+
+        // The second removal is attempted even if the first one fails.
+        let staged_removal = Staging::of(dir)?.remove();
+        let exported_removal = Staging::for_export(dir)?.remove();
+        staged_removal.and(exported_removal)
     }
 }
 

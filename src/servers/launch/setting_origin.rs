@@ -50,19 +50,19 @@ impl Setting {
     /// Fails if the setting's port differs from `port`, which the agent advertises for `endpoint`.
     pub(crate) fn require_port(&self, endpoint: &str, port: &str) -> Result<(), ExecError> {
         // Only the port is shown, because a URL may hold credentials.
-        let found = split_address(self.value.rsplit('@').next().unwrap_or_default()).1;
+        let address = self.value.rsplit('@').next().unwrap_or_default();
+        let (_, found) = split_address(address);
         if !self.is_literal() || found == port {
             return Ok(());
         }
+
+        let cause = format!(
+            "{} has port {found}, but the agent announces port {port}",
+            self.origin
+        );
         let fix =
             format!("remove the setting, or start the agent with --endpoint {endpoint}=:PORT");
-        Err(config_error(
-            format!(
-                "{} has port {found}, but the agent announces port {port}",
-                self.origin
-            ),
-            &fix,
-        ))
+        Err(config_error(cause, &fix))
     }
 
     /// Fails if the setting differs from the secret `expected`. The error reveals neither value.
@@ -70,6 +70,7 @@ impl Setting {
         if self.value == expected {
             return Ok(());
         }
+
         if self.value.trim() == expected {
             let cause = format!(
                 "{} has whitespace around the credential, which the agent ignores",
@@ -80,6 +81,7 @@ impl Setting {
                 "remove the whitespace, such as a final line break",
             ));
         }
+
         let cause = format!(
             "{} differs from the agent's --server-secret-file",
             self.origin

@@ -18,7 +18,8 @@ use serde_json::{Map, Value as Json};
 pub enum TemplateError {
     /// The template uses an undefined variable.
     #[error(
-        "{place}, line {line}: `{name}` is not defined: the decision is `{decision}`, which defines {known}; define other variables with --set"
+        "{place}, line {line}: `{name}` is not defined: the decision is `{decision}`, \
+         which defines {known}; define other variables with --set"
     )]
     Undefined {
         /// The argument, environment variable or file that contains the template.
@@ -69,17 +70,16 @@ impl TemplateRenderer {
             .to_owned();
         let is_member = bootstrap["me"]["voter"] == true || bootstrap["members"].is_array();
         let is_recovering = bootstrap["recover"] == true;
-        let founders = bootstrap["founders"].as_array().into_iter().flatten();
-        let founders: Vec<&str> = founders
-            .filter_map(|founder| founder["id"].as_str())
-            .collect();
-        let founders = founders.join(",");
-        let (mut bootstrap, node) = (without_nulls(bootstrap), without_nulls(node));
+        let founders = founder_ids(&bootstrap).join(",");
+
+        let mut bootstrap = without_nulls(bootstrap);
+        let node = without_nulls(node);
         substitute_own_founder_id(&mut bootstrap, &node);
+
         let mut unsafe_texts = BTreeSet::new();
-        [&bootstrap, &node]
-            .into_iter()
-            .for_each(|response| collect_unsafe(response, &mut unsafe_texts));
+        collect_unsafe(&bootstrap, &mut unsafe_texts);
+        collect_unsafe(&node, &mut unsafe_texts);
+
         let mut values = match bootstrap {
             Json::Object(values) => values,
             Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_) | Json::Array(_) => {
@@ -88,22 +88,18 @@ impl TemplateRenderer {
         };
         values.insert("node".to_owned(), node);
         for (key, value) in set {
-            // Store numbers as numbers, so that templates can sort ids and do arithmetic. A password such as `007`
-            // stays text.
-            let number = value
-                .parse::<u64>()
-                .ok()
-                .filter(|number| number.to_string() == *value);
-            let value = number.map_or_else(|| Json::from(value.as_str()), Json::from);
-            values.insert(key.clone(), value);
+            values.insert(key.clone(), number_or_text(value));
         }
-        let known: Vec<&str> = values.keys().map(String::as_str).collect();
-        let known = known.join(", ");
+
+        // Error messages list the variables without the empty default for `running`.
+        let variable_names: Vec<&str> = values.keys().map(String::as_str).collect();
+        let variable_names = variable_names.join(", ");
         values.entry("running").or_insert_with(|| Map::new().into());
+
         Self {
             environment: build_environment(unsafe_texts),
             values,
-            variable_names: known,
+            variable_names,
             decision,
             is_member,
             is_recovering,
@@ -123,7 +119,7 @@ impl TemplateRenderer {
 
     /// Returns a variable with fields, which `--set` cannot define.
     pub(crate) fn object(&self, key: &str) -> Option<&Json> {
-        self.values.get(key).filter(|it| it.is_object())
+        self.values.get(key).filter(|value| value.is_object())
     }
 
     /// Returns a setting of the adopted cluster, or of the local server in it.
@@ -156,30 +152,33 @@ impl TemplateRenderer {
     fn convert_error(&self, place: &str, text: &str, error: &Error) -> TemplateError {
         let place = place.to_owned();
         let line = error.line().unwrap_or(1);
+
         if error.kind() == ErrorKind::UndefinedError {
             let name = error
                 .range()
                 .and_then(|range| full_expression(text, range))
                 .unwrap_or("something")
                 .to_owned();
-            let (decision, known) = (self.decision.clone(), self.variable_names.clone());
             return TemplateError::Undefined {
                 place,
                 line,
                 name,
-                decision,
-                known,
+                decision: self.decision.clone(),
+                known: self.variable_names.clone(),
             };
         }
-        let mut problem = error
-            .detail()
-            .map_or_else(|| error.kind().to_string(), str::to_owned);
+
+        let mut problem = match error.detail() {
+            Some(detail) => detail.to_owned(),
+            None => error.kind().to_string(),
+        };
         let lacks_endpoint =
-            std::error::Error::source(error).is_some_and(|it| it.is::<MissingEndpoint>());
+            std::error::Error::source(error).is_some_and(|cause| cause.is::<MissingEndpoint>());
         if lacks_endpoint && self.decision == "bootstrap" {
             // The founders' endpoints are fixed when the bootstrap is agreed, so adding one needs an override.
             problem.push_str(&format!(
-                ", and then repeat the bootstrap with `chronik-agent bootstrap override --founders {}`",
+                ", and then repeat the bootstrap with \
+                 `chronik-agent bootstrap override --founders {}`",
                 self.founders
             ));
         }
@@ -194,16 +193,32 @@ impl TemplateRenderer {
 /// Returns the template expression at `range` in `text`, for an error message. If the range covers only a suffix such
 /// as `.field` or `[0]`, the variable name before it is included.
 fn full_expression(text: &str, range: Range<usize>) -> Option<&str> {
-    let before = text.get(..range.start)?;
-    let name = before
-        .rfind(|char: char| !char.is_ascii_alphanumeric() && char != '_')
-        .map_or(0, |at| at + 1);
-    let begins = if text.get(range.clone())?.starts_with(['[', '.']) {
-        name
+    let is_suffix = text.get(range.clone())?.starts_with(['[', '.']);
+    let start = if is_suffix {
+        let before = text.get(..range.start)?;
+        let separator = before.rfind(|char: char| !char.is_ascii_alphanumeric() && char != '_');
+        separator.map_or(0, |at| at + 1)
     } else {
         range.start
     };
-    text.get(begins..range.end).map(str::trim)
+    text.get(start..range.end).map(str::trim)
+}
+
+fn founder_ids(bootstrap: &Json) -> Vec<&str> {
+    let founders = bootstrap["founders"].as_array().into_iter().flatten();
+    founders
+        .filter_map(|founder| founder["id"].as_str())
+        .collect()
+}
+
+/// Converts a `--set` value. Numbers are stored as numbers, so that templates can sort ids and do arithmetic. A
+/// password such as `007` stays text.
+fn number_or_text(value: &str) -> Json {
+    let number = value.parse::<u64>().ok();
+    match number.filter(|number| number.to_string() == value) {
+        Some(number) => Json::from(number),
+        None => Json::from(value),
+    }
 }
 
 /// If the local server is a founder, overwrites the node id in its entry of the `founders` list with this agent's
@@ -211,13 +226,19 @@ fn full_expression(text: &str, range: Range<usize>) -> Option<&str> {
 /// founder's data.
 fn substitute_own_founder_id(bootstrap: &mut Json, node: &Json) {
     let me = bootstrap["me"].clone();
-    let founders = bootstrap.get_mut("founders").and_then(Json::as_array_mut);
-    let mine = founders
-        .into_iter()
-        .flatten()
+    let is_founder = me["founder"] == true;
+    if !is_founder {
+        return;
+    }
+    let Some(founders) = bootstrap.get_mut("founders").and_then(Json::as_array_mut) else {
+        return;
+    };
+
+    let own_entry = founders
+        .iter_mut()
         .find(|founder| founder["ordinal"] == me["ordinal"]);
-    if let Some(mine) = mine.filter(|_| me["founder"] == true) {
-        mine["id"] = node["id"].clone();
+    if let Some(own_entry) = own_entry {
+        own_entry["id"] = node["id"].clone();
     }
 }
 
@@ -225,11 +246,11 @@ fn substitute_own_founder_id(bootstrap: &mut Json, node: &Json) {
 fn without_nulls(value: Json) -> Json {
     match value {
         Json::Object(fields) => {
-            let there = fields.into_iter().filter(|(_, value)| !value.is_null());
-            there
-                .map(|(key, value)| (key, without_nulls(value)))
-                .collect::<Map<_, _>>()
-                .into()
+            let non_null = fields
+                .into_iter()
+                .filter(|(_, value)| !value.is_null())
+                .map(|(key, value)| (key, without_nulls(value)));
+            Json::Object(non_null.collect())
         }
         Json::Array(items) => items.into_iter().map(without_nulls).collect(),
         value @ (Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_)) => value,
@@ -257,23 +278,30 @@ fn is_safe_char(char: char) -> bool {
     char.is_alphanumeric() || " -_.:/@+%[]".contains(char)
 }
 
+/// Builds the template environment, which refuses to print any of the `unsafe_texts` unescaped.
 fn build_environment(unsafe_texts: BTreeSet<String>) -> Environment<'static> {
     let mut environment = Environment::new();
     environment.set_formatter(move |out, state, value| {
-        let is_safe = value.is_safe() || !value.as_str().is_some_and(|text| unsafe_texts.contains(text));
-        if is_safe {
-            return minijinja::escape_formatter(out, state, value);
+        let is_escaped = value.is_safe();
+        let is_unsafe_text = value
+            .as_str()
+            .is_some_and(|text| unsafe_texts.contains(text));
+        if is_unsafe_text && !is_escaped {
+            return Err(invalid_operation(format!(
+                "{value:?} contains characters that could inject settings into the generated \
+                 configuration: append `| tojson` if the output is JSON, TOML or YAML, or give \
+                 that server's agent another --node-name"
+            )));
         }
-        Err(invalid_operation(format!(
-            "{value:?} contains characters that could inject settings into the generated configuration: append `| tojson` if the output is \
-             JSON, TOML or YAML, or give that server's agent another --node-name"
-        )))
+        minijinja::escape_formatter(out, state, value)
     });
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
     environment.set_debug(true);
+
     environment.add_function("fail", |message: String| {
         Err::<Value, Error>(invalid_operation(message))
     });
+
     environment.add_function("endpoint", endpoint);
     environment.add_function("host", |address: String| {
         split_host_port(&address).map(|(host, _)| host.to_owned())
@@ -289,6 +317,7 @@ fn build_environment(unsafe_texts: BTreeSet<String>) -> Environment<'static> {
             host
         }
     });
+
     environment.add_function("hex", |number: u64| format!("{number:x}"));
     environment.add_function("unique_names", unique_names);
     environment.add_function("own_name", own_name);
@@ -312,7 +341,10 @@ fn wildcard(node: Value, address: String) -> Result<&'static str, Error> {
         .get_attr("addr")?
         .as_str()
         .is_some_and(|addr| addr.starts_with('['));
-    let is_ipv6 = host.starts_with('[') || is_node_ipv6 && host.parse::<Ipv4Addr>().is_err();
+
+    let is_host_ipv6 = host.starts_with('[');
+    let is_host_ipv4 = host.parse::<Ipv4Addr>().is_ok();
+    let is_ipv6 = is_host_ipv6 || (is_node_ipv6 && !is_host_ipv4);
     Ok(if is_ipv6 { "[::]" } else { "0.0.0.0" })
 }
 
@@ -325,6 +357,7 @@ fn endpoint(server: Value, names: Rest<String>) -> Result<Value, Error> {
             return Ok(found);
         }
     }
+
     let name = label(&server)?;
     let wanted = names.join("` or `");
     let flag = names.first().map_or("raft", String::as_str);
@@ -367,28 +400,36 @@ pub(crate) fn sanitize_name(name: &str) -> String {
 /// Returns the servers with sanitised, unique names. If any names collide, every name gets its server's position as a
 /// suffix. All nodes have the same list, so they get the same result.
 fn unique_names(servers: Vec<Value>) -> Result<Vec<Value>, Error> {
-    let names: Vec<String> = servers
-        .iter()
-        .map(|server| Ok(sanitize_name(&label(server)?)))
-        .collect::<Result<_, Error>>()?;
-    let unique = names.iter().collect::<BTreeSet<_>>().len() == names.len();
-    let named = (1..).zip(names).zip(servers).map(|((number, name), server): ((usize, String), Value)| {
-        let name = if unique { name } else { format!("{name}-{number}") };
-        Ok(minijinja::context! { name, id => server.get_attr("id")?, endpoints => server.get_attr("endpoints")? })
-    });
-    named.collect()
+    let mut names = Vec::new();
+    for server in &servers {
+        names.push(sanitize_name(&label(server)?));
+    }
+    let are_unique = BTreeSet::from_iter(&names).len() == names.len();
+
+    let mut renamed = Vec::new();
+    for (index, (server, mut name)) in servers.iter().zip(names).enumerate() {
+        if !are_unique {
+            let number = index + 1;
+            name = format!("{name}-{number}");
+        }
+        let id = server.get_attr("id")?;
+        let endpoints = server.get_attr("endpoints")?;
+        renamed.push(minijinja::context! { name, id, endpoints });
+    }
+    Ok(renamed)
 }
 
 /// Returns a name for a joining server that differs from the names of `peers`.
 fn own_name(peers: Vec<Value>, node: Value) -> Result<String, Error> {
     let name = sanitize_name(&label(&node)?);
-    let taken = peers.iter().any(|peer| {
+    let is_in_use = peers.iter().any(|peer| {
         peer.get_attr("name")
             .is_ok_and(|other| other.as_str() == Some(&name))
     });
-    if !taken {
+    if !is_in_use {
         return Ok(name);
     }
+
     // Use the end of the node id, which is random. Its beginning encodes the time of the node's first start.
     let id = node.get_attr("id")?.to_string();
     let tail = id.get(id.len().saturating_sub(8)..).unwrap_or(&id);

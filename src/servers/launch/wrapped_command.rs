@@ -56,17 +56,17 @@ impl ServerCommandLine {
     /// Returns true if the command runs the server, unlike `patroni --dcs etcd`, which only names it.
     pub(crate) fn runs_server(&self) -> bool {
         let words = self.expanded_argv();
-        let Some(at) = self.program_index(&words) else {
-            return self.script_file().and(self.script()).is_some();
+        let Some(server_index) = self.program_index(&words) else {
+            return self.script_file().is_some() && self.script().is_some();
         };
-        let first = file_name(&words[0]);
-        let mut wrappers = WRAPPERS
-            .split(' ')
-            .chain(SHELLS.iter().chain(CONTAINERS).copied());
-        at == 0
-            || words[at].contains("bin/")
-            || first.contains("entrypoint")
-            || wrappers.any(|it| it == first)
+
+        let first_program = file_name(&words[0]);
+        let is_wrapped = WRAPPERS.split(' ').any(|wrapper| wrapper == first_program)
+            || SHELLS.contains(&first_program)
+            || CONTAINERS.contains(&first_program)
+            || first_program.contains("entrypoint");
+        let is_path_to_binary = words[server_index].contains("bin/");
+        server_index == 0 || is_path_to_binary || is_wrapped
     }
 
     /// Returns true if the server is not started through a script or container, so all of its settings are visible.
@@ -99,36 +99,48 @@ impl ServerCommandLine {
     /// argument. A flag without a value is `true`.
     pub(crate) fn flag(&self, names: &[&str]) -> Option<Setting> {
         let words = self.arguments();
-        words.iter().enumerate().rev().find_map(|(at, word)| {
-            let next = words.get(at + 1).filter(|next| !next.starts_with('-'));
-            let (name, value) = word
-                .split_once('=')
-                .unwrap_or((word, next.map_or("true", String::as_str)));
+        for (index, word) in words.iter().enumerate().rev() {
+            let (name, inline_value) = match word.split_once('=') {
+                Some((name, value)) => (name, Some(value)),
+                None => (word.as_str(), None),
+            };
             let is_match = name.starts_with('-') && names.contains(&name.trim_start_matches('-'));
-            is_match.then(|| Setting {
+            if !is_match {
+                continue;
+            }
+
+            let next_word = words.get(index + 1).map(String::as_str);
+            let separate_value = next_word.filter(|next| !next.starts_with('-'));
+            let value = inline_value.or(separate_value).unwrap_or("true");
+            return Some(Setting {
                 origin: name.to_owned(),
                 value: value.to_owned(),
-            })
-        })
+            });
+        }
+        None
     }
 
     /// Returns a non-empty environment variable, whether inherited or set as in `env NAME=VALUE server`.
     pub(crate) fn variable(&self, name: &str) -> Option<Setting> {
         let prefix = format!("{name}=");
-        let assigned = self
-            .wrapper()
+        let wrapper = self.wrapper();
+        let last_assigned = wrapper
             .iter()
             .rev()
-            .find_map(|word| word.strip_prefix(&prefix).map(str::to_owned));
-        let value = assigned.or_else(|| {
-            Some(
-                self.env
-                    .get(OsStr::new(name))?
-                    .to_string_lossy()
-                    .into_owned(),
-            )
-        })?;
-        (!value.is_empty()).then(|| Setting {
+            .find_map(|word| word.strip_prefix(&prefix));
+
+        let value = match last_assigned {
+            Some(assigned) => assigned.to_owned(),
+            None => {
+                let inherited = self.env.get(OsStr::new(name))?;
+                inherited.to_string_lossy().into_owned()
+            }
+        };
+        if value.is_empty() {
+            return None;
+        }
+
+        Some(Setting {
             origin: name.to_owned(),
             value,
         })
@@ -149,8 +161,9 @@ impl ServerCommandLine {
             word.starts_with('-') && word.trim_start_matches('-').split('=').next() == Some(name)
         };
         while let Some(at) = self.argv.iter().position(is_flag) {
-            let has_value = self.argv.remove(at).to_string_lossy().contains('=');
-            if !has_value && at < self.argv.len() {
+            let flag = self.argv.remove(at);
+            let has_inline_value = flag.to_string_lossy().contains('=');
+            if !has_inline_value && at < self.argv.len() {
                 self.argv.remove(at);
             }
         }
@@ -158,28 +171,35 @@ impl ServerCommandLine {
 
     pub(crate) fn append(&mut self, word: impl Into<OsString>) {
         // The first word after `sh -c SCRIPT` becomes `$0`, which "$@" leaves out.
-        let last = self
-            .inline_script()
-            .filter(|(at, _)| at + 1 == self.argv.len());
-        if last.is_some_and(|(_, script)| !script.contains("$0") && !script.contains("${0")) {
-            self.argv.push("sh".into());
+        if let Some((script_index, script)) = self.inline_script() {
+            let is_last_word = script_index + 1 == self.argv.len();
+            let reads_dollar_zero = script.contains("$0") || script.contains("${0");
+            if is_last_word && !reads_dollar_zero {
+                self.argv.push("sh".into());
+            }
         }
+
         self.argv.push(word.into());
     }
 
     /// Replaces the path `old` with `new` in the argument that contains it.
     pub(crate) fn replace_path(&mut self, old: &str, new: &Path) -> Result<(), ExecError> {
         for word in self.argv.iter_mut().rev() {
-            let prefix = word.to_str().and_then(|word| word.strip_suffix(old));
-            if let Some(prefix) =
-                prefix.filter(|it| it.is_empty() || it.starts_with('-') && it.ends_with('='))
-            {
-                *word = [OsStr::new(prefix), new.as_os_str()].into_iter().collect();
+            let Some(prefix) = word.to_str().and_then(|word| word.strip_suffix(old)) else {
+                continue;
+            };
+            let is_flag = prefix.starts_with('-') && prefix.ends_with('=');
+            if prefix.is_empty() || is_flag {
+                let mut replacement = OsString::from(prefix);
+                replacement.push(new);
+                *word = replacement;
                 return Ok(());
             }
         }
+
         let cause = format!(
-            "the path {old} is inside a shell script, so the server would not get the cluster settings"
+            "the path {old} is inside a shell script, so the server would not get the cluster \
+             settings"
         );
         Err(config_error(
             cause,
@@ -189,35 +209,43 @@ impl ServerCommandLine {
 
     /// Returns the text of the shell script that runs the server, without comment lines.
     pub(crate) fn script(&self) -> Option<String> {
-        let text = self
-            .inline_script()
-            .map(|(_, text)| text)
-            .or_else(|| self.script_file())?;
+        let text = match self.inline_script() {
+            Some((_, text)) => text,
+            None => self.script_file()?,
+        };
         let lines: Vec<&str> = text
             .lines()
             .filter(|line| !line.trim_start().starts_with('#'))
             .collect();
-        let mut words = lines
+
+        let mentions_server = lines
             .iter()
-            .flat_map(|line| line.split([' ', '\t', ';', '"', '\'']));
-        words
-            .any(|word| self.is_program(word))
-            .then(|| lines.join("\n"))
+            .flat_map(|line| line.split([' ', '\t', ';', '"', '\'']))
+            .any(|word| self.is_program(word));
+        if !mentions_server {
+            return None;
+        }
+        Some(lines.join("\n"))
     }
 
     /// Fails if the server is started by a shell script that does not pass on its arguments, because the cluster
     /// settings that `exec` appends would be lost. A script that contains the text `substitute` is accepted: it
     /// supplies those settings itself.
     pub(crate) fn require_forwarding(&self, substitute: &str) -> Result<(), ExecError> {
-        let marks = ["$@", "${@", "$*", "${*", "$1", "${1", "$2", substitute];
-        if self
-            .script()
-            .is_none_or(|script| marks.iter().any(|mark| script.contains(mark)))
-        {
+        let Some(script) = self.script() else {
+            return Ok(());
+        };
+
+        let forwards_arguments = ["$@", "${@", "$*", "${*", "$1", "${1", "$2"]
+            .iter()
+            .any(|mark| script.contains(mark));
+        if forwards_arguments || script.contains(substitute) {
             return Ok(());
         }
+
         Err(config_error(
-            "the shell script that runs the server would drop the arguments with the cluster settings",
+            "the shell script that runs the server would drop the arguments with the cluster \
+             settings",
             "end the server's command in the script with \"$@\"",
         ))
     }
@@ -257,80 +285,107 @@ impl ServerCommandLine {
     /// Returns the index of the server's executable in `words`. Skips users and directories with the same name, as in
     /// `sudo -u etcd`.
     fn program_index(&self, words: &[String]) -> Option<usize> {
-        (0..words.len()).find(|&at| {
-            let previous = at.checked_sub(1).map_or("", |before| &words[before]);
-            let is_value = ["-u", "-g", "-p"].contains(&previous)
-                || previous.starts_with('-')
-                    && ["dir", "user", "name", "id"]
-                        .iter()
-                        .any(|end| previous.ends_with(end));
-            let is_dir = words[at].contains('/') && Path::new(&words[at]).is_dir();
-            self.is_program(&words[at]) && !is_value && !is_dir
-        })
+        for (index, word) in words.iter().enumerate() {
+            let is_flag_value = index > 0 && takes_name_as_value(&words[index - 1]);
+            let is_dir = word.contains('/') && Path::new(word).is_dir();
+            if self.is_program(word) && !is_flag_value && !is_dir {
+                return Some(index);
+            }
+        }
+        None
     }
 
     /// Returns the argument index and the text of the script in `sh -c SCRIPT`.
     fn inline_script(&self) -> Option<(usize, String)> {
         let words = self.argv_strings();
-        let shell = words
+        let shell_index = words
             .iter()
-            .position(|word| SHELLS.contains(&file_name(word)) || word == "su")?;
-        let is_option =
-            |word: &str| word.starts_with('-') && !word.starts_with("--") && word.contains('c');
+            .position(|word| is_shell(word) || word == "su")?;
+
         // After `sh FILE`, a `-c` belongs to that file.
-        let has_options = words[shell] == "su" || words.get(shell + 1)?.starts_with('-');
-        let at = (shell..words.len()).find(|&at| has_options && is_option(&words[at]))? + 1;
-        Some((at, words.get(at)?.clone()))
+        let has_options =
+            words[shell_index] == "su" || words.get(shell_index + 1)?.starts_with('-');
+        if !has_options {
+            return None;
+        }
+
+        // Short options can be combined, as in `-ec`.
+        let has_option_c =
+            |word: &str| word.starts_with('-') && !word.starts_with("--") && word.contains('c');
+        let option_index = (shell_index..words.len()).find(|&index| has_option_c(&words[index]))?;
+        let script_index = option_index + 1;
+        Some((script_index, words.get(script_index)?.clone()))
     }
 
+    /// Returns the text of the shell script that the command runs, as `sh FILE` or directly, unless the command line
+    /// names the server itself.
     fn script_file(&self) -> Option<String> {
+        if self.names_server() {
+            return None;
+        }
+
         let words = self.argv_strings();
-        let by_shell = SHELLS.contains(&file_name(words.first()?));
-        let name = words
-            .get(usize::from(by_shell))
-            .filter(|_| !self.names_server())?;
-        let path = if by_shell {
-            name.into()
+        let program = words.first()?;
+        let is_run_by_shell = is_shell(program);
+        let path = if is_run_by_shell {
+            PathBuf::from(words.get(1)?)
         } else {
-            self.locate(name)?
+            self.locate(program)?
         };
+
+        let file = File::open(path).ok()?;
         let mut text = String::new();
-        File::open(path)
-            .ok()?
-            .take(MAX_SCRIPT_BYTES)
-            .read_to_string(&mut text)
-            .ok()?;
+        file.take(MAX_SCRIPT_BYTES).read_to_string(&mut text).ok()?;
+
         let interpreter = text.lines().next()?.strip_prefix("#!").unwrap_or_default();
-        let is_shell = interpreter
-            .split_whitespace()
-            .any(|word| SHELLS.contains(&file_name(word)));
-        (by_shell || is_shell).then_some(text)
+        let has_shell_interpreter = interpreter.split_whitespace().any(is_shell);
+        if !is_run_by_shell && !has_shell_interpreter {
+            return None;
+        }
+        Some(text)
     }
 
     /// Returns the command line, with any `sh -c` script replaced by the command in it that runs the server.
     fn expanded_argv(&self) -> Vec<String> {
         let words = self.argv_strings();
-        let Some((at, script)) = self.inline_script() else {
+        let Some((script_index, script)) = self.inline_script() else {
             return words;
         };
-        let passed = words.get(at + 2..).unwrap_or_default();
+        let before_option_c = &words[..script_index - 1];
+        // The word after the script is `$0`, which "$@" leaves out.
+        let script_arguments = words.get(script_index + 2..).unwrap_or_default();
+
+        // A script that does not name the server is assumed to run its arguments.
         let script = script.replace("\\\n", " ");
-        let commands = script.split(['\n', ';', '&', '|']).filter_map(shlex::split);
-        let command = commands
-            .rev()
-            .find(|command| self.program_index(command).is_some());
-        let command = command
-            .unwrap_or_else(|| vec!["$@".to_owned()])
-            .into_iter()
-            .flat_map(|word| {
-                if ["$@", "${@}", "$*"].contains(&word.as_str()) {
-                    passed.to_vec()
-                } else {
-                    vec![word]
-                }
-            });
-        words[..at - 1].iter().cloned().chain(command).collect()
+        let server_command = script
+            .split(['\n', ';', '&', '|'])
+            .filter_map(shlex::split)
+            .rfind(|command| self.program_index(command).is_some())
+            .unwrap_or_else(|| vec!["$@".to_owned()]);
+
+        let mut expanded = before_option_c.to_vec();
+        for word in server_command {
+            if ["$@", "${@}", "$*"].contains(&word.as_str()) {
+                expanded.extend_from_slice(script_arguments);
+            } else {
+                expanded.push(word);
+            }
+        }
+        expanded
     }
+}
+
+/// Returns true if `word` is a wrapper's flag whose value could be mistaken for the server's executable.
+fn takes_name_as_value(word: &str) -> bool {
+    if ["-u", "-g", "-p"].contains(&word) {
+        return true;
+    }
+    let endings = ["dir", "user", "name", "id"];
+    word.starts_with('-') && endings.iter().any(|ending| word.ends_with(ending))
+}
+
+fn is_shell(word: &str) -> bool {
+    SHELLS.contains(&file_name(word))
 }
 
 fn file_name(word: &str) -> &str {

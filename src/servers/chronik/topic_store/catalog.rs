@@ -119,10 +119,13 @@ impl Catalog {
     }
 }
 
+/// Returns the new state of a deleted topic, whose deletion the `unaware` voters may have missed.
 fn update_deleted(name: &str, mut unaware: BTreeSet<u16>, lists: &Lists) -> Topic {
     let serving = BTreeSet::from_iter(lists.serving(name));
+    // A voter that has answered without the topic knows of its deletion.
     unaware.retain(|id| !lists.answers.contains_key(id) || serving.contains(id));
 
+    // So if such a voter serves the topic, it is a new one.
     let is_created_again = !serving.is_subset(&unaware);
     if is_created_again {
         return Topic::Live {
@@ -153,7 +156,10 @@ impl Lists {
 
     /// Returns the voters that list the topic with a leader. Without one, they have only heard its name.
     fn serving<'a>(&'a self, name: &'a str) -> impl Iterator<Item = u16> + 'a {
-        let serves = |list: &TopicList| list.get(name).is_some_and(|it| !it.assignments.is_empty());
+        let serves = |list: &TopicList| {
+            list.get(name)
+                .is_some_and(|layout| !layout.assignments.is_empty())
+        };
         self.answers
             .iter()
             .filter(move |(_, list)| serves(list))
@@ -164,7 +170,8 @@ impl Lists {
     fn merge(&self, name: &str, stored: Layout, ignored: &BTreeSet<u16>) -> Layout {
         let mut sources =
             Vec::from_iter(self.answers.iter().filter(|(id, _)| !ignored.contains(id)));
-        // The later ones take precedence, and the local server has put its messages where it says.
+        // The later ones take precedence, and the local server has put its messages where it says. It sorts last,
+        // because `false < true`.
         sources.sort_by_key(|(id, _)| **id == self.me);
         let layouts = Vec::from_iter(sources.iter().filter_map(|(_, list)| list.get(name)));
 
@@ -175,22 +182,25 @@ impl Lists {
         }
 
         // A topic shrinks if it was deleted and created again. One short list may only have missed some assignments.
-        let votes = |count: u32| {
-            layouts
-                .iter()
-                .filter(|it| it.count == count && !it.assignments.is_empty())
-                .count()
-        };
-        if let Some(agreed) = layouts
-            .iter()
-            .find(|it| votes(it.count) > self.voters.len() / 2)
-        {
-            merged.count = agreed.count;
-            merged
-                .assignments
-                .retain(|partition, _| *partition < agreed.count);
+        if let Some(count) = self.majority_partition_count(&layouts) {
+            merged.count = count;
+            merged.assignments.retain(|partition, _| *partition < count);
         }
         merged
+    }
+
+    /// Returns the number of partitions with which a majority of the voters serves a topic, given their `layouts`.
+    fn majority_partition_count(&self, layouts: &[&Layout]) -> Option<u32> {
+        for candidate in layouts {
+            let votes = layouts
+                .iter()
+                .filter(|layout| layout.count == candidate.count && !layout.assignments.is_empty())
+                .count();
+            if votes > self.voters.len() / 2 {
+                return Some(candidate.count);
+            }
+        }
+        None
     }
 }
 

@@ -71,21 +71,23 @@ impl MetadataLog {
 
         for (_, path) in segments(dir)? {
             let bytes = fs::read(&path)?;
-            let is_agents = is_agent_segment(&bytes);
-            if is_agents {
+            let is_from_agent = is_agent_segment(&bytes);
+            if is_from_agent {
                 log.agent_segments.push(path);
             }
-            if Events::new(&bytes)
+
+            // Since format version 2, the agent's segment holds the whole catalog, so the last one counts.
+            let holds_catalog = Events::new(&bytes)
                 .next()
-                .is_some_and(|first| first.agent.is_some())
-            {
+                .is_some_and(|first| first.agent.is_some());
+            if holds_catalog {
                 stored = Events::new(&bytes).collect();
                 continue;
             }
 
             for event in Events::new(&bytes) {
                 position += 1;
-                if !is_agents {
+                if !is_from_agent {
                     log.record_own(&event.payload, position);
                 }
                 if TopicChange::of(&event.payload).is_some() {
@@ -141,8 +143,13 @@ impl MetadataLog {
                     payload["type"].as_str(),
                     Some("TopicCreated" | "TopicDeleted")
                 );
+                let agent = if is_about_topic {
+                    Some(fields.clone())
+                } else {
+                    None
+                };
                 events.push(Event {
-                    agent: is_about_topic.then(|| fields.clone()),
+                    agent,
                     created_by_node: 0,
                     event_id: uuid::Builder::from_random_bytes(rand::random()).into_uuid(),
                     payload,
@@ -166,13 +173,18 @@ impl MetadataLog {
         }
 
         // Chronik does not report a topic's settings, so only their creator keeps them.
-        let replicas = layout
+        let replication_factor = layout
             .assignments
             .values()
-            .map(|it| it.replicas.len())
+            .map(|assignment| assignment.replicas.len())
             .max()
             .unwrap_or(1);
-        let defaults = json!({"replication_factor": replicas, "retention_ms": null, "segment_bytes": SEGMENT_BYTES, "config": {}});
+        let defaults = json!({
+            "replication_factor": replication_factor,
+            "retention_ms": null,
+            "segment_bytes": SEGMENT_BYTES,
+            "config": {},
+        });
         let mut config = own.and_then(|own| own.config.clone()).unwrap_or(defaults);
         config["partition_count"] = layout.count.into();
         payloads.push(json!({"type": "TopicCreated", "name": name, "config": config}));
@@ -193,13 +205,15 @@ impl MetadataLog {
         let mut progress = Vec::from_iter(own.iter().flat_map(|own| own.progress.values()));
         progress.sort_by_key(|(position, _)| *position);
         for (_, payload) in progress {
-            if must_shrink || OFFSET_EVENTS.iter().any(|kind| payload["type"] == *kind) {
+            let is_offset = OFFSET_EVENTS.iter().any(|kind| payload["type"] == *kind);
+            if must_shrink || is_offset {
                 payloads.push(payload.clone());
             }
         }
         payloads
     }
 
+    /// Applies an event from one of the server's own segments to what is known about its topic.
     fn record_own(&mut self, payload: &Value, position: usize) {
         match TopicChange::of(payload) {
             Some(TopicChange::Created { name, count }) => {
@@ -216,25 +230,29 @@ impl MetadataLog {
             Some(TopicChange::Deleted { name }) => {
                 self.own.remove(name);
             }
-            None => {
-                let subject = payload
-                    .get("offset")
-                    .or(payload.get("metadata"))
-                    .unwrap_or(payload);
-                let Some(name) = subject["topic"].as_str() else {
-                    return;
-                };
-                let key = json!([
-                    payload["type"],
-                    subject["partition"],
-                    subject["group_id"],
-                    subject["segment_id"]
-                ]);
-                let own = self.own.entry(name.to_owned()).or_default();
-                own.progress
-                    .insert(key.to_string(), (position, payload.clone()));
-            }
+            None => self.record_progress(payload, position),
         }
+    }
+
+    /// Keeps an event about an offset or an archived file, in place of an earlier one about the same subject.
+    fn record_progress(&mut self, payload: &Value, position: usize) {
+        let subject = payload
+            .get("offset")
+            .or(payload.get("metadata"))
+            .unwrap_or(payload);
+        let Some(name) = subject["topic"].as_str() else {
+            return;
+        };
+
+        let key = json!([
+            payload["type"],
+            subject["partition"],
+            subject["group_id"],
+            subject["segment_id"]
+        ]);
+        let own = self.own.entry(name.to_owned()).or_default();
+        own.progress
+            .insert(key.to_string(), (position, payload.clone()));
     }
 
     /// Applies the `changes` in the other segments to the `stored` catalog, unless it already reflects them.
@@ -256,34 +274,40 @@ impl MetadataLog {
             );
         }
 
-        let time = |event: &Event| humantime::parse_rfc3339(&event.timestamp).ok();
-        let listed_at = stored.first().and_then(time);
-        for (name, topic) in &catalog.topics {
-            if matches!(topic, Topic::Deleted { unaware } if !unaware.contains(&me))
-                && let Some(at) = listed_at
-            {
-                self.absent_at.insert(name.clone(), at);
+        // When the catalog was stored, the local server was without each topic whose deletion it had seen.
+        let listed_at = stored.first().and_then(event_time);
+        if let Some(listed_at) = listed_at {
+            for (name, topic) in &catalog.topics {
+                if let Topic::Deleted { unaware } = topic
+                    && !unaware.contains(&me)
+                {
+                    self.absent_at.insert(name.clone(), listed_at);
+                }
             }
         }
 
-        let covered = BTreeSet::from_iter(catalog.topics.keys().cloned());
+        let stored_topics = BTreeSet::from_iter(catalog.topics.keys().cloned());
         for event in changes {
             let Some(change) = TopicChange::of(&event.payload) else {
                 continue;
             };
-            let is_older = time(event)
+            let changed_at = event_time(event);
+            let predates_catalog = changed_at
                 .zip(listed_at)
-                .is_some_and(|(at, listed_at)| at < listed_at);
-            if is_older && covered.contains(change.name()) {
+                .is_some_and(|(changed_at, listed_at)| changed_at < listed_at);
+            if predates_catalog && stored_topics.contains(change.name()) {
                 continue;
             }
 
-            if let (TopicChange::Deleted { name }, Some(at)) = (&change, time(event)) {
-                self.absent_at.insert((*name).to_owned(), at);
+            if let TopicChange::Deleted { name } = change
+                && let Some(changed_at) = changed_at
+            {
+                self.absent_at.insert(name.to_owned(), changed_at);
             }
 
             // Release 0.5.0 copied its topics from the other voters, one of which created it unless this one did.
-            let is_shared = event.created_by_node == 0 && !self.creates(change.name());
+            let is_from_agent = event.created_by_node == 0;
+            let is_shared = is_from_agent && !self.creates(change.name());
             apply(&mut catalog, &event.payload, is_shared, voters);
         }
         catalog
@@ -297,42 +321,38 @@ fn apply(catalog: &mut Catalog, payload: &Value, is_shared: bool, unaware: &[u16
     };
     let name = change.name().to_owned();
 
-    match (change, catalog.topics.get_mut(&name)) {
-        (TopicChange::Created { count, .. }, Some(Topic::Live { layout, .. })) => {
-            layout.count = layout.count.max(count)
+    match change {
+        TopicChange::Created { count, .. } => {
+            if let Some(Topic::Live { layout, .. }) = catalog.topics.get_mut(&name) {
+                layout.count = layout.count.max(count);
+                return;
+            }
+            let layout = Layout {
+                count,
+                ..Layout::default()
+            };
+            catalog
+                .topics
+                .insert(name, Topic::Live { layout, is_shared });
         }
-        (TopicChange::Created { count, .. }, _) => {
-            catalog.topics.insert(
-                name,
-                Topic::Live {
-                    layout: Layout {
-                        count,
-                        ..Layout::default()
-                    },
-                    is_shared,
-                },
-            );
+        TopicChange::Assigned {
+            partition,
+            assignment,
+            ..
+        } => {
+            if let Some(Topic::Live { layout, .. }) = catalog.topics.get_mut(&name) {
+                layout.add(partition, Some(assignment.leader), &assignment.replicas);
+            }
         }
-        (
-            TopicChange::Assigned {
-                partition,
-                assignment,
-                ..
-            },
-            Some(Topic::Live { layout, .. }),
-        ) => {
-            layout.add(partition, Some(assignment.leader), &assignment.replicas);
-        }
-        (TopicChange::Assigned { .. }, _) => {}
-        (TopicChange::Deleted { .. }, _) => {
-            catalog.topics.insert(
-                name,
-                Topic::Deleted {
-                    unaware: unaware.iter().copied().collect(),
-                },
-            );
+        TopicChange::Deleted { .. } => {
+            let unaware = unaware.iter().copied().collect();
+            catalog.topics.insert(name, Topic::Deleted { unaware });
         }
     }
+}
+
+fn event_time(event: &Event) -> Option<SystemTime> {
+    humantime::parse_rfc3339(&event.timestamp).ok()
 }
 
 impl<'a> TopicChange<'a> {
@@ -421,7 +441,7 @@ fn segments(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let number = name
             .strip_prefix("wal_0_")
-            .and_then(|it| it.strip_suffix(".log")?.parse().ok());
+            .and_then(|rest| rest.strip_suffix(".log")?.parse().ok());
         if let Some(number) = number {
             segments.push((number, path));
         }

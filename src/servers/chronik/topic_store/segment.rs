@@ -47,18 +47,20 @@ impl<'a> Events<'a> {
 
     /// Returns the next record's event, and moves past that record.
     fn next_record(&mut self) -> Option<&'a [u8]> {
-        let number = |at: usize| {
+        let read_u32 = |at: usize| {
             let bytes = self.rest.get(at..at + 4)?.try_into().ok()?;
             usize::try_from(u32::from_le_bytes(bytes)).ok()
         };
-        if self.rest.get(..3)? != &RECORD_START[..3] {
+
+        let magic_and_version = self.rest.get(..3)?;
+        if magic_and_version != &RECORD_START[..3] {
             return None;
         }
 
         // The log's name with its length, and the partition, come before the event's length.
         let length_at = HEADER_BYTES + 2 + LOG_NAME.len() + 4;
         let start = length_at + 4;
-        let end = start.checked_add(number(length_at)?)?;
+        let end = start.checked_add(read_u32(length_at)?)?;
         let event = self.rest.get(start..end)?;
 
         self.rest = self.rest.get(end + TRAILER_BYTES..)?;
@@ -96,8 +98,9 @@ fn record(event: &[u8], offset: i64) -> Vec<u8> {
             .to_le_bytes()
     };
     let partition = 0_i32;
-    let count = 1_i32;
+    let event_count = 1_i32;
     let body = [
+        // The name's length has only 16 bits.
         &length(LOG_NAME.as_bytes())[..2],
         LOG_NAME.as_bytes(),
         &partition.to_le_bytes(),
@@ -105,7 +108,7 @@ fn record(event: &[u8], offset: i64) -> Vec<u8> {
         event,
         &offset.to_le_bytes(),
         &offset.to_le_bytes(),
-        &count.to_le_bytes(),
+        &event_count.to_le_bytes(),
     ]
     .concat();
 

@@ -31,16 +31,15 @@ pub(super) fn load(
     protocols: &[&str],
 ) -> Result<TlsConnector, String> {
     let ca = ca.ok_or("the port uses TLS, but --server-ca-file is not set")?;
+
     let provider = Arc::new(aws_lc_rs::default_provider());
     let pinned = certificates(ca)?;
     let roots = roots(ca, &pinned)?;
     let standard = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
     let standard = standard.build().map_err(|error| in_file(ca, &error))?;
-    build(
-        Verifier::Trusting { standard, pinned },
-        cert.zip(key),
-        protocols,
-    )
+
+    let verifier = Verifier::Trusting { standard, pinned };
+    build(verifier, cert.zip(key), protocols)
 }
 
 /// The certificates that a server has presented, in DER.
@@ -53,7 +52,9 @@ pub(in crate::servers) fn recording(
 ) -> Result<(TlsConnector, RecordedChain), String> {
     let chain = RecordedChain::default();
     let build = |identity| build(Verifier::Recording(chain.clone()), identity, &[]);
-    Ok((build(cert.zip(key)).or_else(|_| build(None))?, chain))
+    // Without a usable client certificate, the server still presents its own.
+    let connector = build(cert.zip(key)).or_else(|_| build(None))?;
+    Ok((connector, chain))
 }
 
 fn build(
@@ -66,15 +67,17 @@ fn build(
         .map_err(|error| error.to_string())?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
+
     let mut config = match identity {
         None => config.with_no_client_auth(),
-        Some((cert, path)) => {
-            let key = private_key(path)?;
+        Some((cert_file, key_file)) => {
+            let key = private_key(key_file)?;
             config
-                .with_client_auth_cert(certificates(cert)?, key)
-                .map_err(|error| in_file(path, &error))?
+                .with_client_auth_cert(certificates(cert_file)?, key)
+                .map_err(|error| in_file(key_file, &error))?
         }
     };
+
     config.alpn_protocols = protocols
         .iter()
         .map(|protocol| protocol.as_bytes().to_vec())
@@ -176,16 +179,16 @@ impl ServerCertVerifier for Verifier {
         let (standard, pinned) = match self {
             Self::Trusting { standard, pinned } => (standard, pinned),
             Self::Recording(chain) => {
-                chain.get_or_init(|| {
-                    [certificate]
-                        .into_iter()
-                        .chain(intermediates)
-                        .map(|it| it.to_vec())
-                        .collect()
-                });
+                let mut presented = vec![certificate.to_vec()];
+                for intermediate in intermediates {
+                    presented.push(intermediate.to_vec());
+                }
+                // Only the first handshake is recorded.
+                chain.set(presented).ok();
                 return Ok(ServerCertVerified::assertion());
             }
         };
+
         match standard.verify_server_cert(certificate, intermediates, name, ocsp, now) {
             // `Other` covers a CA certificate used by a server. The validity period is checked before any of these.
             Err(Error::InvalidCertificate(
