@@ -183,8 +183,8 @@ impl DecisionInputs {
         );
     }
 
-    /// Returns true if the node `id` is alive according to gossip. A node whose address is now used by a newer node
-    /// counts as dead, even before the failure detector notices.
+    /// Returns true if the node `id` is alive according to gossip. Only one node at an address counts as alive,
+    /// even before the failure detector notices that the other has gone.
     pub(crate) fn is_alive(&self, id: NodeId) -> bool {
         if id == self.own_entry.id {
             return true;
@@ -193,7 +193,8 @@ impl DecisionInputs {
             return false;
         };
 
-        // Of two live peers at one address, the one with the higher id counts as the newer.
+        // Of two live peers at one address, the one with the higher id counts. Ids say nothing about age, so this may be
+        // the departed one until it is declared failed.
         let addr = node.founder.addr;
         let is_successor = |(other, successor): (&NodeId, &PeerViewEntry)| {
             *other > id && successor.is_alive() && successor.founder.addr == addr

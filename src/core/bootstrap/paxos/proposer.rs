@@ -287,8 +287,8 @@ impl Proposer<'_> {
 
 /// Chooses the initial members of a new cluster after Paxos phase 1.
 ///
-/// With `--bootstrap-expect`, they are picked from the servers that sent a promise, spread across zones and oldest
-/// first. With `--founders`, every named server is taken. If one of those sent no promise, its name and addresses come
+/// With `--bootstrap-expect`, they are picked from the servers that sent a promise, spread across zones and in the
+/// order of their ids. With `--founders`, every named server is taken. If one of those sent no promise, its name and addresses come
 /// from gossip; that configuration is proposed only after the ballot has stopped waiting for that server.
 fn choose_founders(
     expectation: &FounderExpectation,
