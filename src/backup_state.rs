@@ -107,10 +107,9 @@ impl From<Plan> for RecoveryPlan {
 impl Listing {
     /// Returns a cluster's latest intact backup.
     pub(crate) fn latest(&self, cluster_id: ClusterId) -> Option<&Backup> {
-        let id = latest_backup(&backup_store::intact(&self.backups), cluster_id)?
-            .id
-            .clone();
-        self.backups.iter().find(|backup| backup.id == id)
+        let intact = backup_store::intact(&self.backups);
+        let latest = latest_backup(&intact, cluster_id)?;
+        self.backups.iter().find(|backup| backup.id == latest.id)
     }
 }
 
@@ -118,25 +117,29 @@ impl Listing {
 /// these digests, so they must stay the same from release to release.
 pub(crate) fn seed_digests(specs: &[Spec], statefulset: Option<&String>) -> BTreeSet<String> {
     let namespace = kubernetes::namespace_identity().unwrap_or_default();
-    let digest = |spec: String| {
-        let mut words: Vec<_> = spec
-            .split([' ', ',', '=', '"'])
-            .filter(|word| !word.is_empty())
-            .collect();
-        words.sort_unstable();
-        data_encoding::HEXLOWER
-            .encode(&Sha256::digest(format!("{namespace}\n{}", words.join(" ")))[..8])
-    };
-    match statefulset {
-        // The chart's spec changes with its other values.
-        Some(name) => [digest(name.clone())].into(),
-        None => specs
-            .iter()
-            .map(Spec::to_string)
-            .chain(specs.is_empty().then(String::new))
-            .map(digest)
-            .collect(),
+
+    // The chart's spec changes with its other values.
+    if let Some(name) = statefulset {
+        return [seed_digest(&namespace, name)].into();
     }
+    if specs.is_empty() {
+        return [seed_digest(&namespace, "")].into();
+    }
+    specs
+        .iter()
+        .map(|spec| seed_digest(&namespace, &spec.to_string()))
+        .collect()
+}
+
+fn seed_digest(namespace: &str, spec: &str) -> String {
+    let mut words: Vec<_> = spec
+        .split([' ', ',', '=', '"'])
+        .filter(|word| !word.is_empty())
+        .collect();
+    words.sort_unstable();
+
+    let hash = Sha256::digest(format!("{namespace}\n{}", words.join(" ")));
+    data_encoding::HEXLOWER.encode(&hash[..8])
 }
 
 /// Names a backup, or else the data of `host`, and says what a recovery from it loses.
@@ -155,28 +158,19 @@ fn describe_source(backup: Option<&(String, u64)>, host: &str, index: Option<u64
     }
 }
 
-pub(crate) fn describe_recovery(
-    Recovered {
-        unix_ms,
-        requested_at,
-        host,
-        backup,
-        index,
-        undo_backup,
-        ..
-    }: &Recovered,
-) -> String {
-    let how = requested_at
-        .as_ref()
-        .map_or("automatically".to_owned(), |node| {
-            format!("on a request made at {node}")
-        });
-    let source = describe_source(backup.as_ref(), host, *index);
-    let undo = undo_backup
-        .as_ref()
-        .map(|id| format!("; the backup {id} has the replaced data"))
-        .unwrap_or_default();
-    format!("{how} at {}, from {source}{undo}", format_time(*unix_ms))
+/// Says how, when and from which copy a cluster was recovered.
+pub(crate) fn describe_recovery(recovery: &Recovered) -> String {
+    let how = match &recovery.requested_at {
+        Some(node) => format!("on a request made at {node}"),
+        None => "automatically".to_owned(),
+    };
+    let time = format_time(recovery.unix_ms);
+    let source = describe_source(recovery.backup.as_ref(), &recovery.host, recovery.index);
+    let undo = match &recovery.undo_backup {
+        Some(id) => format!("; the backup {id} has the replaced data"),
+        None => String::new(),
+    };
+    format!("{how} at {time}, from {source}{undo}")
 }
 
 fn format_time(unix_ms: u64) -> String {

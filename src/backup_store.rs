@@ -51,7 +51,6 @@ use self::{
     backend::{Backend, Failure, Folder, REQUEST_TIMEOUT, hedged, within},
     key_file::{Converter, Direction},
     layout::{BackupKey, BackupObjects, Format, Kind},
-    transfer::Uploaded,
     url::Location,
 };
 pub(crate) use self::{
@@ -148,19 +147,30 @@ impl BackupStore {
     pub(crate) async fn check(&self) -> Result<Vec<StoreError>, StoreError> {
         // Read first, because some servers create a missing bucket on the first write.
         self.read_record().await?;
+
+        // The probe is deleted even if it has failed.
         let name = format!("chronik-probe-{}", layout::random_suffix());
         let probed = self.probe(&name).await;
         let deleted = within(REQUEST_TIMEOUT, self.backend.delete(Folder::Probes, &name)).await;
-        let is_retained = matches!(deleted, Err(Failure::Retained));
-        let deleted = deleted.map_err(|failure| self.error("delete a probe", &failure));
-        probed.and(if is_retained { Ok(()) } else { deleted.clone() })?;
-        let large = self
-            .request(
-                "begin and abort a large upload",
-                self.backend.probe_large_upload(&name),
-            )
-            .await;
-        Ok(deleted.err().into_iter().chain(large.err()).collect())
+        probed?;
+
+        let mut warnings = Vec::new();
+        if let Err(failure) = deleted {
+            let error = self.error("delete a probe", &failure);
+            if !matches!(failure, Failure::Retained) {
+                return Err(error);
+            }
+            warnings.push(error);
+        }
+
+        let large_upload = self.backend.probe_large_upload(&name);
+        if let Err(error) = self
+            .request("begin and abort a large upload", large_upload)
+            .await
+        {
+            warnings.push(error);
+        }
+        Ok(warnings)
     }
 
     /// Checks that this host has the keys for the recorded cluster's next backup, and for its latest one.
@@ -179,7 +189,8 @@ impl BackupStore {
 
     /// Reads what decides to whom the store belongs.
     pub(crate) async fn head(&self) -> Result<StoreHead, StoreError> {
-        let (stored, names) = (self.read_record().await?, self.names().await?);
+        let stored = self.read_record().await?;
+        let names = self.names().await?;
         let Some((number, body)) = stored else {
             return Ok(StoreHead {
                 names,
@@ -187,61 +198,77 @@ impl BackupStore {
                 ..StoreHead::default()
             });
         };
+
         let latest = parse_record(number, &body)?;
-        let counts = latest.counts_in(&names);
+        let counts_here = latest.counts_in(&names);
         let mut head = StoreHead {
             names,
             number,
             latest: Some(latest),
             ..StoreHead::default()
         };
-        if counts {
+        if counts_here {
             return Ok(head);
         }
+
+        // The latest record was copied from another store. The search beneath it takes many reads, so it is cached.
         let cached = self.cache.borrow().buried.clone();
-        if (cached.number, &cached.latest, &cached.names) == (number, &head.latest, &head.names) {
+        if cached.number == number && cached.latest == head.latest && cached.names == head.names {
             return Ok(cached);
         }
-        for number in (1..number).rev().take(MAX_BURIED_RECORDS) {
-            let record = self
-                .read_record_at(number)
-                .await?
-                .and_then(|body| parse_record(number, &body).ok());
-            if let Some(own) = record.filter(|record| record.names(&head.names)) {
-                head.earlier = Some((number, own));
-                break;
-            }
-        }
+        head.earlier = self.own_record_before(number, &head.names).await?;
         self.cache.send_modify(|cache| cache.buried = head.clone());
         Ok(head)
     }
 
+    /// Returns the last record before number `end` that was written for the store with these `names`. Records that are
+    /// missing or damaged are skipped.
+    async fn own_record_before(
+        &self,
+        end: u64,
+        names: &BTreeSet<String>,
+    ) -> Result<Option<(u64, ClusterRecord)>, StoreError> {
+        for number in (1..end).rev().take(MAX_BURIED_RECORDS) {
+            if let Some(body) = self.read_record_at(number).await?
+                && let Ok(record) = parse_record(number, &body)
+                && record.names(names)
+            {
+                return Ok(Some((number, record)));
+            }
+        }
+        Ok(None)
+    }
+
     /// Returns the record with the highest number. A missing bucket or directory is an error.
     pub(crate) async fn read_record(&self) -> Result<Option<(u64, Bytes)>, StoreError> {
-        let read = async {
-            let known = self.cache.borrow().latest_record;
-            let mut latest = self.latest_record_from(known).await?;
-            if latest.is_none() && known > 0 {
-                latest = self.latest_record_from(0).await?;
-            }
-            self.cache
-                .send_modify(|cache| cache.latest_record = latest.unwrap_or(0));
-            let Some(number) = latest else {
-                return Ok(None);
-            };
-            Ok(Some((number, self.fetch_record(number).await?)))
+        self.fetch_latest_record()
+            .await
+            .map_err(|failure| self.error("read the cluster's record", &failure))
+    }
+
+    async fn fetch_latest_record(&self) -> Result<Option<(u64, Bytes)>, Failure> {
+        // The listing begins at the last known record, unless that and all later ones have been deleted.
+        let known = self.cache.borrow().latest_record;
+        let mut latest = self.latest_record_from(known).await?;
+        if latest.is_none() && known > 0 {
+            latest = self.latest_record_from(0).await?;
+        }
+        self.cache
+            .send_modify(|cache| cache.latest_record = latest.unwrap_or(0));
+
+        let Some(number) = latest else {
+            return Ok(None);
         };
-        read.await
-            .map_err(|it| self.error("read the cluster's record", &it))
+        let body = self.fetch_record(number).await?;
+        Ok(Some((number, body)))
     }
 
     /// Returns the record with this number, if there is one.
     pub(crate) async fn read_record_at(&self, number: u64) -> Result<Option<Bytes>, StoreError> {
         match self.fetch_record(number).await {
+            Ok(body) => Ok(Some(body)),
             Err(Failure::Missing) => Ok(None),
-            read => read
-                .map(Some)
-                .map_err(|it| self.error(&format!("read record {number}"), &it)),
+            Err(failure) => Err(self.error(&format!("read record {number}"), &failure)),
         }
     }
 
@@ -255,7 +282,7 @@ impl BackupStore {
             self.backend.create(Folder::Records, &name, body),
         )
         .await;
-        created.map_err(|it| self.error("write the cluster's record", &it))
+        created.map_err(|failure| self.error("write the cluster's record", &failure))
     }
 
     /// Returns the complete backups, ordered by cluster id and number. One with an invalid manifest counts as corrupt.
@@ -264,6 +291,8 @@ impl BackupStore {
         objects.retain(|_, objects| objects.contains_key(&Kind::Manifest));
         self.cache
             .send_modify(|cache| cache.manifests.retain(|key, _| objects.contains_key(key)));
+
+        // The manifests are read newest first, and the results arrive in that order.
         let reads: Vec<_> = objects
             .iter()
             .rev()
@@ -272,18 +301,22 @@ impl BackupStore {
         let mut reads = stream::iter(reads).buffered(CONCURRENT_READS);
         let mut backups: Vec<Backup> = Vec::new();
         for key in objects.keys().rev() {
-            let supersedes = |it: &Backup| it.origin.cluster_id == key.cluster_id && !it.is_corrupt;
             match reads.next().await {
                 Some(Ok(backup)) => backups.push(backup),
-                // Leaving out the newest backup would make a recovery choose an older one.
-                Some(Err(failure)) if !backups.iter().any(supersedes) => {
-                    return Err(
-                        self.error(&format!("read the manifest of backup {}", key.id), &failure)
-                    );
+                Some(Err(failure)) => {
+                    // Leaving out the newest backup would make a recovery choose an older one.
+                    let is_superseded = backups.iter().any(|newer| {
+                        newer.origin.cluster_id == key.cluster_id && !newer.is_corrupt
+                    });
+                    if !is_superseded {
+                        let action = format!("read the manifest of backup {}", key.id);
+                        return Err(self.error(&action, &failure));
+                    }
                 }
-                Some(Err(_)) | None => {}
+                None => {}
             }
         }
+
         backups.reverse();
         Ok(backups)
     }
@@ -296,59 +329,64 @@ impl BackupStore {
         data: BoxStream<'_, io::Result<Bytes>>,
     ) -> Result<Backup, StoreError> {
         let objects = self.backup_objects().await?;
-        let (encode, format) = (
-            self.encoder(&encoding, "write a backup").await?,
-            Format::of(&encoding),
-        );
+        let encode = self.encoder(&encoding, "write a backup").await?;
+        let format = Format::of(&encoding);
+
         // Before the upload, because leftovers may be what fills the store.
-        let mut retained = BTreeMap::new();
-        for (key, kind) in retention::leftovers(&objects, &origin) {
-            let retained = retained.entry(key.cluster_id).or_insert(0);
-            if *retained < MAX_RETAINED {
-                match self.delete(key, kind).await {
-                    Ok(is_deleted) => *retained += usize::from(!is_deleted),
-                    Err(error) => {
-                        tracing::warn!(%error, "an interrupted backup still takes up space")
-                    }
-                }
-            }
-        }
+        self.delete_leftovers(&objects, &origin).await;
+
         let key = BackupKey::next(origin.cluster_id, &objects);
         let writer = self.backend.writer(
             &key.name(Kind::Snapshot(format)),
             &key.name(Kind::Partial(format)),
         );
-        let Uploaded {
-            bytes,
-            sha256,
-            stored_bytes,
-        } = match transfer::upload(data, encode, writer).await {
-            Ok(written) => written,
+        let uploaded = match transfer::upload(data, encode, writer).await {
+            Ok(uploaded) => uploaded,
             Err(failure) => {
                 // If this fails too, a later upload removes the leftover.
                 self.delete(&key, Kind::Partial(format)).await.ok();
                 return Err(self.error("write a backup", &failure));
             }
         };
+
         let name = key.name(Kind::Manifest);
         let backup = Backup {
             id: key.id,
             number: key.number,
             origin,
             encoding,
-            stored_bytes,
-            bytes,
-            sha256,
+            stored_bytes: uploaded.stored_bytes,
+            bytes: uploaded.bytes,
+            sha256: uploaded.sha256,
             is_corrupt: false,
         };
         // The name is unique, so a manifest that exists was written by an earlier attempt of this request.
-        self.request(
-            "write a backup",
-            self.backend
-                .create(Folder::Backups, &name, backup.to_manifest()),
-        )
-        .await?;
+        let create = self
+            .backend
+            .create(Folder::Backups, &name, backup.to_manifest());
+        self.request("write a backup", create).await?;
         Ok(backup)
+    }
+
+    /// Deletes what interrupted uploads have left. It gives up on a cluster id after [`MAX_RETAINED`] refusals.
+    async fn delete_leftovers(
+        &self,
+        objects: &BTreeMap<BackupKey, BackupObjects>,
+        next: &BackupOrigin,
+    ) {
+        let mut retained_by_cluster = BTreeMap::new();
+        for (key, kind) in retention::leftovers(objects, next) {
+            let retained = retained_by_cluster.entry(key.cluster_id).or_insert(0);
+            if *retained >= MAX_RETAINED {
+                continue;
+            }
+
+            match self.delete(key, kind).await {
+                Ok(true) => {}
+                Ok(false) => *retained += 1,
+                Err(error) => tracing::warn!(%error, "an interrupted backup still takes up space"),
+            }
+        }
     }
 
     /// Streams a backup. One that is missing or differs from its manifest is marked as corrupt, and gives an error
@@ -357,12 +395,15 @@ impl BackupStore {
         &self,
         backup: &Backup,
     ) -> Result<BoxStream<'static, Result<Bytes, StoreError>>, StoreError> {
-        let (store, key) = (self.clone(), backup.key());
-        let data =
-            match transfer::download(&*self.backend, backup, self.decoder(backup).await?).await {
-                Ok(data) => data,
-                Err(failure) => return Err(store.download_error(key, failure).await),
-            };
+        let store = self.clone();
+        let key = backup.key();
+        let decode = self.decoder(backup).await?;
+        let data = match transfer::download(&*self.backend, backup, decode).await {
+            Ok(data) => data,
+            Err(failure) => return Err(store.download_error(key, failure).await),
+        };
+
+        // A failure in the middle of the stream is handled in the same way.
         let explain = move |failure| {
             let error = store.clone().download_error(key.clone(), failure);
             async { Err(error.await) }
@@ -384,10 +425,18 @@ impl BackupStore {
         retention: Duration,
     ) -> Result<(), StoreError> {
         let backups = self.list().await?;
-        let (mut expired, mut retained) = (retention::expired(&backups, cluster_id, retention), 0);
+        let mut expired = retention::expired(&backups, cluster_id, retention);
         expired.sort_by_key(|backup| backup.number);
+
+        let mut retained = 0;
         for backup in expired {
-            if retained < MAX_RETAINED && self.delete(&backup.key(), Kind::Manifest).await? {
+            if retained >= MAX_RETAINED {
+                break;
+            }
+
+            // The manifest goes first, so that no listed backup lacks its snapshot.
+            let is_deleted = self.delete(&backup.key(), Kind::Manifest).await?;
+            if is_deleted {
                 self.delete(&backup.key(), backup.snapshot_kind()).await?;
             } else {
                 retained += 1;
@@ -415,14 +464,10 @@ impl BackupStore {
             .await?;
         self.request("read a probe", self.backend.read(Folder::Probes, name))
             .await?;
+
         let listed = async {
-            if self
-                .backend
-                .list(Folder::Probes, None)
-                .await?
-                .iter()
-                .any(|entry| entry.name == name)
-            {
+            let entries = self.backend.list(Folder::Probes, None).await?;
+            if entries.iter().any(|entry| entry.name == name) {
                 return Ok(());
             }
             Err(Failure::Other(
@@ -450,33 +495,44 @@ impl BackupStore {
         let listed = hedged(|| self.backend.list(Folder::Backups, None)).await;
         listed
             .map(layout::group)
-            .map_err(|it| self.error("list the backups", &it))
+            .map_err(|failure| self.error("list the backups", &failure))
     }
 
+    /// Describes a backup from its manifest, and checks its objects against that.
     async fn describe(&self, key: &BackupKey, objects: &BackupObjects) -> Result<Backup, Failure> {
-        let cached = self.cache.borrow().manifests.get(key).cloned();
-        let mut backup = if let Some(backup) = cached {
-            backup
-        } else {
-            let name = key.name(Kind::Manifest);
-            let parsed = match hedged(|| self.backend.read(Folder::Backups, &name)).await {
-                Ok(manifest) => Backup::from_manifest(key, &manifest),
-                Err(Failure::Corrupt(_)) => None,
-                Err(failure) => return Err(failure),
-            };
-            let Some(backup) = parsed else {
-                return Ok(Backup::without_manifest(key, objects));
-            };
-            self.cache
-                .send_modify(|cache| drop(cache.manifests.insert(key.clone(), backup.clone())));
-            backup
+        let Some(mut backup) = self.read_manifest(key).await? else {
+            return Ok(Backup::without_manifest(key, objects));
         };
-        backup.is_corrupt = objects.contains_key(&Kind::CorruptMark)
-            || objects
-                .get(&backup.snapshot_kind())
-                .is_none_or(|it| it.bytes != backup.stored_bytes)
-            || self.cache.borrow().unmarked.contains(key);
+
+        let is_marked =
+            objects.contains_key(&Kind::CorruptMark) || self.cache.borrow().unmarked.contains(key);
+        let has_whole_snapshot = objects
+            .get(&backup.snapshot_kind())
+            .is_some_and(|snapshot| snapshot.bytes == backup.stored_bytes);
+        backup.is_corrupt = is_marked || !has_whole_snapshot;
         Ok(backup)
+    }
+
+    /// Returns `None` if the manifest is invalid. A valid one is read only once, because no object is ever changed.
+    async fn read_manifest(&self, key: &BackupKey) -> Result<Option<Backup>, Failure> {
+        let cached = self.cache.borrow().manifests.get(key).cloned();
+        if cached.is_some() {
+            return Ok(cached);
+        }
+
+        let name = key.name(Kind::Manifest);
+        let parsed = match hedged(|| self.backend.read(Folder::Backups, &name)).await {
+            Ok(manifest) => Backup::from_manifest(key, &manifest),
+            Err(Failure::Corrupt(_)) => None,
+            Err(failure) => return Err(failure),
+        };
+
+        if let Some(backup) = &parsed {
+            self.cache.send_modify(|cache| {
+                cache.manifests.insert(key.clone(), backup.clone());
+            });
+        }
+        Ok(parsed)
     }
 
     /// Marks the backup as corrupt if the failure proves that it is.
@@ -485,33 +541,32 @@ impl BackupStore {
         if !matches!(failure, Failure::Missing | Failure::Corrupt(_)) {
             return self.error(&action, &failure);
         }
+
         let name = key.name(Kind::CorruptMark);
         let mark = self
             .backend
             .create(Folder::Backups, &name, format!("{failure}\n").into());
-        if within(REQUEST_TIMEOUT, mark).await.is_err() {
-            self.cache.send_modify(|cache| cache.unmarked.extend([key]));
+        let marked = within(REQUEST_TIMEOUT, mark).await;
+        if marked.is_err() {
+            self.cache.send_modify(|cache| {
+                cache.unmarked.insert(key);
+            });
         }
-        self.error(
-            &action,
-            &Failure::Other(format!(
-                "it is corrupt, because {failure}: use another backup"
-            )),
-        )
+
+        let cause = format!("it is corrupt, because {failure}: use another backup");
+        self.error(&action, &Failure::Other(cause))
     }
 
     /// Returns false if the store retains the object for now.
     async fn delete(&self, key: &BackupKey, kind: Kind) -> Result<bool, StoreError> {
         let name = key.name(kind);
         let deleted = if let Kind::Partial(format) = kind {
-            within(
-                REQUEST_TIMEOUT,
-                self.backend.abort(&key.name(Kind::Snapshot(format)), &name),
-            )
-            .await
+            let snapshot = key.name(Kind::Snapshot(format));
+            within(REQUEST_TIMEOUT, self.backend.abort(&snapshot, &name)).await
         } else {
             within(REQUEST_TIMEOUT, self.backend.delete(Folder::Backups, &name)).await
         };
+
         match deleted {
             Ok(()) => Ok(true),
             Err(Failure::Retained) => Ok(false),
@@ -539,12 +594,15 @@ impl BackupStore {
 /// Returns the backup that a recovery of the recorded cluster would choose.
 fn latest<'a>(record: &ClusterRecord, backups: &'a [Backup]) -> Option<&'a Backup> {
     let intact = intact(backups);
-    let latest = record
+    let latest_of_each = record
         .generations
         .iter()
         .flatten()
         .filter_map(|id| latest_backup(&intact, *id));
-    let chosen = latest.max_by_key(|it| (record.generation(it.cluster_id), it.index))?;
+
+    // The latest generation wins, and within it the highest index. An unknown index ranks lowest.
+    let chosen =
+        latest_of_each.max_by_key(|backup| (record.generation(backup.cluster_id), backup.index))?;
     backups.iter().find(|backup| backup.id == chosen.id)
 }
 
@@ -566,16 +624,17 @@ fn parse_record(number: u64, body: &[u8]) -> Result<ClusterRecord, StoreError> {
         ))
     };
     let value: serde_json::Value = serde_json::from_slice(body).map_err(damaged)?;
-    match value["version"]
-        .as_u64()
-        .filter(|version| !matches!(version, 1 | 2))
+
+    if let Some(version) = value["version"].as_u64()
+        && !matches!(version, 1 | 2)
     {
-        Some(version) => Err(StoreError(format!(
+        return Err(StoreError(format!(
             "the store's record has the unknown version {version}: upgrade this agent"
-        ))),
-        None => Ok(ClusterRecord {
-            version: ClusterRecord::VERSION,
-            ..serde_json::from_value(value).map_err(damaged)?
-        }),
+        )));
     }
+
+    // This undoes the version that `format_record` has set.
+    let mut record: ClusterRecord = serde_json::from_value(value).map_err(damaged)?;
+    record.version = ClusterRecord::VERSION;
+    Ok(record)
 }

@@ -117,10 +117,10 @@ pub(super) trait Backend: Debug + Send + Sync {
     /// Creates the probe `name`, and fails if the store lets it be created twice.
     async fn require_exclusive_create(&self, name: &str) -> Result<(), Failure> {
         for _ in 0..2 {
-            if !self
+            let is_created = self
                 .create(Folder::Probes, name, Bytes::from_static(b"probe\n"))
-                .await?
-            {
+                .await?;
+            if !is_created {
                 return Ok(());
             }
         }

@@ -27,8 +27,8 @@ use crate::os::clock::now;
 const PARTS_IN_FLIGHT: usize = 5;
 
 /// How long a throttled request is repeated. Each is well within the caller's timeout, so that the cause is reported.
-const REQUEST_PATIENCE: Duration = Duration::from_secs(15);
-const PART_PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_RETRY_TIME: Duration = Duration::from_secs(15);
+const PART_RETRY_TIME: Duration = Duration::from_secs(60);
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const MAX_PAUSE: Duration = Duration::from_secs(8);
 /// How often a long upload rewrites its marker, which other uploads take for a leftover once it is an hour old.
@@ -64,11 +64,13 @@ impl Bucket {
     /// there is no client.
     async fn send<'a, T>(
         &'a self,
-        patience: Duration,
+        retry_time: Duration,
         request: impl Fn(&'a dyn Client) -> BoxFuture<'a, Result<T, Error>>,
     ) -> Result<Result<T, Error>, Failure> {
-        let (deadline, mut pause) = (now() + patience, FIRST_PAUSE);
+        let deadline = now() + retry_time;
+        let mut pause = FIRST_PAUSE;
         let mut has_checksums = self.checksum_client.initialized();
+
         loop {
             let cell = if has_checksums {
                 &self.checksum_client
@@ -76,11 +78,13 @@ impl Bucket {
                 &self.client
             };
             let client = cell
-                .get_or_try_init(|| bucket_client::connect(self.address.clone(), has_checksums));
-            let error = match request(&**client.await?).await {
+                .get_or_try_init(|| bucket_client::connect(self.address.clone(), has_checksums))
+                .await?;
+            let error = match request(&**client).await {
                 Ok(response) => return Ok(Ok(response)),
                 Err(error) => error,
             };
+
             match bucket_error::refusal(&error) {
                 Some(Refusal::NeedsChecksum) if !has_checksums => has_checksums = true,
                 Some(Refusal::Throttled) if now() + pause < deadline => {
@@ -92,9 +96,9 @@ impl Bucket {
         }
     }
 
-    async fn put(&self, path: &Path, body: Bytes, patience: Duration) -> Result<(), Failure> {
+    async fn put(&self, path: &Path, body: Bytes, retry_time: Duration) -> Result<(), Failure> {
         let put = self
-            .send(patience, |client| {
+            .send(retry_time, |client| {
                 client.put(path, body.clone().into()).boxed()
             })
             .await?;
@@ -103,7 +107,7 @@ impl Bucket {
 
     async fn begin_upload(&self, path: &Path) -> Result<String, Failure> {
         let id = self
-            .send(REQUEST_PATIENCE, |client| client.create_multipart(path))
+            .send(REQUEST_RETRY_TIME, |client| client.create_multipart(path))
             .await?;
         id.map_err(self.explain(Operation::Multipart))
     }
@@ -114,7 +118,9 @@ impl Bucket {
             return Ok(());
         }
         let aborted = self
-            .send(REQUEST_PATIENCE, |client| client.abort_multipart(path, &id))
+            .send(REQUEST_RETRY_TIME, |client| {
+                client.abort_multipart(path, &id)
+            })
             .await?;
         ignore_missing(aborted.map_err(self.explain(Operation::Abort)))
     }
@@ -141,7 +147,7 @@ impl Backend for Bucket {
     async fn list(&self, folder: Folder, after: Option<&str>) -> Result<Vec<Entry>, Failure> {
         let path = self.path(folder, "");
         let prefix = format!("{path}/");
-        let listed = self.send(REQUEST_PATIENCE, |client| {
+        let listed = self.send(REQUEST_RETRY_TIME, |client| {
             let objects = match after {
                 Some(name) => client.list_with_offset(Some(&path), &self.path(folder, name)),
                 None => client.list(Some(&path)),
@@ -157,16 +163,13 @@ impl Backend for Bucket {
     async fn open(&self, folder: Folder, name: &str) -> Result<(u64, Chunks<'static>), Failure> {
         let path = self.path(folder, name);
         let object = self
-            .send(REQUEST_PATIENCE, |client| client.get(&path).boxed())
+            .send(REQUEST_RETRY_TIME, |client| client.get(&path).boxed())
             .await?;
         let object = object.map_err(self.explain(Operation::Get))?;
-        Ok((
-            object.meta.size,
-            object
-                .into_stream()
-                .map_err(self.explain(Operation::Get))
-                .boxed(),
-        ))
+
+        let bytes = object.meta.size;
+        let chunks = object.into_stream().map_err(self.explain(Operation::Get));
+        Ok((bytes, chunks.boxed()))
     }
 
     async fn open_root(&self) -> Result<(Entry, Chunks<'static>), Failure> {
@@ -174,22 +177,20 @@ impl Backend for Bucket {
         if key.is_empty() || key.ends_with('/') {
             return Err(Failure::Missing);
         }
+
         let path = key.into();
         let object = self
-            .send(REQUEST_PATIENCE, |client| client.get(&path).boxed())
+            .send(REQUEST_RETRY_TIME, |client| client.get(&path).boxed())
             .await?;
         // For a folder, servers answer with various errors or with an empty object.
-        let object = object
-            .ok()
-            .filter(|it| it.meta.size > 0)
-            .ok_or(Failure::Missing)?;
-        Ok((
-            entry(&object.meta, ""),
-            object
-                .into_stream()
-                .map_err(self.explain(Operation::Get))
-                .boxed(),
-        ))
+        let object = match object {
+            Ok(object) if object.meta.size > 0 => object,
+            Ok(_) | Err(_) => return Err(Failure::Missing),
+        };
+
+        let entry = entry(&object.meta, "");
+        let chunks = object.into_stream().map_err(self.explain(Operation::Get));
+        Ok((entry, chunks.boxed()))
     }
 
     async fn create(&self, folder: Folder, name: &str, body: Bytes) -> Result<bool, Failure> {
@@ -197,9 +198,10 @@ impl Backend for Bucket {
             // Some S3-compatible servers ignore the condition, and not every operator runs `--check`.
             self.require_exclusive_create("conditional-write").await?;
         }
+
         let path = self.path(folder, name);
-        let put = self.send(REQUEST_PATIENCE, |it| {
-            it.put_opts(&path, body.clone().into(), PutMode::Create.into())
+        let put = self.send(REQUEST_RETRY_TIME, |client| {
+            client.put_opts(&path, body.clone().into(), PutMode::Create.into())
         });
         match put.await? {
             Ok(_) => Ok(true),
@@ -209,9 +211,12 @@ impl Backend for Bucket {
                 if folder == Folder::Backups
                     && bucket_error::refusal(&error) == Some(Refusal::NotImplemented) =>
             {
-                self.put(&path, body, REQUEST_PATIENCE).await.map(|()| true)
+                self.put(&path, body, REQUEST_RETRY_TIME)
+                    .await
+                    .map(|()| true)
             }
             Err(error) => match self.explain(Operation::Create)(error) {
+                // Only an object that exists can be retained.
                 Failure::Retained => Ok(false),
                 failure @ (Failure::Missing | Failure::Corrupt(_) | Failure::Other(_)) => {
                     Err(failure)
@@ -223,7 +228,7 @@ impl Backend for Bucket {
     async fn delete(&self, folder: Folder, name: &str) -> Result<(), Failure> {
         let path = self.path(folder, name);
         let deleted = self
-            .send(REQUEST_PATIENCE, |client| client.delete(&path).boxed())
+            .send(REQUEST_RETRY_TIME, |client| client.delete(&path).boxed())
             .await?;
         ignore_missing(deleted.map_err(self.explain(Operation::Delete)))
     }
@@ -252,8 +257,8 @@ impl Backend for Bucket {
 
     async fn probe_large_upload(&self, name: &str) -> Result<(), Failure> {
         let path = self.path(Folder::Probes, name);
-        self.abort_upload(&path, self.begin_upload(&path).await?)
-            .await
+        let id = self.begin_upload(&path).await?;
+        self.abort_upload(&path, id).await
     }
 }
 
@@ -269,32 +274,39 @@ struct MultipartWriter {
 }
 
 impl MultipartWriter {
+    /// Returns the upload's id. The first call begins the upload, and writes its marker.
     async fn begin(&mut self) -> Result<String, Failure> {
         if let Some(id) = &self.upload_id {
             return Ok(id.clone());
         }
+
         let had_checksums = self.bucket.checksum_client.initialized();
         let mut id = self.bucket.begin_upload(&self.path).await?;
         self.bucket
             .create(Folder::Backups, &self.partial, id.clone().into())
             .await?;
+
         if self.bucket.checksum_client.initialized() != had_checksums {
             // Parts may have checksums only if the upload was begun with them.
             self.bucket.abort_upload(&self.path, id).await.ok();
             id = self.bucket.begin_upload(&self.path).await?;
             let partial = self.bucket.path(Folder::Backups, &self.partial);
             self.bucket
-                .put(&partial, id.clone().into(), REQUEST_PATIENCE)
+                .put(&partial, id.clone().into(), REQUEST_RETRY_TIME)
                 .await?;
         }
-        Ok(self.upload_id.insert(id).clone())
+
+        self.upload_id = Some(id.clone());
+        Ok(id)
     }
 
+    /// Waits until at most `limit` parts are in flight.
     async fn drain_to(&mut self, limit: usize) -> Result<(), Failure> {
         while self.in_flight.len() > limit
             && let Some(done) = self.in_flight.join_next().await
         {
-            self.stored.extend([done??]);
+            let (index, part_id) = done??;
+            self.stored.insert(index, part_id);
         }
         Ok(())
     }
@@ -304,46 +316,55 @@ impl MultipartWriter {
 impl Writer for MultipartWriter {
     async fn write(&mut self, part: Bytes) -> Result<(), Failure> {
         let id = self.begin().await?;
+
         // On a slow link, five parts at once would show no progress for five times as long as the first alone.
-        self.drain_to(self.stored.len().min(PARTS_IN_FLIGHT - 1))
-            .await?;
+        let max_others = self.stored.len().min(PARTS_IN_FLIGHT - 1);
+        self.drain_to(max_others).await?;
+
         if now() > self.marked_at + MARKER_INTERVAL {
             self.marked_at = now();
             // A locked bucket refuses this, and the marker's deletion too.
             let marker = self.bucket.path(Folder::Backups, &self.partial);
             self.bucket
-                .put(&marker, id.clone().into(), REQUEST_PATIENCE)
+                .put(&marker, id.clone().into(), REQUEST_RETRY_TIME)
                 .await
                 .ok();
         }
-        let (bucket, path) = (self.bucket.clone(), self.path.clone());
+
+        let bucket = self.bucket.clone();
+        let path = self.path.clone();
         let index = self.stored.len() + self.in_flight.len();
         self.in_flight.spawn(async move {
             let stored = bucket
-                .send(PART_PATIENCE, |it| {
-                    it.put_part(&path, &id, index, part.clone().into())
+                .send(PART_RETRY_TIME, |client| {
+                    client.put_part(&path, &id, index, part.clone().into())
                 })
                 .await?;
-            Ok((index, stored.map_err(bucket.explain(Operation::Multipart))?))
+            let part_id = stored.map_err(bucket.explain(Operation::Multipart))?;
+            Ok((index, part_id))
         });
         Ok(())
     }
 
     async fn finish(&mut self, last: Bytes) -> Result<(), Failure> {
+        // A snapshot that is smaller than one part needs no multipart upload.
         let Some(id) = self.upload_id.clone() else {
-            return self.bucket.put(&self.path, last, PART_PATIENCE).await;
+            return self.bucket.put(&self.path, last, PART_RETRY_TIME).await;
         };
+
         if !last.is_empty() {
             self.write(last).await?;
         }
         self.drain_to(0).await?;
+
         let parts = || self.stored.values().cloned().collect();
-        let completed = self.bucket.send(PART_PATIENCE, |it| {
-            it.complete_multipart(&self.path, &id, parts())
+        let completed = self.bucket.send(PART_RETRY_TIME, |client| {
+            client.complete_multipart(&self.path, &id, parts())
         });
         completed
             .await?
             .map_err(self.bucket.explain(Operation::Multipart))?;
+
         // The snapshot is complete either way, and a later upload tries again.
         self.bucket
             .delete(Folder::Backups, &self.partial)

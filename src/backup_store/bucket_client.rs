@@ -63,12 +63,11 @@ fn s3(
     if needs_checksums || access.is_amazon {
         builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
+
     // `from_env` would mistake an empty variable for a value.
     for (name, value) in std::env::vars_os() {
-        let (name, value) = (
-            name.to_string_lossy().to_lowercase(),
-            value.to_string_lossy(),
-        );
+        let name = name.to_string_lossy().to_lowercase();
+        let value = value.to_string_lossy();
         if name.starts_with("aws_")
             && !value.trim().is_empty()
             && let Ok(key) = name.parse()
@@ -76,6 +75,7 @@ fn s3(
             builder = builder.with_config(key, value);
         }
     }
+
     let mut options = options(access.endpoint.as_deref());
     if let Some(endpoint) = &access.endpoint {
         check_endpoint(endpoint)
@@ -86,31 +86,29 @@ fn s3(
     if let Some(path) = &access.ca_bundle {
         let fix = "correct AWS_CA_BUNDLE";
         let pem = text::read_pem(Path::new(path)).map_err(|error| setup_failure(&error, fix))?;
-        for certificate in
-            Certificate::from_pem_bundle(pem.as_bytes()).map_err(|it| setup_failure(&it, fix))?
-        {
+        let certificates = Certificate::from_pem_bundle(pem.as_bytes())
+            .map_err(|error| setup_failure(&error, fix))?;
+        for certificate in certificates {
             options = options
                 .with_no_system_certificates(true)
                 .with_root_certificate(certificate);
         }
     }
+
     let builder = builder
         .with_bucket_name(&address.bucket)
-        .with_region(&access.region)
-        .with_credentials(Arc::new(AwsChain(watch::Sender::new((
-            clock::now(),
-            Arc::new(access),
-        )))))
+        .with_region(&access.region);
+    let credentials = AwsChain(watch::Sender::new((clock::now(), Arc::new(access))));
+    let client = builder
+        .with_credentials(Arc::new(credentials))
         // Signing would hash each part a second time, on a thread of the runtime.
         .with_unsigned_payload(true)
-        .with_disable_bulk_delete(true);
-    let built = builder
+        .with_disable_bulk_delete(true)
         .with_client_options(options)
         .with_retry(retries())
-        .build();
-    Ok(Arc::new(built.map_err(|error| {
-        setup_failure(&error, "correct the AWS_* variables")
-    })?))
+        .build()
+        .map_err(|error| setup_failure(&error, "correct the AWS_* variables"))?;
+    Ok(Arc::new(client))
 }
 
 fn gcs(address: &BucketAddress) -> Result<Arc<dyn Client>, Failure> {
@@ -119,17 +117,20 @@ fn gcs(address: &BucketAddress) -> Result<Arc<dyn Client>, Failure> {
         builder = builder.with_base_url(endpoint.trim_end_matches('/'));
     }
     let builder = builder.with_disable_bulk_delete(true).with_retry(retries());
+
     // The metadata server speaks plain HTTP.
     let built = builder
         .with_client_options(options(None).with_allow_http(true))
         .build();
+
     let explain = |error: object_store::Error| {
         if !error.to_string().contains("unknown variant") {
             return setup_failure(&error, "correct GOOGLE_APPLICATION_CREDENTIALS");
         }
         Failure::Other(
-            "only Google credentials of the types service_account and authorized_user are supported, not \
-             external_account: name such a file in GOOGLE_APPLICATION_CREDENTIALS, or use the instance's service account"
+            "only Google credentials of the types service_account and authorized_user are \
+             supported, not external_account: name such a file in \
+             GOOGLE_APPLICATION_CREDENTIALS, or use the instance's service account"
                 .to_owned(),
         )
     };
@@ -144,6 +145,7 @@ fn azure(address: &BucketAddress) -> Result<Arc<dyn Client>, Failure> {
     if let Some(endpoint) = &address.endpoint {
         builder = builder.with_endpoint(endpoint.clone());
     }
+
     let has_account = builder
         .get_config_value(&object_store::azure::AzureConfigKey::AccountName)
         .is_some();
@@ -152,6 +154,7 @@ fn azure(address: &BucketAddress) -> Result<Arc<dyn Client>, Failure> {
     } else {
         "add ?account=NAME to the URL"
     };
+
     let built = builder
         .with_client_options(options(address.endpoint.as_deref()))
         .with_retry(retries())
@@ -215,7 +218,8 @@ impl CredentialProvider for AwsChain {
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
         let (looked_up, mut access) = self.0.borrow().clone();
         let must_renew = expires_soon(&access);
-        if must_renew || clock::now().duration_since(looked_up) > RENEW_EVERY {
+        let is_due = clock::now().duration_since(looked_up) > RENEW_EVERY;
+        if must_renew || is_due {
             // Other requests keep using valid credentials, even if this lookup hangs.
             self.0
                 .send_modify(|(looked_up, _)| *looked_up = clock::now());
@@ -235,10 +239,10 @@ impl CredentialProvider for AwsChain {
                 }
             }
         }
-        let (key_id, secret_key) = (access.key_id.clone(), access.secret_key.clone());
+
         Ok(Arc::new(AwsCredential {
-            key_id,
-            secret_key,
+            key_id: access.key_id.clone(),
+            secret_key: access.secret_key.clone(),
             token: access.token.clone(),
         }))
     }

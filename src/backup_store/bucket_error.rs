@@ -32,7 +32,7 @@ pub(super) fn refusal(error: &Error) -> Option<Refusal> {
     let cause = root_cause(error).to_string();
     let asks_for_checksum = ["Object Lock", "Content-MD5", "MissingContentMD5"]
         .iter()
-        .any(|it| cause.contains(it));
+        .any(|phrase| cause.contains(phrase));
     match status_and_code(&cause) {
         ("429" | "503", _) | (_, "SlowDown") => Some(Refusal::Throttled),
         ("400", _) if asks_for_checksum => Some(Refusal::NeedsChecksum),
@@ -43,71 +43,113 @@ pub(super) fn refusal(error: &Error) -> Option<Refusal> {
 
 pub(super) fn explain(error: &Error, service: Service, operation: Operation) -> Failure {
     let cause = root_cause(error).to_string();
+    // A failure of this agent's own lookup of credentials is worded already.
     if root_cause(error).is::<Failure>() {
         return Failure::Other(cause);
     }
     let (status, code) = status_and_code(&cause);
-    let is_not_found = matches!(error, Error::NotFound { .. });
-    let text = match (status, code) {
-        (_, "NoSuchBucket" | "ContainerNotFound") => {
-            "the bucket does not exist: create it, or correct its name"
-        }
-        _ if is_not_found
-            && matches!(
-                operation,
-                Operation::Get | Operation::Delete | Operation::Abort
-            ) =>
-        {
-            return Failure::Missing;
-        }
-        (_, "RetentionPolicyNotMet" | "ObjectUnderActiveHold") => return Failure::Retained,
-        _ if code.starts_with("BlobImmutable") => return Failure::Retained,
-        (_, "InvalidObjectState" | "BlobArchived") => {
-            "the object is archived: restore it, and exclude this prefix from the lifecycle rule"
-        }
-        (_, "RequestTimeTooSkewed") => "this host's clock is wrong: set it with NTP",
-        (_, "ExpiredToken") => "the credentials have expired: renew them",
-        ("401", _)
-        | (
-            _,
-            "InvalidAccessKeyId"
-            | "SignatureDoesNotMatch"
-            | "InvalidToken"
-            | "AuthenticationFailed",
-        ) => "the store rejects the credentials: correct them",
-        _ if status == "507" || code.contains("Quota") => {
-            "the store is full: free some space or enlarge it"
-        }
-        _ if code == "AuthorizationHeaderMalformed"
-            || cause.contains("redirect without LOCATION") =>
-        {
-            "the bucket is in another region: name it with ?region=REGION in the URL"
-        }
-        ("403", _) => &format!(
-            "access is denied{}",
-            denial(&cause, code, permission(service, operation))
-        ),
-        _ if let Some(refusal) = refusal(error) => describe_refusal(refusal, operation),
-        ("", "") if cause.contains("certificate") => {
-            &format!("{cause}: name the store's CA in SSL_CERT_FILE")
-        }
-        ("", "") => &format!("{cause}: check that this host can reach the store"),
-        _ if status.starts_with('4') => {
-            "the store refuses the request: check the endpoint and the bucket's settings"
-        }
-        _ => "the store has failed: check its health and its free space",
+
+    // A missing bucket is also "not found", but must not pass for a missing object.
+    let is_not_found = matches!(error, Error::NotFound { .. }) && !is_bucket_missing(code);
+    let needs_object = matches!(
+        operation,
+        Operation::Get | Operation::Delete | Operation::Abort
+    );
+    if is_not_found && needs_object {
+        return Failure::Missing;
+    }
+    if matches!(code, "RetentionPolicyNotMet" | "ObjectUnderActiveHold")
+        || code.starts_with("BlobImmutable")
+    {
+        return Failure::Retained;
+    }
+
+    let text = if let Some(text) = describe_known_cause(&cause, status, code) {
+        text.to_owned()
+    } else if status == "403" {
+        let denial = denial(&cause, code, permission(service, operation));
+        format!("access is denied{denial}")
+    } else if let Some(refusal) = refusal(error) {
+        describe_refusal(refusal, operation).to_owned()
+    } else {
+        describe_unknown_cause(&cause, status, code)
     };
+
     let details = format!("{status} {code}");
     Failure::Other(match details.trim() {
-        "" => text.to_owned(),
+        "" => text,
         details => format!("{text} (HTTP {details})"),
     })
 }
 
-/// Most causes of a 403 are not a missing permission.
+fn is_bucket_missing(code: &str) -> bool {
+    matches!(code, "NoSuchBucket" | "ContainerNotFound")
+}
+
+/// Returns the cause and the fix of an error that has one known cause.
+fn describe_known_cause(cause: &str, status: &str, code: &str) -> Option<&'static str> {
+    let rejects_credentials = status == "401"
+        || matches!(
+            code,
+            "InvalidAccessKeyId"
+                | "SignatureDoesNotMatch"
+                | "InvalidToken"
+                | "AuthenticationFailed"
+        );
+    let is_other_region =
+        code == "AuthorizationHeaderMalformed" || cause.contains("redirect without LOCATION");
+
+    let text = if is_bucket_missing(code) {
+        "the bucket does not exist: create it, or correct its name"
+    } else if matches!(code, "InvalidObjectState" | "BlobArchived") {
+        "the object is archived: restore it, and exclude this prefix from the lifecycle rule"
+    } else if code == "RequestTimeTooSkewed" {
+        "this host's clock is wrong: set it with NTP"
+    } else if code == "ExpiredToken" {
+        "the credentials have expired: renew them"
+    } else if rejects_credentials {
+        "the store rejects the credentials: correct them"
+    } else if status == "507" || code.contains("Quota") {
+        "the store is full: free some space or enlarge it"
+    } else if is_other_region {
+        "the bucket is in another region: name it with ?region=REGION in the URL"
+    } else {
+        return None;
+    };
+    Some(text)
+}
+
+fn describe_unknown_cause(cause: &str, status: &str, code: &str) -> String {
+    let has_no_response = status.is_empty() && code.is_empty();
+    if has_no_response && cause.contains("certificate") {
+        format!("{cause}: name the store's CA in SSL_CERT_FILE")
+    } else if has_no_response {
+        format!("{cause}: check that this host can reach the store")
+    } else if status.starts_with('4') {
+        "the store refuses the request: check the endpoint and the bucket's settings".to_owned()
+    } else {
+        "the store has failed: check its health and its free space".to_owned()
+    }
+}
+
+/// Returns the words that follow "access is denied". Most causes of a 403 are not a missing permission.
 fn denial(cause: &str, code: &str, permission: &str) -> String {
-    let is_kms = cause.contains("kms:");
-    let permission = if is_kms {
+    if matches!(
+        code,
+        "AuthorizationFailure" | "AuthorizationSourceIPMismatch"
+    ) {
+        return String::from(
+            " by the account's network rules: allow this host's address, or use a private endpoint",
+        );
+    }
+    if code == "KeyBasedAuthenticationNotPermitted" {
+        return ": the account accepts no keys, so use a managed identity".to_owned();
+    }
+    if cause.contains("scope(s)") {
+        return " by the instance's access scopes: add the scope cloud-platform".to_owned();
+    }
+
+    let permission = if cause.contains("kms:") {
         "kms:GenerateDataKey and kms:Decrypt"
     } else {
         permission
@@ -120,28 +162,20 @@ fn denial(cause: &str, code: &str, permission: &str) -> String {
         "session policy",
     ];
     let limit = limits.into_iter().find(|policy| cause.contains(policy));
-    match code {
-        "AuthorizationFailure" | "AuthorizationSourceIPMismatch" => {
-            " by the account's network rules: allow this host's address, or use a private endpoint"
-                .to_owned()
-        }
-        "KeyBasedAuthenticationNotPermitted" => {
-            ": the account accepts no keys, so use a managed identity".to_owned()
-        }
-        _ if cause.contains("scope(s)") => {
-            " by the instance's access scopes: add the scope cloud-platform".to_owned()
-        }
-        _ if cause.contains("explicit deny") => {
-            let policy = limit.or(cause
-                .contains("resource-based")
-                .then_some("resource-based policy"));
-            format!(
-                " explicitly by a {}, which no grant overrides: change its Deny for {permission}",
-                policy.unwrap_or("policy")
-            )
-        }
-        _ if let Some(limit) = limit => format!(" by a {limit}: allow {permission} there"),
-        _ => format!(
+
+    if cause.contains("explicit deny") {
+        let policy = match limit {
+            Some(limit) => limit,
+            None if cause.contains("resource-based") => "resource-based policy",
+            None => "policy",
+        };
+        return format!(
+            " explicitly by a {policy}, which no grant overrides: change its Deny for {permission}"
+        );
+    }
+    match limit {
+        Some(limit) => format!(" by a {limit}: allow {permission} there"),
+        None => format!(
             ": grant {permission}, and check that no policy or network rule forbids the request"
         ),
     }
@@ -153,17 +187,20 @@ fn describe_refusal(refusal: Refusal, operation: Operation) -> &'static str {
             "the store is throttling requests or is unavailable: check its limits and its health"
         }
         (Refusal::NeedsChecksum, _) => {
-            "the store does not accept a SHA-256 checksum for Object Lock: upgrade it, or use a bucket without a default retention"
+            "the store does not accept a SHA-256 checksum for Object Lock: upgrade it, or use \
+             a bucket without a default retention"
         }
         (Refusal::NotImplemented, Operation::Create) => NO_CONDITIONAL_WRITES,
         (Refusal::NotImplemented, Operation::Multipart | Operation::Abort) => {
-            "the store lacks multipart uploads, which a backup of 5 MiB or more needs: use another store"
+            "the store lacks multipart uploads, which a backup of 5 MiB or more needs: use \
+             another store"
         }
         (Refusal::NotImplemented, Operation::List) => {
             "the store lacks ListObjectsV2: use another store"
         }
         (Refusal::NotImplemented, _) => {
-            "the store does not implement this request: unset any AWS_CHECKSUM_ALGORITHM or AWS_SERVER_SIDE_ENCRYPTION"
+            "the store does not implement this request: unset any AWS_CHECKSUM_ALGORITHM or \
+             AWS_SERVER_SIDE_ENCRYPTION"
         }
     }
 }

@@ -21,51 +21,64 @@ const MAX_HEADER_BYTES: u64 = 4096;
 const CHUNK_BYTES: usize = 256 << 10;
 const QUEUED_CHUNKS: usize = 4;
 
+/// Compresses `data`, and then encrypts it if there is a `key`.
 pub(super) fn encode(data: Chunks<'_>, key: Option<Identity>) -> Chunks<'_> {
-    let work = move |input, output| {
-        let mut output = BufWriter::with_capacity(CHUNK_BYTES, output);
-        let Some(key) = key else {
-            return compress(input, output)?.flush();
-        };
-        let encryptor = Encryptor::with_recipients(iter::once(&key.to_public() as _));
-        compress(
-            input,
-            encryptor
-                .map_err(io::Error::other)?
-                .wrap_output(&mut output)?,
-        )?
-        .finish()?
-        .flush()
-    };
-    pipe(data, |input, output| {
-        work(input, output).map_err(local_failure)
+    pipe(data, move |input, output| {
+        compress_and_encrypt(input, output, key).map_err(local_failure)
     })
 }
 
 /// Decrypts if there are `keys`. The caller limits the size of the result.
 pub(super) fn decode(data: Chunks<'_>, keys: Vec<Identity>) -> Chunks<'_> {
-    pipe(data, move |mut input, output| {
+    pipe(data, move |input, output| {
         if keys.is_empty() {
-            return decompress(input, output);
-        }
-        let mut head = Vec::new();
-        input
-            .by_ref()
-            .take(MAX_HEADER_BYTES)
-            .read_to_end(&mut head)
-            .map_err(local_failure)?;
-        let whole = Read::chain(&head[..], input);
-        let opened = Decryptor::new_buffered(&head[..]).and_then(|_| Decryptor::new(whole));
-        match opened.and_then(|it| it.decrypt(keys.iter().map(|key| key as _))) {
-            Ok(plain) => decompress(plain, output),
-            Err(DecryptError::NoMatchingKeys) => Err(Failure::Corrupt(
-                "no key in --backup-key-file decrypts it".to_owned(),
-            )),
-            Err(_) => Err(Failure::Corrupt(
-                "it cannot be decoded (invalid age header)".to_owned(),
-            )),
+            decompress(input, output)
+        } else {
+            decrypt_and_decompress(input, output, &keys)
         }
     })
+}
+
+fn compress_and_encrypt(input: Input, output: Output, key: Option<Identity>) -> io::Result<()> {
+    let mut output = BufWriter::with_capacity(CHUNK_BYTES, output);
+    let Some(key) = key else {
+        return compress(input, output)?.flush();
+    };
+
+    let recipient = key.to_public();
+    let encryptor =
+        Encryptor::with_recipients(iter::once(&recipient as _)).map_err(io::Error::other)?;
+    let encrypting = encryptor.wrap_output(&mut output)?;
+    compress(input, encrypting)?.finish()?.flush()
+}
+
+fn decrypt_and_decompress(
+    mut input: Input,
+    output: Output,
+    keys: &[Identity],
+) -> Result<(), Failure> {
+    let mut head = Vec::new();
+    input
+        .by_ref()
+        .take(MAX_HEADER_BYTES)
+        .read_to_end(&mut head)
+        .map_err(local_failure)?;
+
+    // The header is first parsed from the limited head alone, which rejects one that is too large.
+    let whole = Read::chain(&head[..], input);
+    let decrypted = Decryptor::new_buffered(&head[..])
+        .and_then(|_| Decryptor::new(whole))
+        .and_then(|decryptor| decryptor.decrypt(keys.iter().map(|key| key as _)));
+
+    match decrypted {
+        Ok(plain) => decompress(plain, output),
+        Err(DecryptError::NoMatchingKeys) => Err(Failure::Corrupt(
+            "no key in --backup-key-file decrypts it".to_owned(),
+        )),
+        Err(_) => Err(Failure::Corrupt(
+            "it cannot be decoded (invalid age header)".to_owned(),
+        )),
+    }
 }
 
 fn compress<W: Write>(mut input: Input, output: W) -> io::Result<W> {
@@ -83,6 +96,7 @@ fn decompress(input: impl Read, mut output: Output) -> Result<(), Failure> {
     decoder
         .window_log_max(MAX_WINDOW_LOG)
         .map_err(local_failure)?;
+
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         match decoder.read(&mut buffer) {
@@ -99,31 +113,32 @@ fn pipe<'a>(
     mut data: Chunks<'a>,
     work: impl FnOnce(Input, Output) -> Result<(), Failure> + Send + 'static,
 ) -> Chunks<'a> {
-    let ((input, chunks), (output, mut results)) =
-        (mpsc::channel(QUEUED_CHUNKS), mpsc::channel(QUEUED_CHUNKS));
-    let worker = spawn_blocking(|| {
-        work(
-            Input {
-                chunks,
-                unread: Bytes::new(),
-            },
-            Output(output),
-        )
-    });
+    let (to_worker, chunks) = mpsc::channel(QUEUED_CHUNKS);
+    let (results, mut from_worker) = mpsc::channel(QUEUED_CHUNKS);
+    let input = Input {
+        chunks,
+        unread: Bytes::new(),
+    };
+    let worker = spawn_blocking(|| work(input, Output(results)));
+
     let feeder = async move {
-        while let Some(chunk) = data.try_next().await?
-            && input.send(chunk).await.is_ok()
-        {}
+        while let Some(chunk) = data.try_next().await? {
+            let sent = to_worker.send(chunk).await;
+            if sent.is_err() {
+                // The worker has ended.
+                break;
+            }
+        }
         Ok(())
     };
-    let results = stream::poll_fn(move |context| results.poll_recv(context)).map(Ok);
-    stream::select(
-        errors_of(feeder),
-        results.chain(errors_of(async { worker.await? })),
-    )
-    .boxed()
+
+    // Polling the result drives the feeder. The worker's own error follows its last chunk.
+    let output = stream::poll_fn(move |context| from_worker.poll_recv(context)).map(Ok);
+    let output = output.chain(errors_of(async { worker.await? }));
+    stream::select(errors_of(feeder), output).boxed()
 }
 
+/// Returns a stream that runs `task`, and yields only its error, if any.
 fn errors_of<'a>(task: impl Future<Output = Result<(), Failure>> + Send + 'a) -> Chunks<'a> {
     task.into_stream()
         .try_filter_map(|()| ready(Ok(None)))

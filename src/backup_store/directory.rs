@@ -56,14 +56,13 @@ impl Directory {
         }
     }
 
+    /// Runs blocking `work` on one of this store's threads.
     async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Failure> {
-        let (this, permit) = (
-            self.clone(),
-            Arc::clone(&self.threads).acquire_owned().await,
-        );
+        let this = self.clone();
+        let permit = Arc::clone(&self.threads).acquire_owned().await;
         spawn_blocking(move || {
             let _permit = permit;
             work(&this).map_err(|error| this.explain(&error))
@@ -73,30 +72,33 @@ impl Directory {
 
     fn explain(&self, error: &io::Error) -> Failure {
         let kind = error.kind();
-        Failure::Other(if kind == ErrorKind::NotFound {
-            if self.root.is_dir() {
-                return Failure::Missing;
-            }
+        if kind == ErrorKind::NotFound && self.root.is_dir() {
+            return Failure::Missing;
+        }
+
+        let runs_under_systemd = std::env::var_os("STATE_DIRECTORY").is_some();
+        let message = if kind == ErrorKind::NotFound {
             "the directory does not exist: mount or create it".to_owned()
         } else if kind == ErrorKind::PermissionDenied {
             let user = rustix::process::geteuid().as_raw();
             format!(
-                "{error}: run this agent as the directory's owner or, if no other agent uses it, make user {user} the \
-                 owner of the directory and its contents"
+                "{error}: run this agent as the directory's owner or, if no other agent uses it, \
+                 make user {user} the owner of the directory and its contents"
             )
-        } else if kind == ErrorKind::ReadOnlyFilesystem
-            && std::env::var_os("STATE_DIRECTORY").is_some()
-        {
+        } else if kind == ErrorKind::ReadOnlyFilesystem && runs_under_systemd {
             format!(
-                "{error}: add the directory to ReadWritePaths= with `systemctl edit chronik-agent`, and restart the agent"
+                "{error}: add the directory to ReadWritePaths= with \
+                 `systemctl edit chronik-agent`, and restart the agent"
             )
         } else if matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
             format!("the store is full: free some space or enlarge it ({error})")
         } else {
             format!("{error}: use a writable directory on a file system with hard links")
-        })
+        };
+        Failure::Other(message)
     }
 
+    /// Creates a private file, and any missing directories between the root and it.
     fn create_file(&self, folder: Folder, name: &str) -> io::Result<File> {
         let dir = self.path(folder);
         if dir != self.root {
@@ -105,6 +107,7 @@ impl Directory {
                 sync_dir(parent)?;
             }
         }
+
         OpenOptions::new()
             .write(true)
             .create_new(true)
@@ -135,10 +138,10 @@ impl Backend for Directory {
 
     async fn list(&self, folder: Folder, after: Option<&str>) -> Result<Vec<Entry>, Failure> {
         let after = after.unwrap_or_default().to_owned();
-        match self
+        let listed = self
             .run(move |this| list_files(&this.path(folder), &after))
-            .await
-        {
+            .await;
+        match listed {
             Err(Failure::Missing) => Ok(Vec::new()),
             listed => listed,
         }
@@ -146,42 +149,39 @@ impl Backend for Directory {
 
     async fn open(&self, folder: Folder, name: &str) -> Result<(u64, Chunks<'static>), Failure> {
         let path = self.path(folder).join(name);
-        let (bytes, file) = self
-            .run(|_| File::open(path).and_then(|it| Ok((it.metadata()?.len(), it))))
-            .await?;
+        let open = |_: &Self| {
+            let file = File::open(path)?;
+            Ok((file.metadata()?.len(), file))
+        };
+        let (bytes, file) = self.run(open).await?;
         Ok((bytes, self.chunks(file)))
     }
 
     async fn open_root(&self) -> Result<(Entry, Chunks<'static>), Failure> {
-        let open = |path: &Path| match fs::metadata(path)? {
-            it if it.is_dir() => Ok(None),
-            it if it.is_file() => Ok(Some((describe(String::new(), &it), File::open(path)?))),
-            _ => Err(io::Error::other("it is not a regular file")),
-        };
-        let explain = |error| {
-            Failure::Other(format!(
+        // The error bypasses `run`, whose explanations are about a store that is written to.
+        let opened = self.run(|this| Ok(open_unless_dir(&this.root))).await?;
+        match opened {
+            Ok(Some((entry, file))) => Ok((entry, self.chunks(file))),
+            Ok(None) => Err(Failure::Missing),
+            Err(error) => Err(Failure::Other(format!(
                 "{error}: name a snapshot or a store that this user can read"
-            ))
-        };
-        let opened = self
-            .run(move |this| Ok(open(&this.root)))
-            .await?
-            .map_err(explain)?;
-        opened
-            .map(|(entry, file)| (entry, self.chunks(file)))
-            .ok_or(Failure::Missing)
+            ))),
+        }
     }
 
     async fn create(&self, folder: Folder, name: &str, body: Bytes) -> Result<bool, Failure> {
-        let (dir, name) = (self.path(folder), name.to_owned());
+        let dir = self.path(folder);
+        let name = name.to_owned();
         self.run(move |this| {
             let temporary = format!(".{name}.{}", random_suffix());
             let mut file = this.create_file(folder, &temporary)?;
             let written = file.write_all(&body).and_then(|()| file.sync_all());
             drop(file);
+
             // Unlike a rename, a link fails if the name exists, also on NFS.
             let linked = written.and_then(|()| fs::hard_link(dir.join(&temporary), dir.join(name)));
             fs::remove_file(dir.join(temporary)).ok();
+
             let created = is_created(linked)?;
             sync_dir(&dir)?;
             Ok(created)
@@ -198,11 +198,10 @@ impl Backend for Directory {
     }
 
     fn writer(&self, name: &str, partial: &str) -> Box<dyn Writer> {
-        let (name, partial) = (name.to_owned(), partial.to_owned());
         Box::new(FileWriter {
             directory: self.clone(),
-            name,
-            partial,
+            name: name.to_owned(),
+            partial: partial.to_owned(),
             file: None,
             parts: 0,
         })
@@ -223,10 +222,13 @@ struct FileWriter {
 
 impl FileWriter {
     async fn append(&mut self, part: Bytes, syncs: bool) -> Result<File, Failure> {
-        let (file, partial) = (self.file.take(), self.partial.clone());
+        let file = self.file.take();
+        let partial = self.partial.clone();
         let append = move |directory: &Directory| {
-            let mut file =
-                file.map_or_else(|| directory.create_file(Folder::Backups, &partial), Ok)?;
+            let mut file = match file {
+                Some(file) => file,
+                None => directory.create_file(Folder::Backups, &partial)?,
+            };
             file.write_all(&part)?;
             if syncs {
                 file.sync_all()?;
@@ -250,7 +252,8 @@ impl Writer for FileWriter {
     async fn finish(&mut self, last: Bytes) -> Result<(), Failure> {
         self.append(last, true).await?;
         let dir = self.directory.path(Folder::Backups);
-        let (from, to) = (dir.join(&self.partial), dir.join(&self.name));
+        let from = dir.join(&self.partial);
+        let to = dir.join(&self.name);
         self.directory
             .run(move |_| fs::rename(from, to).and_then(|()| sync_dir(&dir)))
             .await
@@ -259,9 +262,11 @@ impl Writer for FileWriter {
 
 impl Drop for FileWriter {
     fn drop(&mut self) {
+        let Some(file) = self.file.take() else {
+            return;
+        };
         // Closing a file on NFS waits until its data is written.
-        if let (Some(file), Ok(runtime)) = (self.file.take(), tokio::runtime::Handle::try_current())
-        {
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn_blocking(|| drop(file));
         }
     }
@@ -275,10 +280,28 @@ pub(crate) fn read_file(file: File) -> BoxStream<'static, io::Result<Bytes>> {
     .boxed()
 }
 
+/// Opens a regular file. Returns `None` for a directory.
+fn open_unless_dir(path: &Path) -> io::Result<Option<(Entry, File)>> {
+    let metadata = fs::metadata(path)?;
+    if metadata.is_dir() {
+        return Ok(None);
+    }
+    if !metadata.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    Ok(Some((
+        describe(String::new(), &metadata),
+        File::open(path)?,
+    )))
+}
+
 fn read_chunk(file: File) -> io::Result<Option<(Bytes, File)>> {
     let mut chunk = Vec::with_capacity(CHUNK_BYTES);
     let length = (&file).take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
-    Ok((length > 0).then(|| (chunk.into(), file)))
+    if length == 0 {
+        return Ok(None);
+    }
+    Ok(Some((chunk.into(), file)))
 }
 
 fn describe(name: String, metadata: &fs::Metadata) -> Entry {
@@ -299,6 +322,7 @@ fn list_files(dir: &Path, after: &str) -> io::Result<Vec<Entry>> {
         if name.as_str() <= after {
             continue;
         }
+
         let metadata = match fs::metadata(dir.join(&name)) {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             metadata => metadata?,

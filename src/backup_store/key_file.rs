@@ -89,24 +89,33 @@ impl KeyFile {
     async fn find(&self, id: Option<&str>) -> Result<Vec<age::x25519::Identity>, String> {
         let mut found = self.read().await?;
         found.retain(|key| id.is_none_or(|id| keys::id(key) == id));
-        let needed = id.map_or("a backup key".to_owned(), |id| {
-            format!("the backup key {id}…")
-        });
-        match &self.path {
-            _ if !found.is_empty() => Ok(found),
-            Some((path, owner)) if self.text.is_some() || *owner != AllowedOwner::Any => {
-                Err(format!(
-                    "it needs {needed}: use that cluster's current secrets file, which `secrets export` writes on its hosts, or add the key to {}",
-                    path.display()
-                ))
-            }
-            Some((path, _)) => Err(format!(
-                "it needs {needed}: name that cluster's key or secrets file with --backup-key-file, or add the key to {}",
-                path.display()
-            )),
-            None => Err(format!(
-                "it needs {needed}: name its file with --backup-key-file"
-            )),
+        if found.is_empty() {
+            return Err(self.describe_missing_key(id));
+        }
+        Ok(found)
+    }
+
+    fn describe_missing_key(&self, id: Option<&str>) -> String {
+        let needed = match id {
+            Some(id) => format!("the backup key {id}…"),
+            None => "a backup key".to_owned(),
+        };
+        let Some((path, owner)) = &self.path else {
+            return format!("it needs {needed}: name its file with --backup-key-file");
+        };
+
+        let path = path.display();
+        let is_commands_key_file = self.text.is_none() && *owner == AllowedOwner::Any;
+        if is_commands_key_file {
+            format!(
+                "it needs {needed}: name that cluster's key or secrets file with \
+                 --backup-key-file, or add the key to {path}"
+            )
+        } else {
+            format!(
+                "it needs {needed}: use that cluster's current secrets file, which \
+                 `secrets export` writes on its hosts, or add the key to {path}"
+            )
         }
     }
 
@@ -117,6 +126,7 @@ impl KeyFile {
         let Some((path, owner)) = self.path.clone() else {
             return Ok(Vec::new());
         };
+
         let read = move || {
             keys::read(&path, owner)
                 .map_err(|why| format!("cannot use --backup-key-file {}: {why}", path.display()))

@@ -46,31 +46,37 @@ pub(super) fn read(path: &Path, owner: AllowedOwner) -> Result<Vec<Identity>, St
         PrivateFileError::Io(error) => format!("{error}: name a key file that this user can read"),
         PrivateFileError::TooPermissive { mode } => {
             format!(
-                "its mode {mode:04o} gives other users access: run `chmod 600` on it; {KUBERNETES_MODE_HINT}"
+                "its mode {mode:04o} gives other users access: run `chmod 600` on it; \
+                 {KUBERNETES_MODE_HINT}"
             )
         }
         PrivateFileError::WrongOwner { owner, user } => {
             format!("it belongs to user {owner}: make root or user {user} its owner")
         }
     })?;
-    parse(&Zeroizing::new(
-        text::decode_commented(&bytes).map_err(|error| error.to_string())?,
-    ))
+
+    let text = text::decode_commented(&bytes).map_err(|error| error.to_string())?;
+    parse(&Zeroizing::new(text))
 }
 
 pub(super) fn parse(text: &str) -> Result<Vec<Identity>, String> {
-    // Skipping a damaged key, or one of another kind, would make the next one encrypt.
-    let lines = text
-        .lines()
-        .map(str::trim)
-        .zip(1..)
-        .filter(|(line, _)| line.starts_with("AGE-"));
-    let parse_line = |(line, number): (&str, usize)| {
-        line.parse().map_err(|_| {
-            format!("line {number} is not a valid backup key: copy the whole line AGE-SECRET-KEY-1… again")
-        })
-    };
-    let keys = lines.map(parse_line).collect::<Result<Vec<_>, _>>()?;
+    let mut keys = Vec::new();
+    for (index, line) in text.lines().map(str::trim).enumerate() {
+        if !line.starts_with("AGE-") {
+            continue;
+        }
+
+        // Skipping a damaged key, or one of another kind, would make the next one encrypt.
+        let Ok(key) = line.parse() else {
+            let number = index + 1;
+            return Err(format!(
+                "line {number} is not a valid backup key: copy the whole line \
+                 AGE-SECRET-KEY-1… again"
+            ));
+        };
+        keys.push(key);
+    }
+
     match keys.len() {
         0 => Err("it has no backup key: add a line AGE-SECRET-KEY-1… from `age-keygen`".to_owned()),
         1..=MAX_KEYS => Ok(keys),

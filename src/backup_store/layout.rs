@@ -48,7 +48,7 @@ impl Kind {
     fn all() -> impl Iterator<Item = Self> {
         let data = Format::ALL
             .into_iter()
-            .flat_map(|it| [Self::Partial(it), Self::Snapshot(it)]);
+            .flat_map(|format| [Self::Partial(format), Self::Snapshot(format)]);
         data.chain([Self::Manifest, Self::CorruptMark])
     }
 
@@ -94,12 +94,15 @@ impl BackupKey {
         let mut parts = name.split('.');
         let cluster_id = parts.next()?.parse().ok()?;
         let (number, suffix) = parts.next()?.split_once('-')?;
-        let (number, suffix) = (number.parse().ok()?, u32::from_str_radix(suffix, 16).ok()?);
+        let number = number.parse().ok()?;
+        let suffix = u32::from_str_radix(suffix, 16).ok()?;
         let key = Self {
             cluster_id,
             number,
             id: format!("{number}-{suffix:08x}"),
         };
+
+        // Comparing whole names also rejects other spellings of the same numbers.
         let kind = Kind::all().find(|kind| key.name(*kind) == name)?;
         Some((key, kind))
     }

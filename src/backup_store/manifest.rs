@@ -74,43 +74,10 @@ struct Manifest {
 
 /// Describes the backups that can be restored.
 pub(crate) fn intact(backups: &[Backup]) -> Vec<StoredBackup> {
-    let describe = |Backup {
-                        id,
-                        number,
-                        origin,
-                        bytes,
-                        encoding,
-                        ..
-                    }| {
-        let BackupOrigin {
-            cluster_id,
-            unix_ms,
-            index,
-            data_version,
-            is_final,
-            branch,
-            log_end,
-            ..
-        } = origin;
-        StoredBackup {
-            id,
-            cluster_id,
-            number,
-            unix_ms,
-            index,
-            bytes,
-            data_version,
-            is_final,
-            branch,
-            log_end,
-            encoding,
-        }
-    };
     backups
         .iter()
         .filter(|backup| !backup.is_corrupt)
-        .cloned()
-        .map(describe)
+        .map(Backup::to_stored)
         .collect()
 }
 
@@ -133,45 +100,33 @@ impl BackupOrigin {
 impl Backup {
     /// Returns `None` if the manifest is damaged or has an unknown version.
     pub(super) fn from_manifest(key: &BackupKey, json: &[u8]) -> Option<Self> {
-        let Manifest {
-            version,
-            node,
-            unix_ms,
-            index,
-            data_version,
-            bytes,
-            sha256,
-            is_requested,
-            is_final,
-            log_end,
-            branch,
-            encoding,
-            stored_bytes,
-        } = serde_json::from_slice(json).ok()?;
+        let manifest: Manifest = serde_json::from_slice(json).ok()?;
+        let has_known_version = manifest.version == layout::version(&manifest.encoding);
+        if !has_known_version || manifest.bytes == 0 || manifest.sha256.is_empty() {
+            return None;
+        }
+
         let origin = BackupOrigin {
             cluster_id: key.cluster_id,
-            node,
-            unix_ms,
-            index,
-            data_version,
-            is_requested,
-            is_final,
-            log_end,
-            branch,
+            node: manifest.node,
+            unix_ms: manifest.unix_ms,
+            index: manifest.index,
+            data_version: manifest.data_version,
+            is_requested: manifest.is_requested,
+            is_final: manifest.is_final,
+            log_end: manifest.log_end,
+            branch: manifest.branch,
         };
-        let stored_bytes = stored_bytes.unwrap_or(bytes);
-        let backup = Self {
+        Some(Self {
             id: key.id.clone(),
             number: key.number,
             origin,
-            encoding,
-            stored_bytes,
-            bytes,
-            sha256,
+            encoding: manifest.encoding,
+            stored_bytes: manifest.stored_bytes.unwrap_or(manifest.bytes),
+            bytes: manifest.bytes,
+            sha256: manifest.sha256,
             is_corrupt: false,
-        };
-        (version == layout::version(&backup.encoding) && bytes > 0 && backup.has_manifest())
-            .then_some(backup)
+        })
     }
 
     /// Describes a backup with an invalid manifest from the listing alone.
@@ -183,6 +138,7 @@ impl Backup {
             .iter()
             .find(|(kind, _)| matches!(kind, Kind::Snapshot(_)));
         let bytes = snapshot.map_or(0, |(_, entry)| entry.bytes);
+
         let origin = BackupOrigin {
             cluster_id: key.cluster_id,
             node: String::new(),
@@ -211,42 +167,44 @@ impl Backup {
     }
 
     pub(super) fn to_manifest(&self) -> Bytes {
-        let Self {
-            origin,
-            bytes,
-            sha256,
-            encoding,
-            stored_bytes,
-            ..
-        } = self.clone();
-        let BackupOrigin {
-            node,
-            unix_ms,
-            index,
-            data_version,
-            is_requested,
-            is_final,
-            branch,
-            log_end,
-            ..
-        } = origin;
+        let origin = &self.origin;
+        let is_encoded = !self.encoding.is_plain();
         let manifest = Manifest {
-            version: layout::version(&encoding),
-            stored_bytes: (!encoding.is_plain()).then_some(stored_bytes),
-            encoding,
-            node,
-            unix_ms,
-            index,
-            data_version,
-            bytes,
-            sha256,
-            is_requested,
-            is_final,
-            log_end,
-            branch,
+            version: layout::version(&self.encoding),
+            node: origin.node.clone(),
+            unix_ms: origin.unix_ms,
+            index: origin.index,
+            data_version: origin.data_version.clone(),
+            bytes: self.bytes,
+            sha256: self.sha256.clone(),
+            is_requested: origin.is_requested,
+            is_final: origin.is_final,
+            log_end: origin.log_end,
+            branch: origin.branch,
+            encoding: self.encoding.clone(),
+            stored_bytes: is_encoded.then_some(self.stored_bytes),
         };
-        (serde_json::to_string_pretty(&manifest).expect("strings and numbers serialise") + "\n")
-            .into()
+
+        let json = serde_json::to_string_pretty(&manifest).expect("strings and numbers serialise");
+        (json + "\n").into()
+    }
+
+    /// Describes this backup for the controller.
+    fn to_stored(&self) -> StoredBackup {
+        let origin = &self.origin;
+        StoredBackup {
+            id: self.id.clone(),
+            cluster_id: origin.cluster_id,
+            number: self.number,
+            unix_ms: origin.unix_ms,
+            index: origin.index,
+            bytes: self.bytes,
+            data_version: origin.data_version.clone(),
+            is_final: origin.is_final,
+            branch: origin.branch,
+            log_end: origin.log_end,
+            encoding: self.encoding.clone(),
+        }
     }
 
     pub(super) fn snapshot_kind(&self) -> Kind {

@@ -27,47 +27,72 @@ pub(super) fn expired(
     retention: Duration,
 ) -> Vec<&Backup> {
     let retention_ms = u64::try_from(retention.as_millis()).unwrap_or(u64::MAX);
+
     // A manifest that this version cannot read may belong to a good backup of a later version.
-    let own = backups
+    let newest_first = backups
         .iter()
         .rev()
-        .filter(|it| it.origin.cluster_id == cluster_id && it.has_manifest());
-    let (corrupt, good): (Vec<_>, Vec<_>) = own.partition(|it| it.is_corrupt);
-    let (extra, scheduled): (Vec<&Backup>, Vec<_>) = good
+        .filter(|backup| backup.origin.cluster_id == cluster_id && backup.has_manifest());
+    let (corrupt, good): (Vec<&Backup>, Vec<&Backup>) =
+        newest_first.partition(|backup| backup.is_corrupt);
+    let (unscheduled, scheduled): (Vec<&Backup>, Vec<&Backup>) = good
         .iter()
-        .partition(|it| it.origin.is_requested || it.origin.is_final);
-    let newest = good
-        .iter()
-        .take(KEEP_NEWEST)
-        .chain(scheduled.iter().take(KEEP_NEWEST));
-    let current = extra
-        .iter()
-        .filter(|it| !is_outlived(it, &good, retention_ms) && !is_surplus(it, &extra));
-    let mut kept: BTreeSet<_> = newest.chain(current).map(|it| &it.id).collect();
-    for (period_ms, span_ms) in [(HOUR_MS, retention_ms.min(DAY_MS)), (DAY_MS, retention_ms)] {
-        let mut periods = BTreeSet::new();
-        let newest_of_each = scheduled
-            .iter()
-            .filter(|it| periods.insert(it.origin.unix_ms / period_ms));
-        kept.extend(
-            newest_of_each
-                .zip(0..=span_ms / period_ms)
-                .map(|(it, _)| &it.id),
-        );
+        .partition(|backup| backup.origin.is_requested || backup.origin.is_final);
+
+    // The newest scheduled backups stay even if many others have followed them.
+    let mut kept: Vec<&Backup> = Vec::new();
+    kept.extend(good.iter().take(KEEP_NEWEST));
+    kept.extend(scheduled.iter().take(KEEP_NEWEST));
+
+    // Older scheduled backups are thinned out to one an hour for a day, and then to one a day.
+    kept.extend(newest_per_period(
+        &scheduled,
+        HOUR_MS,
+        retention_ms.min(DAY_MS),
+    ));
+    kept.extend(newest_per_period(&scheduled, DAY_MS, retention_ms));
+
+    for backup in &unscheduled {
+        if !is_outlived(backup, &good, retention_ms) && !is_surplus(backup, &unscheduled) {
+            kept.push(backup);
+        }
     }
+
     // A corrupt backup may be partly readable, so it stays until enough others have followed it.
-    let first_recent = good.get(KEEP_NEWEST - 1).map_or(0, |it| it.number);
-    kept.extend(
-        corrupt
-            .iter()
-            .take(KEEP_NEWEST)
-            .filter(|it| it.number >= first_recent)
-            .map(|it| &it.id),
-    );
+    let first_recent = good.get(KEEP_NEWEST - 1).map_or(0, |backup| backup.number);
+    for backup in corrupt.iter().take(KEEP_NEWEST) {
+        if backup.number >= first_recent {
+            kept.push(backup);
+        }
+    }
+
+    let kept_ids: BTreeSet<_> = kept.into_iter().map(|backup| &backup.id).collect();
     good.into_iter()
         .chain(corrupt)
-        .filter(|it| !kept.contains(&it.id))
+        .filter(|backup| !kept_ids.contains(&backup.id))
         .collect()
+}
+
+/// Returns the newest backup of each period that has one: of the latest such period, and of as many more as fit into
+/// `span_ms`.
+fn newest_per_period<'a>(
+    newest_first: &[&'a Backup],
+    period_ms: u64,
+    span_ms: u64,
+) -> Vec<&'a Backup> {
+    let max_periods = span_ms / period_ms + 1;
+    let mut periods = BTreeSet::new();
+    let mut chosen = Vec::new();
+    for backup in newest_first {
+        if periods.len() as u64 == max_periods {
+            break;
+        }
+        let is_new_period = periods.insert(backup.origin.unix_ms / period_ms);
+        if is_new_period {
+            chosen.push(*backup);
+        }
+    }
+    chosen
 }
 
 /// Returns true if the cluster has run for the whole retention period since `backup`.
@@ -77,28 +102,40 @@ fn is_outlived(backup: &Backup, good: &[&Backup], retention_ms: u64) -> bool {
     } else {
         HOUR_MS
     };
-    let later = good
+
+    let mut later_periods: BTreeSet<_> = good
         .iter()
-        .filter(|it| it.number > backup.number && !it.origin.is_final);
-    let mut periods: BTreeSet<_> = later.map(|it| it.origin.unix_ms / period_ms).collect();
-    periods.remove(&(backup.origin.unix_ms / period_ms));
+        .filter(|other| other.number > backup.number && !other.origin.is_final)
+        .map(|later| later.origin.unix_ms / period_ms)
+        .collect();
+    later_periods.remove(&(backup.origin.unix_ms / period_ms));
+
     // The last period has only begun, and a clock jump may have added another.
-    periods.len() as u64 >= retention_ms / period_ms + 2
+    later_periods.len() as u64 >= retention_ms / period_ms + 2
 }
 
 /// Limits the final backups of a server that restarts again and again. Only those that are as advanced displace one.
 fn is_surplus(backup: &Backup, others: &[&Backup]) -> bool {
-    let BackupOrigin {
-        index,
-        log_end,
-        is_requested,
-        ..
-    } = backup.origin;
-    let later = others
-        .iter()
-        .filter(|it| it.origin.is_final && it.number > backup.number);
-    let as_advanced = later.filter(|it| it.origin.index >= index && it.origin.log_end >= log_end);
-    !is_requested && as_advanced.count() >= KEEP_NEWEST
+    if backup.origin.is_requested {
+        return false;
+    }
+
+    let displacing = others.iter().filter(|other| {
+        other.origin.is_final
+            && other.number > backup.number
+            && is_at_least(other.origin.index, backup.origin.index)
+            && is_at_least(other.origin.log_end, backup.origin.log_end)
+    });
+    displacing.count() >= KEEP_NEWEST
+}
+
+/// Compares two positions in a log. An unknown position is behind every known one.
+fn is_at_least<T: PartialOrd>(position: Option<T>, other: Option<T>) -> bool {
+    match (position, other) {
+        (Some(position), Some(other)) => position >= other,
+        (None, Some(_)) => false,
+        (_, None) => true,
+    }
 }
 
 /// Returns the objects that belong to no backup and to no upload that is still of use when `next` begins.
@@ -110,22 +147,29 @@ pub(super) fn leftovers<'a>(
     if next.is_final {
         return Vec::new();
     }
-    let (cluster_id, now_unix_ms) = (next.cluster_id, next.unix_ms);
+
     let is_complete = |objects: &BackupObjects| objects.contains_key(&Kind::Manifest);
-    let latest = all
+    let latest_complete = all
         .iter()
-        .rfind(|(key, objects)| key.cluster_id == cluster_id && is_complete(objects));
+        .rfind(|(key, objects)| key.cluster_id == next.cluster_id && is_complete(objects))
+        .map(|(key, _)| key.number);
+
     let mut found = Vec::new();
     for (key, objects) in all {
-        let is_overtaken =
-            key.cluster_id == cluster_id && latest.is_some_and(|(it, _)| it.number > key.number);
+        // An upload is of no more use once a later one of its cluster is complete.
+        let is_overtaken = key.cluster_id == next.cluster_id
+            && latest_complete.is_some_and(|latest| latest > key.number);
+
         for (kind, entry) in objects {
             let is_leftover = if matches!(kind, Kind::Partial(_)) {
-                is_overtaken || now_unix_ms.saturating_sub(entry.modified_unix_ms) > HOUR_MS
+                let is_abandoned = next.unix_ms.saturating_sub(entry.modified_unix_ms) > HOUR_MS;
+                is_overtaken || is_abandoned
             } else {
                 is_overtaken && !is_complete(objects)
             };
-            found.extend(is_leftover.then_some((key, *kind)));
+            if is_leftover {
+                found.push((key, *kind));
+            }
         }
     }
     found

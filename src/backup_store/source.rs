@@ -60,6 +60,7 @@ impl RestoreSource {
             }
             Contents::Snapshot(entry) => return self.single(&entry, keys).await,
         };
+
         let chosen = if let Some(id) = id {
             let named = backups
                 .iter()
@@ -73,7 +74,10 @@ impl RestoreSource {
         };
         let backup = chosen
             .map_err(|why| self.error(&format!("{why}: name an id from `backup list --from`")))?;
+
+        // A missing key is reported now, although the download begins later.
         drop(store.decoder(backup).await?);
+
         let wanted = backup.clone();
         let data = stream::once(async move { store.download(&wanted).await }).try_flatten();
         Ok(OpenedSource {
@@ -113,11 +117,14 @@ impl RestoreSource {
         self.0.location().name("") == url.location().name("")
     }
 
+    /// Looks for backups in the cluster's folder, then in the source itself, and last for a single snapshot.
     async fn contents(&self, cluster: &ClusterName) -> Result<Contents, StoreError> {
         let root = self.store("");
         let mut error = self.error(&format!(
-            "has no backup of a cluster named {cluster}: correct it, or append that cluster's name to its path"
+            "has no backup of a cluster named {cluster}: correct it, or append that \
+             cluster's name to its path"
         ));
+
         for store in [self.store(&layout::cluster_folder(cluster)), root.clone()] {
             match store.list().await {
                 Ok(backups) if backups.is_empty() => {}
@@ -128,6 +135,7 @@ impl RestoreSource {
                 }
             }
         }
+
         match within(REQUEST_TIMEOUT, root.backend.open_root()).await {
             Ok((entry, _)) => Ok(Contents::Snapshot(entry)),
             Err(Failure::Missing) => Err(error),
@@ -135,9 +143,13 @@ impl RestoreSource {
         }
     }
 
+    /// Opens a source that is one snapshot file.
     async fn single(&self, entry: &Entry, keys: &KeyFile) -> Result<OpenedSource, StoreError> {
-        let (source, format) = (self.clone(), Format::of_file(&self.0.location().name("")));
-        let explain = move |it: Failure| source.error(&format!("cannot be read: {it}"));
+        let format = Format::of_file(&self.0.location().name(""));
+        let source = self.clone();
+        let explain = move |failure: Failure| source.error(&format!("cannot be read: {failure}"));
+
+        // Only decoding it shows the size of a compressed snapshot.
         let mut bytes = entry.bytes;
         if format != Format::Plain {
             let mut data = self.read_single(entry, format, keys.clone());
@@ -151,6 +163,7 @@ impl RestoreSource {
                 }
             }
         }
+
         if bytes == 0 {
             return Err(self.error("is empty: name a snapshot"));
         }
@@ -167,14 +180,14 @@ impl RestoreSource {
     }
 
     fn read_single(&self, entry: &Entry, format: Format, keys: KeyFile) -> Chunks<'static> {
-        let (backend, version) = (
-            self.store("").backend,
-            (entry.bytes, entry.modified_unix_ms),
-        );
+        let backend = self.store("").backend;
+        let expected_bytes = entry.bytes;
+        let expected_time = entry.modified_unix_ms;
+
         let open = async move {
             let decode = keys.converter(Direction::Decode, format, None).await?;
             let (entry, chunks) = within(REQUEST_TIMEOUT, backend.open_root()).await?;
-            if (entry.bytes, entry.modified_unix_ms) != version {
+            if entry.bytes != expected_bytes || entry.modified_unix_ms != expected_time {
                 return Err(Failure::Other("it has changed: try again".to_owned()));
             }
             Ok(decode(transfer::whole(chunks, entry.bytes)))
@@ -197,7 +210,10 @@ impl RestoreSource {
 
 async fn record(store: &BackupStore) -> Result<Option<ClusterRecord>, StoreError> {
     let head = store.head().await?;
-    Ok(head.latest.as_ref().and_then(|_| head.description()))
+    if head.latest.is_none() {
+        return Ok(None);
+    }
+    Ok(head.description())
 }
 
 impl FromStr for RestoreSource {

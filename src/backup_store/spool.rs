@@ -52,27 +52,24 @@ pub(crate) fn spool(
     for _ in 0..MEMORY_BLOCKS {
         freed.try_send(Slot::Memory).ok();
     }
-    let (fast, slowest) = (FAST_STORE, SLOWEST_STORE);
+
     let filler = Filler {
         dir: dir.to_owned(),
         last: None,
         free,
-        fast,
-        slowest,
+        fast: FAST_STORE,
+        slowest: SLOWEST_STORE,
         total_bytes: 0,
     };
     let mut task = JoinSet::new();
     task.spawn(filler.run(data, filled));
-    stream::try_unfold(
-        Reader {
-            task,
-            blocks,
-            freed,
-        },
-        Reader::next,
-    )
-    .fuse()
-    .boxed()
+
+    let reader = Reader {
+        task,
+        blocks,
+        freed,
+    };
+    stream::try_unfold(reader, Reader::next).fuse().boxed()
 }
 
 /// Room for one block. The reader returns it for reuse.
@@ -107,13 +104,17 @@ struct Reader {
 impl Reader {
     async fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
         let block = self.blocks.recv().await;
+
         // A failure overtakes the backlog, which is of no use then.
         let ended = if block.is_some() {
             self.task.try_join_next()
         } else {
             self.task.join_next().await
         };
-        ended.transpose()?.transpose()?;
+        if let Some(joined) = ended {
+            joined??;
+        }
+
         let (bytes, slot) = match block {
             None => return Ok(None),
             Some(Block::Memory(bytes)) => (bytes, Slot::Memory),
@@ -126,6 +127,7 @@ impl Reader {
                 spawn_blocking(read).await??
             }
         };
+
         if let Err(unused) = self.freed.try_send(slot) {
             // Closing a large unlinked file takes a while.
             spawn_blocking(|| drop(unused));
@@ -145,6 +147,7 @@ struct Filler {
 }
 
 impl Filler {
+    /// Cuts `data` into blocks, and passes each to the reader, which may have gone.
     async fn run(
         mut self,
         mut data: BoxStream<'static, io::Result<Bytes>>,
@@ -153,58 +156,70 @@ impl Filler {
         let mut block = Vec::with_capacity(BLOCK_BYTES);
         while let Some(mut chunk) = data.try_next().await? {
             while !chunk.is_empty() {
-                block
-                    .extend_from_slice(&chunk.split_to(chunk.len().min(BLOCK_BYTES - block.len())));
+                let room = BLOCK_BYTES - block.len();
+                let piece = chunk.split_to(chunk.len().min(room));
+                block.extend_from_slice(&piece);
+
                 if block.len() == BLOCK_BYTES {
                     let full = std::mem::replace(&mut block, Vec::with_capacity(BLOCK_BYTES));
-                    filled.send(self.place(full.into()).await?).await.ok();
+                    let placed = self.place(full.into()).await?;
+                    filled.send(placed).await.ok();
                 }
             }
         }
+
         filled.send(Block::Memory(block.into())).await.ok();
         Ok(())
     }
 
+    /// Stores a full block in a slot that the reader frees in time, or else at the end of the file.
     async fn place(&mut self, bytes: Bytes) -> io::Result<Block> {
         self.total_bytes += bytes.len() as u64;
+
         let mut slot = self.fast.wait(&mut self.free).await;
-        loop {
+        let extent = loop {
             let written = match slot {
                 Some(Slot::Memory) => return Ok(Block::Memory(bytes)),
                 Some(Slot::File(extent)) => extent.write(bytes.clone()).await,
                 None => self.append(bytes.clone()).await,
             };
             let cause = match written {
-                Ok(extent) if self.total_bytes.is_multiple_of(BYTES_PER_SYNC) => {
-                    // After a failed sync, earlier blocks may be lost.
-                    return spawn_blocking(|| {
-                        extent.file.sync_data().map(|()| Block::File(extent))
-                    })
-                    .await?;
-                }
-                Ok(extent) => return Ok(Block::File(extent)),
+                Ok(extent) => break extent,
                 Err(cause) => cause,
             };
-            slot = Some(
-                self.slowest
-                    .wait(&mut self.free)
-                    .await
-                    .ok_or_else(|| self.too_slow(&cause))?,
-            );
+
+            // The file cannot take the block, so wait longer for the store to free a slot.
+            slot = self.slowest.wait(&mut self.free).await;
+            if slot.is_none() {
+                return Err(self.too_slow(&cause));
+            }
+        };
+
+        if self.total_bytes.is_multiple_of(BYTES_PER_SYNC) {
+            // After a failed sync, earlier blocks may be lost.
+            let sync = || extent.file.sync_data().map(|()| Block::File(extent));
+            return spawn_blocking(sync).await?;
         }
+        Ok(Block::File(extent))
     }
 
+    /// Writes a block at the end of the file, which the first call creates.
     async fn append(&mut self, bytes: Bytes) -> io::Result<Extent> {
-        let (dir, last, total_bytes) = (self.dir.clone(), self.last.clone(), self.total_bytes);
+        let dir = self.dir.clone();
+        let last = self.last.clone();
+        let total_bytes = self.total_bytes;
         let extend = move || {
             let offset = last
                 .as_ref()
                 .map_or(0, |last| last.offset + BLOCK_BYTES as u64);
             require_room(&dir, offset, total_bytes)?;
-            let file =
-                last.map_or_else(|| create_unlinked(&dir).map(Arc::new), |last| Ok(last.file))?;
+            let file = match last {
+                Some(last) => last.file,
+                None => Arc::new(create_unlinked(&dir)?),
+            };
             io::Result::Ok(Extent { file, offset })
         };
+
         let extent = spawn_blocking(extend).await??;
         self.last = Some(extent.clone());
         extent.write(bytes).await
@@ -212,8 +227,8 @@ impl Filler {
 
     fn too_slow(&self, cause: &io::Error) -> io::Error {
         io::Error::other(format!(
-            "the store accepts less than {} MiB/s, and {} cannot buffer the snapshot ({cause}): give --state-dir \
-             more disk space, or use a faster store",
+            "the store accepts less than {} MiB/s, and {} cannot buffer the snapshot \
+             ({cause}): give --state-dir more disk space, or use a faster store",
             self.slowest.mib_per_second,
             self.dir.display()
         ))
@@ -239,21 +254,26 @@ impl Pace {
     /// Returns `None` if the store has fallen behind this pace.
     async fn wait(&mut self, free: &mut mpsc::Receiver<Slot>) -> Option<Slot> {
         let per_block = Duration::from_secs(BLOCK_BYTES as u64) / (self.mib_per_second << 20);
-        let (limit, start) = (self.longest_pause.min(self.left + per_block), now());
+        let limit = self.longest_pause.min(self.left + per_block);
+
+        let start = now();
         let slot = timeout(limit, free.recv()).await;
         self.left = limit.saturating_sub(now() - start);
         slot.ok()?
     }
 }
 
+/// Fails unless the file in `dir`, which has `file_bytes` so far, may grow.
 fn require_room(dir: &Path, file_bytes: u64, snapshot_bytes: u64) -> io::Result<()> {
     const TMPFS_MAGIC: i128 = 0x0102_1994;
     if file_bytes >= MAX_TMPFS_BYTES && i128::from(rustix::fs::statfs(dir)?.f_type) == TMPFS_MAGIC {
         return Err(io::Error::other("it is in memory"));
     }
+
     let space = rustix::fs::statvfs(dir)?;
-    let [free, size] =
-        [space.f_bavail, space.f_blocks].map(|blocks| blocks.saturating_mul(space.f_frsize));
+    let free = space.f_bavail.saturating_mul(space.f_frsize);
+    let size = space.f_blocks.saturating_mul(space.f_frsize);
+
     // The kubelet evicts pods below 15%. The server may have to defragment its database and to receive another.
     let reserve = MIN_FREE_BYTES.max(size / 6).max(2 * snapshot_bytes);
     if free < reserve {

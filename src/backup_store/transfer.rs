@@ -54,7 +54,9 @@ pub(super) async fn upload(
         unread: Bytes::new(),
         total_bytes: 0,
     };
-    let (mut part, mut limit) = (parts.next().await?, PART_TIMEOUT);
+
+    let mut part = parts.next().await?;
+    let mut limit = PART_TIMEOUT;
     while part.len() == PART_BYTES {
         // A read error waits for the write, which could otherwise create its object after the cleanup.
         let read = async { Ok(parts.next().await) };
@@ -65,9 +67,12 @@ pub(super) async fn upload(
                 .map(|()| now() - start)
         };
         let (took, next) = try_join!(write, read)?;
-        (part, limit) = (next?, limit.max(MAX_SLOWDOWN * took));
+
+        part = next?;
+        limit = limit.max(MAX_SLOWDOWN * took);
     }
     within(limit, writer.finish(part)).await?;
+
     let stored_bytes = parts.total_bytes;
     drop(parts);
     Ok(Uploaded {
@@ -88,6 +93,7 @@ pub(super) async fn download(
             "its manifest is damaged or too new: use another backup".to_owned(),
         ));
     }
+
     let name = backup.key().name(backup.snapshot_kind());
     let (bytes, chunks) = within(REQUEST_TIMEOUT, backend.open(Folder::Backups, &name)).await?;
     if bytes != backup.stored_bytes {
@@ -96,12 +102,12 @@ pub(super) async fn download(
             backup.stored_bytes
         )));
     }
-    let (chunks, expected) = (decode(whole(chunks, bytes)), backup.sha256.clone());
+
     let verifier = Verifier {
-        chunks,
+        chunks: decode(whole(chunks, bytes)),
         bytes_left: backup.bytes,
         hash: Sha256::new(),
-        expected,
+        expected: backup.sha256.clone(),
     };
     Ok(stream::try_unfold(verifier, Verifier::next).boxed())
 }
@@ -131,10 +137,11 @@ impl SnapshotReader<'_> {
     async fn next(&mut self) -> Result<Option<(Bytes, &mut Self)>, Failure> {
         // Hashing a backlog must not keep the other tasks waiting.
         tokio::task::yield_now().await;
-        match timeout(SOURCE_TIMEOUT, self.data.next())
-            .await
-            .map_err(|_| source_failure("it has stalled"))?
-        {
+
+        let Ok(next) = timeout(SOURCE_TIMEOUT, self.data.next()).await else {
+            return Err(source_failure("it has stalled"));
+        };
+        match next {
             Some(Ok(chunk)) => {
                 self.hash.update(&chunk);
                 self.bytes += chunk.len() as u64;
@@ -159,6 +166,7 @@ impl PartReader<'_> {
         // The allocator would keep freed buffers of this size, whereas a mapping returns to the system.
         let mut part = MmapMut::map_anon(PART_BYTES)
             .map_err(|error| Failure::Other(format!("{error}: give the agent more memory")))?;
+
         let mut filled = 0;
         while filled < PART_BYTES {
             if self.unread.is_empty() {
@@ -171,6 +179,7 @@ impl PartReader<'_> {
             self.unread.copy_to_slice(&mut part[filled..end]);
             filled = end;
         }
+
         self.total_bytes += filled as u64;
         Ok(Bytes::from_owner(part).slice(..filled))
     }
@@ -188,19 +197,28 @@ impl Verifier {
         if self.bytes_left == 0 {
             return Ok(None);
         }
+
         let wrong_size =
             || Failure::Corrupt("its size differs from the one in its manifest".to_owned());
         let chunk = self.chunks.try_next().await?.ok_or_else(wrong_size)?;
+
         // A chunk has a few hundred KiB at most, which takes about a millisecond.
         self.hash.update(&chunk);
         self.bytes_left = self
             .bytes_left
             .checked_sub(chunk.len() as u64)
             .ok_or_else(wrong_size)?;
-        if self.bytes_left == 0 && self.chunks.try_next().await?.is_some() {
+        if self.bytes_left > 0 {
+            return Ok(Some((chunk, self)));
+        }
+
+        // This is the last chunk, which is withheld unless nothing follows it and the hash matches.
+        let surplus = self.chunks.try_next().await?;
+        if surplus.is_some() {
             return Err(wrong_size());
         }
-        if self.bytes_left == 0 && HEXLOWER.encode(&self.hash.finalize_reset()) != self.expected {
+        let hash = HEXLOWER.encode(&self.hash.finalize_reset());
+        if hash != self.expected {
             return Err(Failure::Corrupt(
                 "its SHA-256 hash differs from the one in its manifest".to_owned(),
             ));

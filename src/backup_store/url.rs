@@ -56,10 +56,11 @@ impl StoreUrl {
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
+        if !text.chars().all(is_plain) {
+            return Err("has an invisible character: remove it");
+        }
+
         let location = match text.split_once("://") {
-            _ if !text.chars().all(is_plain) => {
-                return Err("has an invisible character: remove it");
-            }
             None if text.starts_with('/') => Location::Directory(text.into()),
             Some(("file", path)) if path.contains(['%', '?', '#']) => {
                 return Err("has escapes or parameters: write the plain path, without file://");
@@ -70,9 +71,8 @@ impl StoreUrl {
             Some(("gs", rest)) => Location::Bucket(parse_bucket(Service::Gcs, rest)?),
             Some(("az", rest)) => Location::Bucket(parse_bucket(Service::Azure, rest)?),
             Some(("http" | "https", _)) => {
-                return Err(
-                    "is not a store: write an S3-compatible server as s3://BUCKET?endpoint=https://HOST:PORT",
-                );
+                return Err("is not a store: write an S3-compatible server as \
+                     s3://BUCKET?endpoint=https://HOST:PORT");
             }
             _ => return Err(EXPECTED),
         };
@@ -110,6 +110,7 @@ impl Location {
                     Service::Gcs => ("gs", None),
                     Service::Azure => ("az", account.clone().or_else(from_env)),
                 };
+
                 let mut parts = vec![
                     account.as_deref().unwrap_or(""),
                     bucket,
@@ -148,18 +149,27 @@ fn parse_bucket(service: Service, text: &str) -> Result<BucketAddress, &'static 
     if !is_name(bucket) {
         return Err("has no valid bucket name: use the characters a-z A-Z 0-9 - _ .");
     }
-    if !prefix
+
+    // Unlike other names, a segment may contain `=`.
+    let is_valid_prefix = prefix
         .split_terminator('/')
-        .all(|segment| is_name(&segment.replace('=', "-")))
-    {
+        .all(|segment| is_name(&segment.replace('=', "-")));
+    if !is_valid_prefix {
         return Err(
-            "has an invalid prefix: write one like team/prod, with names of the characters a-z A-Z 0-9 - _ . =",
+            "has an invalid prefix: write one like team/prod, with names of the characters \
+             a-z A-Z 0-9 - _ . =",
         );
     }
-    let (mut endpoint, mut region, mut account) = (None, None, None);
+
+    let mut endpoint = None;
+    let mut region = None;
+    let mut account = None;
     for (key, value) in form_urlencoded::parse(query.as_bytes()) {
         let parameter = match (service, &*key) {
-            (_, "endpoint") => check_endpoint(&value).map(|()| &mut endpoint)?,
+            (_, "endpoint") => {
+                check_endpoint(&value)?;
+                &mut endpoint
+            }
             (Service::S3, "region") if is_name(&value) => &mut region,
             (Service::Azure, "account") if is_name(&value) => &mut account,
             (Service::S3, _) => {
@@ -170,10 +180,12 @@ fn parse_bucket(service: Service, text: &str) -> Result<BucketAddress, &'static 
                 return Err("has an invalid parameter: use only endpoint=URL and account=NAME");
             }
         };
-        if parameter.replace(value.into_owned()).is_some() {
+        if parameter.is_some() {
             return Err("has a parameter twice: remove one");
         }
+        *parameter = Some(value.into_owned());
     }
+
     Ok(BucketAddress {
         service,
         bucket: bucket.to_owned(),

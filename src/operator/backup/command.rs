@@ -18,7 +18,7 @@ use self::{
 };
 use crate::{
     api::{
-        backup::{BackupEntry, BackupList, RestoreRequest},
+        backup::{BackupEntry, BackupList, LastRecovery, RestoreRequest},
         status::ClusterStatus,
     },
     backup_state::RecoveryPlan,
@@ -179,27 +179,8 @@ async fn list(
     format: Format,
     output: &mut Output<'_>,
 ) -> Result<Outcome, Failure> {
-    let (json, BackupList { backups }) = if let Some(source) = from.parse()? {
-        let cluster = AgentSettings::read(client)
-            .await
-            .unwrap_or_default()
-            .cluster;
-        let mut list = BackupList {
-            backups: source
-                .list(&cluster)
-                .await?
-                .iter()
-                .map(Into::into)
-                .collect(),
-        };
-        list.backups.sort_by_key(|backup| backup.taken);
-        (format!("{}\n", json!(list)).into(), list)
-    } else {
-        let response = client
-            .request_slow(Method::GET, BACKUPS, Bytes::new())
-            .await?;
-        (response.body.clone(), client.parse(BACKUPS, &response)?)
-    };
+    let (json, BackupList { backups }) = fetch_list(client, from).await?;
+
     if matches!(format, Format::Json) {
         output.out.write_all(&json)?;
     } else if backups.is_empty() {
@@ -207,19 +188,37 @@ async fn list(
     } else {
         let heading = [
             "ID", "CLUSTER", "AGE", "SIZE", "INDEX", "TAKEN BY", "KIND", "STORED", "KEY", "STATE",
-        ]
-        .map(str::to_owned)
-        .to_vec();
-        table::show(
-            output,
-            &Vec::from_iter(std::iter::once(heading).chain(backups.iter().map(row))),
-        )?;
+        ];
+        let mut rows = vec![heading.map(str::to_owned).to_vec()];
+        rows.extend(backups.iter().map(row));
+        table::show(output, &rows)?;
     }
-    Ok(if backups.is_empty() {
-        Outcome::NothingMatched
-    } else {
-        Outcome::Done
-    })
+
+    if backups.is_empty() {
+        return Ok(Outcome::NothingMatched);
+    }
+    Ok(Outcome::Done)
+}
+
+/// Lists the backups in `--from`, or else in the agent's store. Returns the list both as JSON and parsed.
+async fn fetch_list(client: &Client, from: &SourceFlag) -> Result<(Bytes, BackupList), Failure> {
+    let Some(source) = from.parse()? else {
+        let response = client
+            .request_slow(Method::GET, BACKUPS, Bytes::new())
+            .await?;
+        let list = client.parse(BACKUPS, &response)?;
+        return Ok((response.body.clone(), list));
+    };
+
+    // Without an agent, the cluster has the default name.
+    let agent = AgentSettings::read(client).await.unwrap_or_default();
+    let stored = source.list(&agent.cluster).await?;
+    let mut backups: Vec<_> = stored.iter().map(BackupEntry::from).collect();
+    backups.sort_by_key(|backup| backup.taken);
+
+    let list = BackupList { backups };
+    let json = format!("{}\n", json!(list));
+    Ok((json.into(), list))
 }
 
 fn row(backup: &BackupEntry) -> Vec<String> {
@@ -227,12 +226,16 @@ fn row(backup: &BackupEntry) -> Vec<String> {
         .index
         .map_or("-".to_owned(), |index| index.to_string());
     let cluster = backup.cluster_id.to_string().chars().take(8).collect();
-    let kind = match (backup.is_final, backup.requested) {
-        _ if backup.cluster_id == chronik_core::disaster_recovery::imported_cluster() => "imported",
-        (true, _) => "final",
-        (false, true) => "requested",
-        (false, false) => "scheduled",
+    let kind = if backup.cluster_id == chronik_core::disaster_recovery::imported_cluster() {
+        "imported"
+    } else if backup.is_final {
+        "final"
+    } else if backup.requested {
+        "requested"
+    } else {
+        "scheduled"
     };
+
     let state = if backup.corrupt {
         "corrupt"
     } else {
@@ -246,6 +249,7 @@ fn row(backup: &BackupEntry) -> Vec<String> {
     } else {
         (age(backup.taken), state.to_owned())
     };
+
     vec![
         backup.id.clone(),
         cluster,
@@ -261,30 +265,21 @@ fn row(backup: &BackupEntry) -> Vec<String> {
 }
 
 async fn restore(args: &RestoreArgs, output: &mut Output<'_>) -> Result<Outcome, Failure> {
-    let request = RestoreRequest {
+    let mut request = RestoreRequest {
         force: args.force,
         skip_backup: args.skip_backup,
         ..RestoreRequest::default()
     };
     let Some(source) = args.from.parse()? else {
-        return recover(
-            &args.flags,
-            RestoreRequest {
-                backup: args.backup.clone(),
-                ..request
-            },
-            None,
-            output,
-        )
-        .await;
+        request.backup.clone_from(&args.backup);
+        return recover(&args.flags, request, None, output).await;
     };
+
+    // With --from, the id names a backup in that source.
     let agent = AgentSettings::read(&args.flags.at.client()?).await?;
+    let keys = args.keys.or_agents(&agent);
     let source = source
-        .open(
-            &agent.cluster,
-            args.backup.as_deref(),
-            &args.keys.or_agents(&agent),
-        )
+        .open(&agent.cluster, args.backup.as_deref(), &keys)
         .await?;
     recover(&args.flags, request, Some(source), output).await
 }
@@ -302,6 +297,7 @@ async fn recover(
         import: source.is_some(),
         ..request
     };
+
     let (mut plan, is_staged_first) = fetch_plan(&client, &request).await?;
     if let Some(source) = &source {
         plan.summary = format!("{}, which replaces all of its data", describe(source));
@@ -314,6 +310,7 @@ async fn recover(
     if !confirm(&plan, flags, output)? {
         return Ok(Outcome::Failed);
     }
+
     if let Some(source) = source {
         request.backup = Some(import(&client, source, flags.replace, output).await?);
     }
@@ -328,6 +325,7 @@ async fn recover(
             "staging the copy{backup} before any server stops; this can take minutes"
         )?;
     }
+
     let request = RestoreRequest {
         i_will_lose_data: true,
         import: false,
@@ -337,13 +335,9 @@ async fn recover(
     if let Some(id) = begun.undo_backup.as_deref().map(shown) {
         writeln!(output.err, "took the backup {id} of the running cluster")?;
     }
-    wait(
-        &client,
-        &begun,
-        request.backup.as_ref(),
-        &mut WaitProgress::new(Some(flags.timeout), output),
-    )
-    .await
+
+    let mut waiting = WaitProgress::new(Some(flags.timeout), output);
+    wait(&client, &begun, request.backup.as_ref(), &mut waiting).await
 }
 
 /// Returns the plan, and false if the agent is so old that it stops the servers first.
@@ -351,12 +345,14 @@ async fn fetch_plan(
     client: &Client,
     request: &RestoreRequest,
 ) -> Result<(RecoveryPlan, bool), Failure> {
-    let options = [
+    // An agent that does not know one of these rejects the request as malformed.
+    let newer_options = [
         (request.reinstate, "`backup reinstate`"),
         (request.import, "--from"),
         (request.replace.is_some(), "--replace"),
         (request.skip_backup, "--skip-backup"),
     ];
+
     let mut response = client
         .post_slow::<serde_json::Value>(RECOVERY, request)
         .await;
@@ -365,14 +361,16 @@ async fn fetch_plan(
         detail,
         ..
     }) = &mut response
-        && let Some((_, option)) = options.iter().find(|(is_used, _)| *is_used)
+        && let Some((_, option)) = newer_options.iter().find(|(is_used, _)| *is_used)
     {
         *detail = format!("the agent is too old for {option}: upgrade it");
     }
+
     let json = response?;
     let plan = RecoveryPlan::deserialize(&json)
-        .map_err(|it| client.invalid_response(RECOVERY, it.to_string()))?;
-    Ok((plan, json.get("undo_backup").is_some()))
+        .map_err(|error| client.invalid_response(RECOVERY, error.to_string()))?;
+    let is_staged_first = json.get("undo_backup").is_some();
+    Ok((plan, is_staged_first))
 }
 
 /// Copies a snapshot into the cluster's own store, and returns its id there.
@@ -387,11 +385,15 @@ async fn import(
         "uploading {} to this cluster's store",
         size(source.bytes)
     )?;
-    let time = ("unix_ms", source.unix_ms.min(unix_ms()).to_string());
-    let query = std::iter::once(time).chain(replace.map(|id| ("replace", id.to_string())));
+
+    let mut query = vec![("unix_ms", source.unix_ms.min(unix_ms()).to_string())];
+    if let Some(id) = replace {
+        query.push(("replace", id.to_string()));
+    }
     let backup: BackupEntry = client
         .upload(&with_query("/v1/backups/import", query), source.data)
         .await?;
+
     writeln!(
         output.err,
         "uploaded it as the backup {}",
@@ -400,6 +402,7 @@ async fn import(
     Ok(backup.id)
 }
 
+/// Prints the plan, and returns true if the operator has accepted it.
 fn confirm(
     plan: &RecoveryPlan,
     flags: &RecoveryFlags,
@@ -420,6 +423,7 @@ fn confirm(
     for warning in &plan.warnings {
         writeln!(output.err, "Warning: {}.", shown(warning))?;
     }
+
     if !flags.i_will_lose_data {
         writeln!(
             output.err,
@@ -447,62 +451,76 @@ async fn wait(
             .find(|problem| problem.cause.as_deref() == Some("recovering"));
         waiting
             .set_reason(progress.map_or("the servers are restarting", |problem| &problem.message));
-        match status.backup.filter(|backup| !backup.recovering) {
-            Some(backup) if backup.recorded_cluster_id == Some(begun.cluster_id) => {
-                let why = backup.cancelled.map_or_else(
-                    || "by an operator or because the cluster has a leader".to_owned(),
-                    |why| format!("because {}", shown(&why)),
-                );
+
+        if let Some(store) = status.backup
+            && !store.recovering
+        {
+            // The plan names the cluster that was to be replaced.
+            let is_cancelled = store.recorded_cluster_id == Some(begun.cluster_id);
+            if is_cancelled {
+                let why = match store.cancelled {
+                    Some(why) => format!("because {}", shown(&why)),
+                    None => "by an operator or because the cluster has a leader".to_owned(),
+                };
                 writeln!(waiting.output.err, "the recovery was cancelled, {why}")?;
                 return Ok(Outcome::Failed);
             }
-            Some(backup)
-                if backup.recorded_cluster_id == status.cluster_id
-                    && status.writable == Some(true) =>
-            {
-                let is_other = named.is_some()
-                    && backup
-                        .last_recovery
-                        .as_ref()
-                        .is_some_and(|it| it.backup.as_ref() != named);
-                let (message, undo) = backup
-                    .last_recovery
-                    .map(|it| (it.message, it.undo_backup))
-                    .unwrap_or_default();
-                writeln!(waiting.output.out, "{}", shown(&message))?;
-                let caveat = if undo.is_some() {
-                    ""
-                } else {
-                    "; it lacks any writes made after that backup"
-                };
-                if let Some(id) = undo
-                    .as_ref()
-                    .or(begun.undo_backup.as_ref())
-                    .map(|id| shown(id))
-                {
-                    writeln!(
-                        waiting.output.err,
-                        "to undo this restore, run `chronik-agent backup restore {id} --i-will-lose-data`{caveat}"
-                    )?;
-                }
-                if is_other {
-                    writeln!(
-                        waiting.output.err,
-                        "another recovery has replaced this one, and did not use your backup"
-                    )?;
-                }
-                return Ok(if is_other {
-                    Outcome::Failed
-                } else {
-                    Outcome::Done
-                });
-            }
-            Some(_) | None => {
-                waiting
-                    .report_during(tokio::time::sleep(POLL_INTERVAL))
-                    .await
+
+            let is_complete =
+                store.recorded_cluster_id == status.cluster_id && status.writable == Some(true);
+            if is_complete {
+                return Ok(report_recovery(
+                    store.last_recovery,
+                    begun,
+                    named,
+                    waiting.output,
+                )?);
             }
         }
+
+        waiting
+            .report_during(tokio::time::sleep(POLL_INTERVAL))
+            .await;
     }
     Ok(waiting.report_timeout()?)
+}
+
+/// Prints the result of a completed recovery, and how to undo it. Fails if it was not made from the backup `named`.
+fn report_recovery(
+    recovery: Option<LastRecovery>,
+    begun: &RecoveryPlan,
+    named: Option<&String>,
+    output: &mut Output<'_>,
+) -> std::io::Result<Outcome> {
+    let recovery = recovery.as_ref();
+    let message = recovery.map_or("", |recovery| &recovery.message);
+    writeln!(output.out, "{}", shown(message))?;
+
+    // The plan's backup was taken while the old cluster still accepted writes.
+    let (undo_backup, caveat) = match recovery.and_then(|recovery| recovery.undo_backup.as_ref()) {
+        Some(id) => (Some(id), ""),
+        None => (
+            begun.undo_backup.as_ref(),
+            "; it lacks any writes made after that backup",
+        ),
+    };
+    if let Some(id) = undo_backup {
+        let id = shown(id);
+        writeln!(
+            output.err,
+            "to undo this restore, run \
+             `chronik-agent backup restore {id} --i-will-lose-data`{caveat}"
+        )?;
+    }
+
+    let used_other_copy =
+        named.is_some() && recovery.is_some_and(|recovery| recovery.backup.as_ref() != named);
+    if used_other_copy {
+        writeln!(
+            output.err,
+            "another recovery has replaced this one, and did not use your backup"
+        )?;
+        return Ok(Outcome::Failed);
+    }
+    Ok(Outcome::Done)
 }

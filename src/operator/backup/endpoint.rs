@@ -15,6 +15,7 @@ use chronik_core::{
     },
     survivors::Support,
 };
+use futures_util::TryStreamExt as _;
 use tokio::sync::oneshot;
 
 use super::state::{BackupCommand, BackupLink, RecoveryQuery, Responder};
@@ -45,6 +46,7 @@ pub(crate) async fn list(State(api): State<Api>, uri: Uri) -> Result<Response, P
         .list()
         .await
         .map_err(|error| Problem::conflict(&error))?;
+
     let mut backups: Vec<_> = stored.iter().map(BackupEntry::from).collect();
     backups.sort_by_key(|backup| backup.taken);
     Ok(ok_response(json(&BackupList { backups })))
@@ -74,6 +76,7 @@ pub(crate) async fn restore(
         r#"send {} for the plan, or {"i_will_lose_data":true}"#,
     )
     .await?;
+
     let wanted = match (backup, reinstate, import) {
         (None, false, false) => Wanted::MostAdvanced,
         (Some(id), false, false) => Wanted::Backup(id),
@@ -81,10 +84,12 @@ pub(crate) async fn restore(
         (None, false, true) if !i_will_lose_data => Wanted::Import,
         _ => {
             return Err(Problem::conflict(
-                &"give only one of `backup`, `reinstate` and `import`, and the last only for a plan",
+                &"give only one of `backup`, `reinstate` and `import`, and the last only \
+                  for a plan",
             ));
         }
     };
+
     let request = Request {
         wanted,
         replace,
@@ -95,7 +100,9 @@ pub(crate) async fn restore(
     Ok(ok_response(json(&plan(&api, request).await?)))
 }
 
+/// Has the controller plan a recovery, and begin it if the request is confirmed.
 pub(crate) async fn plan(api: &Api, request: Request) -> Result<RecoveryPlan, Problem> {
+    // An agent that takes no backups says so first.
     link(api)?;
     if let Some(obstacle) = api
         .shared
@@ -107,10 +114,10 @@ pub(crate) async fn plan(api: &Api, request: Request) -> Result<RecoveryPlan, Pr
     {
         return Err(Problem::conflict(&format_args!("a recovery {obstacle}")));
     }
+
     Box::pin(port_watch::refresh(&api.handle)).await;
-    Ok(ask(api, |reply| BackupCommand::Restore(request, reply))
-        .await?
-        .into())
+    let plan = ask(api, |reply| BackupCommand::Restore(request, reply)).await?;
+    Ok(plan.into())
 }
 
 /// Stores a snapshot, if this agent may restore it. Nothing is written to another cluster's store.
@@ -121,30 +128,30 @@ pub(crate) async fn import(
     body: Body,
 ) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &["unix_ms", "replace"])?;
-    link(&api)?;
-    let (taken, replace) = (parameter(&query, "unix_ms")?, parameter(&query, "replace")?);
+    let link = link(&api)?;
+    let taken_at = parameter(&query, "unix_ms")?;
+    let replace = parameter(&query, "replace")?;
     let data = read_upload(&headers, body)?;
-    plan(
-        &api,
-        Request {
-            wanted: Wanted::Import,
-            replace,
-            force: replace.is_some(),
-            ..Request::default()
-        },
-    )
-    .await?;
+
+    // An unconfirmed request only checks that this agent may restore the snapshot.
+    let request = Request {
+        wanted: Wanted::Import,
+        replace,
+        force: replace.is_some(),
+        ..Request::default()
+    };
+    plan(&api, request).await?;
+
+    // A time that is missing or in the future becomes the present.
     let config = api.shared.configuration.now().config.clone();
-    let origin = BackupOrigin::new(
-        imported_cluster(),
-        &config.node_name,
-        taken.unwrap_or(u64::MAX).min(unix_ms()),
-    );
-    let encoding = link(&api)?
+    let taken_at = taken_at.unwrap_or(u64::MAX).min(unix_ms());
+    let origin = BackupOrigin::new(imported_cluster(), &config.node_name, taken_at);
+
+    let encoding = link
         .import_encoding()
         .await
         .map_err(|why| Problem::conflict(&why))?;
-    let backup = link(&api)?
+    let backup = link
         .store
         .upload(origin, encoding, data)
         .await
@@ -167,24 +174,24 @@ pub(crate) async fn export(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let export = link(&api)?.state.borrow().export;
+    let link = link(&api)?;
+    let export = link.state.borrow().export;
     let export = export.ok_or_else(|| Problem::conflict(&"this host's data needs no backup"))?;
+
     let config = api.shared.configuration.now().config.clone();
     let origin = BackupOrigin {
         index: export.index,
-        branch: link(&api)?.state.borrow().branch,
+        branch: link.state.borrow().branch,
         log_end: export.log_end,
         is_final: true,
         ..BackupOrigin::new(export.cluster_id, &config.node_name, unix_ms())
     };
-    let encoding = link(&api)?
-        .encoding()
-        .map_err(|why| Problem::conflict(&why))?;
-    let uploaded = link(&api)?
-        .store
-        .upload(origin, encoding, read_upload(&headers, body)?)
-        .await;
+
+    let encoding = link.encoding().map_err(|why| Problem::conflict(&why))?;
+    let data = read_upload(&headers, body)?;
+    let uploaded = link.store.upload(origin, encoding, data).await;
     let backup = uploaded.map_err(|error| Problem::conflict(&error))?;
+
     tracing::info!(id = backup.id, bytes = backup.bytes, "took a backup");
     Ok(ok_response(json(&BackupEntry::from(&backup))))
 }
@@ -194,7 +201,8 @@ pub(crate) async fn cancel(State(api): State<Api>) -> Result<Response, Problem> 
         Ok(()) => {}
         Err(CancelRefused::HasBegun) => {
             return Err(Problem::conflict(
-                &"the server has begun the new cluster, which may have accepted writes: see \"Cancel a recovery\" in recovery.md",
+                &"the server has begun the new cluster, which may have accepted writes: \
+                  see \"Cancel a recovery\" in recovery.md",
             ));
         }
         Err(CancelRefused::NotPending) if api.handle.operator.backup.link.is_some() => {
@@ -202,13 +210,14 @@ pub(crate) async fn cancel(State(api): State<Api>) -> Result<Response, Problem> 
         }
         Err(CancelRefused::NotPending) => {
             return Err(Problem::conflict(
-                &"no recovery is pending on this host: it has ended or been cancelled, or `voters recover` keeps another host",
+                &"no recovery is pending on this host: it has ended or been cancelled, \
+                  or `voters recover` keeps another host",
             ));
         }
     }
-    Ok(ok_response(json(
-        &api.handle.status(&api.handle.snapshot()),
-    )))
+
+    let status = api.handle.status(&api.handle.snapshot());
+    Ok(ok_response(json(&status)))
 }
 
 async fn cancel_without_store(api: &Api) -> Result<Result<(), CancelRefused>, Stopped> {
@@ -231,20 +240,28 @@ pub(crate) async fn report(
     body: Body,
 ) -> Result<Response, Problem> {
     let report: LauncherReport = read_json(&headers, body, "this route is for `exec`").await?;
-    let (reply, task) = oneshot::channel();
     let launcher = Box::new(Launcher {
         is_running: report.is_running,
         server_id: report.server_id.clone().and_then(|id| id.try_into().ok()),
         staged: report.staged.clone(),
         ..Launcher::default()
     });
+
+    // The store's controller is asked first. An agent that can recover in neither way refuses the request here.
+    let backups = &api.handle.operator.backup;
+    let recovers_only_without_store =
+        survivor::is_restorable(&api.handle) && backups.link.is_none();
     let mut instruction = Instruction::default();
-    if !survivor::is_restorable(&api.handle) || api.handle.operator.backup.link.is_some() {
+    if !recovers_only_without_store {
         instruction = ask(&api, |reply| BackupCommand::Report(Box::new(report), reply)).await?;
     }
-    if let (None, Some(queries)) = (&instruction.task, &api.handle.operator.backup.launcher)
+
+    // If it has no task, a recovery without the store may have one.
+    if instruction.task.is_none()
+        && let Some(queries) = &backups.launcher
         && survivor::support(&api.handle) == Support::Ranked
     {
+        let (reply, task) = oneshot::channel();
         queries
             .send(RecoveryQuery::Launcher { launcher, reply })
             .await
@@ -263,9 +280,10 @@ async fn ordered_restoration(
     let wanted: Restoration = read_json(headers, body, "this route is for `exec`").await?;
     let is_ordered =
         link(api)?.state.borrow().instruction.task == Some(Task::Stage(wanted.clone()));
-    is_ordered
-        .then_some(wanted)
-        .ok_or_else(|| Problem::conflict(&"this host is not restoring that copy"))
+    if !is_ordered {
+        return Err(Problem::conflict(&"this host is not restoring that copy"));
+    }
+    Ok(wanted)
 }
 
 pub(crate) async fn login(
@@ -291,10 +309,9 @@ pub(crate) async fn download(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let id = ordered_restoration(&api, &headers, body)
-        .await?
-        .backup
-        .unwrap_or_default();
+    let restoration = ordered_restoration(&api, &headers, body).await?;
+    let id = restoration.backup.unwrap_or_default();
+
     let link = link(&api)?;
     let backup = link
         .find(&id)
@@ -302,20 +319,16 @@ pub(crate) async fn download(
         .map_err(|error| Problem::conflict(&error))?;
     let backup =
         backup.ok_or_else(|| Problem::conflict(&"that backup does not exist or is corrupt"))?;
+
     let data = link
         .store
         .download(&backup)
         .await
         .map_err(|error| Problem::conflict(&error))?;
-    let data = futures_util::TryStreamExt::inspect_err(
-        data,
-        |error| tracing::warn!(%error, "cannot read the backup"),
-    );
-    Ok((
-        [(CONTENT_TYPE, "application/octet-stream")],
-        Body::from_stream(data),
-    )
-        .into_response())
+    let data = data.inspect_err(|error| tracing::warn!(%error, "cannot read the backup"));
+
+    let headers = [(CONTENT_TYPE, "application/octet-stream")];
+    Ok((headers, Body::from_stream(data)).into_response())
 }
 
 fn link(api: &Api) -> Result<&BackupLink, Problem> {
@@ -330,6 +343,7 @@ fn link(api: &Api) -> Result<&BackupLink, Problem> {
     }
 }
 
+/// Sends a command to the backup task, and waits for its result.
 async fn ask<T>(
     api: &Api,
     command: impl FnOnce(Responder<T>) -> BackupCommand,

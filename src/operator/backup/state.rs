@@ -105,17 +105,18 @@ impl BackupLink {
 
     /// An import is restored at once and only by its id, so any key of this host will do.
     pub(crate) async fn import_encoding(&self) -> Result<Encoding, String> {
-        let own = self.store.keys().ids().await?.into_iter().next();
-        self.encoding()
-            .or_else(|why| own.map(Encoding::Encrypted).ok_or(why))
+        let first_key = self.store.keys().ids().await?.into_iter().next();
+        match (self.encoding(), first_key) {
+            (Ok(encoding), _) => Ok(encoding),
+            (Err(_), Some(key)) => Ok(Encoding::Encrypted(key)),
+            (Err(why), None) => Err(why),
+        }
     }
 
     /// Returns the intact backup with this id.
     pub(crate) async fn find(&self, id: &str) -> Result<Option<Backup>, StoreError> {
-        Ok(self
-            .store
-            .list()
-            .await?
+        let backups = self.store.list().await?;
+        Ok(backups
             .into_iter()
             .find(|backup| backup.id == id && !backup.is_corrupt))
     }

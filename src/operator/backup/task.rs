@@ -8,7 +8,7 @@ mod view;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use chronik_core::{
-    disaster_recovery::{Action, BackupKind, Controller, Event, Plan},
+    disaster_recovery::{Action, BackupKind, Controller, Event, Instruction, Plan, View},
     machine::Machine,
     node::Role,
 };
@@ -17,7 +17,7 @@ use futures_util::{
     future::BoxFuture,
     stream::{self, BoxStream, FuturesUnordered},
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 use self::{
     cloud::Providers,
@@ -59,6 +59,8 @@ pub(crate) struct BackupTask {
 #[derive(Debug, Default)]
 struct Clients {
     last_id: u64,
+    /// The report of `exec` that awaits its instruction.
+    launcher: Option<Responder<Instruction>>,
     backups: Vec<Responder<Backup>>,
     restores: BTreeMap<u64, Responder<Plan>>,
     cancellations: BTreeMap<u64, Responder<()>>,
@@ -72,14 +74,10 @@ impl BackupTask {
         is_copy: bool,
     ) -> (Option<Self>, mpsc::Receiver<PendingUpdate>) {
         let (updates, received) = mpsc::channel(1);
-        (
-            if is_copy {
-                None
-            } else {
-                Self::new(config, machine, updates)
-            },
-            received,
-        )
+        if is_copy {
+            return (None, received);
+        }
+        (Self::new(config, machine, updates), received)
     }
 
     /// Returns `None` without `--backup`, and for an observer. Otherwise holds `machine` back until the task has run.
@@ -88,12 +86,11 @@ impl BackupTask {
         machine: &mut Machine,
         updates: mpsc::Sender<PendingUpdate>,
     ) -> Option<Self> {
-        let url = config
-            .flags
-            .backup
-            .url
-            .as_ref()
-            .filter(|_| config.role == Role::Server)?;
+        let url = config.flags.backup.url.as_ref()?;
+        if config.role != Role::Server {
+            return None;
+        }
+
         let own = &machine.gossip().own_metadata().endpoints;
         let snapshots = config
             .server
@@ -101,13 +98,16 @@ impl BackupTask {
             .and_then(|server| server.snapshots_at(own, &config.server_tls));
         let saved = cluster_record::read(&config.state_dir);
         let controller = Box::new(Controller::new(saved, rand::random(), now()));
+
         let (sender, commands) = mpsc::channel(MAX_QUEUED_COMMANDS);
         let store = BackupStore::open(url, &config.cluster).with_keys(config.flags.backup.keys());
         let link = BackupLink::new(store, snapshots, controller.state().clone(), sender);
+
         machine
             .bootstrap()
             .set_hold(Some(controller.initial_hold()), now());
         machine.finish_input(now());
+
         Some(Self {
             link,
             controller,
@@ -120,81 +120,75 @@ impl BackupTask {
 
     /// Runs for as long as the agent does.
     pub(crate) async fn run(mut self, handle: Handle, configuration: LiveConfig) {
-        let mut observer = Observer::new(
-            configuration.now().config.clone(),
-            self.link.snapshots.is_some(),
-        );
-        let (mut providers, mut running) = (
-            Arc::new(Providers::new(&observer.config)),
-            FuturesUnordered::new(),
-        );
-        let (mut event, mut launcher) = (None, None::<oneshot::Sender<_>>);
+        let has_snapshots = self.link.snapshots.is_some();
+        let mut observer = Observer::new(configuration.now().config.clone(), has_snapshots);
+        let mut providers = Arc::new(Providers::new(&observer.config));
         let key_file = self.link.store.keys().clone();
-        let (mut keys, mut key_reads) = (key_file.ids().await, reread(key_file));
+        let mut keys = key_file.ids().await;
+        let mut key_reads = reread(key_file);
+        let mut running_jobs = FuturesUnordered::new();
+        let mut event = None;
+
         loop {
-            let (snapshot, config) = (handle.snapshot(), configuration.now().config.clone());
-            if !Arc::ptr_eq(&config, &observer.config) {
+            let snapshot = handle.snapshot();
+            let config = configuration.now().config.clone();
+            let is_reloaded = !Arc::ptr_eq(&config, &observer.config);
+            if is_reloaded {
                 providers = Arc::new(Providers::new(&config));
-                observer = Observer::new(config.clone(), self.link.snapshots.is_some());
+                observer = Observer::new(config.clone(), has_snapshots);
             }
+
             let view = observer.view(&handle, &snapshot, &keys);
-            let gone = self
-                .clients
-                .restores
-                .extract_if(.., |_, reply| reply.is_closed());
-            for event in event
-                .take()
-                .into_iter()
-                .chain(gone.map(|(id, _)| Event::Withdrawn(id)))
-            {
-                self.controller.handle(event, &view);
-            }
+            self.handle_events(event.take(), &view);
             let actions = self.controller.poll(&view);
-            self.link
-                .state
-                .send_replace(self.controller.state().clone());
-            if let Some(reply) = launcher.take() {
-                reply
-                    .send(Ok(self.controller.state().instruction.clone()))
-                    .ok();
-            }
+            self.publish_state();
+
             for action in actions {
                 let jobs = Jobs {
                     link: self.link.clone(),
                     config: config.clone(),
                     providers: providers.clone(),
                 };
-                running.extend(self.begin(action, jobs, &snapshot));
+                if let Some(job) = self.begin(action, jobs, &snapshot) {
+                    running_jobs.push(job);
+                }
             }
+
             event = tokio::select! {
-                Some(event) = running.next() => Some(event),
-                Some(command) = self.commands.recv() => Some(match command {
-                    BackupCommand::Report(report, reply) => {
-                        launcher = Some(reply);
-                        Event::Launcher(Box::new(observer.launcher(*report, &snapshot)))
-                    }
-                    BackupCommand::Leaving => Event::Leaving,
-                    BackupCommand::BackUp(reply) => {
-                        self.clients.backups.push(reply);
-                        Event::BackupRequested
-                    }
-                    BackupCommand::Restore(request, reply) => {
-                        self.clients.last_id += 1;
-                        self.clients.restores.insert(self.clients.last_id, reply);
-                        Event::RestoreRequested(self.clients.last_id, request)
-                    }
-                    BackupCommand::Cancel(reply) => {
-                        self.clients.last_id += 1;
-                        self.clients.cancellations.insert(self.clients.last_id, reply);
-                        Event::CancelRequested(self.clients.last_id)
-                    }
-                }),
+                Some(event) = running_jobs.next() => Some(event),
+                Some(command) = self.commands.recv() => {
+                    Some(self.clients.accept(command, &observer, &snapshot))
+                }
                 Some(read) = key_reads.next() => {
                     keys = read;
                     None
                 }
                 () = next_change(&handle, &snapshot) => None,
             };
+        }
+    }
+
+    /// Gives the controller `event`, and then withdraws each request for a restore whose client has gone.
+    fn handle_events(&mut self, event: Option<Event>, view: &View<'_>) {
+        if let Some(event) = event {
+            self.controller.handle(event, view);
+        }
+
+        let abandoned = self
+            .clients
+            .restores
+            .extract_if(.., |_, reply| reply.is_closed());
+        for (id, _) in abandoned {
+            self.controller.handle(Event::Withdrawn(id), view);
+        }
+    }
+
+    /// Publishes the controller's state, and answers any waiting report of `exec` from it.
+    fn publish_state(&mut self) {
+        let state = self.controller.state();
+        self.link.state.send_replace(state.clone());
+        if let Some(reply) = self.clients.launcher.take() {
+            reply.send(Ok(state.instruction.clone())).ok();
         }
     }
 
@@ -213,14 +207,11 @@ impl BackupTask {
                 .boxed(),
             Action::SaveRecord(record) => jobs.save_record(record).map(Event::Saved).boxed(),
             Action::Apply(update) => {
-                let event = self.events.next(self.controller.state(), snapshot);
-                let record = self.controller.state().record.as_ref();
-                let latest = record.and_then(|it| {
-                    self.link
-                        .listing
-                        .borrow()
-                        .latest(it.cluster_id)
-                        .map(Into::into)
+                let state = self.controller.state();
+                let event = self.events.next(state, snapshot);
+                let latest = state.record.as_ref().and_then(|record| {
+                    let listing = self.link.listing.borrow();
+                    listing.latest(record.cluster_id).map(Into::into)
                 });
                 host_update::send(self.updates.clone(), update, latest, event)
                     .map(|(cluster, branch)| Event::Applied(cluster, branch))
@@ -231,7 +222,7 @@ impl BackupTask {
             }
             Action::Survey(id, absent) => jobs
                 .survey(absent, snapshot.clone())
-                .map(move |it| Event::Surveyed(id, it))
+                .map(move |result| Event::Surveyed(id, result))
                 .boxed(),
             Action::Review { with_version } => jobs.review(with_version).boxed(),
             Action::BackUp(cluster_id, kind) => {
@@ -246,28 +237,64 @@ impl BackupTask {
             }
             Action::Verify(id, backup) => jobs
                 .verify(backup)
-                .map(move |it| Event::Verified(id, it))
+                .map(move |result| Event::Verified(id, result))
                 .boxed(),
             Action::Import => jobs.import().map(Event::Imported).boxed(),
             Action::RefuseBackup(why) => {
-                self.clients
-                    .backups
-                    .drain(..)
-                    .for_each(|reply| drop(reply.send(Err(why.clone()))));
+                for reply in self.clients.backups.drain(..) {
+                    reply.send(Err(why.clone())).ok();
+                }
                 return None;
             }
             Action::Planned(id, plan) => {
-                self.clients.restores.remove(&id)?.send(plan).ok();
+                if let Some(reply) = self.clients.restores.remove(&id) {
+                    reply.send(plan).ok();
+                }
                 return None;
             }
             Action::Cancelled(id, result) => {
-                self.clients.cancellations.remove(&id)?.send(result).ok();
+                if let Some(reply) = self.clients.cancellations.remove(&id) {
+                    reply.send(result).ok();
+                }
                 return None;
             }
         })
     }
 }
 
+impl Clients {
+    /// Keeps the reply channel of `command`, and returns the command as an event for the controller.
+    fn accept(
+        &mut self,
+        command: BackupCommand,
+        observer: &Observer,
+        snapshot: &Snapshot,
+    ) -> Event {
+        match command {
+            BackupCommand::Report(report, reply) => {
+                self.launcher = Some(reply);
+                Event::Launcher(Box::new(observer.launcher(*report, snapshot)))
+            }
+            BackupCommand::Leaving => Event::Leaving,
+            BackupCommand::BackUp(reply) => {
+                self.backups.push(reply);
+                Event::BackupRequested
+            }
+            BackupCommand::Restore(request, reply) => {
+                self.last_id += 1;
+                self.restores.insert(self.last_id, reply);
+                Event::RestoreRequested(self.last_id, request)
+            }
+            BackupCommand::Cancel(reply) => {
+                self.last_id += 1;
+                self.cancellations.insert(self.last_id, reply);
+                Event::CancelRequested(self.last_id)
+            }
+        }
+    }
+}
+
+/// Yields the ids of the keys in `file` at regular intervals.
 fn reread(file: KeyFile) -> BoxStream<'static, Result<Vec<String>, String>> {
     let read = |file: KeyFile| async {
         tokio::time::sleep(KEY_FILE_INTERVAL).await;
@@ -276,21 +303,20 @@ fn reread(file: KeyFile) -> BoxStream<'static, Result<Vec<String>, String>> {
     stream::unfold(file, read).boxed()
 }
 
+/// Waits until the members, the bootstrap state or the server's status differ from `seen`, or the next tick is due.
 async fn next_change(handle: &Handle, seen: &Snapshot) {
-    let indexes = |it: &Snapshot| {
+    let indexes = |snapshot: &Snapshot| {
+        let server_index = snapshot.server.as_ref().map(|server| server.index);
         (
-            it.membership.index,
-            it.founding.index,
-            it.server.as_ref().map(|it| it.index),
+            snapshot.membership.index,
+            snapshot.founding.index,
+            server_index,
         )
     };
+
     tokio::time::sleep(MIN_PAUSE).await;
-    tokio::time::timeout(
-        TICK,
-        handle.wait_for(|snapshot| indexes(snapshot) != indexes(seen)),
-    )
-    .await
-    .ok();
+    let changed = handle.wait_for(|snapshot| indexes(snapshot) != indexes(seen));
+    tokio::time::timeout(TICK, changed).await.ok();
 }
 
 /// Keeps a stopping agent running for as long as a stopping `exec` may need it for a last backup.
@@ -299,14 +325,12 @@ pub(crate) async fn outlast_launcher(link: Option<BackupLink>) {
         return;
     };
     tokio::time::sleep(SHUTDOWN_NOTICE).await;
+
     let mut state = link.state.subscribe();
-    tokio::time::timeout(
-        SHUTDOWN_TIMEOUT,
-        state.wait_for(|state| !state.is_shutting_down),
-    )
-    .await
-    .ok();
-    // `exec` ends an export that stalls.
+    let finished = state.wait_for(|state| !state.is_shutting_down);
+    tokio::time::timeout(SHUTDOWN_TIMEOUT, finished).await.ok();
+
+    // A running export is awaited without a limit, because `exec` ends one that stalls.
     state
         .wait_for(|state| !state.is_shutting_down || state.export.is_none())
         .await

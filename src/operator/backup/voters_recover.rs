@@ -9,7 +9,7 @@ use chronik_core::{
     survivors::{self, Position, Refusal},
 };
 
-use super::{endpoint, state::BackupLink};
+use super::endpoint;
 use crate::{
     api::voters::RecoverRequest,
     http::{
@@ -42,21 +42,20 @@ pub(crate) async fn post(
     let snapshot = api.handle.snapshot();
     let cluster_id =
         check_recoverable(&api, &snapshot, &request).map_err(|why| Problem::conflict(&why))?;
+
+    // A repeated request leaves a pending recovery as it is.
+    let group = snapshot.founding.decision.group();
+    if group.is_some_and(|group| group.recovers) {
+        return current_voters_response(&api);
+    }
+
     if is_store_usable(&api, &snapshot) {
-        endpoint::plan(
-            &api,
-            Request {
-                is_confirmed: true,
-                ..Request::default()
-            },
-        )
-        .await?;
-    } else if !snapshot
-        .founding
-        .decision
-        .group()
-        .is_some_and(|group| group.recovers)
-    {
+        let request = Request {
+            is_confirmed: true,
+            ..Request::default()
+        };
+        endpoint::plan(&api, request).await?;
+    } else {
         api.handle.recover(cluster_id).await?;
     }
     current_voters_response(&api)
@@ -65,53 +64,43 @@ pub(crate) async fn post(
 /// Returns true if the store can arbitrate the recovery, which lets a majority that is only cut off cancel it. The local
 /// copy must take part in that comparison, and the operator must not have chosen it over a later history.
 fn is_store_usable(api: &Api, snapshot: &Snapshot) -> bool {
-    let tag = snapshot
-        .myself()
-        .and_then(|me| ReservedTag::Recovery.of(&me.tags));
-    let own: HostReport = tag
-        .and_then(|it| serde_json::from_str(it).ok())
-        .unwrap_or_default();
-    let is_compared = |link: &BackupLink| {
-        let state = link.state.borrow();
-        state.can_restore
-            && state
-                .record
-                .as_ref()
-                .is_some_and(|it| own.has_current_data(it))
+    let Some(link) = &api.handle.operator.backup.link else {
+        return false;
     };
-    api.handle
-        .operator
-        .backup
-        .link
-        .as_ref()
-        .is_some_and(is_compared)
-        && own.can_prepare
-        && own.server != ServerState::Unknown
-        && own.error.is_none()
-        && api
-            .shared
-            .configuration
-            .now()
-            .config
-            .flags
-            .recovery_obstacle()
-            .is_none()
-        && matches!(
-            snapshot.myself().and_then(Position::of),
-            Some(Position::Committed(_) | Position::Unread)
-        )
-        && !snapshot
-            .founding
-            .decision
-            .group()
-            .is_some_and(|group| group.recovers)
+    let Some(me) = snapshot.myself() else {
+        return false;
+    };
+    let own: HostReport = ReservedTag::Recovery
+        .of(&me.tags)
+        .and_then(|tag| serde_json::from_str(tag).ok())
+        .unwrap_or_default();
+
+    let is_compared = {
+        let state = link.state.borrow();
+        let record = state.record.as_ref();
+        state.can_restore && record.is_some_and(|record| own.has_current_data(record))
+    };
+    let is_host_ready =
+        own.can_prepare && own.server != ServerState::Unknown && own.error.is_none();
+    let do_flags_allow = api
+        .shared
+        .configuration
+        .now()
+        .config
+        .flags
+        .recovery_obstacle()
+        .is_none();
+    let is_current_history = matches!(
+        Position::of(me),
+        Some(Position::Committed(_) | Position::Unread)
+    );
+
+    is_compared && is_host_ready && do_flags_allow && is_current_history
 }
 
 fn current_voters_response(api: &Api) -> Result<Response, Problem> {
-    Ok(ok_response(json(&build_voters_response(
-        &api.handle,
-        &api.handle.snapshot(),
-    )?)))
+    let voters = build_voters_response(&api.handle, &api.handle.snapshot())?;
+    Ok(ok_response(json(&voters)))
 }
 
 /// Checks that the request names the local server, which may be kept, and accepts the loss. Returns the cluster id.
@@ -121,19 +110,20 @@ fn check_recoverable(
     request: &RecoverRequest,
 ) -> Result<ClusterId, String> {
     let me = snapshot.myself().ok_or("this agent is not ready: retry")?;
-    if former_id::resolve_text(&snapshot.membership, &request.keep) != me.id.to_string()
-        && request.keep != me.name.as_str()
-    {
+    let kept_id = former_id::resolve_text(&snapshot.membership, &request.keep);
+    let keeps_this_host = kept_id == me.id.to_string() || request.keep == me.name.as_str();
+    if !keeps_this_host {
         return Err(format!(
             "this is the agent of {}: run the command on the agent of {}",
             me.name, request.keep
         ));
     }
+
     // This comes first, because a learner keeps naming a leader that has failed.
-    snapshot
-        .server
-        .iter()
-        .try_for_each(|seen| check_not_learner(api, snapshot, seen))?;
+    if let Some(seen) = &snapshot.server {
+        check_not_learner(api, snapshot, seen)?;
+    }
+
     let view = (
         &*snapshot.membership,
         &*snapshot.founding,
@@ -147,13 +137,15 @@ fn check_recoverable(
         Some(me.id),
     )
     .map_err(|refusal| describe_refusal(api, snapshot, refusal))?;
+
     if let Some(cluster) = &snapshot.founding.cluster
         && request.i_will_lose_data
     {
         return Ok(cluster.id);
     }
     Err(format!(
-        "writes not replicated to the server of {} will be lost: confirm with \"i_will_lose_data\":true",
+        "writes not replicated to the server of {} will be lost: confirm with \
+         \"i_will_lose_data\":true",
         me.name
     ))
 }
@@ -161,21 +153,36 @@ fn check_recoverable(
 fn describe_refusal(api: &Api, snapshot: &Snapshot, refusal: Refusal<'_>) -> String {
     let seen = snapshot.server.as_deref();
     match refusal {
-        Refusal::Unsupported => "this agent cannot recover its server as a single-node cluster: use the server's own tool".to_owned(),
-        Refusal::Preempted => "a recovery through the backup store has begun: see \"A recovery that cannot finish\" in runbook.md".to_owned(),
+        Refusal::Unsupported => String::from(
+            "this agent cannot recover its server as a single-node cluster: use the server's own \
+             tool",
+        ),
+        Refusal::Preempted => String::from(
+            "a recovery through the backup store has begun: see \"A recovery that cannot finish\" \
+             in runbook.md",
+        ),
         Refusal::Unmanaged(majority) => majority.to_string(),
-        Refusal::NoCluster => "this agent knows no cluster that has formed: see `chronik-agent bootstrap`".to_owned(),
+        Refusal::NoCluster => String::from(
+            "this agent knows no cluster that has formed: see `chronik-agent bootstrap`",
+        ),
         Refusal::HasLeader => {
             let leader = seen.and_then(|seen| seen.leader.as_ref()?.name.as_ref());
             format!(
-                "{} is the leader, so quorum is not lost: replace a failed voter with `chronik-agent voters replace`",
+                "{} is the leader, so quorum is not lost: replace a failed voter with \
+                 `chronik-agent voters replace`",
                 leader.map_or("another server", NodeName::as_str)
             )
         }
-        Refusal::NoData => "this server has no usable data of the cluster: keep another one, or see \"Old data\" in runbook.md".to_owned(),
+        Refusal::NoData => String::from(
+            "this server has no usable data of the cluster: keep another one, or see \"Old data\" \
+             in runbook.md",
+        ),
         Refusal::Unchecked(_) => {
             let problem = seen.and_then(|seen| describe_unknown_state(api, seen));
-            format!("cannot tell whether the quorum is lost: {}", problem.as_deref().unwrap_or("retry"))
+            format!(
+                "cannot tell whether the quorum is lost: {}",
+                problem.as_deref().unwrap_or("retry")
+            )
         }
         Refusal::Uncompared(host) => {
             let fix = match Position::of(host) {
@@ -183,15 +190,19 @@ fn describe_refusal(api: &Api, snapshot: &Snapshot, refusal: Refusal<'_>) -> Str
                 Some(_) => "restart its server through `exec`, which reads the data",
                 None => "upgrade its agent",
             };
-            format!("{} may have the newest data: {fix}, or stop its agent to give that copy up", host.name)
+            format!(
+                "{} may have the newest data: {fix}, or stop its agent to give that copy up",
+                host.name
+            )
         }
         Refusal::Behind(best) => format!(
-            "{0} has newer data: run the command there with --keep {0}, or stop its agent to give that copy up",
+            "{0} has newer data: run the command there with --keep {0}, or stop its agent to give \
+             that copy up",
             best.name
         ),
         Refusal::Running { other, .. } => format!(
-            "the agent of {} is alive and its server may still be running: stop that server first, or it would keep \
-             running with the old membership",
+            "the agent of {} is alive and its server may still be running: stop that server \
+             first, or it would keep running with the old membership",
             other.name
         ),
     }
@@ -204,23 +215,22 @@ fn check_not_learner(
     seen: &PolledServerStatus,
 ) -> Result<(), String> {
     let me = snapshot.about.id;
-    let joins = matches!(&snapshot.founding.decision, Decision::Join(group) if !group.me.voter);
-    let is_learner = seen
-        .members
-        .iter()
-        .find(|it| it.id == Some(me))
-        .map_or(joins, |it| !it.votes);
-    let restore = api
-        .shared
-        .driver
-        .as_deref()
-        .and_then(|driver| driver.kind().properties().learner_restore);
-    let Some(restore) = restore.filter(|_| is_learner) else {
+    let is_learner = match seen.members.iter().find(|member| member.id == Some(me)) {
+        Some(member) => !member.votes,
+        None => matches!(&snapshot.founding.decision, Decision::Join(group) if !group.me.voter),
+    };
+    if !is_learner {
+        return Ok(());
+    }
+
+    let driver = api.shared.driver.as_deref();
+    let Some(restore) = driver.and_then(|driver| driver.kind().properties().learner_restore) else {
         return Ok(());
     };
     Err(format!(
-        "this server is a learner, which cannot become the only voter: keep a voter instead. If every voter is lost \
-         permanently, stop all servers. For this one, {restore}. Start it through `exec`, run `chronik-agent bootstrap \
-         adopt --voter {me}`, and start the others with their data moved aside"
+        "this server is a learner, which cannot become the only voter: keep a voter instead. If \
+         every voter is lost permanently, stop all servers. For this one, {restore}. Start it \
+         through `exec`, run `chronik-agent bootstrap adopt --voter {me}`, and start the others \
+         with their data moved aside"
     ))
 }

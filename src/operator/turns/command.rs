@@ -91,6 +91,7 @@ pub(crate) async fn run(
         }
         Some(MaintenanceSubcommand::Off { at }) => at.client()?.delete(PATH).await,
     };
+
     let status: MaintenanceStatus =
         response.map_err(|error| error.explain_missing_route("upgrade it"))?;
     match args.format {
@@ -112,11 +113,12 @@ fn print(status: &MaintenanceStatus, output: &mut Output<'_>) -> std::io::Result
         }
         None => writeln!(output.out, "maintenance mode is off")?,
     }
+
     if !status.unconfirmed.is_empty() {
         writeln!(
             output.err,
-            "warning: not confirmed by {}; an agent that is unreachable or too old does not apply the maintenance \
-             mode change",
+            "warning: not confirmed by {}; an agent that is unreachable or too old does not \
+             apply the maintenance mode change",
             shown(&status.unconfirmed.join(", "))
         )?;
     }

@@ -53,10 +53,9 @@ pub(crate) async fn put(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    Ok(ok_response(json(&request(
-        &api,
-        read_json(&headers, body, BODY_HINT).await?,
-    )?)))
+    let turn_request = read_json(&headers, body, BODY_HINT).await?;
+    let status = request(&api, turn_request)?;
+    Ok(ok_response(json(&status)))
 }
 
 pub(crate) async fn delete(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
@@ -68,6 +67,7 @@ pub(crate) async fn delete(State(api): State<Api>, uri: Uri) -> Result<Response,
             .turn
             .update(|turn| turn.fail(owner));
     }
+
     match query.one("node")? {
         Some(name) => dismiss(&api, name)?,
         None => release(&api, query.one("owner")?.or(query.one("failed")?)),
@@ -94,16 +94,15 @@ pub(crate) fn request(
     }
     let timeout = parse_duration(timeout.as_deref().unwrap_or(DEFAULT_TURN_TIMEOUT))
         .map_err(Problem::bad_request)?;
+
+    // Without a driver, only a host that has no server gets a turn, and it gets one at once.
     if api.shared.driver.is_none() {
-        if api
-            .handle
-            .snapshot()
-            .myself()
-            .is_none_or(|me| me.role == Role::Server)
-        {
+        let snapshot = api.handle.snapshot();
+        let may_have_server = snapshot.myself().is_none_or(|me| me.role == Role::Server);
+        if may_have_server {
             return Err(Problem::conflict(
-                &"this agent cannot tell when its server may stop: start it with --server, or with --role observer \
-                  if the host has no server",
+                &"this agent cannot tell when its server may stop: start it with --server, or \
+                  with --role observer if the host has no server",
             ));
         }
         return Ok(TurnStatus {
@@ -113,64 +112,65 @@ pub(crate) fn request(
             ..status(api)
         });
     }
-    request_restart(
-        api,
-        &Ask {
-            owner,
-            purpose: Purpose::Restart,
-            timeout,
-            until,
-        },
-        i_will_lose_data,
-    )
+
+    let ask = Ask {
+        owner,
+        purpose: Purpose::Restart,
+        timeout,
+        until,
+    };
+    request_restart(api, &ask, i_will_lose_data)
 }
 
+/// Passes `ask` to this host's turn, and words its response for the client.
 fn request_restart(api: &Api, ask: &Ask, i_will_lose_data: bool) -> Result<TurnStatus, Problem> {
-    let (turns, repair) = (&api.handle.operator.turns, api.handle.operator.repair.get());
+    let turns = &api.handle.operator.turns;
+    let repair = api.handle.operator.repair.get();
     let snapshot = api.handle.snapshot();
-    let failed = repair
-        .shared
-        .failed_turn(snapshot.about.id, turns.turn().ledger());
-    let refused = finding(api, &Code::TurnRefused);
+    let me = snapshot.about.id;
+
+    let failed_turn = repair.shared.failed_turn(me, turns.turn().ledger());
+    let planner_refusal = finding(api, &Code::TurnRefused);
     let cost = restart_cost(api);
     let facts = RestartFacts {
-        is_rollout_stopped: failed.is_some(),
+        is_rollout_stopped: failed_turn.is_some(),
         risks_data: !i_will_lose_data && cost.is_some(),
-        is_server_needed: repair
-            .shared
-            .depends_on(snapshot.about.id, &snapshot.membership),
+        is_server_needed: repair.shared.depends_on(me, &snapshot.membership),
         is_server_down: repair.server_health.state == LocalServerState::Down,
         lacks_verdict: repair.verdict.current.is_none(),
-        is_refused: refused.is_some(),
+        is_refused: planner_refusal.is_some(),
     };
-    let (mut response, mut after) = (RestartResponse::Open, HostTurn::default());
+
+    let mut response = RestartResponse::Open;
+    let mut turn_after = HostTurn::default();
     turns.turn.update(|turn| {
         response = turn.request_restart(ask, facts, now());
         // A later read could show another client's grant.
-        after.clone_from(turn);
+        turn_after.clone_from(turn);
     });
-    let status = describe(
-        api,
-        &after,
-        after.request_state().unwrap_or(turn::State::Waiting),
-    );
+    let state = turn_after.request_state().unwrap_or(turn::State::Waiting);
+    let status = describe(api, &turn_after, state);
+
     let reason = match response {
         RestartResponse::Open => return Ok(status),
         RestartResponse::Suspended => NEEDED.to_owned(),
         RestartResponse::OtherOwner => match status.owner.as_deref().unwrap_or_default() {
             defrag::OWNER => "this host's database is defragmented first".to_owned(),
             other => format!(
-                "{other:?} has asked for this host's turn first; if that client is gone, run `chronik-agent maintenance release`"
+                "{other:?} has asked for this host's turn first; if that client is gone, run \
+                 `chronik-agent maintenance release`"
             ),
         },
         RestartResponse::Cancelled(refusal) => {
-            return Err(Problem::conflict(&match refusal {
+            let why = match refusal {
                 RestartRefusal::RolloutStopped => {
-                    format!("{}; {CANCELLED}", failed.map_or("", |it| &it.message))
+                    let failure = failed_turn.map_or("", |failed| &failed.message);
+                    format!("{failure}; {CANCELLED}")
                 }
                 RestartRefusal::RisksData => format!("{}; {ACCEPT_COST}", cost.unwrap_or_default()),
-                RestartRefusal::ByPlanner => refused.unwrap_or_default(),
-            }));
+                RestartRefusal::ByPlanner => planner_refusal.unwrap_or_default(),
+            };
+            return Err(Problem::conflict(&why));
         }
     };
     Ok(TurnStatus {
@@ -189,7 +189,7 @@ fn restart_cost(api: &Api) -> Option<&'static str> {
         .founding
         .cluster
         .as_ref()
-        .is_some_and(|it| it.has_voter(snapshot.about.id));
+        .is_some_and(|cluster| cluster.has_voter(snapshot.about.id));
     if !is_voter {
         return None;
     }
@@ -212,23 +212,25 @@ pub(super) fn release(api: &Api, owner: Option<&str>) {
         .update(|turn| turn.release_restart(owner, now()));
 }
 
+/// Stops waiting for the host `name`, which must hold the turn or be overdue.
 fn dismiss(api: &Api, name: &str) -> Result<(), Problem> {
-    let TurnStatus {
-        holder,
-        mut overdue,
-        ..
-    } = status(api);
-    overdue.extend(holder);
+    let status = status(api);
+    let mut open_turns = status.overdue;
+    if let Some(holder) = status.holder {
+        open_turns.push(holder);
+    }
+
     if api.shared.driver.is_none() {
         return Err(Problem::conflict(
             &"only an agent with --server can end another host's turn",
         ));
     }
-    if !overdue.iter().any(|it| it == name) {
+    if !open_turns.iter().any(|host| host == name) {
         return Err(Problem::conflict(&format!(
-            "{name:?} has no open turn; the hosts that have one are {overdue:?}"
+            "{name:?} has no open turn; the hosts that have one are {open_turns:?}"
         )));
     }
+
     api.handle
         .operator
         .turns
@@ -244,7 +246,9 @@ pub(crate) fn status(api: &Api) -> TurnStatus {
 
 fn describe(api: &Api, own: &HostTurn, state: turn::State) -> TurnStatus {
     let repair = api.handle.operator.repair.get();
+    // The ledger is replicated, and the greatest copy wins.
     let ledger = own.ledger().max(&repair.shared.turns);
+
     let reason = match state {
         turn::State::Waiting if repair.verdict.current.is_none() => {
             Some("no agent reports that the cluster has a quorum".to_owned())
@@ -253,6 +257,7 @@ fn describe(api: &Api, own: &HostTurn, state: turn::State) -> TurnStatus {
         turn::State::Overdue => finding(api, &Code::TurnOverdue),
         turn::State::Idle | turn::State::Granted | turn::State::Recovering => None,
     };
+
     TurnStatus {
         state,
         owner: own.ask().map(|ask| ask.owner.clone()),
@@ -268,15 +273,16 @@ fn describe(api: &Api, own: &HostTurn, state: turn::State) -> TurnStatus {
 
 /// Returns the planner's finding about this host, with its fix.
 fn finding(api: &Api, code: &Code) -> Option<String> {
-    let (state, name) = (
-        api.handle.operator.repair.get(),
-        api.handle.snapshot().myself()?.name.to_string(),
-    );
-    let mut findings = state.verdict.current.as_ref()?.0.findings.iter();
-    let Finding { message, fix, .. } =
-        findings.find(|it| it.node.as_ref() == Some(&name) && it.code == code.as_str())?;
-    Some(
-        fix.as_ref()
-            .map_or_else(|| message.clone(), |fix| format!("{message}; {fix}")),
-    )
+    let repair = api.handle.operator.repair.get();
+    let name = api.handle.snapshot().myself()?.name.to_string();
+    let (verdict, _) = repair.verdict.current.as_ref()?;
+
+    let Finding { message, fix, .. } = verdict
+        .findings
+        .iter()
+        .find(|finding| finding.node.as_ref() == Some(&name) && finding.code == code.as_str())?;
+    match fix {
+        Some(fix) => Some(format!("{message}; {fix}")),
+        None => Some(message.clone()),
+    }
 }

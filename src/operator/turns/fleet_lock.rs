@@ -43,16 +43,20 @@ pub(crate) async fn lock(
         until: Until::Released,
         i_will_lose_data: group == CONSENT_GROUP,
     };
+
     let deadline = now() + GRANT_TIMEOUT + api.shared.configuration.now().config.flags.drain_time();
     loop {
         let status = endpoint::request(&api, request.clone())
-            .map_err(|it| it.for_fleet_lock("turn_refused"))?;
+            .map_err(|problem| problem.for_fleet_lock("turn_refused"))?;
         if status.state == TurnState::Granted {
             return Ok(ok_response(json(&status)));
         }
-        let late = (now() >= deadline)
-            .then(|| "the leader's agent has not granted the turn yet".to_owned());
-        if let Some(reason) = status.reason.or(late) {
+
+        // The request keeps waiting only while nothing is in its way.
+        if status.reason.is_some() || now() >= deadline {
+            let reason = status
+                .reason
+                .unwrap_or_else(|| "the leader's agent has not granted the turn yet".to_owned());
             return Err(Problem::new(StatusCode::CONFLICT, reason).for_fleet_lock("turn_waiting"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -64,7 +68,8 @@ pub(crate) async fn unlock(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    endpoint::release(&api, Some(&client(&headers, body).await?.id));
+    let client = client(&headers, body).await?;
+    endpoint::release(&api, Some(&client.id));
     Ok(ok_response(json(&endpoint::status(&api))))
 }
 
@@ -79,15 +84,17 @@ async fn client(headers: &HeaderMap, body: Body) -> Result<FleetLockClient, Prob
             "the request needs the header `fleet-lock-protocol: true`",
         )));
     }
+
     let FleetLockRequest {
         client_params: FleetLockClient { id, group },
     } = parse_json(headers, body, BODY_HINT)
         .await
         .map_err(invalid)?;
+
     let is_label = !group.is_empty()
         && group
             .bytes()
-            .all(|it| it.is_ascii_alphanumeric() || b".-".contains(&it));
+            .all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte));
     if id.is_empty() || !is_label {
         let detail = format!(
             "the client needs an id, and a group of letters, digits, dots and hyphens; {BODY_HINT}"

@@ -22,20 +22,19 @@ pub(crate) fn restore(handle: &Handle, config: &Config) {
         .operator
         .turns
         .turn
-        .update(|it| *it = turn.with_drain_time(config.flags.drain_time()));
+        .update(|current| *current = turn.with_drain_time(config.flags.drain_time()));
 }
 
 /// Saves the turn whenever it changes. A failure does not hold up the turn, because a reboot may be the cure.
 pub(crate) async fn watch(handle: Handle, state_dir: PathBuf) {
-    let (mut states, mut saved) = (
-        handle.operator.turns.turn.subscribe(),
-        held_turn::load(&state_dir),
-    );
-    while let Ok(held) = states
-        .wait_for(|it| it.held() != saved)
-        .await
-        .map(|it| it.held())
-    {
+    let mut changes = handle.operator.turns.turn.subscribe();
+    let mut saved = held_turn::load(&state_dir);
+    loop {
+        let changed = changes.wait_for(|turn| turn.held() != saved);
+        let Ok(held) = changed.await.map(|turn| turn.held()) else {
+            return;
+        };
+
         match (&saved, &held) {
             (None, Some((_, ask))) => {
                 tracing::info!(owner = ask.owner, "this host has the maintenance turn")
@@ -43,11 +42,11 @@ pub(crate) async fn watch(handle: Handle, state_dir: PathBuf) {
             (_, None) => tracing::info!("this host has released its maintenance turn"),
             (Some(_), Some(_)) => {}
         }
+
         saved.clone_from(&held);
         let dir = state_dir.clone();
-        if let Ok(Err(error)) =
-            tokio::task::spawn_blocking(move || held_turn::save(&dir, held)).await
-        {
+        let written = tokio::task::spawn_blocking(move || held_turn::save(&dir, held)).await;
+        if let Ok(Err(error)) = written {
             tracing::warn!(%error, "cannot save the maintenance turn; a restart of the agent releases it");
         }
     }

@@ -7,7 +7,7 @@
 //! never extends it.
 
 use std::{
-    cmp::Reverse,
+    cmp::{Ordering, Reverse},
     fmt,
     time::{Duration, Instant},
 };
@@ -82,55 +82,75 @@ impl Maintenance {
         unix_ms: u64,
         now: Instant,
     ) {
-        let seen = membership
-            .members
-            .values()
-            .filter_map(WindowTag::of)
-            .map(|tag| tag.version);
-        let latest = seen.chain(self.window.map(|window| window.version)).max();
-        let version = latest
-            .map_or(0, |latest| latest.saturating_add(1))
-            .max(unix_ms);
+        let mut version = unix_ms;
+        for tag in membership.members.values().filter_map(WindowTag::of) {
+            version = version.max(tag.version.saturating_add(1));
+        }
+        if let Some(window) = self.window {
+            version = version.max(window.version.saturating_add(1));
+        }
+
         self.replace(version, now + duration, true);
     }
 
     /// Adopts the latest window among the other members' tags, and updates the tag of this agent, `me`.
     pub(crate) fn merge(&mut self, membership: &Membership, me: NodeId, now: Instant) {
         // The tag of a member that is down can be of any age.
-        let tags = || {
+        let peer_tags = || {
             membership
                 .active()
                 .filter(|member| member.id != me)
                 .filter_map(WindowTag::of)
         };
-        if let Some(tag) = tags().max_by_key(|tag| (tag.version, Reverse(tag.seconds))) {
-            let end = now + Duration::from_secs(tag.seconds);
-            match &mut self.window {
-                Some(window) if window.version == tag.version => window.end = window.end.min(end),
-                Some(window) if window.version > tag.version => {}
-                // Adopting an ended window would pass it back and forth, and it would never be forgotten.
-                None if !tag.is_open() => {}
-                Some(_) | None => self.replace(tag.version, end, false),
-            }
+
+        // The highest version wins, and within one version the earliest end.
+        if let Some(tag) = peer_tags().max_by_key(|tag| (tag.version, Reverse(tag.seconds))) {
+            self.adopt(tag, now);
         }
-        self.window
-            .take_if(|window| now >= window.forget_at && !tags().any(WindowTag::is_open));
+
+        let is_expired = self.window.is_some_and(|window| now >= window.forget_at);
+        if is_expired && !peer_tags().any(WindowTag::is_open) {
+            self.window = None;
+        }
+
         let is_server = membership
             .members
             .get(&me)
             .is_some_and(|member| member.role == Role::Server);
-        let current = self
-            .window
-            .filter(|window| is_server || window.is_local)
-            .map(|window| window.tag(now));
-        let is_recent = self
+        self.refresh_tag(is_server, now);
+    }
+
+    /// Takes over the window in another member's tag if it is later than this agent's, or only its end if that is earlier.
+    fn adopt(&mut self, tag: WindowTag, now: Instant) {
+        let end = now + Duration::from_secs(tag.seconds);
+        let Some(window) = &mut self.window else {
+            // Adopting an ended window would pass it back and forth, and it would never be forgotten.
+            if tag.is_open() {
+                self.replace(tag.version, end, false);
+            }
+            return;
+        };
+
+        match tag.version.cmp(&window.version) {
+            Ordering::Less => {}
+            Ordering::Equal => window.end = window.end.min(end),
+            Ordering::Greater => self.replace(tag.version, end, false),
+        }
+    }
+
+    /// Recomputes the published tag, unless it is recent and differs only in the remaining time.
+    fn refresh_tag(&mut self, is_server: bool, now: Instant) {
+        let Some(window) = self.window.filter(|window| is_server || window.is_local) else {
+            self.published = None;
+            return;
+        };
+
+        let current = window.tag(now);
+        let is_up_to_date = self
             .published
-            .zip(current)
-            .is_some_and(|((last, at), current)| {
-                last.agrees_with(current) && now < at + REFRESH_INTERVAL
-            });
-        if !is_recent {
-            self.published = current.map(|tag| (tag, now));
+            .is_some_and(|(last, at)| last.agrees_with(current) && now < at + REFRESH_INTERVAL);
+        if !is_up_to_date {
+            self.published = Some((current, now));
         }
     }
 
@@ -141,11 +161,13 @@ impl Maintenance {
 
     /// Returns the names of the live servers' agents whose tags do not match this agent's window yet.
     pub(crate) fn unconfirmed(&self, membership: &Membership, now: Instant) -> Vec<String> {
-        let open = |tag: Option<WindowTag>| tag.filter(|tag| tag.is_open()).map(|tag| tag.version);
-        let expected = open(self.window.map(|window| window.tag(now)));
+        let open_version =
+            |tag: Option<WindowTag>| tag.filter(|tag| tag.is_open()).map(|tag| tag.version);
+        let expected = open_version(self.window.map(|window| window.tag(now)));
+
         let differing = membership
             .active_servers()
-            .filter(|member| open(WindowTag::of(member)) != expected);
+            .filter(|member| open_version(WindowTag::of(member)) != expected);
         let mut names: Vec<_> = differing.map(|member| member.name.to_string()).collect();
         names.sort();
         names

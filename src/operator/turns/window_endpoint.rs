@@ -50,11 +50,8 @@ pub(crate) async fn start(
     body: Body,
 ) -> Result<Response, Problem> {
     let MaintenanceRequest { duration } = read_json(&headers, body, BODY_HINT).await?;
-    set(
-        &api,
-        window::parse_duration(&duration).map_err(Problem::bad_request)?,
-    )
-    .await
+    let duration = window::parse_duration(&duration).map_err(Problem::bad_request)?;
+    set(&api, duration).await
 }
 
 pub(crate) async fn end(State(api): State<Api>) -> Result<Response, Problem> {
@@ -63,7 +60,8 @@ pub(crate) async fn end(State(api): State<Api>) -> Result<Response, Problem> {
 
 /// Returns the state of maintenance mode as this agent knows it.
 pub(crate) fn status(api: &Api, snapshot: &Snapshot) -> MaintenanceStatus {
-    let (state, now) = (api.handle.operator.turns.window(), now());
+    let state = api.handle.operator.turns.window();
+    let now = now();
     let until = state.until(now);
     MaintenanceStatus {
         active: until.is_some(),
@@ -75,17 +73,20 @@ pub(crate) fn status(api: &Api, snapshot: &Snapshot) -> MaintenanceStatus {
 
 /// Sets the window, and waits until the other agents repeat it, so that the caller can shut this host down at once.
 async fn set(api: &Api, duration: Duration) -> Result<Response, Problem> {
-    let (snapshot, now) = (api.handle.snapshot(), now());
-    let unix_ms = Clock {
+    let snapshot = api.handle.snapshot();
+    let now = now();
+    let clock = Clock {
         instant: now,
         wall: snapshot.about.started.wall_at(now),
-    }
-    .unix_ms();
+    };
+    let unix_ms = clock.unix_ms();
     api.handle
         .operator
         .turns
         .window
-        .update(|it| it.set(duration, &snapshot.membership, unix_ms, now));
+        .update(|window| window.set(duration, &snapshot.membership, unix_ms, now));
+
+    // After a timeout, the response names the agents that have not confirmed.
     let confirmed = api
         .handle
         .wait_for(|snapshot| status(api, snapshot).unconfirmed.is_empty());

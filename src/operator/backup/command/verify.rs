@@ -64,10 +64,14 @@ pub(super) async fn run(
         () = &mut interrupt => return Ok(Outcome::Stopped),
         scratch = Scratch::with_snapshot(source) => scratch?,
     };
+
     let job = scratch.job(endpoints);
     let mut restore = tokio::task::spawn_blocking(move || snapshots.prepare(&job));
     tokio::select! {
-        restored = &mut restore => drop(restored.map_err(io::Error::from).flatten().map_err(failed)?),
+        joined = &mut restore => {
+            let restored = joined.map_err(io::Error::from).flatten();
+            restored.map_err(failed)?;
+        }
         () = interrupt => {
             // The tool does not receive Ctrl-C, and would create the directory again.
             writeln!(output.err, "waiting for the restore tool, to delete its files").ok();
@@ -75,6 +79,7 @@ pub(super) async fn run(
             return Ok(Outcome::Stopped);
         }
     }
+
     writeln!(
         output.out,
         "{} is intact, and a trial restore succeeded",
@@ -89,27 +94,29 @@ async fn open(args: &VerifyArgs) -> Result<(OpenedSource, ServerFlag, Endpoints)
     struct Node {
         endpoints: Endpoints,
     }
+
     let client = args.at.client()?;
     let (source, agent) = if let Some(source) = args.from.parse()? {
-        (
-            source,
-            AgentSettings::read(&client).await.unwrap_or_default(),
-        )
+        let agent = AgentSettings::read(&client).await.unwrap_or_default();
+        (source, agent)
     } else {
         let agent = AgentSettings::read(&client).await?;
         let url = agent
             .backup
             .as_ref()
             .ok_or_else(|| "the agent has no --backup: pass --from".to_owned())?;
-        (
-            url.parse()
-                .map_err(|why| format!("the agent's --backup {why}"))?,
-            agent,
-        )
+        let source = url
+            .parse()
+            .map_err(|why| format!("the agent's --backup {why}"))?;
+        (source, agent)
     };
+
     let keys = match &args.secrets {
-        // With --from, the local agent may belong to another cluster.
-        Some(path) => saved_keys(path, args.from.parse()?.is_none().then_some(&client)).await?,
+        Some(path) => {
+            // With --from, the local agent may belong to another cluster.
+            let is_agents_store = args.from.parse()?.is_none();
+            saved_keys(path, is_agents_store.then_some(&client)).await?
+        }
         None => args.keys.or_agents(&agent),
     };
     if args.secrets.is_some() {
@@ -118,15 +125,14 @@ async fn open(args: &VerifyArgs) -> Result<(OpenedSource, ServerFlag, Endpoints)
     let source = source
         .open(&agent.cluster, args.backup.as_deref(), &keys)
         .await?;
-    if let Some(hooks @ ServerFlag::Hooks(_)) = agent.server.and_then(|server| server.parse().ok())
-    {
-        return Ok((
-            source,
-            hooks,
-            client.get_json::<Node>("/v1/self").await?.endpoints,
-        ));
+
+    let server = agent.server.and_then(|server| server.parse().ok());
+    if let Some(hooks @ ServerFlag::Hooks(_)) = server {
+        let node: Node = client.get_json("/v1/self").await?;
+        return Ok((source, hooks, node.endpoints));
     }
-    // The restored member is never started.
+
+    // Any other snapshot is etcd's. The restored member is never started, so its address does not matter.
     let peer = (
         "peer".parse().expect("the name is valid"),
         "127.0.0.1:2380".to_owned(),
@@ -142,15 +148,18 @@ async fn saved_keys(path: &Path, agent: Option<&Client>) -> Result<KeyFile, Fail
     use crate::{
         api::Members, fingerprints::Fingerprints, operator::setup::install::secrets::Secrets,
     };
+
     let saved = Secrets::read("--secrets", path)?;
     if let Some(agent) = agent {
-        for host in agent.get_json::<Members>("/v1/members").await?.members {
-            let ids = ReservedTag::Secrets
-                .of(&host.tags)
-                .filter(|_| host.status.is_active());
-            if ids.is_some_and(|ids| saved.is_older_than(&Fingerprints::decode(ids))) {
+        let hosts: Members = agent.get_json("/v1/members").await?;
+        for host in hosts.members {
+            if host.status.is_active()
+                && let Some(ids) = ReservedTag::Secrets.of(&host.tags)
+                && saved.is_older_than(&Fingerprints::decode(ids))
+            {
                 return Err(Failure::Source(format!(
-                    "--secrets {} lacks the current secrets of {}: save the current file, which `secrets export` writes there",
+                    "--secrets {} lacks the current secrets of {}: save the current file, \
+                     which `secrets export` writes there",
                     path.display(),
                     host.name
                 )));
@@ -181,6 +190,7 @@ impl Scratch {
                 parent.display()
             )
         };
+
         let scratch = Self::create(&parent, source.bytes).map_err(unusable)?;
         let mut file = File::create(scratch.0.join("snapshot")).map_err(unusable)?;
         while let Some(chunk) = source
@@ -202,10 +212,13 @@ impl Scratch {
                 needed >> 20
             )));
         }
+
         let path = parent.join(format!("chronik-verify-{:016x}", rand::random::<u64>()));
         DirBuilder::new().mode(0o700).create(&path)?;
+        // From here on, a failure deletes the directory again.
         let scratch = Self(path);
-        fs::create_dir(scratch.0.join("data")).map(|()| scratch)
+        fs::create_dir(scratch.0.join("data"))?;
+        Ok(scratch)
     }
 
     fn job(&self, endpoints: Endpoints) -> RestoreJob {

@@ -2,15 +2,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
     sync::{Arc, OnceLock},
 };
 
-use chronik_core::{
-    disaster_recovery::{Census, RecordedMember, instance_of},
-    membership::Member,
-};
-use chronik_providers::{Discover, Seeds};
+use chronik_core::disaster_recovery::{Census, RecordedMember, instance_of};
+use chronik_providers::Discover;
 
 use crate::{
     config::{Config, DEFAULT_GOSSIP_PORT},
@@ -37,39 +33,45 @@ impl Providers {
         if let Some(connected) = self.connected.get() {
             return Ok(connected);
         }
-        let providers = self.config.retry_join.iter().map(|spec| {
-            Ok((
-                spec.provider(),
-                spec.connect(DEFAULT_GOSSIP_PORT)
-                    .map_err(|error| error.to_string())?,
-            ))
-        });
-        providers
-            .collect::<Result<_, _>>()
-            .map(|connected| self.connected.get_or_init(|| connected))
+
+        let mut connected = Vec::new();
+        for spec in &self.config.retry_join {
+            let provider = spec
+                .connect(DEFAULT_GOSSIP_PORT)
+                .map_err(|error| error.to_string())?;
+            connected.push((spec.provider(), provider));
+        }
+        Ok(self.connected.get_or_init(|| connected))
     }
 
     /// Returns each provider that has any of `instances`, with their ids.
     fn owners(&self, instances: &[String]) -> Vec<(&'static str, &dyn Discover, Vec<String>)> {
-        let owners = self.all().into_iter().flatten().map(|(name, provider)| {
-            (
-                *name,
-                &**provider,
-                Vec::from_iter(instances.iter().filter_map(|it| instance_id(it, name))),
-            )
-        });
-        owners.filter(|(.., ids)| !ids.is_empty()).collect()
+        let Ok(providers) = self.all() else {
+            return Vec::new();
+        };
+
+        let mut owners = Vec::new();
+        for (name, provider) in providers {
+            let ids: Vec<_> = instances
+                .iter()
+                .filter_map(|instance| instance_id(instance, name))
+                .collect();
+            if !ids.is_empty() {
+                owners.push((*name, &**provider, ids));
+            }
+        }
+        owners
     }
 
     pub(super) async fn volumes(&self, instances: &[String]) -> BTreeMap<String, Vec<String>> {
         let mut volumes = BTreeMap::new();
         for (name, provider, ids) in self.owners(instances) {
             match provider.volumes(&ids).await {
-                Ok(found) => volumes.extend(
-                    found
-                        .into_iter()
-                        .map(|(id, it)| (format!("{name}:{id}"), it)),
-                ),
+                Ok(found) => {
+                    for (id, attached) in found {
+                        volumes.insert(format!("{name}:{id}"), attached);
+                    }
+                }
                 Err(error) => {
                     tracing::warn!(%error, "cannot record the members' volumes, which an automatic recovery needs");
                 }
@@ -78,31 +80,53 @@ impl Providers {
         volumes
     }
 
+    /// Asks the cloud what is left of the `absent` members, and which of its hosts have no live agent.
     pub(super) async fn census(&self, absent: &[RecordedMember], snapshot: &Snapshot) -> Census {
-        let (mut remains, mut running) = (BTreeMap::new(), BTreeSet::new());
-        let instances: Vec<_> = absent
+        let running = self.find_running(absent).await;
+        let remains = self.find_remains(absent).await;
+        let silent = self.find_silent(snapshot).await;
+        Census {
+            remains,
+            running,
+            silent,
+        }
+    }
+
+    /// Returns the instances of `members` that are running.
+    async fn find_running(&self, members: &[RecordedMember]) -> BTreeSet<String> {
+        let instances: Vec<_> = members
             .iter()
             .filter_map(|member| member.instance.clone())
             .collect();
+
+        let mut running = BTreeSet::new();
         for (name, provider, ids) in self.owners(&instances) {
             // A cloud that cannot be asked leaves the members unaccounted for, which the plan says.
-            running.extend(
-                provider
-                    .running(&ids)
-                    .await
-                    .into_iter()
-                    .flatten()
-                    .map(|id| format!("{name}:{id}")),
-            );
+            let Ok(running_ids) = provider.running(&ids).await else {
+                continue;
+            };
+            for id in running_ids {
+                running.insert(format!("{name}:{id}"));
+            }
         }
-        for member in absent {
+        running
+    }
+
+    /// Describes what is left of each member's instance and volumes, with `None` for nothing. A member whose volumes
+    /// were not recorded is left out.
+    async fn find_remains(&self, members: &[RecordedMember]) -> BTreeMap<String, Option<String>> {
+        let mut remains = BTreeMap::new();
+        for member in members {
             for (name, provider, ids) in self.owners(member.instance.as_slice()) {
                 let Some((id, volumes)) = ids.first().zip(member.volumes.as_ref()) else {
                     continue;
                 };
-                let left = provider.remains(id, volumes).await;
-                let left = left
-                    .unwrap_or_else(|error| Some(format!("the cloud cannot be asked ({error})")));
+                let left = match provider.remains(id, volumes).await {
+                    Ok(left) => left,
+                    Err(error) => Some(format!("the cloud cannot be asked ({error})")),
+                };
+
+                // Several providers may have this name. One that finds nothing left is enough.
                 let is_gone = left.is_none();
                 remains.insert(format!("{name}:{id}"), left);
                 if is_gone {
@@ -110,45 +134,39 @@ impl Providers {
                 }
             }
         }
-        Census {
-            remains,
-            running,
-            silent: self.find_silent(snapshot).await,
-        }
+        remains
     }
 
+    /// Returns the addresses of the hosts that the providers list, and that have no live agent.
     async fn find_silent(&self, snapshot: &Snapshot) -> Result<Vec<String>, String> {
         let mut silent = Vec::new();
         for (name, provider) in self.all()? {
-            let Seeds {
-                addrs, instances, ..
-            } = provider
+            let hosts = provider
                 .inventory()
                 .await
                 .map_err(|error| format!("the hosts cannot be listed ({error})"))?;
-            let has_agent = |addr: &SocketAddr| {
-                let instance = instances.get(addr).map(|it| format!("{name}:{}", it.id));
-                let is_there = |it: &Member| {
-                    it.addr == *addr || instance.is_some() && instance_of(it) == instance.as_deref()
-                };
-                snapshot.membership.active().any(is_there)
-            };
-            silent.extend(
-                addrs
-                    .iter()
-                    .filter(|addr| !has_agent(addr))
-                    .map(ToString::to_string),
-            );
+
+            for addr in &hosts.addrs {
+                let instance = hosts
+                    .instances
+                    .get(addr)
+                    .map(|instance| format!("{name}:{}", instance.id));
+                let has_agent = snapshot.membership.active().any(|agent| {
+                    let is_on_instance =
+                        instance.is_some() && instance_of(agent) == instance.as_deref();
+                    agent.addr == *addr || is_on_instance
+                });
+                if !has_agent {
+                    silent.push(addr.to_string());
+                }
+            }
         }
         Ok(silent)
     }
 }
 
+/// Returns the id in `PROVIDER:ID`, if the instance belongs to `provider`.
 fn instance_id(instance: &str, provider: &str) -> Option<String> {
-    Some(
-        instance
-            .strip_prefix(provider)?
-            .strip_prefix(':')?
-            .to_owned(),
-    )
+    let id = instance.strip_prefix(provider)?.strip_prefix(':')?;
+    Some(id.to_owned())
 }

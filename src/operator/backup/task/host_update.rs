@@ -37,26 +37,20 @@ impl PendingUpdate {
             report,
             announces_backup,
         } = self.update;
-        let tag = RecoveryTag {
-            report,
-            latest: self.latest.filter(|_| announces_backup),
-        };
+
         machine.bootstrap().set_hold(hold, now);
         machine
             .bootstrap()
             .replace_clusters(&replaced, adopt, by, now);
-        machine.set_tag(
-            ReservedTag::Recovery,
-            serde_json::to_string(&tag).ok().as_deref(),
-            now,
-        );
+
+        let latest = if announces_backup { self.latest } else { None };
+        let tag = serde_json::to_string(&RecoveryTag { report, latest }).ok();
+        machine.set_tag(ReservedTag::Recovery, tag.as_deref(), now);
+
+        let started_cluster = machine.bootstrap().started_cluster();
+        let branch = machine.bootstrap().branch();
         // The task may have ended.
-        self.reply
-            .send((
-                machine.bootstrap().started_cluster(),
-                machine.bootstrap().branch(),
-            ))
-            .ok();
+        self.reply.send((started_cluster, branch)).ok();
         self.event
     }
 }
@@ -89,21 +83,32 @@ pub(super) async fn send(
 pub(super) struct RecoveryEvents(Option<u64>);
 
 impl RecoveryEvents {
+    /// Returns an event for the store's last recovery, unless that has been reported or the store is in conflict.
     pub(super) fn next(&mut self, state: &ControllerState, snapshot: &Snapshot) -> Option<Event> {
         let recovery = state.record.as_ref()?.last_recovery.as_ref()?;
-        if state.conflict.is_some() || self.0.replace(recovery.unix_ms) == Some(recovery.unix_ms) {
+        let is_reported = self.0 == Some(recovery.unix_ms);
+        if state.conflict.is_some() || is_reported {
             return None;
         }
+        self.0 = Some(recovery.unix_ms);
+
+        // A recovery from before this agent's start is dated back.
         let started = snapshot.about.started;
-        let age = Duration::from_millis(started.unix_ms().saturating_sub(recovery.unix_ms));
-        let at = started
-            .instant
-            .checked_sub(age)
-            .filter(|_| !age.is_zero())
-            .unwrap_or_else(now);
+        let age_at_start =
+            Duration::from_millis(started.unix_ms().saturating_sub(recovery.unix_ms));
+        let is_past = !age_at_start.is_zero();
+        let at = if is_past {
+            started
+                .instant
+                .checked_sub(age_at_start)
+                .unwrap_or_else(now)
+        } else {
+            now()
+        };
+
         let values = [("details", shown(&describe_recovery(recovery)).into_owned())];
         Some(Event {
-            is_past: !age.is_zero(),
+            is_past,
             ..Event::new(&notice::RECOVERED, (at, at), Vec::new(), None, &values)
         })
     }

@@ -57,10 +57,9 @@ impl Jobs {
         absent: Vec<RecordedMember>,
         snapshot: Arc<Snapshot>,
     ) -> Result<(Census, Vec<StoredBackup>), String> {
-        Ok((
-            self.providers.census(&absent, &snapshot).await,
-            self.list().await?,
-        ))
+        let census = self.providers.census(&absent, &snapshot).await;
+        let backups = self.list().await?;
+        Ok((census, backups))
     }
 
     pub(super) async fn review(self, with_version: bool) -> Event {
@@ -70,7 +69,7 @@ impl Jobs {
                 .position()
                 .await
                 .ok()
-                .and_then(|it| it.data_version),
+                .and_then(|position| position.data_version),
             Some(_) | None => None,
         };
         Event::Reviewed {
@@ -79,18 +78,21 @@ impl Jobs {
         }
     }
 
+    /// Returns true if the backup is intact, and false if it is missing or corrupt. An error proves neither.
     pub(super) async fn verify(self, id: String) -> Result<bool, String> {
         let Some(backup) = self.link.find(&id).await? else {
             return Ok(false);
         };
-        match self.link.store.verify(&backup).await {
-            Ok(()) => Ok(true),
-            Err(error) => self
-                .link
-                .find(&id)
-                .await?
-                .map_or(Ok(false), |_| Err(error.into())),
+        let Err(error) = self.link.store.verify(&backup).await else {
+            return Ok(true);
+        };
+
+        // A download that finds damage marks the backup as corrupt.
+        let still_counts_as_intact = self.link.find(&id).await?.is_some();
+        if still_counts_as_intact {
+            return Err(error.into());
         }
+        Ok(false)
     }
 
     pub(super) async fn import(self) -> Result<String, String> {
@@ -108,15 +110,18 @@ impl Jobs {
             source = opened.description,
             "creating the cluster from --restore-from"
         );
+
         let origin = BackupOrigin::new(imported_cluster(), &self.config.node_name, opened.unix_ms);
-        Ok(self
+        let encoding = self.link.import_encoding().await?;
+        let backup = self
             .link
             .store
-            .upload(origin, self.link.import_encoding().await?, opened.data)
-            .await?
-            .id)
+            .upload(origin, encoding, opened.data)
+            .await?;
+        Ok(backup.id)
     }
 
+    /// Takes a backup, and deletes the expired ones. Returns its id, and any error of that cleanup.
     pub(super) async fn back_up(
         self,
         cluster_id: ClusterId,
@@ -124,14 +129,16 @@ impl Jobs {
         clients: Vec<Responder<Backup>>,
     ) -> Result<(String, Option<String>), String> {
         let uploaded = self.upload(cluster_id, kind).await;
-        // A client may have gone.
-        clients
-            .into_iter()
-            .for_each(|reply| drop(reply.send(uploaded.clone())));
+        for reply in clients {
+            // A client may have gone.
+            reply.send(uploaded.clone()).ok();
+        }
         let backup = uploaded?;
+
         // Older backups expire only once the new one has been read back.
         self.link.store.verify(&backup).await?;
         tracing::info!(id = backup.id, bytes = backup.bytes, "took a backup");
+
         let expired = self
             .link
             .store
@@ -147,8 +154,10 @@ impl Jobs {
             .as_ref()
             .ok_or("this server has no snapshots")?;
         let encoding = self.link.encoding()?;
+
         // Read first, so that the snapshot is at least as new as its description.
-        let (unix_ms, position) = (unix_ms(), snapshots.position().await?);
+        let unix_ms = unix_ms();
+        let position = snapshots.position().await?;
         let origin = BackupOrigin {
             index: position.index,
             branch: self.link.state.borrow().branch,
@@ -157,20 +166,18 @@ impl Jobs {
             is_final: kind == BackupKind::Final,
             ..BackupOrigin::new(cluster_id, &self.config.node_name, unix_ms)
         };
+
         let mut is_source_intact = true;
         let data = backup_store::spool(snapshots.stream().await?, &self.config.state_dir);
-        let uploaded = self
-            .link
-            .store
-            .upload(
-                origin,
-                encoding,
-                data.inspect_err(|_| is_source_intact = false).boxed(),
-            )
-            .await;
+        let data = data.inspect_err(|_| is_source_intact = false).boxed();
+        let uploaded = self.link.store.upload(origin, encoding, data).await;
+
         self.link.listing.send_modify(|listing| {
+            // A snapshot that fails is not the store's fault.
             listing.is_refusing = uploaded.is_err() && is_source_intact;
-            listing.backups.extend(uploaded.clone());
+            if let Ok(backup) = &uploaded {
+                listing.backups.push(backup.clone());
+            }
         });
         Ok(uploaded?)
     }

@@ -48,26 +48,10 @@ impl Observer {
         snapshot: &'a Snapshot,
         keys: &KeyIds,
     ) -> View<'a> {
-        let state = handle.operator.repair.get().server_health.state;
-        let server = snapshot.server.as_ref().map(|seen| ServerFacts {
-            responds: seen.answers,
-            is_up: state == LocalServerState::Up,
-            is_down: state == LocalServerState::Down,
-            has_leader: seen.leader.is_some(),
-            is_leader_optional: self
-                .config
-                .server
-                .as_ref()
-                .is_some_and(|it| it.kind().properties().is_status_optional),
-            leader: seen.leader.as_ref().and_then(|leader| leader.id),
-            applied: seen.applied,
-            members: Vec::from_iter(seen.members.iter().map(|it| RecordedMember {
-                node: it.id,
-                name: it.name.clone(),
-                votes: it.votes,
-                ..RecordedMember::default()
-            })),
-        });
+        let repair = &handle.operator.repair;
+        let server = self.server_facts(snapshot, repair.get().server_health.state);
+        let parse_report = |text: &str| serde_json::from_str(text).ok();
+
         View {
             now: now(),
             unix_ms: unix_ms(),
@@ -76,34 +60,56 @@ impl Observer {
             membership: &snapshot.membership,
             bootstrap: &snapshot.founding,
             quorum: &snapshot.quorum,
-            peers: disaster_recovery::peers(&snapshot.membership, |text| {
-                serde_json::from_str(text).ok()
-            }),
-            server: server.or_else(|| self.config.server.as_ref().map(|_| ServerFacts::default())),
-            is_writable: handle
-                .operator
-                .repair
+            peers: disaster_recovery::peers(&snapshot.membership, parse_report),
+            server,
+            is_writable: repair
                 .get()
                 .verdict
                 .current
                 .as_ref()
-                .map(|(it, _)| it.is_writable),
-            odd_voters: handle
-                .operator
-                .repair
+                .map(|(verdict, _)| verdict.is_writable),
+            odd_voters: repair
                 .get()
                 .shared
                 .latest
                 .iter()
-                .flat_map(|(it, _)| it.odd_voters())
+                .flat_map(|(verdict, _)| verdict.odd_voters())
                 .collect(),
             is_in_maintenance: handle.operator.turns.window().until(now()).is_some(),
-            unmanaged: handle.operator.repair.get().absent.unmanaged.clone(),
+            unmanaged: repair.get().absent.unmanaged.clone(),
         }
     }
 
+    /// Describes the last poll of the local server. Returns `None` without `--server`.
+    fn server_facts(&self, snapshot: &Snapshot, state: LocalServerState) -> Option<ServerFacts> {
+        let flag = self.config.server.as_ref();
+        let Some(polled) = &snapshot.server else {
+            // A server that has not been polled yet has the default facts.
+            return flag.is_some().then(ServerFacts::default);
+        };
+
+        let members = polled.members.iter().map(|member| RecordedMember {
+            node: member.id,
+            name: member.name.clone(),
+            votes: member.votes,
+            ..RecordedMember::default()
+        });
+        Some(ServerFacts {
+            responds: polled.answers,
+            is_up: state == LocalServerState::Up,
+            is_down: state == LocalServerState::Down,
+            has_leader: polled.leader.is_some(),
+            is_leader_optional: flag
+                .is_some_and(|flag| flag.kind().properties().is_status_optional),
+            leader: polled.leader.as_ref().and_then(|leader| leader.id),
+            applied: polled.applied,
+            members: members.collect(),
+        })
+    }
+
     fn settings(&self, snapshot: &Snapshot, backup_keys: KeyIds) -> Settings {
-        let (config, backup) = (&self.config, &self.config.flags.backup);
+        let config = &self.config;
+        let backup = &config.flags.backup;
         let keys = snapshot
             .encryption
             .keys
@@ -111,6 +117,7 @@ impl Observer {
             .map(ToString::to_string)
             .collect();
         let imports = backup.restore_from.is_some() && config.admission == BootstrapPolicy::Found;
+
         Settings {
             cluster: config.cluster.clone(),
             deployment: Deployment {
@@ -123,7 +130,7 @@ impl Observer {
             backup_keys,
             auto_recover: backup.auto_recover,
             import_quorum: if imports {
-                config.terms().map(|it| it.quorum())
+                config.terms().map(|terms| terms.quorum())
             } else {
                 None
             },
@@ -167,10 +174,9 @@ impl Observer {
                 .collect();
             serde_json::to_string(&(&snapshot.myself()?.endpoints, mounts)).ok()?
         };
-        Some(digest(&format!(
-            "{}\n{}\n{place}",
-            self.machine.as_ref()?,
-            self.config.node_name
-        )))
+
+        let machine = self.machine.as_ref()?;
+        let name = &self.config.node_name;
+        Some(digest(&format!("{machine}\n{name}\n{place}")))
     }
 }

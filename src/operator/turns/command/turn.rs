@@ -105,12 +105,15 @@ pub(super) async fn release(
 ) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let path = with_query(PATH, args.node.clone().map(|node| ("node", node)));
+
     let before = retry(async || client.get_json(PATH).await).await?;
     if args.node.is_none() && before.state == State::Idle {
         say(output, "this host has no turn");
         return Ok(Outcome::Done);
     }
+
     retry(async || client.delete(&path).await).await?;
+
     let Some(node) = &args.node else {
         return await_end(&client, output).await;
     };
@@ -121,83 +124,49 @@ pub(super) async fn release(
     Ok(Outcome::Done)
 }
 
+/// Waits for this host's turn, runs the command during it, and ends the turn.
 pub(super) async fn run(
     args: &RunArgs,
     output: &mut Output<'_>,
     interrupt: impl Future<Output = ()>,
 ) -> Result<Completion, CliError> {
-    let (client, mut interrupt) = (args.turn.at.client()?, pin!(interrupt.fuse()));
+    let client = args.turn.at.client()?;
+    let mut interrupt = pin!(interrupt.fuse());
     // A process id alone can recur after a reboot, and in each container.
     let owner = format!(
         "maintenance run (process {}, {:04x})",
         std::process::id(),
         rand::random::<u16>()
     );
-    let own_turn = with_query(PATH, [("owner", owner.clone())]);
     let request = args.turn.request(owner, Until::Exit);
+
     let waited = tokio::select! {
         outcome = await_grant(&client, &request, args.turn.wait, output) => outcome?,
         () = &mut interrupt => Outcome::Stopped,
     };
     if waited != Outcome::Done {
-        client.delete::<TurnStatus>(&own_turn).await.ok();
+        client
+            .delete::<TurnStatus>(&release_path(&request))
+            .await
+            .ok();
         return Ok(waited.into());
     }
-    let code = tokio::select! {
+
+    let executed = tokio::select! {
         code = execute(args, interrupt.as_mut()) => code,
         never = renew(&client, &request) => match never {},
     };
-    let code = code.unwrap_or_else(|error| {
-        say(
-            output,
-            &format!(
-                "cannot run {}: {error}",
-                Path::new(&args.command[0]).display()
-            ),
-        );
-        NOT_RUN
-    });
-    let finish = async {
-        // The reboot itself can kill the command.
-        if (code == 0 || code > KILLED) && (args.reboot || is_reboot(&args.command))
-            || shutdown::is_pending().await
-        {
-            // If the agent has already stopped, its next start releases the turn all the same.
-            client
-                .put::<TurnStatus>(
-                    PATH,
-                    &TurnRequest {
-                        until: Until::Reboot,
-                        ..request
-                    },
-                )
-                .await
-                .ok();
-            say(
-                output,
-                "the turn lasts until this host has rebooted and its server is current",
-            );
-            return Ok(Outcome::Done);
+    let code = match executed {
+        Ok(code) => code,
+        Err(error) => {
+            let program = Path::new(&args.command[0]).display();
+            say(output, &format!("cannot run {program}: {error}"));
+            NOT_RUN
         }
-        if code != 0 {
-            // An agent of an earlier release rejects this, and takes the next request.
-            client
-                .delete::<TurnStatus>(&with_query(PATH, [("failed", request.owner.clone())]))
-                .await
-                .ok();
-        }
-        retry(async || client.delete(&own_turn).await).await?;
-        if code == 0 {
-            return await_end(&client, output).await;
-        }
-        say(
-            output,
-            "the command failed; if this server is down, the commands that wait on other hosts are cancelled",
-        );
-        Ok(Outcome::Failed)
     };
+
     let outcome = tokio::select! {
-        outcome = finish => outcome?,
+        outcome = end_turn(args, &client, request, code, output) => outcome?,
         () = interrupt => Outcome::Stopped,
     };
     Ok(Completion {
@@ -206,39 +175,100 @@ pub(super) async fn run(
     })
 }
 
+/// Releases the turn after the command has exited with `code`, or extends it over a reboot.
+async fn end_turn(
+    args: &RunArgs,
+    client: &Client,
+    mut request: TurnRequest,
+    code: u8,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
+    // The reboot itself can kill the command.
+    let may_have_succeeded = code == 0 || code > KILLED;
+    let asks_for_reboot = args.reboot || is_reboot(&args.command);
+    if (may_have_succeeded && asks_for_reboot) || shutdown::is_pending().await {
+        request.until = Until::Reboot;
+        // If the agent has already stopped, its next start releases the turn all the same.
+        client.put::<TurnStatus>(PATH, &request).await.ok();
+        say(
+            output,
+            "the turn lasts until this host has rebooted and its server is current",
+        );
+        return Ok(Outcome::Done);
+    }
+
+    if code != 0 {
+        let failure_path = with_query(PATH, [("failed", request.owner.clone())]);
+        // An agent of an earlier release rejects this, and takes the next request.
+        client.delete::<TurnStatus>(&failure_path).await.ok();
+    }
+    let path = release_path(&request);
+    retry(async || client.delete(&path).await).await?;
+
+    if code == 0 {
+        return await_end(client, output).await;
+    }
+    say(
+        output,
+        "the command failed; if this server is down, the commands that wait on other hosts are \
+         cancelled",
+    );
+    Ok(Outcome::Failed)
+}
+
+/// Returns the path that releases the turn of this request's owner, and no other.
+fn release_path(request: &TurnRequest) -> String {
+    with_query(PATH, [("owner", request.owner.clone())])
+}
+
+/// Repeats `request` until the turn is granted or `limit` has passed, and prints each new reason to wait.
 async fn await_grant(
     client: &Client,
     request: &TurnRequest,
     limit: Option<Duration>,
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
-    let first = client
+    let mut status: TurnStatus = client
         .put(PATH, request)
         .await
-        .map_err(|error| error.explain_missing_route("upgrade it"));
-    let (mut status, start, mut said): (TurnStatus, _, _) = (first?, now(), None);
+        .map_err(|error| error.explain_missing_route("upgrade it"))?;
+    let start = now();
+    let mut last_reason = None;
+
     while status.state != State::Granted {
-        let is_silent = said.is_none() && now() >= start + SILENCE;
-        let hint = "no turn has been granted yet; the leader's agent must be running, and of version 0.4.0 or later";
-        let reason = status.reason.or(is_silent.then(|| hint.to_owned()));
-        if let Some(reason) = reason.filter(|it| Some(it) != said.as_ref()) {
-            say(output, said.insert(reason));
+        let mut reason = status.reason;
+        let is_unexplained = last_reason.is_none() && now() >= start + SILENCE;
+        if reason.is_none() && is_unexplained {
+            reason = Some(String::from(
+                "no turn has been granted yet; the leader's agent must be running, and of version \
+                 0.4.0 or later",
+            ));
         }
+        if let Some(reason) = reason
+            && last_reason.as_ref() != Some(&reason)
+        {
+            say(output, &reason);
+            last_reason = Some(reason);
+        }
+
         if limit.is_some_and(|limit| now() >= start + limit) {
             client
-                .delete::<TurnStatus>(&with_query(PATH, [("owner", request.owner.clone())]))
+                .delete::<TurnStatus>(&release_path(request))
                 .await
                 .ok();
             say(output, "the turn was not granted within --wait");
             return Ok(Outcome::TimedOut);
         }
+
         sleep(POLL_INTERVAL).await;
         status = retry(async || client.put(PATH, request).await).await?;
     }
+
     say(output, "it is this host's turn");
     Ok(Outcome::Done)
 }
 
+/// Waits until the released turn has ended, which it does once the server is current again.
 async fn await_end(client: &Client, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let earliest_failure = now() + LATE_RELEASE_TIME;
     loop {
@@ -247,12 +277,10 @@ async fn await_end(client: &Client, output: &mut Output<'_>) -> Result<Outcome, 
             State::Recovering => sleep(POLL_INTERVAL).await,
             State::Overdue if now() < earliest_failure => sleep(POLL_INTERVAL).await,
             State::Overdue => {
+                let reason = status.reason.as_deref();
                 say(
                     output,
-                    status
-                        .reason
-                        .as_deref()
-                        .unwrap_or("the server has not come back in time"),
+                    reason.unwrap_or("the server has not come back in time"),
                 );
                 return Ok(Outcome::Failed);
             }
@@ -281,19 +309,26 @@ async fn execute(
         .args(&command[1..])
         .spawn()?;
     let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
+
     let status = tokio::select! {
         status = child.wait() => status?,
         () = interrupt => {
             // A shell dies at once, while the update that it started goes on.
             set_child_subreaper(Some(getpid())).ok();
-            pid.and_then(|pid| kill_process(pid, Signal::TERM).ok());
-            let (status, deadline) = (child.wait().await?, now() + turn.timeout);
+            if let Some(pid) = pid {
+                kill_process(pid, Signal::TERM).ok();
+            }
+            let status = child.wait().await?;
+
+            // Its orphans are now children of this process. `wait` fails once none is left.
+            let deadline = now() + turn.timeout;
             while wait(WaitOptions::NOHANG).is_ok() && now() < deadline {
                 sleep(POLL_INTERVAL).await;
             }
             status
         }
     };
+
     let code = status
         .code()
         .or(status.signal().map(|signal| i32::from(KILLED) + signal));
