@@ -16,10 +16,6 @@ const NON_SEED_TTL: Duration = Duration::from_secs(60);
 /// Limit on the number of remembered agents with an incompatible protocol version. At the limit, only seeds are still
 /// added. Ignoring the others is safe, because a single incompatible agent already blocks bootstrap.
 const MAX_NON_SEEDS: usize = 64;
-/// While more seeds than this are awaited, bootstrap is told of ended dials in batches of this size. It rescans every
-/// seed each time, so telling it of each dial would take quadratic time. This is half of the dial queue, which
-/// therefore stays busy. Bootstrap learns of an incomplete batch at its next periodic check, within a second.
-const DIAL_BATCH: usize = 128;
 
 /// The results of checking whether seeds and other peers speak a compatible protocol version.
 #[derive(Debug, Default)]
@@ -31,8 +27,6 @@ pub(super) struct ProtocolChecks {
     dialled: BTreeMap<SocketAddr, Instant>,
     /// Seeds whose protocol version must be checked before bootstrap may proceed.
     awaited: BTreeSet<SocketAddr>,
-    /// Number of awaited dials that have ended since bootstrap last received the results.
-    unreported_dials: usize,
     /// True if the results of the protocol version checks have changed in a way that bootstrap needs to know about.
     has_changed: bool,
 }
@@ -94,15 +88,7 @@ impl ProtocolChecks {
     /// Records that a dial of a seed has ended.
     pub(super) fn record_dial(&mut self, seed: SocketAddr, now: Instant) {
         self.dialled.insert(seed, now);
-        let was_awaited = self.awaited.remove(&seed);
-        if !was_awaited {
-            return;
-        }
-
-        self.unreported_dials += 1;
-        if self.awaited.len() <= DIAL_BATCH || self.unreported_dials >= DIAL_BATCH {
-            self.has_changed = true;
-        }
+        self.has_changed |= self.awaited.remove(&seed);
     }
 
     /// True if a dial of this seed has ended.
@@ -118,7 +104,6 @@ impl ProtocolChecks {
             self.dialled.get(seed).is_none_or(|at| at < since)
         };
         self.awaited = due.iter().filter(is_due).map(|(seed, _)| *seed).collect();
-        self.unreported_dials = 0;
         self.awaited.clone()
     }
 
@@ -131,47 +116,5 @@ impl ProtocolChecks {
     /// Returns true if the results of the protocol version checks have changed since the last call.
     pub(super) fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.has_changed)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Ends the dial of each of `count` awaited seeds, and returns how often bootstrap had to rescan them.
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "tests need an arbitrary start time"
-    )]
-    fn count_rescans(count: u16) -> usize {
-        let now = Instant::now();
-        let due: Vec<_> = (0..count)
-            .map(|port| (SocketAddr::from(([10, 0, 0, 1], port)), now))
-            .collect();
-        let mut checks = ProtocolChecks::default();
-        let mut unchecked = checks.await_dials(&due);
-
-        let mut rescans = 0;
-        for (seed, _) in &due {
-            checks.record_dial(*seed, now);
-            if checks.take_changed() {
-                unchecked = checks.await_dials(&due);
-                rescans += 1;
-            }
-        }
-
-        assert_eq!(unchecked, BTreeSet::new());
-        rescans
-    }
-
-    #[test]
-    fn each_dial_of_a_short_list_is_reported_at_once() {
-        assert_eq!(count_rescans(100), 100);
-    }
-
-    #[test]
-    fn dials_of_a_long_list_are_reported_in_batches() {
-        // Six full batches, and then each dial that leaves at most one batch awaited.
-        assert_eq!(count_rescans(1_000), 6 + 129);
     }
 }
