@@ -202,7 +202,7 @@ impl Wire {
             return Ok(opened);
         }
 
-        // The payload of a refusal is the responder's cluster name.
+        // With encryption, the payload of a refusal is the responder's cluster name.
         let name = str::from_utf8(&opened.payload)
             .ok()
             .and_then(|name| name.parse::<ClusterName>().ok());

@@ -70,7 +70,7 @@ impl LocalEtcdMember {
         let may_have_restarted = since_served.is_some_and(|elapsed| elapsed >= SERVING_TIME);
 
         // A member that has served clients gets a long timeout, which leaves no time to read its peer port afterwards.
-        let (from_api, after_timeout) = tokio::join!(Box::pin(self.read_from_api()), async {
+        let (from_api, fallback_if_silent) = tokio::join!(Box::pin(self.read_from_api()), async {
             let unserved = self.error(STATUS.grpc, Fault::Silent(SERVING_TIMEOUT));
             if may_have_restarted {
                 Box::pin(self.read_from_peer_port(unserved)).await
@@ -90,7 +90,7 @@ impl LocalEtcdMember {
 
         let has_timed_out = matches!(error.fault, Fault::Silent(_));
         if has_timed_out && since_served.is_some() {
-            return after_timeout;
+            return fallback_if_silent;
         }
         self.served_at.send_replace(None);
 

@@ -31,7 +31,7 @@ pub(super) async fn has_lost_plain_grpc(url: &Url, files: &TlsFiles) -> Option<b
     serves_grpc(&secure, files).await
 }
 
-/// Returns whether `url` answers in gRPC, or `None` if it does not answer at all.
+/// Returns whether `url` answers in gRPC, or `None` if that is unknown, as after a timeout or a TLS failure.
 async fn serves_grpc(url: &Url, files: &TlsFiles) -> Option<bool> {
     let client = Client::new(url.clone(), files.clone());
     let request = Box::pin(grpc::call(&client, STATUS.grpc, HeaderMap::new(), &[]));

@@ -53,7 +53,7 @@ fn parse(text: &str) -> Option<Database> {
     })
 }
 
-/// Adds up the samples of the metric `name` that have `label`.
+/// Adds up the samples whose line begins with `name` and contains `label`.
 fn sum(text: &str, name: &str, label: &str) -> f64 {
     text.lines()
         .filter(|line| line.starts_with(name) && line.contains(label))

@@ -43,7 +43,8 @@ pub(super) fn remote_probe_target(context: &GossipContext<'_>, rng: &mut StdRng)
     let target = scheduled_target(context, |_| true)?;
     let theirs = context.members.remote_datacenter(&target.id)?;
 
-    // Send one in N of the scheduled probes, where N is the size of the smaller datacenter.
+    // Send one in N of the scheduled probes, where N is the size of the smaller datacenter, up to
+    // `MAX_LOCAL_PER_REMOTE`.
     let smaller_size = capped_size(own, context).min(capped_size(theirs, context));
     let is_chosen = rng.random_range(0..smaller_size.max(1)) == 0;
     is_chosen.then_some(target)

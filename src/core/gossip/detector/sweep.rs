@@ -384,13 +384,13 @@ impl Sweep {
         // Survivors that start with different members share the work through gossip.
         members.shuffle(rng);
 
-        // The queue is taken from the end. `None` sorts below any time, so the members that this sweep has not heard
-        // from are probed first, starting with those in the datacenter of the outage. The longest silent come next.
+        // The queue is taken from the end, where `Reverse` puts the members that this sweep has not heard from. Those in
+        // the datacenter of the outage go first, or the local ones if there is none. The longest silent come next.
         members.sort_by_cached_key(|peer| {
             let last_heard = context.members.heard(&peer.id).map(|heard| heard.at);
             let heard_in_sweep = last_heard.filter(|at| *at > self.began);
-            let is_in_outage = context.members.remote_datacenter(&peer.id) == self.outage;
-            (Reverse(heard_in_sweep), is_in_outage)
+            let is_preferred = context.members.remote_datacenter(&peer.id) == self.outage;
+            (Reverse(heard_in_sweep), is_preferred)
         });
 
         self.budget = self.budget.min(members.len());
