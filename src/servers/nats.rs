@@ -68,8 +68,8 @@ const REMOVE: &str = "$JS.API.SERVER.REMOVE";
 const STEP_DOWN: &str = "$JS.API.META.LEADER.STEPDOWN";
 const MOVE: &str = "$JS.API.ACCOUNT.STREAM.MOVE";
 
-const DISABLED: &str = "JetStream is disabled, or the server was removed from its cluster; check its log. To rejoin a \
-     removed server, stop it and move its data directory aside";
+const DISABLED: &str = "JetStream is disabled, or the server was removed from its cluster; \
+     check its log. To rejoin a removed server, stop it and move its data directory aside";
 const NO_LEADER: &str =
     "JetStream has no leader; start a majority of the servers, and check the server's log";
 const NOT_LISTED: &str =
@@ -115,42 +115,47 @@ impl Nats {
         Connection::open(&self.dialer, self.user.as_ref()).await
     }
 
+    /// Lists the members of the meta group. If the local server is not a working member, lists only that server, with
+    /// the reason.
     async fn read_state(&self) -> Result<ServerPollResult, Fault> {
         let mut server = self.connect().await?;
         let subject = format!("$SYS.REQ.SERVER.{}.JSZ", server.info.server_id);
-        let own: Reply<JetStream> = server
+        let local: Reply<JetStream> = server
             .request(&subject, &json!({}), REQUEST_TIMEOUT)
             .await?;
-        let Some(own) = own.data.meta_cluster else {
+        let Some(local_view) = local.data.meta_cluster else {
             return Ok(local_only_result(&server.info, Some(DISABLED)));
         };
-        let meta = if own.leader.is_empty() {
-            None
-        } else {
-            meta_group(&mut server).await?
-        };
-        let Some(meta) = meta else {
+        if local_view.leader.is_empty() {
+            return Ok(local_only_result(&server.info, Some(NO_LEADER)));
+        }
+
+        // Only the leader's view of the members is accurate.
+        let Some(meta) = meta_group(&mut server).await? else {
             return Ok(local_only_result(&server.info, Some(NO_LEADER)));
         };
         let leader = meta.leader.clone();
         let mut members = meta.members();
-        if members
+        let is_listed = members
             .iter()
-            .all(|member| member.member != server.info.server_name)
-        {
+            .any(|member| member.member == server.info.server_name);
+        if !is_listed {
             return Ok(local_only_result(&server.info, Some(NOT_LISTED)));
         }
+
+        // The meta group has no addresses, so each server is asked for its own.
         let replies = server
             .gather(VARZ, &json!({}), &members_not_down(&members), PING_TIMEOUT)
             .await?;
         for member in &mut members {
-            match replies.get(&member.member) {
-                Some(ClientAddress { host, port }) => member.addresses.push(address(host, port)),
+            if let Some(ClientAddress { host, port }) = replies.get(&member.member) {
+                member.addresses.push(address(host, port));
+            } else if member.is_up == Some(true) {
                 // It is either slow or has failed since its last heartbeat.
-                None if member.is_up == Some(true) => member.is_up = None,
-                None => {}
+                member.is_up = None;
             }
         }
+
         Ok(ServerPollResult {
             leader: Some(leader),
             members,
@@ -168,9 +173,11 @@ impl Nats {
         command(&mut server, STEP_DOWN, &json!({})).await
     }
 
+    /// Removes `member` from the meta group. Fails, so that the caller retries, while a preparatory step is under way.
     async fn remove(&self, member: &str) -> Result<(), Fault> {
         let mut server = self.connect().await?;
         let meta = meta_group(&mut server).await?.ok_or(Fault::Leaderless)?;
+
         // Only the leader reassigns the replicas of a removed server, and NATS 2.10 skips that if it is removed itself.
         if meta.leader == member {
             command(&mut server, STEP_DOWN, &json!({})).await?;
@@ -178,6 +185,7 @@ impl Nats {
                 "the leader is stepping down first; the next leader will remove this server",
             ));
         }
+
         let members = meta.members();
         let running = members_not_down(&members);
         if running.contains(member) {
@@ -187,12 +195,9 @@ impl Nats {
                 "the server has just stopped, so its streams must be checked again",
             ));
         }
-        command(
-            &mut server,
-            REMOVE,
-            &json!({"peer": "", "peer_id": member_id(member)}),
-        )
-        .await
+
+        let request = json!({"peer": "", "peer_id": member_id(member)});
+        command(&mut server, REMOVE, &request).await
     }
 }
 
@@ -204,12 +209,16 @@ async fn meta_group(server: &mut Connection) -> Result<Option<Group>, Fault> {
     if matches!(reply, Err(Fault::Silent(_))) {
         return Ok(None);
     }
+
     let reply: Reply<JetStream> = reply?;
     let meta = reply
         .data
         .meta_cluster
         .ok_or_else(|| Fault::not_understood("the leader reports no meta group"))?;
-    Ok(Some(meta).filter(|meta| !meta.leader.is_empty()))
+    if meta.leader.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(meta))
 }
 
 /// Starts moving the JetStream streams whose only replica is on `member` to other servers. Returns an error as long as
@@ -222,35 +231,43 @@ async fn evacuate(
 ) -> Result<(), Fault> {
     let inventory = inventory(server, running).await?;
     let streams = inventory.unreplicated_on(member);
-    for (name, _) in streams.iter().filter(|(_, is_moving)| !is_moving) {
+    let Some((first_stream, _)) = streams.first() else {
+        return Ok(());
+    };
+
+    for (name, is_moving) in &streams {
+        if *is_moving {
+            continue;
+        }
+
         let subject = format!("{MOVE}.{}.{}", name.account, name.stream);
         let reply = server
             .request::<Value>(&subject, &json!({"server": member}), REQUEST_TIMEOUT)
             .await;
         match reply {
+            Ok(_) => {}
             Err(Fault::Refused(error)) => {
                 return Err(Fault::refused(&format!("cannot move {name}: {error}")));
             }
             // The reply comes from the stream's leader, which may have to be elected first.
             Err(Fault::Silent(_)) => break,
-            reply => drop(reply?),
+            Err(fault) => return Err(fault),
         }
     }
-    streams.first().map_or(Ok(()), |(name, _)| {
-        Err(Fault::refused(&format!(
-            "the only replica of {name} is being moved to another server first"
-        )))
-    })
+
+    Err(Fault::refused(&format!(
+        "the only replica of {first_stream} is being moved to another server first"
+    )))
 }
 
 /// Sends a JetStream API request that changes the meta group.
 async fn command(server: &mut Connection, subject: &str, body: &Value) -> Result<(), Fault> {
     let reply: Value = server.request(subject, body, CHANGE_TIMEOUT).await?;
-    let unconfirmed =
-        || Fault::not_understood(format!("{subject} reports neither success nor an error"));
-    (reply["success"] == true)
-        .then_some(())
-        .ok_or_else(unconfirmed)
+    if reply["success"] != true {
+        let problem = format!("{subject} reports neither success nor an error");
+        return Err(Fault::not_understood(problem));
+    }
+    Ok(())
 }
 
 /// Builds a poll result that lists only the local server.
@@ -303,11 +320,8 @@ impl Driver for Nats {
             let heading = text
                 .lines()
                 .find_map(|line| line.strip_prefix("# Cluster "))?;
-            heading
-                .split_once(", written by chronik-agent")?
-                .0
-                .parse()
-                .ok()
+            let (id, _) = heading.split_once(", written by chronik-agent")?;
+            id.parse().ok()
         })
     }
 
@@ -332,8 +346,11 @@ impl Driver for Nats {
     fn announced_identity(&self) -> BoxFuture<'_, Option<Identity>> {
         Box::pin(async {
             let (_, info) = self.dialer.dial(REQUEST_TIMEOUT).await.ok()?;
-            let is_configured = info.cluster.parse::<ClusterId>().is_ok();
-            is_configured.then_some(Identity {
+            // The generated configuration names the cluster by its id.
+            if info.cluster.parse::<ClusterId>().is_err() {
+                return None;
+            }
+            Some(Identity {
                 group: info.cluster,
                 member: info.server_name,
             })
@@ -347,15 +364,20 @@ impl Driver for Nats {
     /// Replaces NATS peer ids (hashes of server names) in the poll result with the matching names from `known`. After a
     /// restart, the leader lists a member only by its peer id until it hears from that member.
     fn recognise(&self, poll: &mut ServerPollResult, known: &mut dyn Iterator<Item = &ServerId>) {
-        let unnamed = |member: &&mut ServerMember| member.member.starts_with(PEER_ID_PREFIX);
-        let mut unnamed: Vec<_> = poll.members.iter_mut().filter(unnamed).collect();
+        let mut unnamed: Vec<_> = poll
+            .members
+            .iter_mut()
+            .filter(|member| member.member.starts_with(PEER_ID_PREFIX))
+            .collect();
         if unnamed.is_empty() {
             return;
         }
+
         for name in known.map(ServerId::to_string) {
             let id = format!("{PEER_ID_PREFIX}{}", member_id(&name));
             if let Some(member) = unnamed.iter_mut().find(|member| member.member == id) {
-                (member.member, member.name) = (name.clone(), name);
+                member.member = name.clone();
+                member.name = name;
             }
         }
     }
@@ -366,8 +388,10 @@ impl Driver for Nats {
 
     fn probe<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
         let problem = "it sent a recent heartbeat but did not answer a status request";
-        let unknown = poll.members.iter().filter(|member| member.is_up.is_none());
-        let unknown = unknown
+        let unknown = poll
+            .members
+            .iter()
+            .filter(|member| member.is_up.is_none())
             .map(|member| (member.member.clone(), problem.to_owned()))
             .collect();
         Box::pin(async move {
@@ -378,14 +402,19 @@ impl Driver for Nats {
         })
     }
 
-    /// Reads the leader's account from `poll`, in which a member is down exactly if the leader has not heard from it.
+    /// Reads the leader's view from `poll`, in which a member is down exactly if the leader has not heard from it.
     fn acknowledgements<'a>(
         &'a self,
         poll: &'a ServerPollResult,
     ) -> BoxFuture<'a, BTreeMap<String, bool>> {
-        let members = poll.members.iter().filter(|_| poll.leader.is_some());
-        let answers = members.map(|member| (member.member.clone(), member.is_up != Some(false)));
-        Box::pin(std::future::ready(answers.collect()))
+        let mut acknowledgements = BTreeMap::new();
+        if poll.leader.is_some() {
+            for member in &poll.members {
+                let is_down = member.is_up == Some(false);
+                acknowledgements.insert(member.member.clone(), !is_down);
+            }
+        }
+        Box::pin(std::future::ready(acknowledgements))
     }
 
     fn hand_over<'a>(
@@ -408,21 +437,23 @@ impl Driver for Nats {
         poll: &'a ServerPollResult,
     ) -> BoxFuture<'a, Result<Placement, ServerRequestError>> {
         Box::pin(async {
+            // The reader is taken out while in use, so a cancelled call discards its state.
             let mut reader = self.placement.send_replace(PlacementReader::default());
-            let read = self
+            let result = self
                 .with_timeout(
                     SERVER_POLL_TIMEOUT,
                     reader.read(&self.dialer, self.user.as_ref(), poll),
                 )
                 .await;
             self.placement.send_replace(reader);
-            read
+            result
         })
     }
 
     fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> ServerChangeFuture<'a> {
         self.with_timeout(CHANGE_TIMEOUT, async move {
-            self.remove(change.as_removal()?.0).await
+            let (member, _) = change.as_removal()?;
+            self.remove(member).await
         })
     }
 }

@@ -58,52 +58,78 @@ impl RabbitMq {
     }
 
     fn cookie(&self) -> Result<String, Fault> {
-        let missing = || {
-            Fault::Secret(
-                "--server-secret-file is not set; that file must contain the Erlang cookie"
-                    .to_owned(),
-            )
+        let Some(file) = self.tls.secret.as_ref() else {
+            let problem =
+                "--server-secret-file is not set; that file must contain the Erlang cookie";
+            return Err(Fault::Secret(problem.to_owned()));
         };
-        admin_credential::read(self.tls.secret.as_ref().ok_or_else(missing)?)
+        admin_credential::read(file)
     }
 
     async fn connect(&self) -> Result<Node, Fault> {
         Node::connect(&self.url, &self.tls, &self.cookie()?).await
     }
 
+    /// Connects to the node at `address`, with the TLS settings and the cookie of the local one.
     async fn connect_to_peer(&self, address: &str) -> Result<Node, Fault> {
         let Url { host, port, .. } = Url::of_port(address).map_err(Fault::NotUnderstood)?;
-        Node::connect(
-            &Url {
-                host,
-                port,
-                ..self.url
-            },
-            &self.tls,
-            &self.cookie()?,
-        )
-        .await
+        let url = Url {
+            host,
+            port,
+            ..self.url
+        };
+        Node::connect(&url, &self.tls, &self.cookie()?).await
+    }
+
+    async fn peer_status(&self, address: &str) -> Result<Status, Fault> {
+        let mut peer = self.connect_to_peer(address).await?;
+        Status::read(&mut peer).await
+    }
+
+    /// Connects to a member that is not running. Returns its name and the error, if that leaves its state unknown.
+    async fn inconclusive_probe(&self, member: &ServerMember) -> Option<(String, String)> {
+        let address = member.addresses.first()?;
+        let connection = request(
+            address.clone(),
+            PROBE_TIMEOUT,
+            self.connect_to_peer(address),
+        );
+        match connection.await {
+            Err(error) if error.fault.is_inconclusive() => {
+                Some((member.member.clone(), error.to_string()))
+            }
+            Ok(_) | Err(_) => None,
+        }
     }
 
     async fn read_state(&self) -> Result<ServerPollResult, Fault> {
         let mut node = self.connect().await?;
         let status = Status::read(&mut node).await?;
-        let me = node.name;
-        let problem = status.problem(&me);
-        let leader = status.leader().filter(|_| problem.is_none()).cloned();
-        let names = if status.members.contains(&me) {
+        let own_name = node.name;
+
+        let problem = status.problem(&own_name);
+        let leader = match problem {
+            None => status.leader().cloned(),
+            Some(_) => None,
+        };
+
+        // A node that is starting, stopping or paused lists no members, so only it is reported.
+        let names = if status.members.contains(&own_name) {
             status.members
         } else {
-            [me.clone()].into()
+            [own_name.clone()].into()
         };
-        let members = names
-            .iter()
-            .map(|name| self.member(name, status.running.contains(name) || *name == me));
+        let mut members = Vec::new();
+        for name in &names {
+            let is_up = status.running.contains(name) || *name == own_name;
+            members.push(self.member(name, is_up));
+        }
+
         Ok(ServerPollResult {
-            members: members.collect(),
+            members,
             identity: Identity {
                 group: String::new(),
-                member: me,
+                member: own_name,
             },
             version: Some(status.version).filter(|version| !version.is_empty()),
             leader,
@@ -120,6 +146,8 @@ impl RabbitMq {
             .evaluate(include_str!("rabbitmq/alarms.erl"), &())
             .await
             .ok()?;
+
+        // Of several alarms, the alphabetically first is reported.
         let (resource, node) = alarms.into_iter().min()?;
         let fix = if resource == "memory" {
             "consume the queued messages, or raise vm_memory_high_watermark"
@@ -152,52 +180,67 @@ impl RabbitMq {
     /// RabbitMQ 4 joins the largest cluster that it finds, and breaks ties by start time. In both cases the node would
     /// therefore form a second cluster.
     async fn start_blocker(&self, others: &[Endpoints], now_ms: u64) -> Option<String> {
-        let others = others
+        let inter_node = &Kind::RabbitMq.facts().endpoints[0];
+        let addresses: Vec<&str> = others
             .iter()
-            .filter_map(|endpoints| Kind::RabbitMq.facts().endpoints[0].of(endpoints));
-        let others: Vec<&str> = others.map(|(_, address)| address).collect();
-        if others.is_empty() {
+            .filter_map(|endpoints| inter_node.of(endpoints))
+            .map(|(_, address)| address)
+            .collect();
+        if addresses.is_empty() {
             return None;
         }
-        let results = join_all(others.iter().map(|address| {
-            let status =
-                async move { Status::read(&mut self.connect_to_peer(address).await?).await };
-            request((*address).to_owned(), PROBE_TIMEOUT, status)
-        }))
-        .await;
-        let running = results
+
+        let requests = addresses.iter().map(|address| {
+            request(
+                (*address).to_owned(),
+                PROBE_TIMEOUT,
+                self.peer_status(address),
+            )
+        });
+        let results = join_all(requests).await;
+
+        // The running peer with the largest cluster, and among those the one that started last.
+        let largest = results
             .iter()
             .flatten()
-            .filter(|status| !status.running.is_empty());
-        let unknown = results
-            .iter()
-            .filter_map(|result| result.as_ref().err())
-            .find(|error| error.fault.is_inconclusive());
-        match (running.map(|status| (status.members.len(), status.started_ms)).max(), unknown) {
-            (Some((1, started_ms)), _) if i128::from(started_ms) >= i128::from(now_ms) => Some(
-                "this host's clock is behind that of the RabbitMQ node that this server must join; correct the \
-                 clock, or wait"
-                    .to_owned(),
-            ),
-            (Some(_), _) => None,
-            (None, Some(error)) => Some(error.to_string()),
-            (None, None) => Some(format!(
-                "no node runs at {} yet: start RabbitMQ there, or if the host is permanently lost, bootstrap without it using \
-                 `chronik-agent bootstrap override --founders ID,…`",
-                others.join(" or ")
-            )),
+            .filter(|status| !status.running.is_empty())
+            .max_by_key(|status| (status.members.len(), status.started_ms));
+        if let Some(peer) = largest {
+            let is_clock_behind = i128::from(peer.started_ms) >= i128::from(now_ms);
+            if peer.members.len() == 1 && is_clock_behind {
+                let reason = "this host's clock is behind that of the RabbitMQ node that this \
+                              server must join; correct the clock, or wait";
+                return Some(reason.to_owned());
+            }
+            return None;
         }
+
+        // No peer is known to run. One that could not be checked explains that best.
+        let mut errors = results.iter().filter_map(|result| result.as_ref().err());
+        if let Some(error) = errors.find(|error| error.fault.is_inconclusive()) {
+            return Some(error.to_string());
+        }
+        Some(format!(
+            "no node runs at {} yet: start RabbitMQ there, or if the host is permanently lost, \
+             bootstrap without it using \
+             `chronik-agent bootstrap override --founders ID,…`",
+            addresses.join(" or ")
+        ))
     }
 
     async fn inventory(&self, poll: &ServerPollResult) -> Result<(Node, Inventory), Fault> {
-        poll.leader.as_ref().ok_or(Fault::Leaderless)?;
+        if poll.leader.is_none() {
+            return Err(Fault::Leaderless);
+        }
+
         let mut node = self.connect().await?;
         let members = poll
             .members
             .iter()
             .map(|member| member.member.clone())
             .collect();
-        let inventory = Inventory::read(&mut node, members, &self.sight(poll).await).await?;
+        let running = self.sight(poll).await;
+        let inventory = Inventory::read(&mut node, members, &running).await?;
         Ok((node, inventory))
     }
 
@@ -208,32 +251,29 @@ impl RabbitMq {
         let mut node = self.connect().await?;
         loop {
             let status = Status::read(&mut node).await?;
-            status.leader().ok_or(Fault::Leaderless)?;
-            let Status {
-                members, running, ..
-            } = status;
-            if !members.contains(leaving) {
+            if status.leader().is_none() {
+                return Err(Fault::Leaderless);
+            }
+            if !status.members.contains(leaving) {
                 return Ok(());
             }
-            if members.len() <= 2 {
-                return Err(Fault::Refused(
-                    "the cluster needs at least two nodes; add one first".to_owned(),
-                ));
+            if status.members.len() <= 2 {
+                let problem = "the cluster needs at least two nodes; add one first";
+                return Err(Fault::Refused(problem.to_owned()));
             }
-            let inventory = Inventory::read(&mut node, members, &running).await?;
-            let plan = replica_planner::remove(
-                &inventory,
-                leaving,
-                running.contains(leaving),
-                may_lose_data,
-            )
-            .map_err(Fault::Refused)?;
+
+            let is_running = status.running.contains(leaving);
+            let inventory = Inventory::read(&mut node, status.members, &status.running).await?;
+            let plan = replica_planner::remove(&inventory, leaving, is_running, may_lose_data)
+                .map_err(Fault::Refused)?;
             let result = execute(&mut node, &plan).await;
-            if node.name == leaving && matches!(result, Ok(()) | Err(Fault::Broken(_))) {
-                return Err(Fault::Refused(
-                    "the node is transferring leadership; the next leader's agent will remove it"
-                        .to_owned(),
-                ));
+
+            // The local node cannot complete its own removal, in which it is stopped.
+            let is_local = node.name == leaving;
+            if is_local && matches!(result, Ok(()) | Err(Fault::Broken(_))) {
+                let problem =
+                    "the node is transferring leadership; the next leader's agent will remove it";
+                return Err(Fault::Refused(problem.to_owned()));
             }
             result?;
         }
@@ -265,10 +305,10 @@ async fn execute(node: &mut Node, plan: &Plan<'_>) -> Result<(), Fault> {
     let errors: Vec<String> = node
         .evaluate(include_str!("rabbitmq/execute.erl"), plan)
         .await?;
-    errors
-        .into_iter()
-        .next()
-        .map_or(Ok(()), |error| Err(Fault::Refused(error)))
+    match errors.into_iter().next() {
+        Some(error) => Err(Fault::Refused(error)),
+        None => Ok(()),
+    }
 }
 
 /// Applies a time limit to a request, and names `place` in its error.
@@ -315,10 +355,8 @@ impl Driver for RabbitMq {
     }
 
     fn values(&self) -> Result<Vec<(&'static str, String)>, ServerRequestError> {
-        Ok(vec![(
-            "cookie",
-            self.cookie().map_err(|fault| self.error(fault))?,
-        )])
+        let cookie = self.cookie().map_err(|fault| self.error(fault))?;
+        Ok(vec![("cookie", cookie)])
     }
 
     fn lacks<'a>(&'a self, others: &'a [Endpoints], now_ms: u64) -> StartBlockerFuture<'a> {
@@ -359,20 +397,7 @@ impl Driver for RabbitMq {
                 .members
                 .iter()
                 .filter(|member| !up.contains(&member.member));
-            let checks = absent.map(|member| async {
-                let address = member.addresses.first()?;
-                let error = request(
-                    address.clone(),
-                    PROBE_TIMEOUT,
-                    self.connect_to_peer(address),
-                )
-                .await
-                .err()?;
-                error
-                    .fault
-                    .is_inconclusive()
-                    .then(|| (member.member.clone(), error.to_string()))
-            });
+            let checks = absent.map(|member| self.inconclusive_probe(member));
             let unknown = join_all(checks).await.into_iter().flatten().collect();
             MemberHealth { up, unknown }
         })
@@ -393,20 +418,25 @@ impl Driver for RabbitMq {
         poll: &'a ServerPollResult,
     ) -> BoxFuture<'a, Result<admission::Placement, ServerRequestError>> {
         Box::pin(request(self.place(), SERVER_POLL_TIMEOUT, async {
-            Ok(self.inventory(poll).await?.1.placement())
+            let (_, inventory) = self.inventory(poll).await?;
+            Ok(inventory.placement())
         }))
     }
 
     fn restore_replicas<'a>(&'a self, _: &'a ServerPollResult) -> ServerChangeFuture<'a> {
         Box::pin(self.await_change(async {
             // An outdated member list would make the replicas of a new node look like leftovers.
-            let (mut node, inventory) = self.inventory(&self.read_state().await?).await?;
+            let poll = self.read_state().await?;
+            let (mut node, inventory) = self.inventory(&poll).await?;
             execute(&mut node, &replica_planner::restore(&inventory)).await
         }))
     }
 
     fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> ServerChangeFuture<'a> {
-        Box::pin(self.await_change(async { self.remove(change.as_removal()?.0, false).await }))
+        Box::pin(self.await_change(async {
+            let (member, _) = change.as_removal()?;
+            self.remove(member, false).await
+        }))
     }
 
     fn change_with_data_loss<'a>(
@@ -414,6 +444,9 @@ impl Driver for RabbitMq {
         change: &'a MemberChange,
         _: Option<u64>,
     ) -> ServerChangeFuture<'a> {
-        Box::pin(self.await_change(async { self.remove(change.as_removal()?.0, true).await }))
+        Box::pin(self.await_change(async {
+            let (member, _) = change.as_removal()?;
+            self.remove(member, true).await
+        }))
     }
 }

@@ -57,7 +57,12 @@ const CAPABILITIES: admission::ReconfigCapabilities = admission::ReconfigCapabil
     can_swap: false,
     admits_beside_the_dead: true,
 };
-const NOT_MONITORING: &str = "the local Sentinel must monitor exactly one master; start the master's agent, which assigns an idle one, or remove the other masters";
+const NOT_MONITORING: &str = "the local Sentinel must monitor exactly one master; start the \
+     master's agent, which assigns an idle one, or remove the other masters";
+const NOT_LISTED: &str =
+    "the master does not list this server; if this persists, check both servers' logs";
+const NO_WRITABLE_MASTER: &str =
+    "no master accepts writes; start a majority of the servers, each with its Sentinel";
 
 /// The local server and its Sentinel.
 #[derive(Debug)]
@@ -81,6 +86,7 @@ impl Redis {
             .of(own)
             .and_then(|(_, address)| server.for_address(address).ok());
         let address = SERVER.of(own).map(|(_, address)| address.to_owned());
+
         Self {
             server,
             own: address.zip(sentinel),
@@ -100,43 +106,30 @@ impl Redis {
 
     async fn sentinel_view(&self) -> Result<SentinelView, ServerRequestError> {
         let (_, sentinel) = self.own()?;
-        sentinel
-            .sentinel_state()
-            .await?
-            .view()
-            .cloned()
-            .ok_or_else(|| sentinel.fault(Fault::refused(NOT_MONITORING)))
+        let state = sentinel.sentinel_state().await?;
+        let view = state.view().cloned();
+        view.ok_or_else(|| sentinel.fault(Fault::refused(NOT_MONITORING)))
     }
 
     async fn info_at(&self, address: &str) -> Result<Info, ServerRequestError> {
         self.server.for_address(address)?.info().await
     }
 
+    /// Polls the local server and its Sentinel. Lists only the local server if no Sentinel names a master, or if the
+    /// server is not a member.
     async fn read_state(&self) -> Result<ServerPollResult, ServerRequestError> {
-        let (me, sentinel) = self.own()?;
-        let (local, monitor) = tokio::join!(self.server.info(), sentinel.sentinel_state());
-        let (local, roster) = (local?, self.roster.borrow().clone());
+        let (own_address, sentinel) = self.own()?;
+        let (local, sentinel_state) = tokio::join!(self.server.info(), sentinel.sentinel_state());
+        let local = local?;
+        let roster = self.roster.borrow().clone();
+
         if !roster.voters.is_empty()
             && let Err(error) = empty_replica::update(&self.server, &local).await
         {
             tracing::debug!(%error, "cannot change the replica's priority");
         }
-        let answer = |leader: Option<String>, members: Vec<ServerMember>, problem: Option<&str>| {
-            ServerPollResult {
-                identity: Identity {
-                    group: String::new(),
-                    member: me.clone(),
-                },
-                version: Some(local.version.clone()),
-                leader,
-                index: None,
-                list_version: None,
-                members,
-                troubles: problem.map(str::to_owned).into_iter().collect(),
-            }
-        };
-        let alone = |problem| Ok(answer(None, vec![member(me, true)], problem));
-        let (own, trouble) = match monitor {
+
+        let (own_view, sentinel_problem) = match sentinel_state {
             Ok(SentinelState::Monitoring(view)) => (Some(*view), None),
             Ok(SentinelState::Idle | SentinelState::Shared) => {
                 (None, Some(NOT_MONITORING.to_owned()))
@@ -144,62 +137,69 @@ impl Redis {
             Err(error) if error.fault.is_inconclusive() => return Err(error),
             Err(error) => (None, Some(format!("the local Sentinel at {error}"))),
         };
-        if self.failover.is_pending()
-            && own
-                .as_ref()
-                .is_some_and(|it| it.master.address == *me && !it.master.is_failing_over)
-        {
+
+        let is_still_master = own_view
+            .as_ref()
+            .is_some_and(|view| view.has_stable_master(own_address));
+        if self.failover.is_pending() && is_still_master {
             // Sentinel has aborted the failover.
             self.failover.unpause(&self.server).await?;
         }
-        let monitor = self.latest_view(own, &roster).await;
-        self.has_view_changed.fetch_or(
-            self.view.send_replace(monitor.clone()) != monitor,
-            Ordering::Relaxed,
-        );
-        let Some(monitor) = monitor else {
-            return alone(trouble.as_deref());
-        };
-        let address = &monitor.master.address;
-        let master = self.agreed_master(me, &local, address).await?;
-        let up: BTreeSet<&String> = master
-            .iter()
-            .flat_map(|info| info.streaming().chain([address]))
-            .collect();
-        let all = roster.members(&monitor, master.as_ref());
-        if !all.contains(me) {
-            return alone(Some(
-                "the master does not list this server; if this persists, check both servers' logs",
+
+        let view = self.latest_view(own_view, &roster).await;
+        self.record_view(&view);
+        let Some(view) = view else {
+            return Ok(local_only_result(
+                own_address,
+                &local,
+                sentinel_problem.as_deref(),
             ));
+        };
+
+        let master = self
+            .agreed_master(own_address, &local, &view.master.address)
+            .await?;
+        let addresses = roster.members(&view, master.as_ref());
+        if !addresses.contains(own_address) {
+            return Ok(local_only_result(own_address, &local, Some(NOT_LISTED)));
         }
-        let members = all.iter().map(|it| {
-            let is_up = it == me || up.contains(it);
-            ServerMember {
-                has_run: (!is_up && roster.has_lost_data(it)).then_some(true),
-                ..member(it, is_up)
-            }
-        });
-        let is_writable = master.as_ref().is_some_and(|info| {
-            info.role
-                == Role::Master {
-                    accepts_writes: true,
-                }
-        });
-        let problem =
-            "no master accepts writes; start a majority of the servers, each with its Sentinel";
+
         // A new cluster or member is not ready before Sentinel has discovered it.
         let is_discovered = if roster.voters.is_empty() {
-            all.iter().all(|it| monitor.knows(it))
+            addresses.iter().all(|address| view.knows(address))
         } else {
-            monitor.knows(me)
+            view.knows(own_address)
         };
-        let leader = (is_writable && is_discovered && !monitor.master.is_failing_over)
-            .then(|| address.clone());
-        Ok(answer(
+        let is_writable = master.as_ref().is_some_and(Info::accepts_writes);
+        let leader = if is_writable && is_discovered && !view.master.is_failing_over {
+            Some(view.master.address.clone())
+        } else {
+            None
+        };
+
+        let mut problem = sentinel_problem.as_deref();
+        if problem.is_none() && !is_writable {
+            problem = Some(NO_WRITABLE_MASTER);
+        }
+
+        let mut known_up = BTreeSet::from([own_address]);
+        if let Some(master) = &master {
+            known_up.insert(&view.master.address);
+            known_up.extend(master.streaming());
+        }
+        Ok(ServerPollResult {
             leader,
-            members.collect(),
-            trouble.as_deref().or((!is_writable).then_some(problem)),
-        ))
+            members: describe_members(&addresses, &known_up, &roster),
+            ..local_only_result(own_address, &local, problem)
+        })
+    }
+
+    /// Stores the view that this poll is based on, and marks the placement as stale if it differs from the last one.
+    fn record_view(&self, view: &Option<SentinelView>) {
+        let previous = self.view.send_replace(view.clone());
+        if previous != *view {
+            self.has_view_changed.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Returns `own`, the local Sentinel's view. If that Sentinel is down or isolated, returns the latest of any voter's.
@@ -208,25 +208,30 @@ impl Redis {
         own: Option<SentinelView>,
         roster: &Roster,
     ) -> Option<SentinelView> {
-        if own
-            .as_ref()
-            .is_some_and(|it| !it.master.is_down || it.peers.iter().any(|peer| !peer.is_silent))
-        {
+        if own.as_ref().is_some_and(|view| !view.is_isolated()) {
             return own;
         }
-        let views = roster.voters.iter().map(|voter| async {
-            let sentinel = self
-                .server
-                .for_address(&roster.hosts.get(voter.as_str())?.sentinel)
-                .ok()?;
-            sentinel.sentinel_state().await.ok()?.view().cloned()
-        });
-        join_all(views)
-            .await
+
+        let requests = roster
+            .voters
+            .iter()
+            .map(|voter| self.view_of_voter(voter, roster));
+        let mut views = join_all(requests).await;
+
+        // Of several views with the highest epoch, the last is chosen, so the local one wins a tie.
+        views.push(own);
+        views
             .into_iter()
             .flatten()
-            .chain(own)
-            .max_by_key(|it| it.settings.epoch)
+            .max_by_key(|view| view.settings.epoch)
+    }
+
+    /// Asks the Sentinel beside `voter` for its view; `None` on any failure.
+    async fn view_of_voter(&self, voter: &str, roster: &Roster) -> Option<SentinelView> {
+        let host = roster.hosts.get(voter)?;
+        let sentinel = self.server.for_address(&host.sentinel).ok()?;
+        let state = sentinel.sentinel_state().await.ok()?;
+        state.view().cloned()
     }
 
     fn polled_view(&self) -> Result<SentinelView, ServerRequestError> {
@@ -246,18 +251,21 @@ impl Redis {
         poll: &ServerPollResult,
     ) -> Result<admission::Placement, ServerRequestError> {
         self.has_view_changed.store(false, Ordering::Relaxed);
+
         let master = self
             .server
             .for_address(&self.polled_view()?.master.address)?;
         let (survey, setting) =
             tokio::join!(self.survey(poll), master.setting("min-replicas-to-write"));
+        let survey = survey?;
+
         // Where `CONFIG` is disabled, `INFO` still shows whether the setting is in use.
-        let (survey, setting) = (survey?, setting.ok().and_then(|it| it.parse().ok()));
-        Ok(survey.placement(if survey.master.needs_replicas {
-            setting.unwrap_or(1)
+        let min_replicas = if survey.master.needs_replicas {
+            setting.ok().and_then(|text| text.parse().ok()).unwrap_or(1)
         } else {
             0
-        }))
+        };
+        Ok(survey.placement(min_replicas))
     }
 
     /// Returns the `INFO` of the master at `elected`, the address that Sentinel reports, if that master is up and the
@@ -268,36 +276,41 @@ impl Redis {
     /// failover.
     async fn agreed_master(
         &self,
-        me: &str,
+        own_address: &str,
         local: &Info,
         elected: &str,
     ) -> Result<Option<Info>, ServerRequestError> {
-        if elected == me {
+        if elected == own_address {
             return Ok(local.is_master().then(|| local.clone()));
         }
         if self.failover.is_pending() {
-            return self
-                .failover
-                .finish(&self.server, split(elected))
-                .await
-                .map(|()| None);
+            self.failover.finish(&self.server, split(elected)).await?;
+            return Ok(None);
         }
-        let Role::Replica { master, is_linked } = &local.role else {
+
+        let Role::Replica {
+            master: followed,
+            is_linked,
+        } = &local.role
+        else {
             return Ok(None);
         };
-        if master == elected {
+        if followed == elected {
             return match self.info_at(elected).await {
+                Ok(info) => Ok(Some(info)),
                 Err(error) if error.fault.is_inconclusive() => Err(error),
-                result => Ok(result.ok()),
+                // The master is down.
+                Err(_) => Ok(None),
             };
         }
+
         if !is_linked {
             // Sentinel never reconfigures a replica that it had not discovered when the master died. Check both
             // servers, because during a failover it may be the local Sentinel that is out of date.
-            let (old, new) = tokio::join!(self.info_at(master), self.info_at(elected));
-            if old.is_err_and(|error| !error.fault.is_inconclusive())
-                && new.is_ok_and(|info| info.is_master())
-            {
+            let (old, new) = tokio::join!(self.info_at(followed), self.info_at(elected));
+            let is_old_down = old.is_err_and(|error| !error.fault.is_inconclusive());
+            let is_new_master = new.is_ok_and(|info| info.is_master());
+            if is_old_down && is_new_master {
                 self.server.follow(elected).await?;
             }
         }
@@ -314,6 +327,7 @@ impl Redis {
         let (_, sentinel) = self.own()?;
         let name = self.sentinel_view().await?.master.name;
         let local = self.server.info().await?;
+
         if empty_replica::is_held(&local) {
             empty_replica::release(&self.server).await?;
         }
@@ -321,15 +335,18 @@ impl Redis {
             // The reconciler calls again after the promotion.
             return planned_failover::request_failover(sentinel, &name).await;
         }
+
         self.server
             .run_command(&["CONFIG", "SET", "min-replicas-to-write", "0"])
             .await?;
         self.server.run_command(&["CONFIG", "REWRITE"]).await?;
+
         // The master lists the replica of a dead host until `repl-timeout`, and Sentinel would rediscover it from that
         // list.
         self.server
             .run_command(&["CLIENT", "KILL", "TYPE", "replica"])
             .await?;
+
         sentinel
             .run_command(&["SENTINEL", "SET", &name, "quorum", "1"])
             .await?;
@@ -339,29 +356,57 @@ impl Redis {
             .map(drop)
     }
 
+    /// Removes a replica. If the member is the local master, transfers its role instead and then fails, so that the
+    /// new master's agent removes it.
     async fn remove(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
         let refused = |problem: &str| Err(self.server.fault(Fault::refused(problem)));
         let (member, _) = change
             .as_removal()
             .map_err(|fault| self.server.fault(fault))?;
-        let (me, sentinel) = self.own()?;
+        let (own_address, sentinel) = self.own()?;
         let roster = self.roster.borrow().clone();
-        let monitor = match self.sentinel_view().await {
-            Err(_) if member != me => self.polled_view()?,
-            own => own?,
+        let is_local = member == own_address;
+
+        // Only a failover needs the local Sentinel. For any other member, the last poll's view will do.
+        let view = match self.sentinel_view().await {
+            Ok(view) => view,
+            Err(error) if is_local => return Err(error),
+            Err(_) => self.polled_view()?,
         };
-        if monitor.master.address != *me || monitor.master.is_failing_over {
+        if !view.has_stable_master(own_address) {
             return refused("a failover is in progress");
         }
-        if member == me {
-            self.failover.run(&self.server, sentinel, &monitor).await?;
+
+        if is_local {
+            self.failover.run(&self.server, sentinel, &view).await?;
             return refused(
                 "the master role was transferred; the new master's agent will remove this member",
             );
         }
-        removal::remove(&self.server, &roster, &monitor, member).await?;
+
+        removal::remove(&self.server, &roster, &view, member).await?;
         self.roster.send_modify(|roster| roster.remove(member));
         Ok(())
+    }
+
+    /// Transfers the master role from the local server to a replica.
+    async fn fail_over(&self) -> Result<(), ServerRequestError> {
+        let (own_address, sentinel) = self.own()?;
+        let view = self.sentinel_view().await?;
+        if !view.has_stable_master(own_address) {
+            let fault = Fault::refused("a failover is in progress");
+            return Err(self.server.fault(fault));
+        }
+        self.failover.run(&self.server, sentinel, &view).await
+    }
+
+    /// Returns true if `member` is up. It is asked directly if the poll has left that open.
+    async fn is_up(&self, member: &ServerMember) -> Result<bool, ServerRequestError> {
+        if let Some(is_up) = member.is_up {
+            return Ok(is_up);
+        }
+        self.info_at(&member.member).await?;
+        Ok(true)
     }
 
     fn with_timeout<'a, T: 'a>(
@@ -375,6 +420,40 @@ impl Redis {
                 .map_err(|_| self.server.fault(Fault::Silent(limit)))?
         })
     }
+}
+
+/// Builds a poll result that names no leader and lists only the local server, whose state is `local`.
+fn local_only_result(address: &str, local: &Info, problem: Option<&str>) -> ServerPollResult {
+    ServerPollResult {
+        identity: Identity {
+            group: String::new(),
+            member: address.to_owned(),
+        },
+        version: Some(local.version.clone()),
+        leader: None,
+        index: None,
+        list_version: None,
+        members: vec![member(address, true)],
+        troubles: problem.map(str::to_owned).into_iter().collect(),
+    }
+}
+
+/// Builds the member list. A voter that has lost its data is marked as having run before.
+fn describe_members(
+    addresses: &BTreeSet<String>,
+    known_up: &BTreeSet<&String>,
+    roster: &Roster,
+) -> Vec<ServerMember> {
+    let mut members = Vec::new();
+    for address in addresses {
+        let is_known_up = known_up.contains(address);
+        let mut entry = member(address, is_known_up);
+        if !is_known_up && roster.has_lost_data(address) {
+            entry.has_run = Some(true);
+        }
+        members.push(entry);
+    }
+    members
 }
 
 /// Builds the member list entry for the Redis server at `address`. Unless `is_known_up` is true, its liveness is left
@@ -422,16 +501,20 @@ impl Driver for Redis {
         let Some(Login { user, password }) = login else {
             return Ok(Vec::new());
         };
-        Ok(user
-            .map(|user| ("acl_user", user))
-            .into_iter()
-            .chain([("password", password)])
-            .collect())
+
+        let mut values = Vec::new();
+        if let Some(user) = user {
+            values.push(("acl_user", user));
+        }
+        values.push(("password", password));
+        Ok(values)
     }
 
     fn running_settings<'a>(&'a self, _: &'a ServerPollResult) -> SettingsFuture<'a> {
         Box::pin(async {
-            adoption::settings(&self.server, &self.own()?.1, self.sentinel_view().await?).await
+            let (_, sentinel) = self.own()?;
+            let view = self.sentinel_view().await?;
+            adoption::settings(&self.server, sentinel, view).await
         })
     }
 
@@ -443,9 +526,11 @@ impl Driver for Redis {
         Box::pin(async {
             if let Some(problem) = poll.troubles.first() {
                 return Err(format!(
-                    "{problem}; if Redis or Sentinel uses another address than the agent announces, set --endpoint"
+                    "{problem}; if Redis or Sentinel uses another address than the agent \
+                     announces, set --endpoint"
                 ));
             }
+
             self.running_settings(poll)
                 .await
                 .map(drop)
@@ -479,29 +564,26 @@ impl Driver for Redis {
         self.with_timeout(CHANGE_TIMEOUT, Box::pin(self.recover()))
     }
 
-    fn sight<'a>(&'a self, answer: &'a ServerPollResult) -> UpMembersFuture<'a> {
-        Box::pin(async { self.probe(answer).await.up })
+    fn sight<'a>(&'a self, poll: &'a ServerPollResult) -> UpMembersFuture<'a> {
+        Box::pin(async { self.probe(poll).await.up })
     }
 
-    fn probe<'a>(&'a self, answer: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
-        let checks = join_all(answer.members.iter().map(|member| async move {
-            match member.is_up {
-                Some(is_up) => Ok(is_up),
-                None => self.info_at(&member.member).await.map(|_| true),
-            }
-        }));
+    fn probe<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
+        let checks = join_all(poll.members.iter().map(|member| self.is_up(member)));
         Box::pin(async move {
+            let results = checks.await;
+
             let mut health = MemberHealth::default();
-            for (result, member) in checks.await.into_iter().zip(&answer.members) {
+            for (member, result) in poll.members.iter().zip(results) {
+                let address = &member.member;
                 match result {
                     Ok(true) => {
-                        health.up.insert(member.member.clone());
+                        health.up.insert(address.clone());
                     }
                     Err(error) if error.fault.is_inconclusive() => {
-                        health
-                            .unknown
-                            .insert(member.member.clone(), error.to_string());
+                        health.unknown.insert(address.clone(), error.to_string());
                     }
+                    // A member that is in neither set is down.
                     Ok(false) | Err(_) => {}
                 }
             }
@@ -520,11 +602,16 @@ impl Driver for Redis {
         poll: &'a ServerPollResult,
     ) -> BoxFuture<'a, BTreeMap<String, bool>> {
         Box::pin(async {
-            let master = self.server.info().await.ok().filter(Info::is_master);
-            let answering = master
-                .iter()
-                .flat_map(|info| info.streaming().chain([&poll.identity.member]));
-            answering.map(|member| (member.clone(), true)).collect()
+            let mut confirmed = BTreeMap::new();
+            if let Ok(local) = self.server.info().await
+                && local.is_master()
+            {
+                confirmed.insert(poll.identity.member.clone(), true);
+                for replica in local.streaming() {
+                    confirmed.insert(replica.clone(), true);
+                }
+            }
+            confirmed
         })
     }
 
@@ -540,16 +627,7 @@ impl Driver for Redis {
         _: &'a ServerPollResult,
         _: &'a str,
     ) -> Option<ServerChangeFuture<'a>> {
-        let failover = async {
-            let ((me, sentinel), monitor) = (self.own()?, self.sentinel_view().await?);
-            if monitor.master.address != *me || monitor.master.is_failing_over {
-                return Err(self
-                    .server
-                    .fault(Fault::refused("a failover is in progress")));
-            }
-            self.failover.run(&self.server, sentinel, &monitor).await
-        };
-        Some(self.with_timeout(CHANGE_TIMEOUT, Box::pin(failover)))
+        Some(self.with_timeout(CHANGE_TIMEOUT, Box::pin(self.fail_over())))
     }
 
     fn is_placement_stale(&self) -> bool {
@@ -557,7 +635,10 @@ impl Driver for Redis {
     }
 
     fn restore_replicas<'a>(&'a self, poll: &'a ServerPollResult) -> ServerChangeFuture<'a> {
-        let repair = async { sentinel_repair::run(&self.server, self.survey(poll).await?).await };
+        let repair = async {
+            let survey = self.survey(poll).await?;
+            sentinel_repair::run(&self.server, survey).await
+        };
         self.with_timeout(CHANGE_TIMEOUT, Box::pin(repair))
     }
 

@@ -78,6 +78,58 @@ struct Status {
     version: Option<String>,
 }
 
+/// The effect of a membership change on ZooKeeper's member list.
+#[derive(Default)]
+struct ListChange {
+    /// The line to add, or to replace_members the one with the same id.
+    joining: Option<Server>,
+    /// The id of the line to remove.
+    leaving: Option<u16>,
+}
+
+impl ListChange {
+    /// Translates `change`, or explains why it does not apply to `membership`.
+    fn new(change: &MemberChange, membership: &ZooKeeperMembership) -> Result<Self, String> {
+        let listed = |member: &str| {
+            let server = member.parse().ok().and_then(|id| membership.server(id));
+            server
+                .cloned()
+                .ok_or_else(|| format!("member {member} is not in the configuration"))
+        };
+        let promoted = |member: &str| {
+            listed(member).map(|server| Server {
+                votes: true,
+                ..server
+            })
+        };
+
+        let mut list_change = Self::default();
+        match change {
+            MemberChange::Admit {
+                address,
+                endpoints,
+                number,
+                votes,
+                ..
+            } => {
+                let id = number.ok_or("the joining server has not been assigned a server id")?;
+                let server = membership.joining_server(id, address, endpoints, *votes)?;
+                list_change.joining = Some(server);
+            }
+            MemberChange::Promote { member } => list_change.joining = Some(promoted(member)?),
+            MemberChange::Swap { leaving, member } => {
+                list_change.joining = Some(promoted(member)?);
+                list_change.leaving = Some(listed(leaving)?.id);
+            }
+            MemberChange::Remove { member, .. } => list_change.leaving = Some(listed(member)?.id),
+            MemberChange::Move { member, address } => {
+                list_change.joining = Some(listed(member)?.with_address(address)?);
+            }
+        }
+        Ok(list_change)
+    }
+}
+
 impl ZooKeeper {
     fn new(url: Url, files: TlsFiles) -> Self {
         Self {
@@ -85,48 +137,57 @@ impl ZooKeeper {
         }
     }
 
+    /// Reads the members from the local server, and asks each of them for its status.
     async fn read_state(&self) -> Result<ServerPollResult, ServerRequestError> {
         #[expect(clippy::disallowed_methods, reason = "a network timeout")]
         let started = std::time::Instant::now();
         // Read the configuration first, so that each status is at least as recent.
         let membership = configuration(&self.client).await?;
+
         // A TLS handshake with a JVM that is short of CPU can take seconds, so the members get all the remaining time.
         let within = POLL_TIMEOUT
             .saturating_sub(started.elapsed())
             .max(PROBE_TIMEOUT);
-        let others = membership
-            .servers
-            .iter()
-            .filter(|server| server.id != membership.local_id);
-        let others = others.map(async |server| {
-            (
-                server.id,
-                self.peer_status(&membership, server, within).await,
-            )
+        let peer_requests = membership.peers().map(async |server| {
+            let status = self.peer_status(&membership, server, within).await;
+            (server.id, status)
         });
-        let (own, others) = join(status(&self.client, within), join_all(others)).await;
-        let own = own?;
-        let version = own.version.clone();
-        let statuses: BTreeMap<_, _> = others
-            .into_iter()
-            .chain([(membership.local_id, Ok(own))])
-            .collect();
+        let (own_status, peer_statuses) =
+            join(status(&self.client, within), join_all(peer_requests)).await;
+
+        let own_status = own_status?;
+        let version = own_status.version.clone();
+        let mut statuses = BTreeMap::from_iter(peer_statuses);
+        statuses.insert(membership.local_id, Ok(own_status));
+
         // A follower does not report its leader.
         let leader = statuses
             .iter()
             .find(|(_, status)| status.as_ref().is_ok_and(|status| status.is_leader));
-        let mut errors = statuses.values().filter_map(|status| status.as_ref().err());
-        if let (None, Some(error)) = (leader, errors.find(|error| error.fault.is_inconclusive())) {
+        let inconclusive = statuses
+            .values()
+            .filter_map(|status| status.as_ref().err())
+            .find(|error| error.fault.is_inconclusive());
+        if leader.is_none()
+            && let Some(error) = inconclusive
+        {
             // The local server is serving, so a leader exists. Reporting none would look like a lost quorum.
             return Err(error.clone());
         }
-        let member = |server: &Server| ServerMember {
-            is_up: statuses.get(&server.id).and_then(|status| match status {
-                Err(error) if error.fault.is_inconclusive() => None,
-                status => Some(status.is_ok()),
-            }),
-            ..ServerMember::from(server)
-        };
+
+        let mut members = Vec::new();
+        for server in &membership.servers {
+            let is_up = match statuses.get(&server.id) {
+                Some(Ok(_)) => Some(true),
+                Some(Err(error)) if !error.fault.is_inconclusive() => Some(false),
+                Some(Err(_)) | None => None,
+            };
+            members.push(ServerMember {
+                is_up,
+                ..ServerMember::from(server)
+            });
+        }
+
         Ok(ServerPollResult {
             identity: Identity {
                 group: String::new(),
@@ -136,7 +197,7 @@ impl ZooKeeper {
             leader: leader.map(|(id, _)| id.to_string()),
             index: Some(membership.version),
             list_version: Some(membership.version),
-            members: membership.servers.iter().map(member).collect(),
+            members,
             troubles: Vec::new(),
         })
     }
@@ -146,14 +207,12 @@ impl ZooKeeper {
         membership: &ZooKeeperMembership,
         server: &Server,
     ) -> Result<ZooKeeperClient, ServerRequestError> {
-        let (host, port) = membership
-            .client_address(server, self.client.url.is_secure)
-            .ok_or_else(|| {
-                self.client.fault(
-                    CONFIGURATION,
-                    Fault::not_understood(format!("{server} has no client port")),
-                )
-            })?;
+        let Some((host, port)) = membership.client_address(server, self.client.url.is_secure)
+        else {
+            let fault = Fault::not_understood(format!("{server} has no client port"));
+            return Err(self.client.fault(CONFIGURATION, fault));
+        };
+
         Ok(ZooKeeperClient {
             url: Url {
                 host,
@@ -173,147 +232,101 @@ impl ZooKeeper {
         server: &Server,
         within: Duration,
     ) -> Result<Status, ServerRequestError> {
-        let port = self.peer_client(membership, server)?;
-        let status = status(&port, within).await;
-        if let Err(ServerRequestError {
-            fault: Fault::Unreachable(error),
-            ..
-        }) = &status
-            && let Some(election) = server
-                .addresses
-                .first()
-                .map(|place| authority(&place.host, place.election_port))
-            && let Ok(Ok(_)) = timeout(ELECTION_PORT_TIMEOUT, TcpStream::connect(election)).await
+        let client = self.peer_client(membership, server)?;
+        let result = status(&client, within).await;
+
+        if let Err(error) = &result
+            && let Fault::Unreachable(cause) = &error.fault
+            && is_election_port_open(server).await
         {
             let problem = format!(
-                "cannot connect to this ZooKeeper server's client port ({error}), although its election port is \
-                 open; let all agents reach the client port"
+                "cannot connect to this ZooKeeper server's client port ({cause}), although its \
+                 election port is open; let all agents reach the client port"
             );
-            return Err(port.fault(STATUS, Fault::Refused(problem)));
+            return Err(client.fault(STATUS, Fault::Refused(problem)));
         }
-        status
+        result
     }
 
     /// Queries a ZooKeeper member again and returns the error, if any. It is used when the last poll could not tell
     /// whether the member is up, because a [`ServerPollResult`] does not record why.
     async fn probe_error(&self, member: &ServerMember) -> Option<ServerRequestError> {
         let membership = configuration(&self.client).await.ok()?;
-        self.peer_status(
-            &membership,
-            membership.server(member.number?)?,
-            PROBE_TIMEOUT,
-        )
-        .await
-        .err()
+        let server = membership.server(member.number?)?;
+        self.peer_status(&membership, server, PROBE_TIMEOUT)
+            .await
+            .err()
+    }
+
+    /// Returns the name of a member whose state is unknown, and the reason.
+    async fn explain_unknown(&self, member: &ServerMember) -> (String, String) {
+        let reason = match timeout(PROBE_TIMEOUT, self.probe_error(member)).await {
+            Ok(Some(error)) => error.to_string(),
+            Ok(None) | Err(_) => "its last check was inconclusive".to_owned(),
+        };
+        (member.member.clone(), reason)
     }
 
     /// Waits until the removal of the local ZooKeeper server has taken effect: some other member reports a
     /// configuration that is newer than `before` and no longer lists the local server.
     async fn await_handover(&self, before: &ZooKeeperMembership) {
-        let others = before
-            .servers
-            .iter()
-            .filter(|server| server.id != before.local_id);
-        let ports: Vec<_> = others
+        let peers: Vec<_> = before
+            .peers()
             .filter_map(|server| self.peer_client(before, server).ok())
             .collect();
+
         loop {
             sleep(HANDOVER_POLL).await;
-            let memberships = join_all(ports.iter().map(configuration)).await;
-            if memberships
+            let memberships = join_all(peers.iter().map(configuration)).await;
+            let is_removed = memberships
                 .iter()
                 .flatten()
-                .any(|it| it.version > before.version && it.server(before.local_id).is_none())
-            {
+                .any(|now| now.version > before.version && now.server(before.local_id).is_none());
+            if is_removed {
                 return;
             }
         }
     }
 
+    /// Applies `change` with `reconfig`. Fails if `version` is given and the configuration has another one.
     async fn change_members(
         &self,
         change: &MemberChange,
         version: Option<u64>,
     ) -> Result<(), ServerRequestError> {
+        let refused = |problem: String| self.client.fault(CONFIGURATION, Fault::Refused(problem));
+
         let membership = configuration(&self.client).await?;
-        let refused = |problem: &str| {
-            self.client
-                .fault(CONFIGURATION, Fault::Refused(problem.to_owned()))
-        };
-        let version = version.unwrap_or(membership.version);
-        if membership.version != version {
-            return Err(refused(CHANGED));
+        if version.is_some_and(|expected| expected != membership.version) {
+            return Err(refused(CHANGED.to_owned()));
         }
-        let listed = |member: &str| {
-            let server = member
-                .parse()
-                .ok()
-                .and_then(|id| membership.server(id))
-                .cloned();
-            server.ok_or_else(|| refused(&format!("member {member} is not in the configuration")))
-        };
-        let (joining, leaving) = match change {
-            MemberChange::Admit {
-                address,
-                endpoints,
-                number,
-                votes,
-                ..
-            } => {
-                let number = number.ok_or_else(|| {
-                    refused("the joining server has not been assigned a server id")
-                })?;
-                let joiner = membership
-                    .joining_server(number, address, endpoints, *votes)
-                    .map_err(|it| refused(&it))?;
-                (Some(joiner), None)
-            }
-            MemberChange::Promote { member } => {
-                let learner = Server {
-                    votes: true,
-                    ..listed(member)?
-                };
-                if let Some(members) = membership.staged_promotion(&learner) {
-                    return self.promote_in_stages(&learner, members, version).await;
-                }
-                (Some(learner), None)
-            }
-            MemberChange::Swap { leaving, member } => (
-                Some(Server {
-                    votes: true,
-                    ..listed(member)?
-                }),
-                Some(listed(leaving)?.id),
-            ),
-            MemberChange::Remove { member, .. } => (None, Some(listed(member)?.id)),
-            MemberChange::Move { member, address } => (
-                Some(
-                    listed(member)?
-                        .with_address(address)
-                        .map_err(|it| refused(&it))?,
-                ),
-                None,
-            ),
-        };
-        let change = Reconfiguration {
+        let version = membership.version;
+
+        let ListChange { joining, leaving } =
+            ListChange::new(change, &membership).map_err(refused)?;
+        if matches!(change, MemberChange::Promote { .. })
+            && let Some(learner) = &joining
+            && let Some(staged) = membership.staged_promotion(learner)
+        {
+            return self.promote_in_stages(learner, staged, version).await;
+        }
+
+        let request = Reconfiguration {
             joining: joining.as_ref().map(ToString::to_string),
             leaving: leaving.map(|id| id.to_string()),
             members: membership.full_replacement(joining.as_ref(), leaving),
             version,
         };
-        let result =
-            reconfig::reconfigure(&self.client, self.password()?.as_deref(), &change).await;
+        let password = self.password()?;
+        let result = reconfig::reconfigure(&self.client, password.as_deref(), &request).await;
+
         // ZooKeeper has no separate leadership transfer. A leader that commits its own removal designates a successor
         // and drops its clients, often before it has replied.
-        if leaving == Some(membership.local_id)
-            && matches!(
-                result,
-                Err(ServerRequestError {
-                    fault: Fault::Broken(_),
-                    ..
-                })
-            )
-        {
+        let removes_local_server = leaving == Some(membership.local_id);
+        let was_disconnected = result
+            .as_ref()
+            .is_err_and(|error| matches!(error.fault, Fault::Broken(_)));
+        if removes_local_server && was_disconnected {
             self.await_handover(&membership).await;
             return Ok(());
         }
@@ -329,7 +342,7 @@ impl ZooKeeper {
         version: u64,
     ) -> Result<(), ServerRequestError> {
         let password = self.password()?;
-        let replace = async |members, version| {
+        let replace_members = async |members, version| {
             let change = Reconfiguration {
                 members,
                 version,
@@ -337,19 +350,20 @@ impl ZooKeeper {
             };
             reconfig::reconfigure(&self.client, password.as_deref(), &change).await
         };
-        replace(Some(staged), version).await?;
+
+        // First the learner becomes a follower without weight.
+        replace_members(Some(staged), version).await?;
         let membership = configuration(&self.client).await?;
         if membership.staged != Some(learner.id) {
             return Err(self.client.fault(CONFIGURATION, Fault::refused(CHANGED)));
         }
+
+        // Its vote can get weight only once it has reconnected as a follower.
         let mut result = Ok(());
         for _ in 0..STAGED_ATTEMPTS {
             sleep(STAGED_INTERVAL).await;
-            result = replace(
-                membership.full_replacement(Some(learner), None),
-                membership.version,
-            )
-            .await;
+            let members = membership.full_replacement(Some(learner), None);
+            result = replace_members(members, membership.version).await;
             if result.is_ok() {
                 break;
             }
@@ -393,14 +407,20 @@ impl Driver for ZooKeeper {
         configuration: &[PathBuf],
         voters: &BTreeMap<u16, Endpoints>,
     ) -> Result<Vec<(PathBuf, String)>, DataError> {
-        let addresses = voters
-            .iter()
-            .filter_map(|(id, endpoints)| Some((*id, PEER.of(endpoints)?.1)));
-        let addresses = addresses.collect();
-        let files = configuration
-            .iter()
-            .map(|file| data_dir::updated_member_file(file, &addresses));
-        files.filter_map(Result::transpose).collect()
+        let mut addresses = BTreeMap::new();
+        for (id, endpoints) in voters {
+            if let Some((_, address)) = PEER.of(endpoints) {
+                addresses.insert(*id, address);
+            }
+        }
+
+        let mut updated_files = Vec::new();
+        for file in configuration {
+            if let Some(updated) = data_dir::updated_member_file(file, &addresses)? {
+                updated_files.push(updated);
+            }
+        }
+        Ok(updated_files)
     }
 
     /// Returns the cluster names that a ZooKeeper server may report. An ensemble has no name, so the only one is the
@@ -412,14 +432,13 @@ impl Driver for ZooKeeper {
     /// Returns the template values: the digest of the `super` user's password in the format of
     /// `DigestAuthenticationProvider`, and whether the agent uses TLS.
     fn values(&self) -> Result<Vec<(&'static str, String)>, ServerRequestError> {
-        let digest = |password| BASE64.encode(&Sha1::digest(format!("super:{password}")));
-        let digest = self
-            .password()?
-            .map(|password| ("super_digest", digest(password)));
-        Ok(digest
-            .into_iter()
-            .chain([("agent_uses_tls", self.client.url.is_secure.to_string())])
-            .collect())
+        let mut values = Vec::new();
+        if let Some(password) = self.password()? {
+            let digest = Sha1::digest(format!("super:{password}"));
+            values.push(("super_digest", BASE64.encode(&digest)));
+        }
+        values.push(("agent_uses_tls", self.client.url.is_secure.to_string()));
+        Ok(values)
     }
 
     fn running_settings<'a>(&'a self, _: &'a ServerPollResult) -> SettingsFuture<'a> {
@@ -428,14 +447,14 @@ impl Driver for ZooKeeper {
                 .client
                 .four_letter_command(CONFIGURATION, CONF_TIMEOUT)
                 .await?;
-            let pairs = reply.lines().filter_map(|line| line.split_once('='));
-            let timing =
-                pairs.filter(|(key, _)| ["tickTime", "initLimit", "syncLimit"].contains(key));
-            Ok(
-                timing.fold(RunningSettings::default(), |settings, (key, value)| {
-                    settings.shared(key, value)
-                }),
-            )
+
+            let mut settings = RunningSettings::default();
+            for (key, value) in reply.lines().filter_map(|line| line.split_once('=')) {
+                if matches!(key, "tickTime" | "initLimit" | "syncLimit") {
+                    settings = settings.shared(key, value);
+                }
+            }
+            Ok(settings)
         })
     }
 
@@ -446,11 +465,11 @@ impl Driver for ZooKeeper {
     ) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async {
             let describe = |error: ServerRequestError| format!("zookeeper at {error}");
-            configuration(&self.client)
-                .await
-                .map_err(describe)?
-                .check_adoption(own, self.client.url.is_secure)?;
-            reconfig::check_allowed(&self.client, self.password().map_err(describe)?.as_deref())
+            let membership = configuration(&self.client).await.map_err(describe)?;
+            membership.check_adoption(own, self.client.url.is_secure)?;
+
+            let password = self.password().map_err(describe)?;
+            reconfig::check_allowed(&self.client, password.as_deref())
                 .await
                 .map_err(describe)
         })
@@ -466,21 +485,11 @@ impl Driver for ZooKeeper {
 
     fn probe<'a>(&'a self, poll: &'a ServerPollResult) -> BoxFuture<'a, MemberHealth> {
         let unknown = poll.members.iter().filter(|member| member.is_up.is_none());
-        let unknown = join_all(unknown.map(|member| async move {
-            let error = timeout(PROBE_TIMEOUT, self.probe_error(member))
-                .await
-                .ok()
-                .flatten();
-            let error = error.map_or_else(
-                || "its last check was inconclusive".to_owned(),
-                |it| it.to_string(),
-            );
-            (member.member.clone(), error)
-        }));
+        let reasons = join_all(unknown.map(|member| self.explain_unknown(member)));
         Box::pin(async {
             MemberHealth {
                 up: self.sight(poll).await,
-                unknown: unknown.await.into_iter().collect(),
+                unknown: reasons.await.into_iter().collect(),
             }
         })
     }
@@ -506,24 +515,35 @@ impl Driver for ZooKeeper {
     }
 }
 
-async fn configuration(port: &ZooKeeperClient) -> Result<ZooKeeperMembership, ServerRequestError> {
-    match port
+/// Reads the members as the server at `client` lists them.
+async fn configuration(
+    client: &ZooKeeperClient,
+) -> Result<ZooKeeperMembership, ServerRequestError> {
+    let reply = client
         .four_letter_command(CONFIGURATION, CONF_TIMEOUT)
-        .await?
-        .parse()
-    {
-        Ok(membership) => Ok(membership),
-        Err(problem) => {
-            // A read-only or standalone server lists no members; its mode is the better diagnosis.
-            let by_mode = status(port, PROBE_TIMEOUT).await.err();
-            Err(by_mode.unwrap_or_else(|| port.fault(CONFIGURATION, Fault::NotUnderstood(problem))))
-        }
-    }
+        .await?;
+    let problem = match reply.parse() {
+        Ok(membership) => return Ok(membership),
+        Err(problem) => problem,
+    };
+
+    // A read-only or standalone server lists no members; its mode is the better diagnosis.
+    status(client, PROBE_TIMEOUT).await?;
+    Err(client.fault(CONFIGURATION, Fault::NotUnderstood(problem)))
 }
 
-async fn status(port: &ZooKeeperClient, within: Duration) -> Result<Status, ServerRequestError> {
-    parse_status(&port.four_letter_command(STATUS, within).await?)
-        .map_err(|fault| port.fault(STATUS, fault))
+async fn status(client: &ZooKeeperClient, within: Duration) -> Result<Status, ServerRequestError> {
+    let reply = client.four_letter_command(STATUS, within).await?;
+    parse_status(&reply).map_err(|fault| client.fault(STATUS, fault))
+}
+
+async fn is_election_port_open(server: &Server) -> bool {
+    let Some(peer) = server.addresses.first() else {
+        return false;
+    };
+    let address = authority(&peer.host, peer.election_port);
+    let connection = timeout(ELECTION_PORT_TIMEOUT, TcpStream::connect(address)).await;
+    matches!(connection, Ok(Ok(_)))
 }
 
 fn parse_status(reply: &str) -> Result<Status, Fault> {
@@ -532,6 +552,7 @@ fn parse_status(reply: &str) -> Result<Status, Fault> {
     let version = value("Zookeeper version: ")
         .and_then(|text| text.split(['-', ',']).next())
         .map(str::to_owned);
+
     match value("Mode: ") {
         Some("leader") => Ok(Status {
             is_leader: true,

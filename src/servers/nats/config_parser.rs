@@ -26,9 +26,9 @@ impl NatsConfigOutline {
         files: &[&Path],
     ) -> Result<Self, ExecError> {
         let mut outline = Self::default();
-        files
-            .iter()
-            .try_for_each(|file| outline.include(context, file, "", 0))?;
+        for file in files {
+            outline.include(context, file, "", 0)?;
+        }
         Ok(outline)
     }
 
@@ -37,6 +37,7 @@ impl NatsConfigOutline {
         keys.iter().find_map(|key| self.settings.get(*key)).cloned()
     }
 
+    /// Adds the settings of a file, with `prefix` before each key.
     fn include(
         &mut self,
         context: &ConfigMergeContext<'_>,
@@ -45,15 +46,13 @@ impl NatsConfigOutline {
         depth: usize,
     ) -> Result<(), ExecError> {
         self.includes_generated |= context.is_generated(file);
-        self.parse_block(
-            context,
-            file,
-            &mut tokens(&context.read(file)?).into_iter().peekable(),
-            prefix,
-            depth,
-        )
+
+        let text = context.read(file)?;
+        let mut tokens = tokens(&text).into_iter().peekable();
+        self.parse_block(context, file, &mut tokens, prefix, depth)
     }
 
+    /// Adds the settings up to the end of the current block or file, with `prefix` before each key.
     fn parse_block(
         &mut self,
         context: &ConfigMergeContext<'_>,
@@ -68,11 +67,16 @@ impl NatsConfigOutline {
                 "check for an include cycle",
             ));
         }
-        while let Some(name) = tokens.next().filter(|token| *token != "}") {
+
+        while let Some(name) = tokens.next() {
+            if name == "}" {
+                break;
+            }
             // The outer brace of a file in JSON syntax.
             if name == "{" {
                 continue;
             }
+
             let value = tokens.next_if(|token| *token != "}").unwrap_or_default();
             if name.eq_ignore_ascii_case("include") {
                 // NATS treats an absolute path as relative, too.
@@ -80,35 +84,68 @@ impl NatsConfigOutline {
                 self.include(context, &included, prefix, depth + 1)?;
                 continue;
             }
+
             let key = format!("{prefix}{}", unquote(name).to_lowercase());
-            let inner = format!("{key}.");
-            let variable = value.strip_prefix('$').and_then(|name| {
-                let lower = name.to_lowercase();
-                self.get(&[&format!("{prefix}{lower}"), &lower])
-                    .or_else(|| context.launch.variable(name))
-            });
-            let text = unquote(variable.as_ref().map_or(value, |variable| &variable.value));
-            // `/` follows `.` in ASCII, so the range holds exactly the keys that begin with `inner`.
-            self.settings
-                .extract_if(inner.clone()..format!("{key}/"), |_, _| true)
-                .for_each(drop);
+            let text = match self.resolve_variable(context, prefix, value) {
+                Some(variable) => unquote(&variable.value),
+                None => unquote(value),
+            };
+            self.remove_block(&key);
             self.settings
                 .insert(key.clone(), Setting::in_file(file, &key, text));
+
             if value == "{" {
-                self.parse_block(context, file, tokens, &inner, depth + 1)?;
-            }
-            let mut open = usize::from(value == "[");
-            while let Some(token) = tokens.next_if(|_| open > 0) {
-                open = open + usize::from(token == "[") - usize::from(token == "]");
+                self.parse_block(context, file, tokens, &format!("{key}."), depth + 1)?;
+            } else if value == "[" {
+                skip_array(tokens);
             }
         }
         Ok(())
+    }
+
+    /// If `value` is `$NAME`, looks the name up in the current block, then at the top level, then in the environment.
+    fn resolve_variable(
+        &self,
+        context: &ConfigMergeContext<'_>,
+        prefix: &str,
+        value: &str,
+    ) -> Option<Setting> {
+        let name = value.strip_prefix('$')?;
+        let key = name.to_lowercase();
+        self.get(&[&format!("{prefix}{key}"), &key])
+            .or_else(|| context.launch.variable(name))
+    }
+
+    /// Removes all settings inside the block `key`.
+    fn remove_block(&mut self, key: &str) {
+        // `/` follows `.` in ASCII, so the range holds exactly the keys that begin with `KEY.`.
+        let inner_keys = format!("{key}.")..format!("{key}/");
+        self.settings
+            .extract_if(inner_keys, |_, _| true)
+            .for_each(drop);
+    }
+}
+
+/// Consumes the rest of an array whose opening bracket has been read, including nested arrays.
+fn skip_array(tokens: &mut Peekable<vec::IntoIter<&str>>) {
+    let mut depth = 1_usize;
+    for token in tokens {
+        match token {
+            "[" => depth += 1,
+            "]" => depth -= 1,
+            _ => {}
+        }
+        if depth == 0 {
+            return;
+        }
     }
 }
 
 /// Splits configuration text into brackets, keys and values, and drops comments and separators.
 fn tokens(mut text: &str) -> Vec<&str> {
-    let (mut tokens, mut open, mut is_value) = (Vec::new(), Vec::new(), false);
+    let mut tokens = Vec::new();
+    let mut open_brackets = Vec::new();
+    let mut follows_key = false;
     loop {
         text = text.trim_start_matches(|char: char| char.is_whitespace() || ",;:=".contains(char));
         let Some(first) = text.chars().next() else {
@@ -118,33 +155,58 @@ fn tokens(mut text: &str) -> Vec<&str> {
             text = text.split_once('\n').map_or("", |(_, rest)| rest);
             continue;
         }
-        let ends = if is_value || open.last() == Some(&'[') {
-            ",;]}"
-        } else {
-            ":={["
-        };
-        let mut is_escaped = false;
-        let closes = |char: char| {
-            let closes = char == first && !is_escaped;
-            is_escaped = first == '"' && char == '\\' && !is_escaped;
-            closes
-        };
-        let length = match first {
-            '{' | '[' | '}' | ']' => Some(1),
-            '"' | '\'' => text[1..].find(closes).map(|at| at + 2),
-            '(' => text.find("\n)").map(|at| at + 2),
-            _ => text.find(|char: char| char.is_whitespace() || ends.contains(char)),
-        };
-        match first {
-            '{' | '[' => open.push(first),
-            '}' | ']' => open.truncate(open.len().saturating_sub(1)),
-            _ => {}
-        }
-        is_value = !is_value && !"{[]}".contains(first);
-        let (token, rest) = text.split_at(length.unwrap_or(text.len()));
+
+        let is_value = follows_key || open_brackets.last() == Some(&'[');
+        let length = token_length(text, first, is_value).unwrap_or(text.len());
+        let (token, rest) = text.split_at(length);
         tokens.push(token);
         text = rest;
+
+        // Keys and values alternate, and a key comes next after any bracket.
+        match first {
+            '{' | '[' => {
+                open_brackets.push(first);
+                follows_key = false;
+            }
+            '}' | ']' => {
+                open_brackets.pop();
+                follows_key = false;
+            }
+            _ => follows_key = !follows_key,
+        }
     }
+}
+
+/// Returns the length of the token that `text` begins with, and whose first character is `first`. Returns `None` if it
+/// is not terminated.
+fn token_length(text: &str, first: char, is_value: bool) -> Option<usize> {
+    match first {
+        '{' | '[' | '}' | ']' => Some(1),
+        '"' | '\'' => quoted_length(text, first),
+        // A multi-line string ends with `)` at the start of a line.
+        '(' => text.find("\n)").map(|at| at + 2),
+        _ => {
+            // An unquoted value may contain `:` and `=`, as a URL does.
+            let terminators = if is_value { ",;]}" } else { ":={[" };
+            text.find(|char: char| char.is_whitespace() || terminators.contains(char))
+        }
+    }
+}
+
+/// Returns the length of the quoted string that `text` begins with, including both quotes. Only double quotes allow
+/// escapes.
+fn quoted_length(text: &str, quote: char) -> Option<usize> {
+    let mut is_escaped = false;
+    for (at, char) in text.char_indices().skip(1) {
+        if is_escaped {
+            is_escaped = false;
+        } else if char == quote {
+            return Some(at + 1);
+        } else if char == '\\' && quote == '"' {
+            is_escaped = true;
+        }
+    }
+    None
 }
 
 fn unquote(token: &str) -> String {

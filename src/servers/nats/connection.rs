@@ -58,24 +58,37 @@ impl Connection {
     /// Connects, and authenticates as `user` if the server has nkey users.
     pub(super) async fn open(dialer: &Dialer, user: Option<&User>) -> Result<Self, Fault> {
         let (lines, info) = dialer.dial(REQUEST_TIMEOUT).await?;
-        let mut options = json!({"verbose": false, "pedantic": false, "name": "chronik-agent", "lang": "rust",
-            "version": env!("CARGO_PKG_VERSION"), "protocol": 1, "headers": true, "no_responders": true});
-        if let Some((user, nonce)) = user.zip(info.nonce.as_ref()) {
+
+        let mut options = json!({
+            "verbose": false,
+            "pedantic": false,
+            "name": "chronik-agent",
+            "lang": "rust",
+            "version": env!("CARGO_PKG_VERSION"),
+            "protocol": 1,
+            "headers": true,
+            "no_responders": true,
+        });
+        if let Some(user) = user
+            && let Some(nonce) = &info.nonce
+        {
             options["nkey"] = user.name().into();
             options["sig"] = user.sign(nonce).into();
         }
+
         let inbox = format!("_INBOX.chronik-agent.{}-{}", info.server_id, info.client_id);
-        let mut this = Self {
+        let mut connection = Self {
             lines,
             inbox,
             sequence: 0,
             info,
         };
-        this.lines
-            .send(&format!("CONNECT {options}\r\nPING\r\n"))
-            .await?;
-        while this.line().await? != "PONG" {}
-        Ok(this)
+
+        // The server does not acknowledge `CONNECT`, so the `PONG` shows that it has accepted the login.
+        let login = format!("CONNECT {options}\r\nPING\r\n");
+        connection.lines.send(&login).await?;
+        while connection.line().await? != "PONG" {}
+        Ok(connection)
     }
 
     /// Sends a request and returns the first reply.
@@ -105,7 +118,8 @@ impl Connection {
     ) -> Result<BTreeMap<String, T>, Fault> {
         let reply_to = self.publish(subject, body).await?;
         let mut replies = BTreeMap::new();
-        let all = async {
+
+        let receive_all = async {
             while replies.len() < servers.len() {
                 let Reply { server, data } = self.reply(&reply_to).await?;
                 if servers.contains(server.name.as_str()) {
@@ -114,8 +128,11 @@ impl Connection {
             }
             Ok::<_, Fault>(())
         };
-        timeout(within, all).await.unwrap_or(Ok(()))?;
-        Ok(replies)
+        match timeout(within, receive_all).await {
+            Ok(Err(fault)) => Err(fault),
+            // On timeout, keep the replies received so far.
+            Ok(Ok(())) | Err(_) => Ok(replies),
+        }
     }
 
     pub(super) async fn subscribe(&mut self, subjects: &[&str]) -> Result<(), Fault> {
@@ -146,9 +163,12 @@ impl Connection {
                 "{subject:?} is not a valid subject"
             )));
         }
+
         self.sequence += 1;
-        let (id, body) = (self.sequence, body.to_string());
+        let id = self.sequence;
         let reply_to = format!("{}.{id}", self.inbox);
+
+        let body = body.to_string();
         self.lines.reset_limit(MAX_REPLY_BYTES);
         let request = format!(
             "SUB {reply_to} {id}\r\nPUB {subject} {reply_to} {}\r\n{body}\r\n",
@@ -158,10 +178,13 @@ impl Connection {
         Ok(reply_to)
     }
 
+    /// Waits for the next message on `reply_to`, and discards all others.
     async fn reply<T: DeserializeOwned>(&mut self, reply_to: &str) -> Result<T, Fault> {
         loop {
-            if let Some(reply) = self.message().await?.filter(|it| it.subject == reply_to) {
-                return decode(&reply.headers, &reply.body);
+            if let Some(message) = self.message().await?
+                && message.subject == reply_to
+            {
+                return decode(&message.headers, &message.body);
             }
         }
     }
@@ -181,16 +204,16 @@ impl Connection {
                 ["PONG"] => return Ok(None),
                 _ => continue,
             };
+
+            // The length covers the headers and the body.
             let invalid = || Fault::not_understood("a message has an invalid length");
-            let message = self
-                .lines
-                .body(length.parse().map_err(|_| invalid())?)
-                .await?;
-            let parts = header_length
-                .parse()
-                .ok()
-                .and_then(|at| message.split_at_checked(at));
-            let (headers, body) = parts.ok_or_else(invalid)?;
+            let length = length.parse().map_err(|_| invalid())?;
+            let payload = self.lines.body(length).await?;
+            let header_length = header_length.parse().map_err(|_| invalid())?;
+            let (headers, body) = payload
+                .split_at_checked(header_length)
+                .ok_or_else(invalid)?;
+
             return Ok(Some(Message {
                 subject: subject.to_owned(),
                 headers: headers.to_vec(),
@@ -201,26 +224,27 @@ impl Connection {
 
     /// Reads a protocol line, turning `-ERR` into a fault.
     async fn line(&mut self) -> Result<String, Fault> {
+        const OPERATIONS: [&str; 6] = ["MSG", "HMSG", "PING", "PONG", "INFO", "+OK"];
+
         let line = self.lines.line().await?;
-        match line
-            .strip_prefix("-ERR ")
-            .map(|error| error.trim_matches('\''))
-        {
-            Some(error) if error.starts_with("Authorization") => {
-                Err(Fault::refused(&format!("{error}; {MISSING_USER_HINT}")))
+        if let Some(error) = line.strip_prefix("-ERR ") {
+            let error = error.trim_matches('\'');
+            if error.starts_with("Authorization") {
+                return Err(Fault::refused(&format!("{error}; {MISSING_USER_HINT}")));
             }
-            Some(error) => Err(Fault::refused(error)),
-            None if ["MSG", "HMSG", "PING", "PONG", "INFO", "+OK"]
-                .iter()
-                .any(|op| line.starts_with(op)) =>
-            {
-                Ok(line)
-            }
-            None => Err(Fault::not_understood(format!(
-                "unexpected line {:?}",
-                line.chars().take(80).collect::<String>()
-            ))),
+            return Err(Fault::refused(error));
         }
+
+        if !OPERATIONS
+            .iter()
+            .any(|operation| line.starts_with(operation))
+        {
+            let excerpt: String = line.chars().take(80).collect();
+            return Err(Fault::not_understood(format!(
+                "unexpected line {excerpt:?}"
+            )));
+        }
+        Ok(line)
     }
 }
 
@@ -230,16 +254,16 @@ fn decode<T: DeserializeOwned>(headers: &[u8], body: &[u8]) -> Result<T, Fault> 
     struct Envelope {
         error: Option<Value>,
     }
+
     // System subjects have no subscribers in other accounts.
     if headers.starts_with(b"NATS/1.0 503") {
         return Err(Fault::Refused(format!(
             "no responders; {MISSING_USER_HINT}"
         )));
     }
-    match serde_json::from_slice::<Envelope>(body)
-        .map_err(Fault::not_understood)?
-        .error
-    {
+
+    let envelope: Envelope = serde_json::from_slice(body).map_err(Fault::not_understood)?;
+    match envelope.error {
         Some(error) => Err(Fault::refused(
             error["description"].as_str().unwrap_or(&error.to_string()),
         )),

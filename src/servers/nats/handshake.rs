@@ -60,43 +60,52 @@ impl Dialer {
         }
     }
 
+    /// Connects, reads the server's `INFO`, and sets up TLS in the order that the server expects.
     pub(super) async fn dial(
         &self,
         within: Duration,
     ) -> Result<(LineConnection, ServerInfo), Fault> {
-        let mut on_timeout = Fault::Silent(within);
-        let attempts = async {
-            if self.is_tls_first.load(Ordering::Relaxed)
-                && let Ok(opened) = self.try_tls_first().await
-            {
-                return Ok(opened);
-            }
-            self.is_tls_first.store(false, Ordering::Relaxed);
-            let mut lines = LineConnection::open(&self.url).await?;
-            let info = {
-                let mut info = pin!(read_info(&mut lines));
-                let fallback = async {
-                    sleep(TLS_FIRST_DELAY).await;
-                    self.try_tls_first().await
-                };
-                tokio::select! {
-                    info = &mut info => info,
-                    opened = fallback => match opened {
-                        Ok(opened) => return Ok(opened),
-                        // The fallback also fails on a server that is merely slow, so its error counts only if no INFO
-                        // arrives.
-                        Err(fault) => {
-                            on_timeout = fault.clone();
-                            info.await.map_err(|_| fault)
-                        }
-                    },
-                }
+        let mut timeout_fault = Fault::Silent(within);
+        let attempts = Box::pin(self.try_both_orders(&mut timeout_fault));
+        let result = timeout(within, attempts).await;
+        result.unwrap_or(Err(timeout_fault))
+    }
+
+    /// Waits for a plain `INFO`, and tries the TLS handshake first on a second connection if none arrives soon. If that
+    /// fails, its error is stored in `timeout_fault`, for the caller to report if the wait times out.
+    async fn try_both_orders(
+        &self,
+        timeout_fault: &mut Fault,
+    ) -> Result<(LineConnection, ServerInfo), Fault> {
+        if self.is_tls_first.load(Ordering::Relaxed)
+            && let Ok(opened) = self.try_tls_first().await
+        {
+            return Ok(opened);
+        }
+        self.is_tls_first.store(false, Ordering::Relaxed);
+
+        let mut lines = LineConnection::open(&self.url).await?;
+        let info = {
+            let mut plain_info = pin!(read_info(&mut lines));
+            let fallback = async {
+                sleep(TLS_FIRST_DELAY).await;
+                self.try_tls_first().await
             };
-            self.upgrade(lines, info?).await
+            tokio::select! {
+                info = &mut plain_info => info?,
+                opened = fallback => match opened {
+                    Ok(opened) => return Ok(opened),
+                    // The fallback also fails on a server that is merely slow, so its error counts only if no INFO
+                    // arrives.
+                    Err(fault) => {
+                        *timeout_fault = fault.clone();
+                        plain_info.await.map_err(|_| fault)?
+                    }
+                },
+            }
         };
-        timeout(within, Box::pin(attempts))
-            .await
-            .unwrap_or(Err(on_timeout))
+
+        self.upgrade(lines, info).await
     }
 
     async fn try_tls_first(&self) -> Result<(LineConnection, ServerInfo), Fault> {
@@ -109,40 +118,43 @@ impl Dialer {
                 "the server sends no INFO; if it sets handshake_first, use tls:// in --server";
             return Err(Fault::Tls(problem.to_owned()));
         }
+
         lines = lines.upgrade_to_tls(&self.url, &self.files).await?;
         let info = read_info(&mut lines).await?;
         self.is_tls_first.store(true, Ordering::Relaxed);
         Ok((lines, info))
     }
 
+    /// Starts TLS after a plain `INFO` if the URL asks for it. Fails if the URL and the server disagree.
     async fn upgrade(
         &self,
         lines: LineConnection,
         info: ServerInfo,
     ) -> Result<(LineConnection, ServerInfo), Fault> {
-        match (self.url.is_secure, info.tls_required) {
-            (false, false) => Ok((lines, info)),
-            (false, true) => Err(Fault::Tls(
-                "the server requires TLS; use tls:// in --server".to_owned(),
-            )),
-            (true, false) if !info.tls_available => Err(Fault::Tls(
-                "the server does not offer TLS; use nats:// in --server".to_owned(),
-            )),
-            (true, _) => Ok((lines.upgrade_to_tls(&self.url, &self.files).await?, info)),
+        if !self.url.is_secure {
+            if info.tls_required {
+                let problem = "the server requires TLS; use tls:// in --server";
+                return Err(Fault::Tls(problem.to_owned()));
+            }
+            return Ok((lines, info));
         }
+
+        if !info.tls_required && !info.tls_available {
+            let problem = "the server does not offer TLS; use nats:// in --server";
+            return Err(Fault::Tls(problem.to_owned()));
+        }
+        let lines = lines.upgrade_to_tls(&self.url, &self.files).await?;
+        Ok((lines, info))
     }
 }
 
 async fn read_info(lines: &mut LineConnection) -> Result<ServerInfo, Fault> {
     let line = lines.line().await?;
-    let unexpected = || {
-        format!(
-            "expected INFO, got {:?}",
-            line.chars().take(80).collect::<String>()
-        )
+    let Some(json) = line.strip_prefix("INFO ") else {
+        let excerpt: String = line.chars().take(80).collect();
+        return Err(Fault::NotUnderstood(format!(
+            "expected INFO, got {excerpt:?}"
+        )));
     };
-    let json = line
-        .strip_prefix("INFO ")
-        .ok_or_else(|| Fault::NotUnderstood(unexpected()))?;
     serde_json::from_str(json).map_err(Fault::not_understood)
 }

@@ -17,17 +17,17 @@ const MAX_CONTACT_AGE: Duration = Duration::from_secs(4);
 
 /// Returns the peer id of a member, which is a hash of its name (`getHash` in `server/events.go`).
 pub(super) fn member_id(name: &str) -> String {
-    let letter = |byte: &u8| {
-        char::from(
-            PEER_ID_ALPHABET
-                .get(usize::from(*byte) % PEER_ID_ALPHABET.len())
-                .copied()
-                .unwrap_or(b'0'),
-        )
-    };
-    let hash = || Sha256::digest(name).iter().take(8).map(letter).collect();
-    name.strip_prefix(PEER_ID_PREFIX)
-        .map_or_else(hash, str::to_owned)
+    if let Some(id) = name.strip_prefix(PEER_ID_PREFIX) {
+        return id.to_owned();
+    }
+
+    let mut id = String::new();
+    for byte in Sha256::digest(name).iter().take(8) {
+        let index = usize::from(*byte) % PEER_ID_ALPHABET.len();
+        let letter = PEER_ID_ALPHABET.get(index).copied().unwrap_or(b'0');
+        id.push(char::from(letter));
+    }
+    id
 }
 
 /// A server's `JSZ` reply.
@@ -84,20 +84,18 @@ impl Peer {
 impl Group {
     /// Returns the leader and its followers as cluster members.
     pub(super) fn members(self) -> Vec<ServerMember> {
-        let followers = self.replicas.into_iter().map(|peer| {
-            let (is_named, is_up) = (member_id(&peer.name) == peer.id, peer.is_active());
-            voter(
-                if is_named {
-                    peer.name
-                } else {
-                    format!("{PEER_ID_PREFIX}{}", peer.id)
-                },
-                is_up,
-            )
-        });
-        std::iter::once(voter(self.leader, true))
-            .chain(followers)
-            .collect()
+        let mut members = vec![voter(self.leader, true)];
+        for peer in self.replicas {
+            let is_up = peer.is_active();
+            // A name that does not hash to the peer id is a placeholder.
+            let name = if member_id(&peer.name) == peer.id {
+                peer.name
+            } else {
+                format!("{PEER_ID_PREFIX}{}", peer.id)
+            };
+            members.push(voter(name, is_up));
+        }
+        members
     }
 }
 

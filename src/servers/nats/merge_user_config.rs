@@ -25,24 +25,23 @@ const STORE_DIR_KEYS: &[&str] = &[
 /// Makes NATS read the generated file, followed by the user's configuration file if there is one.
 pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
     let generated = NatsConfigOutline::parse(context, &[context.path])?;
-    let Some(named) = context.launch.flag(&["c", "config"]) else {
+    let Some(config_flag) = context.launch.flag(&["c", "config"]) else {
         check(context, &generated, &generated)?;
         return context.pass_file(Some("--config"));
     };
-    if !named.is_literal() || context.launch.is_in_container() {
+    if !config_flag.is_literal() || context.launch.is_in_container() {
         return Ok(());
     }
-    let file = Path::new(&named.value);
-    let own = NatsConfigOutline::parse(context, &[file])?;
-    if own.includes_generated {
-        return check(context, &own, &generated);
+
+    let user_file = Path::new(&config_flag.value);
+    let user_config = NatsConfigOutline::parse(context, &[user_file])?;
+    if user_config.includes_generated {
+        return check(context, &user_config, &generated);
     }
-    if context.has_data
-        && own
-            .get(&["server_name"])
-            .and(own.get(&["cluster.routes"]))
-            .is_some()
-    {
+
+    let has_own_cluster = user_config.get(&["server_name"]).is_some()
+        && user_config.get(&["cluster.routes"]).is_some();
+    if context.has_data && has_own_cluster {
         // A member of a cluster that predates the agents. Without the comment, a later change to the generated file is
         // still checked.
         context.text = context
@@ -50,71 +49,88 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
             .split_inclusive('\n')
             .filter(|line| !line.starts_with(FILE_COMMENT))
             .collect();
-        return store_dir_setting(context, &own)
-            .map_or(Ok(()), |store| context.check_data_dir(&store));
-    }
-    check(
-        context,
-        &NatsConfigOutline::parse(context, &[context.path, file])?,
-        &generated,
-    )?;
-    // Includes, unlike a copy, keep `nats-server --signal reload` working. Their paths must be relative.
-    let merged = resolve(context.path).with_added_extension("merged");
-    let root: PathBuf = merged.ancestors().skip(2).map(|_| "..").collect();
-    let include = |file: &Path| {
-        // The link, not its target: a mounted file may be replaced by pointing the link elsewhere.
-        let file = std::path::absolute(file)
-            .unwrap_or_else(|_| file.to_owned())
-            .display()
-            .to_string();
-        if file.contains(['"', '\n']) {
-            return Err(config_error(
-                format!("NATS cannot include the path {file:?}"),
-                "rename the file",
-            ));
+        if let Some(store_dir) = store_dir_setting(context, &user_config) {
+            context.check_data_dir(&store_dir)?;
         }
-        Ok(format!("include \"{}{file}\"\n", root.display()))
-    };
-    context.launch.replace_path(&named.value, &merged)?;
-    context.files.push(RenderedConfigFile::private(
-        merged,
-        include(context.path)? + &include(file)?,
-    ));
+        return Ok(());
+    }
+
+    let effective = NatsConfigOutline::parse(context, &[context.path, user_file])?;
+    check(context, &effective, &generated)?;
+
+    // Includes, unlike a copy, keep `nats-server --signal reload` working.
+    let merged = resolve(context.path).with_added_extension("merged");
+    context.launch.replace_path(&config_flag.value, &merged)?;
+    let text = include_line(&merged, context.path)? + &include_line(&merged, user_file)?;
+    context
+        .files
+        .push(RenderedConfigFile::private(merged, text));
     Ok(())
+}
+
+/// Returns the line with which the file `including` includes `file`.
+fn include_line(including: &Path, file: &Path) -> Result<String, ExecError> {
+    // The link, not its target: a mounted file may be replaced by pointing the link elsewhere.
+    let absolute = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
+    let absolute = absolute.display().to_string();
+    if absolute.contains(['"', '\n']) {
+        let cause = format!("NATS cannot include the path {absolute:?}");
+        return Err(config_error(cause, "rename the file"));
+    }
+
+    // The path must be relative, so it first climbs to the root, with one `..` for each directory.
+    let to_root: PathBuf = including.ancestors().skip(2).map(|_| "..").collect();
+    Ok(format!("include \"{}{absolute}\"\n", to_root.display()))
 }
 
 fn store_dir_setting(
     context: &ConfigMergeContext<'_>,
-    file: &NatsConfigOutline,
+    config: &NatsConfigOutline,
 ) -> Option<Setting> {
-    context
-        .launch
-        .flag(&["sd", "store_dir"])
-        .or_else(|| file.get(STORE_DIR_KEYS))
+    flag_or_key(context, config, &["sd", "store_dir"], STORE_DIR_KEYS)
+}
+
+/// Returns the setting that NATS uses: one of `flags` if it is given, or else one of `keys`.
+fn flag_or_key(
+    context: &ConfigMergeContext<'_>,
+    config: &NatsConfigOutline,
+    flags: &[&str],
+    keys: &[&str],
+) -> Option<Setting> {
+    context.launch.flag(flags).or_else(|| config.get(keys))
 }
 
 /// Checks a server's first start with the generated file against the adopted cluster. Later changes are deliberate.
 fn check_adopted(
     context: &ConfigMergeContext<'_>,
-    file: &NatsConfigOutline,
+    config: &NatsConfigOutline,
     name: &str,
 ) -> Result<(), ExecError> {
-    let renderer = context.renderer;
-    if !renderer.is_adopted()
-        || context.has_data && read_previous(context.path).contains(FILE_COMMENT)
-    {
+    if !context.renderer.is_adopted() {
         return Ok(());
     }
-    match renderer.running(SERVER_NAME) {
-        Some(running) if running != name => {
-            let cause =
-                format!("NATS ran as {running:?}, and would give up its streams as {name:?}");
-            return Err(config_error(
-                cause,
-                "write the former name to .chronik-server-id in the data directory",
-            ));
-        }
-        None if context.has_data && !context.path.exists() => {
+    let has_run_with_generated_file =
+        context.has_data && read_previous(context.path).contains(FILE_COMMENT);
+    if has_run_with_generated_file {
+        return Ok(());
+    }
+
+    check_name_is_kept(context, name)?;
+
+    if let Some(setting) = first_missing_setting(context, config) {
+        let cause = format!(
+            "the adopted cluster has `{setting}`, but this server's configuration does not"
+        );
+        let fix = "add it to a file given with -c, or for `cluster`, with --set cluster_include";
+        return Err(config_error(cause, fix));
+    }
+    Ok(())
+}
+
+/// Fails if a server of an adopted cluster has run, or may have run, under a name other than `name`.
+fn check_name_is_kept(context: &ConfigMergeContext<'_>, name: &str) -> Result<(), ExecError> {
+    let Some(former_name) = context.renderer.running(SERVER_NAME) else {
+        if context.has_data && !context.path.exists() {
             let cause =
                 "the agent has not seen this NATS server running, so its `server_name` is unknown";
             return Err(config_error(
@@ -122,110 +138,164 @@ fn check_adopted(
                 "pass its own configuration file with -c",
             ));
         }
-        _ => {}
-    }
-    let differs = |what: String| {
-        let cause =
-            format!("the adopted cluster has {what}, but this server's configuration does not");
-        Err(config_error(
-            cause,
-            "add it to a file given with -c, or for `cluster`, with --set cluster_include",
-        ))
+        return Ok(());
     };
-    for (running, key) in [
+
+    if former_name != name {
+        let cause =
+            format!("NATS ran as {former_name:?}, and would give up its streams as {name:?}");
+        let fix = "write the former name to .chronik-server-id in the data directory";
+        return Err(config_error(cause, fix));
+    }
+    Ok(())
+}
+
+/// Returns a setting that the adopted cluster has and `config` lacks, as `KEY: VALUE` or `KEY`.
+fn first_missing_setting(
+    context: &ConfigMergeContext<'_>,
+    config: &NatsConfigOutline,
+) -> Option<String> {
+    // These must have the same value.
+    for (running_key, key) in [
         ("cluster_name", "cluster.name"),
         ("domain", "jetstream.domain"),
     ] {
-        let is_set = |value: &&str| {
-            file.get(&[key])
-                .is_some_and(|own| own.require(value).is_ok())
+        let Some(value) = context.renderer.running(running_key) else {
+            continue;
         };
-        if let Some(value) = renderer.running(running).filter(|value| !is_set(value)) {
-            return differs(format!("`{key}: {value}`"));
+        let has_value = config
+            .get(&[key])
+            .is_some_and(|setting| setting.require(value).is_ok());
+        if !has_value {
+            return Some(format!("{key}: {value}"));
         }
     }
-    let is_set = |key: &&str| {
-        file.get(&[&key.to_lowercase()]).is_some()
-            || *key == "tls" && context.launch.flag(&["tlscert"]).is_some()
-    };
-    let mut required = renderer
-        .running("required")
-        .into_iter()
-        .flat_map(|keys| keys.split(','));
-    required
-        .find(|key| !is_set(key))
-        .map_or(Ok(()), |key| differs(format!("`{key}`")))
+
+    // These blocks must only be present.
+    for key in context.renderer.running("required")?.split(',') {
+        let is_in_file = config.get(&[&key.to_lowercase()]).is_some();
+        let is_in_flags = key == "tls" && context.launch.flag(&["tlscert"]).is_some();
+        if !is_in_file && !is_in_flags {
+            return Some(key.to_owned());
+        }
+    }
+    None
 }
 
+/// Fails if the flags or the effective `config` override a `generated` setting that the cluster depends on.
 fn check(
     context: &ConfigMergeContext<'_>,
-    file: &NatsConfigOutline,
+    config: &NatsConfigOutline,
     generated: &NatsConfigOutline,
 ) -> Result<(), ExecError> {
-    let get = |flags: &[&str], keys: &[&str]| context.launch.flag(flags).or_else(|| file.get(keys));
-    let expected = |key| {
-        generated
-            .get(&[key])
-            .map(|setting| setting.value)
-            .unwrap_or_default()
+    let Some(store_dir) = store_dir_setting(context, config) else {
+        return Err(replaced_block_error(config, "jetstream", "store_dir"));
     };
-    let lost = |block: &str, key: &str| {
-        let origin = file
-            .get(&[block])
-            .map_or_else(|| block.to_owned(), |block| block.origin);
-        let cause =
-            format!("{origin} replaces the agent's generated `{block}` block, but has no `{key}`");
-        config_error(cause, &format!("remove the block, or add `{key}` to it"))
-    };
-    context.check_data_dir(
-        &store_dir_setting(context, file).ok_or_else(|| lost("jetstream", "store_dir"))?,
-    )?;
-    if let Some(name) = get(&["n", "name", "server_name"], &["server_name"]) {
-        name.require(&expected("server_name"))?;
+    context.check_data_dir(&store_dir)?;
+
+    let server_name = value_or_empty(generated, "server_name");
+    if let Some(name) = flag_or_key(
+        context,
+        config,
+        &["n", "name", "server_name"],
+        &["server_name"],
+    ) {
+        name.require(&server_name)?;
     }
-    check_adopted(context, file, &expected("server_name"))?;
-    let routes = get(&["routes"], &["cluster.routes"]).ok_or_else(|| lost("cluster", "routes"))?;
+    check_adopted(context, config, &server_name)?;
+
+    let Some(routes) = flag_or_key(context, config, &["routes"], &["cluster.routes"]) else {
+        return Err(replaced_block_error(config, "cluster", "routes"));
+    };
     if !context.has_data {
-        let name =
-            get(&["cluster_name"], &["cluster.name"]).ok_or_else(|| lost("cluster", "name"))?;
-        name.require(&expected("cluster.name"))?;
-        let is_member = |url: &str| {
-            context
-                .text
-                .contains(url.rsplit(['/', '@']).next().unwrap_or(url).trim())
+        let Some(name) = flag_or_key(context, config, &["cluster_name"], &["cluster.name"]) else {
+            return Err(replaced_block_error(config, "cluster", "name"));
         };
-        if routes.origin.starts_with('-')
-            && routes.is_literal()
-            && !routes.value.split(',').any(is_member)
-        {
-            return Err(routes.overrides_membership());
+        name.require(&value_or_empty(generated, "cluster.name"))?;
+        check_routes_flag(context, &routes)?;
+    }
+
+    check_ports(context, config)?;
+    check_client_host(context, config)
+}
+
+/// Fails if `routes` is a flag that names none of the servers in the generated file.
+fn check_routes_flag(context: &ConfigMergeContext<'_>, routes: &Setting) -> Result<(), ExecError> {
+    let is_flag = routes.origin.starts_with('-');
+    if !is_flag || !routes.is_literal() {
+        return Ok(());
+    }
+
+    for url in routes.value.split(',') {
+        let address = url.rsplit(['/', '@']).next().unwrap_or(url).trim();
+        if context.text.contains(address) {
+            return Ok(());
         }
     }
-    let route = get(
+    Err(routes.overrides_membership())
+}
+
+/// Fails if a new server would listen on ports other than those that the agent announces.
+fn check_ports(
+    context: &ConfigMergeContext<'_>,
+    config: &NatsConfigOutline,
+) -> Result<(), ExecError> {
+    let route = flag_or_key(
+        context,
+        config,
         &["cluster", "cluster_listen"],
         &["cluster.port", "cluster.listen"],
     );
-    let client = get(&["p", "port"], &["port", "listen"]);
-    for (endpoint, listen) in [("nats-route", &route), ("nats", &client)] {
+    let client = flag_or_key(context, config, &["p", "port"], &["port", "listen"]);
+
+    for (endpoint, listen) in [("nats-route", route), ("nats", client)] {
         let port = context.evaluate(&format!("port(endpoint(node, '{endpoint}'))"))?;
         // A server with data has already worked with these ports, for example behind a port mapping.
-        listen
-            .iter()
-            .filter(|_| !context.has_data)
-            .try_for_each(|listen| listen.require_port(endpoint, &port))?;
+        if !context.has_data
+            && let Some(listen) = listen
+        {
+            listen.require_port(endpoint, &port)?;
+        }
     }
-    // NATS applies `host` and `listen` in random order.
-    let listen = file
-        .get(&["listen"])
-        .map(|listen| listen.value)
-        .unwrap_or_default();
-    let is_wider =
-        |host: &Setting| is_loopback(&host.value) && !is_loopback(split_address(&listen).0);
-    match file.get(&["host", "net"]).filter(is_wider) {
-        Some(host) if context.launch.flag(&["a", "addr", "net"]).is_none() => Err(config_error(
+    Ok(())
+}
+
+/// Fails if `host` is a loopback address while `listen` is not. NATS applies `host` and `listen` in random order.
+fn check_client_host(
+    context: &ConfigMergeContext<'_>,
+    config: &NatsConfigOutline,
+) -> Result<(), ExecError> {
+    let Some(host) = config.get(&["host", "net"]) else {
+        return Ok(());
+    };
+
+    let listen = value_or_empty(config, "listen");
+    let (listen_host, _) = split_address(&listen);
+    let narrows_listen = is_loopback(&host.value) && !is_loopback(listen_host);
+    let is_overridden_by_flag = context.launch.flag(&["a", "addr", "net"]).is_some();
+    if narrows_listen && !is_overridden_by_flag {
+        return Err(config_error(
             format!("{host}, a loopback address, but the server must accept clients at {listen}"),
             "remove the setting; `--set bind=ADDRESS` restricts the listeners",
-        )),
-        _ => Ok(()),
+        ));
     }
+    Ok(())
+}
+
+fn value_or_empty(config: &NatsConfigOutline, key: &str) -> String {
+    config
+        .get(&[key])
+        .map(|setting| setting.value)
+        .unwrap_or_default()
+}
+
+/// Builds the error for a user's `block` that has replaced the generated one, and so removed its `key`.
+fn replaced_block_error(config: &NatsConfigOutline, block: &str, key: &str) -> ExecError {
+    let origin = match config.get(&[block]) {
+        Some(setting) => setting.origin,
+        None => block.to_owned(),
+    };
+    let cause =
+        format!("{origin} replaces the agent's generated `{block}` block, but has no `{key}`");
+    config_error(cause, &format!("remove the block, or add `{key}` to it"))
 }

@@ -42,15 +42,20 @@ impl std::fmt::Debug for User {
 
 /// Computes the checksum that nkeys use, CRC-16/XMODEM.
 fn crc16(bytes: &[u8]) -> u16 {
-    bytes.iter().fold(0, |crc, byte| {
-        (0..8).fold(crc ^ u16::from(*byte) << 8, |crc, _| {
-            if crc & 0x8000 == 0 {
-                crc << 1
-            } else {
-                crc << 1 ^ 0x1021
+    const POLYNOMIAL: u16 = 0x1021;
+
+    let mut crc: u16 = 0;
+    for byte in bytes {
+        crc ^= u16::from(*byte) << 8;
+        for _ in 0..8 {
+            let overflows = crc & 0x8000 != 0;
+            crc <<= 1;
+            if overflows {
+                crc ^= POLYNOMIAL;
             }
-        })
-    })
+        }
+    }
+    crc
 }
 
 #[cfg(test)]

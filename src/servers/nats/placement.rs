@@ -39,6 +39,7 @@ impl PlacementReader {
         self.known.reporters.contains(server)
     }
 
+    /// Returns where the replicas of all streams and consumers are, and which of them are current.
     pub(super) async fn read(
         &mut self,
         dialer: &Dialer,
@@ -49,18 +50,22 @@ impl PlacementReader {
         if self.read_requests(dialer, user).await.is_err() {
             self.known.invalidate();
         }
+
         let server = &mut Connection::open(dialer, user).await?;
         if poll.leader.is_none() {
             self.check_contact(server).await?;
             return Err(Fault::Leaderless);
         }
+
         let running = members_not_down(&poll.members);
-        let names: BTreeMap<_, _> = poll
+        let names_by_id: BTreeMap<_, _> = poll
             .members
             .iter()
-            .map(|it| (member_id(&it.member), it.member.clone()))
+            .map(|member| (member_id(&member.member), member.member.clone()))
             .collect();
-        let ids = names.keys().cloned().collect();
+        let ids = names_by_id.keys().cloned().collect();
+
+        // Followers of a busy stream always trail their leader, so a problem counts only if a second inventory has it too.
         let first = inventory(server, &running).await?;
         let latest = if first.first_problem(&first, &ids).is_some() {
             sleep(CATCH_UP_TIME).await;
@@ -68,53 +73,49 @@ impl PlacementReader {
         } else {
             &first
         };
-        let mut placement = Placement::new(
-            latest.groups(&first, ids.len()),
-            latest.first_problem(&first, &ids),
-        )
-        .map(|id| names.get(id).cloned());
+        let groups = latest.groups(&first, ids.len());
+        let problem = latest.first_problem(&first, &ids);
+        let mut placement = Placement::new(groups, problem).map(|id| names_by_id.get(id).cloned());
+
         let visible = latest.streams();
-        self.known.record_inventory(
-            &visible,
-            running.iter().map(|it| (*it).to_owned()).collect(),
-            ids.len(),
-        );
-        let down: BTreeSet<_> = names
+        let reporters = running.iter().map(|name| (*name).to_owned()).collect();
+        self.known.record_inventory(&visible, reporters, ids.len());
+
+        let down: BTreeSet<_> = names_by_id
             .into_values()
             .filter(|name| !running.contains(name.as_str()))
             .collect();
         if down.is_empty() {
             return Ok(placement);
         }
-        // NATS does not say which of several stopped servers hold a stream.
-        let redundancy = if down.len() == 1 {
-            Redundancy::Movable
-        } else {
-            Redundancy::Replicated(down.len())
-        };
-        let hidden = |name: &AssetName| {
-            ReplicaGroup::new(name.to_string(), redundancy, down.clone(), BTreeSet::new())
-        };
+
+        // A stream that exists, but that no running server reports, is on the stopped servers.
         for account in &latest.accounts {
             let listed = stream_names::list(server, dialer, account).await.ok();
-            let Some(all) = listed
-                .as_ref()
-                .or(self.known.names().filter(|_| self.watch.is_some()))
-            else {
+            let Some(existing) = listed.as_ref().or(self.tracked_streams()) else {
                 placement.unlisted.clone_from(&down);
                 placement.pending = Some(format!(
-                    "cannot list the streams of account {account} on stopped servers; import its $JS.API.STREAM.NAMES \
-                     into the system account, as the manual's NATS page shows"
+                    "cannot list the streams of account {account} on stopped servers; import its \
+                     $JS.API.STREAM.NAMES into the system account, as the manual's NATS page shows"
                 ));
                 continue;
             };
-            placement.groups.extend(
-                all.difference(&visible)
-                    .filter(|it| it.account == *account)
-                    .map(hidden),
-            );
+            for name in existing.difference(&visible) {
+                if name.account == *account {
+                    placement.groups.push(group_on_stopped_servers(name, &down));
+                }
+            }
         }
         Ok(placement)
+    }
+
+    /// Returns the streams that may exist according to the watched requests; `None` if a request may have been missed.
+    fn tracked_streams(&self) -> Option<&BTreeSet<AssetName>> {
+        if self.watch.is_some() {
+            self.known.names()
+        } else {
+            None
+        }
     }
 
     /// Records the requests since the last call.
@@ -122,20 +123,20 @@ impl PlacementReader {
         if let Some(mut watch) = self.watch.take()
             && let Ok(requests) = watch.flush().await
         {
-            requests
-                .iter()
-                .for_each(|request| self.known.record_request(request));
+            for request in &requests {
+                self.known.record_request(request);
+            }
             self.watch = Some(watch);
             return Ok(());
         }
+
+        // Requests may have been missed while there was no subscription.
         self.known.invalidate();
         let mut watch = Connection::open(dialer, user).await?;
         watch.subscribe(&WATCHED).await?;
-        watch
-            .flush()
-            .await?
-            .iter()
-            .for_each(|request| self.known.record_request(request));
+        for request in &watch.flush().await? {
+            self.known.record_request(request);
+        }
         self.watch = Some(watch);
         Ok(())
     }
@@ -146,11 +147,29 @@ impl PlacementReader {
         let replies = server
             .gather::<IgnoredAny>(JSZ, &json!({}), &servers, REQUEST_TIMEOUT)
             .await?;
-        if replies.len() <= self.known.members / 2 {
+
+        let reaches_majority = replies.len() > self.known.members / 2;
+        if !reaches_majority {
             self.known.invalidate();
         }
         Ok(())
     }
+}
+
+/// Describes a stream that only the servers in `down` hold, so that none of its replicas is current.
+fn group_on_stopped_servers(stream: &AssetName, down: &BTreeSet<String>) -> ReplicaGroup {
+    // NATS does not say which of several stopped servers hold a stream.
+    let redundancy = if down.len() == 1 {
+        Redundancy::Movable
+    } else {
+        Redundancy::Replicated(down.len())
+    };
+    ReplicaGroup::new(
+        stream.to_string(),
+        redundancy,
+        down.clone(),
+        BTreeSet::new(),
+    )
 }
 
 /// Lists the streams and consumers that the `running` servers hold, in all accounts.
@@ -158,15 +177,18 @@ pub(super) async fn inventory(
     server: &mut Connection,
     running: &BTreeSet<&str>,
 ) -> Result<Inventory, Fault> {
-    // The default limit is 1024 accounts.
-    let options = json!({"accounts": true, "streams": true, "consumer": true, "config": true, "limit": i32::MAX});
-    Inventory::new(
-        server
-            .gather(JSZ, &options, running, REQUEST_TIMEOUT)
-            .await?,
-        running,
-    )
-    .map_err(Fault::Refused)
+    let options = json!({
+        "accounts": true,
+        "streams": true,
+        "consumer": true,
+        "config": true,
+        // The default limit is 1024 accounts.
+        "limit": i32::MAX,
+    });
+    let reports = server
+        .gather(JSZ, &options, running, REQUEST_TIMEOUT)
+        .await?;
+    Inventory::new(reports, running).map_err(Fault::Refused)
 }
 
 impl fmt::Debug for PlacementReader {

@@ -87,6 +87,38 @@ pub(super) struct Inventory {
     pub(super) accounts: BTreeSet<String>,
 }
 
+impl Report {
+    /// Returns true if the report has the details of all the streams that it counts.
+    fn is_complete(&self) -> bool {
+        let accounts = self.account_details.iter();
+        let detailed: usize = accounts.map(|account| account.stream_detail.len()).sum();
+        detailed >= self.streams
+    }
+}
+
+impl Consumer {
+    /// Returns the number of replicas that is configured or implied, in a stream with `stream_replicas`.
+    fn replicas(&self, stream_replicas: usize) -> usize {
+        if self.config.num_replicas != 0 {
+            return self.config.num_replicas;
+        }
+        if self.config.durable_name.is_some() {
+            return stream_replicas;
+        }
+        // The default for other consumers depends on the version and the retention policy.
+        self.cluster
+            .as_ref()
+            .map_or(1, |group| group.replicas.len() + 1)
+    }
+
+    /// Returns the sum of the deliveries and the acknowledgements.
+    fn position(&self) -> u64 {
+        let delivered = self.delivered.last_seq;
+        let acknowledged = delivered.saturating_sub(self.num_ack_pending);
+        delivered.saturating_add(acknowledged)
+    }
+}
+
 impl Inventory {
     /// Builds the list of all JetStream streams and consumers from the per-server `reports`. Fails if the report of any
     /// server in `servers` is missing or incomplete.
@@ -94,81 +126,52 @@ impl Inventory {
         mut reports: BTreeMap<String, Report>,
         servers: &BTreeSet<&str>,
     ) -> Result<Self, String> {
-        let mut this = Self::default();
+        let mut inventory = Self::default();
         for server in servers {
-            let is_complete = |report: &Report| {
-                report
-                    .account_details
-                    .iter()
-                    .map(|it| it.stream_detail.len())
-                    .sum::<usize>()
-                    >= report.streams
+            let Some(report) = reports.remove(*server).filter(Report::is_complete) else {
+                return Err(format!("server {server} did not report all of its streams"));
             };
-            let report = reports.remove(*server).filter(is_complete);
-            let report = report
-                .ok_or_else(|| format!("server {server} did not report all of its streams"))?;
+
             for account in report.account_details {
-                this.accounts.insert(account.id.clone());
+                inventory.accounts.insert(account.id.clone());
                 for stream in account.stream_detail {
-                    this.add_stream(server, &account.id, stream);
+                    inventory.add_stream(server, &account.id, stream);
                 }
             }
         }
-        Ok(this)
+        Ok(inventory)
     }
 
+    /// Records the copy of a stream that `server` holds, and its copies of the stream's replicated consumers.
     fn add_stream(&mut self, server: &str, account: &str, stream: Stream) {
-        let mut add = |consumer, replicas, group: Option<Group>, position: u64| {
-            let name = AssetName {
-                account: account.to_owned(),
-                stream: stream.name.clone(),
-                consumer,
-            };
-            let asset = self.assets.entry(name).or_default();
-            asset.replicas = asset.replicas.max(replicas);
-            asset.positions.insert(server.to_owned(), position);
-            let listed = group
-                .iter()
-                .flat_map(|group| &group.replicas)
-                .map(|peer| peer.id.clone());
-            asset.peers.extend(listed.chain([member_id(server)]));
-            // A copy whose Raft node has not started yet also calls itself the leader, but lists no followers.
-            let claims = group
-                .filter(|group| group.leader == server)
-                .into_iter()
-                .chain(asset.group.take());
-            asset.group = claims.max_by_key(|group| group.replicas.len());
-        };
-        add(
-            None,
-            stream.config.num_replicas,
+        let stream_name = AssetName::of_stream(account, &stream.name);
+        let stream_replicas = stream.config.num_replicas;
+        let asset = self.assets.entry(stream_name.clone()).or_default();
+        asset.add_copy(
+            server,
+            stream_replicas,
             stream.cluster,
             stream.state.last_seq,
         );
-        for Consumer {
-            name,
-            cluster,
-            config,
-            delivered,
-            num_ack_pending,
-        } in stream.consumer_detail
-        {
-            let replicas = match config.num_replicas {
-                0 if config.durable_name.is_some() => stream.config.num_replicas,
-                // The default for other consumers depends on the version and the retention policy.
-                0 => cluster.as_ref().map_or(1, |group| group.replicas.len() + 1),
-                configured => configured,
-            };
-            if replicas > 1 {
-                let acknowledged = delivered.last_seq.saturating_sub(num_ack_pending);
-                let position = delivered.last_seq.saturating_add(acknowledged);
-                add(
-                    Some(name),
-                    replicas.min(stream.config.num_replicas),
-                    cluster,
-                    position,
-                );
+
+        for consumer in stream.consumer_detail {
+            let replicas = consumer.replicas(stream_replicas);
+            if replicas <= 1 {
+                continue;
             }
+
+            let position = consumer.position();
+            let name = AssetName {
+                consumer: Some(consumer.name),
+                ..stream_name.clone()
+            };
+            let asset = self.assets.entry(name).or_default();
+            asset.add_copy(
+                server,
+                replicas.min(stream_replicas),
+                consumer.cluster,
+                position,
+            );
         }
     }
 
@@ -187,47 +190,23 @@ impl Inventory {
             .assets
             .iter()
             .filter(|(name, asset)| asset.lagging(name, earlier).is_some());
-        lagging.chain(&self.assets).find_map(|(name, asset)| {
-            let Some(group) = &asset.group else { return Some(format!("{name} has no leader")) };
-            if let Some(removed) = group.replicas.iter().find(|peer| !members.contains(&peer.id)) {
-                return Some(format!(
-                    "{name} still has a replica on the removed server {}; if this persists, run `nats stream cluster \
-                     peer-remove` in the stream's account",
-                    removed.name
-                ));
-            }
-            let ready = asset.current(name, earlier).len();
-            let wanted = asset.replicas.min(members.len());
-            if ready < wanted {
-                let behind = asset.lagging(name, earlier).map(|it| format!("; server {} is behind", it.name));
-                return Some(format!("{name} has {ready} of {wanted} replicas{}", behind.unwrap_or_default()));
-            }
-            (name.consumer.is_none() && asset.is_moving()).then(|| format!("{name} is being moved"))
-        })
+        let mut lagging_first = lagging.chain(&self.assets);
+        lagging_first.find_map(|(name, asset)| asset.problem(name, earlier, members))
     }
 
     /// Returns the replica groups in a cluster of this many members, which they name by peer id. See
     /// [`Self::first_problem`] for `earlier`.
     pub(super) fn groups(&self, earlier: &Self, members: usize) -> Vec<ReplicaGroup> {
-        let group = |(name, asset): (&AssetName, &Asset)| {
-            let listed = asset
-                .group
-                .as_ref()
-                .map_or(asset.peers.len(), |group| group.replicas.len() + 1);
-            let quorum = listed.max(asset.replicas.min(members)) / 2 + 1;
-            let redundancy = if asset.replicas > 1 {
-                Redundancy::Replicated(quorum)
-            } else {
-                Redundancy::Movable
-            };
-            ReplicaGroup::new(
+        let mut groups = Vec::new();
+        for (name, asset) in &self.assets {
+            groups.push(ReplicaGroup::new(
                 name.to_string(),
-                redundancy,
+                asset.redundancy(members),
                 asset.peers.clone(),
                 asset.current(name, earlier),
-            )
-        };
-        self.assets.iter().map(group).collect()
+            ));
+        }
+        groups
     }
 
     pub(super) fn streams(&self) -> BTreeSet<AssetName> {
@@ -240,14 +219,15 @@ impl Inventory {
 
     /// Returns the single-replica streams that `server` holds, each with whether it is already being moved.
     pub(super) fn unreplicated_on(&self, server: &str) -> Vec<(&AssetName, bool)> {
-        let streams = self
-            .assets
-            .iter()
-            .filter(|(name, _)| name.consumer.is_none());
-        let held = streams
-            .filter(|(_, asset)| asset.replicas == 1 && asset.positions.contains_key(server));
-        held.map(|(name, asset)| (name, asset.is_moving() || asset.positions.len() > 1))
-            .collect()
+        let mut streams = Vec::new();
+        for (name, asset) in &self.assets {
+            let is_unreplicated_stream = name.consumer.is_none() && asset.replicas == 1;
+            if is_unreplicated_stream && asset.positions.contains_key(server) {
+                let has_second_copy = asset.positions.len() > 1;
+                streams.push((name, asset.is_moving() || has_second_copy));
+            }
+        }
+        streams
     }
 }
 
@@ -262,6 +242,83 @@ impl AssetName {
 }
 
 impl Asset {
+    /// Records the copy that `server` holds, with that server's view of the Raft `group`.
+    fn add_copy(&mut self, server: &str, replicas: usize, group: Option<Group>, position: u64) {
+        self.replicas = self.replicas.max(replicas);
+        self.positions.insert(server.to_owned(), position);
+        self.peers.insert(member_id(server));
+
+        let Some(group) = group else {
+            return;
+        };
+        self.peers
+            .extend(group.replicas.iter().map(|peer| peer.id.clone()));
+
+        // A copy whose Raft node has not started yet also calls itself the leader, but lists no followers.
+        let lists_most_followers = self
+            .group
+            .as_ref()
+            .is_none_or(|known| group.replicas.len() > known.replicas.len());
+        if group.leader == server && lists_most_followers {
+            self.group = Some(group);
+        }
+    }
+
+    /// Describes why this asset is not fully replicated, if it is not. See [`Inventory::first_problem`].
+    fn problem(
+        &self,
+        name: &AssetName,
+        earlier: &Inventory,
+        members: &BTreeSet<String>,
+    ) -> Option<String> {
+        let Some(group) = &self.group else {
+            return Some(format!("{name} has no leader"));
+        };
+
+        let removed = group
+            .replicas
+            .iter()
+            .find(|peer| !members.contains(&peer.id));
+        if let Some(removed) = removed {
+            return Some(format!(
+                "{name} still has a replica on the removed server {}; if this persists, run \
+                 `nats stream cluster peer-remove` in the stream's account",
+                removed.name
+            ));
+        }
+
+        let ready = self.current(name, earlier).len();
+        let wanted = self.replicas.min(members.len());
+        if ready < wanted {
+            let behind = match self.lagging(name, earlier) {
+                Some(peer) => format!("; server {} is behind", peer.name),
+                None => String::new(),
+            };
+            return Some(format!("{name} has {ready} of {wanted} replicas{behind}"));
+        }
+
+        let is_stream = name.consumer.is_none();
+        if is_stream && self.is_moving() {
+            return Some(format!("{name} is being moved"));
+        }
+        None
+    }
+
+    /// Returns how this asset survives the loss of a server, in a cluster of this many members.
+    fn redundancy(&self, members: usize) -> Redundancy {
+        if self.replicas <= 1 {
+            return Redundancy::Movable;
+        }
+
+        // The quorum is a majority of the present or the configured size, whichever is larger.
+        let present_size = match &self.group {
+            Some(group) => group.replicas.len() + 1,
+            None => self.peers.len(),
+        };
+        let configured_size = self.replicas.min(members);
+        Redundancy::Replicated(present_size.max(configured_size) / 2 + 1)
+    }
+
     /// Returns the peer ids of the leader and of the followers that have caught up.
     fn current(&self, name: &AssetName, earlier: &Inventory) -> BTreeSet<String> {
         let Some(group) = &self.group else {
@@ -269,29 +326,32 @@ impl Asset {
         };
         let earlier = earlier.assets.get(name).unwrap_or(self);
         let target = earlier.leader_position().or(self.leader_position());
-        // A stream replica is `current` as soon as it has the Raft snapshot, before it has fetched the messages. A
-        // consumer's snapshot is its whole state.
-        let has_caught_up = |peer: &&Peer| {
-            let Some(position) = self.positions.get(&peer.name) else {
-                return false;
+
+        let mut current = BTreeSet::from([member_id(&group.leader)]);
+        for peer in &group.replicas {
+            let Some(&position) = self.positions.get(&peer.name) else {
+                continue;
             };
-            let has_data = Some(*position) >= target || name.consumer.is_some() && peer.current;
-            peer.is_active() && has_data && !self.is_stalled(peer, earlier)
-        };
-        let followers = group
-            .replicas
-            .iter()
-            .filter(has_caught_up)
-            .map(|peer| peer.id.clone());
-        followers.chain([member_id(&group.leader)]).collect()
+
+            // A stream replica is `current` as soon as it has the Raft snapshot, before it has fetched the messages. A
+            // consumer's snapshot is its whole state.
+            let has_reached_target = target.is_none_or(|target| position >= target);
+            let is_current_consumer = name.consumer.is_some() && peer.current;
+            let has_data = has_reached_target || is_current_consumer;
+            if peer.is_active() && has_data && !self.is_stalled(peer, earlier) {
+                current.insert(peer.id.clone());
+            }
+        }
+        current
     }
 
     /// Returns a follower that is running and holds a copy, but has not caught up.
     fn lagging(&self, name: &AssetName, earlier: &Inventory) -> Option<&Peer> {
         let current = self.current(name, earlier);
         let mut followers = self.group.iter().flat_map(|group| &group.replicas);
-        followers.find(|it| {
-            it.is_active() && self.positions.contains_key(&it.name) && !current.contains(&it.id)
+        followers.find(|peer| {
+            let holds_copy = self.positions.contains_key(&peer.name);
+            peer.is_active() && holds_copy && !current.contains(&peer.id)
         })
     }
 
@@ -299,8 +359,16 @@ impl Asset {
     /// can still have the leader's position, which deletions and elections do not change.
     fn is_stalled(&self, peer: &Peer, earlier: &Self) -> bool {
         let mut earlier_peers = earlier.group.iter().flat_map(|group| &group.replicas);
-        let was_current = earlier_peers.any(|it| it.id == peer.id && it.current);
-        let has_advanced = self.positions.get(&peer.name) > earlier.positions.get(&peer.name);
+        let was_current = earlier_peers.any(|before| before.id == peer.id && before.current);
+
+        let has_advanced = match (
+            earlier.positions.get(&peer.name),
+            self.positions.get(&peer.name),
+        ) {
+            (Some(before), Some(now)) => now > before,
+            (None, Some(_)) => true,
+            (_, None) => false,
+        };
         !peer.current && !was_current && !has_advanced
     }
 
@@ -319,9 +387,9 @@ impl Asset {
 
 impl fmt::Display for AssetName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.consumer
-            .iter()
-            .try_for_each(|consumer| write!(f, "consumer {consumer} of "))?;
+        if let Some(consumer) = &self.consumer {
+            write!(f, "consumer {consumer} of ")?;
+        }
         write!(f, "stream {} in account {}", self.stream, self.account)
     }
 }

@@ -21,38 +21,50 @@ const MAX_ACCOUNTS: usize = 8;
 pub(super) async fn read(mut server: Connection) -> Result<RunningSettings, Fault> {
     let varz = request(&mut server, "VARZ", json!({})).await?;
     let jsz = request(&mut server, "JSZ", json!({"accounts": true})).await?;
-    let text = |value: &Value, default: &str| {
-        let text = value
-            .as_str()
-            .map(str::to_owned)
-            .or_else(|| value.as_i64().map(|it| it.to_string()));
-        text.filter(|text| text != default).unwrap_or_default()
-    };
-    let accounts = jsz["account_details"].as_array().into_iter().flatten();
-    let accounts: BTreeSet<_> = accounts
-        .filter_map(|it| it["name"].as_str())
-        .filter(|it| *it != "$G")
-        .collect();
-    let accounts = accounts
-        .iter()
-        .take(MAX_ACCOUNTS)
-        .map(|name| format!("accounts.{name}"));
-    let tls = [("tls", &varz), ("cluster.tls", &varz["cluster"])];
-    let tls = tls
-        .iter()
-        .filter(|(_, block)| block["tls_required"] == true)
-        .map(|(key, _)| (*key).to_owned());
+
+    let domain = unless_default(&jsz["config"]["domain"], "");
+    let system_account = unless_default(&varz["system_account"], "$SYS");
+    let max_payload = unless_default(&varz["max_payload"], "1048576");
+    let pool_size = unless_default(&varz["cluster"]["pool_size"], "3");
     Ok(RunningSettings::default()
         .own(SERVER_NAME, &server.info.server_name)
         .shared("cluster_name", &server.info.cluster)
-        .shared("domain", text(&jsz["config"]["domain"], ""))
-        .shared("system_account", text(&varz["system_account"], "$SYS"))
-        .shared("max_payload", text(&varz["max_payload"], "1048576"))
-        .shared("pool_size", text(&varz["cluster"]["pool_size"], "3"))
-        .shared(
-            "required",
-            tls.chain(accounts).collect::<Vec<_>>().join(","),
-        ))
+        .shared("domain", domain)
+        .shared("system_account", system_account)
+        .shared("max_payload", max_payload)
+        .shared("pool_size", pool_size)
+        .shared("required", required_blocks(&varz, &jsz).join(",")))
+}
+
+/// Returns a string or an integer as text. The result is empty if the value is missing or equals `default`.
+fn unless_default(value: &Value, default: &str) -> String {
+    let text = match value.as_i64() {
+        Some(number) => number.to_string(),
+        None => value.as_str().unwrap_or_default().to_owned(),
+    };
+    if text == default { String::new() } else { text }
+}
+
+/// Lists the keys of the TLS and account blocks that a joining server must have too.
+fn required_blocks(varz: &Value, jsz: &Value) -> Vec<String> {
+    let mut keys = Vec::new();
+    if varz["tls_required"] == true {
+        keys.push("tls".to_owned());
+    }
+    if varz["cluster"]["tls_required"] == true {
+        keys.push("cluster.tls".to_owned());
+    }
+
+    // The global account, `$G`, exists without a block.
+    let accounts = jsz["account_details"].as_array().into_iter().flatten();
+    let names: BTreeSet<_> = accounts
+        .filter_map(|account| account["name"].as_str())
+        .filter(|name| *name != "$G")
+        .collect();
+    for name in names.iter().take(MAX_ACCOUNTS) {
+        keys.push(format!("accounts.{name}"));
+    }
+    keys
 }
 
 /// Checks that the agent announces the server's route port.
@@ -60,20 +72,22 @@ pub(super) async fn check(
     server: Result<Connection, Fault>,
     own: &Endpoints,
 ) -> Result<(), String> {
-    let varz = async { request(&mut server?, "VARZ", json!({})).await };
-    let varz = varz.await.map_err(|fault| format!("NATS {fault}"))?;
-    let port = varz["cluster"]["cluster_port"]
-        .as_u64()
-        .and_then(|port| port.try_into().ok());
-    port.map_or(Ok(()), |port| {
-        check_port(&Kind::Nats.facts().endpoints[1], own, port)
-    })
+    let describe = |fault: Fault| format!("NATS {fault}");
+    let mut server = server.map_err(describe)?;
+    let varz = request(&mut server, "VARZ", json!({}))
+        .await
+        .map_err(describe)?;
+
+    let port = varz["cluster"]["cluster_port"].as_u64();
+    let Some(port) = port.and_then(|port| port.try_into().ok()) else {
+        return Ok(());
+    };
+    let route_endpoint = &Kind::Nats.facts().endpoints[1];
+    check_port(route_endpoint, own, port)
 }
 
 async fn request(server: &mut Connection, report: &str, options: Value) -> Result<Value, Fault> {
     let subject = format!("$SYS.REQ.SERVER.{}.{report}", server.info.server_id);
-    Ok(server
-        .request::<Reply<Value>>(&subject, &options, REQUEST_TIMEOUT)
-        .await?
-        .data)
+    let reply: Reply<Value> = server.request(&subject, &options, REQUEST_TIMEOUT).await?;
+    Ok(reply.data)
 }

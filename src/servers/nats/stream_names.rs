@@ -42,23 +42,24 @@ pub(super) async fn list(
         total: usize,
         streams: Option<Vec<String>>,
     }
+
+    // A client without a user is in the global account.
     let (server, subject) = if account == GLOBAL_ACCOUNT {
         (&mut Connection::open(dialer, None).await?, NAMES.to_owned())
     } else {
         (system, format!("{IMPORTED_NAMES}.{account}"))
     };
+
     let mut names = BTreeSet::new();
     loop {
         let offset = names.len();
         let page: Page = server
             .request(&subject, &json!({"offset": offset}), REQUEST_TIMEOUT)
             .await?;
-        names.extend(
-            page.streams
-                .iter()
-                .flatten()
-                .map(|stream| AssetName::of_stream(account, stream)),
-        );
+        for stream in page.streams.iter().flatten() {
+            names.insert(AssetName::of_stream(account, stream));
+        }
+
         if names.len() == page.total {
             return Ok(names);
         }
@@ -95,17 +96,23 @@ impl KnownStreams {
     /// Notes the start of an inventory, which counts as failed until it is recorded.
     pub(super) fn begin_inventory(&mut self) {
         self.failures = self.failures.saturating_add(1);
-        self.names.take_if(|_| self.failures > MAX_FAILURES);
+        if self.failures > MAX_FAILURES {
+            self.invalidate();
+        }
     }
 
     /// Records a request on one of the [`WATCHED`] subjects.
     pub(super) fn record_request(&mut self, request: &Message) {
         let Some(name) = requested_stream(request) else {
-            return self.invalidate();
+            self.invalidate();
+            return;
         };
+
         if request.subject.starts_with("$JS.API.STREAM.DELETE.") {
             self.requested.remove(&name);
-            self.names.as_mut().map(|names| names.remove(&name));
+            if let Some(names) = &mut self.names {
+                names.remove(&name);
+            }
         } else {
             self.requested.insert(name, 0);
         }
@@ -122,21 +129,26 @@ impl KnownStreams {
         if reporters.len() == members {
             self.names = Some(visible.clone());
         } else if let Some(names) = &mut self.names {
-            names.extend(
-                visible
-                    .iter()
-                    .chain(self.requested.keys().filter(|_| has_lost_server))
-                    .cloned(),
-            );
+            names.extend(visible.iter().cloned());
+            // A requested stream may have been created on the server that has just stopped.
+            if has_lost_server {
+                names.extend(self.requested.keys().cloned());
+            }
         }
-        self.requested.retain(|name, checks| {
+
+        for checks in self.requested.values_mut() {
             *checks += 1;
-            *checks < CREATION_CHECKS && !visible.contains(name)
-        });
-        (self.reporters, self.members, self.failures) = (reporters, members, 0);
+        }
+        self.requested
+            .retain(|name, checks| *checks < CREATION_CHECKS && !visible.contains(name));
+
+        self.reporters = reporters;
+        self.members = members;
+        self.failures = 0;
     }
 }
 
+/// Returns the stream that a request is about: the account is in a header, and the name ends the subject.
 fn requested_stream(request: &Message) -> Option<AssetName> {
     #[derive(Deserialize)]
     struct Client {
@@ -144,17 +156,16 @@ fn requested_stream(request: &Message) -> Option<AssetName> {
         /// The account whose API the client has imported.
         svc: Option<String>,
     }
+
     let headers = String::from_utf8_lossy(&request.headers);
-    let client: Client = serde_json::from_str(
-        headers
-            .lines()
-            .find_map(|it| it.strip_prefix("Nats-Request-Info:"))?,
-    )
-    .ok()?;
-    Some(AssetName::of_stream(
-        &client.svc.unwrap_or(client.acc),
-        request.subject.rsplit('.').next()?,
-    ))
+    let info = headers
+        .lines()
+        .find_map(|line| line.strip_prefix("Nats-Request-Info:"))?;
+    let client: Client = serde_json::from_str(info).ok()?;
+
+    let account = client.svc.unwrap_or(client.acc);
+    let stream = request.subject.rsplit('.').next()?;
+    Some(AssetName::of_stream(&account, stream))
 }
 
 #[cfg(test)]

@@ -43,8 +43,11 @@ impl Status {
     /// running node whose name sorts first, so all agents choose the same one. Returns `None` unless a majority of the
     /// members is running.
     pub(super) fn leader(&self) -> Option<&String> {
-        self.running
-            .first()
-            .filter(|_| self.running.len() * 2 > self.members.len())
+        let has_majority = self.running.len() * 2 > self.members.len();
+        if has_majority {
+            self.running.first()
+        } else {
+            None
+        }
     }
 }

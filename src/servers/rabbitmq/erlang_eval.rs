@@ -57,15 +57,23 @@ impl Node {
              iolist_to_binary(rabbit_json:encode(begin {} end)).",
             script.trim_end().trim_end_matches('.')
         );
+
+        // The node evaluates the interpreter, which in turn evaluates the source. Each has variables of its own.
         let json = serde_json::to_vec(input).map_err(Fault::not_understood)?;
-        let inner = list([tuple([atom("Json"), Binary::from(json).into()])]);
-        let outer = list([
-            tuple([atom("Bindings"), inner]),
+        let script_bindings = list([tuple([atom("Json"), Binary::from(json).into()])]);
+        let interpreter_bindings = list([
+            tuple([atom("Bindings"), script_bindings]),
             tuple([atom("Source"), Binary::from(source.into_bytes()).into()]),
         ]);
         let result = self
-            .call("erl_eval", "expr", vec![interpreter(), outer])
+            .call(
+                "erl_eval",
+                "expr",
+                vec![interpreter(), interpreter_bindings],
+            )
             .await?;
+
+        // `erl_eval:expr/2` returns `{value, Value, Bindings}`.
         match fields(&result) {
             [_, Term::Binary(json), _] => {
                 serde_json::from_slice(&json.bytes).map_err(Fault::not_understood)
@@ -83,32 +91,43 @@ impl Node {
     ) -> Result<Term, Fault> {
         self.calls += 1;
         let agent = self.agent.clone();
-        let call = Reference {
+        let reference = Reference {
             node: agent.node.clone(),
             id: vec![self.calls, 0, 0],
             creation: agent.creation,
         };
-        let run = Mfa {
+
+        let entry_point = Mfa {
             module: "erpc".into(),
             function: "execute_call".into(),
             arity: FixInteger::from(4),
         };
         let arguments = List::from(vec![
-            call.clone().into(),
+            reference.clone().into(),
             atom(module),
             atom(function),
             list(arguments),
         ]);
         let options = List::from(vec![atom("monitor")]);
+
         let mut request = vec![PASS_THROUGH];
-        Message::spawn_request(call.clone(), agent.clone(), agent, run, options, arguments)
-            .write_into(&mut request)
-            .map_err(Fault::not_understood)?;
+        Message::spawn_request(
+            reference.clone(),
+            agent.clone(),
+            agent,
+            entry_point,
+            options,
+            arguments,
+        )
+        .write_into(&mut request)
+        .map_err(Fault::not_understood)?;
         self.send(&request).await.map_err(|error| broken(&error))?;
+
         loop {
             if let Some(Message::MonitorPExit(exit)) = self.receive().await?
-                && exit.reference == call
+                && exit.reference == reference
             {
+                // The reason is `{Reference, return, Value}`, or has the class and details of an exception instead.
                 return match fields(&exit.reason) {
                     [_, kind, value] if *kind == atom("return") => Ok(value.clone()),
                     [_, _, exception @ ..] => Err(unexpected(&tuple(exception.to_vec()))),
@@ -136,11 +155,13 @@ impl Node {
         if length > MAX_MESSAGE {
             return Err(Fault::TooLong(MAX_MESSAGE));
         }
+
         let mut message = vec![0; length];
         self.stream
             .read_exact(&mut message)
             .await
             .map_err(|error| broken(&error))?;
+
         match message.split_first() {
             None => Ok(None),
             Some((&PASS_THROUGH, mut body)) => Message::read_from(&mut body)
@@ -155,36 +176,41 @@ impl Node {
 
 /// Builds the syntax tree of an Erlang expression that scans, parses and evaluates `Source` with `Bindings`.
 fn interpreter() -> Term {
-    let number = |value: i32| Term::from(FixInteger::from(value));
-    let leaf = |kind, value| tuple([atom(kind), number(0), value]);
-    let call = |module, function, arguments: Vec<Term>| {
-        let name = tuple([
-            atom("remote"),
-            number(0),
-            leaf("atom", atom(module)),
-            leaf("atom", atom(function)),
-        ]);
-        tuple([atom("call"), number(0), name, list(arguments)])
-    };
-    let value_of = |result| {
-        call(
-            "erlang",
-            "element",
-            vec![leaf("integer", number(2)), result],
-        )
-    };
-    let text = call(
-        "erlang",
-        "binary_to_list",
-        vec![leaf("var", atom("Source"))],
-    );
-    let tokens = value_of(call("erl_scan", "string", vec![text]));
-    let expressions = value_of(call("erl_parse", "parse_exprs", vec![tokens]));
-    value_of(call(
+    let source = syntax_leaf("var", atom("Source"));
+    let bindings = syntax_leaf("var", atom("Bindings"));
+
+    // Each stage returns a tuple with its result in second place, such as `{ok, Tokens, End}`.
+    let text = syntax_call("erlang", "binary_to_list", vec![source]);
+    let tokens = second_element(syntax_call("erl_scan", "string", vec![text]));
+    let expressions = second_element(syntax_call("erl_parse", "parse_exprs", vec![tokens]));
+    second_element(syntax_call(
         "erl_eval",
         "exprs",
-        vec![expressions, leaf("var", atom("Bindings"))],
+        vec![expressions, bindings],
     ))
+}
+
+/// Builds the syntax tree of a literal or a variable. As in every node, the 0 is its line number.
+fn syntax_leaf(kind: &str, value: Term) -> Term {
+    tuple([atom(kind), integer(0), value])
+}
+
+/// Builds the syntax tree of `module:function(arguments)`.
+fn syntax_call(module: &str, function: &str, arguments: Vec<Term>) -> Term {
+    let module = syntax_leaf("atom", atom(module));
+    let function = syntax_leaf("atom", atom(function));
+    let name = tuple([atom("remote"), integer(0), module, function]);
+    tuple([atom("call"), integer(0), name, list(arguments)])
+}
+
+/// Builds the syntax tree of `erlang:element(2, expression)`.
+fn second_element(expression: Term) -> Term {
+    let position = syntax_leaf("integer", integer(2));
+    syntax_call("erlang", "element", vec![position, expression])
+}
+
+fn integer(value: i32) -> Term {
+    FixInteger::from(value).into()
 }
 
 fn atom(name: &str) -> Term {

@@ -56,8 +56,10 @@ pub(super) async fn connect(
     } else {
         Box::new(socket)
     };
-    let (near, far) = tokio::io::duplex(MAX_MESSAGE.into());
-    let mut handshake = ClientSideHandshake::new(Compat(near), local_node()?, cookie);
+
+    // `erl_dist` performs the handshake on an in-memory pipe, whose other end is relayed to the node.
+    let (handshake_end, relay_end) = tokio::io::duplex(MAX_MESSAGE.into());
+    let mut handshake = ClientSideHandshake::new(Compat(handshake_end), local_node()?, cookie);
     let authenticate = async {
         let status = handshake
             .execute_send_name(VERSION)
@@ -70,13 +72,12 @@ pub(super) async fn connect(
             .execute_rest(true)
             .await
             .map_err(Fault::not_understood)?;
-        Ok((
-            peer.name.to_string(),
-            Pid::new(format!("{name}@localhost"), 0, 0, creation.get()),
-        ))
+        let pid = Pid::new(format!("{name}@localhost"), 0, 0, creation.get());
+        Ok((peer.name.to_string(), pid))
     };
+
     let mut relay = Relay {
-        local: far,
+        local: relay_end,
         remote: &mut *stream,
         is_secure: url.is_secure,
     };
@@ -111,8 +112,9 @@ fn local_node() -> Result<LocalNode, Fault> {
 /// rest. The check sends only the first handshake message, which does not involve the Erlang cookie.
 async fn detect_plain_text(url: &Url) -> Option<Fault> {
     tokio::time::sleep(STALLED_AFTER).await;
-    let mut handshake =
-        ClientSideHandshake::new(Compat(dial(url).await.ok()?), local_node().ok()?, "");
+
+    let socket = dial(url).await.ok()?;
+    let mut handshake = ClientSideHandshake::new(Compat(socket), local_node().ok()?, "");
     handshake.execute_send_name(VERSION).await.ok()?;
     Some(Fault::Tls(
         "the node does not use inter-node TLS; enable it, or remove tls:// from --server"
@@ -141,43 +143,53 @@ impl Relay<'_> {
                 Fault::not_understood(format!("Erlang handshake failed: {error}"))
             }
         })?;
+
         // Our proof of the cookie, answered by the node's. It closes the connection without a reply if ours is wrong.
         self.exchange(1)
             .await
             .map_err(|_| Fault::Secret("the node rejected the Erlang cookie".to_owned()))
     }
 
+    /// Forwards one message to the node, and this many replies back.
     async fn exchange(&mut self, replies: usize) -> io::Result<()> {
+        self.forward_request().await?;
+        for _ in 0..replies {
+            self.forward_reply().await?;
+        }
+        Ok(())
+    }
+
+    async fn forward_request(&mut self) -> io::Result<()> {
         let length = self.local.read_u16().await?;
         let mut message = vec![0; length.into()];
         self.local.read_exact(&mut message).await?;
+
+        // Over TLS, the length has four bytes.
         let padding: &[u8] = if self.is_secure { &[0, 0] } else { &[] };
-        self.remote
-            .write_all(&[padding, &length.to_be_bytes(), &message].concat())
-            .await?;
-        self.remote.flush().await?;
-        for _ in 0..replies {
-            let length = if self.is_secure {
-                self.remote.read_u32().await?
-            } else {
-                self.remote.read_u16().await?.into()
-            };
-            if length == TLS_ALERT {
-                let problem =
-                    "the node requires inter-node TLS; use --server rabbitmq=tls://HOST:PORT";
-                return Err(io::Error::new(io::ErrorKind::Unsupported, problem));
-            }
-            let length = u16::try_from(length)
-                .ok()
-                .filter(|length| *length <= MAX_MESSAGE);
-            let length =
-                length.ok_or_else(|| io::Error::other("this is not a distribution port"))?;
-            message.resize(length.into(), 0);
-            self.remote.read_exact(&mut message).await?;
-            self.local.write_u16(length).await?;
-            self.local.write_all(&message).await?;
+        let frame = [padding, &length.to_be_bytes(), &message].concat();
+        self.remote.write_all(&frame).await?;
+        self.remote.flush().await
+    }
+
+    async fn forward_reply(&mut self) -> io::Result<()> {
+        let length = if self.is_secure {
+            self.remote.read_u32().await?
+        } else {
+            self.remote.read_u16().await?.into()
+        };
+        if length == TLS_ALERT {
+            let problem = "the node requires inter-node TLS; use --server rabbitmq=tls://HOST:PORT";
+            return Err(io::Error::new(io::ErrorKind::Unsupported, problem));
         }
-        Ok(())
+        let length = match u16::try_from(length) {
+            Ok(length) if length <= MAX_MESSAGE => length,
+            _ => return Err(io::Error::other("this is not a distribution port")),
+        };
+
+        let mut message = vec![0; length.into()];
+        self.remote.read_exact(&mut message).await?;
+        self.local.write_u16(length).await?;
+        self.local.write_all(&message).await
     }
 }
 

@@ -28,83 +28,98 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
             .or_insert_with(|| context.path.into());
         return Ok(());
     }
+
     let variables = RabbitMqEnv::load(context)?;
     check_identity(context, &variables)?;
-    let extra = variables.path("CONFIG_FILES", "conf.d/*.conf");
-    let extra = if extra.is_dir() {
-        extra.join("*")
-    } else {
-        extra
-    }
-    .display()
-    .to_string();
-    let main = variables.path("CONFIG_FILE", "rabbitmq.conf");
-    let main = if main.extension().is_none() {
-        main.with_extension("conf")
-    } else {
-        main
-    };
+
+    let extra_files = variables.extra_files_pattern();
+    let main_file = variables.main_file();
     // Peer discovery runs only on a node without data.
     if !context.has_data {
-        check_discovery(context, &variables, &extra)?;
+        check_discovery(context, &variables, &extra_files)?;
     }
-    let is_named = variables.exact(CONFIG_FILE);
-    let is_extra =
-        glob::Pattern::new(&extra).is_ok_and(|pattern| pattern.matches_path(context.path));
-    if is_named.is_some() && (is_extra || context.is_generated(&main)) {
-        return Ok(());
+
+    let is_classic = is_classic_format(&main_file);
+    if let Some(setting) = variables.exact(CONFIG_FILE) {
+        let is_among_extra_files = glob::Pattern::new(&extra_files)
+            .is_ok_and(|pattern| pattern.matches_path(context.path));
+        let reads_generated_file = is_among_extra_files || context.is_generated(&main_file);
+        if reads_generated_file {
+            return Ok(());
+        }
+
+        // An assignment in rabbitmq-env.conf would override the variable that is set below.
+        let is_from_environment = setting.origin == CONFIG_FILE;
+        let can_replace = is_from_environment && setting.is_literal() && !is_classic;
+        if !can_replace {
+            if context.has_data {
+                return Ok(());
+            }
+            let cause = format!(
+                "{setting}, so RabbitMQ would not read the generated file with the cluster settings"
+            );
+            let fix = "name a .conf file with CONFIG_FILE in rabbitmq-env.conf instead";
+            return Err(config_error(cause, fix));
+        }
     }
-    let is_classic = !main.with_extension("conf").exists()
-        && main.with_extension("config").exists()
-        || main
-            .extension()
-            .is_some_and(|extension| extension == "config");
-    if let Some(named) =
-        is_named.filter(|it| it.origin != CONFIG_FILE || is_classic || !it.is_literal())
-    {
-        let cause = format!(
-            "{named}, so RabbitMQ would not read the generated file with the cluster settings"
-        );
-        let fix = "name a .conf file with CONFIG_FILE in rabbitmq-env.conf instead";
-        return if context.has_data {
-            Ok(())
-        } else {
-            Err(config_error(cause, fix))
-        };
+
+    let is_rendered = context.files.iter().any(|file| file.path == main_file);
+    let has_main_file = main_file.is_file() || is_rendered;
+    if has_main_file && !is_classic && !context.is_generated(&main_file) {
+        merge(context, &main_file)?;
     }
-    let is_rendered = context.files.iter().any(|file| file.path == main);
-    if (main.is_file() || is_rendered) && !is_classic && !context.is_generated(&main) {
-        merge(context, &main)?;
-    }
+
+    let generated_file = std::path::absolute(context.path).unwrap_or_default();
     context.launch.unset(CONFIG_FILE);
-    context.launch.env.insert(
-        CONFIG_FILE.into(),
-        std::path::absolute(context.path).unwrap_or_default().into(),
-    );
+    context
+        .launch
+        .env
+        .insert(CONFIG_FILE.into(), generated_file.into());
     Ok(())
+}
+
+/// Returns true if the main file is a `.config` file of Erlang terms, which cannot be merged.
+fn is_classic_format(main_file: &Path) -> bool {
+    let is_named_classic = main_file
+        .extension()
+        .is_some_and(|extension| extension == "config");
+    let only_classic_exists =
+        !main_file.with_extension("conf").exists() && main_file.with_extension("config").exists();
+    is_named_classic || only_classic_exists
 }
 
 /// Refuses a new node that could not connect to an adopted cluster, or would add a plain listener to it.
 fn check_adopted(context: &ConfigMergeContext<'_>) -> Result<(), ExecError> {
-    let running = |key| context.renderer.running(key).filter(|_| !context.has_data);
-    let Some((names, port)) = running("node_names").zip(running("dist_port")) else {
+    if context.has_data {
+        return Ok(());
+    }
+    let Some(names) = context.renderer.running("node_names") else {
         return Ok(());
     };
+    let Some(port) = context.renderer.running("dist_port") else {
+        return Ok(());
+    };
+
     let endpoint = context.evaluate("endpoint(node, 'rabbitmq')")?;
-    if endpoint.contains('.') != (names == "long") || !endpoint.ends_with(&format!(":{port}")) {
-        let host = if names == "long" {
+    let uses_long_names = names == "long";
+    let has_long_name = endpoint.contains('.');
+    if has_long_name != uses_long_names || !endpoint.ends_with(&format!(":{port}")) {
+        let host = if uses_long_names {
             "a full host name or an IP address"
         } else {
             "a host name without dots"
         };
-        return Err(config_error(
-            format!(
-                "the adopted cluster uses {names} node names and port {port}, but the agent announces {endpoint}"
-            ),
-            &format!("start the agent with --endpoint rabbitmq=HOST:{port}, where HOST is {host}"),
-        ));
+        let cause = format!(
+            "the adopted cluster uses {names} node names and port {port}, but the agent announces \
+             {endpoint}"
+        );
+        let fix =
+            format!("start the agent with --endpoint rabbitmq=HOST:{port}, where HOST is {host}");
+        return Err(config_error(cause, &fix));
     }
-    if running("scheme") == Some("amqps") && context.evaluate("scheme | default")?.is_empty() {
+
+    let accepts_only_tls = context.renderer.running("scheme") == Some("amqps");
+    if accepts_only_tls && context.evaluate("scheme | default")?.is_empty() {
         return Err(config_error(
             "the adopted cluster accepts only TLS clients",
             "add --set scheme=amqps",
@@ -113,35 +128,31 @@ fn check_adopted(context: &ConfigMergeContext<'_>) -> Result<(), ExecError> {
     Ok(())
 }
 
+/// Fails if the node would start with the wrong data directory or under the wrong name.
 fn check_identity(
     context: &ConfigMergeContext<'_>,
     variables: &RabbitMqEnv,
 ) -> Result<(), ExecError> {
-    let wrapper = context.launch.wrapper();
-    let keeps_environment = wrapper.iter().any(|word| {
-        word.starts_with("--preserve-env") || word.starts_with('-') && word.contains('E')
-    });
-    if wrapper.iter().any(|word| Path::new(word).ends_with("sudo"))
-        && !keeps_environment
-        && !context.has_data
-    {
+    if !context.has_data && sudo_drops_environment(context) {
         return Err(config_error(
             "sudo would drop the variables with the cluster settings",
             "use `sudo -E`",
         ));
     }
-    let own_dir = variables.get("MNESIA_DIR");
-    let base = variables.get("MNESIA_BASE");
-    own_dir
-        .as_ref()
-        .or(base.as_ref())
-        .map_or(Ok(()), |dir| context.check_data_dir(dir))?;
-    let Some(name) = variables
-        .get("NODENAME")
-        .filter(|name| name.is_literal() && name.value.contains('@'))
-    else {
+
+    let node_dir = variables.get("MNESIA_DIR");
+    let base_dir = variables.get("MNESIA_BASE");
+    if let Some(dir) = node_dir.as_ref().or(base_dir.as_ref()) {
+        context.check_data_dir(dir)?;
+    }
+
+    let Some(name) = variables.get("NODENAME") else {
         return Ok(());
     };
+    if !name.is_literal() || !name.value.contains('@') {
+        return Ok(());
+    }
+
     let host = context.evaluate("host(endpoint(node, 'rabbitmq'))")?;
     let prefix = context.renderer.running("node_prefix").unwrap_or("rabbit");
     let fix =
@@ -154,75 +165,104 @@ fn check_identity(
             &format!("remove the setting, or {fix}"),
         ));
     }
+
     // The data is in a subdirectory named after the node. Under another name, RabbitMQ starts empty.
-    let base =
-        base.filter(|base| own_dir.is_none() && !Path::new(&base.value).join(&name.value).exists());
-    let entries = base
-        .into_iter()
-        .filter_map(|base| fs::read_dir(base.value).ok())
-        .flatten()
-        .flatten();
-    match entries
-        .map(|entry| entry.path())
-        .find(|dir| dir.join("msg_stores").is_dir())
+    if node_dir.is_none()
+        && let Some(base_dir) = base_dir
+        && let Some(other_dir) = data_of_other_node(Path::new(&base_dir.value), &name.value)
     {
-        Some(other) => Err(config_error(
-            format!(
-                "{name}, but the data in {} belongs to another node name",
-                other.display()
-            ),
+        let other_dir = other_dir.display();
+        return Err(config_error(
+            format!("{name}, but the data in {other_dir} belongs to another node name"),
             &format!("{fix}, or move the data directory aside if that data is not needed"),
-        )),
-        None => Ok(()),
+        ));
     }
+    Ok(())
 }
 
+/// Returns true if the server is started through `sudo` without `-E` or `--preserve-env`.
+fn sudo_drops_environment(context: &ConfigMergeContext<'_>) -> bool {
+    let wrapper = context.launch.wrapper();
+    let uses_sudo = wrapper.iter().any(|word| Path::new(word).ends_with("sudo"));
+    let keeps_environment = wrapper.iter().any(|word| {
+        word.starts_with("--preserve-env") || (word.starts_with('-') && word.contains('E'))
+    });
+    uses_sudo && !keeps_environment
+}
+
+/// Returns a node's data directory in `base_dir`, unless the node `name` has a directory there.
+fn data_of_other_node(base_dir: &Path, name: &str) -> Option<PathBuf> {
+    if base_dir.join(name).exists() {
+        return None;
+    }
+
+    let entries = fs::read_dir(base_dir).ok()?;
+    entries
+        .flatten()
+        .map(|entry| entry.path())
+        .find(|dir| dir.join("msg_stores").is_dir())
+}
+
+/// Fails if a setting that takes precedence over the generated file selects other peers or another cookie.
 fn check_discovery(
     context: &ConfigMergeContext<'_>,
     variables: &RabbitMqEnv,
-    extra: &str,
+    extra_files: &str,
 ) -> Result<(), ExecError> {
-    for file in glob_files(extra)
-        .into_iter()
-        .filter(|file| !context.is_generated(file))
-    {
-        if let Some((key, _)) = context
-            .read(&file)?
-            .lines()
-            .filter_map(parse_assignment)
-            .find(|pair| selects_peers(*pair))
-        {
-            return Err(Setting::in_file(&file, key, "").overrides_membership());
+    for file in glob_files(extra_files) {
+        if context.is_generated(&file) {
+            continue;
+        }
+        for (key, value) in context.read(&file)?.lines().filter_map(parse_assignment) {
+            if selects_peers(key, value) {
+                return Err(Setting::in_file(&file, key, "").overrides_membership());
+            }
         }
     }
-    let file = variables.path("ADVANCED_CONFIG_FILE", "advanced.config");
-    let text = if file.is_file() {
-        context.read(&file)?
-    } else {
-        String::new()
-    };
-    let code: String = text
+
+    check_erlang_settings(context, variables)?;
+
+    let user_cookie = variables.get("ERLANG_COOKIE").filter(Setting::is_literal);
+    match (user_cookie, context.evaluate("cookie")) {
+        (Some(user_cookie), Ok(cookie)) => user_cookie.require_secret(&cookie),
+        _ => Ok(()),
+    }
+}
+
+/// Fails if the Erlang arguments or advanced.config mention a key that selects peers.
+fn check_erlang_settings(
+    context: &ConfigMergeContext<'_>,
+    variables: &RabbitMqEnv,
+) -> Result<(), ExecError> {
+    let advanced_file = variables.path("ADVANCED_CONFIG_FILE", "advanced.config");
+    let text = read_if_present(context, &advanced_file)?;
+    let without_comments: String = text
         .lines()
         .filter_map(|line| line.split('%').next())
         .collect();
-    let flags = ["SERVER_START_ARGS", "SERVER_ADDITIONAL_ERL_ARGS"].map(|name| variables.get(name));
+    let arguments =
+        ["SERVER_START_ARGS", "SERVER_ADDITIONAL_ERL_ARGS"].map(|name| variables.get(name));
+
     for key in ["cluster_nodes", "peer_discovery_backend"] {
-        let advanced = Setting::in_file(&file, key, &code);
-        if let Some(own) = flags
-            .iter()
-            .flatten()
-            .chain([&advanced])
-            .find(|own| own.value.contains(key))
-        {
-            return Err(own.overrides_membership());
+        for setting in arguments.iter().flatten() {
+            if setting.value.contains(key) {
+                return Err(setting.overrides_membership());
+            }
+        }
+
+        let advanced = Setting::in_file(&advanced_file, key, &without_comments);
+        if advanced.value.contains(key) {
+            return Err(advanced.overrides_membership());
         }
     }
-    match (
-        variables.get("ERLANG_COOKIE").filter(Setting::is_literal),
-        context.evaluate("cookie"),
-    ) {
-        (Some(own), Ok(cookie)) => own.require_secret(&cookie),
-        _ => Ok(()),
+    Ok(())
+}
+
+fn read_if_present(context: &ConfigMergeContext<'_>, file: &Path) -> Result<String, ExecError> {
+    if file.is_file() {
+        context.read(file)
+    } else {
+        Ok(String::new())
     }
 }
 
@@ -230,33 +270,38 @@ fn check_discovery(
 /// formation.
 fn merge(context: &mut ConfigMergeContext<'_>, file: &Path) -> Result<(), ExecError> {
     let generated = std::mem::take(&mut context.text);
-    let mut ours: Vec<&str> = generated.lines().collect();
-    for line in context.read(file)?.lines() {
-        if let Some((key, value)) = parse_assignment(line) {
-            let is_same = |line: &&str| {
-                let is_listener =
-                    key.starts_with("listeners.tcp") && line.starts_with("listeners.tcp");
-                is_listener || parse_assignment(line).is_some_and(|(ours, _)| ours == key)
-            };
-            if selects_peers((key, value))
-                || key.starts_with("cluster_formation.") && ours.iter().any(is_same)
-            {
+    let mut generated_lines: Vec<&str> = generated.lines().collect();
+
+    for user_line in context.read(file)?.lines() {
+        if let Some((key, value)) = parse_assignment(user_line) {
+            let replaces_formation = key.starts_with("cluster_formation.")
+                && generated_lines.iter().any(|line| sets_same_key(line, key));
+            if selects_peers(key, value) || replaces_formation {
                 context.note_replaced(&Setting::in_file(file, key, value));
                 continue;
             }
-            ours.retain(|line| !is_same(line));
+            generated_lines.retain(|line| !sets_same_key(line, key));
         }
+        context.text.extend([user_line, "\n"]);
+    }
+
+    for line in generated_lines {
         context.text.extend([line, "\n"]);
     }
-    context
-        .text
-        .extend(ours.into_iter().flat_map(|line| [line, "\n"]));
     Ok(())
 }
 
-fn selects_peers((key, value): (&str, &str)) -> bool {
-    key.starts_with("cluster_formation.classic_config.")
-        || key == "cluster_formation.peer_discovery_backend" && !value.contains("classic")
+/// Returns true if `line` sets `key`. All plain TCP listeners count as one key.
+fn sets_same_key(line: &str, key: &str) -> bool {
+    let are_listeners = key.starts_with("listeners.tcp") && line.starts_with("listeners.tcp");
+    are_listeners || parse_assignment(line).is_some_and(|(line_key, _)| line_key == key)
+}
+
+/// Returns true if a setting lists peers, or replaces the discovery backend that reads the generated list.
+fn selects_peers(key: &str, value: &str) -> bool {
+    let is_other_backend =
+        key == "cluster_formation.peer_discovery_backend" && !value.contains("classic");
+    key.starts_with("cluster_formation.classic_config.") || is_other_backend
 }
 
 fn parse_assignment(line: &str) -> Option<(&str, &str)> {
@@ -278,19 +323,18 @@ impl RabbitMqEnv {
             file: Vec::new(),
         };
         let path = variables.path("CONF_ENV_FILE", "rabbitmq-env.conf");
-        let text = if path.is_file() {
-            context.read(&path)?
-        } else {
-            String::new()
-        };
+        let text = read_if_present(context, &path)?;
+
         for word in text.lines().filter_map(shlex::split).flatten() {
-            let setting = parse_assignment(&word)
-                .map(|(key, value)| (key.to_owned(), Setting::in_file(&path, key, value)));
-            variables.file.extend(setting);
+            if let Some((key, value)) = parse_assignment(&word) {
+                let setting = Setting::in_file(&path, key, value);
+                variables.file.push((key.to_owned(), setting));
+            }
         }
         Ok(variables)
     }
 
+    /// Returns the last assignment to `name` in the file, or else the environment variable.
     fn exact(&self, name: &str) -> Option<Setting> {
         let assigned = self
             .file
@@ -300,21 +344,44 @@ impl RabbitMqEnv {
         assigned.or_else(|| self.launch.variable(name))
     }
 
+    /// Returns `RABBITMQ_NAME`, or else `NAME`.
     fn get(&self, name: &str) -> Option<Setting> {
         self.exact(&format!("RABBITMQ_{name}"))
             .or_else(|| self.exact(name))
     }
 
+    /// Returns the path in the variable `name`, or else `default` within the configuration directory.
     fn path(&self, name: &str, default: &str) -> PathBuf {
+        if let Some(setting) = self.get(name) {
+            return setting.value.into();
+        }
+
         // The generic Unix build keeps its configuration in its own tree.
-        let own = self
+        let config_dir = self
             .launch
             .executable()
-            .map(|path| path.with_file_name("../etc/rabbitmq"));
-        let dir = own
+            .map(|path| path.with_file_name("../etc/rabbitmq"))
             .filter(|dir| dir.is_dir())
             .unwrap_or_else(|| "/etc/rabbitmq".into());
-        self.get(name)
-            .map_or_else(|| dir.join(default), |path| path.value.into())
+        config_dir.join(default)
+    }
+
+    /// Returns the path of the user's main file, with `.conf` added if it has no extension.
+    fn main_file(&self) -> PathBuf {
+        let path = self.path("CONFIG_FILE", "rabbitmq.conf");
+        if path.extension().is_none() {
+            path.with_extension("conf")
+        } else {
+            path
+        }
+    }
+
+    /// Returns the glob pattern of the files that override the main file.
+    fn extra_files_pattern(&self) -> String {
+        let mut pattern = self.path("CONFIG_FILES", "conf.d/*.conf");
+        if pattern.is_dir() {
+            pattern.push("*");
+        }
+        pattern.display().to_string()
     }
 }

@@ -66,7 +66,13 @@ impl Inventory {
         let count = group.replicas.len();
         let default = match group.kind {
             // A queue that was grown by hand has an even count only after losing a replica.
-            GroupKind::QuorumQueue if count > self.default_quorum_size => count | 1,
+            GroupKind::QuorumQueue if count > self.default_quorum_size => {
+                if count.is_multiple_of(2) {
+                    count + 1
+                } else {
+                    count
+                }
+            }
             GroupKind::QuorumQueue => self.default_quorum_size,
             GroupKind::Stream | GroupKind::Coordinator => self.members.len(),
             GroupKind::ClassicQueue => 1,
@@ -76,66 +82,75 @@ impl Inventory {
 
     /// Returns true if `group` is short of a replica and a node is available to hold it.
     pub(super) fn needs_replica(&self, group: &Group) -> bool {
-        group.replicas.len() < self.target(group) && !self.available.is_subset(&group.replicas)
+        let has_free_node = !self.available.is_subset(&group.replicas);
+        group.replicas.len() < self.target(group) && has_free_node
     }
 
     /// Returns the replica groups. Replicas on unavailable members do not count as pending, so that one stopped node
     /// does not make the others unhealthy.
     pub(super) fn placement(&self) -> Placement {
-        let replicated = self
+        let problems: Vec<String> = self
             .groups
             .iter()
-            .filter(|group| group.kind != GroupKind::ClassicQueue);
-        let mut problems = replicated.filter_map(|group| self.problem(group));
-        let pending = problems.next().map(|first| match problems.count() {
-            0 => first,
-            more => format!("{first} (and {more} more)"),
-        });
-        let group = |group: &Group| {
-            let redundancy = match group.kind {
-                GroupKind::ClassicQueue => Redundancy::Fixed,
-                GroupKind::QuorumQueue | GroupKind::Stream if group.replicas.len() == 1 => {
-                    Redundancy::Movable
-                }
-                GroupKind::QuorumQueue | GroupKind::Stream | GroupKind::Coordinator => {
-                    Redundancy::Replicated(group.replicas.len() / 2 + 1)
-                }
-            };
-            let holders = if group.has_unknown_replicas() {
-                &self.members
-            } else {
-                &group.replicas
-            };
-            ReplicaGroup::new(
-                group.to_string(),
-                redundancy,
-                holders.clone(),
-                group.in_sync.clone(),
-            )
+            .filter(|group| group.kind != GroupKind::ClassicQueue)
+            .filter_map(|group| self.problem(group))
+            .collect();
+        let pending = match problems.as_slice() {
+            [] => None,
+            [only] => Some(only.clone()),
+            [first, others @ ..] => Some(format!("{first} (and {} more)", others.len())),
         };
-        Placement::new(self.groups.iter().map(group).collect(), pending)
+
+        let groups = self.groups.iter().map(|group| self.replica_group(group));
+        Placement::new(groups.collect(), pending)
     }
 
+    /// Describes `group` for the removal rules. Unknown replicas count as being on every member.
+    fn replica_group(&self, group: &Group) -> ReplicaGroup {
+        let redundancy = match group.kind {
+            GroupKind::ClassicQueue => Redundancy::Fixed,
+            GroupKind::QuorumQueue | GroupKind::Stream if group.replicas.len() == 1 => {
+                Redundancy::Movable
+            }
+            GroupKind::QuorumQueue | GroupKind::Stream | GroupKind::Coordinator => {
+                Redundancy::Replicated(group.replicas.len() / 2 + 1)
+            }
+        };
+
+        let holders = if group.has_unknown_replicas() {
+            &self.members
+        } else {
+            &group.replicas
+        };
+        ReplicaGroup::new(
+            group.to_string(),
+            redundancy,
+            holders.clone(),
+            group.in_sync.clone(),
+        )
+    }
+
+    /// Describes why `group` is not fully replicated, if it is not.
     fn problem(&self, group: &Group) -> Option<String> {
         if let Some(error) = &group.error {
-            Some(format!("{group} has no responding leader ({error})"))
-        } else if let Some(node) = group.replicas.difference(&self.members).next() {
-            Some(format!(
-                "{group} still has a replica on the removed node {node}"
-            ))
-        } else if self.needs_replica(group) {
-            Some(format!(
-                "{group} has {} of {} replicas",
-                group.replicas.len(),
-                self.target(group)
-            ))
-        } else {
-            let node = group
-                .replicas
-                .difference(&group.in_sync)
-                .find(|node| self.available.contains(*node))?;
-            Some(format!("{group} has not caught up on {node}"))
+            return Some(format!("{group} has no responding leader ({error})"));
         }
+        if let Some(node) = group.replicas.difference(&self.members).next() {
+            return Some(format!(
+                "{group} still has a replica on the removed node {node}"
+            ));
+        }
+        if self.needs_replica(group) {
+            let count = group.replicas.len();
+            return Some(format!(
+                "{group} has {count} of {} replicas",
+                self.target(group)
+            ));
+        }
+
+        let mut out_of_sync = group.replicas.difference(&group.in_sync);
+        let node = out_of_sync.find(|node| self.available.contains(*node))?;
+        Some(format!("{group} has not caught up on {node}"))
     }
 }
 

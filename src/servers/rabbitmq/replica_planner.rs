@@ -37,18 +37,17 @@ enum Action {
 /// change at a time.
 pub(super) fn restore(inventory: &Inventory) -> Plan<'_> {
     let mut placement = Placement::new(inventory);
-    let steps = inventory.groups.iter().filter_map(|group| {
-        if let Some(removed) = group.replicas.difference(&inventory.members).next() {
-            group
-                .tolerates_loss_of(removed)
-                .then(|| Step::new(Action::Delete, removed, Some(group)))
+    let mut steps = Vec::new();
+    for group in &inventory.groups {
+        if let Some(removed_node) = group.replicas.difference(&inventory.members).next() {
+            if group.tolerates_loss_of(removed_node) {
+                steps.push(Step::new(Action::Delete, removed_node, Some(group)));
+            }
         } else if inventory.needs_replica(group) {
-            placement.add(group)
-        } else {
-            None
+            steps.extend(placement.add(group));
         }
-    });
-    vec![steps.collect()]
+    }
+    vec![steps]
 }
 
 /// Plans the next stage of removing `node`, or explains why that is unsafe. Call it again with a new inventory after
@@ -59,19 +58,24 @@ pub(super) fn remove<'a>(
     is_running: bool,
     may_lose_data: bool,
 ) -> Result<Plan<'a>, String> {
-    // Forgetting the node deletes its classic queues, and leaves a group that has no majority as it is.
-    let is_stranded = |group: &Group| {
-        group.kind == GroupKind::ClassicQueue || !is_running && !group.tolerates_loss_of(node)
-    };
-    let held = inventory
-        .groups
-        .iter()
-        .filter(|group| group.replicas.contains(node) || group.has_unknown_replicas());
-    let (stranded, affected): (Vec<&Group>, Vec<&Group>) =
-        held.partition(|group| is_stranded(group));
-    if let Some(group) = stranded.first().filter(|_| !may_lose_data) {
-        return Err(format!("{node} may hold the only current copy of {group}"));
+    let mut affected = Vec::new();
+    for group in &inventory.groups {
+        let may_be_on_node = group.replicas.contains(node) || group.has_unknown_replicas();
+        if !may_be_on_node {
+            continue;
+        }
+
+        // Forgetting the node deletes its classic queues, and leaves a group that has no majority as it is.
+        let has_lost_majority = !is_running && !group.tolerates_loss_of(node);
+        let is_stranded = group.kind == GroupKind::ClassicQueue || has_lost_majority;
+        if !is_stranded {
+            affected.push(group);
+        } else if !may_lose_data {
+            return Err(format!("{node} may hold the only current copy of {group}"));
+        }
     }
+
+    // The groups that would lose their majority with the node must be moved first.
     let at_risk: Vec<&Group> = affected
         .iter()
         .copied()
@@ -81,70 +85,83 @@ pub(super) fn remove<'a>(
         let plan = evacuate(inventory, &at_risk, node);
         if plan.iter().all(Vec::is_empty) {
             return Err(format!(
-                "{group} has no majority of in-sync replicas without {node}; start its nodes and let them catch up"
+                "{group} has no majority of in-sync replicas without {node}; start its nodes and \
+                 let them catch up"
             ));
         }
         return Ok(plan);
     }
-    let on_node = |action| vec![Step::new(action, node, None)];
+
     // Streams and their coordinator change in separate phases, because a stream's change needs a stable coordinator.
-    let (coordinator, queues): (Vec<&Group>, _) = affected
+    let (coordinator, queues): (Vec<&Group>, Vec<&Group>) = affected
         .iter()
         .partition(|group| group.kind == GroupKind::Coordinator);
-    let transfers = |groups: Vec<&'a Group>| {
-        groups
-            .into_iter()
-            .filter_map(|group| transfer(group, node))
-            .collect()
-    };
-    let deletions = |groups: Vec<&'a Group>| {
-        groups
-            .into_iter()
-            .map(|group| Step::new(Action::Delete, node, Some(group)))
-            .collect()
-    };
-    Ok(if is_running {
-        vec![
-            transfers(queues),
-            transfers(coordinator),
-            on_node(Action::DrainAndStop),
-        ]
-    } else if affected.is_empty() {
-        // The node is forgotten last, as in RabbitMQ 4.3, so an interrupted removal remains visible.
-        vec![on_node(Action::ConfirmStopped), on_node(Action::Forget)]
-    } else {
-        vec![
-            on_node(Action::ConfirmStopped),
-            deletions(queues),
-            deletions(coordinator),
-        ]
-    })
+    let node_phase = |action| vec![Step::new(action, node, None)];
+
+    if is_running {
+        return Ok(vec![
+            transfer_all(&queues, node),
+            transfer_all(&coordinator, node),
+            node_phase(Action::DrainAndStop),
+        ]);
+    }
+    if !affected.is_empty() {
+        return Ok(vec![
+            node_phase(Action::ConfirmStopped),
+            delete_all(&queues, node),
+            delete_all(&coordinator, node),
+        ]);
+    }
+
+    // The node is forgotten last, as in RabbitMQ 4.3, so an interrupted removal remains visible.
+    Ok(vec![
+        node_phase(Action::ConfirmStopped),
+        node_phase(Action::Forget),
+    ])
+}
+
+fn transfer_all<'a>(groups: &[&'a Group], from: &'a str) -> Vec<Step<'a>> {
+    groups
+        .iter()
+        .filter_map(|&group| transfer(group, from))
+        .collect()
+}
+
+fn delete_all<'a>(groups: &[&'a Group], node: &'a str) -> Vec<Step<'a>> {
+    groups
+        .iter()
+        .map(|&group| Step::new(Action::Delete, node, Some(group)))
+        .collect()
 }
 
 /// Plans how to move replicas off the running `node` before it is removed, for queues and streams that have only one or
 /// two replicas. These would lose their quorum when the node stops.
 fn evacuate<'a>(inventory: &'a Inventory, groups: &[&'a Group], node: &'a str) -> Plan<'a> {
     let mut placement = Placement::new(inventory);
-    let (mut first, mut second) = (Vec::new(), Vec::new());
-    for group in groups
-        .iter()
-        .filter(|group| group.in_sync == group.replicas)
-    {
+    let mut preparations = Vec::new();
+    let mut deletions = Vec::new();
+    for &group in groups {
+        if group.in_sync != group.replicas {
+            continue;
+        }
+
+        // A group with a replica to spare gives up the one on `node`. Any other small group grows first.
         if group.replicas.len() > inventory.target(group) {
-            first.extend(transfer(group, node));
-            second.push(Step::new(Action::Delete, node, Some(group)));
+            preparations.extend(transfer(group, node));
+            deletions.push(Step::new(Action::Delete, node, Some(group)));
         } else if group.replicas.len() < FAULT_TOLERANT_SIZE {
-            first.extend(placement.add(group));
+            preparations.extend(placement.add(group));
         }
     }
-    vec![first, second]
+    vec![preparations, deletions]
 }
 
+/// Plans the transfer of the leadership of `group` to another in-sync replica, if `from` has it.
 fn transfer<'a>(group: &'a Group, from: &'a str) -> Option<Step<'a>> {
-    let successor = group
-        .survivors(from)
-        .next()
-        .filter(|_| group.leader.as_deref() == Some(from))?;
+    if group.leader.as_deref() != Some(from) {
+        return None;
+    }
+    let successor = group.survivors(from).next()?;
     Some(Step::new(Action::Transfer, successor, Some(group)))
 }
 
@@ -153,28 +170,23 @@ struct Placement<'a>(BTreeMap<&'a str, usize>);
 
 impl<'a> Placement<'a> {
     fn new(inventory: &'a Inventory) -> Self {
-        let load = |node| {
-            inventory
-                .groups
-                .iter()
-                .filter(|group| group.replicas.contains(node))
-                .count()
-        };
-        Self(
-            inventory
-                .available
-                .iter()
-                .map(|node| (node.as_str(), load(node)))
-                .collect(),
-        )
+        let mut loads = BTreeMap::new();
+        for node in &inventory.available {
+            let groups = inventory.groups.iter();
+            let load = groups.filter(|group| group.replicas.contains(node)).count();
+            loads.insert(node.as_str(), load);
+        }
+        Self(loads)
     }
 
     /// Plans a new replica of the queue or stream `group`, on the available node that has the fewest replicas. Returns
     /// `None` if no node is free, or if a majority of the existing replicas is not in sync.
     fn add(&mut self, group: &'a Group) -> Option<Step<'a>> {
-        if group.in_sync.len() * 2 <= group.replicas.len() {
+        let has_majority = group.in_sync.len() * 2 > group.replicas.len();
+        if !has_majority {
             return None;
         }
+
         let candidates = self
             .0
             .iter_mut()

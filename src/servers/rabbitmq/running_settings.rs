@@ -10,8 +10,8 @@ use crate::servers::{
 };
 
 /// Lists the plain and the TLS client ports. A listener is a port, or a tuple with the port in second place.
-const CLIENT_PORTS: &str = "[[if is_tuple(L) -> element(2, L); true -> L end || L <- application:get_env(rabbit, Key, [])] \
-     || Key <- [tcp_listeners, ssl_listeners]].";
+const CLIENT_PORTS: &str = "[[if is_tuple(L) -> element(2, L); true -> L end \
+     || L <- application:get_env(rabbit, Key, [])] || Key <- [tcp_listeners, ssl_listeners]].";
 
 /// Reads the settings of the node whose inter-node port is `port`.
 pub(super) async fn read(mut node: Node, port: u16) -> Result<RunningSettings, Fault> {
@@ -29,15 +29,20 @@ pub(super) async fn read(mut node: Node, port: u16) -> Result<RunningSettings, F
 
 /// Checks that the agent announces one of the node's client ports.
 pub(super) async fn check(node: Result<Node, Fault>, own: &Endpoints) -> Result<(), String> {
-    let ports = async { client_ports(&mut node?).await };
-    let (plain, secure) = ports.await.map_err(|fault| format!("RabbitMQ {fault}"))?;
-    let check = |port| check_port(&Kind::RabbitMq.facts().endpoints[1], own, port);
-    secure
-        .into_iter()
-        .chain(plain)
-        .map(check)
-        .reduce(Result::or)
-        .unwrap_or(Ok(()))
+    let describe = |fault: Fault| format!("RabbitMQ {fault}");
+    let mut node = node.map_err(describe)?;
+    let (plain, secure) = client_ports(&mut node).await.map_err(describe)?;
+
+    // If no port matches, the error is that for the last one.
+    let client_endpoint = &Kind::RabbitMq.facts().endpoints[1];
+    let mut result = Ok(());
+    for port in secure.into_iter().chain(plain) {
+        result = check_port(client_endpoint, own, port);
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
 }
 
 async fn client_ports(node: &mut Node) -> Result<(Vec<u16>, Vec<u16>), Fault> {

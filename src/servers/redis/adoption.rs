@@ -22,6 +22,7 @@ pub(super) async fn settings(
     view: SentinelView,
 ) -> Result<RunningSettings, ServerRequestError> {
     let values = try_join_all(SERVER_SETTINGS.map(|name| server.setting(name))).await?;
+
     // Sentinels without a password could not ask one that has a password for its vote.
     let anonymous = RedisClient {
         tls: TlsFiles {
@@ -35,12 +36,15 @@ pub(super) async fn settings(
         Err(error) if error.fault.is_inconclusive() => "yes",
         Err(error) => return Err(error),
     };
-    let named = RunningSettings::default()
+
+    let mut settings = RunningSettings::default()
         .shared("master-name", view.master.name)
         .shared("sentinel-auth", has_password);
-    let all = SERVER_SETTINGS
-        .into_iter()
-        .zip(values)
-        .chain(view.settings.tuning);
-    Ok(all.fold(named, |settings, (key, value)| settings.shared(key, value)))
+    for (key, value) in SERVER_SETTINGS.into_iter().zip(values) {
+        settings = settings.shared(key, value);
+    }
+    for (key, value) in view.settings.tuning {
+        settings = settings.shared(key, value);
+    }
+    Ok(settings)
 }

@@ -39,10 +39,10 @@ pub(super) struct Login {
 impl Login {
     /// Reads either a password, or a user name and a password on two lines.
     pub(super) fn read(path: &Path) -> Result<Self, Fault> {
-        match admin_credential::read_lines(path)?
-            .lines()
-            .collect::<Vec<_>>()[..]
-        {
+        let text = admin_credential::read_lines(path)?;
+        let lines: Vec<_> = text.lines().collect();
+
+        match lines[..] {
             [password] => Ok(Self {
                 user: None,
                 password: password.to_owned(),
@@ -60,34 +60,40 @@ impl Login {
 
     /// Returns the options with which Sentinel logs in to the servers. The password is encoded as in the templates.
     pub(super) fn for_sentinel(&self) -> Vec<(&'static str, String)> {
-        let encode = |it: char| {
-            if " \"'\t\n\r".contains(it) {
-                format!("%{:02X}", u32::from(it))
+        let mut password = String::new();
+        for char in self.password.chars() {
+            if " \"'\t\n\r".contains(char) {
+                password.push_str(&format!("%{:02X}", u32::from(char)));
             } else {
-                it.to_string()
+                password.push(char);
             }
-        };
-        let user = self.user.clone().map(|user| ("auth-user", user));
-        user.into_iter()
-            .chain([("auth-pass", self.password.chars().map(encode).collect())])
-            .collect()
+        }
+
+        let mut options = Vec::new();
+        if let Some(user) = &self.user {
+            options.push(("auth-user", user.clone()));
+        }
+        options.push(("auth-pass", password));
+        options
     }
 }
 
 impl RedisClient {
     /// Returns a client for another address, with the same scheme and credentials.
     pub(super) fn for_address(&self, address: &str) -> Result<Self, ServerRequestError> {
-        let invalid = || {
-            self.fault(Fault::not_understood(format!(
-                "invalid HOST:PORT {address:?}"
-            )))
+        let Ok(Address {
+            host,
+            port: Some(port),
+        }) = address.parse()
+        else {
+            let problem = format!("invalid HOST:PORT {address:?}");
+            return Err(self.fault(Fault::not_understood(problem)));
         };
-        let Address { host, port } = address.parse().map_err(|_| invalid())?;
-        let port = port.ok_or_else(invalid)?.get();
+
         Ok(Self {
             url: Url {
                 host,
-                port,
+                port: port.get(),
                 ..self.url.clone()
             },
             tls: self.tls.clone(),
@@ -109,16 +115,15 @@ impl RedisClient {
 
     /// Returns a server's replication state.
     pub(super) async fn info(&self) -> Result<Info, ServerRequestError> {
-        Info::parse(&self.run_command(&["INFO"]).await?.concat()).map_err(|fault| self.fault(fault))
+        let reply = self.run_command(&["INFO"]).await?;
+        Info::parse(&reply.concat()).map_err(|fault| self.fault(fault))
     }
 
     /// Returns the value of a server's setting.
     pub(super) async fn setting(&self, name: &str) -> Result<String, ServerRequestError> {
-        Ok(self
-            .run_command(&["CONFIG", "GET", name])
-            .await?
-            .pop()
-            .unwrap_or_default())
+        // The reply is the name followed by the value.
+        let mut reply = self.run_command(&["CONFIG", "GET", name]).await?;
+        Ok(reply.pop().unwrap_or_default())
     }
 
     /// Makes a server a replica of `master`, also after a restart.
@@ -129,35 +134,7 @@ impl RedisClient {
     }
 
     pub(super) async fn sentinel_state(&self) -> Result<SentinelState, ServerRequestError> {
-        self.with_connection(|mut lines| async move {
-            let reply = call(&mut lines, &["SENTINEL", "MASTERS"]).await?;
-            let Ok([master]) = <[_; 1]>::try_from(replies::instances(&reply)?) else {
-                return Ok(if reply.is_empty() {
-                    SentinelState::Idle
-                } else {
-                    SentinelState::Shared
-                });
-            };
-            let settings = MonitorSettings::parse(&reply)?;
-            let announced_host = call(&mut lines, &["SENTINEL", "CONFIG", "GET", "announce-ip"])
-                .await?
-                .pop()
-                .unwrap_or_default();
-            let replicas = replies::instances(
-                &call(&mut lines, &["SENTINEL", "REPLICAS", &master.name]).await?,
-            )?;
-            let peers = replies::instances(
-                &call(&mut lines, &["SENTINEL", "SENTINELS", &master.name]).await?,
-            )?;
-            Ok(SentinelState::Monitoring(Box::new(SentinelView {
-                master,
-                replicas,
-                peers,
-                settings,
-                announced_host,
-            })))
-        })
-        .await
+        self.with_connection(read_sentinel_state).await
     }
 
     /// Runs a command, which must be safe to repeat, and returns the reply with nested arrays flattened.
@@ -189,16 +166,22 @@ impl RedisClient {
         prefix: &[&str],
         commands: &[&[&str]],
     ) -> Result<(), ServerRequestError> {
-        let request = &String::from_iter(
-            commands
-                .iter()
-                .map(|command| encode(&[prefix, command].concat())),
-        );
+        let mut request = String::new();
+        for command in commands {
+            request.push_str(&encode(&[prefix, command].concat()));
+        }
+        let request = request.as_str();
+
         self.with_connection(|mut lines| async move {
             lines.send(request).await?;
+
+            // Every reply is awaited, and the first error is returned.
             let mut result = Ok(());
             for _ in commands {
-                result = result.and(read_reply(&mut lines).await.map(drop));
+                let reply = read_reply(&mut lines).await;
+                if result.is_ok() {
+                    result = reply.map(drop);
+                }
             }
             result
         })
@@ -233,11 +216,13 @@ impl RedisClient {
                 result => result,
             }
         };
+
         let fault = match timeout(REQUEST_TIMEOUT, retried).await {
             Ok(Ok(value)) => return Ok(value),
             Ok(Err(fault)) => fault,
             Err(_) => Fault::Silent(REQUEST_TIMEOUT),
         };
+
         let mut fault = tls::diagnose(&self.url, &self.tls, fault).await;
         if let Fault::Broken(cause) = &fault {
             // Something accepted two connections, so this is no evidence of a failure.
@@ -253,20 +238,50 @@ impl RedisClient {
         if self.url.is_secure {
             lines = lines.upgrade_to_tls(&self.url, &self.tls).await?;
         }
-        if let Some(Login { user, password }) = self.login()? {
-            let command: Vec<&str> = ["AUTH"]
-                .into_iter()
-                .chain(user.as_deref())
-                .chain([&*password])
-                .collect();
-            match call(&mut lines, &command).await {
-                // The server does not require a password.
-                Err(Fault::Refused(text)) if text.contains("without any password") => {}
-                result => drop(result?),
-            }
+
+        let Some(Login { user, password }) = self.login()? else {
+            return Ok(lines);
+        };
+        let command = match user.as_deref() {
+            Some(user) => vec!["AUTH", user, password.as_str()],
+            None => vec!["AUTH", password.as_str()],
+        };
+        match call(&mut lines, &command).await {
+            Ok(_) => Ok(lines),
+            // The server does not require a password.
+            Err(Fault::Refused(text)) if text.contains("without any password") => Ok(lines),
+            Err(fault) => Err(fault),
         }
-        Ok(lines)
     }
+}
+
+/// Asks a Sentinel what it monitors, and for the details if that is exactly one master.
+async fn read_sentinel_state(mut lines: LineConnection) -> Result<SentinelState, Fault> {
+    let masters = call(&mut lines, &["SENTINEL", "MASTERS"]).await?;
+    if masters.is_empty() {
+        return Ok(SentinelState::Idle);
+    }
+    let Ok([master]) = <[_; 1]>::try_from(replies::instances(&masters)?) else {
+        return Ok(SentinelState::Shared);
+    };
+    let settings = MonitorSettings::parse(&masters)?;
+
+    let mut reply = call(&mut lines, &["SENTINEL", "CONFIG", "GET", "announce-ip"]).await?;
+    let announced_host = reply.pop().unwrap_or_default();
+
+    let reply = call(&mut lines, &["SENTINEL", "REPLICAS", &master.name]).await?;
+    let replicas = replies::instances(&reply)?;
+
+    let reply = call(&mut lines, &["SENTINEL", "SENTINELS", &master.name]).await?;
+    let peers = replies::instances(&reply)?;
+
+    Ok(SentinelState::Monitoring(Box::new(SentinelView {
+        master,
+        replicas,
+        peers,
+        settings,
+        announced_host,
+    })))
 }
 
 async fn call(lines: &mut LineConnection, command: &[&str]) -> Result<Vec<String>, Fault> {
@@ -283,49 +298,61 @@ fn encode(command: &[&str]) -> String {
     format!("*{}\r\n{}", command.len(), arguments.concat())
 }
 
+/// Reads one RESP reply, with nested arrays flattened. The first character of each line gives the type of its value.
 async fn read_reply(lines: &mut LineConnection) -> Result<Vec<String>, Fault> {
-    let (mut values, mut left) = (Vec::new(), 1);
-    while left > 0 {
-        left -= 1;
+    let mut values = Vec::new();
+    let mut remaining: u64 = 1;
+    while remaining > 0 {
+        remaining -= 1;
         let line = lines.line().await?;
-        let invalid =
-            || Fault::not_understood(format!("{:?}", line.chars().take(80).collect::<String>()));
-        let (kind, text) = line.split_at_checked(1).ok_or_else(invalid)?;
-        match (kind, text) {
+        let invalid = || {
+            let excerpt: String = line.chars().take(80).collect();
+            Fault::not_understood(format!("{excerpt:?}"))
+        };
+
+        match line.split_at_checked(1).ok_or_else(invalid)? {
+            // A null array, and a null string.
             ("*", "-1") => {}
             ("$", "-1") => values.push(String::new()),
-            ("*", _) => left += u64::from(text.parse::<u32>().map_err(|_| invalid())?),
-            ("$", _) => {
-                let body = lines.body(text.parse().map_err(|_| invalid())?).await?;
+            // An array, whose elements follow.
+            ("*", count) => {
+                let count: u32 = count.parse().map_err(|_| invalid())?;
+                remaining += u64::from(count);
+            }
+            // A bulk string, whose bytes follow.
+            ("$", length) => {
+                let length = length.parse().map_err(|_| invalid())?;
+                let body = lines.body(length).await?;
                 values.push(String::from_utf8_lossy(&body).into_owned());
             }
-            ("+" | ":", _) => values.push(text.to_owned()),
-            ("-", _) => return Err(error_reply(text)),
+            // A simple string or an integer.
+            ("+" | ":", text) => values.push(text.to_owned()),
+            ("-", text) => return Err(error_reply(text)),
             _ => return Err(invalid()),
         }
-        if left > MAX_VALUES {
-            return Err(Fault::not_understood(format!(
-                "the reply has more than {MAX_VALUES} values"
-            )));
+
+        if remaining > MAX_VALUES {
+            let problem = format!("the reply has more than {MAX_VALUES} values");
+            return Err(Fault::not_understood(problem));
         }
     }
     Ok(values)
 }
 
 fn error_reply(text: &str) -> Fault {
-    match text.split(' ').next() {
-        Some("NOAUTH" | "WRONGPASS") => Fault::Secret(text.to_owned()),
-        Some("NOPERM") => {
-            Fault::Secret(format!("{text}; grant the command to the agent's ACL user"))
-        }
-        Some("LOADING") => Fault::Leaderless,
-        _ if text.starts_with("ERR unknown command") => {
-            // The rest repeats the arguments, which may include the password.
-            let error = text.split(',').next().unwrap_or(text);
-            Fault::refused(&format!(
-                "{error}; check the port, and remove any rename-command for this command"
-            ))
-        }
+    if text.starts_with("ERR unknown command") {
+        // The rest repeats the arguments, which may include the password.
+        let error = text.split(',').next().unwrap_or(text);
+        return Fault::refused(&format!(
+            "{error}; check the port, and remove any rename-command for this command"
+        ));
+    }
+
+    let code = text.split(' ').next().unwrap_or(text);
+    match code {
+        "NOAUTH" | "WRONGPASS" => Fault::Secret(text.to_owned()),
+        "NOPERM" => Fault::Secret(format!("{text}; grant the command to the agent's ACL user")),
+        "LOADING" => Fault::Leaderless,
         _ => Fault::refused(text),
     }
 }

@@ -16,25 +16,24 @@ pub(super) fn is_held(info: &Info) -> bool {
 pub(super) async fn update(server: &RedisClient, info: &Info) -> Result<(), ServerRequestError> {
     let has_data = info.has_keys || info.has_synchronised;
     if has_data && is_held(info) {
-        release(server).await
-    } else if !has_data
-        && !info.is_loading
-        && !info.is_hidden
-        && info.priority == Some(DEFAULT_PRIORITY)
-    {
-        set(server, 0, "no").await
-    } else {
-        Ok(())
+        return release(server).await;
     }
+
+    let is_empty = !has_data && !info.is_loading;
+    let has_default_settings = info.priority == Some(DEFAULT_PRIORITY) && !info.is_hidden;
+    if is_empty && has_default_settings {
+        return set_priority_and_announced(server, 0, "no").await;
+    }
+    Ok(())
 }
 
 pub(super) async fn release(server: &RedisClient) -> Result<(), ServerRequestError> {
-    set(server, DEFAULT_PRIORITY, "yes").await?;
+    set_priority_and_announced(server, DEFAULT_PRIORITY, "yes").await?;
     // A failover during the hold has written it to the file.
     server.run_command(&["CONFIG", "REWRITE"]).await.map(drop)
 }
 
-async fn set(
+async fn set_priority_and_announced(
     server: &RedisClient,
     priority: u32,
     announced: &str,

@@ -23,10 +23,12 @@ pub(super) fn detect_own_file(
     renderer: &mut TemplateRenderer,
     name: &str,
 ) -> Result<(), ExecError> {
+    // The result is empty unless the server resumes.
     let dir = renderer.render(
         name,
         "{% if decision == 'resume' %}{{ data_dir }}{% endif %}",
     )?;
+
     if renderer.is_adopted() && !dir.is_empty() && !Path::new(&dir).join(name).exists() {
         renderer.set_default("has_own_file", "yes");
     }
@@ -40,172 +42,185 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     if !context.launch.names_server() || context.launch.is_in_container() {
         return Ok(());
     }
+
     let arguments = context.launch.arguments();
-    let named = arguments.first().filter(|word| !word.starts_with("--"));
-    if named.is_some_and(|file| file.contains('$'))
-        || arguments.iter().any(|word| word == "--sentinel")
-    {
+    let user_file = arguments.first().filter(|word| !word.starts_with("--"));
+    let has_unexpanded_variable = user_file.is_some_and(|file| file.contains('$'));
+    let is_sentinel = arguments.iter().any(|word| word == "--sentinel");
+    if has_unexpanded_variable || is_sentinel {
         return Ok(());
     }
+
     let generated = RedisDirectives::load(context, Some(context.path), &[])?;
-    let own = RedisDirectives::load(context, named.map(Path::new), &arguments)?;
+    let user_config = RedisDirectives::load(context, user_file.map(Path::new), &arguments)?;
+
+    // Nothing is generated for an adopted server that goes on running from its own file.
     if generated.all.is_empty() && context.renderer.is_adopted() {
-        if named.is_none_or(|file| context.is_generated(file)) {
-            let cause = format!(
-                "{} does not hold this adopted server's replication role",
-                context.path.display()
-            );
-            return Err(config_error(
-                cause,
-                "pass the server's own redis.conf as the first argument to Redis",
-            ));
+        if user_file.is_none_or(|file| context.is_generated(file)) {
+            let path = context.path.display();
+            let cause = format!("{path} does not hold this adopted server's replication role");
+            let fix = "pass the server's own redis.conf as the first argument to Redis";
+            return Err(config_error(cause, fix));
         }
-        return check(context, &own, &generated);
+        return check(context, &user_config, &generated);
     }
-    if own.includes_generated {
-        return check(context, &own, &generated);
+    if user_config.includes_generated {
+        return check(context, &user_config, &generated);
     }
-    if named.is_some() && context.is_kept && !context.text.contains(MERGED_MARKER) {
-        // Redis got its data while running from the user's file, so that file records its role.
-        return check(context, &own, &generated);
-    }
-    let Some(file) = named else {
+
+    let Some(user_file) = user_file else {
         let path = context.path.display();
         let cause = format!("Redis would not read {path}, which holds its replication role");
-        return Err(config_error(
-            cause,
-            "pass that file as the first argument to Redis, and put your settings there",
-        ));
+        let fix = "pass that file as the first argument to Redis, and put your settings there";
+        return Err(config_error(cause, fix));
     };
-    if !context.is_kept {
-        merge(context, Path::new(file), &generated)?;
+    if context.is_kept && !context.text.contains(MERGED_MARKER) {
+        // Redis got its data while running from the user's file, so that file records its role.
+        return check(context, &user_config, &generated);
     }
-    check(
-        context,
-        &RedisDirectives::load(context, Some(context.path), &arguments)?,
-        &generated,
-    )?;
-    context.use_copy_of(file)
+
+    if !context.is_kept {
+        merge(context, Path::new(user_file), &generated)?;
+    }
+    let effective = RedisDirectives::load(context, Some(context.path), &arguments)?;
+    check(context, &effective, &generated)?;
+    context.use_copy_of(user_file)
 }
 
 /// Corrects `replica-announce-ip` in a file that Redis maintains, after the host's address has changed.
 fn update_announced_host(context: &mut ConfigMergeContext<'_>) {
     const KEY: &str = "replica-announce-ip ";
+
     let Ok(host) = context.evaluate("host(endpoint(node, 'redis'))") else {
         return;
     };
     let host = host.trim_matches(['[', ']']);
-    let Some(old) = context.text.lines().rfind(|line| line.starts_with(KEY)) else {
+    let Some(old_line) = context.text.lines().rfind(|line| line.starts_with(KEY)) else {
         return;
     };
-    if context.is_kept && old.trim_start_matches(KEY).trim().trim_matches('"') != host {
-        let new = format!("{KEY}{host}");
-        let text = context
-            .text
-            .lines()
-            .flat_map(|line| [if line == old { &new } else { line }, "\n"])
-            .collect();
-        context
-            .files
-            .push(RenderedConfigFile::private(context.path.to_owned(), text));
+    let old_host = old_line.trim_start_matches(KEY).trim().trim_matches('"');
+    if !context.is_kept || old_host == host {
+        return;
     }
+
+    let new_line = format!("{KEY}{host}");
+    let mut text = String::new();
+    for line in context.text.lines() {
+        text.push_str(if line == old_line { &new_line } else { line });
+        text.push('\n');
+    }
+    let file = RenderedConfigFile::private(context.path.to_owned(), text);
+    context.files.push(file);
 }
 
+/// Puts the user's `file` before the generated text, whose directives therefore win. A generated line is left out if
+/// the user's value must be kept.
 fn merge(
     context: &mut ConfigMergeContext<'_>,
     file: &Path,
     generated: &RedisDirectives,
 ) -> Result<(), ExecError> {
-    let mut own = RedisDirectives::load(context, Some(file), &[])?;
+    let mut user_config = RedisDirectives::load(context, Some(file), &[])?;
     // Ignore the defaults of the stock redis.conf, which are not a deliberate choice by the user.
     let stock = [("dir", "./"), ("port", "6379")];
-    own.all
+    user_config
+        .all
         .retain(|(key, setting)| !stock.contains(&(key.as_str(), setting.value.as_str())));
     // Sentinel has written the master of that time into an adopted server's file.
-    own.all
-        .retain(|(key, _)| key != "replicaof" || !context.renderer.is_adopted());
-    check(context, &own, generated)?;
-    let is_remote = |bind: &Setting| {
-        bind.value
-            .split(' ')
-            .any(|host| !is_loopback(host.trim_start_matches('-')))
-    };
+    if context.renderer.is_adopted() {
+        user_config.all.retain(|(key, _)| key != "replicaof");
+    }
+    check(context, &user_config, generated)?;
+
     let mut text = format!("{MERGED_MARKER}\n{}\n", context.read(file)?);
     for line in context.text.clone().lines() {
         let key = line.split(' ').next().unwrap_or_default();
-        match own.get(key).filter(|own| {
-            generated
-                .get(key)
-                .is_some_and(|ours| ours.value != own.value)
-        }) {
-            // The user's value is the stricter one.
-            Some(own) if key == "bind" && is_remote(own) => continue,
-            Some(own) if key == "min-replicas-to-write" && own.value != "0" => continue,
-            Some(_)
-                if SERVER_SETTINGS.contains(&key) && context.renderer.running(key).is_some() =>
-            {
+        if let Some(user_setting) = user_config.get(key)
+            && let Some(generated_setting) = generated.get(key)
+            && user_setting.value != generated_setting.value
+        {
+            if keeps_user_value(context, key, user_setting) {
                 continue;
             }
-            Some(own) if key == "bind" && generated.get("masterauth").is_none() => {
+            if key == "bind" && generated.get("masterauth").is_none() {
                 let cause = format!(
-                    "{own}, so replicas cannot connect, and `exec` does not open Redis to other hosts \
-                     without a password"
+                    "{user_setting}, so replicas cannot connect, and `exec` does not open Redis to \
+                     other hosts without a password"
                 );
-                return Err(config_error(
-                    cause,
-                    "give the agent --server-secret-file, or change the setting",
-                ));
+                let fix = "give the agent --server-secret-file, or change the setting";
+                return Err(config_error(cause, fix));
             }
-            Some(own) => context.note_replaced(own),
-            None => {}
+            context.note_replaced(user_setting);
         }
         text.extend([line, "\n"]);
     }
+
     context.text = text;
     Ok(())
 }
 
+/// Returns true if the user's `setting` for `key` takes precedence over a generated one that differs.
+fn keeps_user_value(context: &ConfigMergeContext<'_>, key: &str, setting: &Setting) -> bool {
+    // The user's value is the stricter one.
+    let is_stricter = match key {
+        "bind" => {
+            let mut hosts = setting.value.split(' ');
+            hosts.any(|host| !is_loopback(host.trim_start_matches('-')))
+        }
+        "min-replicas-to-write" => setting.value != "0",
+        _ => false,
+    };
+
+    // The generated value was only copied from the adopted cluster.
+    let is_adopted_setting =
+        SERVER_SETTINGS.contains(&key) && context.renderer.running(key).is_some();
+    is_stricter || is_adopted_setting
+}
+
+/// Fails if `config` overrides a `generated` setting that the cluster depends on.
 fn check(
     context: &ConfigMergeContext<'_>,
-    own: &RedisDirectives,
+    config: &RedisDirectives,
     generated: &RedisDirectives,
 ) -> Result<(), ExecError> {
-    if let Some(dir) = own.get("dir") {
+    if let Some(dir) = config.get("dir") {
         context.check_data_dir(dir)?;
     }
-    if let Some(cluster) = own
-        .get("cluster-enabled")
-        .filter(|own| own.value.eq_ignore_ascii_case("yes"))
+    if let Some(cluster_mode) = config.get("cluster-enabled")
+        && cluster_mode.value.eq_ignore_ascii_case("yes")
     {
-        return Err(cluster.overrides_membership());
+        return Err(cluster_mode.overrides_membership());
     }
+
     // After a failover Redis records its role in its file. A flag would undo that at every start.
-    let is_other = |own: &&Setting| {
-        generated
+    if let Some(master) = config.get("replicaof") {
+        let is_generated_master = generated
             .get("replicaof")
-            .is_none_or(|ours| ours.value != own.value)
-    };
-    let is_users = |own: &&Setting| !context.has_data || own.origin.starts_with('-');
-    if let Some(master) = own.get("replicaof").filter(is_other).filter(is_users) {
-        return Err(master.overrides_membership());
+            .is_some_and(|setting| setting.value == master.value);
+        let is_flag = master.origin.starts_with('-');
+        let may_be_from_failover = context.has_data && !is_flag;
+        if !is_generated_master && !may_be_from_failover {
+            return Err(master.overrides_membership());
+        }
     }
+
+    // The port and the passwords are checked only on a server without data.
     let port = context.evaluate("port(endpoint(node, 'redis'))")?;
-    if !context.has_data
-        && own
-            .get("tls-port")
-            .or(generated.get("tls-port"))
-            .is_none_or(|tls| tls.value != port)
-    {
-        own.get("port")
-            .map_or(Ok(()), |own| own.require_port("redis", &port))?;
+    if context.has_data {
+        return Ok(());
     }
+
+    let tls_port = config.get("tls-port").or(generated.get("tls-port"));
+    let announces_tls_port = tls_port.is_some_and(|setting| setting.value == port);
+    if !announces_tls_port && let Some(plain_port) = config.get("port") {
+        plain_port.require_port("redis", &port)?;
+    }
+
     for key in ["requirepass", "masterauth"] {
-        if let Some((own, ours)) = own
-            .get(key)
-            .zip(generated.get(key))
-            .filter(|_| !context.has_data)
+        if let Some(password) = config.get(key)
+            && let Some(expected) = generated.get(key)
         {
-            own.require_secret(&ours.value)?;
+            password.require_secret(&expected.value)?;
         }
     }
     Ok(())
@@ -219,31 +234,31 @@ struct RedisDirectives {
 }
 
 impl RedisDirectives {
+    /// Reads the directives in `file`, and then those in the flags among `arguments`.
     fn load(
         context: &ConfigMergeContext<'_>,
         file: Option<&Path>,
         arguments: &[String],
     ) -> Result<Self, ExecError> {
         let mut directives = Self::default();
-        file.map_or(Ok(()), |file| directives.include(context, file, 0))?;
-        for flag in arguments
-            .chunk_by(|_, next| !next.starts_with("--"))
-            .map(|words| words.join(" "))
-        {
-            if let Some((key, value)) = flag
+        if let Some(file) = file {
+            directives.include(context, file, 0)?;
+        }
+
+        // A flag's value is all the words up to the next flag.
+        for words in arguments.chunk_by(|_, next| !next.starts_with("--")) {
+            let text = words.join(" ");
+            let Some((key, value)) = text
                 .strip_prefix("--")
                 .and_then(|flag| flag.split_once(' '))
-            {
-                directives.add(
-                    context,
-                    key,
-                    Setting {
-                        origin: format!("--{key}"),
-                        value: value.to_owned(),
-                    },
-                    0,
-                )?;
-            }
+            else {
+                continue;
+            };
+            let setting = Setting {
+                origin: format!("--{key}"),
+                value: value.to_owned(),
+            };
+            directives.add(context, key, setting, 0)?;
         }
         Ok(directives)
     }
@@ -268,23 +283,21 @@ impl RedisDirectives {
             ));
         }
         self.includes_generated |= context.is_generated(file);
-        for line in context
-            .read(file)?
-            .lines()
-            .map(str::trim)
-            .filter(|line| !line.starts_with('#'))
-        {
+
+        for line in context.read(file)?.lines().map(str::trim) {
+            if line.starts_with('#') {
+                continue;
+            }
             let Some((key, value)) = line.split_once(char::is_whitespace) else {
                 continue;
             };
-            let value = value.trim();
-            let quoted = shlex::split(value).filter(|_| value.starts_with(['"', '\'']));
-            let value = quoted.map_or_else(|| value.to_owned(), |words| words.join(" "));
-            self.add(context, key, Setting::in_file(file, key, value), depth)?;
+            let setting = Setting::in_file(file, key, unquote(value.trim()));
+            self.add(context, key, setting, depth)?;
         }
         Ok(())
     }
 
+    /// Appends a directive, with its synonyms normalised. An `include` is replaced by the directives in its files.
     fn add(
         &mut self,
         context: &ConfigMergeContext<'_>,
@@ -300,20 +313,36 @@ impl RedisDirectives {
             self.all.push((key, setting));
             return Ok(());
         }
+
         // `dir` changes the working directory as soon as it is read.
-        let path = Path::new(self.get("dir").map_or("", |dir| &dir.value)).join(&setting.value);
+        let working_dir = self.get("dir").map_or("", |dir| &dir.value);
+        let path = Path::new(working_dir).join(&setting.value);
         let pattern = path.display().to_string();
         let mut files = if pattern.contains(['*', '?', '[']) {
             glob_files(&pattern)
         } else {
             vec![path]
         };
+
+        // The generated file may not be on disk yet.
         if glob::Pattern::new(&pattern).is_ok_and(|pattern| pattern.matches_path(context.path)) {
             files.push(context.path.to_owned());
             files.sort();
         }
-        files
-            .iter()
-            .try_for_each(|file| self.include(context, file, depth + 1))
+
+        for file in &files {
+            self.include(context, file, depth + 1)?;
+        }
+        Ok(())
     }
+}
+
+/// Removes the quotes from a value that begins with one. A value with invalid quoting is returned unchanged.
+fn unquote(value: &str) -> String {
+    if value.starts_with(['"', '\''])
+        && let Some(words) = shlex::split(value)
+    {
+        return words.join(" ");
+    }
+    value.to_owned()
 }

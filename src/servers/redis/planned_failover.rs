@@ -45,6 +45,7 @@ impl PlannedRedisFailover {
             }
             return Err(error);
         }
+
         loop {
             // Unlike `SENTINEL MASTERS`, this names the new master as soon as it is promoted.
             let reply = sentinel
@@ -55,8 +56,10 @@ impl PlannedRedisFailover {
                     sentinel.fault(Fault::not_understood("the master's address is missing"))
                 );
             };
-            if (host.as_str(), port.as_str()) != split(&monitor.master.address) {
-                return self.finish(server, (host, port)).await;
+
+            let master = (host.as_str(), port.as_str());
+            if master != split(&monitor.master.address) {
+                return self.finish(server, master).await;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -95,11 +98,14 @@ async fn start(
     server
         .run_command(&["CLIENT", "PAUSE", PAUSE_MILLISECONDS, "WRITE"])
         .await?;
-    if let Some(problem) = lagging_replica(server, monitor, &server.info().await?).await? {
+
+    let paused_state = server.info().await?;
+    if let Some(problem) = lagging_replica(server, monitor, &paused_state).await? {
         return Err(server.fault(Fault::Refused(format!(
             "cannot transfer the master role: {problem}"
         ))));
     }
+
     match request_failover(sentinel, &monitor.master.name).await {
         Err(error) if matches!(error.fault, Fault::Refused(_) | Fault::Secret(_)) => Err(error),
         // Without a reply, the failover may have started.

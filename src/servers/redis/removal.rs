@@ -22,11 +22,14 @@ pub(super) async fn remove(
     if is_running {
         shut_down(&server).await?;
     }
+
     // The repair of the Sentinels finds only those that an agent announces.
     let must_retire = is_running || !roster.hosts.contains_key(member);
-    if let Some(address) = roster.sentinel_of(member, monitor).filter(|_| must_retire) {
+    if must_retire && let Some(address) = roster.sentinel_of(member, monitor) {
         let sentinel = master.for_address(address)?;
-        if unless_down(sentinel.sentinel_state().await)?.is_some_and(|it| it.view().is_some()) {
+        let state = unless_down(sentinel.sentinel_state().await)?;
+        let is_monitoring = state.is_some_and(|state| state.view().is_some());
+        if is_monitoring {
             // Keeps it from voting if it is restarted.
             sentinel
                 .configure_sentinel(&[&["REMOVE", &monitor.master.name]])
@@ -36,6 +39,7 @@ pub(super) async fn remove(
             }
         }
     }
+
     disconnect(master, member).await
 }
 
@@ -45,20 +49,25 @@ async fn disconnect(master: &RedisClient, member: &str) -> Result<(), ServerRequ
     if !master.info().await?.has_replica(member) {
         return Ok(());
     }
+
     let clients = master
         .run_command(&["CLIENT", "LIST", "TYPE", "replica"])
         .await?
         .concat();
-    for field in clients.split_whitespace() {
-        if let Some(address) = field
-            .strip_prefix("addr=")
-            .filter(|address| split(address).0 == split(member).0)
-        {
+    let (member_host, _) = split(member);
+    for address in clients
+        .split_whitespace()
+        .filter_map(|field| field.strip_prefix("addr="))
+    {
+        // The port is that of the outgoing connection, so only the host can be compared.
+        let (host, _) = split(address);
+        if host == member_host {
             master
                 .run_command(&["CLIENT", "KILL", "ADDR", address])
                 .await?;
         }
     }
+
     if master.info().await?.has_replica(member) {
         let problem =
             format!("{member} is still connected to the master; stop it, or wait for repl-timeout");
@@ -69,8 +78,8 @@ async fn disconnect(master: &RedisClient, member: &str) -> Result<(), ServerRequ
 
 /// Sends `SHUTDOWN` to a Redis server or Sentinel. A refused connection counts as success: the process exits without
 /// replying, so the client's retry cannot connect.
-async fn shut_down(port: &RedisClient) -> Result<(), ServerRequestError> {
-    match port.run_command(&["SHUTDOWN"]).await {
+async fn shut_down(process: &RedisClient) -> Result<(), ServerRequestError> {
+    match process.run_command(&["SHUTDOWN"]).await {
         Ok(_)
         | Err(ServerRequestError {
             fault: Fault::Unreachable(_),

@@ -23,28 +23,50 @@ pub(super) async fn lagging_replica(
     monitor: &SentinelView,
     master: &Info,
 ) -> Result<Option<String>, ServerRequestError> {
-    let mut replicas: BTreeSet<&String> = master.replicas.iter().map(|it| &it.address).collect();
-    replicas.extend(monitor.replicas.iter().map(|it| &it.address));
-    let checks = replicas.into_iter().map(|address| async move {
-        let problem = match catch_up(client, address, master).await {
-            Ok(it) if it.has_caught_up_with(master) || it.priority == Some(0) => return Ok(None),
-            Ok(it) if it.is_linked_to(master) => "is behind the master",
-            Ok(_) => "has not finished synchronising with the master",
-            // Sentinel does not promote a replica that it considers down.
-            Err(_)
-                if monitor
-                    .replicas
-                    .iter()
-                    .any(|it| it.address == *address && it.is_down) =>
-            {
+    let mut addresses: BTreeSet<&String> = BTreeSet::new();
+    addresses.extend(master.replicas.iter().map(|replica| &replica.address));
+    addresses.extend(monitor.replicas.iter().map(|replica| &replica.address));
+
+    let checks = addresses
+        .into_iter()
+        .map(|address| promotion_risk(client, monitor, master, address));
+    let problems = try_join_all(checks).await?;
+    Ok(problems.into_iter().flatten().next())
+}
+
+/// Describes why promoting the replica at `address` could lose writes. Returns `None` if it has caught up, or if
+/// Sentinel would not promote it.
+async fn promotion_risk(
+    client: &RedisClient,
+    monitor: &SentinelView,
+    master: &Info,
+    address: &str,
+) -> Result<Option<String>, ServerRequestError> {
+    let problem = match catch_up(client, address, master).await {
+        Ok(replica) => {
+            let is_never_promoted = replica.priority == Some(0);
+            if replica.has_caught_up_with(master) || is_never_promoted {
                 return Ok(None);
             }
-            Err(error) if error.fault.is_inconclusive() => return Err(error),
-            Err(_) => "does not respond",
-        };
-        Ok(Some(format!("replica {address} {problem}")))
-    });
-    Ok(try_join_all(checks).await?.into_iter().flatten().next())
+            if replica.is_linked_to(master) {
+                "is behind the master"
+            } else {
+                "has not finished synchronising with the master"
+            }
+        }
+        Err(error) => {
+            // Sentinel does not promote a replica that it considers down.
+            let mut replicas = monitor.replicas.iter();
+            if replicas.any(|replica| replica.address == address && replica.is_down) {
+                return Ok(None);
+            }
+            if error.fault.is_inconclusive() {
+                return Err(error);
+            }
+            "does not respond"
+        }
+    };
+    Ok(Some(format!("replica {address} {problem}")))
 }
 
 /// Returns the state of the server at `address`. If it is receiving the writes of `master`, it gets time to catch up.
@@ -55,6 +77,7 @@ pub(super) async fn catch_up(
 ) -> Result<Info, ServerRequestError> {
     let replica = client.for_address(address)?;
     let mut info = replica.info().await?;
+
     let wait = async {
         while info.is_linked_to(master) && !info.has_caught_up_with(master) {
             sleep(POLL_INTERVAL).await;
@@ -62,6 +85,9 @@ pub(super) async fn catch_up(
         }
         Ok::<_, ServerRequestError>(())
     };
-    timeout(CATCH_UP_TIMEOUT, wait).await.unwrap_or(Ok(()))?;
-    Ok(info)
+    match timeout(CATCH_UP_TIMEOUT, wait).await {
+        Ok(Err(error)) => Err(error),
+        // On timeout, the last state shows that the replica is behind.
+        Ok(Ok(())) | Err(_) => Ok(info),
+    }
 }

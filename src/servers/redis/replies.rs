@@ -110,30 +110,18 @@ impl Info {
                 .filter_map(|line| line.split_once(':'))
                 .collect(),
         );
-        let role = match fields.get::<String>("role")?.as_str() {
-            "master" => {
-                // The field is present only with `min-replicas-to-write`.
-                let lacks_replicas = fields.0.get("min_slaves_good_slaves") == Some(&"0");
-                Role::Master {
-                    accepts_writes: !lacks_replicas && fields.get::<u8>("loading")? == 0,
-                }
-            }
-            "slave" => Role::Replica {
-                master: fields.address("master_host", "master_port")?,
-                is_linked: match fields.get::<String>("master_link_status")?.as_str() {
-                    "up" => true,
-                    "down" => false,
-                    other => {
-                        return Err(Fault::not_understood(format!(
-                            "unknown link status {other:?}"
-                        )));
-                    }
-                },
-            },
-            other => return Err(Fault::not_understood(format!("unknown role {other:?}"))),
-        };
-        let lines =
+        let role = Role::parse(&fields)?;
+        let is_replica = matches!(role, Role::Replica { .. });
+
+        // A database with keys has a line such as `db0:keys=1,expires=0`.
+        let has_keys = fields
+            .0
+            .iter()
+            .any(|(name, value)| name.starts_with("db") && value.starts_with("keys="));
+        // The replicas are in the fields `slave0`, `slave1` and so on.
+        let replica_lines =
             (0..).map_while(|index: u32| fields.0.get(format!("slave{index}").as_str()).copied());
+
         Ok(Self {
             // Valkey reports a fixed `redis_version` for old clients.
             version: fields
@@ -141,19 +129,29 @@ impl Info {
                 .or_else(|_| fields.get("redis_version"))?,
             priority: fields.optional("slave_priority")?,
             is_hidden: fields.optional("replica_announced")? == Some(0),
-            has_synchronised: matches!(role, Role::Replica { .. })
+            // The field is -1 if the link has never been up.
+            has_synchronised: is_replica
                 && fields.optional("master_link_down_since_seconds")? != Some(-1_i64),
-            has_keys: fields
-                .0
-                .iter()
-                .any(|(name, value)| name.starts_with("db") && value.starts_with("keys=")),
+            has_keys,
             is_loading: fields.optional("loading")? == Some(1),
             needs_replicas: fields.0.contains_key("min_slaves_good_slaves"),
             role,
-            replicas: lines.map(Replica::parse).collect::<Result<_, _>>()?,
+            replicas: replica_lines
+                .map(Replica::parse)
+                .collect::<Result<_, _>>()?,
             replication_id: fields.get("master_replid")?,
             offset: fields.get("master_repl_offset")?,
         })
+    }
+
+    /// Returns true for a master that has loaded its data, and does not lack replicas altogether where it needs them.
+    pub(super) fn accepts_writes(&self) -> bool {
+        matches!(
+            self.role,
+            Role::Master {
+                accepts_writes: true
+            }
+        )
     }
 
     pub(super) fn is_master(&self) -> bool {
@@ -172,13 +170,10 @@ impl Info {
 
     /// Returns true if this server has finished its initial synchronisation with `master` and is connected.
     pub(super) fn is_linked_to(&self, master: &Self) -> bool {
-        matches!(
-            self.role,
-            Role::Replica {
-                is_linked: true,
-                ..
-            }
-        ) && self.replication_id == master.replication_id
+        let Role::Replica { is_linked, .. } = self.role else {
+            return false;
+        };
+        is_linked && self.replication_id == master.replication_id
     }
 
     /// Returns true if this server has every write that `master` had when it replied.
@@ -195,6 +190,32 @@ impl Info {
     }
 }
 
+impl Role {
+    fn parse(fields: &Fields<'_>) -> Result<Self, Fault> {
+        match fields.get::<String>("role")?.as_str() {
+            "master" => {
+                // The field is present only with `min-replicas-to-write`.
+                let lacks_replicas = fields.0.get("min_slaves_good_slaves") == Some(&"0");
+                let accepts_writes = !lacks_replicas && fields.get::<u8>("loading")? == 0;
+                Ok(Self::Master { accepts_writes })
+            }
+            "slave" => {
+                let master = fields.address("master_host", "master_port")?;
+                let is_linked = match fields.get::<String>("master_link_status")?.as_str() {
+                    "up" => true,
+                    "down" => false,
+                    other => {
+                        let problem = format!("unknown link status {other:?}");
+                        return Err(Fault::not_understood(problem));
+                    }
+                };
+                Ok(Self::Replica { master, is_linked })
+            }
+            other => Err(Fault::not_understood(format!("unknown role {other:?}"))),
+        }
+    }
+}
+
 impl Replica {
     fn parse(line: &str) -> Result<Self, Fault> {
         let fields = Fields(
@@ -202,6 +223,7 @@ impl Replica {
                 .filter_map(|field| field.split_once('='))
                 .collect(),
         );
+
         // The lag is negative after the server's clock was set back.
         let is_recent = fields.get::<i64>("lag")?.unsigned_abs() <= MAX_LAG_SECONDS;
         let is_online = fields.get::<String>("state")? == "online";
@@ -223,11 +245,42 @@ impl SentinelState {
 }
 
 impl SentinelView {
-    pub(super) fn knows(&self, server: &str) -> bool {
-        self.replicas
-            .iter()
-            .chain([&self.master])
-            .any(|known| known.address == server)
+    /// Returns the replicas and the master.
+    pub(super) fn servers(&self) -> impl Iterator<Item = &Instance> {
+        self.replicas.iter().chain([&self.master])
+    }
+
+    pub(super) fn knows(&self, address: &str) -> bool {
+        self.servers().any(|server| server.address == address)
+    }
+
+    /// Returns true if the master is at `address`, and no failover is in progress.
+    pub(super) fn has_stable_master(&self, address: &str) -> bool {
+        self.master.address == address && !self.master.is_failing_over
+    }
+
+    /// Returns true if this Sentinel hears neither from the master nor from any other Sentinel.
+    pub(super) fn is_isolated(&self) -> bool {
+        self.master.is_down && self.peers.iter().all(|peer| peer.is_silent)
+    }
+}
+
+impl Instance {
+    fn parse(pairs: &[(&str, &str)]) -> Result<Self, Fault> {
+        let fields = Fields(pairs.iter().copied().collect());
+        let flags: String = fields.get("flags")?;
+        let has_flag = |wanted: &str| flags.split(',').any(|flag| flag == wanted);
+
+        Ok(Self {
+            name: fields.get("name")?,
+            address: fields.address("ip", "port")?,
+            is_down: has_flag("s_down"),
+            is_disconnected: has_flag("disconnected"),
+            is_silent: fields
+                .optional::<i64>("last-hello-message")?
+                .is_some_and(|age_ms| age_ms > MAX_HELLO_AGE_MS),
+            is_failing_over: has_flag("failover_in_progress"),
+        })
     }
 }
 
@@ -249,22 +302,9 @@ impl MonitorSettings {
 /// Parses a flattened Sentinel reply: pairs of field and value, in which `name` starts each instance.
 pub(super) fn instances(reply: &[String]) -> Result<Vec<Instance>, Fault> {
     let pairs = Vec::from_iter(pairs(reply));
-    let parse = |pairs: &[(&str, &str)]| {
-        let fields = Fields(pairs.iter().copied().collect());
-        let flags: String = fields.get("flags")?;
-        let has = |wanted| flags.split(',').any(|flag| flag == wanted);
-        Ok(Instance {
-            name: fields.get("name")?,
-            address: fields.address("ip", "port")?,
-            is_down: has("s_down"),
-            is_disconnected: has("disconnected"),
-            is_silent: fields.optional("last-hello-message")? > Some(MAX_HELLO_AGE_MS),
-            is_failing_over: has("failover_in_progress"),
-        })
-    };
     pairs
-        .chunk_by(|_, (field, _)| *field != "name")
-        .map(parse)
+        .chunk_by(|_, (next_field, _)| *next_field != "name")
+        .map(Instance::parse)
         .collect()
 }
 
@@ -290,10 +330,10 @@ impl Fields<'_> {
 
     /// Reads a field that only some roles or states have.
     fn optional<T: FromStr>(&self, name: &str) -> Result<Option<T>, Fault> {
-        self.0
-            .contains_key(name)
-            .then(|| self.get(name))
-            .transpose()
+        if !self.0.contains_key(name) {
+            return Ok(None);
+        }
+        self.get(name).map(Some)
     }
 
     fn address(&self, host: &str, port: &str) -> Result<String, Fault> {

@@ -32,96 +32,147 @@ pub(super) async fn blocker(
     command: &[OsString],
     voters: &[Endpoints],
 ) -> Option<String> {
-    let gap = missing_log(dir, command).filter(|_| voters.len() >= 2)?;
-    let addresses: Vec<&str> = voters
-        .iter()
-        .filter_map(|it| Some(SERVER.of(it)?.1))
-        .collect();
-    let states = join_all(
-        addresses
-            .iter()
-            .map(|it| async { client.for_address(it)?.info().await }),
-    )
-    .await;
-    let states = states
-        .into_iter()
-        .map(|state| state.map_err(|error| error.fault));
-    let replica = endangered(gap, &Vec::from_iter(addresses.into_iter().zip(states)))?;
+    let missing_log = missing_log(dir, command)?;
+    if voters.len() < 2 {
+        return None;
+    }
+
+    let mut requests = Vec::new();
+    for endpoints in voters {
+        if let Some((_, address)) = SERVER.of(endpoints) {
+            requests.push(async move { (address, state_of(client, address).await) });
+        }
+    }
+    let members = join_all(requests).await;
+
+    let replica = endangered(missing_log, &members)?;
     Some(format!(
-        "this master has no append-only file, and would erase any newer data on {replica}; it starts once Sentinel has \
-         promoted a replica, so keep a majority of the Sentinels running"
+        "this master has no append-only file, and would erase any newer data on {replica}; it \
+         starts once Sentinel has promoted a replica, so keep a majority of the Sentinels running"
     ))
 }
 
+async fn state_of(client: &RedisClient, address: &str) -> Result<Info, Fault> {
+    let server = client.for_address(address).map_err(|error| error.fault)?;
+    server.info().await.map_err(|error| error.fault)
+}
+
 /// Returns a member that may have newer data and would follow this master. `members` includes the stopped master.
-fn endangered<'a>(gap: MissingLog, members: &[(&'a str, Result<Info, Fault>)]) -> Option<&'a str> {
-    let masters = || {
-        members
-            .iter()
-            .filter(|(_, state)| state.as_ref().is_ok_and(Info::is_master))
-    };
-    let is_stopped = |state: &Result<Info, Fault>| matches!(state, Err(Fault::Unreachable(cause)) if cause.contains("refused"));
+fn endangered<'a>(
+    missing_log: MissingLog,
+    members: &[(&'a str, Result<Info, Fault>)],
+) -> Option<&'a str> {
+    let running_masters: Vec<&str> = members
+        .iter()
+        .filter(|(_, state)| state.as_ref().is_ok_and(Info::is_master))
+        .map(|(address, _)| *address)
+        .collect();
+    let replicas_have_log = missing_log == MissingLog::Lost;
+    // One of the stopped members is this master itself.
     let has_stopped_replica = members
         .iter()
         .filter(|(_, state)| is_stopped(state))
         .count()
         > 1;
-    let found = members.iter().rfind(|(_, state)| match state {
-        Ok(it) => {
-            let is_newer = it.has_synchronised || gap == MissingLog::Lost && !it.is_master();
-            is_newer
-                && (it.has_keys || it.is_loading)
-                && !masters().any(|(master, _)| it.follows(master))
+
+    for (address, state) in members.iter().rev() {
+        let is_endangered = match state {
+            Ok(info) => {
+                let is_replica_with_log = replicas_have_log && !info.is_master();
+                let may_be_newer = info.has_synchronised || is_replica_with_log;
+                let has_data = info.has_keys || info.is_loading;
+                let follows_running_master =
+                    running_masters.iter().any(|master| info.follows(master));
+                may_be_newer && has_data && !follows_running_master
+            }
+            Err(_) => {
+                // A member that cannot be asked may still be running. A stopped one has newer data only in its log.
+                let stopped_replica_has_log = replicas_have_log && has_stopped_replica;
+                let may_be_newer = !is_stopped(state) || stopped_replica_has_log;
+                may_be_newer && running_masters.is_empty()
+            }
+        };
+        if is_endangered {
+            return Some(*address);
         }
-        Err(_) => {
-            masters().next().is_none()
-                && (!is_stopped(state) || gap == MissingLog::Lost && has_stopped_replica)
-        }
-    });
-    found.map(|(address, _)| *address)
+    }
+    None
+}
+
+/// Returns true if the member's host is up, but nothing listens on its port.
+fn is_stopped(state: &Result<Info, Fault>) -> bool {
+    matches!(state, Err(Fault::Unreachable(cause)) if cause.contains("refused"))
 }
 
 /// Returns `None` for a replica, and for a master that has its append-only file.
 fn missing_log(dir: &Path, command: &[OsString]) -> Option<MissingLog> {
-    let line = Vec::from_iter(command.iter().map(|word| word.to_string_lossy())).join(" ");
-    let named = line
-        .split(' ')
-        .map(PathBuf::from)
-        .filter(|it| it.extension().is_some_and(|it| it == "conf"));
-    let generated = read_previous(&dir.join("redis.conf"));
-    let is_merged = generated.contains(MERGED_MARKER);
-    let files = named
-        .filter(|_| !is_merged)
-        .map(|file| read_previous(&file))
-        .chain([generated]);
-    let files = Vec::from_iter(files);
+    let words: Vec<_> = command.iter().map(|word| word.to_string_lossy()).collect();
+    let command_line = words.join(" ");
+
     // A founder that starts late has no file yet.
-    let is_configured = files.iter().any(|it| !it.is_empty());
-    let text = Vec::from_iter(files.into_iter().chain([line.replace(" --", "\n")]))
-        .join("\n")
-        .to_lowercase();
-    let last = |key: &str| {
-        let mut directives = text
-            .lines()
-            .filter_map(|line| line.trim().split_once(char::is_whitespace));
-        directives
-            .rfind(|(name, _)| *name == key)
-            .map(|(_, value)| value.trim().trim_matches(['"', '\'']))
-    };
-    let (dir, name) = (
-        glob::Pattern::escape(&dir.to_string_lossy()),
-        last("appendfilename").unwrap_or("appendonly.aof"),
-    );
-    // Redis 6.2 has one file. Later versions have a directory with a manifest.
-    let has_log = [name, "[!.]*/*.manifest", "[!.]*/*/*.manifest"]
-        .iter()
-        .any(|it| !glob_files(&format!("{dir}/{it}")).is_empty());
-    let gap = if last("appendonly") == Some("yes") {
-        (!has_log).then_some(MissingLog::Lost)
+    let files = read_config_files(dir, &command_line);
+    if files.iter().all(String::is_empty) {
+        return None;
+    }
+
+    // The flags become further lines, which override the files.
+    let flags = command_line.replace(" --", "\n");
+    let config = format!("{}\n{flags}", files.join("\n")).to_lowercase();
+
+    let is_replica =
+        last_value(&config, "replicaof").is_some() || last_value(&config, "slaveof").is_some();
+    if is_replica {
+        return None;
+    }
+    if last_value(&config, "appendonly") != Some("yes") {
+        return Some(MissingLog::Disabled);
+    }
+
+    let file_name = last_value(&config, "appendfilename").unwrap_or("appendonly.aof");
+    if has_log(dir, file_name) {
+        None
     } else {
-        Some(MissingLog::Disabled)
-    };
-    gap.filter(|_| is_configured && last("replicaof").or(last("slaveof")).is_none())
+        Some(MissingLog::Lost)
+    }
+}
+
+/// Reads the `.conf` files that the command names, and then the generated file. If that one was merged, it already
+/// contains the user's file and is the only one.
+fn read_config_files(dir: &Path, command_line: &str) -> Vec<String> {
+    let generated = read_previous(&dir.join("redis.conf"));
+    if generated.contains(MERGED_MARKER) {
+        return vec![generated];
+    }
+
+    let mut files = Vec::new();
+    for path in command_line.split(' ').map(PathBuf::from) {
+        if path
+            .extension()
+            .is_some_and(|extension| extension == "conf")
+        {
+            files.push(read_previous(&path));
+        }
+    }
+    files.push(generated);
+    files
+}
+
+/// Returns the value of the last directive `key` in `config`, without quotes.
+fn last_value<'a>(config: &'a str, key: &str) -> Option<&'a str> {
+    let (_, value) = config
+        .lines()
+        .filter_map(|line| line.trim().split_once(char::is_whitespace))
+        .rfind(|(name, _)| *name == key)?;
+    Some(value.trim().trim_matches(['"', '\'']))
+}
+
+/// Returns true if `dir` has an append-only file.
+fn has_log(dir: &Path, file_name: &str) -> bool {
+    let dir = glob::Pattern::escape(&dir.to_string_lossy());
+    // Redis 6.2 has one file. Later versions have a directory with a manifest.
+    [file_name, "[!.]*/*.manifest", "[!.]*/*/*.manifest"]
+        .iter()
+        .any(|pattern| !glob_files(&format!("{dir}/{pattern}")).is_empty())
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use chronik_core::{
     node::{Endpoints, Role},
 };
 
-use super::replies::{Info, Instance, SentinelView, split};
+use super::replies::{Info, Instance, Replica, SentinelView, split};
 use crate::servers::kind::DefaultEndpoint;
 
 pub(super) const SERVER: DefaultEndpoint = DefaultEndpoint {
@@ -43,57 +43,57 @@ pub(super) struct Host {
     is_running: bool,
 }
 
-impl Roster {
-    pub(super) fn update(&mut self, cluster: Option<&Cluster>, agents: &Membership) {
-        let host = |endpoints: &Endpoints, is_empty, is_running| {
-            let sentinel = SENTINEL.of(endpoints)?.1.to_owned();
-            Some((
-                SERVER.of(endpoints)?.1.to_owned(),
-                Host {
-                    sentinel,
-                    is_empty,
-                    is_running,
-                },
-            ))
+impl Host {
+    /// Returns the server's address and its host, of whose state nothing is known yet. `None` if an endpoint is missing.
+    fn of(endpoints: &Endpoints) -> Option<(String, Self)> {
+        let (_, server) = SERVER.of(endpoints)?;
+        let (_, sentinel) = SENTINEL.of(endpoints)?;
+        let host = Self {
+            sentinel: sentinel.to_owned(),
+            is_empty: false,
+            is_running: false,
         };
-        let voters = cluster
-            .iter()
-            .filter(|it| it.established)
-            .flat_map(|it| &it.voters)
-            .map(|voter| {
-                let announced = voter
-                    .id
-                    .and_then(|id| agents.members.get(&id))
-                    .map(|agent| &agent.endpoints);
-                announced
-                    .filter(|it| SERVER.of(it).is_some())
-                    .unwrap_or(&voter.endpoints)
-            });
-        let mut servers: Vec<_> = agents
+        Some((server.to_owned(), host))
+    }
+}
+
+impl Roster {
+    /// Rebuilds the hosts and the voters from what the agents know now.
+    pub(super) fn update(&mut self, cluster: Option<&Cluster>, agents: &Membership) {
+        self.hosts.clear();
+        self.voters.clear();
+
+        for endpoints in voter_endpoints(cluster, agents) {
+            if let Some((_, address)) = SERVER.of(endpoints) {
+                self.voters.insert(address.to_owned());
+            }
+            if let Some((address, host)) = Host::of(endpoints) {
+                self.hosts.insert(address, host);
+            }
+        }
+
+        let mut server_agents: Vec<_> = agents
             .members
             .values()
-            .filter(|it| it.role == Role::Server)
+            .filter(|agent| agent.role == Role::Server)
             .collect();
-        // A live agent overrides an earlier one at its address.
-        servers.sort_by_key(|it| it.status.is_active());
-        let announced = servers.into_iter().filter_map(|it| {
-            let is_empty = it.status.is_active() && it.founding.attestation == Attestation::Blank;
-            host(
-                &it.endpoints,
-                is_empty,
-                it.status.is_active() && it.founding.server_up == Some(true),
-            )
-        });
-        self.hosts = voters
-            .clone()
-            .filter_map(|it| host(it, false, false))
-            .chain(announced)
-            .collect();
-        self.voters = voters
-            .filter_map(|it| Some(SERVER.of(it)?.1.to_owned()))
-            .collect();
-        self.removed.retain(|it| self.voters.contains(it));
-        self.voters.retain(|it| !self.removed.contains(it));
+        // A live agent overrides an earlier one at its address. It is inserted later, because `false` sorts first.
+        server_agents.sort_by_key(|agent| agent.status.is_active());
+        for agent in server_agents {
+            let Some((address, mut host)) = Host::of(&agent.endpoints) else {
+                continue;
+            };
+            if agent.status.is_active() {
+                host.is_empty = agent.founding.attestation == Attestation::Blank;
+                host.is_running = agent.founding.server_up == Some(true);
+            }
+            self.hosts.insert(address, host);
+        }
+
+        // A removal is remembered only while the record still has that voter.
+        self.removed.retain(|address| self.voters.contains(address));
+        self.voters
+            .retain(|address| !self.removed.contains(address));
     }
 
     pub(super) fn remove(&mut self, member: &str) {
@@ -108,38 +108,46 @@ impl Roster {
     /// Returns the members, given a Sentinel's view and the state of its master. A replica with neither an agent nor a
     /// Sentinel, such as one for backups, is not a member.
     pub(super) fn members(&self, view: &SentinelView, master: Option<&Info>) -> BTreeSet<String> {
-        let connected = || master.iter().flat_map(|info| &info.replicas);
-        let known = || {
-            view.replicas
-                .iter()
-                .chain([&view.master])
-                .map(|it| &it.address)
-        };
-        // The master lists the replica of a dead host until `repl-timeout`.
-        let joined = connected().filter(|it| {
-            (it.is_streaming || it.is_synchronising) && self.hosts.contains_key(&it.address)
-                || it.is_streaming
-                    && self
-                        .unmanaged_sentinel(&it.address, view)
-                        .is_some_and(|it| !it.is_down)
-        });
-        let unknown_voters = self.voters.iter().filter(|voter| {
-            self.hosts.get(*voter).is_some_and(|host| host.is_running)
-                && known()
-                    .chain(connected().map(|it| &it.address))
-                    .all(|it| it != *voter)
-        });
-        // A master that is unaware of most running voters leads another cluster, which its list must reveal.
-        let is_separate = master.is_some() && unknown_voters.count() > self.voters.len() / 2;
-        let mut members: BTreeSet<String> = if self.voters.is_empty() || is_separate {
-            known().cloned().collect()
+        let is_other_cluster = master.is_some_and(|master| self.leads_other_cluster(master, view));
+        let mut members: BTreeSet<String> = if self.voters.is_empty() || is_other_cluster {
+            view.servers()
+                .map(|server| server.address.clone())
+                .collect()
         } else {
             self.voters.clone()
         };
-        members.retain(|it| self.sentinel_of(it, view).is_some());
-        members.extend(joined.map(|it| &it.address).cloned());
-        members.extend(master.map(|_| view.master.address.clone()));
+        members.retain(|address| self.sentinel_of(address, view).is_some());
+
+        if let Some(master) = master {
+            members.insert(view.master.address.clone());
+            for replica in &master.replicas {
+                if self.has_joined(replica, view) {
+                    members.insert(replica.address.clone());
+                }
+            }
+        }
         members
+    }
+
+    /// A master that is unaware of most running voters leads another cluster, which its list must reveal.
+    fn leads_other_cluster(&self, master: &Info, view: &SentinelView) -> bool {
+        let unknown_voters = self.voters.iter().filter(|voter| {
+            let is_running = self.hosts.get(*voter).is_some_and(|host| host.is_running);
+            is_running && !view.knows(voter) && !master.has_replica(voter)
+        });
+        unknown_voters.count() > self.voters.len() / 2
+    }
+
+    /// Returns true if a replica that the master lists is a member because it replicates. Being listed is not enough:
+    /// the master lists the replica of a dead host until `repl-timeout`.
+    fn has_joined(&self, replica: &Replica, view: &SentinelView) -> bool {
+        if self.hosts.contains_key(&replica.address) {
+            return replica.is_streaming || replica.is_synchronising;
+        }
+
+        // Without an agent, it also needs a running Sentinel.
+        let sentinel = self.unmanaged_sentinel(&replica.address, view);
+        replica.is_streaming && sentinel.is_some_and(|sentinel| !sentinel.is_down)
     }
 
     /// Returns the address of the Sentinel that runs beside `server`.
@@ -155,26 +163,62 @@ impl Roster {
     /// Finds the Sentinel of a server without an agent. It is on the same host. If that host has several servers, the
     /// two ports must also be as far apart as those of a server with an agent.
     fn unmanaged_sentinel<'a>(&self, server: &str, view: &'a SentinelView) -> Option<&'a Instance> {
-        let is_on_host = |it: &&Instance| split(&it.address).0 == split(server).0;
-        let is_shared = view
-            .replicas
-            .iter()
-            .chain([&view.master])
-            .filter(is_on_host)
-            .any(|it| it.address != server);
-        let port = |address: &str| split(address).1.parse::<i32>().ok();
-        let distance = |server: &str, sentinel: &str| Some(port(sentinel)? - port(server)?);
-        view.peers.iter().filter(is_on_host).find(|peer| {
-            let mut usual = self
+        let shares_host = view
+            .servers()
+            .any(|other| other.address != server && is_same_host(&other.address, server));
+
+        view.peers.iter().find(|peer| {
+            let has_agent = self
                 .hosts
-                .iter()
-                .map(|(server, host)| distance(server, &host.sentinel));
-            self.hosts
                 .values()
-                .all(|host| host.sentinel != peer.address)
-                && (!is_shared || usual.any(|it| it == distance(server, &peer.address)))
+                .any(|host| host.sentinel == peer.address);
+            if has_agent || !is_same_host(&peer.address, server) {
+                return false;
+            }
+            !shares_host || self.has_usual_port_offset(server, &peer.address)
         })
     }
+
+    /// Returns true if the ports of `server` and `sentinel` are as far apart as those of some host with an agent.
+    fn has_usual_port_offset(&self, server: &str, sentinel: &str) -> bool {
+        let offset = port_offset(server, sentinel);
+        self.hosts
+            .iter()
+            .any(|(address, host)| port_offset(address, &host.sentinel) == offset)
+    }
+}
+
+/// Returns the endpoints of the recorded voters, or none before the cluster is established. Those that a voter's agent
+/// announces now take precedence over the recorded ones.
+fn voter_endpoints<'a>(cluster: Option<&'a Cluster>, agents: &'a Membership) -> Vec<&'a Endpoints> {
+    let Some(cluster) = cluster.filter(|cluster| cluster.established) else {
+        return Vec::new();
+    };
+
+    let mut endpoints = Vec::new();
+    for voter in &cluster.voters {
+        let agent = voter.id.and_then(|id| agents.members.get(&id));
+        match agent {
+            Some(agent) if SERVER.of(&agent.endpoints).is_some() => {
+                endpoints.push(&agent.endpoints)
+            }
+            _ => endpoints.push(&voter.endpoints),
+        }
+    }
+    endpoints
+}
+
+fn is_same_host(address: &str, other: &str) -> bool {
+    let (host, _) = split(address);
+    let (other_host, _) = split(other);
+    host == other_host
+}
+
+/// Returns the port of `sentinel` minus that of `server`.
+fn port_offset(server: &str, sentinel: &str) -> Option<i32> {
+    let (_, server_port) = split(server);
+    let (_, sentinel_port) = split(sentinel);
+    Some(sentinel_port.parse::<i32>().ok()? - server_port.parse::<i32>().ok()?)
 }
 
 #[cfg(test)]

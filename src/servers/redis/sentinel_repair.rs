@@ -34,21 +34,24 @@ pub(super) async fn run(
         return Ok(());
     }
     let mut results = Vec::new();
+
+    // The Sentinels of non-members stop monitoring first, so that a reset does not discover them again.
     let surplus: Vec<String> = survey
         .surplus()
-        .map(|it| it.sentinel_address.clone())
+        .map(|host| host.sentinel_address.clone())
         .collect();
     for host in &mut survey.outsiders {
-        if surplus.contains(&host.sentinel_address) {
-            let sentinel = client.for_address(&host.sentinel_address)?;
-            results.push(
-                sentinel
-                    .configure_sentinel(&[&["REMOVE", &survey.view.master.name]])
-                    .await,
-            );
-            host.sentinel = sentinel.sentinel_state().await;
+        if !surplus.contains(&host.sentinel_address) {
+            continue;
         }
+        let sentinel = client.for_address(&host.sentinel_address)?;
+        let result = sentinel
+            .configure_sentinel(&[&["REMOVE", &survey.view.master.name]])
+            .await;
+        results.push(result);
+        host.sentinel = sentinel.sentinel_state().await;
     }
+
     let repair = Repair {
         client,
         survey: &survey,
@@ -56,6 +59,8 @@ pub(super) async fn run(
     results.extend(join_all(survey.members.iter().map(|host| repair.server(host))).await);
     results.extend(join_all(survey.members.iter().map(|host| repair.sentinel(host))).await);
     results.push(repair.forget_ghosts().await);
+
+    // The first error, if there is one.
     results.into_iter().collect()
 }
 
@@ -64,17 +69,15 @@ fn is_master_undisputed(survey: &Survey) -> bool {
     let followers = survey
         .members
         .iter()
-        .filter(|it| survey.master.streaming().any(|up| *up == it.address));
-    followers.count() + 1 >= survey.majority()
-        && survey
-            .members
-            .iter()
-            .filter_map(SurveyedHost::view)
-            .all(|it| {
-                !it.master.is_failing_over
-                    && (it.master.address == survey.view.master.address
-                        || it.settings.epoch <= survey.view.settings.epoch)
-            })
+        .filter(|host| survey.is_streaming(host));
+    let has_majority = followers.count() + 1 >= survey.majority();
+
+    let is_disputed = survey.member_views().any(|view| {
+        let has_other_master = view.master.address != survey.view.master.address;
+        let has_later_epoch = view.settings.epoch > survey.view.settings.epoch;
+        view.master.is_failing_over || (has_other_master && has_later_epoch)
+    });
+    has_majority && !is_disputed
 }
 
 struct Repair<'a> {
@@ -88,19 +91,19 @@ impl Repair<'_> {
         let Ok(info) = &host.server else {
             return Ok(());
         };
-        let (server, master) = (
-            self.client.for_address(&host.address)?,
-            &self.survey.view.master.address,
-        );
+        let server = self.client.for_address(&host.address)?;
+        let master = &self.survey.view.master.address;
         if info.follows(master) {
             // Its own agent may be down.
             return empty_replica::update(&server, info).await;
         }
-        let views = || self.survey.members.iter().filter_map(SurveyedHost::view);
-        let is_stray = views().all(|it| it.master.address == *master && !it.knows(&host.address))
-            && views().count() >= self.survey.majority()
-            && host.view().is_some();
-        if is_stray {
+
+        let views: Vec<_> = self.survey.member_views().collect();
+        let has_majority = views.len() >= self.survey.majority();
+        let agree_on_master = views.iter().all(|view| view.master.address == *master);
+        let is_known = views.iter().any(|view| view.knows(&host.address));
+        let has_own_sentinel = host.view().is_some();
+        if has_majority && agree_on_master && !is_known && has_own_sentinel {
             server.follow(master).await?;
             tracing::info!(
                 member = host.address,
@@ -110,21 +113,23 @@ impl Repair<'_> {
         Ok(())
     }
 
+    /// Repairs the defect of a member's Sentinel, if it is one that a command can repair.
     async fn sentinel(&self, host: &SurveyedHost) -> Result<(), ServerRequestError> {
         let Some(defect) = self.survey.defect(host) else {
             return Ok(());
         };
-        let sentinel = self.client.for_address(&host.sentinel_address);
+
+        let sentinel = || self.client.for_address(&host.sentinel_address);
         match defect {
-            Defect::Unassigned => self.assign(&sentinel?, host).await,
+            Defect::Unassigned => self.assign(&sentinel()?, host).await,
             Defect::OldAddress => {
                 let (address, _) = split(&host.sentinel_address);
-                sentinel?
+                sentinel()?
                     .configure_sentinel(&[&["CONFIG", "SET", "announce-ip", address]])
                     .await
             }
             Defect::MissingReplica | Defect::WrongQuorum => {
-                self.discover(&sentinel?).await.map(drop)
+                self.discover(&sentinel()?).await.map(drop)
             }
             Defect::Down
             | Defect::Shared
@@ -141,23 +146,25 @@ impl Repair<'_> {
         host: &SurveyedHost,
     ) -> Result<(), ServerRequestError> {
         let view = &self.survey.view;
-        let (name, (master, port)) = (&*view.master.name, split(&view.master.address));
+        let name = view.master.name.as_str();
+        let (master_host, master_port) = split(&view.master.address);
+        let quorum = self.survey.majority().to_string();
+        let monitor_command = ["MONITOR", name, master_host, master_port, &quorum];
+
         let login = sentinel.login().map_err(|fault| sentinel.fault(fault))?;
-        let (login, quorum) = (
-            login.map(|it| it.for_sentinel()),
-            self.survey.majority().to_string(),
-        );
-        let mut set = vec!["SET", name];
-        for (key, value) in login.iter().flatten().chain(&view.settings.tuning) {
-            set.extend([*key, value]);
+        let login_options = login.map(|login| login.for_sentinel()).unwrap_or_default();
+        let mut set_command = vec!["SET", name];
+        for (key, value) in login_options.iter().chain(&view.settings.tuning) {
+            set_command.extend([*key, value]);
         }
+
         if let Some(old) = host.view() {
             sentinel
                 .configure_sentinel(&[&["REMOVE", &old.master.name]])
                 .await?;
         }
         sentinel
-            .configure_sentinel(&[&["MONITOR", name, master, port, &quorum], &set])
+            .configure_sentinel(&[&monitor_command, &set_command])
             .await?;
         tracing::info!(
             sentinel = host.sentinel_address,
@@ -171,30 +178,35 @@ impl Repair<'_> {
     /// A reset also forgets the replicas, and only a live master can name them again. So one Sentinel is reset at a
     /// time, and until it knows the replicas it cannot win an election, which it would waste.
     async fn forget_ghosts(&self) -> Result<(), ServerRequestError> {
-        let (survey, name) = (self.survey, &*self.survey.view.master.name);
+        let survey = self.survey;
+        let name = survey.view.master.name.as_str();
+
+        // A Sentinel that was reset earlier must finish first.
         let is_discovering = |host: &SurveyedHost| {
             survey.defect(host) == Some(Defect::MissingReplica)
-                && host.view().is_some_and(|it| it.replicas.is_empty())
+                && host.view().is_some_and(|view| view.replicas.is_empty())
         };
         if survey.members.iter().any(is_discovering) {
             return Ok(());
         }
+
         for host in &survey.members {
-            let works = matches!(
+            let is_working = matches!(
                 survey.defect(host),
                 None | Some(Defect::WrongQuorum | Defect::MissingPeer)
             );
-            let Some(ghost) = host
-                .view()
-                .filter(|_| works)
-                .and_then(|it| survey.ghost(it))
-            else {
+            if !is_working {
+                continue;
+            }
+            let Some(ghost) = host.view().and_then(|view| survey.ghost(view)) else {
                 continue;
             };
+
             // The master may have failed since the survey.
             if !self.client.info().await?.is_master() {
                 break;
             }
+
             let sentinel = self.client.for_address(&host.sentinel_address)?;
             sentinel
                 .configure_sentinel(&[&["SET", name, "quorum", VOTE_ONLY_QUORUM], &["RESET", name]])
@@ -204,7 +216,9 @@ impl Repair<'_> {
                 ghost = ghost.address,
                 "reset a Sentinel that listed a non-member"
             );
-            if !self.discover(&sentinel).await? {
+
+            let has_discovered = self.discover(&sentinel).await?;
+            if !has_discovered {
                 break;
             }
         }
@@ -220,10 +234,11 @@ impl Repair<'_> {
             .configure_sentinel(&[&["DEBUG", "info-period", FAST_INFO_PERIOD]])
             .await
             .ok();
+
         let is_ready = |state: SentinelState| {
             state
                 .view()
-                .is_some_and(|it| self.survey.knows_replicas(it))
+                .is_some_and(|view| self.survey.knows_replicas(view))
         };
         let wait = async {
             while !sentinel.sentinel_state().await.is_ok_and(is_ready) {
@@ -237,6 +252,7 @@ impl Repair<'_> {
                 .configure_sentinel(&[&["SET", &self.survey.view.master.name, "quorum", &quorum]])
                 .await?;
         }
+
         sentinel
             .configure_sentinel(&[&["DEBUG", "info-period", DEFAULT_INFO_PERIOD]])
             .await

@@ -61,6 +61,7 @@ impl SurveyedHost {
         self.sentinel.as_ref().ok()?.view()
     }
 
+    /// Returns true if the server is known to be down. An inconclusive error does not count.
     fn is_down(&self) -> bool {
         self.server
             .as_ref()
@@ -76,23 +77,27 @@ impl Survey {
         view: SentinelView,
         poll: &ServerPollResult,
     ) -> Result<Self, ServerRequestError> {
-        let port = client.for_address(&view.master.address)?;
-        let master = port.info().await?;
+        let master_client = client.for_address(&view.master.address)?;
+        let master = master_client.info().await?;
         if !master.is_master() {
-            return Err(port.fault(Fault::Leaderless));
+            return Err(master_client.fault(Fault::Leaderless));
         }
-        let outsiders = roster.hosts.iter().filter(|(server, host)| {
-            poll.members.iter().all(|it| it.member != **server)
-                && view.peers.iter().any(|peer| peer.address == host.sentinel)
-        });
-        let addresses = poll
-            .members
-            .iter()
-            .map(|it| &it.member)
-            .chain(outsiders.map(|(server, _)| server));
-        let queries = addresses.map(|address| query(client, roster, (&view, &master), address));
-        let mut members = join_all(Vec::from_iter(queries)).await;
+
+        // Members and outsiders are queried together, the members first.
+        let mut queries = Vec::new();
+        for member in &poll.members {
+            queries.push(query(client, roster, &view, &master, &member.member));
+        }
+        for (address, host) in &roster.hosts {
+            let is_member = poll.members.iter().any(|member| member.member == *address);
+            let is_sentinel_known = view.peers.iter().any(|peer| peer.address == host.sentinel);
+            if !is_member && is_sentinel_known {
+                queries.push(query(client, roster, &view, &master, address));
+            }
+        }
+        let mut members = join_all(queries).await;
         let outsiders = members.split_off(poll.members.len());
+
         Ok(Self {
             view,
             master,
@@ -103,62 +108,106 @@ impl Survey {
 
     /// Returns the replica groups. `min_replicas` is the master's `min-replicas-to-write`.
     pub(super) fn placement(&self, min_replicas: usize) -> Placement {
-        let holders: BTreeSet<String> = self.members.iter().map(|it| it.address.clone()).collect();
-        let current = self
-            .current_replicas()
-            .map(|(address, _)| address)
-            .chain([&self.view.master.address]);
-        let copies = 1 + min_replicas.max(
-            self.current_replicas()
-                .any(|(_, it)| it.needs_replicas)
-                .into(),
-        );
-        let ready = || self.members.iter().filter(|it| self.defect(it).is_none());
+        let groups = vec![self.data_group(min_replicas), self.failover_group()];
+        Placement::new(groups, self.first_problem())
+    }
+
+    /// Describes the data set: who has all of it, and how many copies it takes to accept writes.
+    fn data_group(&self, min_replicas: usize) -> ReplicaGroup {
+        let mut current = BTreeSet::from([self.view.master.address.clone()]);
+        current.extend(self.current_replicas().map(|(address, _)| address.clone()));
+
+        // After a failover, a replica's own `min-replicas-to-write` applies.
+        let successor_needs_replica = self.current_replicas().any(|(_, info)| info.needs_replicas);
+        let needed_replicas = min_replicas.max(usize::from(successor_needs_replica));
+
+        ReplicaGroup::new(
+            "the Redis data set".to_owned(),
+            Redundancy::Replicated(1 + needed_replicas),
+            self.member_addresses(),
+            current,
+        )
+    }
+
+    /// Describes the Sentinels: which of them are ready for a failover, and how many must remain for one to succeed.
+    fn failover_group(&self) -> ReplicaGroup {
+        let ready: Vec<_> = self
+            .members
+            .iter()
+            .filter(|host| self.defect(host).is_none())
+            .collect();
+
         // A Sentinel needs the votes of a majority of all that it knows, even of those that are gone.
-        let known = ready()
-            .filter_map(SurveyedHost::view)
-            .map(|it| it.peers.len() + 1)
+        let most_known = ready
+            .iter()
+            .filter_map(|host| host.view())
+            .map(|view| view.peers.len() + 1)
             .max()
             .unwrap_or(0);
+        let votes = self.majority().max(most_known / 2 + 1);
+
         // No number of Sentinels helps once the master and all that could succeed it have failed.
         let successors = self
             .current_replicas()
-            .filter(|(_, it)| it.priority != Some(0))
+            .filter(|(_, info)| info.priority != Some(0))
             .count();
-        let votes = self
-            .majority()
-            .max(known / 2 + 1)
-            .max(ready().count().saturating_sub(successors));
-        let group = |name: &str, redundancy, current| {
-            ReplicaGroup::new(name.to_owned(), redundancy, holders.clone(), current)
-        };
-        let groups = vec![
-            group(
-                "the Redis data set",
-                Redundancy::Replicated(copies),
-                current.cloned().collect(),
-            ),
-            group(
-                "Sentinel failover",
-                Redundancy::Failover(votes),
-                ready().map(|it| it.address.clone()).collect(),
-            ),
-        ];
-        let replica = self.members.iter().find_map(|it| self.replica_problem(it));
-        let sentinel = || self.members.iter().find_map(|it| self.sentinel_problem(it));
-        let surplus = || {
-            Some(format!(
-                "the Sentinel of {} votes, but is not a member",
-                self.surplus().next()?.address
-            ))
-        };
-        Placement::new(groups, replica.or_else(sentinel).or_else(surplus))
+        let needed = votes.max(ready.len().saturating_sub(successors));
+
+        ReplicaGroup::new(
+            "Sentinel failover".to_owned(),
+            Redundancy::Failover(needed),
+            self.member_addresses(),
+            ready.iter().map(|host| host.address.clone()).collect(),
+        )
+    }
+
+    /// Describes the first problem with a replica, or else with a Sentinel.
+    fn first_problem(&self) -> Option<String> {
+        if let Some(problem) = self
+            .members
+            .iter()
+            .find_map(|host| self.replica_problem(host))
+        {
+            return Some(problem);
+        }
+        if let Some(problem) = self
+            .members
+            .iter()
+            .find_map(|host| self.sentinel_problem(host))
+        {
+            return Some(problem);
+        }
+
+        let address = &self.surplus().next()?.address;
+        Some(format!(
+            "the Sentinel of {address} votes, but is not a member"
+        ))
+    }
+
+    fn member_addresses(&self) -> BTreeSet<String> {
+        self.members
+            .iter()
+            .map(|host| host.address.clone())
+            .collect()
+    }
+
+    /// Returns the views of the members' Sentinels that monitor one master.
+    pub(super) fn member_views(&self) -> impl Iterator<Item = &SentinelView> {
+        self.members.iter().filter_map(SurveyedHost::view)
+    }
+
+    /// Returns true if the master reports that the server on `host` is receiving its writes.
+    pub(super) fn is_streaming(&self, host: &SurveyedHost) -> bool {
+        self.master
+            .streaming()
+            .any(|address| *address == host.address)
     }
 
     pub(super) fn majority(&self) -> usize {
         self.members.len() / 2 + 1
     }
 
+    /// Returns the first defect of the Sentinel on `host`, or `None` if it is ready for a failover.
     pub(super) fn defect(&self, host: &SurveyedHost) -> Option<Defect> {
         let view = match &host.sentinel {
             Ok(SentinelState::Monitoring(view)) => view,
@@ -166,140 +215,179 @@ impl Survey {
             Ok(SentinelState::Shared) => return Some(Defect::Shared),
             Err(_) => return Some(Defect::Down),
         };
-        let has_name = view.master.name == self.view.master.name;
-        let has_master = view.master.address == self.view.master.address;
-        // A Sentinel learns of a failover only from the Sentinels that it is in contact with.
-        let is_stranded = view.master.is_down && view.peers.iter().all(|it| it.is_silent);
-        let running = self.members.iter().filter_map(SurveyedHost::view).count();
-        let checks = [
-            (
-                if has_master { !has_name } else { is_stranded },
-                Defect::Unassigned,
-            ),
-            (!has_master, Defect::OtherMaster),
-            (
-                !["", split(&host.sentinel_address).0].contains(&&*view.announced_host),
-                Defect::OldAddress,
-            ),
-            (view.master.is_down, Defect::CutOff),
-            (!self.knows_replicas(view), Defect::MissingReplica),
-            (view.settings.quorum != self.majority(), Defect::WrongQuorum),
-            (
-                view.peers.iter().filter(|it| !it.is_down).count() + 1 < running,
-                Defect::MissingPeer,
-            ),
-        ];
-        checks
-            .into_iter()
-            .find_map(|(holds, defect)| holds.then_some(defect))
+
+        if view.master.address != self.view.master.address {
+            // A Sentinel learns of a failover only from the Sentinels that it is in contact with.
+            if view.is_isolated() {
+                return Some(Defect::Unassigned);
+            }
+            return Some(Defect::OtherMaster);
+        }
+        if view.master.name != self.view.master.name {
+            return Some(Defect::Unassigned);
+        }
+
+        let (current_host, _) = split(&host.sentinel_address);
+        if !view.announced_host.is_empty() && view.announced_host != current_host {
+            return Some(Defect::OldAddress);
+        }
+        if view.master.is_down {
+            return Some(Defect::CutOff);
+        }
+        if !self.knows_replicas(view) {
+            return Some(Defect::MissingReplica);
+        }
+        if view.settings.quorum != self.majority() {
+            return Some(Defect::WrongQuorum);
+        }
+
+        let peers_up = view.peers.iter().filter(|peer| !peer.is_down).count();
+        if peers_up + 1 < self.member_views().count() {
+            return Some(Defect::MissingPeer);
+        }
+        None
     }
 
+    /// Returns true if `view` lists every current replica as up, except those that the user hides from Sentinel.
     pub(super) fn knows_replicas(&self, view: &SentinelView) -> bool {
         self.current_replicas().all(|(address, info)| {
-            info.is_hidden && !empty_replica::is_held(info)
-                || view
-                    .replicas
-                    .iter()
-                    .any(|it| it.address == *address && !it.is_down)
+            let is_hidden_by_user = info.is_hidden && !empty_replica::is_held(info);
+            let is_listed = view
+                .replicas
+                .iter()
+                .any(|replica| replica.address == *address && !replica.is_down);
+            is_hidden_by_user || is_listed
         })
     }
 
     /// Returns a Sentinel or replica in `view` that is not a member, and that a reset would not discover again.
     pub(super) fn ghost<'a>(&self, view: &'a SentinelView) -> Option<&'a Instance> {
-        let idle = || {
-            self.outsiders
-                .iter()
-                .filter(|it| matches!(it.sentinel, Ok(SentinelState::Idle)))
-        };
-        let sentinel = view.peers.iter().find(|peer| {
-            self.members
-                .iter()
-                .all(|it| it.sentinel_address != peer.address)
-                && (peer.is_silent || idle().any(|it| it.sentinel_address == peer.address))
+        if let Some(peer) = view.peers.iter().find(|peer| self.is_ghost_sentinel(peer)) {
+            return Some(peer);
+        }
+        view.replicas
+            .iter()
+            .find(|replica| self.is_ghost_replica(replica))
+    }
+
+    fn is_ghost_sentinel(&self, peer: &Instance) -> bool {
+        let is_member = self
+            .members
+            .iter()
+            .any(|host| host.sentinel_address == peer.address);
+        let is_idle = self.outsiders.iter().any(|host| {
+            host.sentinel_address == peer.address
+                && matches!(host.sentinel, Ok(SentinelState::Idle))
         });
-        sentinel.or(view.replicas.iter().find(|replica| {
-            (replica.is_down || replica.is_disconnected)
-                && self.members.iter().all(|it| it.address != replica.address)
-                && !self.master.has_replica(&replica.address)
-        }))
+        !is_member && (peer.is_silent || is_idle)
+    }
+
+    fn is_ghost_replica(&self, replica: &Instance) -> bool {
+        let is_member = self
+            .members
+            .iter()
+            .any(|host| host.address == replica.address);
+        let is_unreachable = replica.is_down || replica.is_disconnected;
+        !is_member && is_unreachable && !self.master.has_replica(&replica.address)
     }
 
     /// Returns the removed and spare hosts whose Sentinels must stop voting. One with a running server is joining.
     pub(super) fn surplus(&self) -> impl Iterator<Item = &SurveyedHost> {
         // One more than an even number does not raise the majority, so a host that is rebuilt in place keeps voting.
         let has_room = self.members.len().is_multiple_of(2) && self.outsiders.len() == 1;
-        self.outsiders.iter().filter(move |it| {
-            it.is_down()
-                && it
-                    .view()
-                    .is_some_and(|view| view.master.name == self.view.master.name)
-                && !(has_room && it.is_empty)
+
+        self.outsiders.iter().filter(move |host| {
+            let votes = host
+                .view()
+                .is_some_and(|view| view.master.name == self.view.master.name);
+            let may_keep_voting = has_room && host.is_empty;
+            host.is_down() && votes && !may_keep_voting
         })
     }
 
+    /// Returns the members that the master lists as its replicas, and that have all its writes.
     fn current_replicas(&self) -> impl Iterator<Item = (&String, &Info)> {
         let running = self
             .members
             .iter()
-            .filter_map(|it| Some((&it.address, it.server.as_ref().ok()?)));
-        running.filter(|(address, it)| {
-            it.has_caught_up_with(&self.master) && self.master.has_replica(address)
+            .filter_map(|host| Some((&host.address, host.server.as_ref().ok()?)));
+        running.filter(|(address, info)| {
+            info.has_caught_up_with(&self.master) && self.master.has_replica(address)
         })
     }
 
     /// Members that are down are ignored here; the quorum checks for membership changes account for them.
     fn replica_problem(&self, host: &SurveyedHost) -> Option<String> {
         let address = &host.address;
-        let problem = match &host.server {
-            _ if *address == self.view.master.address => return None,
-            Err(error) if !host.is_down() => return Some(format!("the replica at {error}")),
-            Err(_) if self.master.streaming().any(|it| it == address) => "does not respond",
-            Ok(it) if !it.is_linked_to(&self.master) || empty_replica::is_held(it) => {
-                "has not finished synchronising with the master"
+        if *address == self.view.master.address {
+            return None;
+        }
+
+        let info = match &host.server {
+            Ok(info) => info,
+            Err(error) => {
+                if error.fault.is_inconclusive() {
+                    return Some(format!("the replica at {error}"));
+                }
+                if self.is_streaming(host) {
+                    return Some(format!("replica {address} does not respond"));
+                }
+                return None;
             }
-            Ok(it) if !it.has_caught_up_with(&self.master) => "is behind the master",
-            Ok(_) if !self.master.has_replica(address) => {
-                "is not listed by the master; check its replica-announce-ip"
-            }
-            Ok(_) | Err(_) => return None,
+        };
+
+        let problem = if !info.is_linked_to(&self.master) || empty_replica::is_held(info) {
+            "has not finished synchronising with the master"
+        } else if !info.has_caught_up_with(&self.master) {
+            "is behind the master"
+        } else if !self.master.has_replica(address) {
+            "is not listed by the master; check its replica-announce-ip"
+        } else {
+            return None;
         };
         Some(format!("replica {address} {problem}"))
     }
 
+    /// Describes what is wrong with a member's Sentinel. It is ignored if its server is down too.
     fn sentinel_problem(&self, host: &SurveyedHost) -> Option<String> {
-        let problem = match (&host.sentinel, self.defect(host)) {
-            (Err(error), _) if error.fault.is_inconclusive() => {
+        if let Err(error) = &host.sentinel {
+            if error.fault.is_inconclusive() {
                 return Some(format!("the Sentinel at {error}"));
             }
-            (Err(_), _) if host.is_down() => return None,
-            (_, Some(defect)) => defect.to_string(),
-            (_, None) => format!(
-                "still lists {}, which is not a member",
-                self.ghost(host.view()?)?.address
-            ),
+            if host.is_down() {
+                return None;
+            }
+        }
+
+        let problem = match self.defect(host) {
+            Some(defect) => defect.to_string(),
+            None => {
+                let ghost = self.ghost(host.view()?)?;
+                format!("still lists {}, which is not a member", ghost.address)
+            }
         };
         Some(format!("the Sentinel of {} {problem}", host.address))
     }
 }
 
+/// Queries the server at `address` and its Sentinel concurrently.
 async fn query(
     client: &RedisClient,
     roster: &Roster,
-    (view, master): (&SentinelView, &Info),
+    view: &SentinelView,
+    master: &Info,
     address: &str,
 ) -> SurveyedHost {
     let sentinel_address = roster.sentinel_of(address, view);
-    let unknown = || {
-        client.fault(Fault::Unreachable(
-            "no Sentinel is known on this host".to_owned(),
-        ))
+    let query_sentinel = async {
+        let Some(sentinel_address) = sentinel_address else {
+            let problem = "no Sentinel is known on this host".to_owned();
+            return Err(client.fault(Fault::Unreachable(problem)));
+        };
+        client.for_address(sentinel_address)?.sentinel_state().await
     };
-    let (server, sentinel) = tokio::join!(catch_up(client, address, master), async {
-        client
-            .for_address(sentinel_address.ok_or_else(unknown)?)?
-            .sentinel_state()
-            .await
-    });
+    let (server, sentinel) = tokio::join!(catch_up(client, address, master), query_sentinel);
+
     SurveyedHost {
         address: address.to_owned(),
         server,

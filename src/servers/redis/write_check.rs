@@ -26,28 +26,30 @@ const REFUSALS: [(&str, &str, &str); 3] = [
 ];
 
 pub(super) async fn check(server: &RedisClient, poll: &ServerPollResult) -> WriteCheck {
-    let me = &poll.identity.member;
+    let own_address = &poll.identity.member;
     // A master without replicas is not named as the leader.
     let is_master = match &poll.leader {
-        Some(leader) => leader == me,
+        Some(leader) => leader == own_address,
         None => server.info().await.is_ok_and(|info| info.is_master()),
     };
     if !is_master {
         return WriteCheck::Unknown;
     }
-    match server.queue_write().await.map_err(|error| error.fault) {
-        Ok(()) if poll.leader.is_some() => WriteCheck::Committed,
-        Err(Fault::Refused(error)) => {
-            let refusal = REFUSALS
-                .into_iter()
-                .find(|(code, ..)| error.starts_with(code));
-            refusal.map_or(WriteCheck::Unknown, |(code, meaning, fix)| {
-                WriteCheck::Refused {
-                    problem: format!("the master at {me} {meaning} ({code})"),
-                    fix: fix.to_owned(),
-                }
-            })
-        }
-        Ok(()) | Err(_) => WriteCheck::Unknown,
+
+    let error = match server.queue_write().await.map_err(|error| error.fault) {
+        Ok(()) if poll.leader.is_some() => return WriteCheck::Committed,
+        Err(Fault::Refused(error)) => error,
+        Ok(()) | Err(_) => return WriteCheck::Unknown,
+    };
+
+    let refusal = REFUSALS
+        .into_iter()
+        .find(|(code, ..)| error.starts_with(code));
+    let Some((code, meaning, fix)) = refusal else {
+        return WriteCheck::Unknown;
+    };
+    WriteCheck::Refused {
+        problem: format!("the master at {own_address} {meaning} ({code})"),
+        fix: fix.to_owned(),
     }
 }

@@ -53,18 +53,21 @@ impl ZooKeeperClient {
 
     async fn run(&self, word: &str) -> Result<String, Fault> {
         let mut stream = self.connect().await?;
-        let reply = async {
+        let exchange = async {
             stream.send(word).await?;
             stream.read_until_closed().await
         };
-        let reply = match reply.await {
+        let reply = match exchange.await {
+            Ok(reply) => reply,
             Err(Fault::Broken(error)) if !self.url.is_secure => {
                 return Err(Fault::Refused(format!(
-                    "{error}; if the port requires TLS, use tls:// in --server, otherwise check maxClientCnxns"
+                    "{error}; if the port requires TLS, use tls:// in --server, otherwise check \
+                     maxClientCnxns"
                 )));
             }
-            reply => reply?,
+            Err(fault) => return Err(fault),
         };
+
         let reply = String::from_utf8_lossy(&reply).into_owned();
         if reply.starts_with(NOT_SERVING) {
             return Err(Fault::Leaderless);

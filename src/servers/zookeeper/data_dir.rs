@@ -33,6 +33,7 @@ pub(super) fn identity(dir: &Path) -> Result<Option<Identity>, DataError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(DataError::at(&data)(error)),
     };
+
     let mut has_snapshot = false;
     for entry in entries {
         let name = entry.map_err(DataError::at(&data))?.file_name();
@@ -41,6 +42,7 @@ pub(super) fn identity(dir: &Path) -> Result<Option<Identity>, DataError> {
     if !has_snapshot {
         return Ok(None);
     }
+
     let file = dir.join("myid");
     let id = text::read(&file, FILE_LIMIT).map_err(DataError::at(&file))?;
     let id: u16 = id.trim().parse().map_err(|_| DataError {
@@ -66,31 +68,41 @@ pub(super) fn updated_member_file(
     if !configuration.exists() {
         return Ok(None);
     }
+
     let read = |file: &Path| text::read(file, FILE_LIMIT).map_err(DataError::at(file));
     let text = read(configuration)?;
     let (file, text) = match text.lines().find_map(|line| line.strip_prefix(MEMBERS)) {
-        Some(file) => (PathBuf::from(file), read(Path::new(file))?),
+        Some(dynamic_file) => (PathBuf::from(dynamic_file), read(Path::new(dynamic_file))?),
         None => (configuration.to_owned(), text),
     };
-    let here = |line: &str| {
-        let Ok(server) = line.parse::<Server>() else {
-            return Ok(line.to_owned());
-        };
-        match addresses
-            .get(&server.id)
-            .filter(|address| !server.has_address(address))
-        {
-            Some(address) => Ok(server.with_address(address)?.to_string()),
-            None => Ok(line.to_owned()),
-        }
-    };
-    let lines: Result<Vec<_>, _> = text.lines().map(here).collect();
-    let lines = lines.map_err(|problem| DataError {
-        path: file.clone(),
-        problem,
-    })?;
-    let is_moved = !lines.iter().map(String::as_str).eq(text.lines());
-    Ok(is_moved.then(|| (file, lines.join("\n") + "\n")))
+
+    let mut new_text = String::new();
+    let mut has_changed = false;
+    for line in text.lines() {
+        let new_line = with_current_address(line, addresses).map_err(|problem| DataError {
+            path: file.clone(),
+            problem,
+        })?;
+        has_changed |= new_line != line;
+        new_text.push_str(&new_line);
+        new_text.push('\n');
+    }
+
+    if !has_changed {
+        return Ok(None);
+    }
+    Ok(Some((file, new_text)))
+}
+
+/// Rewrites a `server.ID=…` line if that member has moved. Any other line is returned unchanged.
+fn with_current_address(line: &str, addresses: &BTreeMap<u16, &str>) -> Result<String, String> {
+    if let Ok(server) = line.parse::<Server>()
+        && let Some(address) = addresses.get(&server.id)
+        && !server.has_address(address)
+    {
+        return Ok(server.with_address(address)?.to_string());
+    }
+    Ok(line.to_owned())
 }
 
 #[cfg(test)]

@@ -75,47 +75,58 @@ impl ZooKeeperMembership {
         self.servers.iter().find(|server| server.id == id)
     }
 
+    /// Returns the members other than the responding one.
+    pub(super) fn peers(&self) -> impl Iterator<Item = &Server> {
+        self.servers
+            .iter()
+            .filter(|server| server.id != self.local_id)
+    }
+
     /// Returns the address at which other hosts reach a member's plain or TLS client port.
     pub(super) fn client_address(&self, server: &Server, is_secure: bool) -> Option<(Host, u16)> {
-        let peer = server.addresses.first()?.host.clone();
-        let (host, port) = match server
-            .client_endpoint
-            .as_deref()
-            .map(|it| it.rsplit_once(':').ok_or(it))
-        {
-            None => (peer, self.client_port),
-            Some(Err(port)) => (peer, port.parse().ok()),
-            Some(Ok((host, port))) => {
-                let host: Host = host.parse().ok()?;
-                let is_any = matches!(&host, Host::Ip(ip) if ip.is_unspecified());
-                // Another host's loopback address would reach the local server, and make a dead member look alive.
-                let is_unusable = is_any || is_loopback(&host) && !is_loopback(&peer);
-                (if is_unusable { peer } else { host }, port.parse().ok())
-            }
-        };
+        let mut host = server.addresses.first()?.host.clone();
+        let mut port = self.client_port;
+
+        if let Some(endpoint) = &server.client_endpoint {
+            port = match endpoint.rsplit_once(':') {
+                Some((bound_host, bound_port)) => {
+                    let bound_host: Host = bound_host.parse().ok()?;
+                    // Another host's loopback address would reach the local server, and make a dead member look alive.
+                    let is_remote_loopback = is_loopback(&bound_host) && !is_loopback(&host);
+                    if !is_unspecified(&bound_host) && !is_remote_loopback {
+                        host = bound_host;
+                    }
+                    bound_port.parse().ok()
+                }
+                None => endpoint.parse().ok(),
+            };
+        }
+
         // With port unification, the plain port also accepts TLS.
-        Some((
-            host,
-            self.secure_client_port.filter(|_| is_secure).or(port)?,
-        ))
+        if is_secure && self.secure_client_port.is_some() {
+            port = self.secure_client_port;
+        }
+        Some((host, port?))
     }
 
     /// Checks that members can be changed, and that a joining server would find this one at the endpoints `own`.
     pub(super) fn check_adoption(&self, own: &Endpoints, is_secure: bool) -> Result<(), String> {
         if self.has_groups {
-            return Err(
-                "the agents cannot change a hierarchical quorum; remove the `group` and `weight` lines"
-                    .to_owned(),
-            );
+            let problem = "the agents cannot change a hierarchical quorum; remove the `group` and \
+                           `weight` lines";
+            return Err(problem.to_owned());
         }
-        let Some(me) = self.server(self.local_id) else {
+
+        let Some(local) = self.server(self.local_id) else {
             return Ok(());
         };
-        me.addresses.first().map_or(Ok(()), |peer| {
-            check_port(&ELECTION, own, peer.election_port)
-        })?;
-        self.client_address(me, is_secure)
-            .map_or(Ok(()), |(_, port)| check_port(&CLIENT, own, port))
+        if let Some(peer) = local.addresses.first() {
+            check_port(&ELECTION, own, peer.election_port)?;
+        }
+        if let Some((_, port)) = self.client_address(local, is_secure) {
+            check_port(&CLIENT, own, port)?;
+        }
+        Ok(())
     }
 
     /// Returns the complete new member list for a non-incremental `reconfig`, with `joining` added and `leaving`
@@ -129,9 +140,12 @@ impl ZooKeeperMembership {
         joining: Option<&Server>,
         leaving: Option<u16>,
     ) -> Option<String> {
-        let is_needed =
-            self.staged.is_some() || joining.is_some_and(|it| it.client_endpoint.is_none());
-        (is_needed && !self.has_groups).then(|| self.lines_with(joining, leaving))
+        let lacks_plain_port = joining.is_some_and(|server| server.client_endpoint.is_none());
+        let is_needed = self.staged.is_some() || lacks_plain_port;
+        if !is_needed || self.has_groups {
+            return None;
+        }
+        Some(self.lines_with(joining, leaving))
     }
 
     /// Returns the configuration for the first step of promoting `learner` beside a single voter, or `None` if it can
@@ -141,27 +155,38 @@ impl ZooKeeperMembership {
     /// so one voter can never promote an observer. This configuration makes it a follower with weight 0. The quorum is
     /// unchanged, the learner stays a member, and any agent can continue from there.
     pub(super) fn staged_promotion(&self, learner: &Server) -> Option<String> {
-        let mut voters = self.servers.iter().filter(|server| server.votes);
-        let (voter, id) = (
-            voters.next().filter(|_| voters.next().is_none())?.id,
-            learner.id,
-        );
-        (voter != id && self.staged != Some(id) && !self.has_groups).then(|| {
-            let lines = self.lines_with(Some(learner), None);
-            format!("{lines},{STAGING_GROUP}={voter}:{id},weight.{voter}=1,weight.{id}=0")
-        })
+        let voters: Vec<_> = self.servers.iter().filter(|server| server.votes).collect();
+        let [only_voter] = voters[..] else {
+            return None;
+        };
+
+        let voter_id = only_voter.id;
+        let learner_id = learner.id;
+        let is_already_staged = self.staged == Some(learner_id);
+        if voter_id == learner_id || is_already_staged || self.has_groups {
+            return None;
+        }
+
+        let lines = self.lines_with(Some(learner), None);
+        let group = format!("{STAGING_GROUP}={voter_id}:{learner_id}");
+        Some(format!(
+            "{lines},{group},weight.{voter_id}=1,weight.{learner_id}=0"
+        ))
     }
 
+    /// Joins the members' lines with commas, without `leaving`, and with `joining` in place of any line with its id.
     fn lines_with(&self, joining: Option<&Server>, leaving: Option<u16>) -> String {
-        let changed = [joining.map(|server| server.id), leaving];
-        let kept = self
-            .servers
-            .iter()
-            .filter(|server| !changed.contains(&Some(server.id)));
-        kept.chain(joining)
-            .map(ToString::to_string)
-            .collect::<Vec<_>>()
-            .join(",")
+        let mut lines = Vec::new();
+        for server in &self.servers {
+            let is_replaced = joining.is_some_and(|joining| joining.id == server.id);
+            if !is_replaced && leaving != Some(server.id) {
+                lines.push(server.to_string());
+            }
+        }
+        if let Some(joining) = joining {
+            lines.push(joining.to_string());
+        }
+        lines.join(",")
     }
 
     /// Builds the configuration line for a joining server from the endpoints that its agent advertises. The client port
@@ -176,52 +201,64 @@ impl ZooKeeperMembership {
         endpoints: &Endpoints,
         votes: bool,
     ) -> Result<Server, String> {
-        let announced = |endpoint: &DefaultEndpoint| {
-            let (name, at) = (
-                endpoint.names.first().copied().unwrap_or_default(),
-                endpoint.of(endpoints),
-            );
-            at.map(|(_, address)| address).ok_or_else(|| {
-                format!(
-                    "the joining agent advertises no `{name}` endpoint: run it with --endpoint {name}=:{}",
-                    endpoint.port
-                )
-            })
+        let election = advertised(&ELECTION, endpoints)?;
+        let client = advertised(&CLIENT, endpoints)?;
+
+        let Some(peer) = parse_peer_address(&format!("{address}:{}", port_of(election))) else {
+            return Err(format!(
+                "the joining agent advertises an invalid address: {address} or {election}"
+            ));
         };
-        let (elections, clients) = (announced(&ELECTION)?, announced(&CLIENT)?);
-        let port = |address: &str| {
-            address
-                .rsplit_once(':')
-                .map(|(_, port)| port.to_owned())
-                .unwrap_or_default()
-        };
-        let own = self
-            .server(self.local_id)
-            .and_then(|server| server.client_endpoint.as_deref());
-        let is_for_one_host = own
-            .and_then(|own| own.rsplit_once(':'))
-            .is_some_and(|(host, _)| {
-                !host
-                    .parse::<Host>()
-                    .is_ok_and(|host| matches!(host, Host::Ip(ip) if ip.is_unspecified()))
-            });
-        let clients = if is_for_one_host {
-            clients.to_owned()
-        } else {
-            port(clients)
-        };
-        let place = parse_peer_address(&format!("{address}:{}", port(elections)));
-        let place = place.ok_or_else(|| {
-            format!("the joining agent advertises an invalid address: {address} or {elections}")
-        })?;
+
         // A client address in the line opens a plain port, which a TLS-only ensemble must not get.
+        let client_endpoint = if self.client_port.is_none() {
+            None
+        } else if self.binds_one_client_address() {
+            Some(client.to_owned())
+        } else {
+            Some(port_of(client).to_owned())
+        };
+
         Ok(Server {
             id: number,
-            addresses: vec![place],
+            addresses: vec![peer],
             votes,
-            client_endpoint: self.client_port.map(|_| clients),
+            client_endpoint,
         })
     }
+
+    /// Returns true if the responding member accepts clients on one address, rather than on all interfaces.
+    fn binds_one_client_address(&self) -> bool {
+        let endpoint = self
+            .server(self.local_id)
+            .and_then(|server| server.client_endpoint.as_deref());
+        let Some((host, _)) = endpoint.and_then(|endpoint| endpoint.rsplit_once(':')) else {
+            return false;
+        };
+        !host.parse::<Host>().is_ok_and(|host| is_unspecified(&host))
+    }
+}
+
+/// Returns the address that a joining agent advertises for `endpoint`, or a message that says how to add it.
+fn advertised<'a>(endpoint: &DefaultEndpoint, endpoints: &'a Endpoints) -> Result<&'a str, String> {
+    if let Some((_, address)) = endpoint.of(endpoints) {
+        return Ok(address);
+    }
+
+    let name = endpoint.names.first().copied().unwrap_or_default();
+    Err(format!(
+        "the joining agent advertises no `{name}` endpoint: run it with --endpoint {name}=:{}",
+        endpoint.port
+    ))
+}
+
+/// Returns the text after the last colon, which is empty if there is none.
+fn port_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or("", |(_, port)| port)
+}
+
+fn is_unspecified(host: &Host) -> bool {
+    matches!(host, Host::Ip(ip) if ip.is_unspecified())
 }
 
 fn is_loopback(host: &Host) -> bool {
@@ -236,28 +273,29 @@ impl Server {
     pub(super) fn has_address(&self, address: &str) -> bool {
         self.addresses
             .iter()
-            .any(|place| authority(&place.host, place.quorum_port) == address)
+            .any(|peer| authority(&peer.host, peer.quorum_port) == address)
     }
 
     /// Returns this member with a new peer address (`HOST:PORT`), keeping its election and client ports.
-    pub(super) fn with_address(self, address: &str) -> Result<Self, String> {
-        let before = self.addresses.first();
-        let elections = before.map_or(0, |place| place.election_port);
-        let place = parse_peer_address(&format!("{address}:{elections}"))
+    pub(super) fn with_address(mut self, address: &str) -> Result<Self, String> {
+        let old_peer = self.addresses.first();
+        let election_port = old_peer.map_or(0, |peer| peer.election_port);
+        let new_peer = parse_peer_address(&format!("{address}:{election_port}"))
             .ok_or_else(|| format!("{address} is not a valid HOST:PORT"))?;
-        let clients = self.client_endpoint.map(|clients| {
-            let at = clients
-                .parse::<Address>()
-                .ok()
-                .filter(|at| before.is_some_and(|it| it.host == at.host));
-            at.and_then(|at| at.port)
-                .map_or(clients, |port| authority(&place.host, port.get()))
-        });
-        Ok(Self {
-            addresses: vec![place],
-            client_endpoint: clients,
-            ..self
-        })
+
+        // A client port that was bound to the old peer address moves too.
+        if let Some(endpoint) = &self.client_endpoint
+            && let Ok(Address {
+                host,
+                port: Some(port),
+            }) = endpoint.parse()
+            && old_peer.is_some_and(|peer| peer.host == host)
+        {
+            self.client_endpoint = Some(authority(&new_peer.host, port.get()));
+        }
+
+        self.addresses = vec![new_peer];
+        Ok(self)
     }
 }
 
@@ -265,45 +303,44 @@ impl FromStr for ZooKeeperMembership {
     type Err = String;
 
     fn from_str(reply: &str) -> Result<Self, String> {
-        let value = |key: &str| {
-            let mut values = reply.lines().filter_map(|line| line.split_once('='));
-            values
-                .find(|(name, _)| *name == key)
-                .map(|(_, value)| value)
-        };
-        let none = |key: &str| format!("the configuration has no valid {key}");
-        let me = value("serverId")
-            .and_then(|id| id.parse().ok())
-            .ok_or_else(|| none("serverId"))?;
-        // The version is missing if the configuration has never been changed or adopted from other members.
-        let version = value("version").map_or(Ok(0), |version| u64::from_str_radix(version, 16));
-        let servers = reply
+        let invalid = |key: &str| format!("the configuration has no valid {key}");
+        let number = |key: &str| value_of(reply, key)?.parse::<u16>().ok();
+
+        let local_id = number("serverId").ok_or_else(|| invalid("serverId"))?;
+        let mut servers: Vec<Server> = reply
             .lines()
             .filter(|line| line.starts_with("server."))
-            .map(str::parse);
-        let mut servers: Vec<Server> = servers.collect::<Result<_, _>>()?;
-        let is_staged = |server: &&mut Server| {
-            value(STAGING_GROUP).and(value(&format!("weight.{}", server.id))) == Some("0")
+            .map(str::parse)
+            .collect::<Result<_, _>>()?;
+        let version = match value_of(reply, "version") {
+            Some(hex) => u64::from_str_radix(hex, 16).map_err(|_| invalid("version"))?,
+            // The version is missing if the configuration has never been changed or adopted from other members.
+            None => 0,
         };
-        let staged = servers.iter_mut().find(is_staged).map(|server| {
+        if servers.is_empty() {
+            return Err("it is not a member of an ensemble".to_owned());
+        }
+
+        // The staged member is the one without weight in the staging group.
+        let has_no_weight = |id: u16| value_of(reply, &format!("weight.{id}")) == Some("0");
+        let mut staged = None;
+        if value_of(reply, STAGING_GROUP).is_some()
+            && let Some(server) = servers.iter_mut().find(|server| has_no_weight(server.id))
+        {
             server.votes = false;
-            server.id
-        });
-        let list = Self {
-            local_id: me,
-            version: version.map_err(|_| none("version"))?,
+            staged = Some(server.id);
+        }
+
+        Ok(Self {
+            local_id,
+            version,
             servers,
             staged,
             has_groups: staged.is_none() && reply.lines().any(|line| line.starts_with("group.")),
             // A disabled port is reported as -1.
-            client_port: value("clientPort").and_then(|port| port.parse().ok()),
-            secure_client_port: value("secureClientPort").and_then(|port| port.parse().ok()),
-        };
-        if list.servers.is_empty() {
-            Err("it is not a member of an ensemble".to_owned())
-        } else {
-            Ok(list)
-        }
+            client_port: number("clientPort"),
+            secure_client_port: number("secureClientPort"),
+        })
     }
 }
 
@@ -311,60 +348,69 @@ impl FromStr for Server {
     type Err = String;
 
     fn from_str(line: &str) -> Result<Self, String> {
-        let read = || {
-            let (id, text) = line.strip_prefix("server.")?.split_once('=')?;
-            let (text, clients) = text
-                .split_once(';')
-                .map_or((text, None), |(text, it)| (text, Some(it)));
-            let observes = text
-                .strip_suffix(OBSERVER)
-                .and_then(|text| text.strip_suffix(':'));
-            let participates = text
-                .strip_suffix(PARTICIPANT)
-                .and_then(|text| text.strip_suffix(':'));
-            let places = observes
-                .or(participates)
-                .unwrap_or(text)
-                .split('|')
-                .map(parse_peer_address);
-            Some(Self {
-                id: id.parse().ok()?,
-                addresses: places.collect::<Option<_>>()?,
-                votes: observes.is_none(),
-                client_endpoint: clients.map(str::to_owned),
-            })
-        };
-        read().ok_or_else(|| format!("invalid server line {line:?}"))
+        parse_server_line(line).ok_or_else(|| format!("invalid server line {line:?}"))
     }
+}
+
+/// Returns the value of the first line `KEY=VALUE` in `reply`.
+fn value_of<'a>(reply: &'a str, key: &str) -> Option<&'a str> {
+    let mut pairs = reply.lines().filter_map(|line| line.split_once('='));
+    let (_, value) = pairs.find(|(name, _)| *name == key)?;
+    Some(value)
+}
+
+/// Parses `server.ID=ADDRESS[|ADDRESS…][:ROLE][;CLIENT_ENDPOINT]`.
+fn parse_server_line(line: &str) -> Option<Server> {
+    let (id, value) = line.strip_prefix("server.")?.split_once('=')?;
+    let (addresses_and_role, client_endpoint) = match value.split_once(';') {
+        Some((before, endpoint)) => (before, Some(endpoint.to_owned())),
+        None => (value, None),
+    };
+
+    let (addresses, votes) = match addresses_and_role.rsplit_once(':') {
+        Some((addresses, OBSERVER)) => (addresses, false),
+        Some((addresses, PARTICIPANT)) => (addresses, true),
+        // A member without a role is a participant.
+        _ => (addresses_and_role, true),
+    };
+
+    Some(Server {
+        id: id.parse().ok()?,
+        addresses: addresses
+            .split('|')
+            .map(parse_peer_address)
+            .collect::<Option<_>>()?,
+        votes,
+        client_endpoint,
+    })
 }
 
 /// Parses a peer address of the form `HOST:PORT:ELECTION`.
 fn parse_peer_address(text: &str) -> Option<ZooKeeperPeerAddress> {
-    let (rest, elections) = text.rsplit_once(':')?;
+    let (rest, election_port) = text.rsplit_once(':')?;
     let Address { host, port } = rest.parse().ok()?;
     Some(ZooKeeperPeerAddress {
         host,
         quorum_port: port?.get(),
-        election_port: elections.parse().ok()?,
+        election_port: election_port.parse().ok()?,
     })
 }
 
 impl fmt::Display for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "server.{}=", self.id)?;
-        for (at, place) in self.addresses.iter().enumerate() {
-            let between = if at == 0 { "" } else { "|" };
-            write!(
-                f,
-                "{between}{}:{}",
-                authority(&place.host, place.quorum_port),
-                place.election_port
-            )?;
+        for (index, peer) in self.addresses.iter().enumerate() {
+            let separator = if index == 0 { "" } else { "|" };
+            let quorum_address = authority(&peer.host, peer.quorum_port);
+            write!(f, "{separator}{quorum_address}:{}", peer.election_port)?;
         }
-        write!(f, ":{}", if self.votes { PARTICIPANT } else { OBSERVER })?;
-        self.client_endpoint
-            .iter()
-            .try_for_each(|clients| write!(f, ";{clients}"))
+
+        let role = if self.votes { PARTICIPANT } else { OBSERVER };
+        write!(f, ":{role}")?;
+        if let Some(endpoint) = &self.client_endpoint {
+            write!(f, ";{endpoint}")?;
+        }
+        Ok(())
     }
 }
 
@@ -376,7 +422,7 @@ impl From<&Server> for ServerMember {
             addresses: server
                 .addresses
                 .iter()
-                .map(|it| authority(&it.host, it.quorum_port))
+                .map(|peer| authority(&peer.host, peer.quorum_port))
                 .collect(),
             votes: server.votes,
             number: Some(server.id),

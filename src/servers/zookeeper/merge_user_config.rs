@@ -17,45 +17,52 @@ const COMMAND_WHITELIST_KEY: &str = "4lw.commands.whitelist";
 /// Makes ZooKeeper read the generated file. The user's file is copied into it, because ZooKeeper rewrites its file.
 pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
     let generated = properties(context.path, &context.text);
-    generated
-        .get("dataDir")
-        .map_or(Ok(()), |dir| context.check_data_dir(dir))?;
+    if let Some(dir) = generated.get("dataDir") {
+        context.check_data_dir(dir)?;
+    }
     check_log_dir(context, &generated)?;
-    let Some((word, file)) = config_file_argument(context) else {
+
+    let Some((argument, user_file)) = config_file_argument(context) else {
         if context.has_data && context.renderer.is_adopted() && !context.path.exists() {
             let cause =
                 "only this adopted server's own zoo.cfg records its members and its `dataLogDir`";
-            return Err(config_error(
-                cause,
-                "name that file at the end of the command",
-            ));
+            let fix = "name that file at the end of the command";
+            return Err(config_error(cause, fix));
         }
         return context.pass_file(None);
     };
-    if context.is_generated(&file) || word.contains('$') || context.launch.is_in_container() {
+    let has_unexpanded_variable = argument.contains('$');
+    if context.is_generated(&user_file)
+        || has_unexpanded_variable
+        || context.launch.is_in_container()
+    {
         return Ok(());
     }
-    let own = properties(&file, &context.read(&file)?);
-    own.get("dataDir")
-        .map_or(Ok(()), |dir| context.check_data_dir(dir))?;
-    let is_membership = |key: &str| {
-        ["server.", "group.", "dynamicConfigFile"]
-            .iter()
-            .any(|it| key.starts_with(it))
-    };
-    if let Some((_, members)) = own.iter().find(|(key, _)| is_membership(key)) {
+
+    let user_config = properties(&user_file, &context.read(&user_file)?);
+    if let Some(dir) = user_config.get("dataDir") {
+        context.check_data_dir(dir)?;
+    }
+
+    if let Some((_, members)) = user_config.iter().find(|(key, _)| is_membership_key(key)) {
+        if !context.has_data || context.renderer.is_recovering() {
+            return Err(members.overrides_membership());
+        }
         // With data, this is a member of a cluster that predates the agents.
-        return if context.has_data && !context.renderer.is_recovering() {
-            context.is_kept = true;
-            check_log_dir(context, &own)
-        } else {
-            Err(members.overrides_membership())
-        };
+        context.is_kept = true;
+        return check_log_dir(context, &user_config);
     }
+
     if !context.is_kept {
-        context.text = merge(context, generated, own)?;
+        context.text = merge(context, generated, user_config)?;
     }
-    context.use_copy_of(&word)
+    context.use_copy_of(&argument)
+}
+
+fn is_membership_key(key: &str) -> bool {
+    ["server.", "group.", "dynamicConfigFile"]
+        .iter()
+        .any(|prefix| key.starts_with(prefix))
 }
 
 /// Refuses to start a ZooKeeper server that has snapshots but no transaction log in its `dataLogDir`. It would take
@@ -64,76 +71,84 @@ fn check_log_dir(
     context: &ConfigMergeContext<'_>,
     properties: &Properties,
 ) -> Result<(), ExecError> {
-    let applies =
-        context.has_data && !context.renderer.is_recovering() && !context.launch.is_in_container();
-    match properties.get("dataLogDir") {
-        Some(dir) if applies && !Path::new(&dir.value).join("version-2").is_dir() => {
-            Err(config_error(
-                format!(
-                    "{dir}, but that directory has no transaction log although the server has data, so acknowledged \
-                 writes may be missing"
-                ),
-                "mount that disk, or move the data directory aside and replace this voter",
-            ))
-        }
-        _ => Ok(()),
+    if !context.has_data || context.renderer.is_recovering() || context.launch.is_in_container() {
+        return Ok(());
     }
+    let Some(dir) = properties.get("dataLogDir") else {
+        return Ok(());
+    };
+    if Path::new(&dir.value).join("version-2").is_dir() {
+        return Ok(());
+    }
+
+    let cause = format!(
+        "{dir}, but that directory has no transaction log although the server has data, so \
+         acknowledged writes may be missing"
+    );
+    let fix = "mount that disk, or move the data directory aside and replace this voter";
+    Err(config_error(cause, fix))
 }
 
 /// Returns the argument that names ZooKeeper's configuration file, and the path that it resolves to.
 fn config_file_argument(context: &ConfigMergeContext<'_>) -> Option<(String, PathBuf)> {
+    if !context.launch.names_server() {
+        return None;
+    }
+
+    // The file follows the action of zkServer.sh, and is the first argument of the main class.
     let arguments = context.launch.arguments();
-    let action = arguments
+    let action_index = arguments
         .iter()
-        .position(|word| ["start", "start-foreground", "restart"].contains(&&**word));
-    let word = arguments
-        .get(action.map_or(0, |at| at + 1))
-        .filter(|_| context.launch.names_server());
-    let word = word.filter(|word| !word.contains('>'))?.clone();
+        .position(|word| matches!(word.as_str(), "start" | "start-foreground" | "restart"));
+    let argument = arguments.get(action_index.map_or(0, |index| index + 1))?;
+    let is_redirection = argument.contains('>');
+    if is_redirection {
+        return None;
+    }
+    if action_index.is_none() || argument.contains('/') {
+        return Some((argument.clone(), PathBuf::from(argument)));
+    }
+
     // zkServer.sh looks up a bare name in its configuration directory.
     let dir = context
         .launch
         .flag(&["config"])
         .or_else(|| context.launch.variable("ZOOCFGDIR"));
     let dir = dir.as_ref().map_or("/etc/zookeeper/conf", |dir| &dir.value);
-    let file = Path::new(if action.is_some() && !word.contains('/') {
-        dir
-    } else {
-        ""
-    })
-    .join(&word);
-    Some((word, file))
+    Some((argument.clone(), Path::new(dir).join(argument)))
 }
 
+/// Returns the text of the `generated` properties with the user's laid over them. Fails if one of the user's conflicts
+/// with a setting that the cluster depends on.
 fn merge(
     context: &ConfigMergeContext<'_>,
-    mut merged: Properties,
-    own: Properties,
+    generated: Properties,
+    user_config: Properties,
 ) -> Result<String, ExecError> {
-    for (key, mut setting) in own {
+    let mut merged = generated;
+    for (key, mut setting) in user_config {
         match (key.as_str(), merged.get(&key)) {
             ("peerType", _) => return Err(setting.overrides_membership()),
             ("clientPort", _) if !merged.contains_key("secureClientPort") => {
                 // The member's `server.N` line holds the port.
-                setting.require_port(
-                    "client",
-                    &context.evaluate("port(endpoint(node, 'client', 'zk-client'))")?,
-                )?;
+                let port = context.evaluate("port(endpoint(node, 'client', 'zk-client'))")?;
+                setting.require_port("client", &port)?;
                 continue;
             }
-            ("standaloneEnabled" | "reconfigEnabled" | "dataLogDir", Some(ours)) => {
-                setting.require(&ours.value)?
+            ("standaloneEnabled" | "reconfigEnabled" | "dataLogDir", Some(generated)) => {
+                setting.require(&generated.value)?;
             }
-            ("DigestAuthenticationProvider.superDigest", Some(ours)) => {
-                setting.require_secret(&ours.value)?
+            ("DigestAuthenticationProvider.superDigest", Some(generated)) => {
+                setting.require_secret(&generated.value)?;
             }
-            (COMMAND_WHITELIST_KEY, Some(ours)) => {
-                setting.value = format!("{},{}", setting.value, ours.value)
+            (COMMAND_WHITELIST_KEY, Some(generated)) => {
+                setting.value = format!("{},{}", setting.value, generated.value);
             }
             _ => {}
         }
         merged.insert(key, setting);
     }
+
     Ok(merged
         .iter()
         .map(|(key, setting)| format!("{key}={}\n", setting.value))
@@ -144,28 +159,43 @@ type Properties = BTreeMap<String, Setting>;
 
 /// Parses Java properties. Values keep their escapes, except the needless `\:` and `\=`.
 fn properties(file: &Path, text: &str) -> Properties {
-    let mut lines = text.lines().map(str::trim);
     let mut properties = Properties::new();
-    while let Some(line) = lines.find(|line| !line.is_empty() && !line.starts_with(['#', '!'])) {
+    let mut lines = text.lines().map(str::trim);
+    while let Some(line) = lines.next() {
+        if line.is_empty() || line.starts_with(['#', '!']) {
+            continue;
+        }
+
         let mut line = line.to_owned();
-        while (line.len() - line.trim_end_matches('\\').len()) % 2 == 1 {
+        while continues_on_next_line(&line) {
             line.pop();
             line.push_str(lines.next().unwrap_or_default());
         }
-        let (key, rest) = line.split_at(line.find(['=', ':', ' ', '\t']).unwrap_or(line.len()));
-        let value = rest
-            .trim_start()
-            .strip_prefix(['=', ':'])
-            .unwrap_or(rest)
-            .trim_start();
-        let parts: Vec<_> = value
-            .split("\\\\")
-            .map(|part| part.replace("\\:", ":").replace("\\=", "="))
-            .collect();
-        properties.insert(
-            key.to_owned(),
-            Setting::in_file(file, key, parts.join("\\\\")),
-        );
+
+        // The separator is `=`, `:` or just whitespace.
+        let key_length = line.find(['=', ':', ' ', '\t']).unwrap_or(line.len());
+        let (key, rest) = line.split_at(key_length);
+        let rest = rest.trim_start();
+        let value = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start();
+
+        let setting = Setting::in_file(file, key, unescape_separators(value));
+        properties.insert(key.to_owned(), setting);
     }
     properties
+}
+
+/// Returns true if `line` ends with a backslash that is not itself escaped.
+fn continues_on_next_line(line: &str) -> bool {
+    let backslashes = line.len() - line.trim_end_matches('\\').len();
+    backslashes % 2 == 1
+}
+
+/// Replaces `\:` and `\=` with the plain characters. An escaped backslash before one of them is left alone.
+fn unescape_separators(value: &str) -> String {
+    const ESCAPED_BACKSLASH: &str = "\\\\";
+    let parts: Vec<_> = value
+        .split(ESCAPED_BACKSLASH)
+        .map(|part| part.replace("\\:", ":").replace("\\=", "="))
+        .collect();
+    parts.join(ESCAPED_BACKSLASH)
 }

@@ -14,7 +14,10 @@ const OP_SET_DATA: i32 = 5;
 const OP_RECONFIGURE: i32 = 16;
 const OP_AUTHENTICATE: i32 = 100;
 const XID_AUTHENTICATE: i32 = -4;
-const BAD_VERSION: &str = "BadVersion: the configuration has changed";
+/// The reply code for success.
+const CODE_OK: i32 = 0;
+/// The reply code for a request that expects another version.
+const CODE_BAD_VERSION: i32 = -103;
 /// Session timeout, after which the server expires a session whose connection was lost.
 const SESSION_MS: i32 = 6_000;
 
@@ -39,8 +42,11 @@ impl Reconfiguration {
             members,
             version,
         } = self;
-        let frame = Frame::default().int(1).int(OP_RECONFIGURE);
-        frame
+
+        // Every request begins with its number in the session and its operation.
+        Frame::default()
+            .int(1)
+            .int(OP_RECONFIGURE)
             .text(joining.as_deref())
             .text(leaving.as_deref())
             .text(members.as_deref())
@@ -56,6 +62,7 @@ pub(super) async fn reconfigure(
 ) -> Result<(), ServerRequestError> {
     send(client, password, change.frame())
         .await
+        .and_then(check_reply_code)
         .map_err(|fault| client.fault(RECONFIGURE, fault))
 }
 
@@ -71,28 +78,30 @@ pub(super) async fn check_allowed(
         version: i64::MIN.cast_unsigned(),
         ..Reconfiguration::default()
     };
+    // The fields are: request number, operation, path, data, expected version.
     let write = Frame::default()
         .int(1)
         .int(OP_SET_DATA)
         .text(Some("/zookeeper/config"))
         .text(None)
         .int(i32::MIN);
+
+    let to_error = |fault| client.fault(RECONFIGURE, fault);
     for request in [change.frame(), write] {
-        match send(client, password, request).await {
-            Err(fault) if fault != Fault::refused(BAD_VERSION) => {
-                return Err(client.fault(RECONFIGURE, fault));
-            }
-            _ => {}
+        let code = send(client, password, request).await.map_err(to_error)?;
+        if code != CODE_BAD_VERSION {
+            check_reply_code(code).map_err(to_error)?;
         }
     }
     Ok(())
 }
 
+/// Sends `request` in a new session. Returns the code of its reply, or that of the login if the login fails.
 async fn send(
     client: &ZooKeeperClient,
     password: Option<&str>,
     request: Frame,
-) -> Result<(), Fault> {
+) -> Result<i32, Fault> {
     let mut stream = client.connect().await?;
     // The fields are: protocol version, last transaction seen, timeout, session id, session password, read-only flag.
     let greeting = Frame::default()
@@ -103,23 +112,27 @@ async fn send(
         .bytes(&[0; 16])
         .flag(false);
     exchange(&mut stream, greeting).await?;
+
     if let Some(password) = password {
-        let login = format!("super:{password}");
-        let frame = Frame::default().int(XID_AUTHENTICATE).int(OP_AUTHENTICATE);
-        check_reply_code(
-            &exchange(
-                &mut stream,
-                frame.int(0).text(Some("digest")).bytes(login.as_bytes()),
-            )
-            .await?,
-        )?;
+        let login = Frame::default()
+            .int(XID_AUTHENTICATE)
+            .int(OP_AUTHENTICATE)
+            .int(0)
+            .text(Some("digest"))
+            .bytes(format!("super:{password}").as_bytes());
+        let reply = exchange(&mut stream, login).await?;
+        let code = reply_code(&reply)?;
+        if code != CODE_OK {
+            return Ok(code);
+        }
     }
+
     let reply = exchange(&mut stream, request).await?;
+
     // Ignore errors: the server expires the session anyway.
-    exchange(&mut stream, Frame::default().int(2).int(OP_CLOSE))
-        .await
-        .ok();
-    check_reply_code(&reply)
+    let close = Frame::default().int(2).int(OP_CLOSE);
+    exchange(&mut stream, close).await.ok();
+    reply_code(&reply)
 }
 
 /// A builder for a message in ZooKeeper's wire format.
@@ -159,36 +172,42 @@ impl Frame {
 
 /// Sends a frame and reads the reply.
 async fn exchange(stream: &mut LineConnection, frame: Frame) -> Result<Vec<u8>, Fault> {
-    stream
-        .send_bytes(&Frame::default().bytes(&frame.0).0)
-        .await?;
-    let length = stream
-        .bytes(4)
-        .await?
-        .into_iter()
-        .fold(0, |length, byte| length << 8 | u64::from(byte));
+    let with_length = Frame::default().bytes(&frame.0);
+    stream.send_bytes(&with_length.0).await?;
+
+    // The reply's length has four bytes, most significant first.
+    let mut length = 0;
+    for byte in stream.bytes(4).await? {
+        length = (length << 8) | u64::from(byte);
+    }
     stream.bytes(length).await
 }
 
-/// Checks a reply's error code, which follows the request number and the transaction id.
-fn check_reply_code(reply: &[u8]) -> Result<(), Fault> {
+/// Returns a reply's error code, which follows the request number and the transaction id.
+fn reply_code(reply: &[u8]) -> Result<i32, Fault> {
     let code = reply.get(12..).and_then(|rest| rest.first_chunk::<4>());
     let code = code.ok_or_else(|| Fault::not_understood("the reply has no error code"))?;
+    Ok(i32::from_be_bytes(*code))
+}
+
+/// Turns any reply code but success into a fault that explains it.
+fn check_reply_code(code: i32) -> Result<(), Fault> {
     let refused = |error: &str| Err(Fault::refused(error));
     let denied = |error: &str| {
         Err(Fault::Secret(format!(
             "{error}: the file must hold the password that matches superDigest in zoo.cfg"
         )))
     };
-    match i32::from_be_bytes(*code) {
-        0 => Ok(()),
+
+    match code {
+        CODE_OK => Ok(()),
         -8 => refused("BadArguments: the new configuration is invalid"),
         -13 => {
             refused("NewConfigNoQuorum: no majority of the new configuration follows the leader")
         }
         -14 => refused("ReconfigInProgress: another change is in progress"),
         -102 => denied("NoAuth"),
-        -103 => refused(BAD_VERSION),
+        CODE_BAD_VERSION => refused("BadVersion: the configuration has changed"),
         -115 => denied("AuthFailed"),
         -123 => refused("ReconfigDisabled: set `reconfigEnabled=true` in zoo.cfg"),
         -124 => refused(
