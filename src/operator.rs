@@ -71,16 +71,15 @@ impl Operator {
             link,
             launcher: Some(launcher),
         }));
+
         let hooks = LoopHooks::new(state.clone(), updates, queries);
-        (
-            Self {
-                state,
-                server,
-                channels,
-                backup,
-            },
-            hooks,
-        )
+        let operator = Self {
+            state,
+            server,
+            channels,
+            backup,
+        };
+        (operator, hooks)
     }
 
     pub(crate) fn attach(&self, mut handle: Handle) -> Handle {
@@ -111,6 +110,7 @@ impl Operator {
         tls::secrets_watch::publish_unread(&handle, &config);
         turns::task::restore(&handle, &config);
         repair::ejections::restore(&handle, &config.state_dir);
+
         let reconciler = match self.server {
             Some(server) => {
                 Reconciler::new(server, configuration.clone(), handle.clone(), self.channels)
@@ -126,12 +126,15 @@ impl Operator {
     }
 }
 
+/// Runs the background tasks of all features concurrently. Some of them end early, but the first never does.
 async fn watch(
     handle: Handle,
     configuration: LiveConfig,
     backup: Option<BackupTask>,
 ) -> Infallible {
     let config = configuration.now().config.clone();
+    let backup = backup.map(|task| Box::pin(task.run(handle.clone(), configuration.clone())));
+
     let (never, ..) = tokio::join!(
         removal_watch::watch(handle.clone(), configuration.clone()),
         cloud::task::watch(handle.clone(), configuration.clone()),
@@ -147,9 +150,7 @@ async fn watch(
         Box::pin(repair::port_watch::watch(handle.clone())),
         turns::task::watch(handle.clone(), config.state_dir.clone()),
         tls::etcd_auth::watch(&handle, &config),
-        OptionFuture::from(
-            backup.map(|it| Box::pin(it.run(handle.clone(), configuration.clone())))
-        ),
+        OptionFuture::from(backup),
     );
     never
 }

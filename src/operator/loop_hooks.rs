@@ -87,13 +87,14 @@ impl LoopHooks {
 
     /// Takes the next queued input of each kind.
     pub(crate) fn queued_inputs(&mut self) -> impl Iterator<Item = RecoveryInput> + use<> {
-        let update = self
-            .updates
-            .try_recv()
-            .map(|update| RecoveryInput::Update(Box::new(update)));
-        update
-            .into_iter()
-            .chain(self.queries.try_recv().map(RecoveryInput::Query))
+        let update = self.updates.try_recv().ok();
+        let query = self.queries.try_recv().ok();
+
+        let inputs = [
+            update.map(|update| RecoveryInput::Update(Box::new(update))),
+            query.map(RecoveryInput::Query),
+        ];
+        inputs.into_iter().flatten()
     }
 
     pub(crate) fn handle_input(
@@ -105,14 +106,12 @@ impl LoopHooks {
     ) {
         match input {
             RecoveryInput::Query(RecoveryQuery::Launcher { launcher, reply }) => {
-                reply
-                    .send(direct_launcher(machine, &launcher, by, now))
-                    .ok();
+                let instruction = direct_launcher(machine, &launcher, by, now);
+                reply.send(instruction).ok();
             }
             RecoveryInput::Query(RecoveryQuery::Cancel(reply)) => {
-                reply
-                    .send(machine.cancel_recovery("an operator has cancelled it", now))
-                    .ok();
+                let outcome = machine.cancel_recovery("an operator has cancelled it", now);
+                reply.send(outcome).ok();
             }
             RecoveryInput::Update(update) => {
                 if let Some(event) = update.apply(machine, by, now) {
@@ -153,26 +152,27 @@ impl LoopHooks {
         state
             .repair
             .observe_absent(machine, &mut self.majority, now);
+
         let absent = &state.repair.get().absent;
         let ejection = absent.is_ejecting.then(|| "true".to_owned());
         let known_ejections = absent
             .stored
             .as_ref()
-            .and_then(|it| it.acknowledgement(machine.membership()));
+            .and_then(|stored| stored.acknowledgement(machine.membership()));
 
-        let (health, terminations) = (
-            &state.repair.get().server_health,
-            &state.cloud.get().terminations,
-        );
+        let health = &state.repair.get().server_health;
+        let terminations = &state.cloud.get().terminations;
         let held = HeldBack::of_reasons(machine.founding().decision.reasons())
             .map(|held| held.code.to_owned());
         let claim = server.and_then(|seen| own_claim(machine, seen, state, now));
         let position = server.and_then(|seen| survivor::position(machine, seen, state, now));
+
         let mut secrets = state.tls.get().fingerprints.clone();
         secrets.set(
             Secret::Gossip,
             encryption.keys.iter().map(ToString::to_string),
         );
+
         let tags = [
             (ReservedTag::Secrets, &secrets.encode()),
             (ReservedTag::Position, &position.map(Position::encode)),
@@ -197,11 +197,14 @@ impl LoopHooks {
         state
             .status
             .set_unreachable(machine.gossip().unreachable_members());
+
         let terminated: Vec<_> = terminations
             .current(machine.membership())
             .map(|member| member.id)
             .collect();
-        terminated.into_iter().for_each(|id| machine.reap(id, now));
+        for id in terminated {
+            machine.reap(id, now);
+        }
     }
 
     /// Updates the verdict, the status and the usable servers, before `next` is published.
@@ -214,19 +217,26 @@ impl LoopHooks {
             repair,
         };
         let status = self.status.assess(sources);
+
         // An agent that is leaving no longer follows the others.
-        let has_new_servers = !next.leaving && self.servers.update(sources);
+        let has_new_servers = if next.leaving {
+            false
+        } else {
+            self.servers.update(sources)
+        };
+
         let changes = self.change_events.update(
             &repair.shared.history,
             &next.membership,
             next.about.started,
             now,
         );
-        let notices = changes
-            .into_iter()
-            .chain(self.servers.poll_event(next))
-            .collect();
+        let mut notices = Vec::from_iter(changes);
+        if let Some(event) = self.servers.poll_event(next) {
+            notices.push(event);
+        }
         self.servers.publish(&self.state.clients);
+
         Assessment {
             status,
             notices,
@@ -235,17 +245,9 @@ impl LoopHooks {
     }
 
     pub(crate) fn log_findings(&mut self, status: &Status, now: Instant) {
-        self.findings.update(
-            status,
-            self.state
-                .repair
-                .get()
-                .verdict
-                .current
-                .as_ref()
-                .map(|(it, _)| it),
-            now,
-        );
+        let repair = self.state.repair.get();
+        let verdict = repair.verdict.current.as_ref().map(|(verdict, _)| verdict);
+        self.findings.update(status, verdict, now);
     }
 
     /// Announces a new status, once its snapshot has been published.

@@ -33,7 +33,8 @@ impl<T: Clone + Default + PartialEq> Published<T> {
             change(Arc::make_mut(value));
             before != *value
         });
-        self.changes.send_if_modified(|()| has_changed)
+        self.changes.send_if_modified(|()| has_changed);
+        has_changed
     }
 
     pub(super) fn subscribe(&self) -> watch::Receiver<Arc<T>> {

@@ -1,5 +1,7 @@
 //! Implements `servers`, which lists the servers that clients should use.
 
+use std::io;
+
 use chronik_core::escape::shown;
 use clap::Args;
 
@@ -41,6 +43,7 @@ pub(crate) async fn run(args: &ServersArgs, output: &mut Output<'_>) -> Result<O
     } else {
         Format::Table
     };
+
     let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
         let list: ServerList = client.parse(PATH, response)?;
         print(args, &list.servers, output)?;
@@ -59,65 +62,74 @@ pub(crate) async fn run(args: &ServersArgs, output: &mut Output<'_>) -> Result<O
             Outcome::Done
         })
     };
+
     match args.view.run(PATH, format, output, show).await {
         Err(CliError::Client(error)) => Err(error.explain_missing_route("upgrade it").into()),
         result => result,
     }
 }
 
+/// Prints the servers in the chosen format. The default is a table on a terminal, and tab-separated lines otherwise.
 fn print(
     args: &ServersArgs,
     servers: &[UsableServer],
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    let lines = match args
-        .format
-        .or(output.terminal.then_some(MembersFormat::Table))
-    {
+    match args.format {
         Some(MembersFormat::Template) => {
-            render_per_member(args.template.as_deref().unwrap_or_default(), servers)
-                .map_err(CliError::Template)?
+            let template = args.template.as_deref().unwrap_or_default();
+            for line in render_per_member(template, servers).map_err(CliError::Template)? {
+                writeln!(output.out, "{line}")?;
+            }
         }
-        Some(MembersFormat::Json) | None => servers
-            .iter()
-            .map(|server| row(server).join("\t"))
-            .collect(),
-        Some(_) if servers.is_empty() => vec!["No server is usable.".to_owned()],
-        Some(format) => {
-            let columns = if format == MembersFormat::Wide {
-                HEADING.len()
-            } else {
-                NARROW_COLUMNS
-            };
-            let rows = std::iter::once(HEADING.map(str::to_owned)).chain(servers.iter().map(row));
-            return Ok(table::show(
-                output,
-                &rows.map(|row| row[..columns].to_vec()).collect::<Vec<_>>(),
-            )?);
+        Some(MembersFormat::Wide) => print_table(servers, HEADING.len(), output)?,
+        Some(MembersFormat::Table) => print_table(servers, NARROW_COLUMNS, output)?,
+        None if output.terminal => print_table(servers, NARROW_COLUMNS, output)?,
+        // For JSON, the caller has printed the response and discards this output.
+        Some(MembersFormat::Json) | None => {
+            for server in servers {
+                writeln!(output.out, "{}", row(server).join("\t"))?;
+            }
         }
-    };
-    Ok(lines
-        .iter()
-        .try_for_each(|line| writeln!(output.out, "{line}"))?)
+    }
+    Ok(())
+}
+
+/// Prints a table with the first `columns` columns.
+fn print_table(
+    servers: &[UsableServer],
+    columns: usize,
+    output: &mut Output<'_>,
+) -> io::Result<()> {
+    if servers.is_empty() {
+        return writeln!(output.out, "No server is usable.");
+    }
+
+    let heading = HEADING.map(str::to_owned);
+    let mut rows = vec![heading[..columns].to_vec()];
+    for server in servers {
+        rows.push(row(server)[..columns].to_vec());
+    }
+    table::show(output, &rows)
 }
 
 fn row(server: &UsableServer) -> [String; 6] {
+    let role = if server.leader { "leader" } else { "voter" };
+    let endpoints = server
+        .endpoints
+        .iter()
+        .map(|(name, addr)| format!("{name}={addr}"));
+    let tags = server
+        .tags
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"));
+
     let cells = [
         server.name.to_string(),
         server.ip.to_string(),
-        if server.leader { "leader" } else { "voter" }.to_owned(),
-        join_or_dash(
-            server
-                .endpoints
-                .iter()
-                .map(|(name, addr)| format!("{name}={addr}")),
-        ),
-        join_or_dash(
-            server
-                .tags
-                .iter()
-                .map(|(key, value)| format!("{key}={value}")),
-        ),
+        role.to_owned(),
+        join_or_dash(endpoints),
+        join_or_dash(tags),
         server.id.to_string(),
     ];
     cells.map(|cell| shown(&cell).into_owned())

@@ -32,6 +32,7 @@ pub(crate) async fn get(
     Ok(IndexedResponse::with_content_etag(index, body).to_response(&headers))
 }
 
+/// Lists the servers as targets for Prometheus, each at a named endpoint or at a fixed port.
 pub(crate) async fn prometheus(
     State(api): State<Api>,
     uri: Uri,
@@ -39,29 +40,30 @@ pub(crate) async fn prometheus(
 ) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &["endpoint", "port"])?;
     let endpoint = query.one("endpoint")?;
-    let port = query.one("port")?.map(|text| {
-        let invalid =
-            |_| Problem::bad_request(format!("`port={text}` is not a number from 1 to 65535"));
-        text.parse::<NonZeroU16>().map_err(invalid)
-    });
-    let port = port.transpose()?;
+    let port = query.one("port")?.map(parse_port).transpose()?;
     if endpoint.is_some() == port.is_some() {
         return Err(Problem::bad_request(
             "the query needs either `endpoint=NAME` or `port=NUMBER`",
         ));
     }
+
     let (index, list) = wait_for_list(&api, &query).await?;
     let target = |server: &UsableServer| match port {
         Some(port) => Some(SocketAddr::new(server.ip, port.get()).to_string()),
         None => server.endpoints.get(&endpoint?.parse().ok()?).cloned(),
     };
     let cluster = &api.handle.snapshot().about.cluster;
-    let groups: Vec<_> = list
-        .servers
-        .iter()
-        .filter_map(|it| Some(group(cluster, it, target(it)?)))
-        .collect();
-    if let (Some(endpoint), Some(server), []) = (endpoint, list.servers.first(), &groups[..]) {
+    let mut groups = Vec::new();
+    for server in &list.servers {
+        if let Some(target) = target(server) {
+            groups.push(group(cluster, server, target));
+        }
+    }
+
+    if groups.is_empty()
+        && let Some(endpoint) = endpoint
+        && let Some(server) = list.servers.first()
+    {
         let known: Vec<_> = server.endpoints.keys().collect();
         let detail = format!(
             "no server has the endpoint `{endpoint}`; {} has {known:?}",
@@ -72,16 +74,23 @@ pub(crate) async fn prometheus(
     Ok(IndexedResponse::with_content_etag(index, json(&groups)).to_response(&headers))
 }
 
+fn parse_port(text: &str) -> Result<NonZeroU16, Problem> {
+    let invalid =
+        |_| Problem::bad_request(format!("`port={text}` is not a number from 1 to 65535"));
+    text.parse().map_err(invalid)
+}
+
+/// Returns the list with its change index, after waiting for a change if the query is a long poll.
 async fn wait_for_list(api: &Api, query: &Query) -> Result<(u64, Arc<ServerList>), Problem> {
     let clients = &api.handle.operator.clients;
     let snapshot = api
         .snapshot(query, |snapshot| clients.index_in(snapshot))
         .await?;
+
     let ShownServers { index, list } = clients.servers_in(&snapshot);
-    Ok((
-        index,
-        list.map_err(|why| Problem::new(StatusCode::SERVICE_UNAVAILABLE, why.to_string()))?,
-    ))
+    let list =
+        list.map_err(|why| Problem::new(StatusCode::SERVICE_UNAVAILABLE, why.to_string()))?;
+    Ok((index, list))
 }
 
 fn group(cluster: &ClusterName, server: &UsableServer, target: String) -> TargetGroup {
@@ -94,14 +103,10 @@ fn group(cluster: &ClusterName, server: &UsableServer, target: String) -> Target
     ];
     let fields = fields.map(|(name, value)| (format!("__meta_chronik_{name}"), value));
     let tags = server.tags.iter().map(|(key, value)| {
-        (
-            format!(
-                "__meta_chronik_tag_{}",
-                key.as_str().replace(['-', '.'], "_")
-            ),
-            value.clone(),
-        )
+        let label = key.as_str().replace(['-', '.'], "_");
+        (format!("__meta_chronik_tag_{label}"), value.clone())
     });
+
     TargetGroup {
         targets: vec![target],
         labels: tags.chain(fields).collect(),

@@ -20,18 +20,21 @@ use crate::{
 };
 
 pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<String, Problem> {
-    let [check] = Query::parse(&uri, &["for"])?.choices::<HealthCheck>("for")?[..] else {
+    let checks = Query::parse(&uri, &["for"])?.choices::<HealthCheck>("for")?;
+    let [check] = checks[..] else {
         return Err(Problem::bad_request(
             "the query needs one condition, such as `for=vote`",
         ));
     };
-    let failed = |detail: &str| Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail);
+
     let snapshot = api.handle.snapshot();
     let report = to_api_server(&api.shared.last_report, &snapshot);
     let evidence = HealthEvidence {
         report,
         ..health_evidence(&api.handle, &snapshot)
     };
+
+    let failed = |detail: &str| Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail);
     if evidence.voters.is_none() && api.shared.driver.is_some() {
         return Err(failed("the local server has not been polled yet"));
     }
@@ -40,21 +43,24 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<String, Prob
             "the local server is about to go out of service for its maintenance turn",
         ));
     }
-    evidence
-        .check(check)
-        .map(|passed| format!("{passed}\n"))
-        .map_err(|problems| failed(&problems.join("; ")))
+
+    match evidence.check(check) {
+        Ok(passed) => Ok(format!("{passed}\n")),
+        Err(problems) => Err(failed(&problems.join("; "))),
+    }
 }
 
 /// Returns the evidence for a health check, apart from the server's own report, which only the HTTP server has.
 pub(crate) fn health_evidence(handle: &Handle, snapshot: &Snapshot) -> HealthEvidence {
     let known = to_api_bootstrap(&snapshot.founding, snapshot);
+    let reason_codes = known
+        .reasons
+        .iter()
+        .map(|listed| listed.reason.code.as_str());
+
     HealthEvidence {
         id: snapshot.about.id,
-        is_surplus: HealthEvidence::is_surplus(
-            known.decision,
-            known.reasons.iter().map(|it| it.reason.code.as_str()),
-        ),
+        is_surplus: HealthEvidence::is_surplus(known.decision, reason_codes),
         is_voter: known.established && known.me.is_some_and(|me| me.voter),
         report: None,
         voters: repair::endpoint::build_voters_response(handle, snapshot).ok(),

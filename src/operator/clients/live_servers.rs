@@ -54,6 +54,7 @@ pub(super) fn list(snapshot: &Snapshot) -> Arc<ServerList> {
 pub(super) fn describe(agent: &Member, leader: Option<NodeId>) -> UsableServer {
     let mut tags = agent.tags.clone();
     tags.retain(|key, _| !ReservedTag::has_prefix(key));
+
     UsableServer {
         name: agent.name.clone(),
         id: agent.id,
@@ -66,6 +67,7 @@ pub(super) fn describe(agent: &Member, leader: Option<NodeId>) -> UsableServer {
     }
 }
 
+/// Returns true if the member's metadata shows any sign of a local server.
 fn shows_server(member: &Member) -> bool {
     let BootstrapSummary {
         attestation,

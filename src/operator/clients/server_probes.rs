@@ -27,13 +27,18 @@ impl ServerProbes {
     pub(crate) fn watch<'a>(&mut self, agents: impl Iterator<Item = &'a Member>) {
         let mut before = std::mem::take(&mut self.by_agent);
         for agent in agents {
-            let limit = CONNECT_TIMEOUT + 2 * agent.rtt.unwrap_or_default();
-            let task = before
-                .remove(&agent.id)
-                .or_else(|| Some(self.tasks.spawn(probe(address(agent)?, limit))));
-            self.by_agent.extend(task.map(|task| (agent.id, task)));
+            if let Some(running) = before.remove(&agent.id) {
+                self.by_agent.insert(agent.id, running);
+            } else if let Some(addr) = address(agent) {
+                let limit = CONNECT_TIMEOUT + 2 * agent.rtt.unwrap_or_default();
+                let task = self.tasks.spawn(probe(addr, limit));
+                self.by_agent.insert(agent.id, task);
+            }
         }
-        before.values().for_each(AbortHandle::abort);
+
+        for unwanted in before.values() {
+            unwanted.abort();
+        }
     }
 
     /// Returns true if this agent's server is being probed, and no probe has failed.
@@ -51,22 +56,25 @@ impl ServerProbes {
 
 /// Returns the client port at the agent's own address. A driver without a `client` endpoint has that port first.
 fn address(agent: &Member) -> Option<SocketAddr> {
-    let (_, endpoint) = agent
-        .endpoints
+    let endpoints = &agent.endpoints;
+    let client = endpoints
         .iter()
-        .min_by_key(|(name, _)| !name.as_str().ends_with("client"))?;
-    Some(SocketAddr::new(
-        agent.addr.ip(),
-        endpoint.rsplit_once(':')?.1.parse().ok()?,
-    ))
+        .find(|(name, _)| name.as_str().ends_with("client"));
+    let (_, endpoint) = client.or(endpoints.first_key_value())?;
+
+    let (_host, port) = endpoint.rsplit_once(':')?;
+    Some(SocketAddr::new(agent.addr.ip(), port.parse().ok()?))
 }
 
+/// Connects to `addr` at growing intervals, and returns at the first failure.
 async fn probe(addr: SocketAddr, limit: Duration) {
     let mut interval = Duration::ZERO;
-    while timeout(limit, TcpStream::connect(addr))
-        .await
-        .is_ok_and(|it| it.is_ok())
-    {
+    loop {
+        let is_listening = matches!(timeout(limit, TcpStream::connect(addr)).await, Ok(Ok(_)));
+        if !is_listening {
+            return;
+        }
+
         interval = MAX_INTERVAL.min(interval + INTERVAL_STEP);
         sleep(interval).await;
     }

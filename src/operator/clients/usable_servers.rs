@@ -21,7 +21,7 @@ use chronik_core::{
 use super::{live_servers::describe, server_probes::ServerProbes, state::Clients};
 use crate::{
     notice::{self, Event, Subject},
-    operator::{state::OperatorState, status::report::Sources},
+    operator::{repair::state::RepairState, state::OperatorState, status::report::Sources},
     server_list::{
         ServerClaim, ServerList, ServersUnknown, ShownServers, UsableServer, claimed_leader,
     },
@@ -50,46 +50,55 @@ pub(crate) fn own_claim(
 ) -> Option<ServerClaim> {
     let repair = state.repair.get();
     let me = machine.me().id;
-    machine
-        .founding()
-        .cluster
-        .as_ref()
-        .filter(|cluster| cluster.established && cluster.has_voter(me))?;
-    let verdict = repair
-        .shared
-        .latest
-        .as_ref()
-        .filter(|(_, at)| now < *at + LAG_TTL);
-    let lags =
-        verdict.is_some_and(
-            |(verdict, _)| match verdict.member(me).map(|member| member.state) {
-                Some(MemberState::Behind | MemberState::Stalled) => true,
-                // A verdict from the minority side of a partition calls the working servers down.
-                Some(MemberState::Down) => verdict.is_writable,
-                // Clients need not wait to learn whether it is slow or down, as long as the others work without it.
-                Some(MemberState::Unknown) => {
-                    verdict.is_writable
-                        && (repair.server_health.is_slow() || seen.answers && seen.leader.is_none())
-                }
-                Some(MemberState::Current | MemberState::Unverified) | None => false,
-            },
-        );
+    let cluster = machine.founding().cluster.as_ref()?;
+    if !cluster.established || !cluster.has_voter(me) {
+        return None;
+    }
+
+    if is_lagging(me, seen, &repair, now) {
+        return Some(ServerClaim::Unusable);
+    }
     let leads = seen
         .leader
         .as_ref()
         .is_some_and(|leader| leader.id == Some(me));
+    if state.turns.turn().is_draining(now) && !leads {
+        return Some(ServerClaim::Unusable);
+    }
+
     match repair.server_health.state {
-        _ if lags || state.turns.turn().is_draining(now) && !leads => Some(ServerClaim::Unusable),
         LocalServerState::Up => leads.then_some(ServerClaim::Leader),
-        LocalServerState::Unknown if repair.server_health.is_slow() => None,
-        LocalServerState::Unknown => (!seen.troubles.is_empty()).then_some(ServerClaim::Unchecked),
-        LocalServerState::Down | LocalServerState::WrongCluster => machine
-            .gossip()
-            .own_metadata()
-            .founding
-            .server_up
-            .is_none()
-            .then_some(ServerClaim::Unusable),
+        LocalServerState::Unknown => {
+            let cannot_check = !repair.server_health.is_slow() && !seen.troubles.is_empty();
+            cannot_check.then_some(ServerClaim::Unchecked)
+        }
+        LocalServerState::Down | LocalServerState::WrongCluster => {
+            // The others read `server_up` if it is gossiped.
+            let server_up = machine.gossip().own_metadata().founding.server_up;
+            server_up.is_none().then_some(ServerClaim::Unusable)
+        }
+    }
+}
+
+/// Returns true if a recent verdict shows that the local server does not keep up with its cluster.
+fn is_lagging(me: NodeId, seen: &PolledServerStatus, repair: &RepairState, now: Instant) -> bool {
+    let Some((verdict, at)) = &repair.shared.latest else {
+        return false;
+    };
+    if now >= *at + LAG_TTL {
+        return false;
+    }
+
+    match verdict.member(me).map(|member| member.state) {
+        Some(MemberState::Behind | MemberState::Stalled) => true,
+        // A verdict from the minority side of a partition calls the working servers down.
+        Some(MemberState::Down) => verdict.is_writable,
+        // Clients need not wait to learn whether it is slow or down, as long as the others work without it.
+        Some(MemberState::Unknown) => {
+            let has_no_leader = seen.answers && seen.leader.is_none();
+            verdict.is_writable && (repair.server_health.is_slow() || has_no_leader)
+        }
+        Some(MemberState::Current | MemberState::Unverified) | None => false,
     }
 }
 
@@ -117,11 +126,12 @@ impl UsableServers {
     pub(crate) fn update(&mut self, sources: Sources<'_>) -> bool {
         let list = self.list(sources).map(Arc::new);
         let has_changed = self.shown.list != list;
-        let index = self.shown.index.max(sources.snapshot.about.index_base());
-        self.shown = ShownServers {
-            index: index.wrapping_add(has_changed.into()),
-            list,
-        };
+
+        let mut index = self.shown.index.max(sources.snapshot.about.index_base());
+        if has_changed {
+            index = index.wrapping_add(1);
+        }
+        self.shown = ShownServers { index, list };
         has_changed
     }
 
@@ -135,18 +145,7 @@ impl UsableServers {
         {
             return None;
         }
-        // Handlers need every change. The log has other notices for missing voters, and each election changes the list twice.
-        let is_explained = |old: &UsableServer| {
-            list.servers.iter().any(|it| it.id == old.id)
-                || snapshot
-                    .quorum
-                    .missing
-                    .iter()
-                    .any(|it| it.id == Some(old.id))
-        };
-        let is_routine = !list.servers.is_empty()
-            && before
-                .is_some_and(|it| !it.servers.is_empty() && it.servers.iter().all(is_explained));
+
         let subjects = list.servers.iter().map(|server| {
             let agent = snapshot.membership.members.get(&server.id);
             Subject {
@@ -162,6 +161,7 @@ impl UsableServers {
         } else {
             notice::SERVERS_CHANGED
         };
+
         let event = Event::new(
             &template,
             (snapshot.taken, snapshot.taken),
@@ -169,6 +169,10 @@ impl UsableServers {
             None,
             &[],
         );
+
+        // Handlers need every change. The log has other notices for missing voters, and each election changes the list
+        // twice.
+        let is_routine = before.is_some_and(|before| is_routine_change(&before, &list, snapshot));
         let level = if is_routine {
             tracing::Level::DEBUG
         } else {
@@ -181,123 +185,149 @@ impl UsableServers {
         })
     }
 
+    /// Updates the evidence and the probes, and returns the servers that clients should use now.
     fn list(&mut self, sources: Sources<'_>) -> Result<ServerList, ServersUnknown> {
         let snapshot = sources.snapshot;
         if snapshot.quorum.status == QuorumStatus::Conflict {
             return Err(ServersUnknown::Conflict);
         }
-        let cluster = snapshot
-            .founding
-            .cluster
-            .as_ref()
-            .filter(|it| it.established && !it.voters.is_empty());
-        let voters = &cluster.ok_or(ServersUnknown::NoCluster)?.voters;
+        let voters = match &snapshot.founding.cluster {
+            Some(cluster) if cluster.established && !cluster.voters.is_empty() => &cluster.voters,
+            Some(_) | None => return Err(ServersUnknown::NoCluster),
+        };
+
         let agents: Vec<_> = voters
             .iter()
             .filter_map(|voter| agent_of(voter, snapshot))
             .collect();
-        if agents.len() < voters.len()
-            && snapshot.taken < snapshot.about.started.instant + JOIN_TIME
-        {
+        let has_just_started = snapshot.taken < snapshot.about.started.instant + JOIN_TIME;
+        if agents.len() < voters.len() && has_just_started {
             return Err(ServersUnknown::NoContact);
         }
-        self.evidence = agents
-            .iter()
-            .filter_map(|it| Some((it.id, self.judge(it, sources)?)))
-            .collect();
-        let is_unattended = |it: &&Member| {
-            it.status != MemberStatus::Alive
-                && matches!(self.evidence.get(&it.id), Some(Evidence::UsableAt(_)))
-        };
-        self.probes
-            .watch(agents.iter().copied().filter(is_unattended));
+
+        self.update_evidence(&agents, sources);
+        let usable_now = Evidence::UsableAt(snapshot.taken);
         let is_confirmed = self
             .evidence
             .values()
-            .any(|it| *it == Evidence::UsableAt(snapshot.taken));
+            .any(|evidence| *evidence == usable_now);
         if is_confirmed {
             self.confirmed_at = Some(snapshot.taken);
         }
+
+        // If no server is known to be usable now, those that were last stay listed.
         let slack = if is_confirmed {
             Duration::ZERO
         } else {
             RESTART_WINDOW
         };
-        let usable = agents.iter().filter(|agent| {
-            matches!(self.evidence.get(&agent.id), Some(Evidence::UsableAt(at)) if Some(*at + slack) >= self.confirmed_at)
-                || self.outlives(agent, sources)
-        });
         let leader =
             leader(sources, &agents).or_else(|| self.leader_without_agent(sources, &agents));
-        let mut servers: Vec<_> = usable.map(|agent| describe(agent, leader)).collect();
+        let mut servers: Vec<_> = agents
+            .iter()
+            .filter(|agent| self.was_usable_last(agent.id, slack) || self.outlives(agent, sources))
+            .map(|agent| describe(agent, leader))
+            .collect();
+
+        // An empty list needs evidence about every voter.
         if servers.is_empty() && self.evidence.len() < voters.len() {
             return Err(ServersUnknown::NoContact);
         }
+
         servers.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
+        let listed_leader = servers.iter().find(|server| server.leader);
+        let is_unconfirmed = !is_confirmed && !servers.is_empty();
         Ok(ServerList {
-            leader: servers
-                .iter()
-                .find(|server| server.leader)
-                .map(|server| server.name.clone()),
-            stale: snapshot.quorum.stale || !is_confirmed && !servers.is_empty(),
+            leader: listed_leader.map(|server| server.name.clone()),
+            stale: snapshot.quorum.stale || is_unconfirmed,
             servers,
         })
     }
 
+    /// Judges the server of each agent, and probes those that were usable but whose agents are not alive.
+    fn update_evidence(&mut self, agents: &[&Member], sources: Sources<'_>) {
+        self.evidence = agents
+            .iter()
+            .filter_map(|agent| Some((agent.id, self.judge(agent, sources)?)))
+            .collect();
+
+        let unattended = agents.iter().copied().filter(|agent| {
+            let was_usable = matches!(self.evidence.get(&agent.id), Some(Evidence::UsableAt(_)));
+            agent.status != MemberStatus::Alive && was_usable
+        });
+        self.probes.watch(unattended);
+    }
+
+    /// Returns true if the agent's server was usable within `slack` of the last time at which any server was.
+    fn was_usable_last(&self, agent: NodeId, slack: Duration) -> bool {
+        let Some(Evidence::UsableAt(at)) = self.evidence.get(&agent) else {
+            return false;
+        };
+        self.confirmed_at
+            .is_none_or(|confirmed_at| *at + slack >= confirmed_at)
+    }
+
     pub(crate) fn publish(&self, clients: &Clients) {
-        clients.servers.update(|it| it.clone_from(&self.shown));
+        clients
+            .servers
+            .update(|published| published.clone_from(&self.shown));
     }
 
     /// Returns true if the server has accepted connections since its agent went, and no verdict finds fault with it.
     fn outlives(&self, agent: &Member, sources: Sources<'_>) -> bool {
-        let state = sources
-            .repair
-            .verdict
-            .current
-            .as_ref()
-            .and_then(|(it, _)| Some(it.member(agent.id)?.state));
-        self.probes.is_listening(agent.id)
-            && match state {
-                Some(MemberState::Behind | MemberState::Stalled | MemberState::Down) => false,
-                Some(MemberState::Current | MemberState::Unverified | MemberState::Unknown) => true,
-                None => sources.snapshot.taken < agent.since + PROBE_ONLY_TIME,
-            }
+        if !self.probes.is_listening(agent.id) {
+            return false;
+        }
+
+        let verdict = sources.repair.verdict.current.as_ref();
+        let member = verdict.and_then(|(verdict, _)| verdict.member(agent.id));
+        match member.map(|member| member.state) {
+            Some(MemberState::Behind | MemberState::Stalled | MemberState::Down) => false,
+            Some(MemberState::Current | MemberState::Unverified | MemberState::Unknown) => true,
+            None => sources.snapshot.taken < agent.since + PROBE_ONLY_TIME,
+        }
     }
 
     /// Returns the leader if only its agent is gone. Its last claim stands until another agent gives a verdict.
     fn leader_without_agent(&self, sources: Sources<'_>, agents: &[&Member]) -> Option<NodeId> {
-        let id = match &sources.repair.verdict.current {
-            Some((verdict, _)) => verdict.members.iter().find(|it| it.is_leader)?.node?,
+        let id = if let Some((verdict, _)) = &sources.repair.verdict.current {
+            verdict
+                .members
+                .iter()
+                .find(|member| member.is_leader)?
+                .node?
+        } else {
             // Without any agent, an election would go unnoticed.
-            None if self.confirmed_at < Some(sources.snapshot.taken) => return None,
-            None => {
-                self.shown
-                    .list
-                    .as_ref()
-                    .ok()?
-                    .servers
-                    .iter()
-                    .find(|it| it.leader)?
-                    .id
+            let is_confirmed = self
+                .confirmed_at
+                .is_some_and(|at| at >= sources.snapshot.taken);
+            if !is_confirmed {
+                return None;
             }
+            let last_list = self.shown.list.as_ref().ok()?;
+            last_list.servers.iter().find(|server| server.leader)?.id
         };
-        agents
+
+        let is_running = agents
             .iter()
-            .any(|it| it.id == id && self.outlives(it, sources))
-            .then_some(id)
+            .any(|agent| agent.id == id && self.outlives(agent, sources));
+        is_running.then_some(id)
     }
 
+    /// Returns the latest evidence about the agent's server: from the agent itself while it responds, and otherwise
+    /// from a later verdict or from before.
     fn judge(&self, agent: &Member, sources: Sources<'_>) -> Option<Evidence> {
-        let (before, claim) = (
-            self.evidence.get(&agent.id).copied(),
-            ServerClaim::of(agent),
-        );
+        let before = self.evidence.get(&agent.id).copied();
         let usable = Evidence::UsableAt(sources.snapshot.taken);
+
         let quorum = &sources.snapshot.quorum;
-        let is_silent = agent.status == MemberStatus::Suspect
+        let is_unresponsive = agent.status == MemberStatus::Suspect
             && !quorum.stale
-            && quorum.missing.iter().any(|it| it.id == Some(agent.id));
-        if !agent.status.is_active() || is_silent {
+            && quorum
+                .missing
+                .iter()
+                .any(|voter| voter.id == Some(agent.id));
+        if !agent.status.is_active() || is_unresponsive {
             return match later_verdict(agent, sources).map(|member| member.state) {
                 Some(MemberState::Current) => Some(usable),
                 Some(MemberState::Behind | MemberState::Stalled | MemberState::Down) => {
@@ -306,16 +336,17 @@ impl UsableServers {
                 Some(MemberState::Unverified | MemberState::Unknown) | None => before,
             };
         }
+
+        let claim = ServerClaim::of(agent);
+        if claim == Some(ServerClaim::Unusable) {
+            return Some(Evidence::Unusable);
+        }
+        let without_data = sources.repair.data_loss.voters(sources.snapshot);
+        if without_data.contains(&agent.id) {
+            return Some(Evidence::Unusable);
+        }
+
         let is_usable = match (agent.founding.server_up, agent.founding.attestation) {
-            _ if claim == Some(ServerClaim::Unusable)
-                || sources
-                    .repair
-                    .data_loss
-                    .voters(sources.snapshot)
-                    .contains(&agent.id) =>
-            {
-                false
-            }
             (Some(is_up), attestation) => is_up && attestation != Attestation::Blank,
             (None, Attestation::HoldsData) => true,
             // A restarted agent has forgotten that its server is down.
@@ -329,15 +360,30 @@ impl UsableServers {
     }
 }
 
+/// Returns true if neither list is empty, and every server that is no longer listed is a missing voter.
+fn is_routine_change(before: &ServerList, after: &ServerList, snapshot: &Snapshot) -> bool {
+    if before.servers.is_empty() || after.servers.is_empty() {
+        return false;
+    }
+
+    let missing = &snapshot.quorum.missing;
+    let is_explained = |old: &UsableServer| {
+        let is_still_listed = after.servers.iter().any(|server| server.id == old.id);
+        is_still_listed || missing.iter().any(|voter| voter.id == Some(old.id))
+    };
+    before.servers.iter().all(is_explained)
+}
+
 /// Returns the voter's agent, once its metadata has arrived.
 fn agent_of<'a>(voter: &Voter, snapshot: &'a Snapshot) -> Option<&'a Member> {
     let members = &snapshot.membership.members;
     let agent = match voter.id {
         Some(id) => members.get(&id),
+        // If several agents have its endpoint, prefer a live one: the statuses sort from alive to left.
         None => members
             .values()
-            .filter(|it| voter.is(it.id, &it.endpoints))
-            .min_by_key(|it| it.status),
+            .filter(|agent| voter.is(agent.id, &agent.endpoints))
+            .min_by_key(|agent| agent.status),
     };
     agent.filter(|agent| agent.role == Role::Server)
 }
@@ -345,34 +391,39 @@ fn agent_of<'a>(voter: &Voter, snapshot: &'a Snapshot) -> Option<&'a Member> {
 /// Returns the verdict on the agent's server, if it is from well after the agent's last change of status.
 fn later_verdict<'a>(agent: &Member, sources: Sources<'a>) -> Option<&'a MemberVerdict> {
     let (verdict, at) = sources.repair.verdict.current.as_ref()?;
-    verdict
-        .member(agent.id)
-        .filter(|_| *at >= agent.since + OUTLIVED_AFTER)
+    if *at < agent.since + OUTLIVED_AFTER {
+        return None;
+    }
+    verdict.member(agent.id)
 }
 
 /// Returns the leader. The slower sources serve if its agent is gone, cannot log in or is of an earlier release.
 fn leader(sources: Sources<'_>, agents: &[&Member]) -> Option<NodeId> {
-    let Snapshot {
-        membership,
-        server,
-        quorum,
-        about,
-        ..
-    } = sources.snapshot;
+    let snapshot = sources.snapshot;
+    if let Some(leader) = claimed_leader(&snapshot.membership) {
+        return Some(leader);
+    }
+
     // A spare holds no election, so it names its last leader for as long as there is no other.
-    let server = server
-        .as_ref()
-        .filter(|_| quorum.has_quorum() || agents.iter().any(|it| it.id == about.id));
-    claimed_leader(membership)
-        .or_else(|| server?.leader.as_ref()?.id)
-        .or_else(|| {
-            let mut silent = agents.iter().filter(|it| {
-                !it.status.is_active() || ServerClaim::of(it) == Some(ServerClaim::Unchecked)
-            });
-            silent.find_map(|it| {
-                later_verdict(it, sources)
-                    .filter(|member| member.is_leader)?
-                    .node
-            })
-        })
+    let is_voter = agents.iter().any(|agent| agent.id == snapshot.about.id);
+    let trusts_local_server = snapshot.quorum.has_quorum() || is_voter;
+    if trusts_local_server
+        && let Some(server) = &snapshot.server
+        && let Some(leader) = server.leader.as_ref().and_then(|leader| leader.id)
+    {
+        return Some(leader);
+    }
+
+    for agent in agents {
+        let cannot_claim =
+            !agent.status.is_active() || ServerClaim::of(agent) == Some(ServerClaim::Unchecked);
+        if cannot_claim
+            && let Some(member) = later_verdict(agent, sources)
+            && member.is_leader
+            && let Some(leader) = member.node
+        {
+            return Some(leader);
+        }
+    }
+    None
 }

@@ -11,8 +11,9 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use chronik_core::membership_rpc::{
-    ChangeOperation, ChangeResponse, ChangeResultKind, ChangeTarget,
+use chronik_core::{
+    membership_rpc::{ChangeOperation, ChangeResponse, ChangeResultKind, ChangeTarget},
+    node::NodeId,
 };
 use chronik_providers::{Ec2Lifecycle, TerminationNotice};
 use tokio::time::sleep;
@@ -22,6 +23,7 @@ use crate::{
     config::Config,
     handle::{Handle, live_config::LiveConfig},
     operator::repair::change_request,
+    snapshot::Snapshot,
     storage::removal_record,
 };
 
@@ -43,29 +45,35 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
 
 /// Waits for a termination notice and handles it. Returns at once if the flag is not set.
 async fn watch_termination(handle: Handle, configuration: LiveConfig) {
-    let Some(hook) = configuration
+    let hook = configuration
         .now()
         .config
         .flags
         .aws_hooks
         .termination
-        .clone()
-    else {
+        .clone();
+    let Some(hook) = hook else {
         return;
     };
+
     let (instance, notice) = wait_for_notice().await;
     tracing::info!(
         ?notice,
         "this instance is about to be terminated; handing over the server's vote"
     );
+
     let mut has_warned = false;
     loop {
         tokio::select! {
             () = remove_local_server(&handle, &configuration) => {}
             never = watch_deadline(&handle, &instance) => match never {},
         }
+
         match instance.complete_hook(&hook).await {
-            Ok(()) => break tracing::info!(hook, "completed the lifecycle hook"),
+            Ok(()) => {
+                tracing::info!(hook, "completed the lifecycle hook");
+                break;
+            }
             // No hook waits for a spot interruption.
             Err(_) if notice == TerminationNotice::SpotInterruption => break,
             // The hook starts only after the load balancers have drained the instance.
@@ -81,39 +89,59 @@ async fn watch_termination(handle: Handle, configuration: LiveConfig) {
         }
         sleep(POLL_INTERVAL).await;
     }
+
     // This fails only if the agent is already stopping.
     handle.leave().await.ok();
 }
 
+/// Polls the instance metadata until it announces the termination. After an error, the client is created again.
 async fn wait_for_notice() -> (Ec2Lifecycle, TerminationNotice) {
-    let (mut cached, mut was_failing, mut was_in_service) = (None, false, false);
+    let mut cached = None;
+    let mut was_failing = false;
+    let mut was_in_service = false;
+
     loop {
-        let result = async {
-            let instance = match cached.take() {
-                Some(instance) => instance,
-                None => Ec2Lifecycle::new().await?,
-            };
-            // A return to a warm pool runs the termination hook. A launch into the pool does not.
-            let target = instance.target_state().await?.unwrap_or_default();
-            was_in_service |= target == "InService";
-            if was_in_service && target.starts_with("Warmed:") {
-                return Ok((Some(TerminationNotice::AutoScaling), instance));
+        match poll_notice(cached.take(), &mut was_in_service).await {
+            Ok((instance, Some(notice))) => return (instance, notice),
+            Ok((instance, None)) => {
+                cached = Some(instance);
+                was_failing = false;
             }
-            Ok::<_, String>((instance.termination_notice().await?, instance))
-        };
-        match result.await {
-            Ok((Some(notice), instance)) => return (instance, notice),
-            Ok((None, instance)) => (cached, was_failing) = (Some(instance), false),
-            Err(error) if !std::mem::replace(&mut was_failing, true) => {
-                tracing::warn!(
-                    error,
-                    "cannot read termination notices from the EC2 instance metadata"
-                );
+            Err(error) => {
+                if !was_failing {
+                    tracing::warn!(
+                        error,
+                        "cannot read termination notices from the EC2 instance metadata"
+                    );
+                }
+                was_failing = true;
             }
-            Err(_) => {}
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Reads the instance metadata once. Returns the client for reuse, and any termination notice.
+async fn poll_notice(
+    cached: Option<Ec2Lifecycle>,
+    was_in_service: &mut bool,
+) -> Result<(Ec2Lifecycle, Option<TerminationNotice>), String> {
+    let instance = match cached {
+        Some(instance) => instance,
+        None => Ec2Lifecycle::new().await?,
+    };
+
+    // A return to a warm pool runs the termination hook. A launch into the pool does not.
+    let target = instance.target_state().await?.unwrap_or_default();
+    if target == "InService" {
+        *was_in_service = true;
+    }
+    if *was_in_service && target.starts_with("Warmed:") {
+        return Ok((instance, Some(TerminationNotice::AutoScaling)));
+    }
+
+    let notice = instance.termination_notice().await?;
+    Ok((instance, notice))
 }
 
 /// Records the time of a spot interruption, whose notice can also follow one from Auto Scaling.
@@ -124,9 +152,10 @@ async fn wait_for_notice() -> (Ec2Lifecycle, TerminationNotice) {
 async fn watch_deadline(handle: &Handle, instance: &Ec2Lifecycle) -> Infallible {
     loop {
         if let Ok(Some(time)) = instance.spot_termination_time().await {
-            let left = humantime::parse_rfc3339(&time).map_or(SPOT_NOTICE_PERIOD, |time| {
-                time.duration_since(SystemTime::now()).unwrap_or_default()
-            });
+            let left = match humantime::parse_rfc3339(&time) {
+                Ok(time) => time.duration_since(SystemTime::now()).unwrap_or_default(),
+                Err(_) => SPOT_NOTICE_PERIOD,
+            };
             let deadline = Instant::now() + left.min(SPOT_NOTICE_PERIOD);
             handle.operator.launch.record_termination_notice(deadline);
         }
@@ -152,7 +181,10 @@ async fn remove_local_server(handle: &Handle, configuration: &LiveConfig) {
 
 /// Takes the next step of the removal and describes it. Returns `None` once the instance may be terminated.
 async fn removal_step(handle: &Handle, config: &Config) -> Option<String> {
+    // Without a driver, there is no server to remove.
     config.server.as_ref()?;
+
+    // The first request is a dry run. If it returns a plan, the second confirms it with the plan's ticket.
     let me = handle.snapshot().about.id;
     let node = me.to_string();
     let send = |ticket| {
@@ -170,23 +202,16 @@ async fn removal_step(handle: &Handle, config: &Config) -> Option<String> {
         }) => send(ticket).await,
         other => other,
     };
+
     let snapshot = handle.snapshot();
-    let unique_data = || DataCopy::of(&snapshot, me).objection().map(str::to_owned);
+    let objection_to_deleting = || DataCopy::of(&snapshot, me).objection().map(str::to_owned);
     let Ok(ChangeResponse { verdict, text, .. }) = response else {
-        let founding = &snapshot.founding;
-        // Without a leader, a spare may have the best copy that is left.
-        let has_data = founding
-            .server
-            .as_ref()
-            .is_some_and(|server| server.report.has_state);
-        let is_needed = founding
-            .cluster
-            .as_ref()
-            .is_some_and(|it| it.established && (has_data || it.has_voter(me)));
-        return is_needed
-            .then(|| "waiting for the leader's agent".to_owned())
-            .or_else(unique_data);
+        if may_be_needed(&snapshot, me) {
+            return Some("waiting for the leader's agent".to_owned());
+        }
+        return objection_to_deleting();
     };
+
     if verdict == ChangeResultKind::Made {
         let written = removal_record::write(config);
         handle
@@ -194,7 +219,19 @@ async fn removal_step(handle: &Handle, config: &Config) -> Option<String> {
             .repair
             .record_write(removal_record::SUBJECT, &written);
     }
-    (verdict != ChangeResultKind::Done)
-        .then_some(text)
-        .or_else(unique_data)
+    if verdict != ChangeResultKind::Done {
+        return Some(text);
+    }
+    objection_to_deleting()
+}
+
+/// Returns true if the local server is a voter of an established cluster, or has data. Without a leader, a spare may
+/// have the best copy that is left.
+fn may_be_needed(snapshot: &Snapshot, me: NodeId) -> bool {
+    let Some(cluster) = &snapshot.founding.cluster else {
+        return false;
+    };
+    let server = snapshot.founding.server.as_ref();
+    let has_data = server.is_some_and(|server| server.report.has_state);
+    cluster.established && (has_data || cluster.has_voter(me))
 }

@@ -27,8 +27,10 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Pr
     let Some(name) = &config.flags.statefulset else {
         return Err(Problem::conflict(&"this agent has no --statefulset"));
     };
+
     let replicas = ReplicaReader::new(name).read().await;
     let replicas = replicas.map_err(|error| Problem::new(StatusCode::BAD_GATEWAY, error))?;
+
     let ordinal = pod_ordinal(config.node_name.as_str(), name);
     let scaled_down = replicas > 0 && ordinal.is_some_and(|ordinal| ordinal >= replicas);
     Ok(ok_response(json(&StatefulSetStatus {

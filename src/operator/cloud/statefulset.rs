@@ -48,32 +48,38 @@ pub(crate) async fn watch(name: Option<String>, publish: impl Fn(u32)) -> Infall
     let Some(name) = name else {
         return std::future::pending().await;
     };
-    let (mut reader, mut previous) = (ReplicaReader::new(&name), None);
+
+    let mut reader = ReplicaReader::new(&name);
+    let mut previous = None;
     loop {
         let result = reader.read().await;
-        match &result {
-            _ if previous.as_ref() == Some(&result) => {}
-            Ok(replicas) => tracing::info!(
-                statefulset = name,
-                replicas,
-                "read the StatefulSet's replicas"
-            ),
-            Err(error) => tracing::warn!(
-                statefulset = name,
-                error,
-                "cannot read the StatefulSet's replicas"
-            ),
+        let has_changed = previous.as_ref() != Some(&result);
+        if has_changed {
+            match &result {
+                Ok(replicas) => tracing::info!(
+                    statefulset = name,
+                    replicas,
+                    "read the StatefulSet's replicas"
+                ),
+                Err(error) => tracing::warn!(
+                    statefulset = name,
+                    error,
+                    "cannot read the StatefulSet's replicas"
+                ),
+            }
         }
+
         // Scaling to zero stops the cluster, and does not shrink it.
         if let Ok(replicas @ 1..) = result {
             publish(replicas);
         }
-        tokio::time::sleep(if result.is_ok() {
+
+        let interval = if result.is_ok() {
             POLL_INTERVAL
         } else {
             RETRY_INTERVAL
-        })
-        .await;
+        };
+        tokio::time::sleep(interval).await;
         previous = Some(result);
     }
 }
@@ -83,11 +89,20 @@ pub(crate) fn desired_voters(
     replicas: Option<u32>,
     limit: Option<VoterCount>,
 ) -> Option<VoterCount> {
-    let odd = replicas.and_then(|replicas| u16::try_from((replicas.checked_sub(1)? & !1) + 1).ok());
-    odd.and_then(|odd| VoterCount::try_from(odd).ok())
-        .into_iter()
-        .chain(limit)
-        .min()
+    match (replicas.and_then(largest_voter_count), limit) {
+        (Some(allowed), Some(limit)) => Some(allowed.min(limit)),
+        (allowed, limit) => allowed.or(limit),
+    }
+}
+
+/// Rounds `replicas` down to an odd number. Returns `None` if that is not a valid number of voters.
+fn largest_voter_count(replicas: u32) -> Option<VoterCount> {
+    let odd = if replicas.is_multiple_of(2) {
+        replicas.checked_sub(1)?
+    } else {
+        replicas
+    };
+    VoterCount::try_from(u16::try_from(odd).ok()?).ok()
 }
 
 #[cfg(test)]

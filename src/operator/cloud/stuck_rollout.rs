@@ -8,6 +8,7 @@ use chronik_providers::StatefulSet;
 use crate::{
     handle::{Handle, live_config::LiveConfig},
     os::kubernetes::pod_ordinal,
+    snapshot::Snapshot,
 };
 
 /// Interval between checks. Kubernetes is asked only while the pod is empty.
@@ -16,34 +17,45 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// Deletes this pod if it is outdated, has no data and knows no cluster. Returns at once without both flags.
 pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
     let config = configuration.now().config.clone();
-    let (Some(name), Some(_)) = (&config.flags.statefulset, &config.flags.backup.url) else {
+    let Some(name) = &config.flags.statefulset else {
         return;
     };
+    if config.flags.backup.url.is_none() {
+        return;
+    }
     let Some(ordinal) = pod_ordinal(config.node_name.as_str(), name) else {
         return;
     };
-    let is_empty = || {
-        let founding = &handle.snapshot().founding;
-        founding.cluster.is_none()
-            && founding
-                .server
-                .as_ref()
-                .is_some_and(|server| !server.report.has_state)
-    };
-    let (mut statefulset, mut has_warned) = (StatefulSet::new(name), false);
+
+    let mut statefulset = StatefulSet::new(name);
+    let mut has_warned = false;
     loop {
         tokio::time::sleep(INTERVAL).await;
-        if !is_empty() {
+        if !is_empty(&handle.snapshot()) {
             continue;
         }
+
         match Box::pin(statefulset.delete_if_outdated(ordinal)).await {
             Ok(true) => {
-                return tracing::info!("deleted this empty pod, so that the rollout can continue");
+                tracing::info!("deleted this empty pod, so that the rollout can continue");
+                return;
             }
-            Err(error) if !std::mem::replace(&mut has_warned, true) => {
-                tracing::warn!(%error, "after a change of the StatefulSet, delete this empty pod yourself");
+            Ok(false) => {}
+            Err(error) => {
+                if !has_warned {
+                    tracing::warn!(
+                        %error,
+                        "after a change of the StatefulSet, delete this empty pod yourself"
+                    );
+                }
+                has_warned = true;
             }
-            Ok(false) | Err(_) => {}
         }
     }
+}
+
+/// Returns true if the agent knows no cluster, and its server has reported that it has no data.
+fn is_empty(snapshot: &Snapshot) -> bool {
+    let server = snapshot.founding.server.as_ref();
+    snapshot.founding.cluster.is_none() && server.is_some_and(|server| !server.report.has_state)
 }

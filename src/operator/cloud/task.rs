@@ -4,24 +4,22 @@ use super::{statefulset, termination_watch};
 use crate::handle::{Handle, live_config::LiveConfig};
 
 pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
-    let replicas = statefulset::watch(
-        configuration.now().config.flags.statefulset.clone(),
-        |replicas| {
-            handle
-                .operator
-                .cloud
-                .state
-                .update(|state| state.replicas = Some(replicas));
-        },
-    );
+    let name = configuration.now().config.flags.statefulset.clone();
+    let replicas = statefulset::watch(name, |replicas| {
+        let cloud = &handle.operator.cloud;
+        cloud.state.update(|state| state.replicas = Some(replicas));
+    });
+
     #[cfg(feature = "aws")]
     let notices = super::aws_lifecycle::watch(handle.clone(), configuration.clone());
     #[cfg(not(feature = "aws"))]
     let notices = std::future::ready(());
+
     #[cfg(feature = "k8s")]
     let rollout = super::stuck_rollout::watch(handle.clone(), configuration.clone());
     #[cfg(not(feature = "k8s"))]
     let rollout = std::future::ready(());
+
     tokio::join!(
         replicas,
         rollout,

@@ -93,6 +93,7 @@ pub(crate) fn terminated(members: &[CloudMember]) -> BTreeMap<NodeId, Epoch> {
     let gone: BTreeSet<_> = live
         .flat_map(|member| member.confirmations.split(','))
         .collect();
+
     let is_gone = |member: &&CloudMember| {
         !member.is_active && gone.contains(digest(&member.instance).as_str())
     };
@@ -111,50 +112,74 @@ pub(crate) fn digest(text: &str) -> String {
 /// Schedules this agent's requests to the cloud, and remembers their results.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct InstanceChecks {
-    /// For each instance in doubt, the time since which its member has been down, and when to ask next.
-    schedule: BTreeMap<String, (Instant, Instant)>,
+    /// The instances in doubt.
+    schedule: BTreeMap<String, PendingCheck>,
     /// The instances that are gone, each with the last time at which its member was listed.
     gone: BTreeMap<String, Instant>,
     not_before: Option<Instant>,
 }
 
+/// An instance whose member is down, and that is not known to be gone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct PendingCheck {
+    down_since: Instant,
+    due_at: Instant,
+}
+
 impl InstanceChecks {
     /// Returns the instances that the agent `me` should ask the cloud about now.
     pub(crate) fn due(&mut self, members: &[CloudMember], me: NodeId, now: Instant) -> Vec<String> {
-        let down: BTreeSet<_> = members
-            .iter()
-            .filter(|it| !it.is_active)
-            .map(|it| &it.instance)
-            .collect();
-        self.gone
-            .iter_mut()
-            .filter(|(instance, _)| down.contains(instance))
-            .for_each(|(_, seen)| *seen = now);
-        self.gone.retain(|_, seen| now < *seen + RETENTION);
-        let confirmed = terminated(members);
-        let provider = provider_to_check(members, me);
-        let in_doubt = members.iter().filter(|member| {
-            let is_confirmed =
-                confirmed.contains_key(&member.id) || self.gone.contains_key(&member.instance);
-            !member.is_active && !is_confirmed && Some(member.provider()) == provider
-        });
-        let times = |instance: &String| self.schedule.get(instance).copied().unwrap_or((now, now));
-        self.schedule = in_doubt
-            .map(|member| (member.instance.clone(), times(&member.instance)))
-            .collect();
+        self.expire_confirmations(members, now);
+        self.update_schedule(members, me, now);
         if self.not_before.is_some_and(|at| now < at) {
             return Vec::new();
         }
+
         let mut due: Vec<_> = self
             .schedule
             .iter()
-            .filter(|(_, (_, at))| *at <= now)
+            .filter(|(_, check)| check.due_at <= now)
             .collect();
-        due.sort_by_key(|(_, (_, at))| *at);
+        due.sort_by_key(|(_, check)| check.due_at);
         due.into_iter()
             .take(MAX_INSTANCES)
             .map(|(instance, _)| instance.clone())
             .collect()
+    }
+
+    /// Keeps each confirmation while its member is listed as down, and for [`RETENTION`] afterwards.
+    fn expire_confirmations(&mut self, members: &[CloudMember], now: Instant) {
+        for member in members {
+            if !member.is_active
+                && let Some(listed_at) = self.gone.get_mut(&member.instance)
+            {
+                *listed_at = now;
+            }
+        }
+        self.gone
+            .retain(|_, listed_at| now < *listed_at + RETENTION);
+    }
+
+    /// Schedules exactly the instances in doubt that `me` is responsible for. A new one is due at once.
+    fn update_schedule(&mut self, members: &[CloudMember], me: NodeId, now: Instant) {
+        let confirmed = terminated(members);
+        let provider = provider_to_check(members, me);
+        let first_check = PendingCheck {
+            down_since: now,
+            due_at: now,
+        };
+
+        let mut schedule = BTreeMap::new();
+        for member in members {
+            let is_confirmed =
+                confirmed.contains_key(&member.id) || self.gone.contains_key(&member.instance);
+            let is_in_doubt = !member.is_active && !is_confirmed;
+            if is_in_doubt && Some(member.provider()) == provider {
+                let check = self.schedule.get(&member.instance).unwrap_or(&first_check);
+                schedule.insert(member.instance.clone(), *check);
+            }
+        }
+        self.schedule = schedule;
     }
 
     /// Records the cloud's response about the instances in `asked`; `None` if the request failed. Returns those that
@@ -165,25 +190,29 @@ impl InstanceChecks {
         response: Option<&BTreeMap<String, Presence>>,
         now: Instant,
     ) -> Vec<String> {
-        self.not_before = Some(
-            now + if response.is_some() {
-                MIN_INTERVAL
-            } else {
-                RETRY_INTERVAL
-            },
-        );
-        for (_, (since, next)) in self
-            .schedule
-            .iter_mut()
-            .filter(|(instance, _)| asked.contains(instance))
-        {
-            *next = now + ((now - *since) / 10).min(MAX_INTERVAL);
+        let pause = if response.is_some() {
+            MIN_INTERVAL
+        } else {
+            RETRY_INTERVAL
+        };
+        self.not_before = Some(now + pause);
+
+        // The longer a member has been down, the less often its instance is checked.
+        for instance in &asked {
+            if let Some(check) = self.schedule.get_mut(instance) {
+                let down_for = now - check.down_since;
+                check.due_at = now + (down_for / 10).min(MAX_INTERVAL);
+            }
         }
-        let is_gone =
-            |instance: &String| response.and_then(|it| it.get(instance)) == Some(&Presence::Gone);
-        let gone: Vec<_> = asked.into_iter().filter(is_gone).collect();
-        self.gone
-            .extend(gone.iter().map(|instance| (instance.clone(), now)));
+
+        let mut gone = Vec::new();
+        for instance in asked {
+            let presence = response.and_then(|response| response.get(&instance));
+            if presence == Some(&Presence::Gone) {
+                self.gone.insert(instance.clone(), now);
+                gone.push(instance);
+            }
+        }
         gone
     }
 
@@ -201,7 +230,11 @@ impl InstanceChecks {
             .take(MAX_INSTANCES)
             .map(|(instance, _)| digest(instance))
             .collect();
-        (!digests.is_empty()).then(|| Vec::from_iter(digests).join(","))
+
+        if digests.is_empty() {
+            return None;
+        }
+        Some(Vec::from_iter(digests).join(","))
     }
 }
 
@@ -212,8 +245,13 @@ fn provider_to_check(members: &[CloudMember], me: NodeId) -> Option<&str> {
     let live = || members.iter().filter(|member| member.is_active);
     let oldest = live()
         .filter(|member| member.provider() == provider)
-        .min_by_key(|it| (it.epoch, it.id))?;
-    (oldest.id == me && live().count() > 1).then_some(provider)
+        .min_by_key(|member| (member.epoch, member.id))?;
+
+    let is_isolated = live().count() <= 1;
+    if oldest.id != me || is_isolated {
+        return None;
+    }
+    Some(provider)
 }
 
 #[cfg(test)]

@@ -41,55 +41,73 @@ impl OwnCloud {
         unsupported: &mut BTreeSet<String>,
     ) -> Option<Self> {
         let me = snapshot.about.advertised;
-        config.retry_join.iter().find_map(|spec| {
-            let reports = snapshot.discovery.providers.iter();
-            let mut reports =
-                reports.filter(|it| !it.instances.is_empty() && !unsupported.contains(&it.spec));
-            let report = reports.find(|it| it.spec == spec.to_string())?;
-            let instance =
-                own_instance::find(&report.instances, me).filter(|it| !it.id.is_empty())?;
-            let provider = spec.connect(DEFAULT_GOSSIP_PORT).ok()?;
+        for spec in &config.retry_join {
+            let report = snapshot.discovery.providers.iter().find(|report| {
+                let is_candidate =
+                    !report.instances.is_empty() && !unsupported.contains(&report.spec);
+                is_candidate && report.spec == spec.to_string()
+            });
+            let Some(report) = report else {
+                continue;
+            };
+            let instance = match own_instance::find(&report.instances, me) {
+                Some(instance) if !instance.id.is_empty() => instance,
+                Some(_) | None => continue,
+            };
+
+            let Ok(provider) = spec.connect(DEFAULT_GOSSIP_PORT) else {
+                continue;
+            };
             if !provider.confirms_termination() {
                 unsupported.insert(report.spec.clone());
-                return None;
+                continue;
             }
+
             let name = spec.provider();
-            Some(Self {
+            return Some(Self {
                 spec: report.spec.clone(),
                 name,
                 provider,
                 instance: format!("{name}:{}", instance.id),
-            })
-        })
+            });
+        }
+        None
+    }
+
+    fn is_configured(&self, snapshot: &Snapshot) -> bool {
+        let mut reports = snapshot.discovery.providers.iter();
+        reports.any(|report| report.spec == self.spec)
     }
 
     /// Adopts the new id of an Azure machine that has moved to another resource group. Its last segment stays the same.
     fn follow_move(mut self, snapshot: &Snapshot) -> Self {
-        let reports = snapshot
+        let last_segment = self.instance.rsplit('/').next();
+        let moved = snapshot
             .discovery
             .providers
             .iter()
-            .filter(|report| report.spec == self.spec);
-        let mut own = reports
-            .filter_map(|report| own_instance::find(&report.instances, snapshot.about.advertised));
-        if let Some(instance) =
-            own.find(|it| it.id.rsplit('/').next() == self.instance.rsplit('/').next())
-        {
+            .filter(|report| report.spec == self.spec)
+            .filter_map(|report| own_instance::find(&report.instances, snapshot.about.advertised))
+            .find(|instance| instance.id.rsplit('/').next() == last_segment);
+
+        if let Some(instance) = moved {
             self.instance = format!("{}:{}", self.name, instance.id);
         }
         self
     }
 
+    /// Asks the cloud about `instances`. They and the result have the prefix `PROVIDER:`.
     async fn presence(&self, instances: &[String]) -> Result<BTreeMap<String, Presence>, String> {
         let ids: Vec<_> = instances
             .iter()
-            .filter_map(|it| Some(it.split_once(':')?.1.to_owned()))
+            .filter_map(|instance| Some(instance.split_once(':')?.1.to_owned()))
             .collect();
         let found = self
             .provider
             .presence(&ids)
             .await
             .map_err(|error| error.message)?;
+
         Ok(found
             .into_iter()
             .map(|(id, presence)| (format!("{}:{id}", self.name), presence))
@@ -99,26 +117,25 @@ impl OwnCloud {
 
 /// Keeps the published terminations up to date for as long as the agent runs.
 pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallible {
-    let (mut checks, mut cloud) = (InstanceChecks::default(), None::<OwnCloud>);
-    let (mut discovery_index, mut unsupported, mut was_failing) = (0, BTreeSet::new(), false);
+    let mut checks = InstanceChecks::default();
+    let mut cloud: Option<OwnCloud> = None;
+    let mut unsupported = BTreeSet::new();
+    let mut discovery_index = 0;
+    let mut was_failing = false;
+
     loop {
         let snapshot = handle.snapshot();
-        if std::mem::replace(&mut discovery_index, snapshot.discovery.index) != discovery_index {
+        if snapshot.discovery.index != discovery_index {
+            discovery_index = snapshot.discovery.index;
             // A process never moves to another instance, so its identity outlasts a removed tag.
-            let is_configured = |it: &OwnCloud| {
-                snapshot
-                    .discovery
-                    .providers
-                    .iter()
-                    .any(|report| report.spec == it.spec)
-            };
-            cloud = cloud
-                .filter(is_configured)
-                .map(|cloud| cloud.follow_move(&snapshot))
-                .or_else(|| {
+            cloud = match cloud {
+                Some(cloud) if cloud.is_configured(&snapshot) => Some(cloud.follow_move(&snapshot)),
+                Some(_) | None => {
                     OwnCloud::find(&configuration.now().config, &snapshot, &mut unsupported)
-                });
+                }
+            };
         }
+
         let members: Vec<_> = snapshot
             .membership
             .members
@@ -128,9 +145,12 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         let due = checks.due(&members, snapshot.about.id, now());
         // The waits below must not keep an old snapshot in memory.
         drop(snapshot);
-        if let Some(cloud) = cloud.as_ref().filter(|_| !due.is_empty()) {
+
+        if !due.is_empty()
+            && let Some(cloud) = &cloud
+        {
             let response = cloud.presence(&due).await;
-            if let (Err(error), false) = (&response, was_failing) {
+            if !was_failing && let Err(error) = &response {
                 tracing::warn!(
                     error,
                     "cannot ask the cloud whether a member's instance is terminated"
@@ -144,25 +164,27 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
                 );
             }
         }
-        let confirmations = checks.confirmations();
-        let is_idle = checks.is_idle();
-        let instance = cloud.as_ref().map(|cloud| cloud.instance.clone());
-        let members = termination::terminated(&members);
-        handle.operator.cloud.state.update(|it| {
-            it.terminations = Terminations {
-                instance,
-                confirmations,
-                members,
-            }
-        });
+
+        let terminations = Terminations {
+            instance: cloud.as_ref().map(|cloud| cloud.instance.clone()),
+            confirmations: checks.confirmations(),
+            members: termination::terminated(&members),
+        };
+        handle
+            .operator
+            .cloud
+            .state
+            .update(|state| state.terminations = terminations);
         tokio::time::sleep(INTERVAL).await;
+
+        // With nothing to check or to expire, wait for a new discovery result or a member that is down.
         let is_in_doubt =
             |member: &Member| !member.status.is_active() && CloudMember::of(member).is_some();
         let has_work = |snapshot: &Snapshot| {
             snapshot.discovery.index != discovery_index
                 || snapshot.membership.members.values().any(is_in_doubt)
         };
-        if is_idle && handle.wait_for(has_work).await.is_err() {
+        if checks.is_idle() && handle.wait_for(has_work).await.is_err() {
             return std::future::pending().await;
         }
     }

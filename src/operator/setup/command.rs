@@ -52,32 +52,37 @@ pub(crate) struct SetupArgs {
 
 /// Defines `setup`. It ignores the agent's variables, so that every host gets the same settings.
 pub(crate) fn command() -> Command {
-    let adapt =
-        |arg: Arg| {
-            let arg = arg.env(None).help_heading(None);
-            match arg.get_id().as_str() {
-                "skip-store" => arg
-                    .requires(Resettable::Reset)
-                    .help("Do not try out the backup store first"),
-                "server" => arg
-                    .value_name("chronik|etcd")
-                    .help("The installed server [default: as in an earlier run, or etcd]"),
-                "voters" => arg
-                    .help("Number of voters, an odd number; further hosts are spares [default: 3]"),
-                "retry-join" => arg
-                    .help("Where to find the other hosts: a list of addresses, or a provider spec"),
-                "secrets" | "dry_run" | "backup" | "auto-recover" | "advertise" | "tls-name" => arg,
-                _ => arg.hide(true),
-            }
-        };
-    SetupArgs::augment_args(Command::new("setup")).mut_args(adapt)
+    SetupArgs::augment_args(Command::new("setup")).mut_args(adapt_flag)
+}
+
+/// Adapts one of the agent's flags to `setup`. All of them work, but the help shows only the common ones.
+fn adapt_flag(arg: Arg) -> Arg {
+    let arg = arg.env(None).help_heading(None);
+    match arg.get_id().as_str() {
+        "skip-store" => arg
+            .requires(Resettable::Reset)
+            .help("Do not try out the backup store first"),
+        "server" => arg
+            .value_name("chronik|etcd")
+            .help("The installed server [default: as in an earlier run, or etcd]"),
+        "voters" => {
+            arg.help("Number of voters, an odd number; further hosts are spares [default: 3]")
+        }
+        "retry-join" => {
+            arg.help("Where to find the other hosts: a list of addresses, or a provider spec")
+        }
+        "secrets" | "dry_run" | "backup" | "auto-recover" | "advertise" | "tls-name" => arg,
+        _ => arg.hide(true),
+    }
 }
 
 pub(crate) fn run(args: &SetupArgs, output: &mut Output<'_>) -> Completion {
     if args.agent.config.is_some() || args.agent.check {
-        let message = "setup takes neither --config nor --check: give the settings as flags, and use --dry-run";
+        let message = "setup takes neither --config nor --check: \
+                       give the settings as flags, and use --dry-run";
         return fail(INVALID, message, output);
     }
+
     #[cfg(all(feature = "tls", feature = "backup"))]
     {
         use super::install::{self, Error};

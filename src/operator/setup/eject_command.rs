@@ -15,7 +15,12 @@ use crate::cli::output::{Outcome, Output};
 #[derive(Debug, Args)]
 pub(crate) struct EjectArgs {
     /// With automatic TLS: the CA file, or the cluster's secrets file
-    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, default_value = "/etc/chronik-agent/ca.pem")]
+    #[arg(
+        long,
+        value_name = "FILE",
+        value_hint = ValueHint::FilePath,
+        default_value = "/etc/chronik-agent/ca.pem"
+    )]
     ca_file: PathBuf,
     /// If `exec` is still waiting, start etcd without the agent's checks of its data
     #[arg(long)]
@@ -47,8 +52,10 @@ fn eject(args: &EjectArgs, output: &mut Output<'_>) -> Result<Outcome, String> {
             return Ok(Outcome::Failed);
         }
     }
-    let mut warn =
-        |warning: String| _ = writeln!(output.err, "chronik-agent: warning: {}", shown(&warning));
+
+    let mut warn = |warning: String| {
+        writeln!(output.err, "chronik-agent: warning: {}", shown(&warning)).ok();
+    };
     let result = ejection
         .apply(&mut warn)
         .map_err(|why| format!("cannot finish: {why}; run eject again"))?;

@@ -33,6 +33,7 @@ pub(crate) fn run(
             "--{flag}: the units do not get setup's environment: name a file"
         )));
     }
+
     let given = file_settings::from_options(options);
     let server = Server::given(&given)
         .map_err(Error::Usage)?
@@ -40,6 +41,7 @@ pub(crate) fn run(
     let settings = plan::settings(server, &given).map_err(Error::Usage)?;
     let config = Config::resolve(&file_settings::to_options(&settings), &Host::here())
         .map_err(|error| Error::Usage(error.to_string()))?;
+
     if !rustix::process::geteuid().is_root() || !Path::new("/run/systemd/system").is_dir() {
         return Err(Error::Failed(
             "setup installs systemd units: run it as root, on a host that runs systemd".into(),
@@ -47,6 +49,7 @@ pub(crate) fn run(
     }
     let scratch = Scratch::lock()?;
     eject::check_not_ejected()?;
+
     let host = host::inspect(server, &config)?;
     let client = if server == Server::Etcd {
         secrets.root_credential()?
@@ -60,22 +63,27 @@ pub(crate) fn run(
         token: new_token,
     };
     let steps = plan::plan(&request, &host)?;
+
     // A rotation does not depend on the store.
     if !host.is_configured() {
-        let checked = scratch.check(
-            settings.clone(),
-            &request,
-            &host,
-            options.skips_store,
-            secrets_file,
-        );
-        if !checked.map_err(|error| format!("cannot check the settings: {error}"))? {
+        let has_passed = scratch
+            .check(
+                settings.clone(),
+                &request,
+                &host,
+                options.skips_store,
+                secrets_file,
+            )
+            .map_err(|error| format!("cannot check the settings: {error}"))?;
+        if !has_passed {
             return Err(Error::Failed(format!(
-                "nothing was changed: fix the error above; the check ran as the agent's user, with any credentials in {}",
+                "nothing was changed: fix the error above; \
+                 the check ran as the agent's user, with any credentials in {}",
                 layout::ENVIRONMENT
             )));
         }
     }
+
     // A closed pipe must not interrupt the steps.
     let mut print = |line: &str| writeln!(out, "{line}").unwrap_or_default();
     for step in &steps {
@@ -84,26 +92,16 @@ pub(crate) fn run(
             apply::step(step)
                 .map_err(|why| format!("cannot {step}: {why}; fix that, and run setup again"))?;
         } else if step.writes(layout::CONFIG) {
-            let shown = FLAGS.iter().filter(|flag| settings.contains_key(flag.name));
-            let masked = shown
-                .map(|flag| (flag.name, flag.show_parsed(&config.flags)))
-                .collect();
-            file_settings::to_toml(&masked)
-                .lines()
-                .for_each(|line| print(&format!("    {line}")));
+            for line in masked_config(&settings, &config).lines() {
+                print(&format!("    {line}"));
+            }
         }
     }
-    let [old, new] = [
-        host.text(layout::BACKUP_KEY).unwrap_or_default(),
-        &secrets.backup_keys,
-    ]
-    .map(keys::ids);
-    if let Some(key) = new
-        .first()
-        .filter(|key| old.first().is_some_and(|old| old != *key))
-    {
+
+    if let Some(key) = changed_backup_key(&host, secrets) {
         print(&format!(
-            "new backups need the key {key}…: check your saved copy with `backup verify --secrets COPY`"
+            "new backups need the key {key}…: \
+             check your saved copy with `backup verify --secrets COPY`"
         ));
     }
     if steps.is_empty() {
@@ -112,6 +110,26 @@ pub(crate) fn run(
         print("done; `chronik-agent status` shows the cluster's progress");
     }
     Ok(())
+}
+
+/// Returns the text of the config file, with its secrets masked.
+fn masked_config(settings: &file_settings::FileSettings, config: &Config) -> String {
+    let masked = FLAGS
+        .iter()
+        .filter(|flag| settings.contains_key(flag.name))
+        .map(|flag| (flag.name, flag.show_parsed(&config.flags)))
+        .collect();
+    file_settings::to_toml(&masked)
+}
+
+/// Returns the id of the key that now encrypts the backups, if the host has used another so far.
+fn changed_backup_key(host: &host::HostState, secrets: &Secrets) -> Option<String> {
+    let old_ids = keys::ids(host.text(layout::BACKUP_KEY).unwrap_or_default());
+    let new_ids = keys::ids(&secrets.backup_keys);
+
+    let old = old_ids.first()?;
+    let new = new_ids.first()?;
+    (old != new).then(|| new.clone())
 }
 
 #[derive(Debug)]

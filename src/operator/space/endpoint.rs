@@ -23,14 +23,10 @@ pub(crate) async fn put(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let (report, mut instruction) = (
-        read_json(&headers, body, BODY_HINT).await?,
-        SpaceInstruction::default(),
-    );
-    api.handle
-        .operator
-        .space
-        .launcher
-        .send_modify(|it| instruction = it.handle_report(report, now()));
+    let report = read_json(&headers, body, BODY_HINT).await?;
+
+    let mut instruction = SpaceInstruction::default();
+    let launcher = &api.handle.operator.space.launcher;
+    launcher.send_modify(|launcher| instruction = launcher.handle_report(report, now()));
     Ok(ok_response(json(&instruction)))
 }

@@ -36,15 +36,15 @@ impl Space {
     }
 
     pub(crate) fn record_old_copies(&self, copies: OldCopies) {
-        self.launcher.send_modify(|it| it.old_copies = copies);
+        self.launcher
+            .send_modify(|launcher| launcher.old_copies = copies);
     }
 }
 
 /// Returns the means to defragment the local server, if `--auto-defrag` applies to it.
 pub(crate) fn auto_defrag(config: &Config) -> Option<Arc<dyn Defrag>> {
-    config
-        .server
-        .as_ref()
-        .filter(|_| config.flags.auto_defrag)?
-        .defrag(&config.server_tls)
+    if !config.flags.auto_defrag {
+        return None;
+    }
+    config.server.as_ref()?.defrag(&config.server_tls)
 }

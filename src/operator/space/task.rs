@@ -33,10 +33,11 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
     let Some(server) = config
         .server
         .as_ref()
-        .and_then(|it| it.defrag(&config.server_tls))
+        .and_then(|server| server.defrag(&config.server_tls))
     else {
         return;
     };
+
     let watch = DatabaseWatch {
         server,
         handle,
@@ -53,76 +54,93 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
 impl DatabaseWatch {
     /// Waits until the next reading is due.
     async fn pause(&self) {
-        let (start, state) = (now(), &self.handle.operator);
+        let start = now();
+        let state = &self.handle.operator;
+
         loop {
-            sleep(if state.space.defragmenter().wants_turn() {
+            let wants_turn = state.space.defragmenter().wants_turn();
+            sleep(if wants_turn {
                 TURN_INTERVAL
             } else {
                 POLL_INTERVAL
             })
             .await;
+            // Without a change, this only keeps the maintenance turn up to date.
             self.update(|_| ());
-            let is_quiet =
-                |it: Database| !it.is_defragmenting && it.percent() < Some(WATCHED_PERCENT);
-            let is_calm = self.database().is_some_and(is_quiet)
-                && state
-                    .repair
-                    .get()
-                    .verdict
-                    .current
-                    .as_ref()
-                    .is_some_and(|(it, _)| it.is_writable)
-                && self
-                    .handle
-                    .snapshot()
-                    .server
-                    .as_ref()
-                    .is_some_and(|it| it.answers);
-            if state.turns.turn().is_granted(defrag::OWNER)
-                || now() >= start + POLL_INTERVAL * if is_calm { IDLE_POLLS } else { 1 }
-            {
+
+            let polls = if self.is_calm() { IDLE_POLLS } else { 1 };
+            let has_turn = state.turns.turn().is_granted(defrag::OWNER);
+            if has_turn || now() >= start + POLL_INTERVAL * polls {
                 return;
             }
         }
     }
 
+    /// Returns true if the database is idle and far from its quota, writes commit, and the server responds.
+    fn is_calm(&self) -> bool {
+        let Some(database) = self.database() else {
+            return false;
+        };
+        let is_filling = database
+            .percent()
+            .is_some_and(|percent| percent >= WATCHED_PERCENT);
+        if database.is_defragmenting || is_filling {
+            return false;
+        }
+
+        let repair = self.handle.operator.repair.get();
+        let is_writable = repair
+            .verdict
+            .current
+            .as_ref()
+            .is_some_and(|(verdict, _)| verdict.is_writable);
+        let snapshot = self.handle.snapshot();
+        is_writable
+            && snapshot
+                .server
+                .as_ref()
+                .is_some_and(|server| server.answers)
+    }
+
+    /// Reads the database's size, and passes it to the defragmenter. Returns the method if it is time to defragment.
     async fn observe(&self) -> Option<Method> {
-        let (turn, repair) = (
-            self.handle.operator.turns.turn(),
-            self.handle.operator.repair.get(),
-        );
+        let turn = self.handle.operator.turns.turn();
+        let repair = self.handle.operator.repair.get();
         let reading = self.server.read().await;
         let launcher = self.handle.operator.space.launcher().launcher(now());
+
+        let has_turn = reading.is_ok() && turn.is_granted(defrag::OWNER);
+        let database = match reading {
+            // A compaction that waits for a defragmentation blocks the metrics too.
+            Err(error) if matches!(error.fault, Fault::Silent(_)) => {
+                self.database().filter(|last| last.is_defragmenting)
+            }
+            reading => reading.ok(),
+        };
         let inputs = Inputs {
             me: self.handle.snapshot().about.id,
             is_enabled: self.configuration.now().config.flags.auto_defrag,
-            has_turn: reading.is_ok() && turn.is_granted(defrag::OWNER),
-            database: match reading {
-                // A compaction that waits for a defragmentation blocks the metrics too.
-                Err(error) if matches!(error.fault, Fault::Silent(_)) => {
-                    self.database().filter(|it| it.is_defragmenting)
-                }
-                reading => reading.ok(),
-            },
+            has_turn,
+            database,
             launcher: launcher.as_ref(),
             verdict: repair.verdict.current.as_ref().map(|(verdict, _)| verdict),
             now: now(),
         };
+
         let mut method = None;
-        self.update(|it| method = it.advance(&inputs));
+        self.update(|defragmenter| method = defragmenter.advance(&inputs));
         method
     }
 
     async fn defragment(&self, method: Method) {
-        let (
-            start,
-            Database {
-                file_bytes,
-                used_bytes,
-                ..
-            },
-        ) = (now(), self.database().unwrap_or_default());
+        let start = now();
+        let Database {
+            file_bytes,
+            used_bytes,
+            ..
+        } = self.database().unwrap_or_default();
         tracing::info!(file_bytes, used_bytes, "defragmenting the database");
+
         let result = match method {
             Method::Online => self
                 .server
@@ -131,19 +149,23 @@ impl DatabaseWatch {
                 .map_err(|error| error.to_string()),
             Method::Offline => self.order_launcher().await,
         };
+
         match &result {
             Ok(()) => tracing::info!(took = ?now() - start, "defragmented the database"),
             Err(error) => tracing::warn!(error, "cannot defragment the database"),
         }
-        self.update(|it| it.finish(result, now()));
+        self.update(|defragmenter| defragmenter.finish(result, now()));
     }
 
+    /// Asks `exec` to defragment the stopped server's database, and waits for the result.
     async fn order_launcher(&self) -> Result<(), String> {
-        let (link, mut result) = (&self.handle.operator.space.launcher, None);
-        link.send_modify(|it| it.order_defrag());
+        let link = &self.handle.operator.space.launcher;
+        link.send_modify(|launcher| launcher.order_defrag());
+
         loop {
             sleep(TURN_INTERVAL).await;
-            link.send_modify(|it| result = it.poll_result(now()));
+            let mut result = None;
+            link.send_modify(|launcher| result = launcher.poll_result(now()));
             if let Some(result) = result {
                 return result;
             }
@@ -154,13 +176,16 @@ impl DatabaseWatch {
         self.handle.operator.space.defragmenter().database()
     }
 
+    /// Applies `change` to the defragmenter, and makes this host's maintenance turn follow the result.
     fn update(&self, change: impl FnOnce(&mut Defragmenter)) {
-        let (snapshot, state) = (self.handle.snapshot(), &self.handle.operator);
+        let snapshot = self.handle.snapshot();
+        let state = &self.handle.operator;
         let is_needed = state
             .repair
             .get()
             .shared
             .depends_on(snapshot.about.id, &snapshot.membership);
+
         state.space.defragmenter.update(|defragmenter| {
             change(defragmenter);
             state

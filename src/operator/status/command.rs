@@ -63,17 +63,26 @@ enum AgentUnit {
 
 impl AgentUnit {
     fn of(unit: &UnitProperties) -> Self {
-        match (unit.get("ActiveState"), unit.get("SubState")) {
-            ("active" | "reloading", _) => Self::Running,
-            (_, "auto-restart" | "auto-restart-queued") => Self::Failed,
-            ("activating", _) => Self::Starting,
-            _ if !unit.get("Job").is_empty() => Self::Starting,
-            ("failed", _) => Self::Failed,
-            _ => Self::Stopped,
+        let state = unit.get("ActiveState");
+        let is_restarting = matches!(unit.get("SubState"), "auto-restart" | "auto-restart-queued");
+        let has_job = !unit.get("Job").is_empty();
+
+        if matches!(state, "active" | "reloading") {
+            Self::Running
+        } else if is_restarting {
+            Self::Failed
+        } else if state == "activating" || has_job {
+            Self::Starting
+        } else if state == "failed" {
+            Self::Failed
+        } else {
+            Self::Stopped
         }
     }
 }
 
+/// Prints the status. If the host's own agent cannot be reached, waits while its systemd unit is starting, and
+/// otherwise explains the unit's state.
 pub(crate) async fn run(
     args: &StatusArgs,
     output: &mut Output<'_>,
@@ -84,36 +93,29 @@ pub(crate) async fn run(
         let Err(CliError::Client(ClientError::Unreachable { at, .. })) = &result else {
             return result;
         };
-        let Some(unit) = is_default(at)
-            .then(|| UnitProperties::read("chronik-agent"))
-            .flatten()
-        else {
+        if !is_default(at) {
+            return result;
+        }
+        let Some(unit) = UnitProperties::read("chronik-agent") else {
             return result;
         };
-        let journal = "see `journalctl -u chronik-agent`";
-        let check = format!("{journal}, and run `chronik-agent --check --config {SYSTEM_FILE}`");
-        let why = match AgentUnit::of(&unit) {
+
+        let state = AgentUnit::of(&unit);
+        if state == AgentUnit::Running {
             // It may have become ready since the request.
-            AgentUnit::Running => return Box::pin(query(args, output)).await,
-            _ if Path::new(EJECTED).exists() => {
-                "this host was ejected: use etcdctl, as in how-to/eject.md".to_owned()
-            }
-            AgentUnit::Starting if now() < deadline => {
-                tokio::time::sleep(EVIDENCE_INTERVAL).await;
-                continue;
-            }
-            AgentUnit::Starting => {
-                format!("its unit is still starting: {journal} and `systemctl list-jobs`")
-            }
-            AgentUnit::Failed => format!(
-                "it has exited with status {}: {check}",
-                unit.get("ExecMainStatus")
-            ),
-            AgentUnit::Stopped => {
-                format!(
-                    "its unit is stopped: run `systemctl start chronik-agent`; if that fails, {check}"
-                )
-            }
+            return Box::pin(query(args, output)).await;
+        }
+
+        let is_ejected = Path::new(EJECTED).exists();
+        if !is_ejected && state == AgentUnit::Starting && now() < deadline {
+            tokio::time::sleep(EVIDENCE_INTERVAL).await;
+            continue;
+        }
+
+        let why = if is_ejected {
+            "this host was ejected: use etcdctl, as in how-to/eject.md".to_owned()
+        } else {
+            explain_inactive_unit(&state, &unit)
         };
         writeln!(
             output.err,
@@ -124,6 +126,23 @@ pub(crate) async fn run(
     }
 }
 
+/// Describes a unit that is not running, with the fix.
+fn explain_inactive_unit(state: &AgentUnit, unit: &UnitProperties) -> String {
+    let journal = "see `journalctl -u chronik-agent`";
+    let check = format!("{journal}, and run `chronik-agent --check --config {SYSTEM_FILE}`");
+
+    if *state == AgentUnit::Starting {
+        format!("its unit is still starting: {journal} and `systemctl list-jobs`")
+    } else if *state == AgentUnit::Failed {
+        format!(
+            "it has exited with status {}: {check}",
+            unit.get("ExecMainStatus")
+        )
+    } else {
+        format!("its unit is stopped: run `systemctl start chronik-agent`; if that fails, {check}")
+    }
+}
+
 async fn query(args: &StatusArgs, output: &mut Output<'_>) -> Result<Completion, CliError> {
     if let Some(client) = args.view.single_shot_client() {
         // After a timeout, the status says what is unconfirmed.
@@ -131,6 +150,7 @@ async fn query(args: &StatusArgs, output: &mut Output<'_>) -> Result<Completion,
             .await
             .ok();
     }
+
     let degraded = Cell::new(false);
     let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
         let status: ClusterStatus = client.parse(PATH, response)?;
@@ -141,6 +161,7 @@ async fn query(args: &StatusArgs, output: &mut Output<'_>) -> Result<Completion,
             Health::Forming | Health::Unavailable => Outcome::NothingMatched,
         })
     };
+
     match args.view.run(PATH, args.format, output, show).await {
         Err(CliError::Client(error)) => Err(error
             .explain_missing_route("upgrade it, or use `chronik-agent quorum`")
@@ -156,20 +177,25 @@ async fn query(args: &StatusArgs, output: &mut Output<'_>) -> Result<Completion,
 /// Waits while the cluster is unhealthy only for lack of evidence, as it is just after a server has become ready.
 async fn wait_for_evidence(client: &Client) {
     while let Ok(status) = client.get_json::<ClusterStatus>(PATH).await
-        && let codes = Vec::from_iter(
-            status
-                .problems
-                .iter()
-                .filter(|it| it.degrades)
-                .map(|it| Code::named(&it.code)),
-        )
-        && (status.health == Health::Unavailable && codes.contains(&Code::HealthUnconfirmed)
-            || status.health == Health::Degraded
-                && codes
-                    .iter()
-                    .all(|it| matches!(it, Code::HealthUnconfirmed | Code::VoterUnverified)))
+        && lacks_evidence(&status)
     {
         tokio::time::sleep(EVIDENCE_INTERVAL).await;
+    }
+}
+
+fn lacks_evidence(status: &ClusterStatus) -> bool {
+    let mut codes = status
+        .problems
+        .iter()
+        .filter(|problem| problem.degrades)
+        .map(|problem| Code::named(&problem.code));
+
+    match status.health {
+        Health::Unavailable => codes.any(|code| code == Code::HealthUnconfirmed),
+        Health::Degraded => {
+            codes.all(|code| matches!(code, Code::HealthUnconfirmed | Code::VoterUnverified))
+        }
+        Health::Healthy | Health::Forming => false,
     }
 }
 
@@ -184,86 +210,91 @@ fn print(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<()> {
     if let Some(reason) = &status.view.partial_reason {
         writeln!(output.out, "This view is partial: {}.", shown(reason))?;
     }
+
     writeln!(output.out)?;
+    table::show(output, &overview_rows(status))?;
+
+    let heading = ["VOTER", "SERVER", "AGENT", "DOWN FOR"];
+    print_table(&heading, status.voters.iter().map(voter).collect(), output)?;
+
+    let heading = ["LOCATION", "VOTERS ALIVE", "IF IT IS LOST"];
+    let domains = status.failure_domains.iter().map(failure_domain);
+    print_table(&heading, domains.collect(), output)?;
+
+    for (problem, other_hosts) in group_notes(&status.problems) {
+        print_problem(problem, &other_hosts, output)?;
+    }
+    Ok(())
+}
+
+fn overview_rows(status: &ClusterStatus) -> Vec<Vec<String>> {
+    let cluster = format!("{}, as seen by {}", status.cluster, status.node);
+    let agents = format!(
+        "{} of {} alive",
+        status.counts.agents_alive, status.counts.agents
+    );
     let providers: Vec<_> = status.discovery.iter().map(provider).collect();
-    let facts = [
-        (
-            "Cluster",
-            format!("{}, as seen by {}", status.cluster, status.node),
-        ),
-        (
-            "Agents",
-            format!(
-                "{} of {} alive",
-                status.counts.agents_alive, status.counts.agents
-            ),
-        ),
-        (
-            "Discovery",
-            if providers.is_empty() {
-                "no providers".to_owned()
-            } else {
-                providers.join(", ")
-            },
-        ),
+    let discovery = if providers.is_empty() {
+        "no providers".to_owned()
+    } else {
+        providers.join(", ")
+    };
+
+    let mut rows = vec![
+        vec!["Cluster".to_owned(), cluster],
+        vec!["Agents".to_owned(), agents],
+        vec!["Discovery".to_owned(), discovery],
     ];
-    let facts = facts
-        .into_iter()
-        .chain(status.backup.as_ref().map(|it| ("Backup", backup(it))));
-    table::show(
-        output,
-        &Vec::from_iter(facts.map(|(name, value)| vec![name.to_owned(), value])),
-    )?;
-    if !status.voters.is_empty() {
-        let heading = ["VOTER", "SERVER", "AGENT", "DOWN FOR"]
-            .map(str::to_owned)
-            .to_vec();
-        let rows: Vec<_> = std::iter::once(heading)
-            .chain(status.voters.iter().map(voter))
-            .collect();
-        writeln!(output.out)?;
-        table::show(output, &rows)?;
+    if let Some(backups) = &status.backup {
+        rows.push(vec!["Backup".to_owned(), backup(backups)]);
     }
-    if !status.failure_domains.is_empty() {
-        let heading = ["LOCATION", "VOTERS ALIVE", "IF IT IS LOST"]
-            .map(str::to_owned)
-            .to_vec();
-        let rows: Vec<_> = std::iter::once(heading)
-            .chain(status.failure_domains.iter().map(failure_domain))
-            .collect();
-        writeln!(output.out)?;
-        table::show(output, &rows)?;
+    rows
+}
+
+/// Prints an empty line and a table, unless it has no rows.
+fn print_table(
+    heading: &[&str],
+    mut rows: Vec<Vec<String>>,
+    output: &mut Output<'_>,
+) -> io::Result<()> {
+    if rows.is_empty() {
+        return Ok(());
     }
-    // These lines are not wrapped, so that their commands can be copied.
-    for (problem, others) in group_notes(&status.problems) {
-        let label = if problem.degrades {
-            "Problem:"
-        } else {
-            "Note:"
-        };
-        writeln!(output.out, "\n{label:<8} {}", shown(&problem.message))?;
-        if let Some(next) = &problem.next_action {
-            let cause = next
-                .cause
-                .as_ref()
-                .map(|cause| format!(" ({})", cause.replace('_', " ")));
-            let plan = format!(
-                "{} {}{}",
-                next.action,
-                until(next.due),
-                cause.unwrap_or_default()
-            );
-            writeln!(output.out, "Next:    the agents will {}", shown(&plan))?;
-            if let Some(delay) = &next.delay {
-                writeln!(output.out, "Delay:   {}", shown(delay))?;
-            }
+
+    rows.insert(0, heading.iter().map(|title| (*title).to_owned()).collect());
+    writeln!(output.out)?;
+    table::show(output, &rows)
+}
+
+/// These lines are not wrapped, so that their commands can be copied.
+fn print_problem(
+    problem: &StatusProblem,
+    other_hosts: &[&str],
+    output: &mut Output<'_>,
+) -> io::Result<()> {
+    let label = if problem.degrades {
+        "Problem:"
+    } else {
+        "Note:"
+    };
+    writeln!(output.out, "\n{label:<8} {}", shown(&problem.message))?;
+
+    if let Some(next) = &problem.next_action {
+        let mut plan = format!("{} {}", next.action, until(next.due));
+        if let Some(cause) = &next.cause {
+            plan += &format!(" ({})", cause.replace('_', " "));
         }
-        if let Some(fix) = &problem.fix {
-            writeln!(output.out, "Fix:     {}", shown(fix))?;
+        writeln!(output.out, "Next:    the agents will {}", shown(&plan))?;
+        if let Some(delay) = &next.delay {
+            writeln!(output.out, "Delay:   {}", shown(delay))?;
         }
-        if !others.is_empty() {
-            writeln!(output.out, "Also on: {}", shown(&others.join(", ")))?;
-        }
+    }
+
+    if let Some(fix) = &problem.fix {
+        writeln!(output.out, "Fix:     {}", shown(fix))?;
+    }
+    if !other_hosts.is_empty() {
+        writeln!(output.out, "Also on: {}", shown(&other_hosts.join(", ")))?;
     }
     Ok(())
 }
@@ -273,10 +304,10 @@ fn group_notes(problems: &[StatusProblem]) -> Vec<(&StatusProblem, Vec<&str>)> {
     let mut groups: Vec<(&StatusProblem, Vec<&str>)> = Vec::new();
     for problem in problems {
         let words = anonymous_note(problem);
-        match groups
+        let same_note = groups
             .iter_mut()
-            .find(|(first, _)| words.is_some() && anonymous_note(first) == words)
-        {
+            .find(|(first, _)| words.is_some() && anonymous_note(first) == words);
+        match same_note {
             Some((_, others)) => others.extend(problem.node.as_deref()),
             None => groups.push((problem, Vec::new())),
         }
@@ -284,20 +315,21 @@ fn group_notes(problems: &[StatusProblem]) -> Vec<(&StatusProblem, Vec<&str>)> {
     groups
 }
 
+/// Returns the words of a note about one host, without that host's name. Returns `None` for any other problem.
 fn anonymous_note(problem: &StatusProblem) -> Option<Vec<&str>> {
-    let name = problem
-        .node
-        .as_deref()
-        .filter(|_| !problem.degrades && problem.next_action.is_none())?;
-    let texts = [&problem.code, &problem.message]
+    let name = problem.node.as_deref()?;
+    if problem.degrades || problem.next_action.is_some() {
+        return None;
+    }
+
+    let mut texts = vec![&problem.code, &problem.message];
+    if let Some(fix) = &problem.fix {
+        texts.push(fix);
+    }
+    let words = texts
         .into_iter()
-        .chain(&problem.fix);
-    Some(
-        texts
-            .flat_map(|text| text.split([' ', ',', ':', ';', '`', '\'']))
-            .filter(|word| *word != name)
-            .collect(),
-    )
+        .flat_map(|text| text.split([' ', ',', ':', ';', '`', '\'']));
+    Some(words.filter(|word| *word != name).collect())
 }
 
 fn backup(status: &BackupStatus) -> String {
@@ -320,6 +352,7 @@ fn voter(voter: &VoterStatus) -> Vec<String> {
         ServerStatus::DataLost => "data lost",
         ServerStatus::Unknown => "unknown",
     };
+
     vec![
         voter.name.clone(),
         server.to_owned(),

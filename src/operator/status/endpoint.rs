@@ -20,10 +20,11 @@ pub(crate) async fn get(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    api.snapshot(&Query::parse(&uri, &[])?, |_| {
-        api.handle.operator.status.get().index
-    })
-    .await?;
+    // This call only waits, if the request is a long poll. The status has its own index, outside the snapshot.
+    let query = Query::parse(&uri, &[])?;
+    api.snapshot(&query, |_| api.handle.operator.status.get().index)
+        .await?;
+
     // The index must not be newer than the content.
     let index = api.handle.operator.status.get().index;
     let status = ClusterStatus {

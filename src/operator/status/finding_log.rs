@@ -33,35 +33,25 @@ const LOG_DELAY: Duration = Duration::from_secs(5);
 pub(crate) struct FindingLog(BTreeMap<(String, Option<String>), Option<Instant>>);
 
 impl FindingLog {
+    /// Logs each problem once it has lasted for [`LOG_DELAY`], and the end of each problem that was logged.
     pub(crate) fn update(&mut self, status: &Status, verdict: Option<&Verdict>, now: Instant) {
         let mut before = std::mem::take(&mut self.0);
-        let is_logged = |it: &&Problem| {
-            let mut findings = verdict.iter().flat_map(|verdict| &verdict.findings);
-            let code = it.cause.as_ref().unwrap_or(&it.code);
-            it.degrades
-                && (CAUSES.contains(code)
-                    || findings.any(|found| found.code == code.as_str() && found.node == it.node))
-        };
-        for Problem {
-            code,
-            cause,
-            node,
-            message,
-            advice,
-            ..
-        } in status.problems.iter().filter(is_logged)
-        {
-            let (code, fix) = (
-                cause.as_ref().unwrap_or(code).as_str(),
-                kubernetes::platform().describe(advice),
-            );
-            let key = (
-                shown(code).into_owned(),
-                node.as_deref().map(|node| shown(node).into_owned()),
-            );
-            let mut due = before.remove(&key).unwrap_or(Some(now + LOG_DELAY));
-            if due.take_if(|due| *due <= now).is_some() {
-                let (message, fix) = (shown(message), fix.as_deref().map(shown));
+
+        for problem in &status.problems {
+            if !is_worth_logging(problem, verdict) {
+                continue;
+            }
+
+            let code = problem.cause.as_ref().unwrap_or(&problem.code).as_str();
+            let fix = kubernetes::platform().describe(&problem.advice);
+            let node = problem.node.as_deref().map(|node| shown(node).into_owned());
+            let key = (shown(code).into_owned(), node);
+
+            let mut log_at = before.remove(&key).unwrap_or(Some(now + LOG_DELAY));
+            if log_at.is_some_and(|at| at <= now) {
+                log_at = None;
+                let message = shown(&problem.message);
+                let fix = fix.as_deref().map(shown);
                 tracing::warn!(
                     code = key.0,
                     who = key.1,
@@ -69,10 +59,26 @@ impl FindingLog {
                     "the cluster is not healthy: {message}"
                 );
             }
-            self.0.entry(key).or_insert(due);
+            self.0.entry(key).or_insert(log_at);
         }
-        for ((code, who), _) in before.into_iter().filter(|(_, due)| due.is_none()) {
-            tracing::info!(code, who, "the problem is no longer reported");
+
+        for ((code, who), log_at) in before {
+            let was_logged = log_at.is_none();
+            if was_logged {
+                tracing::info!(code, who, "the problem is no longer reported");
+            }
         }
     }
+}
+
+/// Returns true if the problem degrades the cluster, and is one of the [`CAUSES`] or a finding of the verdict.
+fn is_worth_logging(problem: &Problem, verdict: Option<&Verdict>) -> bool {
+    if !problem.degrades {
+        return false;
+    }
+
+    let code = problem.cause.as_ref().unwrap_or(&problem.code);
+    let mut findings = verdict.iter().flat_map(|verdict| &verdict.findings);
+    CAUSES.contains(code)
+        || findings.any(|found| found.code == code.as_str() && found.node == problem.node)
 }

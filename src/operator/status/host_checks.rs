@@ -18,16 +18,19 @@ const INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) async fn watch(handle: Handle, mut configuration: LiveConfig) {
     let mut rejections = configuration.is_rejected.subscribe();
     let mut start_errors = configuration.start_error.subscribe();
+
     loop {
-        let (active, is_rejected) = (configuration.now(), *rejections.borrow_and_update());
+        let active = configuration.now();
+        let is_rejected = *rejections.borrow_and_update();
         let config = active.config.clone();
         let reported = handle
             .operator
             .space
             .launcher()
             .report(now())
-            .map(|it| it.volumes.clone());
+            .map(|report| report.volumes.clone());
         let copies = handle.operator.space.launcher().old_copies.clone();
+
         let checked = tokio::task::spawn_blocking(move || {
             let volumes = if config.server.is_some() {
                 measure(&config, reported)
@@ -37,15 +40,14 @@ pub(crate) async fn watch(handle: Handle, mut configuration: LiveConfig) {
             (check(&config, is_rejected, &volumes, &copies), volumes)
         });
         let (mut notes, volumes) = checked.await.unwrap_or_default();
-        notes.extend(start_errors.borrow_and_update().iter().map(|error| {
+
+        for error in start_errors.borrow_and_update().iter() {
+            let me = Some(active.config.node_name.as_str());
             let message = format!("the agent would fail its next start: {error}");
-            Problem::note(
-                Code::NextStartFails,
-                Some(active.config.node_name.as_str()),
-                message,
-            )
-            .with_fix("correct that before the agent or its host restarts")
-        }));
+            let fix = "correct that before the agent or its host restarts";
+            notes.push(Problem::note(Code::NextStartFails, me, message).with_fix(fix));
+        }
+
         handle.operator.status.state.update(|state| {
             state.volumes = volumes;
             state.notes = notes;
@@ -54,6 +56,7 @@ pub(crate) async fn watch(handle: Handle, mut configuration: LiveConfig) {
                 .statefulset
                 .clone_from(&active.config.flags.statefulset);
         });
+
         tokio::select! {
             () = configuration.wait_for_reload(active.readings) => {}
             _ = rejections.changed() => {}
@@ -63,6 +66,7 @@ pub(crate) async fn watch(handle: Handle, mut configuration: LiveConfig) {
     }
 }
 
+/// Returns the notes about a failed reload, nearly full volumes and an unprotected API.
 fn check(
     config: &Config,
     is_rejected: bool,
@@ -70,19 +74,20 @@ fn check(
     copies: &OldCopies,
 ) -> Vec<Problem> {
     let me = Some(config.node_name.as_str());
-    let rejected = is_rejected.then(|| {
-        Problem::note(
-            Code::ConfigRejected,
-            me,
-            "the last reload failed, so the agent may not start again",
-        )
-        .with_fix("run `chronik-agent config reload` to reload and see the error")
-    });
-    let full = nearly_full(me, volumes, copies);
-    [rejected, full, unrestricted_api(config)]
-        .into_iter()
-        .flatten()
-        .collect()
+    let mut notes = Vec::new();
+
+    if is_rejected {
+        let message = "the last reload failed, so the agent may not start again";
+        let fix = "run `chronik-agent config reload` to reload and see the error";
+        notes.push(Problem::note(Code::ConfigRejected, me, message).with_fix(fix));
+    }
+    if let Some(note) = nearly_full(me, volumes, copies) {
+        notes.push(note);
+    }
+    if let Some(note) = unrestricted_api(config) {
+        notes.push(note);
+    }
+    notes
 }
 
 /// Returns the volumes of the data and the state. The agent may not see the server's mounts, so it prefers those that
@@ -95,70 +100,73 @@ fn measure(config: &Config, reported: Option<Vec<VolumeSpace>>) -> Vec<VolumeSpa
             .filter_map(|dir| VolumeSpace::of(&dir))
             .collect()
     });
-    volumes.extend(VolumeSpace::of(&config.state_dir));
+    if let Some(state_volume) = VolumeSpace::of(&config.state_dir) {
+        volumes.push(state_volume);
+    }
+
     volumes.sort_by(|one, other| one.path.cmp(&other.path));
     volumes.dedup_by(|one, other| one.path == other.path);
     volumes
 }
 
+/// Returns a note if any volume is nearly full. It names the old copies of the data that may be on such a volume.
 fn nearly_full(me: Option<&str>, volumes: &[VolumeSpace], copies: &OldCopies) -> Option<Problem> {
-    let full = Vec::from_iter(
-        volumes
-            .iter()
-            .filter(|it| it.is_nearly_full())
-            .map(|it| it.path.as_str()),
-    );
+    let full: Vec<_> = volumes
+        .iter()
+        .filter(|volume| volume.is_nearly_full())
+        .map(|volume| volume.path.as_str())
+        .collect();
+    if full.is_empty() {
+        return None;
+    }
+
     // In a pod, the state shares the data's volume, which the agent knows only by that path.
-    let is_elsewhere = |copy: &str| {
+    let is_on_other_volume = |copy: &str| {
         let holders = volumes
             .iter()
-            .filter(|it| Path::new(copy).starts_with(&it.path));
-        holders
-            .max_by_key(|it| it.path.len())
-            .is_some_and(|it| !it.is_nearly_full())
+            .filter(|volume| Path::new(copy).starts_with(&volume.path));
+        let innermost = holders.max_by_key(|volume| volume.path.len());
+        innermost.is_some_and(|volume| !volume.is_nearly_full())
     };
-    let copies = copies.iter().filter(|(path, _)| !is_elsewhere(path));
-    let copies = Vec::from_iter(
-        copies.map(|(path, bytes)| format!("{path} ({} MiB)", bytes.div_ceil(1 << 20))),
-    );
-    let message = format!("the volume of {} is over 90% full", full.join(" and "));
-    let (message, fix) = if copies.is_empty() {
-        (message, "free space there, or grow the volume")
-    } else {
-        (
-            format!(
-                "{message}; old data was moved aside to {}",
-                copies.join(", ")
-            ),
-            "grow the volume, or free space by deleting the copies that you do not need",
-        )
-    };
-    (!full.is_empty()).then(|| Problem::note(Code::DiskNearlyFull, me, message).with_fix(fix))
+    let copies: Vec<_> = copies
+        .iter()
+        .filter(|(path, _)| !is_on_other_volume(path))
+        .map(|(path, bytes)| format!("{path} ({} MiB)", bytes.div_ceil(1 << 20)))
+        .collect();
+
+    let mut message = format!("the volume of {} is over 90% full", full.join(" and "));
+    let mut fix = "free space there, or grow the volume";
+    if !copies.is_empty() {
+        message = format!(
+            "{message}; old data was moved aside to {}",
+            copies.join(", ")
+        );
+        fix = "grow the volume, or free space by deleting the copies that you do not need";
+    }
+    Some(Problem::note(Code::DiskNearlyFull, me, message).with_fix(fix))
 }
 
 /// Returns a note if the agent is a system service that takes orders from every user. A pod has no other users, and an
 /// agent that was started by hand is usually an experiment.
 fn unrestricted_api(config: &Config) -> Option<Problem> {
     let is_open = config.http_token_file.is_none()
-        && config.http.iter().any(|it| matches!(it, HttpAddr::Tcp(_)));
+        && config
+            .http
+            .iter()
+            .any(|addr| matches!(addr, HttpAddr::Tcp(_)));
     if !is_open || !systemd::manages_state_dir(&config.state_dir) {
         return None;
     }
+
     let fix = if File::open(SYSTEM_FILE).is_ok() {
         format!(
-            "add `http-token-file = \"{SYSTEM_FILE}\"` at the top of /etc/chronik-agent.toml, and run \
-             `systemctl reload chronik-agent`"
+            "add `http-token-file = \"{SYSTEM_FILE}\"` at the top of \
+             /etc/chronik-agent.toml, and run `systemctl reload chronik-agent`"
         )
     } else {
         "create an API token, as under \"Restrict changes\" in manual-setup.md".to_owned()
     };
     let message = "any user on this host can change the cluster through the agent's API";
-    Some(
-        Problem::note(
-            Code::ApiUnrestricted,
-            Some(config.node_name.as_str()),
-            message,
-        )
-        .with_fix(fix),
-    )
+    let me = Some(config.node_name.as_str());
+    Some(Problem::note(Code::ApiUnrestricted, me, message).with_fix(fix))
 }

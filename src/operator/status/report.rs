@@ -1,6 +1,6 @@
 //! Collects the facts for the core's status function, and converts its result to the API's form.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use chronik_core::{
     membership::{Member, MemberStatus, ReservedTag},
@@ -56,59 +56,36 @@ pub(crate) fn current(state: &OperatorState, snapshot: &Snapshot) -> ClusterStat
 
 impl Sources<'_> {
     pub(crate) fn assess(self) -> Status {
-        let (
-            Self {
-                snapshot, state, ..
-            },
-            about,
-        ) = (self, &self.snapshot.about);
-        let store = self
-            .state
-            .backup
-            .link
-            .as_ref()
-            .map(|link| link.state().clone());
-        let seeds = snapshot
-            .discovery
-            .providers
-            .iter()
-            .filter(|_| !snapshot.joined)
-            .flat_map(|report| &report.addrs)
-            .copied();
+        let Self {
+            snapshot,
+            state,
+            repair,
+        } = self;
+        let backup_link = state.backup.link.as_ref();
+        let store = backup_link.map(|link| link.state().clone());
+
         status::assess(&Facts {
-            me: about.id,
+            me: snapshot.about.id,
             now: snapshot.taken,
             membership: &snapshot.membership,
             bootstrap: &snapshot.founding,
             quorum: &snapshot.quorum,
             encryption: &snapshot.encryption,
-            verdict: self
-                .repair
-                .verdict
-                .current
-                .as_ref()
-                .map(|(verdict, _)| verdict),
-            committed_at: self.repair.shared.committed_at(),
+            verdict: repair.verdict.current.as_ref().map(|(verdict, _)| verdict),
+            committed_at: repair.shared.committed_at(),
             claimed_leader: claimed_leader(&snapshot.membership),
-            data_lost: self.repair.data_loss.voters(snapshot),
+            data_lost: repair.data_loss.voters(snapshot),
             server: snapshot
                 .server
                 .as_deref()
-                .map(|seen| local_server(seen, self.repair)),
+                .map(|seen| local_server(seen, repair)),
             obstacle: state.launch.host().obstacle(now()),
             backups: store.as_ref().map(|state| Backups {
                 state,
-                has_snapshots: self
-                    .state
-                    .backup
-                    .link
-                    .as_ref()
-                    .is_some_and(|it| it.snapshots.is_some()),
+                has_snapshots: backup_link.is_some_and(|link| link.snapshots.is_some()),
                 unix_ms: unix_ms(),
             }),
-            silent_seeds: seeds
-                .filter(|addr| ![about.advertised, about.bound].contains(addr))
-                .collect(),
+            silent_seeds: self.unresponsive_seeds().into_iter().collect(),
             settings: Settings {
                 platform: kubernetes::platform(),
                 has_providers: !snapshot.discovery.providers.is_empty(),
@@ -124,56 +101,69 @@ impl Sources<'_> {
         })
     }
 
+    /// Returns the seeds other than this agent, for as long as it has been in contact with no other agent.
+    fn unresponsive_seeds(self) -> Vec<SocketAddr> {
+        let Snapshot {
+            about,
+            discovery,
+            joined,
+            ..
+        } = self.snapshot;
+        if *joined {
+            return Vec::new();
+        }
+
+        let seeds = discovery.providers.iter().flat_map(|report| &report.addrs);
+        seeds
+            .copied()
+            .filter(|addr| ![about.advertised, about.bound].contains(addr))
+            .collect()
+    }
+
+    /// Returns the problems and notes that the shell finds itself, and that the core only passes on.
     fn standalone_problems(self) -> Vec<Problem> {
-        let (
-            Self {
-                snapshot, state, ..
-            },
-            me,
-        ) = (self, self.own_name());
-        let leave = state.launch.leave_obstacle(now()).map(|why| {
-            Problem::note(
-                Code::LeavePending,
-                Some(&me),
-                format!("{me} is waiting to leave the cluster: {why}"),
-            )
-        });
-        let maintenance = state.turns.window().until(now()).map(|end| {
+        let Self {
+            snapshot,
+            state,
+            repair,
+        } = self;
+        let me = self.own_name();
+        let leave_obstacle = state.launch.leave_obstacle(now());
+        let maintenance_end = state.turns.window().until(now());
+        let last_recovery = self.last_recovery();
+
+        let providers = snapshot.discovery.providers.iter();
+        let mut problems: Vec<_> = providers.filter_map(provider_problem).collect();
+        for (subject, error) in &repair.unsaved {
+            let message = format!("{me} cannot store {subject}: {error}");
+            let fix =
+                "free space in its --state-dir or repair that disk, before the agent restarts";
+            problems.push(Problem::new(Code::StateUnsaved, Some(&me), message).with_fix(fix));
+        }
+
+        problems.extend(state.status.get().notes.clone());
+        problems.extend(state.tls.get().tls.problems.clone());
+        problems.extend(state.tls.get().secret_notes.clone());
+        problems.extend(self.lagging_hosts());
+        problems.extend(self.unreachable_members());
+        problems.extend(state.space.defragmenter().notes(&me, now()));
+
+        if let Some(why) = leave_obstacle {
+            let message = format!("{me} is waiting to leave the cluster: {why}");
+            problems.push(Problem::note(Code::LeavePending, Some(&me), message));
+        }
+        if let Some(end) = maintenance_end {
             let end = Time::at(&snapshot.about, end).0;
             let message = format!(
                 "maintenance mode is on until {end:.0}, so no voter is replaced automatically"
             );
-            Problem::note(Code::Maintenance, None, message)
-                .with_fix("to end it sooner, run `chronik-agent maintenance off`")
-        });
-        let recovered = self
-            .last_recovery()
-            .map(|it| Problem::note(Code::Recovered, None, it.message));
-        let unsaved = self.repair.unsaved.iter().map(|(subject, error)| {
-            Problem::new(
-                Code::StateUnsaved,
-                Some(&me),
-                format!("{me} cannot store {subject}: {error}"),
-            )
-            .with_fix(
-                "free space in its --state-dir or repair that disk, before the agent restarts",
-            )
-        });
-        let providers = snapshot
-            .discovery
-            .providers
-            .iter()
-            .filter_map(provider_problem);
-        providers
-            .chain(unsaved)
-            .chain(state.status.get().notes.clone())
-            .chain(state.tls.get().tls.problems.clone())
-            .chain(state.tls.get().secret_notes.clone())
-            .chain(self.lagging_hosts())
-            .chain(self.unreachable_members())
-            .chain(state.space.defragmenter().notes(&me, now()))
-            .chain([leave, maintenance, recovered].into_iter().flatten())
-            .collect()
+            let fix = "to end it sooner, run `chronik-agent maintenance off`";
+            problems.push(Problem::note(Code::Maintenance, None, message).with_fix(fix));
+        }
+        if let Some(recovery) = last_recovery {
+            problems.push(Problem::note(Code::Recovered, None, recovery.message));
+        }
+        problems
     }
 
     fn unreachable_members(self) -> Vec<Problem> {
@@ -189,54 +179,58 @@ impl Sources<'_> {
                 "{name} sends messages, but this host cannot reach it at its address {addr}"
             );
             Problem::new(Code::MemberUnreachable, Some(name), message).with_fix(format!(
-                "start the agent of {name} with an --advertise address that the others can reach, or open that port for \
-                 UDP and TCP"
+                "start the agent of {name} with an --advertise address \
+                 that the others can reach, or open that port for UDP and TCP"
             ))
         };
         members.map(problem).collect()
     }
 
+    /// Returns the problems of hosts whose secrets differ, or whose servers still trust a retired CA.
+    ///
     /// Includes the server's members whose agents are down or locked out, because their servers may still be running.
     fn lagging_hosts(self) -> Vec<Problem> {
         let snapshot = self.snapshot;
         let is_listed = |id| {
-            snapshot
-                .server
-                .iter()
-                .flat_map(|it| &it.members)
-                .any(|it| it.id == Some(id))
+            let mut listed = snapshot.server.iter().flat_map(|server| &server.members);
+            listed.any(|member| member.id == Some(id))
         };
+
         let mut by_tag = BTreeMap::<_, Vec<_>>::new();
-        for member in snapshot
-            .membership
-            .members
-            .values()
-            .filter(|it| it.status.is_active() || is_listed(it.id))
-        {
-            if let Some(tag) = ReservedTag::Secrets.of(&member.tags) {
+        for member in snapshot.membership.members.values() {
+            let may_be_running = member.status.is_active() || is_listed(member.id);
+            if may_be_running && let Some(tag) = ReservedTag::Secrets.of(&member.tags) {
                 by_tag.entry(tag).or_default().push(member.name.as_str());
             }
         }
-        let hosts = Vec::from_iter(
-            by_tag
-                .into_iter()
-                .map(|(tag, names)| (Fingerprints::decode(tag), names)),
-        );
-        let (mut problems, me) = (fingerprints::differences(&hosts), self.own_name());
-        // A restart helps only once the files agree. Each host reports this itself too, unless it has a worse fault.
-        if problems.is_empty() {
-            let stale = hosts
-                .iter()
-                .filter(|(ids, _)| ids.needs_restart())
-                .flat_map(|(_, names)| names);
-            problems.extend(stale.filter(|name| **name != me).map(|name| {
-                let (code, message, fix) = Finding::RetiredCaTrusted.explain(name);
-                Problem::note(code, Some(name), message).with_fix(fix)
-            }));
+        let hosts: Vec<_> = by_tag
+            .into_iter()
+            .map(|(tag, names)| (Fingerprints::decode(tag), names))
+            .collect();
+
+        // A restart helps only once the files agree.
+        let differences = fingerprints::differences(&hosts);
+        if !differences.is_empty() {
+            return differences;
         }
-        problems
+
+        // Each host reports this itself too, unless it has a worse fault.
+        let me = self.own_name();
+        let needing_restart = hosts
+            .iter()
+            .filter(|(ids, _)| ids.needs_restart())
+            .flat_map(|(_, names)| names);
+        let mut notes = Vec::new();
+        for name in needing_restart {
+            if *name != me {
+                let (code, message, fix) = Finding::RetiredCaTrusted.explain(name);
+                notes.push(Problem::note(code, Some(name), message).with_fix(fix));
+            }
+        }
+        notes
     }
 
+    /// Converts the status to the API's form.
     pub(crate) fn describe(self, status: &Status) -> ClusterStatus {
         let Self {
             snapshot, state, ..
@@ -246,8 +240,9 @@ impl Sources<'_> {
             .verdict
             .current
             .as_ref()
-            .and_then(|(it, _)| snapshot.membership.members.get(&it.author));
+            .and_then(|(verdict, _)| snapshot.membership.members.get(&verdict.author));
         let members = || snapshot.membership.members.values();
+
         let providers = snapshot
             .discovery
             .providers
@@ -257,25 +252,29 @@ impl Sources<'_> {
                 seeds: report.answered.map(|_| report.addrs.len()),
                 failures: report.failures,
             });
-        let voters = status.voters.iter().map(|it| VoterStatus {
-            name: it.name.clone(),
-            id: it.id,
-            agent: it.agent,
-            server: it.server,
-            progress: it.progress,
-            leader: it.is_leader,
-            available: it.is_available,
-            down_since: it.down_since.map(|at| Time::at(&snapshot.about, at)),
+        let voters = status.voters.iter().map(|voter| VoterStatus {
+            name: voter.name.clone(),
+            id: voter.id,
+            agent: voter.agent,
+            server: voter.server,
+            progress: voter.progress,
+            leader: voter.is_leader,
+            available: voter.is_available,
+            down_since: voter.down_since.map(|at| Time::at(&snapshot.about, at)),
         });
-        let problems = status.problems.iter().map(|it| StatusProblem {
-            code: it.code.as_str().to_owned(),
-            cause: it.cause.as_ref().map(|cause| cause.as_str().to_owned()),
-            degrades: it.degrades,
-            node: it.node.clone(),
-            message: it.message.clone(),
-            fix: kubernetes::platform().describe(&it.advice),
-            next_action: it.next.clone().and_then(|next| self.next_action(next)),
+        let problems = status.problems.iter().map(|problem| StatusProblem {
+            code: problem.code.as_str().to_owned(),
+            cause: problem
+                .cause
+                .as_ref()
+                .map(|cause| cause.as_str().to_owned()),
+            degrades: problem.degrades,
+            node: problem.node.clone(),
+            message: problem.message.clone(),
+            fix: kubernetes::platform().describe(&problem.advice),
+            next_action: problem.next.clone().and_then(|next| self.next_action(next)),
         });
+
         ClusterStatus {
             index: state.status.get().index,
             cluster: snapshot.about.cluster.clone(),
@@ -310,26 +309,16 @@ impl Sources<'_> {
         }
     }
 
-    fn next_action(
-        self,
-        NextStep {
-            action,
-            cause,
-            due_in_ms,
-            delay,
-            ..
-        }: NextStep,
-    ) -> Option<NextAction> {
-        let (_, observed) = self.repair.verdict.current.as_ref()?;
-        let due = Time::at(
-            &self.snapshot.about,
-            observed.checked_add(Duration::from_millis(due_in_ms))?,
-        );
+    /// Converts the planner's next step, whose due time counts from the verdict, to the API's form.
+    fn next_action(self, step: NextStep) -> Option<NextAction> {
+        let (_, observed_at) = self.repair.verdict.current.as_ref()?;
+        let due = observed_at.checked_add(Duration::from_millis(step.due_in_ms))?;
+
         Some(NextAction {
-            action,
-            due,
-            cause: Some(cause),
-            delay,
+            action: step.action,
+            due: Time::at(&self.snapshot.about, due),
+            cause: Some(step.cause),
+            delay: step.delay,
         })
     }
 
@@ -338,62 +327,65 @@ impl Sources<'_> {
         if self.repair.verdict.current.is_none() {
             return failure_domains::of(self.snapshot);
         }
-        let current = || status.voters.iter().filter(|it| it.is_dependable());
-        let surplus = status
-            .failures_tolerated
-            .and(current().count().checked_sub(self.snapshot.quorum.required));
-        failure_domains::with_liveness(
-            self.snapshot,
-            |id| current().any(|it| it.id == Some(id)),
-            surplus,
-        )
+
+        let current = || status.voters.iter().filter(|voter| voter.is_dependable());
+        let tolerated = if status.failures_tolerated.is_some() {
+            current().count().checked_sub(self.snapshot.quorum.required)
+        } else {
+            None
+        };
+        let is_alive = |id| current().any(|voter| voter.id == Some(id));
+        failure_domains::with_liveness(self.snapshot, is_alive, tolerated)
     }
 
     fn backup_status(self, link: &BackupLink) -> BackupStatus {
         let last_recovery = self.last_recovery();
-        let (state, listing) = (link.state(), link.listing());
-        let recorded_cluster_id = state.record.as_ref().map(|record| record.cluster_id);
-        let cluster_id = self
-            .snapshot
-            .founding
-            .cluster
-            .as_ref()
+        let state = link.state();
+        let listing = link.listing();
+        let record = state.record.as_ref();
+
+        let recorded_cluster_id = record.map(|record| record.cluster_id);
+        let known_cluster = self.snapshot.founding.cluster.as_ref();
+        let cluster_id = known_cluster
             .map(|cluster| cluster.id)
             .or(recorded_cluster_id);
+
+        // The host that lists the store announces the latest backup to the others.
         let watcher = state
             .watcher
             .and_then(|node| self.snapshot.membership.members.get(&node));
         let tag = watcher.and_then(|member| ReservedTag::Recovery.of(&member.tags));
         let announced = tag.and_then(|tag| serde_json::from_str::<RecoveryTag>(tag).ok()?.latest);
+
+        let refuses_backups = listing.is_refusing && state.backup_error.is_some();
+        let given_up = record.and_then(|record| record.given_up.clone());
         BackupStatus {
             supported: link.snapshots.is_some(),
-            store_up: state.store_error.is_none()
-                && !(listing.is_refusing && state.backup_error.is_some()),
+            store_up: state.store_error.is_none() && !refuses_backups,
             latest: announced.or_else(|| listing.latest(cluster_id?).map(BackupEntry::from)),
             overdue: state.is_overdue,
             conflict: state.conflict.is_some(),
             recorded_cluster_id,
-            recovering: state
-                .record
-                .as_ref()
-                .is_some_and(|record| record.order.is_some()),
-            cancelled: state
-                .record
-                .as_ref()
-                .and_then(|record| Some(record.given_up.clone()?.1)),
+            recovering: record.is_some_and(|record| record.order.is_some()),
+            cancelled: given_up.map(|(_, why)| why),
             last_recovery,
         }
     }
 
+    /// Returns the latest recovery in the store's record, unless the store belongs to another cluster.
     fn last_recovery(self) -> Option<LastRecovery> {
         let state = self.state.backup.link.as_ref()?.state();
-        let it = state.record.as_ref()?.last_recovery.as_ref()?;
-        state.conflict.is_none().then(|| LastRecovery {
-            at: Time(timestamp(it.unix_ms)),
-            automatic: it.requested_at.is_none(),
-            backup: it.backup.clone().map(|(id, _)| id),
-            undo_backup: it.undo_backup.clone(),
-            message: format!("the cluster was recovered {}", describe_recovery(it)),
+        if state.conflict.is_some() {
+            return None;
+        }
+
+        let recovery = state.record.as_ref()?.last_recovery.as_ref()?;
+        Some(LastRecovery {
+            at: Time(timestamp(recovery.unix_ms)),
+            automatic: recovery.requested_at.is_none(),
+            backup: recovery.backup.clone().map(|(id, _)| id),
+            undo_backup: recovery.undo_backup.clone(),
+            message: format!("the cluster was recovered {}", describe_recovery(recovery)),
         })
     }
 
@@ -405,6 +397,7 @@ impl Sources<'_> {
     }
 }
 
+/// Converts the last poll of the local server to the input of the core's status function.
 fn local_server(seen: &PolledServerStatus, repair: &RepairState) -> LocalServer {
     let health = &repair.server_health;
     let kind = seen
@@ -412,37 +405,40 @@ fn local_server(seen: &PolledServerStatus, repair: &RepairState) -> LocalServer 
         .parse::<ServerFlag>()
         .ok()
         .map(|server| server.kind());
-    let (recovery, kind) = (
-        kind.map(Kind::recovery_support).unwrap_or_default(),
-        kind.map(Kind::facts),
-    );
-    let members = seen.members.iter().map(|it| ProbedMember {
-        id: it.id,
-        name: it.name.clone(),
-        address: it.address.clone(),
-        is_up: (!health.unknown.contains_key(&it.member)).then_some(it.up),
-        is_leader: seen
-            .leader
-            .as_ref()
-            .is_some_and(|leader| leader.member == it.member),
+    let facts = kind.map(Kind::facts);
+
+    let leader = seen.leader.as_ref();
+    let members = seen.members.iter().map(|listed| {
+        let is_known = !health.unknown.contains_key(&listed.member);
+        ProbedMember {
+            id: listed.id,
+            name: listed.name.clone(),
+            address: listed.address.clone(),
+            is_up: is_known.then_some(listed.up),
+            is_leader: leader.is_some_and(|leader| leader.member == listed.member),
+        }
     });
+
+    let probe = match health.state {
+        LocalServerState::Up => Probe::Up,
+        LocalServerState::Down if health.has_timed_out => Probe::Hung,
+        LocalServerState::Down => Probe::Down,
+        LocalServerState::WrongCluster => Probe::WrongCluster,
+        LocalServerState::Unknown if health.has_timed_out => Probe::Slow,
+        LocalServerState::Unknown if health.is_login_refused => Probe::LoginRefused,
+        LocalServerState::Unknown => Probe::Inconclusive,
+    };
+
     LocalServer {
-        recovery,
-        recovers_on_start: kind.is_some_and(|it| matches!(it.recovery, Some(Recovery::Start))),
-        has_readable_data: kind.is_some_and(|it| it.data.is_some()),
-        peer_endpoints: kind
-            .and_then(|it| it.endpoints.first())
-            .map(|it| it.names)
+        recovery: kind.map(Kind::recovery_support).unwrap_or_default(),
+        recovers_on_start: facts
+            .is_some_and(|facts| matches!(facts.recovery, Some(Recovery::Start))),
+        has_readable_data: facts.is_some_and(|facts| facts.data.is_some()),
+        peer_endpoints: facts
+            .and_then(|facts| facts.endpoints.first())
+            .map(|endpoint| endpoint.names)
             .unwrap_or_default(),
-        probe: match health.state {
-            LocalServerState::Up => Probe::Up,
-            LocalServerState::Unknown if health.has_timed_out => Probe::Slow,
-            LocalServerState::Down if health.has_timed_out => Probe::Hung,
-            LocalServerState::Down => Probe::Down,
-            LocalServerState::WrongCluster => Probe::WrongCluster,
-            LocalServerState::Unknown if health.is_login_refused => Probe::LoginRefused,
-            LocalServerState::Unknown => Probe::Inconclusive,
-        },
+        probe,
         responds: seen.answers,
         has_leader: seen.leader.is_some(),
         leader: seen.leader.as_ref().and_then(|leader| leader.id),
@@ -452,7 +448,7 @@ fn local_server(seen: &PolledServerStatus, repair: &RepairState) -> LocalServer 
         waits: seen
             .waits
             .iter()
-            .map(|it| (it.name.clone(), it.code, it.message.clone()))
+            .map(|wait| (wait.name.clone(), wait.code, wait.message.clone()))
             .collect(),
         unmanaged: repair.absent.unmanaged.clone(),
     }
@@ -464,14 +460,12 @@ fn provider_problem(report: &ProviderReport) -> Option<Problem> {
         report.provider,
         report.error.as_ref()?
     );
+
     let is_lasting = report.failures >= PROVIDER_FAILURES || report.answered.is_none();
     let problem = if is_lasting {
-        Problem::new
+        Problem::new(Code::ProviderFailed, None, message)
     } else {
-        Problem::note
+        Problem::note(Code::ProviderFailed, None, message)
     };
-    Some(
-        problem(Code::ProviderFailed, None, message)
-            .with_fix("fix the cause; the provider is retried automatically"),
-    )
+    Some(problem.with_fix("fix the cause; the provider is retried automatically"))
 }

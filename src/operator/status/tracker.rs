@@ -18,7 +18,8 @@ impl StatusTracker {
     pub(crate) fn assess(&mut self, sources: Sources<'_>) -> Status {
         let status = sources.assess();
         let shown = Some(comparable(sources.describe(&status)));
-        self.has_changed = std::mem::replace(&mut self.last, shown) != self.last;
+        self.has_changed = shown != self.last;
+        self.last = shown;
         self.condition = status.condition.as_ref().map(Condition::encode);
         status
     }
@@ -35,10 +36,10 @@ impl StatusTracker {
 
 /// Clears the index, and the due time of a repair, which varies by milliseconds from one verdict to the next.
 fn comparable(mut status: ClusterStatus) -> ClusterStatus {
-    let planned = status
-        .problems
-        .iter_mut()
-        .filter_map(|problem| problem.next_action.as_mut());
-    planned.for_each(|next| next.due = Time(jiff::Timestamp::UNIX_EPOCH));
+    for problem in &mut status.problems {
+        if let Some(next) = &mut problem.next_action {
+            next.due = Time(jiff::Timestamp::UNIX_EPOCH);
+        }
+    }
     ClusterStatus { index: 0, ..status }
 }

@@ -26,7 +26,14 @@ use crate::{
 #[derive(Debug, Args)]
 pub(crate) struct TlsArgs {
     /// The CA file, or the cluster's secrets file; `issue` also takes env:NAME
-    #[arg(long, global = true, value_name = "FILE", aliases = ["tls-ca-file", "secrets"], env = "CHRONIK_AGENT_TLS_CA_FILE", default_value = "/etc/chronik-agent/ca.pem")]
+    #[arg(
+        long,
+        global = true,
+        value_name = "FILE",
+        aliases = ["tls-ca-file", "secrets"],
+        env = "CHRONIK_AGENT_TLS_CA_FILE",
+        default_value = "/etc/chronik-agent/ca.pem"
+    )]
     ca_file: PathBuf,
     #[command(subcommand)]
     action: Action,
@@ -45,7 +52,12 @@ enum Action {
         #[arg(long, value_name = "DIR", default_value = ".")]
         out: PathBuf,
         /// How long the certificate is valid
-        #[arg(long, value_name = "DURATION", default_value = "365d", value_parser = humantime::parse_duration)]
+        #[arg(
+            long,
+            value_name = "DURATION",
+            default_value = "365d",
+            value_parser = humantime::parse_duration
+        )]
         valid_for: Duration,
     },
     /// Sign with a new CA, and go on trusting the old one
@@ -74,20 +86,22 @@ pub(crate) fn run(
         } => issue(ca_file, name, out, *valid_for),
         Action::Rotate => change(
             ca_file,
-            |it| it.rotate(wall_time()),
+            |authority| authority.rotate(wall_time()),
             "issue new client certificates and retire the old CA",
         ),
         Action::Retire => change(ca_file, retire, "restart the servers in turn"),
     };
-    match &result {
-        Ok(message) => writeln!(output.out, "{message}")?,
-        Err(error) => writeln!(output.err, "{}", shown(error))?,
+
+    match result {
+        Ok(message) => {
+            writeln!(output.out, "{message}")?;
+            Ok(Outcome::Done)
+        }
+        Err(error) => {
+            writeln!(output.err, "{}", shown(&error))?;
+            Ok(Outcome::Failed)
+        }
     }
-    Ok(if result.is_ok() {
-        Outcome::Done
-    } else {
-        Outcome::Failed
-    })
 }
 
 fn init(path: &Path) -> Result<String, String> {
@@ -98,11 +112,14 @@ fn init(path: &Path) -> Result<String, String> {
             path.display()
         ));
     }
+
     let authority = Authority::generate(wall_time())?;
-    path.parent()
-        .map_or(Ok(()), fs::create_dir_all)
-        .and_then(|()| atomic_file::create_new(path, authority.to_pem().as_bytes(), 0o600))
+    if let Some(dir) = path.parent() {
+        fs::create_dir_all(dir).map_err(cannot_write(path))?;
+    }
+    atomic_file::create_new(path, authority.to_pem().as_bytes(), 0o600)
         .map_err(cannot_write(path))?;
+
     Ok(describe(
         path,
         &authority,
@@ -110,61 +127,69 @@ fn init(path: &Path) -> Result<String, String> {
     ))
 }
 
+/// Writes a client's certificate, key and CA bundle to `dir`. Existing files are overwritten only in a renewal.
 fn issue(ca_file: &Path, name: &str, dir: &Path, lifetime: Duration) -> Result<String, String> {
     let authority = Authority::read(ca_file)?;
     let credential = authority.issue_client(name, wall_time(), Some(lifetime))?;
-    let [ca, cert, key] = [
-        "ca.crt".to_owned(),
-        format!("{name}.crt"),
-        format!("{name}.key"),
-    ]
-    .map(|it| dir.join(it));
-    let bundle = read_certificates(&ca);
-    let is_renewal = (authority.is_trusted_by(&bundle)
-        || find_anchor(authority.certificates(), &bundle).is_some())
-        && Authority::read(&ca).is_err()
-        && (!key.exists() && !cert.exists()
-            || read_certificates(&cert)
-                .first()
-                .is_some_and(|it| it.subject == format!("CN={name}")));
-    if let Some(other) = [&key, &cert, &ca]
-        .into_iter()
-        .find(|it| it.exists() && !is_renewal)
-    {
+    let ca = dir.join("ca.crt");
+    let cert = dir.join(format!("{name}.crt"));
+    let key = dir.join(format!("{name}.key"));
+
+    // A renewal finds a bundle of this CA, rather than a CA file with its key, and no other client's files.
+    let old_bundle = read_certificates(&ca);
+    let is_same_ca = authority.is_trusted_by(&old_bundle)
+        || find_anchor(authority.certificates(), &old_bundle).is_some();
+    let is_renewal =
+        is_same_ca && Authority::read(&ca).is_err() && is_absent_or_issued_to(name, &cert, &key);
+    if !is_renewal && let Some(other) = [&key, &cert, &ca].into_iter().find(|path| path.exists()) {
         return Err(format!(
             "{} exists, and was not issued by this CA: give another --out DIR",
             other.display()
         ));
     }
+
     fs::create_dir_all(dir).map_err(cannot_write(dir))?;
-    let (bundle, has_root) = authority.client_bundle(&bundle);
-    for (path, text, mode) in [
-        (&ca, &bundle, 0o644),
-        (&key, &credential.key, 0o600),
-        (&cert, &credential.cert, 0o644),
-    ] {
-        replace(path, text, mode)?;
-    }
-    let ([ca, cert, key], end) = (
-        [&ca, &cert, &key].map(|it| it.display()),
-        format_time(unix_seconds(credential.expires)),
-    );
+    let (bundle, has_root) = authority.client_bundle(&old_bundle);
+    replace(&ca, &bundle, 0o644)?;
+    replace(&key, &credential.key, 0o600)?;
+    replace(&cert, &credential.cert, 0o644)?;
+
+    let ca = ca.display();
+    let cert = cert.display();
+    let key = key.display();
+    let end = format_time(unix_seconds(credential.expires));
     let mut message = format!("Wrote {cert}, {key} and {ca}. The certificate expires at {end}.");
     if !has_root {
         message += &format!(
-            "\nThe CA is an intermediate: append its chain up to the root to {ca}, or clients such as Python reject it."
+            "\nThe CA is an intermediate: append its chain up to the root to {ca}, \
+             or clients such as Python reject it."
         );
     }
     Ok(message)
 }
 
-fn retire(authority: &Authority) -> Result<Authority, String> {
-    let retired = Some(authority.retire_others()).filter(|it| it != authority);
-    retired.ok_or_else(|| {
-        "the file has only one CA, so nothing was retired: run `tls rotate` first".to_owned()
-    })
+/// Returns true if neither file exists, or the certificate is that of the client `name`.
+fn is_absent_or_issued_to(name: &str, cert: &Path, key: &Path) -> bool {
+    if !key.exists() && !cert.exists() {
+        return true;
+    }
+    let chain = read_certificates(cert);
+    chain
+        .first()
+        .is_some_and(|leaf| leaf.subject == format!("CN={name}"))
 }
 
+fn retire(authority: &Authority) -> Result<Authority, String> {
+    let remaining = authority.retire_others();
+    if remaining == *authority {
+        return Err(
+            "the file has only one CA, so nothing was retired: run `tls rotate` first".to_owned(),
+        );
+    }
+    Ok(remaining)
+}
+
+/// Rewrites the CA in the file, and returns a message that ends with the `next` step for the user.
 fn change(
     path: &Path,
     change: impl Fn(&Authority) -> Result<Authority, String>,
@@ -179,12 +204,13 @@ fn change(
 /// An existing file keeps its mode, and a symbolic link its target.
 fn replace(path: &Path, text: &str, mode: u32) -> Result<(), String> {
     let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    let mode = fs::metadata(&target).map_or(mode, |it| it.mode() & 0o777);
+    let mode = fs::metadata(&target).map_or(mode, |metadata| metadata.mode() & 0o777);
     atomic_file::replace(&target, text.as_bytes(), mode).map_err(cannot_write(path))
 }
 
 fn describe(path: &Path, authority: &Authority, next: &str) -> String {
-    let (path, signer) = (path.display(), authority.signer());
+    let path = path.display();
+    let signer = authority.signer();
     format!(
         "{path} signs as {:?}, until {}.\nInstall it on every server's host, then {next}.",
         signer.subject,

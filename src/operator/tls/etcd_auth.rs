@@ -9,17 +9,21 @@ use crate::{
 
 /// Enables authentication in each new cluster, because a restored snapshot may have it turned off.
 pub(crate) async fn watch(handle: &Handle, config: &Config) {
+    if !config.flags.etcd_enable_auth {
+        return;
+    }
+    let Some(ServerFlag::Etcd(url)) = &config.server else {
+        return;
+    };
+
     let cluster_id =
         |snapshot: &Snapshot| snapshot.founding.cluster.as_ref().map(|cluster| cluster.id);
-    while let (true, Some(ServerFlag::Etcd(url))) = (config.flags.etcd_enable_auth, &config.server)
-    {
+    loop {
         Box::pin(enable_etcd_auth(url.clone(), config.server_tls.clone())).await;
+
         let secured = cluster_id(&handle.snapshot());
-        if handle
-            .wait_for(|it| cluster_id(it) != secured)
-            .await
-            .is_err()
-        {
+        let is_new_cluster = |snapshot: &Snapshot| cluster_id(snapshot) != secured;
+        if handle.wait_for(is_new_cluster).await.is_err() {
             return;
         }
     }

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_core::node::Endpoints;
+use chronik_core::{membership::Member, node::Endpoints};
 use futures_util::future::join_all;
 use tokio::{task::spawn_blocking, time::sleep};
 
@@ -21,7 +21,7 @@ use crate::{
         finding::{Finding, TlsReport, TlsState, Watched},
         host::HostCertificate,
     },
-    servers::{Kind, ServerFlag, capabilities::ManagedTls, presented_chain},
+    servers::{Kind, ServerFlag, TlsFiles, capabilities::ManagedTls, presented_chain},
 };
 
 /// The time between handshakes while nothing is wrong. A port that rejects the agent's certificate logs each one.
@@ -38,6 +38,7 @@ struct CertificateWatch {
     config: Arc<Config>,
     server: ServerFlag,
     managed: Option<Arc<dyn ManagedTls>>,
+    /// The agent's certificate with automatic TLS; `None` without it.
     own: Option<HostCertificate>,
     /// The chains of the local server's ports by role, and when they were read.
     presented: BTreeMap<&'static str, (Instant, Vec<Certificate>)>,
@@ -46,19 +47,15 @@ struct CertificateWatch {
 /// Returns at once if there is no certificate to watch.
 pub(crate) async fn watch(handle: Handle, config: Arc<Config>) {
     let settings = config.flags.tls.clone();
-    let managed = config
-        .server
-        .as_ref()
-        .and_then(|it| it.managed_tls(&config.server_tls));
-    let may_use_tls =
-        |it: &ServerFlag| it.is_secure() || managed.is_some() || settings.ca_file.is_some();
-    let Some(server) = config
-        .server
-        .clone()
-        .filter(|it| cfg!(feature = "tls") && may_use_tls(it))
-    else {
+    let Some(server) = config.server.clone() else {
         return;
     };
+    let managed = server.managed_tls(&config.server_tls);
+    let may_use_tls = server.is_secure() || managed.is_some() || settings.ca_file.is_some();
+    if !cfg!(feature = "tls") || !may_use_tls {
+        return;
+    }
+
     let own = settings.ca_file.map(|ca_file| {
         HostCertificate::new(
             ca_file,
@@ -75,6 +72,7 @@ pub(crate) async fn watch(handle: Handle, config: Arc<Config>) {
         own,
         presented: BTreeMap::new(),
     };
+
     loop {
         if let Some(tls) = watch.check().await {
             watch
@@ -88,120 +86,167 @@ pub(crate) async fn watch(handle: Handle, config: Arc<Config>) {
     }
 }
 
+/// The certificates on this host's disk, after any renewal.
+struct LocalCertificates {
+    own: Option<HostCertificate>,
+    authority_ids: Option<Vec<String>>,
+    /// A problem with the renewal.
+    finding: Option<Finding>,
+    /// The CAs that the agent trusts.
+    trusted: Vec<Certificate>,
+    /// The agent's chain.
+    agent: Vec<Certificate>,
+}
+
+impl LocalCertificates {
+    /// Renews `own` if that is due, and reads its files, or else the configured `files`. This blocks. `served` is the
+    /// local server's chain, or empty if that is not known.
+    fn refresh(mut own: Option<HostCertificate>, files: TlsFiles, served: &[Certificate]) -> Self {
+        let mut finding = None;
+        let mut ca_file = files.ca;
+        let mut cert_file = files.cert;
+        if let Some(own) = &mut own {
+            finding = renew(own, served);
+            let [ca, cert, _key] = own.files();
+            ca_file = Some(ca);
+            cert_file = Some(cert);
+        }
+
+        Self {
+            authority_ids: own.as_ref().and_then(HostCertificate::authority_ids),
+            own,
+            finding,
+            trusted: ca_file
+                .as_deref()
+                .map(read_certificates)
+                .unwrap_or_default(),
+            agent: cert_file
+                .as_deref()
+                .map(read_certificates)
+                .unwrap_or_default(),
+        }
+    }
+}
+
+/// Renews the agent's certificate if that is due, but only from a CA that the local server accepts.
+fn renew(own: &mut HostCertificate, served: &[Certificate]) -> Option<Finding> {
+    // While the server is down, it is not known whether `exec` will take an unrelated CA.
+    let last_trusted = if own.is_usable(wall_time()) {
+        let [ca_file, ..] = own.files();
+        Some(read_certificates(&ca_file))
+    } else {
+        None
+    };
+    let is_accepted = |ca: &Authority| {
+        if served.is_empty() {
+            last_trusted
+                .as_ref()
+                .is_none_or(|last| ca.is_trusted_by(last))
+        } else {
+            find_anchor(ca.certificates(), served).is_some()
+        }
+    };
+
+    let (_is_renewed, finding) = own.refresh(is_accepted, wall_time());
+    finding
+}
+
 impl CertificateWatch {
+    /// Renews the agent's certificate if that is due, and assesses all certificates. Returns `None` if the blocking
+    /// task fails.
     async fn check(&mut self) -> Option<TlsState> {
         self.probe_local_server().await;
-        let served = self
-            .presented
-            .get(SERVER)
-            .or(self.presented.get(PEER))
-            .map(|(_, chain)| chain.clone());
-        let (mut own, files, chain) = (
-            self.own.clone(),
-            self.config.server_tls.clone(),
-            served.clone().unwrap_or_default(),
-        );
-        let refreshed = spawn_blocking(move || {
-            // While the server is down, it is not known whether `exec` will take an unrelated CA.
-            let last = own
-                .as_ref()
-                .filter(|it| it.is_usable(wall_time()))
-                .map(|it| read_certificates(&it.files()[0]));
-            let is_accepted = |ca: &Authority| {
-                if chain.is_empty() {
-                    last.as_ref().is_none_or(|last| ca.is_trusted_by(last))
-                } else {
-                    find_anchor(ca.certificates(), &chain).is_some()
-                }
-            };
-            let finding = own
-                .as_mut()
-                .and_then(|it| it.refresh(is_accepted, wall_time()).1);
-            let [ca, cert, _] = own
-                .as_ref()
-                .map_or([files.ca, files.cert, None], |it| it.files().map(Some));
-            let ids = own.as_ref().and_then(HostCertificate::authority_ids);
-            (
-                own,
-                ids,
-                finding,
-                [ca, cert].map(|it| it.as_deref().map(read_certificates).unwrap_or_default()),
-            )
-        });
-        let (own, ids, finding, [trusted, agent]) = refreshed.await.ok()?;
+        let served = self.presented.get(SERVER).or(self.presented.get(PEER));
+        let served = served.map(|(_, chain)| chain.clone());
+
+        let own = self.own.clone();
+        let files = self.config.server_tls.clone();
+        let chain = served.clone().unwrap_or_default();
+        let refreshing = spawn_blocking(move || LocalCertificates::refresh(own, files, &chain));
+        let LocalCertificates {
+            own,
+            authority_ids,
+            finding,
+            trusted,
+            agent,
+        } = refreshing.await.ok()?;
         self.own = own;
+
         let mut findings = Vec::from_iter(finding);
-        if self.own.is_some() {
-            let report = self
-                .handle
-                .operator
-                .tls
-                .launcher
-                .borrow()
-                .clone()
-                .filter(|(at, _)| now() < *at + REPORT_TTL);
-            self.publish_ids(ids, report.as_ref().map(|(_, it)| it), served.is_some());
-            let is_plain = served.is_some_and(|it| it.is_empty());
-            findings.extend(report.map_or(
-                Vec::from_iter(is_plain.then_some(Finding::NotInUse)),
-                |(_, it)| it.findings,
-            ));
-            let has_leader = self
-                .handle
-                .snapshot()
-                .server
-                .as_ref()
-                .is_some_and(|it| it.answers && it.leader.is_some());
-            if (!has_leader || findings.contains(&Finding::RetiredCaTrusted))
+        let is_automatic = self.own.is_some();
+        if is_automatic {
+            let report = self.recent_report();
+            self.publish_ids(authority_ids, report.as_ref(), served.is_some());
+
+            let serves_plain_text = served.is_some_and(|chain| chain.is_empty());
+            if let Some(report) = report {
+                findings.extend(report.findings);
+            } else if serves_plain_text {
+                findings.push(Finding::NotInUse);
+            }
+
+            let suspects_peers =
+                !self.has_leader() || findings.contains(&Finding::RetiredCaTrusted);
+            if suspects_peers
                 && !trusted.is_empty()
                 && let Some(mismatch) = self.check_peers(&trusted).await
             {
                 // A restart would not end that trust.
-                findings.retain(|it| *it != Finding::RetiredCaTrusted);
+                findings.retain(|finding| *finding != Finding::RetiredCaTrusted);
                 findings.push(mismatch);
             }
         }
-        let (name, certificates) = (
+
+        Some(TlsState::assess(
             self.config.node_name.as_str(),
             self.expiries(&trusted, &agent),
-        );
-        Some(TlsState::assess(
-            name,
-            certificates,
             &findings,
-            self.own.is_some(),
+            is_automatic,
             unix_seconds(wall_time()),
         ))
     }
 
+    /// Returns the last report of `exec`, unless it has expired.
+    fn recent_report(&self) -> Option<TlsReport> {
+        let (at, report) = self.handle.operator.tls.launcher.borrow().clone()?;
+        (now() < at + REPORT_TTL).then_some(report)
+    }
+
+    fn has_leader(&self) -> bool {
+        let snapshot = self.handle.snapshot();
+        let server = snapshot.server.as_ref();
+        server.is_some_and(|server| server.answers && server.leader.is_some())
+    }
+
+    /// Publishes the fingerprints of this host's CAs, and of those that its running server has loaded.
     fn publish_ids(&self, own: Option<Vec<String>>, report: Option<&TlsReport>, is_serving: bool) {
         let own = own.unwrap_or_else(|| vec![UNKNOWN.to_owned()]);
-        let is_running = is_serving
-            || self
-                .handle
-                .snapshot()
-                .server
-                .as_ref()
-                .is_none_or(|it| it.answers);
-        let loaded = match report {
-            Some(it) if !it.trusted.is_empty() => it.trusted.clone(),
-            // An earlier release's `exec` only compares them with the file.
-            Some(it) if it.findings.contains(&Finding::RetiredCaTrusted) => {
-                vec!["retired".to_owned()]
-            }
-            Some(it) if it.findings.is_empty() => own.clone(),
-            Some(_) | None => Vec::from_iter(is_running.then(|| UNKNOWN.to_owned())),
+        let snapshot = self.handle.snapshot();
+        let may_be_running =
+            is_serving || snapshot.server.as_ref().is_none_or(|server| server.answers);
+
+        let loaded = match report.and_then(|report| loaded_ids(report, &own)) {
+            Some(ids) => ids,
+            None if may_be_running => vec![UNKNOWN.to_owned()],
+            None => Vec::new(),
         };
+
         self.handle.operator.tls.state.update(|state| {
             state.fingerprints.set(Secret::Ca, own);
             state.fingerprints.loaded = loaded;
         });
     }
 
+    /// Updates the chains that the local server presents on its client and peer ports.
     async fn probe_local_server(&mut self) {
-        let (snapshot, is_automatic) = (self.handle.snapshot(), self.own.is_some());
-        let has_tls = self.server.is_secure() || is_automatic && self.managed.is_some();
-        let answers = snapshot.server.as_ref().is_some_and(|it| it.answers);
+        let snapshot = self.handle.snapshot();
+        let is_automatic = self.own.is_some();
+        let has_tls = self.server.is_secure() || (is_automatic && self.managed.is_some());
+        let answers = snapshot
+            .server
+            .as_ref()
+            .is_some_and(|server| server.answers);
+
         // Automatic TLS has one certificate for both ports, but before its first leader, etcd serves only its peers.
         let needs_peer = if is_automatic {
             !self.presented.contains_key(SERVER)
@@ -211,62 +256,73 @@ impl CertificateWatch {
         if !needs_peer {
             self.presented.remove(PEER);
         }
-        let peer = snapshot.myself().filter(|_| needs_peer);
-        let ports = [
-            (SERVER, self.server.address().filter(|_| has_tls)),
-            (PEER, peer.and_then(|it| self.peer_address(&it.endpoints))),
-        ];
-        for (role, address) in ports
-            .into_iter()
-            .filter_map(|(role, address)| Some((role, address?)))
+
+        let mut ports = Vec::new();
+        if has_tls && let Some(address) = self.server.address() {
+            ports.push((SERVER, address));
+        }
+        if needs_peer
+            && let Some(myself) = snapshot.myself()
+            && let Some(address) = self.peer_address(&myself.endpoints)
         {
-            let is_calm = |(at, chain): &(Instant, Vec<Certificate>)| {
-                now() < *at + PROBE_INTERVAL
-                    && chain
-                        .iter()
-                        .all(|it| unix_seconds(wall_time()) < it.validity.expiry(None).warn_at)
-            };
-            if is_automatic || !answers || !self.presented.get(role).is_some_and(is_calm) {
-                match presented_chain(
-                    &address,
-                    &self.config.server_tls,
-                    self.server.kind() == Kind::Nats,
-                )
-                .await
-                {
-                    Some(chain) => self.presented.insert(role, (now(), chain)),
-                    None if answers => None,
-                    None => self.presented.remove(role),
-                };
+            ports.push((PEER, address));
+        }
+
+        for (role, address) in ports {
+            let may_skip = !is_automatic && answers && self.is_recent_and_valid(role);
+            if may_skip {
+                continue;
+            }
+
+            // If the handshake fails although the server responds, the last chain is kept.
+            let has_greeting = self.server.kind() == Kind::Nats;
+            let chain = presented_chain(&address, &self.config.server_tls, has_greeting).await;
+            if let Some(chain) = chain {
+                self.presented.insert(role, (now(), chain));
+            } else if !answers {
+                self.presented.remove(role);
             }
         }
+    }
+
+    /// Returns true if the chain of `role` was read within [`PROBE_INTERVAL`], and none of it is close to its expiry.
+    fn is_recent_and_valid(&self, role: &str) -> bool {
+        let Some((read_at, chain)) = self.presented.get(role) else {
+            return false;
+        };
+        let is_far_from_expiry = |certificate: &Certificate| {
+            unix_seconds(wall_time()) < certificate.validity.expiry(None).warn_at
+        };
+        now() < *read_at + PROBE_INTERVAL && chain.iter().all(is_far_from_expiry)
     }
 
     /// Looks for another server whose certificate this host would reject.
     async fn check_peers(&self, trusted: &[Certificate]) -> Option<Finding> {
         let snapshot = self.handle.snapshot();
-        let mut checks = Vec::new();
-        for peer in snapshot
+        let checks: Vec<_> = snapshot
             .membership
             .active_servers()
-            .filter(|it| it.id != snapshot.about.id)
+            .filter(|peer| peer.id != snapshot.about.id)
             .take(MAX_PEERS)
-        {
-            checks.push(async {
-                let chain = presented_chain(
-                    &self.peer_address(&peer.endpoints)?,
-                    &self.config.server_tls,
-                    false,
-                )
-                .await?;
-                let is_valid = chain.first()?.validity.contains(unix_seconds(wall_time()));
-                match find_anchor(trusted, &chain) {
-                    None => Some(Finding::ForeignPeer(peer.name.to_string())),
-                    Some(_) => (!is_valid).then(|| Finding::OutdatedPeer(peer.name.to_string())),
-                }
-            });
-        }
+            .map(|peer| self.check_peer(peer, trusted))
+            .collect();
+
         join_all(checks).await.into_iter().flatten().next()
+    }
+
+    /// Returns a finding if the peer presents a certificate from an untrusted CA, or one that is not valid now.
+    async fn check_peer(&self, peer: &Member, trusted: &[Certificate]) -> Option<Finding> {
+        let address = self.peer_address(&peer.endpoints)?;
+        let chain = presented_chain(&address, &self.config.server_tls, false).await?;
+        let is_valid = chain.first()?.validity.contains(unix_seconds(wall_time()));
+
+        if find_anchor(trusted, &chain).is_none() {
+            Some(Finding::ForeignPeer(peer.name.to_string()))
+        } else if !is_valid {
+            Some(Finding::OutdatedPeer(peer.name.to_string()))
+        } else {
+            None
+        }
     }
 
     fn peer_address(&self, endpoints: &Endpoints) -> Option<String> {
@@ -278,33 +334,60 @@ impl CertificateWatch {
 
     /// Returns the certificate of each role that ends first. Of the `trusted` CAs, only those in use count.
     fn expiries(&self, trusted: &[Certificate], agent: &[Certificate]) -> Vec<Watched> {
-        let presented = self
-            .presented
+        let mut chains: Vec<(&'static str, &[Certificate])> = Vec::new();
+        for (role, (_, chain)) in &self.presented {
+            // With `--peer-auto-tls`, etcd verifies nothing.
+            let is_self_signed = matches!(&chain[..], [only] if only.is_self_signed);
+            if *role == PEER && is_self_signed {
+                continue;
+            }
+            chains.push((*role, &chain[..]));
+        }
+        chains.push(("agent", agent));
+
+        let anchors: Vec<_> = chains
             .iter()
-            .map(|(role, (_, chain))| (*role, &chain[..]));
-        // With `--peer-auto-tls`, etcd verifies nothing.
-        let verified = presented.filter(|it| !matches!(it, (PEER, [only]) if only.is_self_signed));
-        let mut chains = Vec::from_iter(verified.chain([("agent", agent)]));
-        let anchors = Vec::from_iter(
-            chains
-                .iter()
-                .filter_map(|(_, chain)| find_anchor(trusted, chain))
-                .cloned(),
-        );
+            .filter_map(|(_, chain)| find_anchor(trusted, chain))
+            .cloned()
+            .collect();
         chains.push(("ca", &anchors));
-        let lifetime = self
-            .own
-            .as_ref()
-            .map(|_| self.config.flags.tls.lifetime.0.as_secs());
-        let watched = chains.into_iter().filter_map(|(role, chain)| {
-            let first = chain.iter().min_by_key(|it| it.validity.not_after)?;
-            let expiry = first.validity.expiry(lifetime.filter(|_| role != "ca"));
-            Some(Watched {
+
+        let mut watched = Vec::new();
+        for (role, chain) in chains {
+            let Some(first_to_end) = chain
+                .iter()
+                .min_by_key(|certificate| certificate.validity.not_after)
+            else {
+                continue;
+            };
+            let is_renewed_automatically = self.own.is_some() && role != "ca";
+            let lifetime = if is_renewed_automatically {
+                Some(self.config.flags.tls.lifetime.0.as_secs())
+            } else {
+                None
+            };
+            watched.push(Watched {
                 role,
-                subject: first.subject.clone(),
-                expiry,
-            })
-        });
-        watched.collect()
+                subject: first_to_end.subject.clone(),
+                expiry: first_to_end.validity.expiry(lifetime),
+            });
+        }
+        watched
     }
+}
+
+/// Returns the ids of the CAs that the server has loaded, if the report shows them. `own` are those in the file.
+fn loaded_ids(report: &TlsReport, own: &[String]) -> Option<Vec<String>> {
+    if !report.trusted.is_empty() {
+        return Some(report.trusted.clone());
+    }
+
+    // An earlier release's `exec` only compares them with the file.
+    if report.findings.contains(&Finding::RetiredCaTrusted) {
+        return Some(vec!["retired".to_owned()]);
+    }
+    if report.findings.is_empty() {
+        return Some(own.to_vec());
+    }
+    None
 }

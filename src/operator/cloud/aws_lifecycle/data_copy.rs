@@ -17,23 +17,24 @@ pub(super) struct DataCopy {
 
 impl DataCopy {
     pub(super) fn of(snapshot: &Snapshot, node: NodeId) -> Self {
+        let bootstrap = &snapshot.founding;
         let agent = snapshot.membership.members.get(&node);
+
         let is_known = agent.is_some_and(|agent| {
-            let is_holder = snapshot
-                .founding
-                .holders
-                .values()
-                .any(|holder| *holder == node)
-                && agent.founding.cluster_id == snapshot.founding.cluster.as_ref().map(|it| it.id);
-            is_holder || agent.founding.attestation == Attestation::Blank
+            let own_cluster = bootstrap.cluster.as_ref().map(|cluster| cluster.id);
+            let is_holder = bootstrap.holders.values().any(|holder| *holder == node);
+            let holds_own_data = is_holder && agent.founding.cluster_id == own_cluster;
+            holds_own_data || agent.founding.attestation == Attestation::Blank
         });
-        let mut positions = agent
+
+        let has_diverged = [agent, snapshot.myself()]
             .into_iter()
-            .chain(snapshot.myself())
-            .filter_map(Position::of);
+            .flatten()
+            .filter_map(Position::of)
+            .any(Position::has_diverged);
         Self {
             is_known,
-            has_diverged: positions.any(Position::has_diverged),
+            has_diverged,
         }
     }
 
@@ -41,8 +42,10 @@ impl DataCopy {
     pub(super) fn objection(self) -> Option<&'static str> {
         if self.has_diverged {
             Some("its data may have writes that the other side of a recovery lacks")
+        } else if !self.is_known {
+            Some("its data is not known to be this cluster's")
         } else {
-            (!self.is_known).then_some("its data is not known to be this cluster's")
+            None
         }
     }
 }

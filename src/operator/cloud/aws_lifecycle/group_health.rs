@@ -58,13 +58,13 @@ struct GroupHealth<'a> {
 /// Runs for as long as the agent does. Returns at once if no flag says that this instance is in a group.
 pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
     let config = configuration.now().config.clone();
-    let flags = &config.flags;
-    if flags.aws_hooks.termination.is_none()
-        && flags.aws_hooks.launch.is_none()
-        && !flags.aws_hooks.reports_unhealthy
-    {
+    let hooks = &config.flags.aws_hooks;
+    let is_in_group =
+        hooks.termination.is_some() || hooks.launch.is_some() || hooks.reports_unhealthy;
+    if !is_in_group {
         return;
     }
+
     let mut health = GroupHealth {
         handle,
         configuration,
@@ -72,10 +72,11 @@ pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
         objections: BTreeMap::new(),
     };
     let mut was_failing = false;
+
     loop {
         sleep(INTERVAL).await;
-        let result = Box::pin(health.exchange(flags.aws_hooks.reports_unhealthy)).await;
-        if let (Err(error), false) = (&result, was_failing) {
+        let result = Box::pin(health.exchange(hooks.reports_unhealthy)).await;
+        if !was_failing && let Err(error) = &result {
             tracing::warn!(
                 error,
                 "cannot exchange the servers' health with the Auto Scaling group; retrying"
@@ -86,25 +87,33 @@ pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
 }
 
 impl GroupHealth<'_> {
+    /// Publishes the broken servers that the group is replacing. If there are none, reports those that are due.
     async fn exchange(&mut self, may_report: bool) -> Result<(), String> {
         self.observe();
+
         let unhealthy = self.read_unhealthy().await;
+        let published = unhealthy.clone().unwrap_or_default();
         self.handle
             .operator
             .cloud
             .state
-            .update(|it| it.unhealthy = unhealthy.clone().unwrap_or_default());
-        if !unhealthy?.is_empty() || !may_report {
+            .update(|state| state.unhealthy = published);
+        let is_replacing = !unhealthy?.is_empty();
+        if is_replacing || !may_report {
             return Ok(());
         }
+
         for server in Vec::from_iter(self.broken_since.keys().cloned()) {
-            if let Some(reason) = self.report(&server).await?
-                && self.objections.insert(server.clone(), reason) != Some(reason)
-            {
+            let Some(reason) = self.report(&server).await? else {
+                continue;
+            };
+            let last_logged = self.objections.insert(server.clone(), reason);
+            if last_logged != Some(reason) {
                 tracing::warn!(
                     instance = server.instance,
                     reason,
-                    "not reporting a broken server to its group; repair it, or snapshot its volumes and terminate it"
+                    "not reporting a broken server to its group; \
+                     repair it, or snapshot its volumes and terminate it"
                 );
             }
         }
@@ -113,27 +122,31 @@ impl GroupHealth<'_> {
 
     /// Updates the broken servers, and returns the verdict if it is this agent's. No time counts while repair is off.
     fn observe(&mut self) -> Option<Verdict> {
-        let (snapshot, shared) = (
-            self.handle.snapshot(),
-            self.handle.operator.repair.get().shared.clone(),
-        );
+        let snapshot = self.handle.snapshot();
+        let shared = self.handle.operator.repair.get().shared.clone();
         let settings = desired(&self.configuration.now().config, self.handle);
         let is_repair_on = settings.replace_failed.is_some() && settings.has_gossip_key;
+
+        // The early returns below leave the list empty, which restarts the timers.
         let before = std::mem::take(&mut self.broken_since);
         self.objections
             .retain(|server, _| before.contains_key(server));
-        let verdict = shared.verdict(snapshot.about.id, &snapshot.membership, now());
-        let (verdict, _) =
-            verdict.filter(|(it, _)| it.author == snapshot.about.id && is_repair_on)?;
-        for server in snapshot
-            .membership
-            .members
-            .values()
-            .filter(|it| Some(it.id) != shared.turns.holder() && !is_defragmenting(it))
-            .filter_map(|it| broken(it, verdict, &shared.history))
-        {
-            let since = before.get(&server).copied().unwrap_or_else(now);
-            self.broken_since.insert(server, since);
+
+        let (verdict, _) = shared.verdict(snapshot.about.id, &snapshot.membership, now())?;
+        if verdict.author != snapshot.about.id || !is_repair_on {
+            return None;
+        }
+
+        for agent in snapshot.membership.members.values() {
+            let is_in_maintenance =
+                Some(agent.id) == shared.turns.holder() || is_defragmenting(agent);
+            if is_in_maintenance {
+                continue;
+            }
+            if let Some(server) = broken(agent, verdict, &shared.history) {
+                let since = before.get(&server).copied().unwrap_or_else(now);
+                self.broken_since.insert(server, since);
+            }
         }
         Some(verdict.clone())
     }
@@ -143,15 +156,20 @@ impl GroupHealth<'_> {
         if self.broken_since.is_empty() {
             return Ok(BTreeSet::new());
         }
+
+        // The keys sort by `is_voter` first, and `true` sorts last.
         let voters_first = self.broken_since.keys().rev().take(MAX_INSTANCES);
-        let ids: Vec<_> = voters_first.map(|it| it.instance.clone()).collect();
-        let mut found = Ec2Lifecycle::group_instances(&ids).await?;
-        found.retain(|_, it| it.is_unhealthy || it.state.starts_with("Terminating"));
+        let ids: Vec<_> = voters_first.map(|server| server.instance.clone()).collect();
+        let mut replaced = Ec2Lifecycle::group_instances(&ids).await?;
+        replaced.retain(|_, instance| {
+            instance.is_unhealthy || instance.state.starts_with("Terminating")
+        });
+
         Ok(self
             .broken_since
             .keys()
-            .filter(|it| found.contains_key(&it.instance))
-            .map(|it| it.node)
+            .filter(|server| replaced.contains_key(&server.instance))
+            .map(|server| server.node)
             .collect())
     }
 
@@ -163,20 +181,14 @@ impl GroupHealth<'_> {
         if let Some(reason) = case.objection(None) {
             return Ok(Some(reason));
         }
+
         let group = Ec2Lifecycle::new()
             .await?
             .group_state(&server.instance)
             .await?;
         let node = server.node.to_string();
-        let dry_run = change_request::forward(
-            self.handle,
-            (ChangeOperation::Remove, ChangeTarget::new(&node)),
-            None,
-        );
-        let guard_allows = group == GroupState::Settled
-            && dry_run.await.is_ok_and(|it| {
-                matches!(it.verdict, ChangeResultKind::Plan | ChangeResultKind::Done)
-            });
+        let guard_allows = group == GroupState::Settled && self.is_removal_allowed(&node).await;
+
         // The cluster may have changed during the requests.
         let Some(case) = self.case(server) else {
             return Ok(None);
@@ -185,6 +197,7 @@ impl GroupHealth<'_> {
             guard_allows,
             group,
         }));
+
         if objection.is_none() {
             Ec2Lifecycle::report_unhealthy(&server.instance).await?;
             tracing::warn!(
@@ -197,42 +210,59 @@ impl GroupHealth<'_> {
         Ok(objection)
     }
 
+    /// Asks the planner, with a dry run, whether the server of `node` may be removed or already has been.
+    async fn is_removal_allowed(&self, node: &str) -> bool {
+        let removal = (ChangeOperation::Remove, ChangeTarget::new(node));
+        let Ok(response) = change_request::forward(self.handle, removal, None).await else {
+            return false;
+        };
+        matches!(
+            response.verdict,
+            ChangeResultKind::Plan | ChangeResultKind::Done
+        )
+    }
+
     /// Returns the current facts about `server`; `None` if it works, was shut down, or the planner has a repair.
     fn case(&mut self, server: &BrokenServer) -> Option<Case> {
-        let verdict = self.observe().filter(|verdict| verdict.next.is_none())?;
-        let (snapshot, config) = (
-            self.handle.snapshot(),
-            self.configuration.now().config.clone(),
-        );
-        let (agents, settings) = (&snapshot.membership, desired(&config, self.handle));
-        let agent = agents
-            .members
-            .get(&server.node)
-            .filter(|agent| agent.status != MemberStatus::Left)?;
-        let others = verdict
+        let verdict = self.observe()?;
+        if verdict.next.is_some() {
+            return None;
+        }
+
+        let snapshot = self.handle.snapshot();
+        let config = self.configuration.now().config.clone();
+        let settings = desired(&config, self.handle);
+        let agents = &snapshot.membership;
+        let agent = agents.members.get(&server.node)?;
+        if agent.status == MemberStatus::Left {
+            return None;
+        }
+
+        let other_voters = verdict
             .members
             .iter()
-            .filter(|it| it.is_voter && it.node != Some(server.node));
-        let current_voters = others
+            .filter(|member| member.is_voter && member.node != Some(server.node));
+        let current_voters = other_voters
             .clone()
-            .filter(|it| it.state_now(agents) == MemberState::Current)
+            .filter(|member| member.state_now(agents) == MemberState::Current)
             .count();
-        let minimum = if server.is_voter {
+        let is_only_fault = verdict.is_writable
+            && current_voters == other_voters.count()
+            && self.broken_since.len() == 1;
+
+        let min_timeout = if server.is_voter {
             MIN_VOTER_TIMEOUT
         } else {
             MIN_REJOIN_TIMEOUT
         };
-        let last_failure = self
-            .handle
-            .operator
-            .repair
-            .get()
-            .shared
-            .history
-            .last_failure_except(server.node);
+        let repair = self.handle.operator.repair.get();
+        let last_failure = repair.shared.history.last_failure_except(server.node);
+
         Some(Case {
             broken_for: now() - *self.broken_since.get(server)?,
-            timeout: settings.replace_failed.map(|timeout| timeout.max(minimum)),
+            timeout: settings
+                .replace_failed
+                .map(|timeout| timeout.max(min_timeout)),
             responds: agent.status == MemberStatus::Alive,
             is_fully_replicated: config
                 .server
@@ -243,9 +273,7 @@ impl GroupHealth<'_> {
             copy: DataCopy::of(&snapshot, server.node),
             current_voters,
             desired_voters: settings.voters.map_or(0, VoterCount::get),
-            is_only_fault: verdict.is_writable
-                && current_voters == others.count()
-                && self.broken_since.len() == 1,
+            is_only_fault,
             since_other_failure: last_failure
                 .map(|at| Duration::from_millis(unix_ms().saturating_sub(at))),
         })
@@ -256,25 +284,34 @@ impl GroupHealth<'_> {
 fn broken(agent: &Member, verdict: &Verdict, history: &History) -> Option<BrokenServer> {
     let instance = ReservedTag::Instance
         .of(&agent.tags)?
-        .strip_prefix("aws:")?
-        .to_owned();
+        .strip_prefix("aws:")?;
+
     let member = verdict.member(agent.id);
     let is_broken = match member {
         Some(member) => matches!(member.state, MemberState::Down | MemberState::Stalled),
-        None => {
-            let cause = history
-                .done()
-                .rfind(|it| it.node == Some(agent.id))?
-                .repair_cause()?;
-            let is_waiting =
-                agent.founding.attestation == Attestation::Blank && cause != RepairCause::NotReady;
-            agent.status.is_active() && !cause.is_layout_change() && !is_waiting
-        }
+        None => fails_to_rejoin(agent, history),
     };
-    is_broken.then(|| BrokenServer {
-        is_voter: member.is_some_and(|it| it.is_voter),
+    if !is_broken {
+        return None;
+    }
+
+    Some(BrokenServer {
+        is_voter: member.is_some_and(|member| member.is_voter),
         node: agent.id,
-        instance,
+        instance: instance.to_owned(),
         has_agent: agent.status.is_active(),
     })
+}
+
+/// Returns true if a repair removed the server of this live agent for a fault, and it is not just waiting, empty, to be
+/// added again.
+fn fails_to_rejoin(agent: &Member, history: &History) -> bool {
+    let last_change = history.done().rfind(|change| change.node == Some(agent.id));
+    let Some(cause) = last_change.and_then(|change| change.repair_cause()) else {
+        return false;
+    };
+
+    let is_waiting =
+        agent.founding.attestation == Attestation::Blank && cause != RepairCause::NotReady;
+    agent.status.is_active() && !cause.is_layout_change() && !is_waiting
 }

@@ -22,18 +22,23 @@ pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
     let Some(hook) = &config.flags.aws_hooks.launch else {
         return;
     };
-    let (mut had_passed, mut has_warned, mut interval) = (false, false, INTERVAL);
+
+    let mut had_passed = false;
+    let mut has_warned = false;
+    let mut interval = INTERVAL;
     loop {
         let evidence = health_evidence(handle, &handle.snapshot());
         let is_polled = evidence.voters.is_some() || config.server.is_none();
         let passes = is_polled && evidence.check(HealthCheck::CaughtUp).is_ok();
-        let is_ready = std::mem::replace(&mut had_passed, passes) && passes;
+        let is_ready = had_passed && passes;
+        had_passed = passes;
+
         let result = Box::pin(step(hook, is_ready)).await;
-        if let Err(error) = &result
-            && !std::mem::replace(&mut has_warned, true)
-        {
+        if !has_warned && let Err(error) = &result {
             tracing::warn!(hook, error, "cannot complete the launch hook yet; retrying");
+            has_warned = true;
         }
+
         interval = match result {
             Ok(Launch::Done) => return,
             Ok(Launch::Pending) => INTERVAL,
@@ -50,26 +55,30 @@ enum Launch {
     Done,
 }
 
+/// Completes the hook if the group waits for it, and the server is ready or the instance only enters a warm pool.
 async fn step(hook: &str, is_ready: bool) -> Result<Launch, String> {
     let instance = Ec2Lifecycle::new().await?;
-    let is_warm = instance
-        .target_state()
-        .await?
-        .is_some_and(|state| state.starts_with("Warmed:"));
+    let target = instance.target_state().await?;
+    let is_warm = target.is_some_and(|state| state.starts_with("Warmed:"));
     if !is_ready && !is_warm {
         return Ok(Launch::Pending);
     }
-    let state = instance
-        .in_group()
-        .await?
+
+    let in_group = instance.in_group().await?;
+    let state = in_group
         .ok_or("no Auto Scaling group lists this instance")?
         .state;
-    if state == "Warmed:Pending:Wait" || state == "Pending:Wait" && is_ready {
+    let may_enter_pool = state == "Warmed:Pending:Wait";
+    let may_enter_service = state == "Pending:Wait" && is_ready;
+    if may_enter_pool || may_enter_service {
         instance.complete_hook(hook).await?;
         tracing::info!(hook, "completed the launch hook");
     }
+
+    if state.starts_with("Warmed:") {
+        return Ok(Launch::Warm);
+    }
     Ok(match state.as_str() {
-        state if state.starts_with("Warmed:") => Launch::Warm,
         "" | "Pending" | "Pending:Wait" => Launch::Pending,
         _ => Launch::Done,
     })

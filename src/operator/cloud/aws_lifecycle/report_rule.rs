@@ -49,35 +49,44 @@ impl Case {
     /// Returns the reason to keep the instance. Without `consent`, only the local conditions are checked.
     pub(super) fn objection(&self, consent: Option<Consent>) -> Option<&'static str> {
         if !self.is_due() {
-            Some("its timeout has not passed")
-        } else if !self.is_fully_replicated {
-            Some("this kind of server can hold data that no other has")
-        } else if !self.responds {
-            Some("its agent does not respond, so the instance may be stopped or only cut off")
-        } else if let Some(reason) = self.copy.objection() {
-            Some(reason)
-        } else if !self.is_only_fault || self.current_voters + 1 < self.desired_voters.max(3) {
-            Some("the rest of the cluster is not complete and healthy")
-        } else if self
+            return Some("its timeout has not passed");
+        }
+
+        if !self.is_fully_replicated {
+            return Some("this kind of server can hold data that no other has");
+        }
+        if !self.responds {
+            return Some(
+                "its agent does not respond, so the instance may be stopped or only cut off",
+            );
+        }
+        if let Some(reason) = self.copy.objection() {
+            return Some(reason);
+        }
+
+        // With this server, the cluster must have the desired number of voters, and at least three.
+        let lacks_voters = self.current_voters + 1 < self.desired_voters.max(3);
+        if !self.is_only_fault || lacks_voters {
+            return Some("the rest of the cluster is not complete and healthy");
+        }
+        let follows_other_failure = self
             .since_other_failure
-            .is_some_and(|age| age < self.broken_for + QUIET_TIME)
-        {
-            Some("another server failed within a day of it, which suggests a bad rollout")
-        } else {
-            match consent?.group {
-                GroupState::MayBeShifted => {
-                    Some("the group has zonal shift enabled, and one may be active")
-                }
-                GroupState::Suspended => {
-                    Some("the group has suspended the replacement of instances")
-                }
-                GroupState::Changing => Some(
-                    "the group is changing its instances, retains one, or does not contain this one",
-                ),
-                GroupState::Settled => {
-                    (!consent?.guard_allows).then_some("the planner does not allow its removal")
-                }
+            .is_some_and(|age| age < self.broken_for + QUIET_TIME);
+        if follows_other_failure {
+            return Some("another server failed within a day of it, which suggests a bad rollout");
+        }
+
+        let consent = consent?;
+        match consent.group {
+            GroupState::MayBeShifted => {
+                Some("the group has zonal shift enabled, and one may be active")
             }
+            GroupState::Suspended => Some("the group has suspended the replacement of instances"),
+            GroupState::Changing => Some(
+                "the group is changing its instances, retains one, or does not contain this one",
+            ),
+            GroupState::Settled if consent.guard_allows => None,
+            GroupState::Settled => Some("the planner does not allow its removal"),
         }
     }
 }

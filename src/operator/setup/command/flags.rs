@@ -57,7 +57,12 @@ pub(super) struct RotationFlags {
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(super) without: Vec<String>,
     /// How long to wait for the hosts to report the file's secrets
-    #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = humantime::parse_duration)]
+    #[arg(
+        long,
+        value_name = "DURATION",
+        default_value = "20s",
+        value_parser = humantime::parse_duration
+    )]
     pub(super) timeout: Duration,
     #[command(flatten)]
     pub(super) at: ApiFlags,

@@ -33,10 +33,10 @@ pub(super) async fn run(
     output: &mut Output<'_>,
 ) -> Result<Outcome, Error> {
     let text = match act {
-        SecretsSubcommand::Create { file, ca_file } => create(
-            &Secrets::generate(keygen::generate(), ca_file).map_err(Error::Usage)?,
-            file,
-        )?,
+        SecretsSubcommand::Create { file, ca_file } => {
+            let secrets = Secrets::generate(keygen::generate(), ca_file).map_err(Error::Usage)?;
+            create(&secrets, file)?
+        }
         SecretsSubcommand::Export { file } => create(&Secrets::installed()?, file)?,
         SecretsSubcommand::Rotate { flags, only } => begin(flags, only, output).await?,
         SecretsSubcommand::Continue { flags, saved, yes } => {
@@ -46,6 +46,7 @@ pub(super) async fn run(
             text
         }
     };
+
     writeln!(output.out, "{text}").ok();
     Ok(Outcome::Done)
 }
@@ -58,17 +59,19 @@ fn create(secrets: &Secrets, file: &Path) -> Result<String, String> {
     ))
 }
 
+/// Implements `secrets rotate`, and returns the text to print. The file changes only once the hosts match it.
 async fn begin(
     flags: &RotationFlags,
     only: &[Secret],
     output: &mut Output<'_>,
 ) -> Result<String, Error> {
     let file = read(&flags.file)?;
-    let scope = BTreeSet::from_iter(
-        if only.is_empty() { &ROTATED[..] } else { only }
-            .iter()
-            .copied(),
-    );
+    let scope: BTreeSet<Secret> = if only.is_empty() {
+        ROTATED.into()
+    } else {
+        only.iter().copied().collect()
+    };
+
     if rotation::next_step(&file).is_some() {
         let current = rotation::scope(&file);
         let state = format!("a rotation of the {} is already under way", names(&current));
@@ -80,6 +83,7 @@ async fn begin(
             instructions(&file, &scope, flags)
         ));
     }
+
     let next = rotation::begin(&file, &scope, keygen::generate(), wall_time())?;
     wait_for_hosts(&file, &scope, flags, output).await?;
     next.replace(&flags.file, &file)?;
@@ -90,7 +94,7 @@ async fn begin(
     ))
 }
 
-/// Returns `None` if the operator declines.
+/// Implements `secrets continue`, and returns the text to print. Returns `None` if the operator declines.
 async fn advance(
     flags: &RotationFlags,
     saved: &Path,
@@ -101,28 +105,16 @@ async fn advance(
     check_saved(&file, &flags.file, saved)?;
     let scope = rotation::scope(&file);
     let (hosts, is_partial) = wait_for_hosts(&file, &scope, flags, output).await?;
-    let is_used = |secret| {
-        hosts
-            .iter()
-            .flat_map(|it| &it.ids)
-            .any(|it| !it.of(secret).is_empty())
-    };
-    let scope = BTreeSet::from_iter(scope.into_iter().filter(|it| is_used(*it)));
+
+    // The instructions leave out the secrets that no host has.
+    let scope: BTreeSet<Secret> = scope
+        .into_iter()
+        .filter(|secret| is_used(*secret, &hosts))
+        .collect();
     let Some(step) = rotation::next_step(&file) else {
-        let which = if is_partial {
-            "the other hosts"
-        } else {
-            "all hosts"
-        };
-        let mut text = format!("No step is left: {which} and the saved copy match the file.");
-        if file.fingerprints().revision > 0 && scope.contains(&Secret::Backup) {
-            text += "\nEarlier backups can still be read with the old backup key.";
-        }
-        if is_used(Secret::Admin) {
-            text += "\nChronik's admin API key is unchanged: after a leak, see \"Chronik\" in how-to/secrets.md.";
-        }
-        return Ok(Some(text));
+        return Ok(Some(describe_finished(&file, &scope, &hosts, is_partial)));
     };
+
     if step == NextStep::Retire && scope.contains(&Secret::Ca) {
         writeln!(
             output.err,
@@ -133,6 +125,7 @@ async fn advance(
             return Ok(None);
         }
     }
+
     let next = rotation::advance(&file, step)?;
     next.replace(&flags.file, &file)?;
     let done = match step {
@@ -145,9 +138,38 @@ async fn advance(
     )))
 }
 
+fn is_used(secret: Secret, hosts: &[Host]) -> bool {
+    let mut fingerprints = hosts.iter().flat_map(|host| &host.ids);
+    fingerprints.any(|ids| !ids.of(secret).is_empty())
+}
+
+/// Describes the state after the last step. `is_partial` is true if some hosts were skipped.
+fn describe_finished(
+    file: &Secrets,
+    scope: &BTreeSet<Secret>,
+    hosts: &[Host],
+    is_partial: bool,
+) -> String {
+    let which = if is_partial {
+        "the other hosts"
+    } else {
+        "all hosts"
+    };
+    let mut text = format!("No step is left: {which} and the saved copy match the file.");
+
+    if file.fingerprints().revision > 0 && scope.contains(&Secret::Backup) {
+        text += "\nEarlier backups can still be read with the old backup key.";
+    }
+    if is_used(Secret::Admin, hosts) {
+        text += "\nChronik's admin API key is unchanged: \
+                 after a leak, see \"Chronik\" in how-to/secrets.md.";
+    }
+    text
+}
+
 fn read(path: &Path) -> Result<Secrets, Error> {
     private_file::require_file(path).map_err(Error::Usage)?;
-    if fs::metadata(path).is_ok_and(|it| !it.is_file()) {
+    if fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
         return Err(Error::Usage(format!(
             "{} cannot be rewritten: name a regular file",
             path.display()
@@ -156,72 +178,83 @@ fn read(path: &Path) -> Result<Secrets, Error> {
     Secrets::read("the secrets file", path).map_err(Error::Usage)
 }
 
+/// Checks that `saved` is a separate copy of the secrets `file`, which is at `path`.
 fn check_saved(file: &Secrets, path: &Path, saved: &Path) -> Result<(), Error> {
-    let [own, other] = [path, saved].map(|it| fs::metadata(it).ok().map(|it| (it.dev(), it.ino())));
-    let [name, copy] = [path, saved].map(Path::display);
-    if own == other {
+    let name = path.display();
+    let copy = saved.display();
+
+    let inode = |path: &Path| {
+        fs::metadata(path)
+            .ok()
+            .map(|metadata| (metadata.dev(), metadata.ino()))
+    };
+    if inode(path) == inode(saved) {
         return Err(Error::Usage(format!(
-            "--saved {copy} is the file itself: name the copy that you keep outside the cluster, or pipe it to /dev/stdin"
+            "--saved {copy} is the file itself: name the copy that you keep outside the cluster, \
+             or pipe it to /dev/stdin"
         )));
     }
+
     let saved = Secrets::read("--saved", saved).map_err(Error::Usage)?;
-    let (ours, theirs) = (file.fingerprints(), saved.fingerprints());
+    let ours = file.fingerprints();
+    let theirs = saved.fingerprints();
     if theirs.revision > ours.revision {
-        Err(
-            format!("{name} is older than --saved {copy}: continue with a copy of that file")
-                .into(),
-        )
-    } else if ours == theirs && file.all_ids().eq(saved.all_ids()) {
-        Ok(())
-    } else {
-        Err(format!(
-            "nothing was changed, because --saved {copy} differs from {name}: save that file first"
-        )
-        .into())
+        return Err(Error::Failed(format!(
+            "{name} is older than --saved {copy}: continue with a copy of that file"
+        )));
     }
+
+    let is_identical = ours == theirs && file.all_ids().eq(saved.all_ids());
+    if !is_identical {
+        return Err(Error::Failed(format!(
+            "nothing was changed, because --saved {copy} differs from {name}: save that file first"
+        )));
+    }
+    Ok(())
 }
 
 fn names(scope: &BTreeSet<Secret>) -> String {
-    match &Vec::from_iter(scope.iter().map(|it| it.name()))[..] {
+    match &Vec::from_iter(scope.iter().map(|secret| secret.name()))[..] {
         [first @ .., last] if !first.is_empty() => format!("{} and {last}", first.join(", ")),
         names => names.concat(),
     }
 }
 
+/// Returns the numbered steps that the operator must take now that the file has changed.
 fn instructions(file: &Secrets, scope: &BTreeSet<Secret>, flags: &RotationFlags) -> String {
     let name = flags.file.to_string_lossy();
     let path = shlex::try_quote(&name).unwrap_or_default();
-    let for_ca = match rotation::next_step(file) {
-        Some(NextStep::Switch) => None,
-        Some(NextStep::Retire) => Some(format!(
-            "Give every client new files from: chronik-agent tls issue NAME --ca-file {path}"
-        )),
-        None => Some(format!("Then run on every host: {RESTART}")),
-    };
-    // The files from the previous step still trust the old CA, and so any server with a leaked certificate.
-    let is_retired = rotation::next_step(file).is_none() && scope.contains(&Secret::Ca);
-    let for_clients = is_retired.then(|| {
-        format!("Give every client new files again, so that it stops trusting the old CA: chronik-agent tls issue NAME --ca-file {path}")
-    });
-    let steps = [
-        Some("Save the file outside the cluster.".to_owned()),
-        Some(format!(
-            "Copy it to every host, and run there: chronik-agent setup --secrets {path}"
-        )),
-        for_ca.filter(|_| scope.contains(&Secret::Ca)),
-        for_clients,
-        Some(format!(
-            "Run here: chronik-agent secrets continue {path} --saved COPY"
-        )),
+    let mut steps = vec![
+        "Save the file outside the cluster.".to_owned(),
+        format!("Copy it to every host, and run there: chronik-agent setup --secrets {path}"),
     ];
-    Vec::from_iter(
-        steps
-            .into_iter()
-            .flatten()
-            .zip(1..)
-            .map(|(step, number)| format!("{number}. {step}")),
-    )
-    .join("\n")
+
+    if scope.contains(&Secret::Ca) {
+        match rotation::next_step(file) {
+            Some(NextStep::Switch) => {}
+            Some(NextStep::Retire) => steps.push(format!(
+                "Give every client new files from: chronik-agent tls issue NAME --ca-file {path}"
+            )),
+            None => {
+                steps.push(format!("Then run on every host: {RESTART}"));
+                // The files from the previous step still trust the old CA, and so any server with a leaked certificate.
+                steps.push(format!(
+                    "Give every client new files again, so that it stops trusting the old CA: \
+                     chronik-agent tls issue NAME --ca-file {path}"
+                ));
+            }
+        }
+    }
+    steps.push(format!(
+        "Run here: chronik-agent secrets continue {path} --saved COPY"
+    ));
+
+    let numbered: Vec<_> = steps
+        .iter()
+        .zip(1..)
+        .map(|(step, number)| format!("{number}. {step}"))
+        .collect();
+    numbered.join("\n")
 }
 
 /// Waits until the hosts match the file. Returns them, and whether any was skipped.
@@ -231,20 +264,20 @@ async fn wait_for_hosts(
     flags: &RotationFlags,
     output: &mut Output<'_>,
 ) -> Result<(Vec<Host>, bool), Error> {
-    let (client, start) = (flags.at.client().map_err(|error| error.to_string())?, now());
+    let client = flags.at.client().map_err(|error| error.to_string())?;
+    let start = now();
+
     loop {
         let hosts = hosts(&client)
             .await
             .map_err(|error| format!("cannot check the hosts: {error}"))?;
-        if let Some(name) = flags
-            .without
-            .iter()
-            .find(|name| hosts.iter().all(|it| it.name != **name))
-        {
+        let is_unknown = |name: &&String| hosts.iter().all(|host| host.name != **name);
+        if let Some(name) = flags.without.iter().find(is_unknown) {
             return Err(Error::Usage(format!(
                 "--without {name}: no member has this name: correct it, or leave it out"
             )));
         }
+
         let survey = rotation::survey(file, scope, &hosts, &flags.without);
         if survey.blocking.is_empty() {
             if !survey.skipped.is_empty() {
@@ -255,11 +288,9 @@ async fn wait_for_hosts(
             }
             return Ok((hosts, !survey.skipped.is_empty()));
         }
+
         if now().duration_since(start) >= flags.timeout {
-            for group in survey.blocking.chunk_by(|one, other| one.0 == other.0) {
-                let names = list_names(&Vec::from_iter(group.iter().map(|it| it.1.as_str())));
-                writeln!(output.err, "{}: {}", shown(&names), explain(group[0].0)).ok();
-            }
+            print_blocking_hosts(&survey.blocking, output);
             return Err(format!(
                 "nothing was changed, because not every host matches {}",
                 flags.file.display()
@@ -270,23 +301,42 @@ async fn wait_for_hosts(
     }
 }
 
+/// Prints one line for each kind of lag, with its hosts. `blocking` is sorted.
+fn print_blocking_hosts(blocking: &[(Lag, String)], output: &mut Output<'_>) {
+    for group in blocking.chunk_by(|(one, _), (other, _)| one == other) {
+        let (lag, _) = group[0];
+        let names: Vec<_> = group.iter().map(|(_, name)| name.as_str()).collect();
+        writeln!(
+            output.err,
+            "{}: {}",
+            shown(&list_names(&names)),
+            explain(lag)
+        )
+        .ok();
+    }
+}
+
 fn explain(lag: Lag) -> String {
     match lag {
         Lag::Ahead => {
-            "has a later revision of the file: use that one, or `secrets export` it there".to_owned()
-        }
-        Lag::Foreign(secret) => format!(
-            "has a {} that the file lacks: use the current file, or see \"Wrong secrets\" in reference/setup.md",
-            secret.name()
-        ),
-        Lag::Behind => "lacks this revision: install the file there, with `setup --secrets`".to_owned(),
-        Lag::Restart => format!("its server still trusts a retired CA: run `{RESTART}` there"),
-        Lag::Unknown => {
-            "does not report all of its secrets: upgrade its agent and see its `status`, or check it \
-                         yourself and add --without NAME"
+            "has a later revision of the file: use that one, or `secrets export` it there"
                 .to_owned()
         }
-        Lag::Down => "is down: start it or, while most voters are up, add --without NAME".to_owned(),
+        Lag::Foreign(secret) => format!(
+            "has a {} that the file lacks: use the current file, \
+             or see \"Wrong secrets\" in reference/setup.md",
+            secret.name()
+        ),
+        Lag::Behind => {
+            "lacks this revision: install the file there, with `setup --secrets`".to_owned()
+        }
+        Lag::Restart => format!("its server still trusts a retired CA: run `{RESTART}` there"),
+        Lag::Unknown => "does not report all of its secrets: upgrade its agent and see its \
+                         `status`, or check it yourself and add --without NAME"
+            .to_owned(),
+        Lag::Down => {
+            "is down: start it or, while most voters are up, add --without NAME".to_owned()
+        }
     }
 }
 
@@ -294,24 +344,29 @@ fn explain(lag: Lag) -> String {
 async fn hosts(client: &Client) -> Result<Vec<Host>, ClientError> {
     let Members { members, .. } = client.get_json("/v1/members").await?;
     let ClusterStatus { voters, .. } = client.get_json("/v1/status").await?;
-    let mut hosts = Vec::from_iter(members.iter().map(|member| {
-        Host {
+
+    let mut hosts = Vec::new();
+    for member in &members {
+        hosts.push(Host {
             name: member.name.to_string(),
             is_up: member.status.is_active(),
-            is_voter: voters.iter().any(|it| it.id == Some(member.id)),
+            is_voter: voters.iter().any(|voter| voter.id == Some(member.id)),
             ids: ReservedTag::Secrets
                 .of(&member.tags)
                 .map(Fingerprints::decode),
+        });
+    }
+
+    for voter in voters {
+        let is_member = members.iter().any(|member| Some(member.id) == voter.id);
+        if !is_member {
+            hosts.push(Host {
+                name: voter.name,
+                is_up: false,
+                is_voter: true,
+                ids: None,
+            });
         }
-    }));
-    let unheard = voters
-        .into_iter()
-        .filter(|voter| members.iter().all(|it| Some(it.id) != voter.id));
-    hosts.extend(unheard.map(|it| Host {
-        name: it.name,
-        is_up: false,
-        is_voter: true,
-        ids: None,
-    }));
+    }
     Ok(hosts)
 }

@@ -32,16 +32,17 @@ impl Scratch {
     pub(super) fn lock() -> Result<Self, String> {
         // The agent must be able to enter the directories that are created from here on.
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+
         let path = format!("{SCRATCH}.lock");
-        let locked = atomic_file::overwrite(Path::new(&path), b"", 0o600)
-            .and_then(|()| File::open(&path))
-            .and_then(|file| file.lock().map(|()| file));
-        locked
-            .map(|_lock| Self { _lock })
-            .map_err(|error| format!("cannot lock {path}: {error}"))
+        let cannot_lock = |error: io::Error| format!("cannot lock {path}: {error}");
+        atomic_file::overwrite(Path::new(&path), b"", 0o600).map_err(cannot_lock)?;
+        let file = File::open(&path).map_err(cannot_lock)?;
+        file.lock().map_err(cannot_lock)?;
+        Ok(Self { _lock: file })
     }
 
-    /// Runs `--check` on copies of the files, with the user and the environment that the unit will have.
+    /// Runs `--check` on copies of the files, with the user and the environment that the unit will have. Returns
+    /// true if it passes.
     pub(super) fn check(
         &self,
         mut settings: FileSettings,
@@ -55,45 +56,45 @@ impl Scratch {
         let state = format!("{SCRATCH}/state");
         fs::create_dir_all(&state)?;
         chown(&state, Some(uid), None)?;
-        let stage = |name, text: &str| {
-            let path = format!("{SCRATCH}/{name}");
-            atomic_file::overwrite(Path::new(&path), text.as_bytes(), 0o600)?;
-            chown(&path, Some(uid), None).map(|()| path)
-        };
-        for (flag, text) in [
-            (
-                "encrypt-key-file",
-                request.secrets.gossip.to_text().as_str(),
-            ),
-            ("tls-ca-file", &request.secrets.authority.to_pem()),
+
+        let gossip_keys = request.secrets.gossip.to_text();
+        let ca = request.secrets.authority.to_pem();
+        let admin_key = request.secrets.admin_key();
+        let secret_files: [(&'static str, &str); 5] = [
+            ("encrypt-key-file", &gossip_keys),
+            ("tls-ca-file", &ca),
             ("backup-key-file", &request.secrets.backup_keys),
             ("http-token-file", host.text(TOKEN).unwrap_or(request.token)),
             (
                 "server-secret-file",
-                host.text(ADMIN_KEY).unwrap_or(&request.secrets.admin_key()),
+                host.text(ADMIN_KEY).unwrap_or(&admin_key),
             ),
-        ] {
-            if host.server.fixed().iter().any(|(fixed, _)| *fixed == flag) {
-                settings.insert(flag, vec![stage(flag, text)?]);
+        ];
+        for (flag, text) in secret_files {
+            let is_used = host.server.fixed().iter().any(|(fixed, _)| *fixed == flag);
+            if is_used {
+                settings.insert(flag, vec![stage(flag, text, uid)?]);
             }
         }
-        let config = stage("config", &file_settings::to_toml(&settings))?;
-        let mut check = Command::new(&host.programs[0]);
-        check
-            .args(["--check", "--config", &config, "--state-dir", &state])
-            .args(skips_store.then_some("--skip-store"));
-        check
-            .env_clear()
-            .env("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin");
-        check.envs(environment_file::parse(
-            host.text(ENVIRONMENT).unwrap_or_default(),
-        ));
+        let config = stage("config", &file_settings::to_toml(&settings), uid)?;
+
+        let [agent_program, _] = &host.programs;
+        let mut check = Command::new(agent_program);
+        check.args(["--check", "--config", &config, "--state-dir", &state]);
+        if skips_store {
+            check.arg("--skip-store");
+        }
+        let environment = environment_file::parse(host.text(ENVIRONMENT).unwrap_or_default());
         let checked = check
+            .env_clear()
+            .env("PATH", "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin")
+            .envs(environment)
             .uid(uid)
             .gid(gid)
             .current_dir("/")
             .stdout(Stdio::null())
             .output()?;
+
         // The copies are gone by the time that the user reads their names.
         let mut errors = String::from_utf8_lossy(&checked.stderr).into_owned();
         for flag in ["encrypt-key-file", "tls-ca-file", "backup-key-file"] {
@@ -111,6 +112,14 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         fs::remove_dir_all(SCRATCH).ok();
     }
+}
+
+/// Writes a file that only the user `uid` can read to the scratch directory, and returns its path.
+fn stage(name: &str, text: &str, uid: u32) -> io::Result<String> {
+    let path = format!("{SCRATCH}/{name}");
+    atomic_file::overwrite(Path::new(&path), text.as_bytes(), 0o600)?;
+    chown(&path, Some(uid), None)?;
+    Ok(path)
 }
 
 pub(super) fn step(step: &Step) -> Result<(), String> {
@@ -150,15 +159,18 @@ pub(super) fn step(step: &Step) -> Result<(), String> {
     Ok(())
 }
 
+/// Stops Debian's standalone etcd and moves its data aside, unless a client has written to it since the inspection.
 fn retire_debian_etcd() -> Result<(), String> {
     let has_unit = run("systemctl", &["cat", "etcd"]).is_ok();
     if has_unit {
         run("systemctl", &["stop", "etcd"])?;
     }
+
     if host::data()? == DataState::Used {
         run("systemctl", &["start", "--no-block", "etcd"])?;
         return Err("a client has just written to it, so it was started again".to_owned());
     }
+
     if has_unit {
         // This also removes the alias etcd2.service, which would start Debian's unit.
         run("systemctl", &["disable", "etcd"])?;

@@ -63,10 +63,14 @@ impl Ejection {
                     .into(),
             );
         }
+
         let lock = Scratch::lock()?;
-        let plan = (!Path::new(EJECTED).exists())
-            .then(|| Plan::new(ca_file, may_start))
-            .transpose()?;
+        let is_ejected = Path::new(EJECTED).exists();
+        let plan = if is_ejected {
+            None
+        } else {
+            Some(Plan::new(ca_file, may_start)?)
+        };
         Ok(Self { plan, _lock: lock })
     }
 
@@ -83,51 +87,58 @@ impl Ejection {
                 warn(warning);
             }
         }
+
         run("systemctl", &["daemon-reload"])?;
         stop_agent()?;
-        Ok(match EtcdProcess::find(&etcd_unit()?) {
-            // `exec` always adds arguments.
-            Ok(process) if process.is_running && process.arguments.is_empty() => {
-                "ejected; etcd runs with its own settings"
-            }
-            Ok(process) if process.is_running => {
-                "ejected; now restart etcd on one host at a time, as in how-to/eject.md"
-            }
+
+        let Ok(process) = EtcdProcess::find(&etcd_unit()?) else {
+            return Ok("ejected, but etcd is not running; see `systemctl status etcd`");
+        };
+        if !process.is_running {
             // This `exec` would wait for the agent indefinitely.
-            Ok(_) => {
-                run("systemctl", &["restart", "--no-block", "etcd"])?;
-                "ejected; etcd is starting"
-            }
-            Err(_) => "ejected, but etcd is not running; see `systemctl status etcd`",
-        })
+            run("systemctl", &["restart", "--no-block", "etcd"])?;
+            return Ok("ejected; etcd is starting");
+        }
+
+        // `exec` always adds arguments.
+        if process.arguments.is_empty() {
+            Ok("ejected; etcd runs with its own settings")
+        } else {
+            Ok("ejected; now restart etcd on one host at a time, as in how-to/eject.md")
+        }
     }
 }
 
 impl Plan {
+    /// Checks etcd's unit and process, and prepares the files that replace what `exec` provides. Changes nothing.
     fn new(ca_file: &Path, may_start: bool) -> Result<Self, String> {
         let unit = etcd_unit()?;
         if unit.get("NeedDaemonReload") == "yes" {
             return Err("etcd.service has changed on disk: run `systemctl daemon-reload`".into());
         }
         unit_files::check(&unit)?;
+
         let process = EtcdProcess::find(&unit)?;
         let mut settings = PlainSettings::load(&process.arguments, &process.environment)?;
         if !process.is_running && !may_start {
-            return Err("`exec` has not started etcd, and its data may be outdated: see why in `journalctl -u etcd`; if \
-                        only the agent is at fault, add --start"
-                .into());
+            let message = "`exec` has not started etcd, and its data may be outdated: \
+                           see why in `journalctl -u etcd`; \
+                           if only the agent is at fault, add --start";
+            return Err(message.into());
         }
+
         let program = process.locate()?;
+        let effect_on_etcd = if process.is_running {
+            "The running etcd is not restarted."
+        } else {
+            "etcd will start on its data."
+        };
+        let effect_on_agent = "The agent will stop: \
+            this host gets no more repairs, backups, defragmentation or renewals.";
         let summary = vec![
             format!("etcd.service will run {program} directly, with its settings in {DIR}."),
-            if process.is_running {
-                "The running etcd is not restarted."
-            } else {
-                "etcd will start on its data."
-            }
-            .into(),
-            "The agent will stop: this host gets no more repairs, backups, defragmentation or renewals."
-                .into(),
+            effect_on_etcd.into(),
+            effect_on_agent.into(),
         ];
         let mut plan = Self {
             process,
@@ -136,65 +147,56 @@ impl Plan {
             data_dir: settings.data_dir()?,
             summary,
         };
+
         let tls_files = ["ca.crt", "server.crt", "server.key"].map(|name| format!("{DIR}/{name}"));
-        if settings.replace_auto_tls(tls_files, plan.process.is_running)? {
+        let has_auto_tls = settings.replace_auto_tls(tls_files, plan.process.is_running)?;
+        if has_auto_tls {
             plan.add_certificates(ca_file, &settings)?;
         }
+
         let (variables, file) = settings.render(format!("{DIR}/etcd.yml"));
-        let (environment, source) = (
-            unit_files::environment(&variables),
-            run("systemctl", &["cat", "etcd"])?,
-        );
+        let environment = unit_files::environment(&variables);
+        let source = run("systemctl", &["cat", "etcd"])?;
         plan.drop_in = unit_files::etcd_drop_in(
             &unit,
             &source,
             &program,
             file.as_ref().unwrap_or(&environment),
         );
+
         plan.files.push(("etcd.env", environment.into(), 0o640));
-        plan.files
-            .extend(file.map(|text| ("etcd.yml", text.into(), 0o640)));
+        if let Some(text) = file {
+            plan.files.push(("etcd.yml", text.into(), 0o640));
+        }
         Ok(plan)
     }
 
+    /// Adds certificates that last as long as the CA, and etcdctl's settings for them.
     fn add_certificates(&mut self, ca_file: &Path, settings: &PlainSettings) -> Result<(), String> {
         let authority = Authority::read(ca_file).map_err(|error| {
             format!("{error}; give the CA file or the secrets file with --ca-file")
         })?;
-        let peers = Vec::from_iter(
-            settings
-                .tls_addresses("initial-advertise-peer-urls")
-                .iter()
-                .map(|it| it.0),
-        );
+        let peer_addresses = settings.tls_addresses("initial-advertise-peer-urls");
+        let peers: Vec<_> = peer_addresses.iter().map(|(host, _port)| *host).collect();
         let tls = TlsExport::new(&authority, &settings.data_dir()?, &peers, wall_time())?;
+
         let end = format_time(unix_seconds(tls.server.expires));
         self.summary.push(format!(
             "The new certificates expire with the CA, at {end}."
         ));
         if tls.has_retired_ca {
-            self.summary.push(
-                "Warning: etcd will go on trusting a retired CA, because a voter that was running at its last start still \
-                 used it. To prevent that, restart etcd here first, once every host has the current secrets."
-                    .into(),
-            );
+            let warning = "Warning: etcd will go on trusting a retired CA, \
+                           because a voter that was running at its last start still used it. \
+                           To prevent that, restart etcd here first, \
+                           once every host has the current secrets.";
+            self.summary.push(warning.into());
         } else if authority.certificates().len() > 1 {
-            self.summary.push("Warning: etcd will go on trusting every CA in the file; if you are rotating it, finish that first.".into());
+            let warning = "Warning: etcd will go on trusting every CA in the file; \
+                           if you are rotating it, finish that first.";
+            self.summary.push(warning.into());
         }
-        let (host, port) = settings
-            .tls_addresses("listen-client-urls")
-            .first()
-            .copied()
-            .unwrap_or_default();
-        let host = match host.trim_matches(['[', ']']) {
-            "0.0.0.0" | "::" => "127.0.0.1".to_owned(),
-            ip if ip.contains(':') => format!("[{ip}]"),
-            host => host.to_owned(),
-        };
-        let etcdctl = format!(
-            "export ETCDCTL_ENDPOINTS=https://{host}:{port}\nexport ETCDCTL_CACERT={DIR}/ca.crt\n\
-             export ETCDCTL_CERT={DIR}/root.crt\nexport ETCDCTL_KEY={DIR}/root.key\n"
-        );
+
+        let etcdctl = etcdctl_environment(settings);
         self.files.extend([
             ("ca.crt", tls.trusted.into(), 0o644),
             ("chain.crt", tls.chain.into(), 0o644),
@@ -208,6 +210,7 @@ impl Plan {
         Ok(())
     }
 
+    /// Writes the files, stops the agent and switches etcd's unit. If that fails, a running agent is started again.
     /// Returns true if the agent was running.
     fn switch(&self) -> Result<bool, String> {
         run("groupadd", &["--system", "--force", GROUP])?;
@@ -217,28 +220,47 @@ impl Plan {
             write(&format!("{DIR}/{name}"), text, *mode)?;
         }
         write(AGENT_DROP_IN, &unit_files::agent_drop_in(), 0o644)?;
-        let was_active =
-            UnitProperties::read(AGENT).is_some_and(|it| it.get("ActiveState") == "active");
+
+        let agent_unit = UnitProperties::read(AGENT);
+        let was_active = agent_unit.is_some_and(|unit| unit.get("ActiveState") == "active");
         write(EJECTING, "", 0o644)?;
         let stopped = stop_agent();
         fs::remove_file(EJECTING).ok();
-        let switched = stopped.and_then(|()| {
-            // Until it stopped, the agent could begin a recovery or have the data moved aside.
-            if EtcdProcess::find(&etcd_unit()?)? != self.process {
-                return Err("etcd has just started or stopped".to_owned());
-            }
-            write(
-                &self.data_dir.join(EJECTED_FILE).to_string_lossy(),
-                "",
-                0o644,
-            )?;
-            write(EJECTED, &self.drop_in, 0o644)
-        });
+
+        let switched = stopped.and_then(|()| self.commit());
         if switched.is_err() && was_active {
             run("systemctl", &["start", "--no-block", AGENT]).ok();
         }
         switched.map(|()| was_active)
     }
+
+    /// Marks the data as ejected and writes the drop-in, unless etcd's process has changed since the plan was made.
+    fn commit(&self) -> Result<(), String> {
+        // Until it stopped, the agent could begin a recovery or have the data moved aside.
+        if EtcdProcess::find(&etcd_unit()?)? != self.process {
+            return Err("etcd has just started or stopped".to_owned());
+        }
+
+        let marker = self.data_dir.join(EJECTED_FILE);
+        write(&marker.to_string_lossy(), "", 0o644)?;
+        write(EJECTED, &self.drop_in, 0o644)
+    }
+}
+
+/// Returns the shell commands that point etcdctl at the local server, with root's certificate.
+fn etcdctl_environment(settings: &PlainSettings) -> String {
+    let addresses = settings.tls_addresses("listen-client-urls");
+    let (host, port) = addresses.first().copied().unwrap_or_default();
+    let host = match host.trim_matches(['[', ']']) {
+        "0.0.0.0" | "::" => "127.0.0.1".to_owned(),
+        ip if ip.contains(':') => format!("[{ip}]"),
+        host => host.to_owned(),
+    };
+
+    format!(
+        "export ETCDCTL_ENDPOINTS=https://{host}:{port}\nexport ETCDCTL_CACERT={DIR}/ca.crt\n\
+         export ETCDCTL_CERT={DIR}/root.crt\nexport ETCDCTL_KEY={DIR}/root.key\n"
+    )
 }
 
 /// Reads what the agent has recorded as it stopped.
@@ -250,7 +272,8 @@ fn describe_unaware_hosts(had_agent: bool) -> Option<String> {
         Some(_) | None => "the other agents may not know of".to_owned(),
     };
     Some(format!(
-        "{who} this ejection, so before any recovery there, run `systemctl disable --now etcd` on this host"
+        "{who} this ejection, so before any recovery there, \
+         run `systemctl disable --now etcd` on this host"
     ))
 }
 
@@ -269,7 +292,10 @@ fn etcd_unit() -> Result<UnitProperties, String> {
 }
 
 fn stop_agent() -> Result<(), String> {
-    UnitProperties::read(AGENT).map_or(Ok(()), |_| run("systemctl", &["stop", AGENT]).map(drop))
+    if UnitProperties::read(AGENT).is_some() {
+        run("systemctl", &["stop", AGENT])?;
+    }
+    Ok(())
 }
 
 /// A new directory must survive a power failure too.

@@ -121,71 +121,24 @@ pub(super) fn installed_server() -> Server {
 }
 
 pub(super) fn inspect(server: Server, config: &Config) -> Result<HostState, String> {
-    let (own, ports): (&[_], Vec<u16>) = match server {
-        Server::Etcd => (
-            &[
-                BACKUP_KEY,
-                CA,
-                CA_BUNDLE,
-                CLIENT,
-                DATA_CA_BUNDLE,
-                ETCDCTL,
-                DEBIAN_SETTINGS,
-            ],
-            vec![2379, 2380],
-        ),
-        Server::Chronik => (
-            &[ADMIN_KEY],
-            config
-                .endpoints
-                .iter()
-                .map(|it| it.port)
-                .chain([CHRONIK_API_PORT])
-                .collect(),
-        ),
-    };
-    let common = [ENVIRONMENT, TOKEN, GOSSIP_KEY, CONFIG, server.unit_file()];
-    let mut paths: Vec<_> = common.iter().chain(own).map(PathBuf::from).collect();
-    for unit in [AGENT, server.name()] {
-        let drop_ins = entries(&format!("/etc/systemd/system/{unit}.service.d"))?;
-        paths.extend(
-            drop_ins
-                .into_iter()
-                .filter(|path| path.extension().is_some_and(|it| it == "conf")),
-        );
-    }
-    paths.push(format!("/etc/systemd/system/{AGENT}.service").into());
-    let mut files = BTreeMap::new();
-    for path in paths
-        .into_iter()
-        .filter(|path| path.symlink_metadata().is_ok())
-    {
-        let name = path.display().to_string();
-        files.insert(
-            name.clone(),
-            file(&path).map_err(|error| format!("cannot read {name}: {error}"))?,
-        );
-    }
-    let members = |group| {
-        Some((
-            group,
-            account("group", group)?
-                .get(3)?
-                .split(',')
-                .map(str::to_owned)
-                .collect(),
-        ))
-    };
-    let ids = |user: Vec<String>| Some((user.get(2)?.parse().ok()?, user.get(3)?.parse().ok()?));
-    let packages = "install the packages chronik-agent, etcd-server and etcd-client";
+    let files = existing_files(server)?;
+
     let server_program = match server {
-        // etcd 3.4 restores with etcdctl, and later releases ship etcdutl with it.
-        Server::Etcd => program("etcdctl", packages).and_then(|_| program("etcd", packages))?,
+        Server::Etcd => {
+            // etcd 3.4 restores with etcdctl, and later releases ship etcdutl with it.
+            let packages = "install the packages chronik-agent, etcd-server and etcd-client";
+            program("etcdctl", packages)?;
+            program("etcd", packages)?
+        }
         Server::Chronik => program("chronik-server", "install Chronik's binary there")?,
     };
     run("systemctl", &["cat", AGENT]).map_err(|why| {
-        format!("{why}; install the agent's Debian package or tarball, and run `systemctl daemon-reload`")
+        format!(
+            "{why}; install the agent's Debian package or tarball, \
+             and run `systemctl daemon-reload`"
+        )
     })?;
+
     let store = config
         .flags
         .backup
@@ -195,11 +148,11 @@ pub(super) fn inspect(server: Server, config: &Config) -> Result<HostState, Stri
     Ok(HostState {
         server,
         files,
-        agent_ids: account("passwd", AGENT).and_then(ids),
+        agent_ids: user_and_group_id(AGENT),
         has_chronik_user: account("passwd", CHRONIK).is_some(),
         groups: [AGENT, API_GROUP, CA_GROUP, CHRONIK]
             .into_iter()
-            .filter_map(members)
+            .filter_map(|group| Some((group, group_members(group)?)))
             .collect(),
         programs: [
             program(AGENT, "install its Debian package or tarball")?,
@@ -208,32 +161,106 @@ pub(super) fn inspect(server: Server, config: &Config) -> Result<HostState, Stri
         agent: unit(AGENT)?,
         server_unit: unit(server.name())?,
         has_agent_state: !entries(STATE)?.is_empty(),
-        busy_port: ports
-            .into_iter()
-            .find(|port| TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port)).is_err()),
-        data: if server == Server::Etcd {
-            data()?
-        } else {
-            chronik_data()?
+        busy_port: busy_port(server, config),
+        data: match server {
+            Server::Etcd => data()?,
+            Server::Chronik => chronik_data()?,
         },
         has_private_data: server == Server::Etcd && !entries(PRIVATE_DATA)?.is_empty(),
         store: store.map(store_directory).transpose()?,
     })
 }
 
+/// Reads the files that exist among those of the layout, and the units' drop-ins.
+fn existing_files(server: Server) -> Result<BTreeMap<String, FileState>, String> {
+    let common = [ENVIRONMENT, TOKEN, GOSSIP_KEY, CONFIG, server.unit_file()];
+    let for_server: &[&str] = match server {
+        Server::Etcd => &[
+            BACKUP_KEY,
+            CA,
+            CA_BUNDLE,
+            CLIENT,
+            DATA_CA_BUNDLE,
+            ETCDCTL,
+            DEBIAN_SETTINGS,
+        ],
+        Server::Chronik => &[ADMIN_KEY],
+    };
+    let mut paths: Vec<_> = common.iter().chain(for_server).map(PathBuf::from).collect();
+
+    for unit in [AGENT, server.name()] {
+        for path in entries(&format!("/etc/systemd/system/{unit}.service.d"))? {
+            if path
+                .extension()
+                .is_some_and(|extension| extension == "conf")
+            {
+                paths.push(path);
+            }
+        }
+    }
+    paths.push(format!("/etc/systemd/system/{AGENT}.service").into());
+
+    let mut files = BTreeMap::new();
+    for path in paths {
+        if path.symlink_metadata().is_ok() {
+            let name = path.display().to_string();
+            let state = file(&path).map_err(|error| format!("cannot read {name}: {error}"))?;
+            files.insert(name, state);
+        }
+    }
+    Ok(files)
+}
+
+/// Returns the first of the server's ports that cannot be bound.
+fn busy_port(server: Server, config: &Config) -> Option<u16> {
+    let ports = match server {
+        Server::Etcd => vec![2379, 2380],
+        Server::Chronik => {
+            let mut ports: Vec<_> = config
+                .endpoints
+                .iter()
+                .map(|endpoint| endpoint.port)
+                .collect();
+            ports.push(CHRONIK_API_PORT);
+            ports
+        }
+    };
+
+    ports
+        .into_iter()
+        .find(|port| TcpListener::bind((Ipv4Addr::UNSPECIFIED, *port)).is_err())
+}
+
+fn user_and_group_id(user: &str) -> Option<(u32, u32)> {
+    // NAME:PASSWORD:UID:GID:…
+    let fields = account("passwd", user)?;
+    let uid = fields.get(2)?.parse().ok()?;
+    let gid = fields.get(3)?.parse().ok()?;
+    Some((uid, gid))
+}
+
+fn group_members(group: &str) -> Option<Vec<String>> {
+    // NAME:PASSWORD:GID:MEMBERS
+    let fields = account("group", group)?;
+    Some(fields.get(3)?.split(',').map(str::to_owned).collect())
+}
+
+/// Classifies etcd's data directory.
 pub(super) fn data() -> Result<DataState, String> {
     let is_systemds_link = fs::read_link(DATA)
         .is_ok_and(|to| Path::new("/var/lib").join(to) == Path::new(PRIVATE_DATA));
-    if is_systemds_link
-        || fs::symlink_metadata(DATA).is_err_and(|error| error.kind() == ErrorKind::NotFound)
-    {
+    let is_missing =
+        fs::symlink_metadata(DATA).is_err_and(|error| error.kind() == ErrorKind::NotFound);
+    if is_systemds_link || is_missing {
         return Ok(DataState::Absent);
     }
+
     let state = match entries(DATA)?.as_slice() {
         [] => DataState::Empty,
         [only] if only == Path::new(DEBIAN_DATA) && is_unused_etcd(only) => DataState::Unused,
         _ => return Ok(DataState::Used),
     };
+
     let is_mounted = Path::new(DATA).is_symlink() || run("mountpoint", &[DATA]).is_ok();
     Ok(if is_mounted {
         DataState::Mounted
@@ -258,6 +285,7 @@ pub(super) fn run(program: &str, args: &[&str]) -> Result<String, String> {
         .args(args)
         .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
         .env("SYSTEMD_NSS_DYNAMIC_BYPASS", "1");
+
     let output = command
         .output()
         .map_err(|error| format!("cannot run {program}: {error}"))?;
@@ -272,9 +300,10 @@ pub(super) fn run(program: &str, args: &[&str]) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
+/// Lists a directory without `lost+found`. One that does not exist is empty.
 fn entries(dir: &str) -> Result<Vec<PathBuf>, String> {
     let listed: io::Result<Vec<_>> =
-        fs::read_dir(dir).and_then(|list| list.map(|it| Ok(it?.path())).collect());
+        fs::read_dir(dir).and_then(|list| list.map(|entry| Ok(entry?.path())).collect());
     match listed {
         Ok(paths) => Ok(paths
             .into_iter()
@@ -287,28 +316,21 @@ fn entries(dir: &str) -> Result<Vec<PathBuf>, String> {
 
 fn file(path: &Path) -> io::Result<FileState> {
     let metadata = fs::metadata(path)?;
-    let owner = [
-        name("passwd", metadata.uid()),
-        name("group", metadata.gid()),
-    ]
-    .map(Option::unwrap_or_default);
+    let user = name("passwd", metadata.uid()).unwrap_or_default();
+    let group = name("group", metadata.gid()).unwrap_or_default();
     let text = text::decode_commented(&Zeroizing::new(fs::read(path)?))?.into();
+
     Ok(FileState {
         text,
-        owner: owner.join(":"),
+        owner: format!("{user}:{group}"),
         mode: metadata.mode() & 0o777,
     })
 }
 
 /// Returns the fields of a user or a group. The static binary cannot ask NSS itself.
 fn account(database: &str, key: &str) -> Option<Vec<String>> {
-    Some(
-        run("getent", &[database, key])
-            .ok()?
-            .split(':')
-            .map(str::to_owned)
-            .collect(),
-    )
+    let entry = run("getent", &[database, key]).ok()?;
+    Some(entry.split(':').map(str::to_owned).collect())
 }
 
 fn name(database: &str, id: u32) -> Option<String> {
@@ -339,12 +361,14 @@ fn unit(name: &str) -> Result<UnitState, String> {
 
 fn store_directory(dir: &Path) -> Result<StoreDirectory, String> {
     let path = dir.display().to_string();
-    let found = fs::metadata(dir);
-    let uid = found
-        .map_err(|error| {
-            format!("--backup {path}: {error}: mount the share, and create the directory in it; for a bucket, write s3://BUCKET/PREFIX")
-        })?
-        .uid();
+    let metadata = fs::metadata(dir).map_err(|error| {
+        format!(
+            "--backup {path}: {error}: mount the share, and create the directory in it; \
+             for a bucket, write s3://BUCKET/PREFIX"
+        )
+    })?;
+
+    let uid = metadata.uid();
     Ok(StoreDirectory {
         path,
         uid,

@@ -31,8 +31,25 @@ const PACKAGED_ETCD_UNIT: &str = include_str!("../../../../deploy/systemd/etcd.s
 const PACKAGED_CHRONIK_UNIT: &str = include_str!("../../../../deploy/systemd/chronik.service");
 const EXAMPLE_CONFIG: &str = include_str!("../../../../deploy/chronik-agent.toml");
 
+/// Settings in a unit or a drop-in that would override those of `setup`.
+const OVERRIDES: [&str; 8] = [
+    "ExecStart=",
+    "CHRONIK_AGENT_",
+    "ETCD_DATA_DIR",
+    "ETCD_WAL_DIR",
+    "ETCD_CONFIG_FILE",
+    "CHRONIK_CONFIG",
+    "CHRONIK_DATA_DIR",
+    "CHRONIK_NODE_ID",
+];
+
 /// Flags on whose defaults the units rely.
 const RESERVED: [&str; 3] = ["state-dir", "http", "role"];
+
+/// A file's user, group and mode.
+type Access = (&'static str, &'static str, u32);
+const PUBLIC: Access = ("root", "root", 0o644);
+const FOR_AGENT: Access = ("root", AGENT, 0o640);
 
 pub(super) struct Request<'a> {
     /// The agent's flags on the command line.
@@ -85,125 +102,159 @@ impl fmt::Display for Step {
 
 /// Adds the production checklist's settings to the user's.
 pub(super) fn settings(server: Server, given: &FileSettings) -> Result<FileSettings, String> {
-    if let Some((flag, lack)) = given
-        .keys()
-        .find_map(|flag| Some((flag, server.lacks(flag)?)))
-    {
-        return Err(format!("{lack}: leave out --{flag}"));
+    for flag in given.keys() {
+        if let Some(lack) = server.lacks(flag) {
+            return Err(format!("{lack}: leave out --{flag}"));
+        }
     }
+
     let fixed = server.fixed();
-    let mut chosen = fixed
-        .iter()
-        .map(|(flag, _)| *flag)
-        .chain(RESERVED)
-        .filter(|flag| *flag != "server");
-    if let Some(flag) = chosen.find(|flag| given.contains_key(flag)) {
-        return Err(format!(
-            "setup chooses --{flag} itself: leave it out, or configure the host manually"
-        ));
+    let fixed_flags = fixed.iter().map(|(flag, _)| *flag);
+    for flag in fixed_flags.chain(RESERVED) {
+        if flag != "server" && given.contains_key(flag) {
+            return Err(format!(
+                "setup chooses --{flag} itself: leave it out, or configure the host manually"
+            ));
+        }
     }
+
+    // Either of these two flags is the default for the other.
     let size = ["voters", "bootstrap-expect"]
         .iter()
         .find_map(|flag| given.get(flag)?.first());
     let size = size.map_or("3", String::as_str);
-    let defaults = [
+    let mut defaults = vec![
         ("bootstrap-expect", size),
         ("voters", size),
         ("metrics", "0.0.0.0:7948"),
     ];
-    let defaults = defaults
-        .into_iter()
-        .chain((server == Server::Etcd).then_some(("auto-defrag", "true")));
-    let owned = |(flag, value): (&'static str, &str)| (flag, vec![value.to_owned()]);
-    Ok(defaults
-        .map(owned)
-        .chain(given.clone())
-        .chain(fixed.into_iter().map(owned))
-        .collect())
+    if server == Server::Etcd {
+        defaults.push(("auto-defrag", "true"));
+    }
+
+    let mut settings = given.clone();
+    for (flag, value) in defaults {
+        settings
+            .entry(flag)
+            .or_insert_with(|| vec![value.to_owned()]);
+    }
+    for (flag, value) in fixed {
+        settings.insert(flag, vec![value.to_owned()]);
+    }
+    Ok(settings)
 }
 
+/// Returns the steps that bring the host to the requested state, or the reason to leave it alone.
 pub(super) fn plan(request: &Request<'_>, host: &HostState) -> Result<Vec<Step>, String> {
-    let (mut steps, is_etcd) = (Vec::new(), host.server == Server::Etcd);
+    let mut steps = Vec::new();
     if !host.is_set_up() {
-        check_units(host)?;
-        let is_own = if is_etcd {
-            check_etcd(request.secrets, host)?
-        } else {
-            check_chronik(host)?
-        };
-        if host.agent.is_running || (host.has_agent_state && !is_own) {
-            return Err(format!(
-                "an agent has run here with other settings: if it is in no cluster, stop it and move {STATE} aside"
-            ));
+        check_first_run(request.secrets, host)?;
+        if host.server == Server::Etcd && host.data != DataState::Absent {
+            steps.push(Step::RetireDebianEtcd);
         }
-        steps.extend((is_etcd && host.data != DataState::Absent).then_some(Step::RetireDebianEtcd));
     }
+
     check_secrets(request.secrets, host)?;
     let config = config(request.given, host)?;
     let new_uid = user_id(host)?;
 
-    let groups = [AGENT, API_GROUP, if is_etcd { CA_GROUP } else { CHRONIK }];
-    steps.extend(
-        groups
-            .into_iter()
-            .filter(|group| !host.groups.contains_key(group))
-            .map(Step::CreateGroup),
-    );
-    steps.extend(host.agent_ids.is_none().then_some(Step::CreateUser(AGENT)));
-    steps.extend((!is_etcd && !host.has_chronik_user).then_some(Step::CreateUser(CHRONIK)));
-    steps.extend(new_uid.map(Step::SetUserId));
-    let is_member = host
-        .groups
-        .get(CA_GROUP)
-        .is_some_and(|members| members.iter().any(|it| it == AGENT));
-    steps.extend((is_etcd && !is_member).then_some(Step::JoinCaGroup));
+    steps.extend(account_steps(host, new_uid));
+
     for (path, file) in files(request, &config, host) {
-        if host.files.get(path) != Some(&file) || (path == TOKEN && new_uid.is_some()) {
+        let differs = host.files.get(path) != Some(&file);
+        // The token belongs to the agent's user, so it must follow a change of that user's id.
+        let needs_new_owner = path == TOKEN && new_uid.is_some();
+        if differs || needs_new_owner {
             steps.push(Step::Write(path, file));
         }
     }
+
     let is_started = [host.agent, host.server_unit]
         .iter()
         .all(|unit| unit.is_enabled && unit.is_running);
-    steps.extend((!is_started).then_some(Step::Start(host.server)));
+    if !is_started {
+        steps.push(Step::Start(host.server));
+    }
     Ok(steps)
+}
+
+/// Refuses a host that has another installation of the server or the agent.
+fn check_first_run(secrets: &Secrets, host: &HostState) -> Result<(), String> {
+    check_units(host)?;
+    let has_own_data = match host.server {
+        Server::Etcd => check_etcd(secrets, host)?,
+        Server::Chronik => check_chronik(host)?,
+    };
+
+    let has_foreign_state = host.has_agent_state && !has_own_data;
+    if host.agent.is_running || has_foreign_state {
+        return Err(format!(
+            "an agent has run here with other settings: \
+             if it is in no cluster, stop it and move {STATE} aside"
+        ));
+    }
+    Ok(())
+}
+
+/// Returns the steps that create or change the users and groups.
+fn account_steps(host: &HostState, new_uid: Option<u32>) -> Vec<Step> {
+    let is_etcd = host.server == Server::Etcd;
+    let mut steps = Vec::new();
+
+    let server_group = if is_etcd { CA_GROUP } else { CHRONIK };
+    for group in [AGENT, API_GROUP, server_group] {
+        if !host.groups.contains_key(group) {
+            steps.push(Step::CreateGroup(group));
+        }
+    }
+
+    if host.agent_ids.is_none() {
+        steps.push(Step::CreateUser(AGENT));
+    }
+    if !is_etcd && !host.has_chronik_user {
+        steps.push(Step::CreateUser(CHRONIK));
+    }
+    if let Some(uid) = new_uid {
+        steps.push(Step::SetUserId(uid));
+    }
+
+    let ca_group = host.groups.get(CA_GROUP);
+    let is_in_ca_group = ca_group.is_some_and(|members| members.iter().any(|user| user == AGENT));
+    if is_etcd && !is_in_ca_group {
+        steps.push(Step::JoinCaGroup);
+    }
+    steps
 }
 
 /// Refuses settings that the new units would ignore, or that would override the new config file.
 fn check_units(host: &HostState) -> Result<(), String> {
     for (path, FileState { text, .. }) in &host.files {
+        let is_server_unit = matches!(path.as_str(), ETCD_UNIT | CHRONIK_UNIT);
+        if is_server_unit && text.is_empty() {
+            return Err(format!(
+                "{0}.service is masked: run `systemctl unmask {0}`",
+                host.server.name()
+            ));
+        }
+
         let mut lines = text
             .lines()
             .map(str::trim)
             .filter(|line| !line.starts_with(['#', ';']));
         let has_settings = match path.as_str() {
-            ETCD_UNIT | CHRONIK_UNIT if text.is_empty() => {
-                return Err(format!(
-                    "{0}.service is masked: run `systemctl unmask {0}`",
-                    host.server.name()
-                ));
-            }
             ETCD_UNIT | CHRONIK_UNIT => true,
             DEBIAN_SETTINGS => !environment_file::parse(text).is_empty(),
             ENVIRONMENT => lines.any(|line| line.starts_with("CHRONIK_AGENT_")),
-            _ if path.starts_with("/etc/systemd/") => {
-                let overrides = [
-                    "ExecStart=",
-                    "CHRONIK_AGENT_",
-                    "ETCD_DATA_DIR",
-                    "ETCD_WAL_DIR",
-                    "ETCD_CONFIG_FILE",
-                    "CHRONIK_CONFIG",
-                    "CHRONIK_DATA_DIR",
-                    "CHRONIK_NODE_ID",
-                ];
-                lines.any(|line| overrides.iter().any(|it| line.contains(it)))
+            other => {
+                let is_override =
+                    |line: &str| OVERRIDES.iter().any(|setting| line.contains(setting));
+                other.starts_with("/etc/systemd/") && lines.any(is_override)
             }
-            _ => false,
         };
         if has_settings {
             return Err(format!(
-                "{path} has settings of another installation: move it aside, or configure the host manually"
+                "{path} has settings of another installation: \
+                 move it aside, or configure the host manually"
             ));
         }
     }
@@ -215,256 +266,283 @@ fn check_etcd(secrets: &Secrets, host: &HostState) -> Result<bool, String> {
     // A volume of this cluster may move to a new host.
     let is_own = host
         .text(DATA_CA_BUNDLE)
-        .is_some_and(|it| it.trim() == secrets.authority.bundle().trim());
+        .is_some_and(|bundle| bundle.trim() == secrets.authority.bundle().trim());
+
+    let holds_data = |dir| {
+        format!(
+            "{dir} holds data, which the new cluster would not have: stop etcd and move the \
+             directory aside to start empty, or see \"Keep Debian's data\" in manual-setup.md"
+        )
+    };
+    if host.data == DataState::Used {
+        return Err(holds_data(DATA));
+    }
+    if host.has_private_data && !is_own {
+        return Err(holds_data(PRIVATE_DATA));
+    }
+    if host.data == DataState::Mounted {
+        return Err(format!(
+            "{DATA} is a mount point or a link, which the unit cannot use: \
+             mount an empty volume at {PRIVATE_DATA} instead"
+        ));
+    }
+
     let is_other_etcd = if host.server_unit.is_running {
         host.data != DataState::Unused
     } else {
         host.busy_port.is_some()
     };
-    let has_data = |dir| {
-        format!(
-            "{dir} holds data, which the new cluster would not have: stop etcd and move the directory aside to start \
-             empty, or see \"Keep Debian's data\" in manual-setup.md"
-        )
-    };
-    Err(if host.data == DataState::Used {
-        has_data(DATA)
-    } else if host.has_private_data && !is_own {
-        has_data(PRIVATE_DATA)
-    } else if host.data == DataState::Mounted {
-        format!(
-            "{DATA} is a mount point or a link, which the unit cannot use: mount an empty volume at {PRIVATE_DATA} instead"
-        )
-    } else if is_other_etcd {
-        format!(
-            "another etcd is running or has port 2379 or 2380, with its data outside {DATA}: stop it, or adopt its cluster"
-        )
-    } else {
-        return Ok(is_own);
-    })
+    if is_other_etcd {
+        return Err(format!(
+            "another etcd is running or has port 2379 or 2380, with its data outside {DATA}: \
+             stop it, or adopt its cluster"
+        ));
+    }
+    Ok(is_own)
 }
 
 /// Refuses another Chronik and its data. Returns true if the host has data that agents have managed.
 fn check_chronik(host: &HostState) -> Result<bool, String> {
     let adopt = "or adopt its cluster, as in adopt.md";
-    Err(if host.server_unit.is_running {
-        format!("another Chronik is running as {CHRONIK}.service: stop it, {adopt}")
-    } else if let Some(port) = host.busy_port {
-        format!(
-            "Chronik's port {port} is in use: stop the program that has it; for a running Chronik cluster, see adopt.md"
-        )
-    } else if host.data == DataState::Used {
-        format!(
-            "{CHRONIK_DATA} holds data, which the new cluster would not have: move it aside to start empty, {adopt}"
-        )
-    } else {
-        return Ok(host.data == DataState::Identified);
-    })
+    if host.server_unit.is_running {
+        return Err(format!(
+            "another Chronik is running as {CHRONIK}.service: stop it, {adopt}"
+        ));
+    }
+    if let Some(port) = host.busy_port {
+        return Err(format!(
+            "Chronik's port {port} is in use: stop the program that has it; \
+             for a running Chronik cluster, see adopt.md"
+        ));
+    }
+    if host.data == DataState::Used {
+        return Err(format!(
+            "{CHRONIK_DATA} holds data, which the new cluster would not have: \
+             move it aside to start empty, {adopt}"
+        ));
+    }
+
+    Ok(host.data == DataState::Identified)
 }
 
 /// Accepts only the installed secrets or a later step of their rotation. Steps can be skipped only if `secrets continue` took
 /// them, because the other hosts have then moved on.
 fn check_secrets(secrets: &Secrets, host: &HostState) -> Result<(), String> {
-    let History {
-        revision,
-        replacing,
-        retired,
-    } = &secrets.history;
-    let installed = host
-        .text(GOSSIP_KEY)
-        .and_then(History::find)
-        .unwrap_or_default()
-        .revision;
-    if *revision < installed {
+    let revision = secrets.history.revision;
+    let installed_history = host.text(GOSSIP_KEY).and_then(History::find);
+    let installed = installed_history.unwrap_or_default().revision;
+    if revision < installed {
         return Err(format!(
-            "--secrets has revision {revision}, and this host already has revision {installed}: use this cluster's \
-             current secrets file, which `secrets export` writes"
+            "--secrets has revision {revision}, and this host already has revision {installed}: \
+             use this cluster's current secrets file, which `secrets export` writes"
         ));
     }
-    let reads = |one: &Keyring, other: &Keyring| one.get(other.sending().id()).is_some();
-    let gossip = |text| {
-        Keyring::parse(text).is_ok_and(|old| {
-            let used = (Secret::Gossip, old.sending().id().to_string());
-            retired.contains(&used)
-                || reads(&secrets.gossip, &old)
-                    && (reads(&old, &secrets.gossip) || replacing.contains(&used))
-        })
+
+    let mismatch = |path: &str| {
+        format!(
+            "--secrets does not match {path}: use this cluster's current secrets file, and skip \
+             no step of a rotation; if the installed file is the wrong one, \
+             see \"Wrong secrets\" in reference/setup.md"
+        )
     };
-    let is_retired = |old: &Authority| {
-        old.ids()
-            .into_iter()
-            .all(|id| retired.contains(&(Secret::Ca, id)))
-    };
-    // A file from before a rotation would work too, but bring back the old key.
-    let knows = |old: &Authority| {
-        secrets
-            .authority
-            .certificates()
-            .iter()
-            .any(|it| it.public_key == old.signer().public_key)
-    };
-    let ca = |text| {
-        Authority::parse(text)
-            .is_ok_and(|old| is_retired(&old) || secrets.authority.can_follow(&old) && knows(&old))
-    };
-    let backup = |text: &str| {
-        let mut keys = text
-            .lines()
-            .map(str::trim)
-            .filter(|line| line.starts_with(BACKUP_KEY_PREFIX));
-        keys.all(|key| secrets.backup_keys.contains(key))
-    };
-    for (path, follows) in [
-        (GOSSIP_KEY, host.text(GOSSIP_KEY).is_none_or(gossip)),
-        (CA, host.text(CA).is_none_or(ca)),
-        (BACKUP_KEY, host.text(BACKUP_KEY).is_none_or(backup)),
-    ] {
-        if !follows {
-            return Err(format!(
-                "--secrets does not match {path}: use this cluster's current secrets file, and skip no step of a \
-                 rotation; if the installed file is the wrong one, see \"Wrong secrets\" in reference/setup.md"
-            ));
-        }
+    if let Some(text) = host.text(GOSSIP_KEY)
+        && !follows_gossip_keys(secrets, text)
+    {
+        return Err(mismatch(GOSSIP_KEY));
+    }
+    if let Some(text) = host.text(CA)
+        && !follows_ca(secrets, text)
+    {
+        return Err(mismatch(CA));
+    }
+    if let Some(text) = host.text(BACKUP_KEY)
+        && !keeps_backup_keys(secrets, text)
+    {
+        return Err(mismatch(BACKUP_KEY));
     }
     Ok(())
+}
+
+/// Returns true if the gossip keys of `secrets` may replace the `installed` ones.
+fn follows_gossip_keys(secrets: &Secrets, installed: &str) -> bool {
+    let Ok(old) = Keyring::parse(installed) else {
+        return false;
+    };
+    let old_key = (Secret::Gossip, old.sending().id().to_string());
+    if secrets.history.retired.contains(&old_key) {
+        return true;
+    }
+
+    let can_read = |reader: &Keyring, sender: &Keyring| reader.get(sender.sending().id()).is_some();
+    let new_reads_old = can_read(&secrets.gossip, &old);
+    let old_reads_new = can_read(&old, &secrets.gossip);
+    let is_being_replaced = secrets.history.replacing.contains(&old_key);
+    new_reads_old && (old_reads_new || is_being_replaced)
+}
+
+/// Returns true if the CA of `secrets` may replace the `installed` one.
+fn follows_ca(secrets: &Secrets, installed: &str) -> bool {
+    let Ok(old) = Authority::parse(installed) else {
+        return false;
+    };
+    let retired = &secrets.history.retired;
+    let is_retired = old
+        .ids()
+        .into_iter()
+        .all(|id| retired.contains(&(Secret::Ca, id)));
+    if is_retired {
+        return true;
+    }
+
+    // A file from before a rotation would work too, but bring back the old key.
+    let mut certificates = secrets.authority.certificates().iter();
+    let knows_signer = certificates.any(|ca| ca.public_key == old.signer().public_key);
+    secrets.authority.can_follow(&old) && knows_signer
+}
+
+/// Returns true if `secrets` has every `installed` backup key.
+fn keeps_backup_keys(secrets: &Secrets, installed: &str) -> bool {
+    installed
+        .lines()
+        .map(str::trim)
+        .filter(|line| line.starts_with(BACKUP_KEY_PREFIX))
+        .all(|key| secrets.backup_keys.contains(key))
 }
 
 /// Returns the text of the config file. Only the package's example is replaced.
 fn config(given: &FileSettings, host: &HostState) -> Result<String, String> {
     let parse = |text| file_settings::parse(CONFIG, text).map_err(|error| error.to_string());
-    let (wanted, text) = (
-        settings(host.server, given)?,
-        host.text(CONFIG).unwrap_or_default(),
-    );
-    let (found, mut example) = (parse(text)?, parse(EXAMPLE_CONFIG)?);
+    let wanted = settings(host.server, given)?;
+    let text = host.text(CONFIG).unwrap_or_default();
+    let found = parse(text)?;
+
+    let mut example = parse(EXAMPLE_CONFIG)?;
     example.insert("http-token-file", vec![TOKEN.to_owned()]);
-    if found
+    let has_only_example_settings = found
         .iter()
-        .all(|(flag, values)| example.get(flag) == Some(values))
-    {
-        if !given.contains_key("retry-join")
-            && !given.contains_key("join")
-            && wanted["bootstrap-expect"] != ["1"]
-        {
-            return Err(
-                "this host needs seeds to find the others: add --retry-join HOST,HOST,HOST or a provider"
-                    .into(),
-            );
+        .all(|(flag, values)| example.get(flag) == Some(values));
+    if has_only_example_settings {
+        let has_seeds = given.contains_key("retry-join") || given.contains_key("join");
+        if !has_seeds && wanted["bootstrap-expect"] != ["1"] {
+            let message = "this host needs seeds to find the others: \
+                           add --retry-join HOST,HOST,HOST or a provider";
+            return Err(message.into());
         }
         return Ok(format!("{HEADER}{}", file_settings::to_toml(&wanted)));
     }
-    let is_required = |flag: &&str| {
-        !host.is_set_up()
-            || given.contains_key(flag)
-            || host.server.fixed().iter().any(|it| it.0 == *flag)
-    };
-    match wanted
-        .keys()
-        .filter(|flag| is_required(flag))
-        .find(|flag| found.get(*flag) != wanted.get(*flag))
-    {
-        Some(flag) => Err(format!(
-            "{CONFIG} differs in `{flag}`, and setup overwrites no settings: edit the file and restart the agent, or on \
-             a host that has never joined, run `systemctl stop {} chronik-agent`, move the file aside and run setup again",
-            host.server.name()
-        )),
-        None => Ok(text.to_owned()),
+
+    // Once the host is set up, the file may differ from the defaults, but not from the given or fixed settings.
+    for (flag, values) in &wanted {
+        let is_fixed = host.server.fixed().iter().any(|(fixed, _)| fixed == flag);
+        let must_match = !host.is_set_up() || given.contains_key(flag) || is_fixed;
+        if must_match && found.get(flag) != Some(values) {
+            return Err(format!(
+                "{CONFIG} differs in `{flag}`, and setup overwrites no settings: edit the file \
+                 and restart the agent, or on a host that has never joined, run \
+                 `systemctl stop {} chronik-agent`, move the file aside and run setup again",
+                host.server.name()
+            ));
+        }
     }
+    Ok(text.to_owned())
 }
 
 /// Returns the id that the agent's user must get. The files of a directory store are private to one id on all hosts.
 fn user_id(host: &HostState) -> Result<Option<u32>, String> {
-    let Some(StoreDirectory { path, uid, user }) =
-        host.store.as_ref().filter(|_| !host.is_configured())
-    else {
+    if host.is_configured() {
+        return Ok(None);
+    }
+    let Some(StoreDirectory { path, uid, user }) = &host.store else {
         return Ok(None);
     };
+
     match user.as_deref() {
         None => Ok(Some(*uid)),
         Some(AGENT) => Ok(None),
         Some(user) => Err(format!(
-            "--backup {path} belongs to the user {user}: give it an id that is free on all hosts, as with `chown 794`"
+            "--backup {path} belongs to the user {user}: \
+             give it an id that is free on all hosts, as with `chown 794`"
         )),
     }
 }
 
-/// Returns every file as it should be, in the order of writing.
+/// Returns every file as it should be, in the order of writing. Those that are `kept` keep any text that they have.
 fn files(request: &Request<'_>, config: &str, host: &HostState) -> Vec<(&'static str, FileState)> {
-    let file = |path, text: &str, (user, group, mode)| {
-        (
-            path,
-            FileState {
-                text: text.to_owned().into(),
-                owner: format!("{user}:{group}"),
-                mode,
-            },
-        )
-    };
-    let kept = |path, text: &str, access| file(path, host.text(path).unwrap_or(text), access);
-    let (public, for_agent) = (("root", "root", 0o644), ("root", AGENT, 0o640));
+    let secrets = request.secrets;
+    let kept = |path, default: &str, access| file(path, host.text(path).unwrap_or(default), access);
+
+    let gossip = Zeroizing::new(format!("{}{}", secrets.history, *secrets.gossip.to_text()));
+    let mut files = vec![file(GOSSIP_KEY, &gossip, FOR_AGENT)];
+    match host.server {
+        Server::Etcd => files.extend(etcd_files(request, host)),
+        Server::Chronik => {
+            // Kept, because a running Chronik would refuse the agent's new key.
+            let access = (AGENT, CHRONIK, 0o440);
+            files.push(kept(ADMIN_KEY, &secrets.admin_key(), access));
+        }
+    }
+
+    files.push(kept(TOKEN, request.token, (AGENT, API_GROUP, 0o440)));
+    let environment = "# Credentials for the store and the providers, as NAME=VALUE.\n";
+    files.push(kept(ENVIRONMENT, environment, FOR_AGENT));
+
+    // Before the config file, whose absence says that these settings are new.
+    if host.server == Server::Etcd {
+        let drop_in = agent_drop_in(host);
+        if host.is_configured() {
+            files.push(kept(AGENT_DROP_IN, &drop_in, PUBLIC));
+        } else {
+            files.push(file(AGENT_DROP_IN, &drop_in, PUBLIC));
+        }
+    }
+
+    // A provider spec may contain a secret.
+    files.push(file(CONFIG, config, FOR_AGENT));
+    files.push(kept(host.server.unit_file(), &server_unit(host), PUBLIC));
+    files
+}
+
+/// Returns the files that only an etcd host has: the backup keys, the CA, and root's certificate for etcdctl.
+fn etcd_files(request: &Request<'_>, host: &HostState) -> [(&'static str, FileState); 5] {
     let Secrets {
-        gossip,
         backup_keys,
         authority,
-        history,
         ..
     } = request.secrets;
-    let gossip = Zeroizing::new(format!("{history}{}", *gossip.to_text()));
-    let backup_keys = &Zeroizing::new(format!(
-        "{}{SAVED_KEYS} {}\n",
-        **backup_keys,
-        keys::ids(backup_keys).join(" ")
-    ));
-    let bundle = authority.bundle();
+    let key_ids = keys::ids(backup_keys).join(" ");
+    let backup_keys = Zeroizing::new(format!("{}{SAVED_KEYS} {key_ids}\n", **backup_keys));
+
     // The bundle is written after the client's certificate, so it shows which CA issued that.
-    let client = host
-        .text(CLIENT)
-        .filter(|_| host.text(CA_BUNDLE) == Some(&bundle))
-        .unwrap_or(request.client);
+    let bundle = authority.bundle();
+    let is_same_ca = host.text(CA_BUNDLE) == Some(&bundle);
+    let client = match host.text(CLIENT) {
+        Some(installed) if is_same_ca => installed,
+        Some(_) | None => request.client,
+    };
+
     let etcdctl = format!(
         "export ETCDCTL_ENDPOINTS=https://127.0.0.1:2379\nexport ETCDCTL_CACERT={CA_BUNDLE}\n\
          export ETCDCTL_CERT={CLIENT}\nexport ETCDCTL_KEY={CLIENT}\n"
     );
-    let mut files = vec![file(GOSSIP_KEY, &gossip, for_agent)];
-    files.extend(match host.server {
-        Server::Etcd => vec![
-            file(BACKUP_KEY, backup_keys, for_agent),
-            file(CA, &authority.to_pem(), ("root", CA_GROUP, 0o640)),
-            file(CLIENT, client, ("root", "root", 0o600)),
-            file(CA_BUNDLE, &bundle, public),
-            kept(ETCDCTL, &etcdctl, public),
-        ],
-        // Kept, because a running Chronik would refuse the agent's new key.
-        Server::Chronik => vec![kept(
-            ADMIN_KEY,
-            &request.secrets.admin_key(),
-            (AGENT, CHRONIK, 0o440),
-        )],
-    });
-    files.extend([
-        kept(TOKEN, request.token, (AGENT, API_GROUP, 0o440)),
-        kept(
-            ENVIRONMENT,
-            "# Credentials for the store and the providers, as NAME=VALUE.\n",
-            for_agent,
-        ),
-    ]);
-    // Before the config file, whose absence says that these settings are new.
-    files.extend(match host.server {
-        Server::Etcd if host.is_configured() => {
-            Some(kept(AGENT_DROP_IN, &agent_drop_in(host), public))
-        }
-        Server::Etcd => Some(file(AGENT_DROP_IN, &agent_drop_in(host), public)),
-        Server::Chronik => None,
-    });
-    // A provider spec may contain a secret.
-    files.extend([
-        file(CONFIG, config, for_agent),
-        kept(host.server.unit_file(), &server_unit(host), public),
-    ]);
-    files
+    [
+        file(BACKUP_KEY, &backup_keys, FOR_AGENT),
+        file(CA, &authority.to_pem(), ("root", CA_GROUP, 0o640)),
+        file(CLIENT, client, ("root", "root", 0o600)),
+        file(CA_BUNDLE, &bundle, PUBLIC),
+        file(ETCDCTL, host.text(ETCDCTL).unwrap_or(&etcdctl), PUBLIC),
+    ]
 }
 
+fn file(path: &'static str, text: &str, (user, group, mode): Access) -> (&'static str, FileState) {
+    let state = FileState {
+        text: text.to_owned().into(),
+        owner: format!("{user}:{group}"),
+        mode,
+    };
+    (path, state)
+}
+
+/// Returns the drop-in that lets the agent read the CA, and write to a directory store.
 fn agent_drop_in(host: &HostState) -> String {
     let mut text = format!("{HEADER}[Service]\nSupplementaryGroups={CA_GROUP}\n");
     if let Some(store) = &host.store {
@@ -481,9 +559,10 @@ fn agent_drop_in(host: &HostState) -> String {
     text
 }
 
+/// Returns the server's packaged unit, with this host's program paths and the groups that `exec` needs.
 fn server_unit(host: &HostState) -> String {
     let [agent, server] = &host.programs;
-    let (unit, program, user, groups) = match host.server {
+    let (unit, packaged_program, user_line, groups) = match host.server {
         Server::Etcd => (
             PACKAGED_ETCD_UNIT,
             "/usr/bin/etcd",
@@ -497,14 +576,11 @@ fn server_unit(host: &HostState) -> String {
             &[API_GROUP][..],
         ),
     };
+
+    let with_groups = format!("{user_line}SupplementaryGroups={}\n", groups.join(" "));
     let unit = unit
         .replace("/usr/local/bin/chronik-agent", agent)
-        .replace(program, server);
-    format!(
-        "{HEADER}{}",
-        unit.replace(
-            user,
-            &format!("{user}SupplementaryGroups={}\n", groups.join(" "))
-        )
-    )
+        .replace(packaged_program, server)
+        .replace(user_line, &with_groups);
+    format!("{HEADER}{unit}")
 }

@@ -50,12 +50,19 @@ pub(crate) struct Survey {
     pub(crate) skipped: Vec<String>,
 }
 
+/// Returns the next step of the rotation, or `None` if none is under way.
 pub(crate) fn next_step(file: &Secrets) -> Option<NextStep> {
-    let (ids, old) = (file.fingerprints(), &file.history.replacing);
-    let is_used = old
+    let old = &file.history.replacing;
+    if old.is_empty() {
+        return None;
+    }
+
+    // Of each kind, the first secret is the one in use.
+    let ids = file.fingerprints();
+    let uses_old_secret = old
         .iter()
         .any(|(secret, id)| ids.of(*secret).first() == Some(id));
-    (!old.is_empty()).then_some(if is_used {
+    Some(if uses_old_secret {
         NextStep::Switch
     } else {
         NextStep::Retire
@@ -64,14 +71,19 @@ pub(crate) fn next_step(file: &Secrets) -> Option<NextStep> {
 
 /// Returns the kinds in the current rotation, or else in the earlier ones. The hosts may take others from elsewhere.
 pub(crate) fn scope(file: &Secrets) -> BTreeSet<Secret> {
-    let list = [&file.history.replacing, &file.history.retired]
-        .into_iter()
-        .find(|it| !it.is_empty());
-    list.map_or(ROTATED.into(), |list| {
-        list.iter().map(|(secret, _)| *secret).collect()
-    })
+    let history = &file.history;
+    let rotated = if history.replacing.is_empty() {
+        &history.retired
+    } else {
+        &history.replacing
+    };
+    if rotated.is_empty() {
+        return ROTATED.into();
+    }
+    rotated.iter().map(|(secret, _)| *secret).collect()
 }
 
+/// Returns the file with a new secret of each kind in `scope`, and the old ones marked for replacement.
 pub(crate) fn begin(
     file: &Secrets,
     scope: &BTreeSet<Secret>,
@@ -84,15 +96,18 @@ pub(crate) fn begin(
         .all_ids()
         .filter(|(secret, _)| scope.contains(secret))
         .collect();
+
     if scope.contains(&Secret::Gossip) {
         next.gossip
             .install(gossip)
             .map_err(|error| format!("cannot add a gossip key: {error}"))?;
     }
+
     if scope.contains(&Secret::Ca) {
         let advice = |why| format!("{why}; to rotate the other secrets, add --only gossip,backup");
         next.authority = file.authority.rotate(now).map_err(advice)?;
     }
+
     if scope.contains(&Secret::Backup) {
         // The first key encrypts and the last one determines Chronik's admin key, so a sole key is listed twice.
         let (first, rest) = file.backup_keys.split_once('\n').unwrap_or_default();
@@ -102,41 +117,24 @@ pub(crate) fn begin(
             rest
         };
         next.backup_keys = format!("{first}\n{}\n{rest}", *keys::generate()).into();
-        keys::check(&next.backup_keys).map_err(
-            |_| "the file has no room for another backup key: see \"Old backup keys\" in how-to/secrets.md",
-        )?;
+        if keys::check(&next.backup_keys).is_err() {
+            let message = "the file has no room for another backup key: \
+                           see \"Old backup keys\" in how-to/secrets.md";
+            return Err(message.to_owned());
+        }
     }
     Ok(next)
 }
 
+/// Returns the file after `step`.
 pub(crate) fn advance(file: &Secrets, step: NextStep) -> Result<Secrets, String> {
-    let (mut next, scope) = (file.clone(), scope(file));
-    let is_new = |secret, id: String| !file.history.replacing.contains(&(secret, id));
+    let mut next = file.clone();
     next.history.revision = file.history.revision.saturating_add(1);
+
     match step {
-        NextStep::Switch => {
-            if let Some(new) = file
-                .gossip
-                .ids()
-                .find(|id| is_new(Secret::Gossip, id.to_string()))
-            {
-                next.gossip
-                    .send_with(new)
-                    .map_err(|error| error.to_string())?;
-            }
-            let mut lines = Vec::from_iter(file.backup_keys.lines());
-            lines.sort_by_key(|line| !is_new(Secret::Backup, keys::ids(line).concat()));
-            lines.dedup();
-            next.backup_keys =
-                String::from_iter(lines.into_iter().flat_map(|line| [line, "\n"])).into();
-            if next_step(&next) == Some(step) || next.admin_key() != file.admin_key() {
-                return Err(
-                    "the file was edited during the rotation: put back the copy that you saved"
-                        .to_owned(),
-                );
-            }
-        }
+        NextStep::Switch => switch_to_new_keys(file, &mut next)?,
         NextStep::Retire => {
+            let scope = scope(file);
             if scope.contains(&Secret::Gossip) {
                 next.gossip = Keyring::single(file.gossip.sending().clone());
             }
@@ -149,6 +147,34 @@ pub(crate) fn advance(file: &Secrets, step: NextStep) -> Result<Secrets, String>
     Ok(next)
 }
 
+/// Makes `next`, a copy of `file`, encrypt with the new gossip and backup keys.
+fn switch_to_new_keys(file: &Secrets, next: &mut Secrets) -> Result<(), String> {
+    let is_old = |secret, id: String| file.history.replacing.contains(&(secret, id));
+
+    let new_gossip_key = file
+        .gossip
+        .ids()
+        .find(|id| !is_old(Secret::Gossip, id.to_string()));
+    if let Some(id) = new_gossip_key {
+        next.gossip
+            .send_with(id)
+            .map_err(|error| error.to_string())?;
+    }
+
+    // The first backup key encrypts. `false` sorts first, so the new key moves there, and the others keep their order.
+    let mut lines = Vec::from_iter(file.backup_keys.lines());
+    lines.sort_by_key(|line| is_old(Secret::Backup, keys::ids(line).concat()));
+    lines.dedup();
+    next.backup_keys = String::from_iter(lines.into_iter().flat_map(|line| [line, "\n"])).into();
+
+    let still_uses_old_key = next_step(next) == Some(NextStep::Switch);
+    if still_uses_old_key || next.admin_key() != file.admin_key() {
+        let message = "the file was edited during the rotation: put back the copy that you saved";
+        return Err(message.to_owned());
+    }
+    Ok(())
+}
+
 /// Compares the hosts with the file. `without` excuses any host but a running voter that is seen to lag.
 pub(crate) fn survey(
     file: &Secrets,
@@ -158,65 +184,84 @@ pub(crate) fn survey(
 ) -> Survey {
     let wanted = file.fingerprints();
     let known = BTreeSet::from_iter(file.all_ids().chain(file.history.retired.clone()));
-    let voters = |is_up| {
-        hosts
-            .iter()
-            .filter(|it| it.is_voter && it.is_up == is_up)
-            .count()
-    };
-    let has_majority = voters(true) > voters(false);
+
+    let voters = hosts.iter().filter(|host| host.is_voter);
+    let voters_up = voters.clone().filter(|host| host.is_up).count();
+    let voters_down = voters.count() - voters_up;
+    let has_majority = voters_up > voters_down;
+
     let mut survey = Survey::default();
     for host in hosts {
-        let lag = host
-            .ids
-            .as_ref()
-            .map_or(Some(Lag::Unknown), |ids| lag(ids, &wanted, &known, scope));
-        let is_excused = without.contains(&host.name);
-        let (lag, is_skipped) = match lag {
-            None => continue,
-            Some(lag) if host.is_up || lag == Lag::Ahead => {
-                (lag, is_excused && (lag == Lag::Unknown || !host.is_voter))
-            }
-            Some(_) => (Lag::Down, !host.is_voter || is_excused && has_majority),
+        let lag = match &host.ids {
+            Some(ids) => lag(ids, &wanted, &known, scope),
+            None => Some(Lag::Unknown),
         };
+        let Some(mut lag) = lag else {
+            continue;
+        };
+
+        // A host that is down counts as `Down`, unless it was last seen with a later revision than the file.
+        let is_excused = without.contains(&host.name);
+        let is_skipped = if host.is_up || lag == Lag::Ahead {
+            is_excused && (lag == Lag::Unknown || !host.is_voter)
+        } else {
+            lag = Lag::Down;
+            !host.is_voter || (is_excused && has_majority)
+        };
+
         if is_skipped {
             survey.skipped.push(host.name.clone());
         } else {
             survey.blocking.push((lag, host.name.clone()));
         }
     }
+
     survey.blocking.sort();
     survey
 }
 
+/// Returns the way in which a host's secrets differ from the file's; of several, the first in the order of [`Lag`].
+/// `known` has every secret that the file has or has retired.
 fn lag(
     host: &Fingerprints,
     file: &Fingerprints,
     known: &BTreeSet<(Secret, String)>,
     scope: &BTreeSet<Secret>,
 ) -> Option<Lag> {
-    let compare = |secret: &Secret| match host.known(*secret) {
-        None => (!host.of(*secret).is_empty()).then_some(Lag::Unknown),
-        Some(ids) if ids.iter().any(|id| !known.contains(&(*secret, id.clone()))) => {
-            Some(Lag::Foreign(*secret))
+    let mut lags = Vec::new();
+
+    for &secret in scope {
+        let host_lacks_secret = host.of(secret).is_empty();
+        if host_lacks_secret {
+            continue;
         }
-        Some(ids) => (ids != file.of(*secret)).then_some(Lag::Behind),
-    };
-    let others = [
-        (host.revision > file.revision, Lag::Ahead),
-        ((1..file.revision).contains(&host.revision), Lag::Behind),
-        (
-            scope.contains(&Secret::Ca) && host.needs_restart(),
-            Lag::Restart,
-        ),
-        (
-            scope.contains(&Secret::Ca) && host.loaded == [UNKNOWN],
-            Lag::Unknown,
-        ),
-    ];
-    scope
-        .iter()
-        .filter_map(compare)
-        .chain(others.into_iter().filter_map(|(is, lag)| is.then_some(lag)))
-        .min()
+        let Some(ids) = host.known(secret) else {
+            lags.push(Lag::Unknown);
+            continue;
+        };
+
+        let has_foreign_id = ids.iter().any(|id| !known.contains(&(secret, id.clone())));
+        if has_foreign_id {
+            lags.push(Lag::Foreign(secret));
+        } else if ids != file.of(secret) {
+            lags.push(Lag::Behind);
+        }
+    }
+
+    if host.revision > file.revision {
+        lags.push(Lag::Ahead);
+    } else if host.revision != 0 && host.revision < file.revision {
+        lags.push(Lag::Behind);
+    }
+
+    if scope.contains(&Secret::Ca) {
+        if host.needs_restart() {
+            lags.push(Lag::Restart);
+        }
+        if host.loaded == [UNKNOWN] {
+            lags.push(Lag::Unknown);
+        }
+    }
+
+    lags.into_iter().min()
 }

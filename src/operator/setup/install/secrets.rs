@@ -29,7 +29,8 @@ const GOSSIP_KEY: &str = "gossip-key";
 pub(super) const BACKUP_KEY_PREFIX: &str = "AGE-SECRET-KEY-1";
 
 const COMMENTS: [&str; 4] = [
-    "# Keep this file private, with a copy outside the cluster. Without it, no backup can be restored.",
+    "# Keep this file private, with a copy outside the cluster. \
+     Without it, no backup can be restored.",
     "# Encrypts the traffic between agents.",
     "# Encrypts the backups.",
     "# The CA, which signs the certificates of servers and clients.",
@@ -51,32 +52,37 @@ impl Secrets {
     pub(crate) fn generate(gossip: Key, ca_files: &[PathBuf]) -> Result<Self, String> {
         let mut pem = Zeroizing::new(String::new());
         for path in ca_files {
-            let read = private_file::read_pem(path)
-                .map_err(|error| format!("--ca-file {}: {error}", path.display()));
-            pem.extend([Zeroizing::new(read?).as_str(), "\n"]);
+            let text = private_file::read_pem(path)
+                .map_err(|error| format!("--ca-file {}: {error}", path.display()))?;
+            pem.extend([Zeroizing::new(text).as_str(), "\n"]);
         }
         let authority = match ca_files {
             [] => Authority::generate(clock::wall_time())?,
             [first, ..] => Authority::parse(&pem)
                 .map_err(|why| format!("--ca-file {}: {why}", first.display()))?,
         };
-        let backup_keys = format!("{}\n", *keys::generate()).into();
-        let (history, comments) = Default::default();
+
         let secrets = Self {
             gossip: Keyring::single(gossip),
-            backup_keys,
+            backup_keys: format!("{}\n", *keys::generate()).into(),
             authority,
-            history,
-            comments,
+            history: History::default(),
+            comments: Zeroizing::default(),
         };
-        secrets.root_credential().map(|_| secrets)
+
+        // Fail now if the CA cannot issue the certificate that `setup` needs.
+        secrets.root_credential()?;
+        Ok(secrets)
     }
 
     /// Joins the files that `setup` has installed on this host.
     pub(crate) fn installed() -> Result<Self, String> {
         if Path::new(layout::CHRONIK_UNIT).exists() && !Path::new(layout::BACKUP_KEY).exists() {
-            return Err("a Chronik host lacks the key from which its admin API key was derived: see \"Chronik\" in how-to/secrets.md".to_owned());
+            let message = "a Chronik host lacks the key from which its admin API key was derived: \
+                           see \"Chronik\" in how-to/secrets.md";
+            return Err(message.to_owned());
         }
+
         let read = |path| {
             read_private(Path::new(path)).map_err(|why| {
                 format!(
@@ -85,12 +91,15 @@ impl Secrets {
             })
         };
         let invalid = |path, why: String| format!("{path}: {why}; or export from another host");
-        let (gossip, backup) = (read(layout::GOSSIP_KEY)?, read(layout::BACKUP_KEY)?);
+
+        let gossip = read(layout::GOSSIP_KEY)?;
+        let backup = read(layout::BACKUP_KEY)?;
         keys::check(&backup).map_err(|why| invalid(layout::BACKUP_KEY, why))?;
         let backup_keys = backup
             .lines()
             .map(str::trim)
             .filter(|line| line.starts_with(BACKUP_KEY_PREFIX));
+
         Ok(Self {
             gossip: Keyring::parse(&gossip)
                 .map_err(|why| invalid(layout::GOSSIP_KEY, why.to_string()))?,
@@ -110,38 +119,28 @@ impl Secrets {
             Err(PrivateFileError::Io(error)) => Err(error.to_string()),
             Err(PrivateFileError::TooPermissive { .. } | PrivateFileError::WrongOwner { .. }) => {
                 Err(format!(
-                    "others can read or change it: chmod 600 {name}; in cloud-init, set `permissions: \"0600\"`"
+                    "others can read or change it: chmod 600 {name}; \
+                     in cloud-init, set `permissions: \"0600\"`"
                 ))
             }
         };
+
         text.and_then(|text| Self::parse(&Zeroizing::new(text)))
             .map_err(|why| format!("{label} {name}: {why}"))
     }
 
     /// No error quotes the text.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let lines = text.lines().map(str::trim).zip(1..);
+        let lines = text.lines().map(str::trim).zip(1_u32..);
         let mut lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
-        match lines
-            .next()
-            .and_then(|(line, _)| line.strip_prefix(FORMAT))
-            .map(str::trim)
-        {
-            Some(VERSION) => {}
-            Some(later) if later.parse::<u16>().is_ok() => {
-                return Err(format!(
-                    "it has format {later}, and this agent reads format {VERSION}: upgrade the agent"
-                ));
-            }
-            _ => {
-                return Err(format!(
-                    "it does not begin with the line `{FORMAT} {VERSION}`: use the file from `chronik-agent secrets create`, \
-                 with its line breaks"
-                ));
-            }
-        }
-        let [mut gossip, mut backup_keys, mut pem] =
-            [(); 3].map(|()| Zeroizing::new(String::with_capacity(text.len())));
+        let (first_line, _) = lines.next().unwrap_or_default();
+        check_format(first_line)?;
+
+        // With enough capacity the buffers never move, which would leave copies that are not wiped.
+        let new_buffer = || Zeroizing::new(String::with_capacity(text.len()));
+        let mut gossip = new_buffer();
+        let mut backup_keys = new_buffer();
+        let mut pem = new_buffer();
         let mut is_in_block = false;
         for (line, number) in lines {
             if is_in_block || line.starts_with("-----BEGIN ") {
@@ -149,9 +148,8 @@ impl Secrets {
                 pem.extend([line, "\n"]);
             } else if line.starts_with(BACKUP_KEY_PREFIX) && keys::check(line).is_ok() {
                 backup_keys.extend([line, "\n"]);
-            } else if let Some(key) = line
-                .strip_prefix(GOSSIP_KEY)
-                .filter(|key| Key::parse(key.trim()).is_some())
+            } else if let Some(key) = line.strip_prefix(GOSSIP_KEY)
+                && Key::parse(key.trim()).is_some()
             {
                 gossip.extend([key, "\n"]);
             } else {
@@ -160,6 +158,7 @@ impl Secrets {
                 ));
             }
         }
+
         for (name, is_missing) in [
             ("gossip key", gossip.is_empty()),
             ("backup key", backup_keys.is_empty()),
@@ -169,48 +168,31 @@ impl Secrets {
                 return Err(format!("it has no complete {name}: copy the file again"));
             }
         }
+
         let gossip = Keyring::parse(&gossip).map_err(|error| error.to_string())?;
         let history = History::find(text)
             .ok_or_else(|| format!("the line `{HISTORY}` is damaged: copy the file again"))?;
-        let is_own = |line: &&str| {
-            line.starts_with('#') && !line.starts_with(HISTORY) && !COMMENTS.contains(line)
-        };
-        let comments = String::from_iter(
-            text.lines()
-                .map(str::trim)
-                .filter(is_own)
-                .flat_map(|it| [it, "\n"]),
-        )
-        .into();
         Ok(Self {
             gossip,
             backup_keys,
             authority: Authority::parse(&pem)?,
             history,
-            comments,
+            comments: user_comments(text),
         })
     }
 
     pub(super) fn to_text(&self) -> Zeroizing<String> {
         let [file, gossip, backup, ca] = COMMENTS;
         let mut text = Zeroizing::new(format!("{FORMAT} {VERSION}\n{file}\n{}", self.history));
-        text.extend([&self.comments, "\n", gossip, "\n"]);
-        text.extend(
-            self.gossip
-                .to_text()
-                .lines()
-                .flat_map(|key| [GOSSIP_KEY, " ", key, "\n"]),
-        );
-        text.extend([
-            "\n",
-            backup,
-            "\n",
-            &self.backup_keys,
-            "\n",
-            ca,
-            "\n",
-            &self.authority.to_pem(),
-        ]);
+        text.push_str(&self.comments);
+
+        text.extend(["\n", gossip, "\n"]);
+        for key in self.gossip.to_text().lines() {
+            text.extend([GOSSIP_KEY, " ", key, "\n"]);
+        }
+
+        text.extend(["\n", backup, "\n", &self.backup_keys]);
+        text.extend(["\n", ca, "\n", &self.authority.to_pem()]);
         text
     }
 
@@ -234,22 +216,22 @@ impl Secrets {
 
     pub(crate) fn fingerprints(&self) -> Fingerprints {
         let mut all = Fingerprints::default();
-        self.ids_by_kind()
-            .into_iter()
-            .for_each(|(secret, ids)| all.set(secret, ids));
+        for (secret, ids) in self.ids_by_kind() {
+            all.set(secret, ids);
+        }
         all.revision = self.history.revision;
         all
     }
 
     /// Compares neither the gossip key nor the CA, which the chart and the AWS template may take from elsewhere.
     pub(crate) fn is_older_than(&self, host: &Fingerprints) -> bool {
+        if host.revision > self.history.revision {
+            return true;
+        }
+
         let is_missing = |id| !keys::ids(&self.backup_keys).contains(id);
-        host.revision > self.history.revision
-            || host
-                .known(Secret::Backup)
-                .into_iter()
-                .flatten()
-                .any(is_missing)
+        let host_keys = host.known(Secret::Backup).unwrap_or_default();
+        host_keys.iter().any(is_missing)
     }
 
     /// Atomically replaces the file, if it still holds `previous`. It keeps its mode, and a symbolic link its target.
@@ -260,24 +242,23 @@ impl Secrets {
                 path.display()
             ));
         }
-        fs::canonicalize(path)
-            .and_then(|to| {
-                atomic_file::replace(
-                    &to,
-                    self.to_text().as_bytes(),
-                    fs::metadata(&to)?.mode() & 0o777,
-                )
-            })
-            .map_err(|error| format!("cannot write {}: {error}", path.display()))
+
+        let cannot_write =
+            |error: std::io::Error| format!("cannot write {}: {error}", path.display());
+        let target = fs::canonicalize(path).map_err(cannot_write)?;
+        let mode = fs::metadata(&target).map_err(cannot_write)?.mode() & 0o777;
+        atomic_file::replace(&target, self.to_text().as_bytes(), mode).map_err(cannot_write)
     }
 
     /// Writes a private file, unless `path` exists.
     pub(crate) fn create(&self, path: &Path) -> Result<(), String> {
         private_file::require_file(path)?;
+
         let failed = |error: std::io::Error| {
             if error.kind() == ErrorKind::AlreadyExists {
                 return format!(
-                    "{} exists, and may hold the only key to a cluster's backups: use it, or name another file",
+                    "{} exists, and may hold the only key to a cluster's backups: \
+                     use it, or name another file",
                     path.display()
                 );
             }
@@ -303,6 +284,32 @@ impl Secrets {
             .issue_client("root", clock::wall_time(), None)?;
         Ok(format!("{}{}", issued.cert, *issued.key).into())
     }
+}
+
+/// Checks the first line that is not a comment, which names the format.
+fn check_format(line: &str) -> Result<(), String> {
+    match line.strip_prefix(FORMAT).map(str::trim) {
+        Some(VERSION) => Ok(()),
+        Some(later) if later.parse::<u16>().is_ok() => Err(format!(
+            "it has format {later}, and this agent reads format {VERSION}: upgrade the agent"
+        )),
+        _ => Err(format!(
+            "it does not begin with the line `{FORMAT} {VERSION}`: \
+             use the file from `chronik-agent secrets create`, with its line breaks"
+        )),
+    }
+}
+
+/// Returns the comment lines other than those that this program writes.
+fn user_comments(text: &str) -> Zeroizing<String> {
+    let mut comments = Zeroizing::new(String::new());
+    for line in text.lines().map(str::trim) {
+        let is_generated = line.starts_with(HISTORY) || COMMENTS.contains(&line);
+        if line.starts_with('#') && !is_generated {
+            comments.extend([line, "\n"]);
+        }
+    }
+    comments
 }
 
 #[cfg(test)]

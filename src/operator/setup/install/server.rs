@@ -18,16 +18,21 @@ impl Server {
         let Some(word) = settings.get("server").and_then(|values| values.last()) else {
             return Ok(None);
         };
-        let found = [Self::Etcd, Self::Chronik]
-            .into_iter()
-            .find(|it| word.trim().eq_ignore_ascii_case(it.name()));
+        for server in [Self::Etcd, Self::Chronik] {
+            if word.trim().eq_ignore_ascii_case(server.name()) {
+                return Ok(Some(server));
+            }
+        }
+
         // A URL may contain credentials.
-        let kind = word
-            .split_once('=')
-            .map_or(word.clone(), |(kind, _)| format!("{kind}=…"));
-        found.map(Some).ok_or_else(|| {
-            format!("setup cannot install --server {kind}: write `etcd` or `chronik`, or configure the host manually")
-        })
+        let kind = match word.split_once('=') {
+            Some((kind, _url)) => format!("{kind}=…"),
+            None => word.clone(),
+        };
+        Err(format!(
+            "setup cannot install --server {kind}: \
+             write `etcd` or `chronik`, or configure the host manually"
+        ))
     }
 
     /// The value of `--server`, and the name of the unit.
@@ -62,14 +67,20 @@ impl Server {
 
     /// Returns what this server lacks for `flag`.
     pub(super) fn lacks(self, flag: &str) -> Option<&'static str> {
-        match (self, flag) {
-            (Self::Etcd, _) => None,
-            (_, "restore-from" | "auto-recover") => Some("Chronik has no backups"),
-            _ if flag.starts_with("backup") => Some("Chronik has no backups"),
-            (_, "server-ca-file" | "server-cert-file" | "server-key-file") => {
-                Some("Chronik has no TLS")
-            }
-            _ => flag.starts_with("tls-").then_some("Chronik has no TLS"),
+        if self == Self::Etcd {
+            return None;
         }
+
+        if flag.starts_with("backup") || matches!(flag, "restore-from" | "auto-recover") {
+            return Some("Chronik has no backups");
+        }
+        let is_tls_file = matches!(
+            flag,
+            "server-ca-file" | "server-cert-file" | "server-key-file"
+        );
+        if flag.starts_with("tls-") || is_tls_file {
+            return Some("Chronik has no TLS");
+        }
+        None
     }
 }

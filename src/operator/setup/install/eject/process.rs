@@ -17,27 +17,33 @@ pub(super) struct EtcdProcess {
 impl EtcdProcess {
     pub(super) fn find(unit: &UnitProperties) -> Result<Self, String> {
         let main = unit.get("MainPID");
-        let command = read(main, "cmdline")?;
+        let main_command = read(main, "cmdline")?;
         let children = read(main, &format!("task/{main}/children"))?.concat();
-        let mut all = [main].into_iter().chain(children.split_whitespace());
-        let server =
-            all.find_map(|pid| Some((pid, read(pid, "cmdline").ok().filter(|it| is_server(it))?)));
+
+        // A running etcd is the main process, or a child of `exec`.
+        let mut pids = std::iter::once(main).chain(children.split_whitespace());
+        let server = pids.find_map(|pid| {
+            let command = read(pid, "cmdline").ok()?;
+            is_server(&command).then_some((pid, command))
+        });
+
+        // Otherwise, `exec` has etcd's command after `--`.
         let (pid, command) = match &server {
             Some((pid, command)) => (*pid, &command[..]),
-            None => (
-                main,
-                command
-                    .splitn(2, |word| word == "--")
-                    .nth(1)
-                    .unwrap_or_default(),
-            ),
+            None => {
+                let after_dashes = main_command.splitn(2, |word| word == "--").nth(1);
+                (main, after_dashes.unwrap_or_default())
+            }
         };
-        let Some((program, arguments)) = command.split_first().filter(|_| is_server(command))
-        else {
-            return Err(format!(
-                "etcd.service runs neither etcd nor `{AGENT} exec -- etcd`: restart it"
-            ));
+        let (program, arguments) = match command.split_first() {
+            Some(parts) if is_server(command) => parts,
+            Some(_) | None => {
+                return Err(format!(
+                    "etcd.service runs neither etcd nor `{AGENT} exec -- etcd`: restart it"
+                ));
+            }
         };
+
         Ok(Self {
             pid: pid.to_owned(),
             is_running: server.is_some(),
@@ -52,26 +58,28 @@ impl EtcdProcess {
         let dirs = self
             .environment
             .iter()
-            .find_map(|it| it.strip_prefix("PATH="))
+            .find_map(|variable| variable.strip_prefix("PATH="))
             .unwrap_or_default();
-        let mut paths = dirs
-            .split(':')
-            .map(|dir| Path::new(dir).join(&self.program));
-        let path = paths
-            .find(|it| it.is_absolute() && it.is_file())
-            .map(|it| it.display().to_string());
-        path.ok_or_else(|| format!("{} does not exist: install etcd", self.program))
+
+        for dir in dirs.split(':') {
+            let path = Path::new(dir).join(&self.program);
+            if path.is_absolute() && path.is_file() {
+                return Ok(path.display().to_string());
+            }
+        }
+        Err(format!("{} does not exist: install etcd", self.program))
     }
 }
 
 /// `exec` also runs etcd to read its version, and to replay a log.
 fn is_server(command: &[String]) -> bool {
-    command
+    let is_etcd = command
         .first()
-        .is_some_and(|it| Path::new(it).ends_with("etcd"))
-        && !command
-            .iter()
-            .any(|it| it == "--version" || it.starts_with("--data-dir=replay"))
+        .is_some_and(|program| Path::new(program).ends_with("etcd"));
+    let is_helper_run = command
+        .iter()
+        .any(|word| word == "--version" || word.starts_with("--data-dir=replay"));
+    is_etcd && !is_helper_run
 }
 
 fn read(pid: &str, file: &str) -> Result<Vec<String>, String> {

@@ -17,9 +17,12 @@ pub(super) fn check(unit: &UnitProperties) -> Result<(), String> {
     let start = unit.get("ExecStart");
     let Some((_, command)) = start.split_once(&format!("{AGENT} exec ")) else {
         return Err(format!(
-            "the ExecStart of etcd.service is not `{AGENT} exec`: take that out of any script by hand, and disable the agent"
+            "the ExecStart of etcd.service is not `{AGENT} exec`: \
+             take that out of any script by hand, and disable the agent"
         ));
     };
+
+    // A drop-in replaces the whole command, and with it any wrapper around the agent or around etcd.
     let program = command
         .split(' ')
         .skip_while(|word| *word != "--")
@@ -36,25 +39,17 @@ pub(super) fn check(unit: &UnitProperties) -> Result<(), String> {
             ));
         }
     }
-    let binds = |name: &str| {
-        [
-            "Requires",
-            "Requisite",
-            "BindsTo",
-            "PartOf",
-            "StopPropagatedFrom",
-        ]
-        .contains(&name)
-            || name.starts_with("Exec") && !["ExecStart", "ExecStartEx"].contains(&name)
-    };
-    if let Some((name, _)) = unit
-        .all()
-        .find(|(name, value)| binds(name) && value.contains(AGENT))
+
+    let mut properties = unit.all();
+    if let Some((name, _)) =
+        properties.find(|(name, value)| is_dependency(name) && value.contains(AGENT))
     {
         return Err(format!(
             "etcd.service names {AGENT} in {name}=: remove that setting"
         ));
     }
+
+    // systemd applies drop-ins in the order of their file names.
     let is_later = |path: &&str| {
         Path::new(path).file_name() > Path::new(EJECTED).file_name()
             && path.contains("/etcd.service.d/")
@@ -67,6 +62,16 @@ pub(super) fn check(unit: &UnitProperties) -> Result<(), String> {
     }
 }
 
+/// Returns true for the properties that tie a unit to another unit, or that run a command other than its main one.
+fn is_dependency(property: &str) -> bool {
+    let is_binding = matches!(
+        property,
+        "Requires" | "Requisite" | "BindsTo" | "PartOf" | "StopPropagatedFrom"
+    );
+    let is_main_command = matches!(property, "ExecStart" | "ExecStartEx");
+    is_binding || (property.starts_with("Exec") && !is_main_command)
+}
+
 /// `source` is the unit with its drop-ins, and `settings` the text of etcd's new settings.
 pub(super) fn etcd_drop_in(
     unit: &UnitProperties,
@@ -74,12 +79,10 @@ pub(super) fn etcd_drop_in(
     program: &str,
     settings: &str,
 ) -> String {
-    let groups = unit.get("SupplementaryGroups").split_whitespace();
-    let groups = Vec::from_iter(
-        groups
-            .filter(|it| ![API_GROUP, CA_GROUP].contains(it))
-            .chain([GROUP]),
-    );
+    let mut groups: Vec<_> = unit.get("SupplementaryGroups").split_whitespace().collect();
+    groups.retain(|group| ![API_GROUP, CA_GROUP].contains(group));
+    groups.push(GROUP);
+
     let mut text = format!(
         "# Written by {AGENT} eject. The settings are in {DIR}/etcd.env.\n\
          [Unit]\nDescription=etcd\n\n[Service]\n\
@@ -92,26 +95,34 @@ pub(super) fn etcd_drop_in(
         PlainSettings::forbidden_variables().join(" "),
         groups.join(" "),
     );
+
     // The unit would fail once the source of a credential is deleted.
-    let loaded = source
-        .lines()
-        .rev()
-        .filter_map(|line| line.trim().strip_prefix("LoadCredential="));
     let is_unused = |credential: &&str| {
         let (id, path) = credential.split_once(':').unwrap_or_default();
         path.contains(AGENT) && !settings.contains(&format!("etcd.service/{id}"))
     };
     let (unused, kept): (Vec<_>, Vec<_>) =
-        loaded.take_while(|it| !it.is_empty()).partition(is_unused);
+        loaded_credentials(source).into_iter().partition(is_unused);
     if !unused.is_empty() {
-        text.extend(
-            kept.into_iter()
-                .chain([""])
-                .rev()
-                .map(|it| format!("LoadCredential={it}\n")),
-        );
+        text += "LoadCredential=\n";
+        for credential in kept {
+            text += &format!("LoadCredential={credential}\n");
+        }
     }
     text
+}
+
+/// Returns the values of `LoadCredential=` that are in effect. An empty one resets the list.
+fn loaded_credentials(source: &str) -> Vec<&str> {
+    let mut credentials = Vec::new();
+    for line in source.lines() {
+        match line.trim().strip_prefix("LoadCredential=") {
+            Some("") => credentials.clear(),
+            Some(credential) => credentials.push(credential),
+            None => {}
+        }
+    }
+    credentials
 }
 
 /// Disabling the agent would not do, because etcd's unit wants it, and a drop-in cannot remove a dependency.
@@ -119,23 +130,21 @@ pub(super) fn agent_drop_in() -> String {
     format!("# Written by {AGENT} eject.\n[Unit]\nConditionPathExists=!{EJECTED}\n")
 }
 
+/// Returns the text of the unit's `EnvironmentFile`.
 pub(super) fn environment(variables: &BTreeMap<String, String>) -> String {
-    let escape = |value: &str| {
-        ['\\', '"', '$', '`']
-            .iter()
-            .fold(value.to_owned(), |text, it| {
-                text.replace(*it, &format!("\\{it}"))
-            })
-    };
-    let mut text =
-        "# These override the unit's variables. Keep the initial cluster `existing` and without peers, so \
-                    that etcd does not start without its data.\n"
-            .to_owned();
-    text.extend(
-        variables
-            .iter()
-            .map(|(name, value)| format!("{name}=\"{}\"\n", escape(value))),
+    let mut text = String::from(
+        "# These override the unit's variables. Keep the initial cluster `existing` and \
+         without peers, so that etcd does not start without its data.\n",
     );
+
+    for (name, value) in variables {
+        // The backslash comes first, so that those added for the others are not escaped again.
+        let mut escaped = value.clone();
+        for special in ['\\', '"', '$', '`'] {
+            escaped = escaped.replace(special, &format!("\\{special}"));
+        }
+        text += &format!("{name}=\"{escaped}\"\n");
+    }
     text
 }
 
