@@ -178,6 +178,20 @@ pub struct PlannedChange {
     pub expires_at: Instant,
 }
 
+/// The inputs and the evidence of a round, completed with what the planner remembers and has just concluded.
+struct PreparedRound<'a> {
+    /// The inputs, whose history includes the changes that have taken effect.
+    inputs: &'a Inputs<'a>,
+    /// The shared state without this round's additions.
+    shared_before: &'a SharedState,
+    evidence: &'a Evidence,
+    /// False if the evidence has expired.
+    is_fresh: bool,
+    observation: ClusterObservation,
+    /// The changes that have turned out to be complete in this round.
+    confirmed: Vec<ChangeRecord>,
+}
+
 /// What a round does about the next change and the operator's request.
 #[derive(Default)]
 struct Choice {
@@ -251,43 +265,64 @@ impl Planner {
     /// Returns the health of the cluster, the change to make now, and the reason why each other change must wait.
     pub fn plan(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) -> Plan {
         let server = &self.complete(inputs.server);
-        let inputs = &Inputs { server, ..*inputs };
-        let now = inputs.now;
+        let with_agents = &Inputs { server, ..*inputs };
 
         // After a pause of the agent, the evidence is too old to report or act on.
-        let is_fresh = self.expires_at.is_some_and(|at| now < at);
+        let is_fresh = self.expires_at.is_some_and(|at| inputs.now < at);
         if is_fresh {
-            self.apply_evidence(inputs, evidence);
+            self.apply_evidence(with_agents, evidence);
         } else {
             self.coordination.is_reporter = false;
         }
-        let observation = Observer::new(inputs, evidence, &self.progress).observation();
-        let evidence = &*self.complete_evidence(inputs, evidence, &observation);
+        let observation = Observer::new(with_agents, evidence, &self.progress).observation();
+        let completed_evidence = self.complete_evidence(with_agents, evidence, &observation);
 
-        // The rules below read the history, so it must first show the changes that have taken effect.
-        let shared_before = inputs.shared;
-        let mut shared = shared_before.clone();
-        let confirmed = self.record_outcomes(inputs, &observation, &mut shared.history);
-        let inputs = &Inputs {
+        // The rules read the history, so it must first show the changes that have taken effect.
+        let mut shared = inputs.shared.clone();
+        let confirmed = self.record_outcomes(with_agents, &observation, &mut shared.history);
+        let with_outcomes = &Inputs {
             shared: &shared,
-            ..*inputs
+            ..*with_agents
         };
+
+        self.plan_round(PreparedRound {
+            inputs: with_outcomes,
+            shared_before: inputs.shared,
+            evidence: &completed_evidence,
+            is_fresh,
+            observation,
+            confirmed,
+        })
+    }
+
+    /// Chooses the change, then the maintenance turn, and then reports on both. Each step uses the results of the
+    /// earlier ones.
+    fn plan_round(&mut self, round: PreparedRound<'_>) -> Plan {
+        let PreparedRound {
+            inputs,
+            shared_before,
+            evidence,
+            is_fresh,
+            observation,
+            confirmed,
+        } = round;
+        let now = inputs.now;
+        let abilities = &inputs.server.abilities;
 
         // List the allowed changes. A difference in the members' data restricts them.
         self.decider.facts = self.facts(inputs, evidence, &observation);
         let (hashes, divergence) = self.compare(inputs, evidence, &observation);
         let mut schedule = self.decider.schedule(&observation, now);
-        schedule.retain(|scheduled| is_supported(&scheduled.candidate.change, &server.abilities));
+        schedule.retain(|scheduled| is_supported(&scheduled.candidate.change, abilities));
         let next_removal = schedule
             .iter()
             .find(|scheduled| scheduled.candidate.removes.is_some());
         let due = schedule.first().filter(|scheduled| scheduled.due <= now);
 
         // Choose at most one change, and record the intent to make it.
-        let is_acting =
-            is_fresh && self.coordination.leads(inputs) && server.abilities.changes.is_some();
+        let is_acting = is_fresh && self.coordination.leads(inputs) && abilities.changes.is_some();
         let choice = self.decide(inputs, &observation, due, is_acting);
-        let mut update = self.update(inputs, shared.history.clone());
+        let mut update = self.update(inputs, inputs.shared.history.clone());
         let mut step = None;
         if let Some(intended) = choice.intended {
             let waited = due.map_or(Duration::ZERO, |due| {
@@ -344,8 +379,8 @@ impl Planner {
         let mut waiting = Vec::new();
         let mut statuses = Vec::new();
         if is_acting {
-            let step = step.as_ref().map(|planned| planned.step.clone());
-            let waits = self.decider.waits(step, &observation, now);
+            let chosen_step = step.as_ref().map(|planned| planned.step.clone());
+            let waits = self.decider.waits(chosen_step, &observation, now);
             waiting = waiting::servers(&observation, &waits);
             statuses = waiting::statuses(observer, &observation, &waits, self.successor);
         }

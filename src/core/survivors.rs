@@ -161,19 +161,12 @@ fn compare<'a>(
         .collect();
     let best = most_advanced(&copies);
     let keep = named.or(best).ok_or(Refusal::NoData)?;
+    check_keepable(keep, named.is_some())?;
 
-    let is_comparable = match Position::of(keep) {
-        None if may_run(keep) => return Err(Refusal::HasLeader),
-        Some(Position::SecondCluster) => return Err(Refusal::HasLeader),
-        None if named.is_some() => return Err(Refusal::NoData),
-        Some(Position::NoData) => return Err(Refusal::NoData),
-        Some(Position::Unchecked) => return Err(Refusal::Unchecked(keep)),
-        None | Some(Position::Unmounted) => return Err(Refusal::Uncompared(keep)),
-        // After an earlier recovery, equal indexes stand for different writes.
-        Some(Position::Diverged) => false,
-        Some(Position::Committed(_) | Position::Unread | Position::Dropped) => is_ranked,
-    };
+    // After an earlier recovery, equal indexes stand for different writes.
+    let is_comparable = is_ranked && Position::of(keep) != Some(Position::Diverged);
 
+    // No other copy may have a higher index. If the kept one has yet to be read, it is not known to be behind.
     if is_comparable
         && let Some(best) = best
         && is_ahead(best, keep)
@@ -184,10 +177,10 @@ fn compare<'a>(
         return Err(Refusal::Behind(best));
     }
 
-    if let Some(other) = voters
+    let running = voters
         .iter()
-        .find(|voter| voter.id != keep.id && may_run(voter))
-    {
+        .find(|voter| voter.id != keep.id && may_run(voter));
+    if let Some(other) = running {
         return Err(Refusal::Running { keep, other });
     }
 
@@ -198,6 +191,30 @@ fn compare<'a>(
         return Err(Refusal::Uncompared(rival));
     }
     Ok(keep)
+}
+
+/// Checks that the state of a server's own data allows it to be kept. `is_named` is true if the operator has chosen it.
+fn check_keepable(keep: &Member, is_named: bool) -> Result<(), Refusal<'_>> {
+    let Some(position) = Position::of(keep) else {
+        // A server that follows the cluster's leader announces no position.
+        if may_run(keep) {
+            return Err(Refusal::HasLeader);
+        }
+        if is_named {
+            return Err(Refusal::NoData);
+        }
+        return Err(Refusal::Uncompared(keep));
+    };
+
+    match position {
+        Position::SecondCluster => Err(Refusal::HasLeader),
+        Position::NoData => Err(Refusal::NoData),
+        Position::Unchecked => Err(Refusal::Unchecked(keep)),
+        Position::Unmounted => Err(Refusal::Uncompared(keep)),
+        Position::Committed(_) | Position::Unread | Position::Dropped | Position::Diverged => {
+            Ok(())
+        }
+    }
 }
 
 /// Returns the copy with the highest committed index. Among equals, it prefers one that has yet to be read, then one whose

@@ -30,6 +30,7 @@ const ONLY_COPY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Default wait if the outage may be a planned restart. It outlasts the restart of a server with a large data set.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The wait if an early removal would gain nothing.
 const NO_GAIN: Timeout =
     Timeout::Long("its data may be intact, and no spare is ready to take its vote");
 
@@ -82,7 +83,7 @@ impl RepairRules<'_> {
         let policy = &self.policy;
         let observation = policy.observation;
 
-        // An abandoned learner gives up its slot only if the cluster is short of a working voter.
+        // An abandoned learner gives up its slot at once if the cluster is short of a working voter.
         let is_blocking = policy
             .blocking_learner()
             .is_some_and(|learner| learner.id == *id);
@@ -308,7 +309,8 @@ impl RepairRules<'_> {
         Timeout::Long("its host was shut down, and may be restarting")
     }
 
-    /// Returns the expected replacement and the wait if no spare is ready, so that the removal leaves a vacancy.
+    /// Returns the expected replacement and the wait if no spare is ready, so that the removal leaves a vacancy. Fails
+    /// with the reason if the voter must stay until there is a replacement.
     fn repair_without_spare(
         &self,
         id: &ServerId,
@@ -325,29 +327,35 @@ impl RepairRules<'_> {
             return Ok((Some(agent.name.clone()), Timeout::Short(DATA_LOST_TIMEOUT)));
         }
 
-        // Without this voter the quorum is smaller, or a voter that is about to be terminated can leave in time.
+        // The removal helps even without a successor if it makes the quorum smaller, or if it lets a voter that is about
+        // to be terminated leave in time.
         let is_dead = observation.is_dead(voter);
         let lowers_quorum = is_dead && tally.is_even() && rules.has(Rule::ShrinkEvenCount);
         let helps_by_itself = lowers_quorum || self.policy.deadline().is_some();
 
-        let is_rule_disabled = rules.disabled_repair == Some(RepairRule::Replacement)
+        // Any other removal needs a successor, unless a mutation test has disabled that rule.
+        let is_successor_rule_disabled = rules.disabled_repair == Some(RepairRule::Replacement)
             || !rules.has(Rule::JoinerBeforeRemoval);
-        let may_lack_successor = helps_by_itself || (is_rule_disabled && self.must_remove_first());
+        let may_lack_successor =
+            helps_by_itself || (is_successor_rule_disabled && self.must_remove_first());
         let successor = self.successor(voter).map(|agent| agent.name.clone());
         if successor.is_none() && !may_lack_successor {
             return Err(self.explain_missing_successor());
         }
 
-        // With several faults at once, a server that is down on a live host may be the victim of a bad rollout.
         let is_only_fault = self.is_otherwise_complete(id)
             || rules.disabled_repair == Some(RepairRule::FullStrength);
-        let needs_caution = !is_only_fault && !helps_by_itself;
-        let wait = if !needs_caution && cause == RepairCause::InstanceTerminated {
-            Timeout::Short(TERMINATED_TIMEOUT)
-        } else if needs_caution && !is_dead {
-            Timeout::Extended
-        } else {
+        let wait = if is_only_fault || helps_by_itself {
+            if cause == RepairCause::InstanceTerminated {
+                Timeout::Short(TERMINATED_TIMEOUT)
+            } else {
+                NO_GAIN
+            }
+        } else if is_dead {
             NO_GAIN
+        } else {
+            // With several faults at once, a server that is down on a live host may be the victim of a bad rollout.
+            Timeout::Extended
         };
         Ok((successor, wait))
     }

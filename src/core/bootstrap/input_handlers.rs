@@ -415,6 +415,7 @@ impl Bootstrap {
         by: &Author,
         now: Instant,
     ) {
+        // Without a new cluster to declare, only the replaced clusters that are still active need a directive.
         let active = self.paxos.record().active_clusters();
         let new_cluster = restored.filter(|id| !active.clusters.contains_key(id));
         let mut to_abandon = replaced.clone();
@@ -427,10 +428,13 @@ impl Bootstrap {
             return;
         }
 
-        // A new directive overrules earlier ones, so what they gave up may have to be repeated. That can affect a cluster
-        // that the first pass has skipped, so there is a second.
+        // The first new directive overrules every earlier `Keep`, which revives the clusters that those gave up. They must
+        // be abandoned again.
         to_abandon.extend(active.directives.ended_clusters());
         self.abandon_unless_ended(&to_abandon, by);
+
+        // The first pass skips a cluster that is still ended when its turn comes, and may revive it afterwards. The
+        // second abandons those. It revives none, because one `Over` does not undo another.
         self.abandon_unless_ended(&to_abandon, by);
 
         if let Some(cluster_id) = new_cluster {

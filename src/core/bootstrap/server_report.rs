@@ -302,28 +302,39 @@ impl VoterReport {
                 .collect()
         };
 
+        // A listed voter with another member number is another server, and has no claim to the endpoint.
         let mut same_number = cluster.voters.clone();
         same_number.retain(|voter| self.keeps_number_of(voter));
         let keeps_its_place = |id| same_number.iter().any(|voter| voter.id == Some(id));
 
-        let mut listed_here = same_number.clone();
-        listed_here.retain(|voter| voter.endpoints.get(name) == Some(address));
-        let is_endpoint_listed = !listed_here.is_empty();
+        let mut listed_at_endpoint = same_number.clone();
+        listed_at_endpoint.retain(|voter| voter.endpoints.get(name) == Some(address));
+        let is_endpoint_listed = !listed_at_endpoint.is_empty();
         // A cluster that is older than its agents can have voters that ran without one.
-        listed_here.retain(|voter| voter.id.is_some() || cluster.founding.is_none());
+        listed_at_endpoint.retain(|voter| voter.id.is_some() || cluster.founding.is_none());
 
         // Any of them keeps an empty successor waiting.
-        let mut never_listed = agents_where(&|agent| !agent.was_listed);
-        never_listed.truncate(1);
+        let mut first_never_listed = agents_where(&|agent| !agent.was_listed);
+        first_never_listed.truncate(1);
 
+        let live_voters =
+            agents_where(&|agent| agent.is_alive && cluster.has_voter(agent.entry.id));
+        let live_with_data = agents_where(&|agent| agent.is_alive && agent.holds_data);
+        let voters_with_same_number = agents_where(&|agent| keeps_its_place(agent.entry.id));
+        let gone_with_unlisted_data =
+            agents_where(&|agent| agent.ran_unlisted() && is_endpoint_listed);
+        let live_agents = agents_where(&|agent| agent.is_alive);
+
+        // The first tier that is not empty decides, and it must have exactly one candidate. If all are empty, the voter
+        // is known only by its endpoint.
         let by_preference = [
-            agents_where(&|agent| agent.is_alive && cluster.has_voter(agent.entry.id)),
-            agents_where(&|agent| agent.is_alive && agent.holds_data),
-            agents_where(&|agent| keeps_its_place(agent.entry.id)),
-            listed_here,
-            agents_where(&|agent| agent.ran_unlisted() && is_endpoint_listed),
-            agents_where(&|agent| agent.is_alive),
-            never_listed,
+            live_voters,
+            live_with_data,
+            voters_with_same_number,
+            listed_at_endpoint,
+            gone_with_unlisted_data,
+            live_agents,
+            first_never_listed,
         ];
         let best = by_preference
             .iter()

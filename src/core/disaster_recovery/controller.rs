@@ -313,6 +313,7 @@ impl Controller {
             .host
             .observe(&self.records, self.schedule.backups(), view);
         let duty = local.duty(self.records.known());
+
         let mut report = local.report(self.records.known());
         if let Some(data) = &mut report.data {
             data.branch = self.state.branch;
@@ -320,14 +321,8 @@ impl Controller {
         report.keys = Some(view.own_keys().to_vec());
         report.is_watching = self.records.is_watching(view);
 
-        // A pending import holds the server back, unless something else already does.
         self.state.hold = duty.hold;
-        report.can_import = Import::is_pending(&self.records, view);
-        if report.can_import {
-            report.error = report.error.or(self.import.error().cloned());
-            self.state.waiting = Import::obstacle(view).or(report.error.clone());
-            self.state.hold.get_or_insert(Hold::Importing);
-        }
+        self.hold_for_import(&mut report, view);
 
         // A host that has nothing at stake leaves the polling of the store to a voter.
         let is_idle = report.data.is_none() && self.state.hold.is_none();
@@ -339,14 +334,7 @@ impl Controller {
 
         self.instruct_launcher(duty.task, &report, view);
 
-        // The token promises that this host obeys the record even after a restart, so the record must be on disk.
-        if !self.records.is_durable() {
-            report.token = None;
-        }
-        let command = self.commands.first();
-        report.question = command.and_then(|(_, command)| command.question().cloned());
-        report.answer = self.preparation.answer();
-        report.is_backing_up = self.schedule.is_running();
+        self.complete_report(&mut report);
 
         let has_peer_without_data = view
             .peers
@@ -361,6 +349,33 @@ impl Controller {
         };
         self.host
             .apply(update, self.records.token(), view.now, &mut self.out);
+    }
+
+    /// Reports whether an import is pending. If so, it holds the server back, unless something else already does.
+    fn hold_for_import(&mut self, report: &mut HostReport, view: &View<'_>) {
+        report.can_import = Import::is_pending(&self.records, view);
+        if !report.can_import {
+            return;
+        }
+
+        if report.error.is_none() {
+            report.error = self.import.error().cloned();
+        }
+        self.state.waiting = Import::obstacle(view).or(report.error.clone());
+        self.state.hold.get_or_insert(Hold::Importing);
+    }
+
+    /// Prepares the report for gossip: adds the work in progress, and withholds a token that is not yet durable.
+    fn complete_report(&self, report: &mut HostReport) {
+        // The token promises that this host obeys the record even after a restart, so the record must be on disk.
+        if !self.records.is_durable() {
+            report.token = None;
+        }
+
+        let command = self.commands.first();
+        report.question = command.and_then(|(_, command)| command.question().cloned());
+        report.answer = self.preparation.answer();
+        report.is_backing_up = self.schedule.is_running();
     }
 
     /// Returns the reason with which bootstrap must hold the local server back, if there is one.

@@ -37,7 +37,7 @@ pub(super) struct Reader<'a> {
 #[derive(Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "it is never stored")]
 pub(super) enum Interpretation {
-    /// The store has no record that counts, and the agent has none to put back.
+    /// The store has no record that counts, and the agent does not put one back.
     Empty,
     /// The agent obeys this record, which has this number in the store. The number is 0 for a copy.
     Obey(u64, ClusterRecord),
@@ -109,72 +109,84 @@ fn newest_taken_backup(backups: &[StoredBackup]) -> Option<&StoredBackup> {
 impl Reader<'_> {
     /// Decides which record counts: the one in the store, or the one that the agent knew before.
     pub(super) fn interpret(&self, head: &StoreHead) -> Interpretation {
-        let known_here = self.known.filter(|known| known.names(&head.names));
+        // The record that the agent knew before, if that was written for this store.
+        let remembered = self.known.filter(|known| known.names(&head.names));
         let Some(stored) = head.description() else {
-            return self.without_record(head, None);
+            return self.interpret_unclaimed_store(head, None);
         };
 
         if !stored.counts_in(&head.names) {
             // Another store's records were copied over ours.
-            if let Some(known) = known_here
+            if let Some(remembered) = remembered
                 && head.latest.is_some()
             {
-                return Interpretation::Obey(self.number, known.clone());
+                return Interpretation::Obey(self.number, remembered.clone());
             }
-            return self.without_record(head, Some(stored));
+            return self.interpret_unclaimed_store(head, Some(stored));
         }
 
-        let number = match &head.earlier {
+        let stored_number = match &head.earlier {
             Some((number, _)) => *number,
             None => head.number,
         };
-        let Some(known) = known_here else {
+        let Some(remembered) = remembered else {
             if self.doubts(&stored) {
                 return Interpretation::Occupied(stored.cluster_id);
             }
-            return Interpretation::Obey(number, stored);
+            return Interpretation::Obey(stored_number, stored);
         };
 
         // The store was rolled back, or a replaced member has recreated its own record.
-        if known.is_replaced(stored.cluster_id) {
+        if remembered.is_replaced(stored.cluster_id) {
             return Interpretation::Rewrite;
         }
 
-        let is_known_overwritten = head.earlier.is_some() && number < self.number;
-        if is_known_overwritten || self.doubts(&stored) {
-            return Interpretation::Obey(self.number, known.clone());
+        // The latest record does not count here, and the newest one that does is older than the remembered one.
+        let was_overwritten = head.earlier.is_some() && stored_number < self.number;
+        if was_overwritten || self.doubts(&stored) {
+            return Interpretation::Obey(self.number, remembered.clone());
         }
-        Interpretation::Obey(number, stored)
+        Interpretation::Obey(stored_number, stored)
     }
 
-    /// Interprets a store that is empty, has lost its records, or is a copy.
-    fn without_record(&self, head: &StoreHead, described: Option<ClusterRecord>) -> Interpretation {
+    /// Interprets a store in which no record counts: it is empty, has lost its records, or is a copy.
+    ///
+    /// `contents` describes what it holds, if anything: another store's record, or one derived from the backups.
+    fn interpret_unclaimed_store(
+        &self,
+        head: &StoreHead,
+        contents: Option<ClusterRecord>,
+    ) -> Interpretation {
         let Some(own_cluster) = self.cluster_id else {
-            return match described {
+            return match contents {
                 Some(copy) => self.obey_copy(copy),
                 None => Interpretation::Empty,
             };
         };
-        let own_record = self
+
+        // The agent can put back only a record that has its cluster among the generations.
+        let rewritable = self
             .known
             .filter(|known| known.generation(own_cluster).is_some());
 
-        if let Some(described) = described {
-            if head.latest.is_some() && described.is_current(own_cluster) {
-                return self.obey_copy(described);
+        if let Some(contents) = contents {
+            let is_copy_of_own_store = head.latest.is_some() && contents.is_current(own_cluster);
+            if is_copy_of_own_store {
+                return self.obey_copy(contents);
             }
 
             // The store is this cluster's if the known record names it, or if it has a backup of any generation.
-            let fits_own_record = own_record.is_some_and(|record| {
+            let fits_known_record = rewritable.is_some_and(|record| {
                 let mut cluster_ids = record.generations.iter().flatten();
                 record.names(&head.names) || cluster_ids.any(|id| head.has_backup(*id))
             });
-            if !head.has_backup(own_cluster) && !fits_own_record {
-                return Interpretation::Occupied(described.cluster_id);
+            let is_own_store = head.has_backup(own_cluster) || fits_known_record;
+            if !is_own_store {
+                return Interpretation::Occupied(contents.cluster_id);
             }
         }
 
-        if own_record.is_some() && !self.is_blank {
+        if rewritable.is_some() && !self.is_blank {
             Interpretation::Rewrite
         } else {
             Interpretation::Empty

@@ -44,6 +44,16 @@ pub(super) enum Step {
     End(ClusterRecord),
 }
 
+/// The state of the backup with which a recovery can be undone.
+enum FinalBackup {
+    /// No host has data of the current generation that can serve as a source.
+    Unneeded,
+    /// The store has the backup, under this id.
+    Stored(String),
+    /// The host with the most advanced data has yet to take the backup.
+    AwaitedFrom(NodeId),
+}
+
 impl Evidence {
     /// Returns false if the next step is [`Step::Idle`], whatever the backups and the census are.
     pub(super) fn may_need_recovery(&self) -> bool {
@@ -165,8 +175,9 @@ impl Evidence {
         let mut undo_backup = None;
         if order.needs_undo() {
             match self.final_backup() {
-                Ok(id) => undo_backup = id,
-                Err(node) => return self.await_undo_backup(node),
+                FinalBackup::Unneeded => {}
+                FinalBackup::Stored(id) => undo_backup = Some(id),
+                FinalBackup::AwaitedFrom(node) => return self.await_undo_backup(node),
             }
         }
 
@@ -262,7 +273,7 @@ impl Evidence {
         Ok(())
     }
 
-    /// Checks that a copy that the operator was shown is either reported, or proven to be gone.
+    /// Checks that a copy that the operator was shown is either reported or accounted for.
     fn check_holder(&self, order: &Order, node: NodeId, name: &str) -> Result<(), String> {
         let report = self.peers.get(&node).map(|peer| &peer.report);
         let stopped_report = report.filter(|report| report.server == ServerState::Stopped);
@@ -276,7 +287,7 @@ impl Evidence {
             return Ok(());
         }
 
-        // The copy is not reported. A member's must be proven to be gone, and any other host need only report.
+        // The copy is not reported. A member must be accounted for, and any other host need only report.
         let mut members = self.record.members.iter();
         if let Some(member) = members.find(|member| member.node == Some(node)) {
             return match self.doubt(member) {
@@ -290,18 +301,18 @@ impl Evidence {
         Ok(())
     }
 
-    /// Returns the backup of the most advanced stopped server, if any has data; or else the host that must take it.
-    fn final_backup(&self) -> Result<Option<String>, NodeId> {
+    /// Looks for a final backup that matches the data of the most advanced stopped server.
+    fn final_backup(&self) -> FinalBackup {
         let hosts_only = Self {
             backups: Vec::new(),
             ..self.clone()
         };
         let Ok(best) = best_source(&hosts_only, &Order::default()) else {
-            return Ok(None);
+            return FinalBackup::Unneeded;
         };
         let is_current_generation = best.generation == self.record.generations.len();
         if !is_current_generation {
-            return Ok(None);
+            return FinalBackup::Unneeded;
         }
 
         let data = self.peers[&best.node].report.data.unwrap_or_default();
@@ -311,8 +322,8 @@ impl Evidence {
             .filter(|backup| backup.is_final && self.record.is_current(backup.cluster_id))
             .find(|backup| backup.index == data.index && backup.log_end == data.log_end);
         match backup {
-            Some(backup) => Ok(Some(backup.id.clone())),
-            None => Err(best.node),
+            Some(backup) => FinalBackup::Stored(backup.id.clone()),
+            None => FinalBackup::AwaitedFrom(best.node),
         }
     }
 

@@ -127,13 +127,9 @@ impl HostHistory {
     /// Records a report from `exec` and the agent's current check of the disk. Returns the response to `exec`.
     pub fn handle_report(&mut self, mut report: Report, mut disk: Disk, now: Instant) -> Disk {
         disk.refusal = self.prolong_refusal(disk.refusal, now);
+        self.track_exit(&mut report, now);
 
-        if report.is_exiting {
-            self.exit = report.obstacle.take().map(|error| (error, None));
-        } else if let Some((_, retried)) = &mut self.exit {
-            retried.get_or_insert(now);
-        }
-
+        // The agent's check of the disk takes precedence over what `exec` reports.
         if disk.volume.is_some() {
             // Without the volume, whatever `exec` has found is about the wrong directory.
             report = Report {
@@ -142,26 +138,49 @@ impl HostHistory {
             };
             self.restarts = None;
         } else if disk.refusal.is_some() {
-            // The refusal prevents the start. Only an `exec` that was already waiting keeps its own obstacle.
+            // The refusal prevents the start. Only an `exec` that is not starting keeps its own obstacle.
             if report.stage.is_starting() || report.obstacle.is_none() {
                 report.obstacle.clone_from(&disk.refusal);
             }
             report.stage = LaunchStage::Waiting;
-        } else if report.stage == LaunchStage::Unreadable {
-            // An earlier `exec` sends no detail.
-            let fallback = ObstacleKind::DataUnreadable.because("cannot read the server's data");
-            report.obstacle.get_or_insert(fallback);
-            self.restarts = None;
-        } else if report.stage.is_starting() {
-            // What was observed at a start counts only if the server then fails.
-            self.count_start(&report, now);
-            report.obstacle = None;
-        } else if let Some(restarts) = &mut self.restarts {
-            restarts.retried.get_or_insert(now);
+        } else {
+            self.track_stage(&mut report, now);
         }
 
         self.report = Some((now, report));
         disk
+    }
+
+    /// Takes the error out of the report of an exiting `exec`, and notes the time of the first report after that.
+    fn track_exit(&mut self, report: &mut Report, now: Instant) {
+        if report.is_exiting {
+            self.exit = report.obstacle.take().map(|error| (error, None));
+        } else if let Some((_, retried)) = &mut self.exit {
+            retried.get_or_insert(now);
+        }
+    }
+
+    /// Updates the record of restarts and the report's obstacle, for a disk that allows a start.
+    fn track_stage(&mut self, report: &mut Report, now: Instant) {
+        match report.stage {
+            LaunchStage::Unreadable => {
+                // An earlier `exec` sends no detail.
+                let fallback =
+                    ObstacleKind::DataUnreadable.because("cannot read the server's data");
+                report.obstacle.get_or_insert(fallback);
+                self.restarts = None;
+            }
+            LaunchStage::StartingEmpty | LaunchStage::StartingOnData => {
+                // What was observed at a start counts only if the server then fails.
+                self.count_start(report, now);
+                report.obstacle = None;
+            }
+            LaunchStage::Waiting => {
+                if let Some(restarts) = &mut self.restarts {
+                    restarts.retried.get_or_insert(now);
+                }
+            }
+        }
     }
 
     /// Returns the present refusal to start, or else one whose cause has only just ended.

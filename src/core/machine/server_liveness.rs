@@ -48,8 +48,9 @@ struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// Creates the first heartbeat of a run, whose progress counter is saved at once.
-    fn first(report: ServerReport, now: Instant) -> Self {
+    /// Creates a heartbeat with the schedule of a new run, which saves the progress counter at once. If it belongs to
+    /// the same run as the last one, [`Self::continue_schedule`] adjusts that.
+    fn new(report: ServerReport, now: Instant) -> Self {
         let (interval, _) = PROGRESS_RECORD_INTERVAL;
         Self {
             latest_progress: report.starts,
@@ -116,7 +117,7 @@ impl LocalServerTracker {
             self.is_unresponsive = false;
         }
 
-        let mut heartbeat = Heartbeat::first(report, now);
+        let mut heartbeat = Heartbeat::new(report, now);
         let mut unsaved = None;
         if let Some(last) = self.last.take() {
             heartbeat.is_repeated = last.is_repeated_by(&heartbeat.report);

@@ -324,7 +324,8 @@ impl Comparator {
         let groups = self.groups(hashes, is_idle.then_some(caught_up));
         let is_conclusive = is_idle || self.is_conclusive(hashes, &groups, previous.as_ref());
 
-        // Only a result that covers every member cancels this backoff.
+        // Back off before the next pass. The first inconclusive passes skip this, and it is reset by a result that covers
+        // every member, or by a new member or role.
         let backoff = RETRY_DELAY * 4_u32.pow(self.passes.min(8));
         self.retry_at = Some(round.now + backoff.min(INTERVAL));
         self.passes = self.passes.saturating_add(1);

@@ -136,41 +136,26 @@ impl Progress {
         let is_local = *id == inputs.server.me;
         let has_surveyed = !evidence.reports.is_empty();
         let report = member.node.and_then(|node| evidence.reports.get(&node));
-        let answers = answers(id, member, inputs, evidence);
+        let responds = answers(id, member, inputs, evidence);
         let mut progress = self.members.get(id).copied().unwrap_or_default();
 
+        // Record the evidence first, because the member is judged by it.
         if is_local {
             progress.record_applied(inputs.server.index, now);
         } else if let Some(report) = report {
             progress.record_applied(applied(report), now);
         } else {
-            // One missed report is no evidence against a member that still answers.
-            let is_recent = progress
-                .applied
-                .is_some_and(|applied| now < applied.last_reported_at + MAX_LAG);
-            if answers != Some(true) || !is_recent {
-                progress.applied = None;
-            }
+            progress.record_missed_report(responds, now);
         }
+        progress.record_acknowledgement(evidence.acknowledging.get(id).copied(), now);
 
-        let acknowledges = evidence.acknowledging.get(id).copied();
-        run_timer(
-            &mut progress.acknowledged_since,
-            acknowledges == Some(true),
-            now,
-        );
-        run_timer(
-            &mut progress.unacknowledged_since,
-            acknowledges == Some(false),
-            now,
-        );
-
+        // A member is cut off if it knows no leader although the cluster has one.
         let knows_leader = knows_leader(member, inputs, evidence);
         let is_leaderless = match knows_leader {
             // Some servers, such as dqlite, name the leader only on a voter.
             Some(knows_leader) => !knows_leader && member.is_voter && member.is_up.is_none(),
             // One missed report must not restart the wait for a repair.
-            None => progress.leaderless_since.is_some() && answers == Some(true) && has_surveyed,
+            None => progress.leaderless_since.is_some() && responds == Some(true) && has_surveyed,
         };
         let is_cut_off = is_leaderless && inputs.has_leader() && !is_local;
         run_timer(&mut progress.leaderless_since, is_cut_off, now);
@@ -179,31 +164,17 @@ impl Progress {
         let leader_index = self.indexes.back().map(|(index, _)| *index);
         progress.record_catch_up(stored_bytes, leader_index, now);
 
-        // A copy can fill a learner's link, so that probes time out.
-        let state = self.judge(id, member, &progress, answers, inputs, evidence);
-        let seems_failed = matches!(state, MemberState::Down | MemberState::Stalled);
-        if seems_failed && !member.is_voter && progress.catch_up.is_growing(now) {
-            progress.set_state(MemberState::Behind);
-        } else {
-            progress.set_state(state);
-        }
-        if state != MemberState::Down {
-            progress.heard_at = Some(now);
-        }
+        let state = self.judge(id, member, &progress, responds, inputs, evidence);
+        progress.record_judgement(state, member.is_voter, now);
 
-        // A member is stable once it has been promotable for long enough. Until then, it is timed as stuck.
+        // A current member is promotable if it shows that it follows: by an index or, failing that, by its report on
+        // the leader.
         let abilities = inputs.server.abilities;
         let reports_only_leader = abilities.is_progress_unknown() && knows_leader.is_some();
         let follows = progress.applied.is_some() || reports_only_leader;
         let is_promotable =
             progress.state == Some(MemberState::Current) && follows && !abilities.promotes_itself();
-        run_timer(&mut progress.current_since, is_promotable, now);
-
-        let is_stable = progress.is_stable(now);
-        run_timer(&mut progress.stuck_since, !is_stable && has_surveyed, now);
-        if is_stable {
-            progress.catch_up = CatchUp::default();
-        }
+        progress.track_stability(is_promotable, has_surveyed, now);
         progress
     }
 
@@ -452,6 +423,58 @@ impl CatchUp {
 }
 
 impl MemberProgress {
+    /// Forgets the applied index of a member without a report, unless it still responds and that index is recent.
+    fn record_missed_report(&mut self, responds: Option<bool>, now: Instant) {
+        // One missed report is no evidence against a member that still answers.
+        let is_recent = self
+            .applied
+            .is_some_and(|applied| now < applied.last_reported_at + MAX_LAG);
+        if responds != Some(true) || !is_recent {
+            self.applied = None;
+        }
+    }
+
+    /// Times how long the member has or has not acknowledged the leader. Both timers stop if that is unknown.
+    fn record_acknowledgement(&mut self, acknowledges: Option<bool>, now: Instant) {
+        run_timer(
+            &mut self.acknowledged_since,
+            acknowledges == Some(true),
+            now,
+        );
+        run_timer(
+            &mut self.unacknowledged_since,
+            acknowledges == Some(false),
+            now,
+        );
+    }
+
+    /// Adopts the judged `state`, except that a learner whose data is growing counts as behind instead of failed.
+    fn record_judgement(&mut self, state: MemberState, is_voter: bool, now: Instant) {
+        // A copy can fill a learner's link, so that probes time out.
+        let seems_failed = matches!(state, MemberState::Down | MemberState::Stalled);
+        if seems_failed && !is_voter && self.catch_up.is_growing(now) {
+            self.set_state(MemberState::Behind);
+        } else {
+            self.set_state(state);
+        }
+
+        if state != MemberState::Down {
+            self.heard_at = Some(now);
+        }
+    }
+
+    /// A member is stable once it has been promotable for long enough. Until then, it is timed as stuck in the rounds
+    /// that have a survey.
+    fn track_stability(&mut self, is_promotable: bool, has_surveyed: bool, now: Instant) {
+        run_timer(&mut self.current_since, is_promotable, now);
+
+        let is_stable = self.is_stable(now);
+        run_timer(&mut self.stuck_since, !is_stable && has_surveyed, now);
+        if is_stable {
+            self.catch_up = CatchUp::default();
+        }
+    }
+
     fn record_applied(&mut self, index: Option<u64>, now: Instant) {
         if let Some(applied) = &mut self.applied
             && Some(applied.index) == index

@@ -22,13 +22,16 @@ pub(super) fn answer(
     inputs: &Inputs<'_>,
     observation: &ClusterObservation,
 ) -> (Option<Intended>, ChangeResult) {
-    let resolved = after_removal(request, inputs, observation)
-        .unwrap_or_else(|| resolve_request(request.operation, &request.node, observation));
+    let resolved = match after_removal(request, inputs, observation) {
+        Some(resolved) => resolved,
+        None => resolve_request(request.operation, &request.node, observation),
+    };
     let resolved = match resolved {
         Ok(resolved) => resolved,
         Err(response) => return (None, response),
     };
 
+    // A request can take several rounds. Each plans the stage that is due, and makes only the first step of that plan.
     let is_departure =
         ChangeTarget::new(&request.node).is_departure(request.operation, request.requester);
     let (next, replaces) = next_stage(decider, resolved, is_departure, inputs, observation);
@@ -44,12 +47,7 @@ pub(super) fn answer(
     let frees_slot = matches!(plan.step.change, Change::Remove(_, Removal::NotUp));
     let is_removal = matches!(plan.step.change, Change::Remove(..)) && !frees_slot;
 
-    // If the plan names no successor, an earlier step of the same replacement may have added one.
-    let mut replacement = replacement(&plan);
-    if replacement.is_none() && !is_departure {
-        let begun = intent::unfinished(inputs).find(|(id, _)| Some(id) == replaces.as_ref());
-        replacement = begun.map(|(_, record)| record.name.clone());
-    }
+    let replacement = successor_name(&plan, replaces.as_ref(), is_departure, inputs);
 
     // The command continues as `voters add`, or it would go on to replace the server that it has just added.
     let newcomer = if let OperatorRequest::Add(node) = &next
@@ -63,13 +61,9 @@ pub(super) fn answer(
     };
 
     if !request.execute {
-        let text = match decider.data_given_up(&plan.step.change, observation) {
-            Some(data) => format!("{plan}\nThis may lose {data}."),
-            None => plan.to_string(),
-        };
         let response = ChangeResult {
             verdict: ChangeResultKind::Plan,
-            text,
+            text: describe_dry_run(decider, &plan, observation),
             newcomer,
         };
         return (None, response);
@@ -87,22 +81,51 @@ pub(super) fn answer(
         newcomer,
     };
 
-    let cause = if frees_slot {
-        // The request was not about that learner, so it may return.
-        RepairCause::NotReady.code()
-    } else if is_departure {
-        ChangeRecord::LEAVING
-    } else {
-        ChangeRecord::REQUESTED
-    };
     let intended = Intended {
         change: plan.step.change,
-        cause,
+        cause: recorded_cause(frees_slot, is_departure),
         requester: requester_name(request, inputs),
         replacement,
         replaces: if frees_slot { None } else { replaces },
     };
     (Some(intended), response)
+}
+
+/// Returns the successor that the plan names, or else the one that an earlier step of the same replacement has added.
+/// Only the plan counts for a departure.
+fn successor_name(
+    plan: &Plan,
+    replaces: Option<&ServerId>,
+    is_departure: bool,
+    inputs: &Inputs<'_>,
+) -> Option<String> {
+    let planned = replacement(plan);
+    if planned.is_some() || is_departure {
+        return planned;
+    }
+
+    let (_, begun) = intent::unfinished(inputs).find(|(id, _)| Some(id) == replaces)?;
+    Some(begun.name.clone())
+}
+
+/// Describes a plan, with the data that its first step may lose.
+fn describe_dry_run(decider: &Decider, plan: &Plan, observation: &ClusterObservation) -> String {
+    match decider.data_given_up(&plan.step.change, observation) {
+        Some(data) => format!("{plan}\nThis may lose {data}."),
+        None => plan.to_string(),
+    }
+}
+
+/// Returns the cause under which the history records a step of a request.
+fn recorded_cause(frees_slot: bool, is_departure: bool) -> &'static str {
+    if frees_slot {
+        // The request was not about the learner that holds the slot, so it may return.
+        RepairCause::NotReady.code()
+    } else if is_departure {
+        ChangeRecord::LEAVING
+    } else {
+        ChangeRecord::REQUESTED
+    }
 }
 
 /// Returns the part of a request that is to be done next, and the voter that the request replaces. A departure first adds

@@ -231,7 +231,7 @@ impl Turns {
     }
 }
 
-/// Returns true if a host's report shows that it has seen the present ledger.
+/// Returns true if a host's report shows that it has seen the present ledger, and that it is using no turn.
 fn has_confirmed(guard: &TurnGuard<'_>, node: NodeId) -> bool {
     let ledger = &guard.observer.inputs.shared.turns;
     guard

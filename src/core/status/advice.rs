@@ -213,7 +213,7 @@ impl Platform {
             Task::CheckDisk => {
                 format!(
                     "check the disk on {hosts}, and if it is failing, copy the data to a working \
-                 volume"
+                     volume"
                 )
             }
             Task::CheckPorts => {
@@ -285,7 +285,7 @@ fn last_resort(step: &LastResort) -> String {
         LastResort::GiveUp(name) => {
             format!(
                 "stop the agent and the server on {name} to give up its copy, and check the status \
-             again"
+                 again"
             )
         }
         LastResort::Manual => "see \"Lost majority\" in runbook.md".to_owned(),

@@ -196,7 +196,8 @@ impl Ejected {
     }
 }
 
-/// Returns false once a member has its agent again or, if gossip has forgotten it, is no longer a voter.
+/// Returns false once a member has its agent again or, if gossip has forgotten it, is no longer a voter. It stays true
+/// for as long as that agent announces the ejection.
 fn is_still_ejected(id: NodeId, membership: &Membership, status: &Status) -> bool {
     if let Some(member) = membership.members.get(&id) {
         let has_agent_again = member.status == MemberStatus::Alive

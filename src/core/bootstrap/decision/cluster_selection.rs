@@ -203,7 +203,8 @@ impl DecisionContext<'_> {
     }
 
     /// Returns true if the cluster's initial configuration matches this node's bootstrap settings, or has a source that
-    /// this node trusts: an override, or its own state from before the upgrade to key-based ids.
+    /// this node trusts: an override, or its own state from before the upgrade to key-based ids. An override without a
+    /// certificate is trusted only with a gossip key.
     fn is_acceptable_config(&self, cluster: &Cluster) -> bool {
         let Self { saved, inputs, .. } = self;
         let own_expectation = inputs.config().terms.as_ref();

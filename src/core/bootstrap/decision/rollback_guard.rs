@@ -73,6 +73,18 @@ struct UnansweredVoters<'a> {
     silent: Vec<&'a Voter>,
 }
 
+/// What the rollback check of a cluster does next.
+enum NextStep {
+    /// The check is over, is not needed, or cannot ask any agent now.
+    Idle,
+    /// The check has passed.
+    Finish,
+    /// Enough agents have answered, but the search for a recovered cluster goes on.
+    Search,
+    /// These agents have yet to answer.
+    Ask(Vec<NodeId>),
+}
+
 impl RollbackGuard {
     pub(crate) fn new(record: &BootstrapRecord) -> Self {
         Self {
@@ -132,24 +144,58 @@ impl RollbackGuard {
         now: Instant,
     ) -> Vec<NodeId> {
         let timing = inputs.config().timing;
-        let scheduled_retry = self.retry_at.take();
         let search_until = *self
             .search_until
             .get_or_insert(now + SEARCH_FACTOR * timing.patience);
 
+        // The timer stops unless the guard is still searching or asking.
+        let scheduled_retry = self.retry_at.take();
         let Some(cluster) = cluster else {
             return Vec::new();
         };
+
+        let may_search = now < search_until;
+        match self.next_step(cluster, record, inputs, may_search) {
+            NextStep::Idle => Vec::new(),
+            NextStep::Finish => {
+                self.checked.insert(cluster.id);
+                Vec::new()
+            }
+            NextStep::Search => {
+                self.retry_at = Some(search_until.min(now + timing.retry));
+                Vec::new()
+            }
+            NextStep::Ask(agents) => {
+                let is_backing_off = scheduled_retry.is_some_and(|at| now < at);
+                if is_backing_off {
+                    self.retry_at = scheduled_retry;
+                    return Vec::new();
+                }
+
+                self.retry_factor = (2 * self.retry_factor).min(MAX_RETRY_FACTOR);
+                self.retry_at = Some(now + self.retry_factor * timing.retry);
+                agents
+            }
+        }
+    }
+
+    /// Decides how the check of `cluster` goes on. `may_search` is true until the search for a recovered cluster ends.
+    fn next_step(
+        &self,
+        cluster: &Cluster,
+        record: &BootstrapRecord,
+        inputs: &DecisionInputs,
+        may_search: bool,
+    ) -> NextStep {
         if self.checked.contains(&cluster.id) {
-            return Vec::new();
+            return NextStep::Idle;
         }
 
         // A cluster that this process voted to create has no history from before the process started.
         let is_new =
             record.accepted_id() == Some(cluster.id) && self.accepted_at_start != Some(cluster.id);
         if is_new {
-            self.checked.insert(cluster.id);
-            return Vec::new();
+            return NextStep::Finish;
         }
 
         let is_voter = cluster.has_voter(record.node_id());
@@ -157,12 +203,10 @@ impl RollbackGuard {
         if unanswered.need == 0 {
             // After an outage, the cluster may have been recovered on a voter that has not answered.
             let returns_from_outage = self.is_cluster_down && cluster.established && is_voter;
-            if returns_from_outage && !unanswered.silent.is_empty() && now < search_until {
-                self.retry_at = Some(search_until.min(now + timing.retry));
-            } else {
-                self.checked.insert(cluster.id);
+            if returns_from_outage && !unanswered.silent.is_empty() && may_search {
+                return NextStep::Search;
             }
-            return Vec::new();
+            return NextStep::Finish;
         }
 
         let needs_answers = is_voter || guard_applies(cluster, record, inputs);
@@ -173,18 +217,9 @@ impl RollbackGuard {
             .filter(|id| inputs.is_in_view(*id))
             .collect();
         if !needs_answers || agents_to_ask.is_empty() || inputs.blocking_fault().is_some() {
-            return Vec::new();
+            return NextStep::Idle;
         }
-
-        let is_backing_off = scheduled_retry.is_some_and(|at| now < at);
-        if is_backing_off {
-            self.retry_at = scheduled_retry;
-            return Vec::new();
-        }
-
-        self.retry_factor = (2 * self.retry_factor).min(MAX_RETRY_FACTOR);
-        self.retry_at = Some(now + self.retry_factor * timing.retry);
-        agents_to_ask
+        NextStep::Ask(agents_to_ask)
     }
 
     /// Replaces a decision that would start the server with `wait`, unless peers have confirmed that its data was not

@@ -121,22 +121,25 @@ pub(in crate::bootstrap) fn update_report(
     };
 
     let ids = record.authority().former_ids();
-    let was_local = ids.own().is_some_and(|origin| origin.is_local);
-    let is_local = was_local && inputs.config().role == Role::Observer;
 
-    let current = own.group.as_ref();
-    let group = if is_local {
-        if !current.is_some_and(|group| is_listed_elsewhere(group, ids)) {
+    // A local report is one that is not gossiped. It stays so only while the node is an observer.
+    let was_local = ids.own().is_some_and(|origin| origin.is_local);
+    let stays_local = was_local && inputs.config().role == Role::Observer;
+
+    let own_list = own.group.as_ref();
+    let group = if stays_local {
+        let is_superseded = own_list.is_some_and(|list| is_listed_elsewhere(list, ids));
+        if !is_superseded {
             return false;
         }
         None
-    } else if let Some(renamed) = current.and_then(|group| with_current_ids(group, ids)) {
-        Some(renamed)
-    } else if was_local {
-        // The list is unchanged, but the node is no longer an observer and must now gossip it.
-        current.cloned()
     } else {
-        return false;
+        // A node that is no longer an observer must now gossip its list, even if no id in it has changed.
+        let renamed_list = own_list.and_then(|list| with_current_ids(list, ids));
+        if renamed_list.is_none() && !was_local {
+            return false;
+        }
+        renamed_list.or_else(|| own_list.cloned())
     };
 
     let report = Report {
@@ -144,7 +147,7 @@ pub(in crate::bootstrap) fn update_report(
         group,
         ..own.clone()
     };
-    paxos.store_report(report, |origin| origin.is_local = is_local);
+    paxos.store_report(report, |origin| origin.is_local = stays_local);
     true
 }
 

@@ -29,6 +29,12 @@ const MAX_VERIFIED_PER_PUSH: usize = 4;
 /// Maximum number of signed entries to verify in the response to a state request.
 const MAX_VERIFIED_PER_RESPONSE: usize = 128;
 
+// The keys of the four lists in the encoding of `ReplicatedState`.
+const CERTIFICATES_KEY: u32 = 0;
+const REPORTS_KEY: u32 = 1;
+const RETIREMENTS_KEY: u32 = 2;
+const DIRECTIVES_KEY: u32 = 3;
+
 /// A CBOR item that has not been decoded yet.
 struct RawCborItem<'b>(&'b [u8]);
 
@@ -132,24 +138,27 @@ fn verify_new_entries(
     // The rollback guard relies on a response including this node's own report, so one check is reserved for it.
     let mut reserved = usize::from(max == MAX_VERIFIED_PER_RESPONSE);
 
-    // The keys are those of the encoding of `ReplicatedState`.
+    // Without a gossip key, any host could send a directive.
+    let accepts_directives = record.words == DirectiveScope::Everywhere;
+
+    // All lists draw on the same budget, in the order in which the peer has sent them.
     let mut lists = Decoder::new(state.0);
     for entry in lists.map_iter()? {
         let (key, RawCborItem(list)): (u32, _) = entry?;
         match key {
-            0 => {
+            CERTIFICATES_KEY => {
                 for certificate in verify_certificates(list, record, &mut left)? {
                     new.foundings.insert(certificate.id(), certificate);
                 }
             }
-            1 => {
+            REPORTS_KEY => {
                 let reports = verify_reports(list, record, &mut left, &mut reserved)?;
                 new.reports = reports
                     .into_iter()
                     .map(|report| (report.signer(), report))
                     .collect();
             }
-            2 => {
+            RETIREMENTS_KEY => {
                 let is_new = |from, _: &Retirement| known.wants_retirement(from);
                 let retired = verify_statements(list, &mut left, is_new)?;
                 new.retired = retired
@@ -157,7 +166,7 @@ fn verify_new_entries(
                     .map(|retired| (retired.signer(), retired))
                     .collect();
             }
-            3 if record.words == DirectiveScope::Everywhere => {
+            DIRECTIVES_KEY if accepts_directives => {
                 let is_new = |_, directive: &Directive| known.wants_directive(directive.id());
                 let directives = verify_statements(list, &mut left, is_new)?;
                 new.words = directives

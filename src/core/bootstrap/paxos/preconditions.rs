@@ -314,8 +314,9 @@ fn name_with_id(inputs: &DecisionInputs, id: NodeId) -> String {
     }
 }
 
-/// Checks that the providers' lists are complete, and that every seed has answered or timed out. Returns the time at which
-/// the next seed times out.
+/// Checks that the providers' lists are complete, and that every seed has answered or timed out. A timeout does not
+/// count with the strict gate, or while the seed's protocol is unchecked. Returns the time at which the next seed times
+/// out.
 fn check_seeds(
     inputs: &DecisionInputs,
     now: Instant,

@@ -109,8 +109,10 @@ fn cluster_of_data(
     is_of_selected.then_some(selected.id)
 }
 
-/// Notes in the start history that the server has data of the cluster `id`, and how far it has progressed. Returns false if
-/// the data has gone backwards without an operator's consent, so that it must not be published.
+/// Notes in the start history how far the server's data of the cluster `id` has progressed. The start itself is marked
+/// only if a `cluster` is selected.
+///
+/// Returns false if the data has gone backwards without an operator's consent, so that it must not be published.
 fn record_start(
     paxos: &mut PaxosInstance,
     inputs: &DecisionInputs,

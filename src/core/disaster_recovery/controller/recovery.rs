@@ -53,6 +53,13 @@ pub(super) struct Progress {
     pub(super) wants_export: bool,
 }
 
+/// The result of an attempt to carry out a step.
+enum StepOutcome {
+    Taken(Progress),
+    /// The step must be tried again with the same evidence.
+    Deferred,
+}
+
 impl Recovery {
     pub(super) fn progress(&self) -> &Progress {
         &self.progress
@@ -73,6 +80,7 @@ impl Recovery {
         view: &View<'_>,
         out: &mut Outbox,
     ) {
+        // Start afresh if no recovery is needed, or if the record has changed.
         let evidence = evidence_of_need(records, view);
         if evidence.is_none() || self.token != records.token() {
             *self = Self {
@@ -103,37 +111,49 @@ impl Recovery {
             return;
         }
 
-        // Act on a survey that has ended.
+        // Act on a survey that has ended. A deferred step keeps it for the next call.
         let staged = launcher.and_then(|launcher| launcher.staged.clone());
-        if let Some(result) = self.survey.as_ref().and_then(Survey::result) {
-            let (surveyed, step) = match result {
-                Ok(mut surveyed) => {
-                    // The ports may have opened since the survey began.
-                    surveyed.unmanaged.clone_from(&evidence.unmanaged);
-                    let step = surveyed.next_step(staged.as_ref());
-                    (surveyed, step)
-                }
-                Err(error) => (evidence.clone(), Step::Wait(error)),
-            };
-
-            let idle = view.now - renewed_at;
-            let Some(progress) = take_step(step, &surveyed, idle, records, members, view, out)
-            else {
-                return;
-            };
-            if let Some(reason) = &progress.waiting
-                && progress.waiting != self.progress.waiting
-            {
-                tracing::info!(reason, "the recovery is waiting");
+        if let Some((surveyed, step)) = self.surveyed_step(&evidence, staged.as_ref()) {
+            let since_renewal = view.now - renewed_at;
+            match take_step(step, &surveyed, since_renewal, records, members, view, out) {
+                StepOutcome::Taken(progress) => self.finish_survey(progress),
+                StepOutcome::Deferred => return,
             }
-            self.survey = None;
-            self.progress = progress;
         }
 
         if self.survey.is_none() && records.is_settled() {
             let peers = view.peers.values().cloned().collect();
             self.begin_survey_if_due(Reports { peers, staged }, evidence, view.now, out);
         }
+    }
+
+    /// If a survey has ended, returns its evidence and the step that follows. A failed one gives the `current` evidence
+    /// and a wait.
+    fn surveyed_step(
+        &self,
+        current: &Evidence,
+        staged: Option<&Staged>,
+    ) -> Option<(Evidence, Step)> {
+        match self.survey.as_ref()?.result()? {
+            Ok(mut surveyed) => {
+                // The ports may have opened since the survey began.
+                surveyed.unmanaged.clone_from(&current.unmanaged);
+                let step = surveyed.next_step(staged);
+                Some((surveyed, step))
+            }
+            Err(error) => Some((current.clone(), Step::Wait(error))),
+        }
+    }
+
+    /// Replaces the survey with the progress that it has led to, and logs a new reason to wait.
+    fn finish_survey(&mut self, progress: Progress) {
+        if let Some(reason) = &progress.waiting
+            && progress.waiting != self.progress.waiting
+        {
+            tracing::info!(reason, "the recovery is waiting");
+        }
+        self.survey = None;
+        self.progress = progress;
     }
 
     /// Returns the time since which the store has had the record under `number`, which is that of the last renewal.
@@ -189,36 +209,36 @@ fn evidence_of_need(records: &Records, view: &View<'_>) -> Option<Evidence> {
 }
 
 /// Carries out `step`, and renews the order or gives it up when that is due.
-///
-/// Returns `None` if the step must be tried again with the same evidence. `idle` is the time since the last renewal.
 fn take_step(
     step: Step,
     evidence: &Evidence,
-    idle: Duration,
+    since_renewal: Duration,
     records: &mut Records,
     members: &mut MemberRecorder,
     view: &View<'_>,
     out: &mut Outbox,
-) -> Option<Progress> {
+) -> StepOutcome {
     let me = evidence.peers.get(&view.me);
     let mut progress = Progress::default();
-    let mut is_working = false;
+    let mut works_on_order = false;
+
+    // A step that is idle or writes a record returns at once. The others wait, and go on to the lease below.
     match step {
-        Step::Idle => return Some(progress),
+        Step::Idle => return StepOutcome::Taken(progress),
         Step::Wait(why) => progress.waiting = Some(why),
         Step::Proxy(why) => {
             progress.waiting = Some(why);
-            is_working = true;
+            works_on_order = true;
         }
         Step::Export => {
             progress.waiting = me.map(Peer::describe_export);
             progress.wants_export = true;
-            is_working = true;
+            works_on_order = true;
         }
         Step::Stage(restoration) => {
             progress.waiting = me.map(Peer::describe_progress);
             progress.restoration = Some(restoration);
-            is_working = me.is_some_and(|me| me.report.error.is_none());
+            works_on_order = me.is_some_and(|me| me.report.error.is_none());
         }
         Step::Close(_) if view.is_in_maintenance => {
             progress.waiting = Some("maintenance mode is on".to_owned());
@@ -228,44 +248,45 @@ fn take_step(
                 "a majority of the voters is proven to be lost: starting an automatic recovery"
             );
             records.write(record, out.token(), view, out);
-            return Some(progress);
+            return StepOutcome::Taken(progress);
         }
         Step::End(record) => return end_recovery(record, records, members, view, out),
     }
 
     // The order is a lease. A host that works on it renews it by writing the same record again.
-    if is_working && idle >= RENEWAL_INTERVAL {
+    if works_on_order && since_renewal >= RENEWAL_INTERVAL {
         records.write(evidence.record.clone(), evidence.record.token, view, out);
-        return Some(progress);
+        return StepOutcome::Taken(progress);
     }
 
-    let has_lapsed = idle >= ORDER_LIFETIME + records.slack();
+    // If no host has renewed it in time, the recovery may be cancelled with the reason for the wait.
+    let has_lapsed = since_renewal >= ORDER_LIFETIME + records.slack();
     if has_lapsed
         && let Some(why) = &progress.waiting
         && let Some(record) = evidence.give_up(why)
     {
         return end_recovery(record, records, members, view, out);
     }
-    Some(progress)
+    StepOutcome::Taken(progress)
 }
 
-/// Writes the record that commits or cancels the recovery. Returns `None` while the members' volumes are looked up.
+/// Writes the record that commits or cancels the recovery. It is deferred while the members' volumes are looked up.
 fn end_recovery(
     mut record: ClusterRecord,
     records: &mut Records,
     members: &mut MemberRecorder,
     view: &View<'_>,
     out: &mut Outbox,
-) -> Option<Progress> {
+) -> StepOutcome {
     if let Some((_, reason)) = &record.given_up {
         tracing::warn!(reason, "cancelling the recovery, which cannot go on");
     } else {
         let has_volumes = members.add_volumes(&mut record.members, view.now, out);
         if !has_volumes {
-            return None;
+            return StepOutcome::Deferred;
         }
     }
 
     records.write(record, out.token(), view, out);
-    Some(Progress::default())
+    StepOutcome::Taken(Progress::default())
 }

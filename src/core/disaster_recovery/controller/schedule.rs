@@ -111,7 +111,7 @@ impl Schedule {
 
     /// Asks for a backup that begins after this call.
     pub(super) fn request(&mut self, kind: BackupKind, now: Instant) {
-        // A request that is still waiting keeps its kind and its time.
+        // Only a waiting `Requested` backup keeps its kind and its time. One of any other kind is replaced.
         let is_request_waiting = matches!(self.requested, Some((BackupKind::Requested, _)));
         if !is_request_waiting {
             self.requested = Some((kind, now));
