@@ -198,7 +198,9 @@ async fn run_until_restart(
                 );
                 *preferred = Some(next);
             }
-            next = address_watch::wait_for_previous_address(&handle, previous_ip), if may_return => {
+            next = address_watch::wait_for_previous_address(&handle, previous_ip),
+                if may_return =>
+            {
                 tracing::info!(
                     was = %current, now = %next.addr,
                     "the address of the previous run has appeared; the agent is moving back to it"

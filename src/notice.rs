@@ -252,8 +252,8 @@ const START_SERVERS_FIX: &str =
 const VOTER_UNAVAILABLE_MESSAGE: &str =
     "voter unavailable: {names}; {alive} of {voters} voters are alive, and {required} are needed";
 /// Message for lost quorum.
-const QUORUM_LOST_MESSAGE: &str = "quorum is lost without {names}: \
-             {alive} of {voters} voters are alive, and {required} are needed";
+const QUORUM_LOST_MESSAGE: &str = "quorum is lost without {names}: {alive} of {voters} voters are \
+                                   alive, and {required} are needed";
 
 /// Notice that voters are unavailable while quorum holds.
 pub(crate) const VOTER_FAILED: EventTemplate = row(
@@ -297,7 +297,7 @@ pub(crate) const VOTER_DATA_LOST: EventTemplate = row(
 .with_cause("data_lost");
 /// Advice for a voter whose server must not start with the data that it has.
 const HELD_BACK_FIX: &str = "restore the current data of {hosts}, or replace that voter as \
-             `chronik-agent bootstrap` on its host explains";
+                             `chronik-agent bootstrap` on its host explains";
 /// Notice that a voter's server has outdated or foreign data, or that its host was reinstalled.
 pub(crate) const VOTER_HELD_BACK: EventTemplate = row(
     EventName::VoterFailed,
@@ -368,7 +368,7 @@ pub(crate) const PROVIDER_FAILED: EventTemplate = row(
     EventName::ProviderFailed,
     Level::WARN,
     "provider {provider} has failed {failures} times in a row, \
-             so its {known} previously discovered seeds are used: {reason}",
+     so its {known} previously discovered seeds are used: {reason}",
     "fix the cause; the provider is retried automatically, and immediately on SIGHUP",
 );
 /// Notice that a seed provider has recovered.

@@ -45,7 +45,7 @@ pub enum AgentError {
     /// A second signal interrupted the graceful leave.
     #[error(
         "stopped by a second signal before the leave was announced; \
-             other members will mark this node as failed"
+         other members will mark this node as failed"
     )]
     Aborted,
     /// A task exited unexpectedly.

@@ -768,6 +768,7 @@ impl EventLoop {
             .retain(|exchange, _| self.machine.gossip().is_exchange_pending(*exchange));
     }
 
+    /// Acts on an event from gossip.
     fn handle_event(&mut self, event: Event, now: Instant) {
         match event {
             Event::JoinEnded(join, outcomes) => {
@@ -786,6 +787,7 @@ impl EventLoop {
                 }
             }
             Event::Left => self.leaving.is_done = true,
+            // Another process has used this node's key.
             Event::ForeignLife(_) => self.renew_key(),
             Event::DuplicateId { addr, stopped } => {
                 tracing::error!(other = %addr, stopped, "{}", Reason::DuplicateId { addr });

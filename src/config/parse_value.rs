@@ -215,7 +215,7 @@ pub(super) fn datacenter(text: &str) -> Result<String, String> {
 pub(super) fn voters(text: &str) -> Result<VoterCount, String> {
     let count = text.parse::<u16>().map_err(|_| {
         "is not a valid number of voters: write an odd one, such as 3 or 5, \
-             or leave the flag out"
+         or leave the flag out"
             .to_owned()
     })?;
     count
@@ -396,7 +396,7 @@ pub(super) fn parse_bool(text: &str) -> Result<bool, String> {
 pub(super) fn seed_addr(text: &str) -> Result<SocketAddr, String> {
     gossip_addr(text).ok_or_else(|| {
         "is not an IP address; write 10.0.0.1 or 10.0.0.1:7946; \
-             for a name use --retry-join, which also takes provider specs"
+         for a name use --retry-join, which also takes provider specs"
             .to_owned()
     })
 }

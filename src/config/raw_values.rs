@@ -116,7 +116,7 @@ impl clap::Args for Options {
             .value_hint(ValueHint::FilePath)
             .help(
                 "A TOML file whose keys are the names of these flags; \
-             flags and environment variables override it",
+                 flags and environment variables override it",
             );
         let check = Arg::new("check")
             .long("check")

@@ -132,7 +132,7 @@ pub(super) fn check_endpoint_checks(flags: &ParsedFlags) -> Result<(), ConfigErr
         if !has_endpoint {
             return conflict_error(format!(
                 "--endpoint-check {check}: there is no endpoint `{name}`; \
-             add one with --endpoint {name}=:PORT"
+                 add one with --endpoint {name}=:PORT"
             ));
         }
 

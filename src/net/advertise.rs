@@ -75,7 +75,7 @@ pub enum AdvertiseError {
     /// This host has no address in the requested network.
     #[error(
         "--advertise {network}: no address of this host is in that network; \
-             available: {there}; specify one of these"
+         available: {there}; specify one of these"
     )]
     NotInNetwork {
         /// The requested network.

@@ -20,7 +20,7 @@ impl SendErrorLog {
             tracing::warn!(
                 %to, %error, remedy,
                 "cannot send to peer because of a problem on this host \
-             (logged at most once a minute)"
+                 (logged at most once a minute)"
             );
         }
     }

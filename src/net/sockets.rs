@@ -38,7 +38,7 @@ pub struct BindError {
 fn remedy(error: &io::Error) -> &'static str {
     if error.kind() == io::ErrorKind::AddrNotAvailable {
         "this host has no such address: specify one that it has, \
-             or start the agent once the network is up"
+         or start the agent once the network is up"
     } else {
         "another agent may be running here: choose another --bind"
     }

@@ -62,7 +62,7 @@ impl AcceptFailures {
             tracing::warn!(
                 what, %error, untold,
                 "cannot accept a connection; if too many files are open, \
-             raise the limit (ulimit -n, LimitNOFILE=)"
+                 raise the limit (ulimit -n, LimitNOFILE=)"
             );
         }
         tokio::time::sleep(ACCEPT_ERROR_DELAY).await;

@@ -33,7 +33,7 @@ pub(crate) fn soft_limit() -> u64 {
 #[expect(
     deprecated,
     reason = "deprecated because a caller may close the descriptor early; \
-             here `owner` is kept, and it stays open"
+              here `owner` is kept, and it stays open"
 )]
 pub(crate) fn register_readable<F: AsRawFd + Into<OwnedFd>>(owner: F) -> io::Result<AsyncFd<F>> {
     AsyncFd::with_interest(owner, Interest::READABLE)

@@ -157,7 +157,7 @@ fn write_lines(
 fn dropped_lines_warning(lost: u64) -> String {
     format!(
         "{{\"level\":\"WARN\",\"message\":\"{lost} log lines were lost: \
-             they could not be written\"}}\n"
+         they could not be written\"}}\n"
     )
 }
 

@@ -91,7 +91,7 @@ pub(crate) fn require_file(path: &Path) -> Result<(), String> {
     };
     Err(format!(
         "cannot write to the environment variable {name}: \
-             name a file, and set the variable from it"
+         name a file, and set the variable from it"
     ))
 }
 

@@ -109,7 +109,7 @@ impl Quota {
                 share = self.per_source_limit,
                 refused,
                 "peer or client refused: resource limit named in `budget` reached \
-             (logged at most once a minute)"
+                 (logged at most once a minute)"
             );
         }
         rejection

@@ -30,7 +30,7 @@ pub enum KeyFileError {
     /// Other users can read or modify the file.
     #[error(
         "--encrypt-key-file {0}: others can read or change it (mode {mode:04o}): \
-             chmod 600 {0}; {KUBERNETES_MODE_HINT}",
+         chmod 600 {0}; {KUBERNETES_MODE_HINT}",
         path.display()
     )]
     Open {
@@ -42,7 +42,7 @@ pub enum KeyFileError {
     /// The file is owned by neither the agent's user nor root.
     #[error(
         "--encrypt-key-file {0}: it belongs to user {owner}, and this agent runs as user {user}: \
-             chown {user} {0}",
+         chown {user} {0}",
         path.display()
     )]
     Owner {
@@ -65,7 +65,8 @@ pub enum KeyFileError {
 
 /// The reason why `keys install`, `use` and `remove` cannot change keys that come from `env:NAME`.
 pub(crate) const IN_VARIABLE: &str = "the agent cannot change an environment variable: \
-             set the keys there and restart each agent, as in encryption.md";
+                                      set the keys there and restart each agent, \
+                                      as in encryption.md";
 
 /// A fingerprint of the key file's metadata, used to detect changes without reading the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

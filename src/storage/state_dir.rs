@@ -212,7 +212,7 @@ impl StateDir {
             tracing::warn!(
                 %error,
                 "cannot record the state directory's location; a copy of it will not be \
-             recognised at startup"
+                 recognised at startup"
             );
         }
     }

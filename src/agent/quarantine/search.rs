@@ -99,7 +99,9 @@ impl Search {
             .copied()
             .find(|seed| match self.answers.get(seed) {
                 Some(QueryAnswer::Members(_)) => true,
+                // Agents with another cluster name or gossip key never merge with this one.
                 Some(QueryAnswer::OtherCluster | QueryAnswer::Unidentified) => false,
+                // The seed was silent or was not asked.
                 Some(_) | None => self.is_cluster_address(*seed),
             })
     }

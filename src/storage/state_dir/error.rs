@@ -21,7 +21,7 @@ pub enum StateError {
     /// Another agent holds the directory's lock.
     #[error(
         "--state-dir {} is in use by another agent{}; \
-             stop that one, or give this one a directory of its own",
+         stop that one, or give this one a directory of its own",
         .path.display(),
         .pid.map(|pid| format!(" (process {pid})")).unwrap_or_default()
     )]
@@ -35,7 +35,7 @@ pub enum StateError {
     /// files.
     #[error(
         "--state-dir {} is open to others (mode {mode:04o}) and contains the unrelated entry \
-             {other:?}: give the agent a directory of its own, or chmod 700 this one",
+         {other:?}: give the agent a directory of its own, or chmod 700 this one",
         .path.display()
     )]
     Open {
