@@ -56,6 +56,7 @@ impl DnsServer {
             self.addr
         };
         let zone = Zone::new(&about.cluster, reached_at.ip(), handle);
+
         tracing::info!(at = %self.addr, zone = %zone.origin, "serving DNS");
         tokio::join!(serve_udp(&self.udp, &zone), serve_tcp(&self.tcp, &zone)).0
     }
@@ -63,10 +64,10 @@ impl DnsServer {
 
 /// Checks that the address can be bound, without keeping it.
 pub(crate) fn try_bind(addr: SocketAddr) -> io::Result<()> {
-    let bound = [Type::STREAM, Type::DGRAM]
-        .into_iter()
-        .try_for_each(|kind| sockets::try_bind_socket(addr, kind));
-    bound.map_err(|error| bind_error(addr, &error))
+    for kind in [Type::STREAM, Type::DGRAM] {
+        sockets::try_bind_socket(addr, kind).map_err(|error| bind_error(addr, &error))?;
+    }
+    Ok(())
 }
 
 fn bind_error(addr: SocketAddr, error: &io::Error) -> io::Error {
@@ -94,7 +95,9 @@ async fn serve_udp(socket: &UdpSocket, zone: &Zone) -> Infallible {
 
 async fn serve_tcp(listener: &TcpListener, zone: &Zone) -> Infallible {
     let mut connections = JoinSet::new();
-    let (mut clients, mut failures) = (EvictionQueue::default(), AcceptFailures::default());
+    let mut clients = EvictionQueue::default();
+    let mut failures = AcceptFailures::default();
+
     loop {
         let mut stream = match listener.accept().await {
             Ok((stream, _)) => stream,
@@ -103,12 +106,16 @@ async fn serve_tcp(listener: &TcpListener, zone: &Zone) -> Infallible {
                 continue;
             }
         };
+
+        // Reap the connections that have ended.
         while connections.try_join_next().is_some() {}
         if clients.count() >= MAX_CONNECTIONS {
             clients.evict_oldest();
             tokio::task::yield_now().await;
         }
-        let (evicted, zone) = (clients.register(), zone.clone());
+
+        let evicted = clients.register();
+        let zone = zone.clone();
         connections.spawn(async move {
             let served = async {
                 while let Ok(Ok(())) = timeout(TCP_TIMEOUT, exchange(&mut stream, &zone)).await {
@@ -131,6 +138,7 @@ async fn exchange(stream: &mut TcpStream, zone: &Zone) -> io::Result<()> {
     }
     let mut query = vec![0; length.into()];
     stream.read_exact(&mut query).await?;
+
     let response = zone
         .respond(&query, Transport::Tcp)
         .ok_or(io::ErrorKind::InvalidData)?;

@@ -43,11 +43,13 @@ fn main() -> ExitCode {
             };
         }
     };
+
     if let Err(error) = invocation.load_unit_environment() {
         warn(&format_args!(
             "cannot use the credentials of the agent's unit: {error}"
         ));
     }
+
     match invocation {
         Invocation::Command(command) => run_command(command),
         Invocation::Agent(options) => run_agent(*options),
@@ -62,26 +64,32 @@ fn run_agent(options: Options) -> ExitCode {
         Ok(read) => read,
         Err(error) => return fail(&error, EXIT_USAGE),
     };
+
     if check && let Err(error) = restart_as_service_user(&config) {
         return fail(
             &format_args!("cannot run setpriv ({error}): run --check as the agent's user"),
             1,
         );
     }
+
     // The agent reads the token again later. This read only catches a mistake before anything starts.
     if let Some(Err(error)) = config.http_token_file.as_deref().map(Token::read) {
         return fail(&error, EXIT_USAGE);
     }
     if check {
-        sources.warnings().iter().for_each(|warning| warn(warning));
+        for warning in sources.warnings().iter() {
+            warn(warning);
+        }
         return run_config_check(&config);
     }
+
     // The agent sets the mode of each of its files and sockets. The umask covers any that a library creates.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     let no_backups = match preflight::check_backup_support(&config, true) {
         Ok(warning) => warning,
         Err(error) => return fail(&error, EXIT_USAGE),
     };
+
     let (log, levels) =
         match log::subscriber::begin(config.log_format == LogFormat::Json, &config.log_level) {
             Ok(begun) => begun,
@@ -92,6 +100,7 @@ fn run_agent(options: Options) -> ExitCode {
     for warning in sources.warnings().iter().chain(&no_backups) {
         tracing::warn!("possible configuration mistake: {warning}");
     }
+
     // One thread for gossip and one for everything else, however many CPUs the host has.
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = match builder.worker_threads(2).enable_all().build() {
@@ -101,6 +110,7 @@ fn run_agent(options: Options) -> ExitCode {
     let ended = runtime.block_on(agent::run(config, sources, (&log, levels)));
     // Do not wait for blocking DNS lookups or disk I/O: they cannot be cancelled, and their results are not needed.
     runtime.shutdown_background();
+
     let code = match ended {
         Ok(()) => {
             tracing::info!("stopped");
@@ -125,17 +135,20 @@ fn restart_as_service_user(config: &Config) -> io::Result<()> {
     let Ok(state) = config.state_dir.symlink_metadata() else {
         return Ok(());
     };
-    let mut secrets = config
-        .http_token_file
-        .iter()
-        .chain(&config.encrypt_key_file)
-        .flat_map(std::fs::metadata);
-    if !rustix::process::geteuid().is_root()
-        || state.uid() == 0
-        || !secrets.any(|it| it.uid() == state.uid())
-    {
+    if !rustix::process::geteuid().is_root() || state.uid() == 0 {
         return Ok(());
     }
+
+    let secret_files = [&config.http_token_file, &config.encrypt_key_file];
+    let service_user_owns_secret = secret_files
+        .into_iter()
+        .flatten()
+        .any(|file| std::fs::metadata(file).is_ok_and(|secret| secret.uid() == state.uid()));
+    if !service_user_owns_secret {
+        return Ok(());
+    }
+
+    // `exec` returns only if it fails.
     Err(Command::new("setpriv")
         .args([
             &format!("--reuid={}", state.uid()),
@@ -148,6 +161,7 @@ fn restart_as_service_user(config: &Config) -> io::Result<()> {
         .exec())
 }
 
+/// Implements `--check`: validates the configuration, prints what the agent would do, and reports any obstacle.
 fn run_config_check(config: &Config) -> ExitCode {
     let interfaces = match advertise::interfaces() {
         Ok(interfaces) => interfaces,
@@ -160,14 +174,14 @@ fn run_config_check(config: &Config) -> ExitCode {
     };
     let bound = advertise::bound_for(config.bind, &interfaces);
     let advertised = advertise::choose(config.advertise.as_ref(), bound, &interfaces);
-    match advertised
-        .as_ref()
-        .map(|advertised| agent::check_metadata(config, advertised.addr))
-    {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => return fail(&error, EXIT_USAGE),
+    let advertised_addr = match &advertised {
+        Ok(advertised) => advertised.addr,
         Err(error) => return fail(error, EXIT_USAGE),
+    };
+    if let Err(error) = agent::check_metadata(config, advertised_addr) {
+        return fail(&error, EXIT_USAGE);
     }
+
     for spec in &config.retry_join {
         if let Err(error) = spec.connect(DEFAULT_GOSSIP_PORT) {
             return fail(&format_args!("--retry-join {spec}: {error}"), EXIT_USAGE);
@@ -176,12 +190,14 @@ fn run_config_check(config: &Config) -> ExitCode {
     if let Some(Err(error)) = config.encrypt_key_file.as_deref().map(key_file::read) {
         return fail(&error, EXIT_USAGE);
     }
+
     let files = preflight::check_files(config);
     files.warnings.iter().for_each(|warning| warn(warning));
     if !files.errors.is_empty() {
         files.errors.iter().for_each(|error| report(error));
         return EXIT_USAGE.into();
     }
+
     if write!(io::stdout(), "{}", plan(config, &advertised)).is_err() {
         return ExitCode::FAILURE;
     }
@@ -202,8 +218,10 @@ fn run_command(command: AnyCommand) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return fail(&format_args!("cannot start the runtime: {error}"), 1),
     };
+
     let terminal = io::stdout().is_terminal();
-    let (mut out, mut err) = (io::stdout(), io::stderr());
+    let mut out = io::stdout();
+    let mut err = io::stderr();
     let mut output = Output {
         out: &mut out,
         err: &mut err,
@@ -212,6 +230,7 @@ fn run_command(command: AnyCommand) -> ExitCode {
     let done = runtime.block_on(command.run_boxed(&mut output, Box::pin(interrupted())));
     // Do not wait for blocking DNS lookups or disk I/O, which cannot be cancelled.
     runtime.shutdown_background();
+
     if let Some(code) = done.as_ref().ok().and_then(|done| done.exit_code) {
         return code.into();
     }
@@ -242,12 +261,15 @@ fn run_command(command: AnyCommand) -> ExitCode {
 /// Completes on SIGINT or SIGTERM. The handlers are installed on the first poll, so a command that never polls this
 /// future is killed by either signal.
 async fn interrupted() {
-    let (Ok(mut terminate), Ok(mut interrupt)) = (
-        signal(SignalKind::terminate()),
-        signal(SignalKind::interrupt()),
-    ) else {
+    let terminate = signal(SignalKind::terminate());
+    let interrupt = signal(SignalKind::interrupt());
+    let Ok(mut terminate) = terminate else {
         return std::future::pending().await;
     };
+    let Ok(mut interrupt) = interrupt else {
+        return std::future::pending().await;
+    };
+
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}

@@ -18,55 +18,72 @@ const DEFAULT_HTTP: &str = "127.0.0.1:7947";
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ApiFlags {
     /// Address of the agent's API, as ADDR:PORT or unix:PATH
-    #[arg(long, value_name = "ADDR:PORT|unix:PATH", env = variable("http"), hide_env_values = true, default_value = DEFAULT_HTTP,
-          value_parser = parse_first_http_addr)]
+    #[arg(
+        long,
+        value_name = "ADDR:PORT|unix:PATH",
+        env = variable("http"),
+        hide_env_values = true,
+        default_value = DEFAULT_HTTP,
+        value_parser = parse_first_http_addr
+    )]
     http: HttpAddr,
     /// File containing the API token, or env:NAME, if the agent requires one [default: /etc/chronik-agent/token, for the default address]
-    #[arg(long, value_name = "FILE", env = variable("http-token-file"), hide_env_values = true, value_hint = ValueHint::FilePath)]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = variable("http-token-file"),
+        hide_env_values = true,
+        value_hint = ValueHint::FilePath
+    )]
     http_token_file: Option<OsString>,
 }
 
 impl ApiFlags {
     /// Creates a client for the agent, reading the token file if one is set.
     pub(crate) fn client(&self) -> Result<Client, TokenError> {
-        Ok(Client::new(
-            self.http.clone(),
-            self.named_token()?.or_else(|| self.system_token()),
-        ))
+        let token = self.named_token()?.or_else(|| self.system_token());
+        Ok(Client::new(self.http.clone(), token))
     }
 
     /// Reads the token for local use, from the default file unless one is set.
     pub(crate) fn token(&self) -> Result<Token, TokenError> {
-        self.named_token()?
-            .map_or_else(|| Token::read_shared(Path::new(SYSTEM_FILE)), Ok)
+        match self.named_token()? {
+            Some(token) => Ok(token),
+            None => Token::read_shared(Path::new(SYSTEM_FILE)),
+        }
     }
 
+    /// Reads the token that `--http-token-file` names, if the flag is set.
     fn named_token(&self) -> Result<Option<Token>, TokenError> {
+        let Some(file) = self.http_token_file.as_deref() else {
+            return Ok(None);
+        };
         // Treat an empty value as unset: `${NAME:-}` in a Compose file produces one.
-        let file = self
-            .http_token_file
-            .as_deref()
-            .filter(|file| !file.is_empty());
-        let token = file.map(|file| {
-            let path = expand_path(file).map_err(|problem| TokenError {
-                path: file.into(),
-                problem,
-            })?;
-            if let Some((shown, problem)) = secret_sources::find_exposed(&path) {
-                return Err(TokenError {
-                    path: shown.into(),
-                    problem: problem.to_owned(),
-                });
-            }
-            Token::read_shared(&path)
-        });
-        token.transpose()
+        if file.is_empty() {
+            return Ok(None);
+        }
+
+        let path = expand_path(file).map_err(|problem| TokenError {
+            path: file.into(),
+            problem,
+        })?;
+        if let Some((shown, problem)) = secret_sources::find_exposed(&path) {
+            return Err(TokenError {
+                path: shown.into(),
+                problem: problem.to_owned(),
+            });
+        }
+
+        Token::read_shared(&path).map(Some)
     }
 
     /// Returns the token of the host's own agent, if this user can read it. Any other address may belong to another
     /// host or user, and never receives it.
     fn system_token(&self) -> Option<Token> {
-        is_default(&self.http).then(|| Token::read_shared(Path::new(SYSTEM_FILE)).ok())?
+        if !is_default(&self.http) {
+            return None;
+        }
+        Token::read_shared(Path::new(SYSTEM_FILE)).ok()
     }
 }
 

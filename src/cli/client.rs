@@ -72,7 +72,10 @@ pub enum ClientError {
         error: hyper::Error,
     },
     /// The request timed out.
-    #[error("the agent at {at} did not answer within {} s: is it overloaded or paused?", within.as_secs())]
+    #[error(
+        "the agent at {at} did not answer within {} s: is it overloaded or paused?",
+        within.as_secs()
+    )]
     Silent {
         /// The agent's address.
         at: HttpAddr,
@@ -93,8 +96,8 @@ pub enum ClientError {
     },
     /// The response could not be parsed: the address belongs to another program or an incompatible version.
     #[error(
-        "the response from {at} to {path} is not a chronik-agent response: {error}: set the agent's address with \
-        --http"
+        "the response from {at} to {path} is not a chronik-agent response: \
+         {error}: set the agent's address with --http"
     )]
     NotUnderstood {
         /// The agent's address.
@@ -162,6 +165,7 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new(at: HttpAddr, token: Option<Token>) -> Self {
+        // The address may be shared with an agent that listens on all interfaces, which is then reached over loopback.
         let at = match at {
             HttpAddr::Tcp(addr) if addr.ip().is_unspecified() => {
                 let loopback: IpAddr = if addr.is_ipv4() {
@@ -173,6 +177,7 @@ impl Client {
             }
             at @ (HttpAddr::Tcp(_) | HttpAddr::Unix(_)) => at,
         };
+
         Self {
             addr: at,
             token,
@@ -236,17 +241,18 @@ impl Client {
             .await?
     }
 
+    /// Awaits `work` without a time limit, but fails once a periodic liveness probe times out.
     async fn while_responsive<T>(&self, work: impl Future<Output = T>) -> Result<T, ClientError> {
         let silence = async {
             loop {
                 tokio::time::sleep(LIVENESS_INTERVAL).await;
-                if let Err(error @ ClientError::Silent { .. }) =
-                    self.get("/livez", LIVENESS_INTERVAL).await
-                {
+                let probe = self.get("/livez", LIVENESS_INTERVAL).await;
+                if let Err(error @ ClientError::Silent { .. }) = probe {
                     return error;
                 }
             }
         };
+
         tokio::select! {
             done = Box::pin(work) => Ok(done),
             error = Box::pin(silence) => Err(error),
@@ -259,12 +265,9 @@ impl Client {
         path: &str,
         request: &impl Serialize,
     ) -> Result<T, ClientError> {
-        self.parse(
-            path,
-            &self
-                .request_slow(Method::POST, path, to_json_body(request))
-                .await?,
-        )
+        let body = to_json_body(request);
+        let response = self.request_slow(Method::POST, path, body).await?;
+        self.parse(path, &response)
     }
 
     /// Streams `data` in a `POST` request. An error in `data` aborts the request, so the agent never takes it as complete.
@@ -291,6 +294,7 @@ impl Client {
                 .exchange(connection, Method::POST, path, to_json_body(request).into())
                 .await
                 .map_err(io::Error::other)?;
+
             while let Some(frame) = response.frame().await {
                 let frame = frame.map_err(|_| {
                     io::Error::other("the agent broke off the transfer; its log says why")
@@ -300,6 +304,7 @@ impl Client {
             }
             file.flush().await
         };
+
         self.while_responsive(transfer)
             .await
             .map_err(io::Error::other)?
@@ -310,21 +315,18 @@ impl Client {
         path: &str,
         request: &impl Serialize,
     ) -> Result<T, ClientError> {
-        self.parse(
-            path,
-            &self
-                .request(Method::PUT, path, to_json_body(request), Duration::ZERO)
-                .await?,
-        )
+        let body = to_json_body(request);
+        let response = self
+            .request(Method::PUT, path, body, Duration::ZERO)
+            .await?;
+        self.parse(path, &response)
     }
 
     pub(crate) async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
-        self.parse(
-            path,
-            &self
-                .request(Method::DELETE, path, Bytes::new(), Duration::ZERO)
-                .await?,
-        )
+        let response = self
+            .request(Method::DELETE, path, Bytes::new(), Duration::ZERO)
+            .await?;
+        self.parse(path, &response)
     }
 
     /// Parses the JSON response from `path`, falling back to the schema of the first release.
@@ -340,8 +342,11 @@ impl Client {
     }
 
     pub(crate) fn invalid_response(&self, path: &str, error: String) -> ClientError {
-        let (at, path) = (self.addr.clone(), path.to_owned());
-        ClientError::NotUnderstood { at, path, error }
+        ClientError::NotUnderstood {
+            at: self.addr.clone(),
+            path: path.to_owned(),
+            error,
+        }
     }
 
     /// Sends a request to the agent. If an older agent rejects an optional query key or JSON field as unknown, sends
@@ -353,11 +358,11 @@ impl Client {
         body: Bytes,
         wait: Duration,
     ) -> Result<RawApiResponse, ClientError> {
-        let mut request = (path.to_owned(), body);
+        let mut path = path.to_owned();
+        let mut body = body;
         loop {
-            let (path, body) = &request;
             let result = self
-                .send(method.clone(), path, body.clone().into(), wait)
+                .send(method.clone(), &path, body.clone().into(), wait)
                 .await;
             let Err(ClientError::Refused {
                 status: 400,
@@ -367,13 +372,18 @@ impl Client {
             else {
                 return result;
             };
-            let Some(reduced) = legacy::strip_unsupported(path, body, detail) else {
+
+            let Some((reduced_path, reduced_body)) =
+                legacy::strip_unsupported(&path, &body, detail)
+            else {
                 return result;
             };
-            request = reduced;
+            path = reduced_path;
+            body = reduced_body;
         }
     }
 
+    /// Sends one request and reads the whole response, within `wait` plus the response timeout.
     async fn send(
         &self,
         method: Method,
@@ -383,36 +393,35 @@ impl Client {
     ) -> Result<RawApiResponse, ClientError> {
         let within = wait.saturating_add(RESPONSE_TIMEOUT);
         let response = async {
-            let keep_alive = self.keep_alive.as_ref().filter(|_| method == Method::PUT);
+            let keep_alive = if method == Method::PUT {
+                self.keep_alive.as_ref()
+            } else {
+                None
+            };
             let connection = match keep_alive.and_then(KeepAlive::take) {
                 Some(idle) => idle,
                 None => self.connect().await?,
             };
+
             let (response, connection) = self.exchange(connection, method, path, body).await?;
             let index = response.headers().get(INDEX_HEADER);
             let index = index.and_then(|index| index.to_str().ok()?.parse().ok());
-            let broken = |error| ClientError::Broken {
-                at: self.addr.clone(),
-                error,
-            };
-            let body = response
-                .into_body()
-                .collect()
-                .await
-                .map_err(broken)?
-                .to_bytes();
+            let body = response.into_body().collect().await;
+            let body = body.map_err(|error| self.broken(error))?.to_bytes();
+
             if let Some(keep_alive) = keep_alive {
                 keep_alive.put(connection);
             }
             Ok(RawApiResponse { index, body })
         };
-        let timed_out = |_| ClientError::Silent {
-            at: self.addr.clone(),
-            within,
-        };
-        tokio::time::timeout(within, response)
-            .await
-            .map_err(timed_out)?
+
+        match tokio::time::timeout(within, response).await {
+            Ok(result) => result,
+            Err(_timed_out) => Err(ClientError::Silent {
+                at: self.addr.clone(),
+                within,
+            }),
+        }
     }
 
     async fn connect(&self) -> Result<Connection, ClientError> {
@@ -432,23 +441,28 @@ impl Client {
         }
     }
 
+    /// Starts HTTP on `stream`. A task drives the connection until it is dropped.
     async fn handshake(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> Result<Connection, ClientError> {
-        let broken = |error| ClientError::Broken {
-            at: self.addr.clone(),
-            error,
-        };
         let (sender, io) = http1::handshake(TokioIo::new(ReadAfterClose(stream)))
             .await
-            .map_err(broken)?;
+            .map_err(|error| self.broken(error))?;
+
         let mut task = JoinSet::new();
         task.spawn(io);
         Ok(Connection {
             sender,
             _task: task,
         })
+    }
+
+    fn broken(&self, error: hyper::Error) -> ClientError {
+        ClientError::Broken {
+            at: self.addr.clone(),
+            error,
+        }
     }
 
     fn unreachable(&self, error: &io::Error) -> ClientError {
@@ -465,6 +479,7 @@ impl Client {
         }
     }
 
+    /// Sends a request, and returns the unread response if its status is 200. Any other status becomes an error.
     async fn exchange(
         &self,
         mut connection: Connection,
@@ -472,58 +487,60 @@ impl Client {
         path: &str,
         body: Body,
     ) -> Result<OpenResponse, ClientError> {
-        let broken = |error| ClientError::Broken {
-            at: self.addr.clone(),
-            error,
+        let request = self.build_request(method, path, body);
+        let response = connection.sender.send_request(request).await;
+        let response = response.map_err(|error| self.broken(error))?;
+        let status = response.status();
+        if status == StatusCode::OK {
+            return Ok((response, connection));
+        }
+
+        let body = response.into_body().collect().await;
+        let body = body.map_err(|error| self.broken(error))?.to_bytes();
+        let problem: api::Problem = serde_json::from_slice(&body)
+            .map_err(|_| self.invalid_response(path, format!("status {status}")))?;
+
+        let is_local = matches!(self.addr, HttpAddr::Tcp(addr) if addr.ip().is_loopback());
+        let lacks_token = status == StatusCode::UNAUTHORIZED && is_local && self.token.is_none();
+        let detail = if lacks_token {
+            explain_system_token().unwrap_or(problem.detail)
+        } else {
+            problem.detail
         };
+        Err(ClientError::Refused {
+            at: self.addr.clone(),
+            path: path.to_owned(),
+            status: status.as_u16(),
+            detail,
+        })
+    }
+
+    fn build_request(&self, method: Method, path: &str, body: Body) -> Request<Body> {
         let host = match &self.addr {
             HttpAddr::Tcp(addr) => addr.to_string(),
             HttpAddr::Unix(_) => "localhost".to_owned(),
         };
-        let mut request = Request::builder().uri(path).header(HOST, host);
-        if let Some(person) = operator_name().filter(|_| method != Method::GET) {
+        let is_change = method != Method::GET;
+        let mut request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(HOST, host);
+
+        if is_change && let Some(person) = operator_name() {
             request = request.header(FROM, person.as_str().as_bytes());
         }
-        request = request.method(method);
+
+        // Only an upload has no known length.
         request = match body.size_hint().exact() {
             Some(0) => request,
             Some(_) => request.header(CONTENT_TYPE, "application/json"),
             None => request.header(CONTENT_TYPE, "application/octet-stream"),
         };
+
         if let Some(token) = &self.token {
             request = request.header(AUTHORIZATION, token.bearer());
         }
-        let request = request.body(body).expect("request paths are URL-encoded");
-        let response = connection
-            .sender
-            .send_request(request)
-            .await
-            .map_err(broken)?;
-        let status = response.status();
-        if status == StatusCode::OK {
-            return Ok((response, connection));
-        }
-        let body = response
-            .into_body()
-            .collect()
-            .await
-            .map_err(broken)?
-            .to_bytes();
-        let problem: api::Problem = serde_json::from_slice(&body)
-            .map_err(|_| self.invalid_response(path, format!("status {status}")))?;
-        let (at, path, status) = (self.addr.clone(), path.to_owned(), status.as_u16());
-        let is_local = matches!(at, HttpAddr::Tcp(addr) if addr.ip().is_loopback());
-        let lacks_token = status == StatusCode::UNAUTHORIZED && is_local && self.token.is_none();
-        let detail = lacks_token
-            .then(explain_system_token)
-            .flatten()
-            .unwrap_or(problem.detail);
-        Err(ClientError::Refused {
-            at,
-            path,
-            status,
-            detail,
-        })
+        request.body(body).expect("request paths are URL-encoded")
     }
 }
 
@@ -536,20 +553,25 @@ fn explain_broken(at: &HttpAddr, error: &hyper::Error) -> String {
     match body_error(error) {
         Some(cause) => cause.to_string(),
         None => format!(
-            "the agent at {at} closed the connection before completing its response: {error}: did it stop?"
+            "the agent at {at} closed the connection before completing its response: \
+             {error}: did it stop?"
         ),
     }
 }
 
 /// Returns the reason why the token that the installation created was not sent, and the fix.
 fn explain_system_token() -> Option<String> {
-    let error = File::open(SYSTEM_FILE).err()?;
+    let Err(error) = File::open(SYSTEM_FILE) else {
+        return None;
+    };
+    let is_configured = || {
+        fs::read_to_string("/etc/chronik-agent.toml")
+            .is_ok_and(|config| config.contains(SYSTEM_FILE))
+    };
+
     let cause = if error.kind() == io::ErrorKind::PermissionDenied {
         "this user cannot read: run the command as root"
-    } else if fs::read_to_string("/etc/chronik-agent.toml")
-        .ok()?
-        .contains(SYSTEM_FILE)
-    {
+    } else if is_configured() {
         "is missing: create it again, as under \"Restrict changes\" in manual-setup.md"
     } else {
         return None;

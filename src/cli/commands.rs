@@ -22,7 +22,7 @@ pub mod wait;
 
 use std::{ffi::OsString, io, path::Path};
 
-use clap::{ArgMatches, Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::{ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use futures_util::future::LocalBoxFuture;
 
 use self::{clone::CloneArgs, copy_binary::CopyBinaryArgs};
@@ -52,11 +52,11 @@ pub use crate::operator::{launch::exec, repair::command as voters};
     name = "chronik-agent",
     version = env!("VERSION_WITH_COMMIT"),
     args_conflicts_with_subcommands = true,
-    after_help = "Every flag has an environment variable (CHRONIK_AGENT_ and its name in capitals, with _ for -) and a \
-                  key of the same name in the --config file. Flags override the environment, which overrides the \
-                  file.\n\n\
-                  Exit codes: 0 done, 1 failed, 2 nothing matched, 3 timed out, 4 a provider failed, 5 degraded, \
-                  64 invalid usage or configuration."
+    after_help = "Every flag has an environment variable (CHRONIK_AGENT_ and its name in \
+                  capitals, with _ for -) and a key of the same name in the --config file. \
+                  Flags override the environment, which overrides the file.\n\n\
+                  Exit codes: 0 done, 1 failed, 2 nothing matched, 3 timed out, \
+                  4 a provider failed, 5 degraded, 64 invalid usage or configuration."
 )]
 pub struct Cli {
     /// The subcommand to run instead of the agent.
@@ -189,26 +189,21 @@ enum CommandKind {
 /// Returns the definition of the whole command line.
 pub(super) fn program() -> clap::Command {
     Cli::command()
-        .subcommand(setup::command::SecretsArgs::augment_args(
-            clap::Command::new("secrets"),
-        ))
+        .subcommand(subcommand::<setup::command::SecretsArgs>("secrets"))
         .subcommand(setup::command::command())
-        .subcommand(setup::eject_command::EjectArgs::augment_args(
-            clap::Command::new("eject"),
-        ))
-        .subcommand(StatusArgs::augment_args(clap::Command::new("status")))
-        .subcommand(ServersArgs::augment_args(clap::Command::new("servers")))
-        .subcommand(tls::command::TlsArgs::augment_args(clap::Command::new(
-            "tls",
-        )))
-        .subcommand(MaintenanceArgs::augment_args(clap::Command::new(
-            "maintenance",
-        )))
-        .subcommand(BackupArgs::augment_args(clap::Command::new("backup")))
-        .subcommand(CloneArgs::augment_args(clap::Command::new("clone")))
-        .subcommand(CopyBinaryArgs::augment_args(clap::Command::new(
-            "copy-binary",
-        )))
+        .subcommand(subcommand::<setup::eject_command::EjectArgs>("eject"))
+        .subcommand(subcommand::<StatusArgs>("status"))
+        .subcommand(subcommand::<ServersArgs>("servers"))
+        .subcommand(subcommand::<tls::command::TlsArgs>("tls"))
+        .subcommand(subcommand::<MaintenanceArgs>("maintenance"))
+        .subcommand(subcommand::<BackupArgs>("backup"))
+        .subcommand(subcommand::<CloneArgs>("clone"))
+        .subcommand(subcommand::<CopyBinaryArgs>("copy-binary"))
+}
+
+/// Defines the subcommand `name` with the flags of `A`.
+fn subcommand<A: Args>(name: &'static str) -> clap::Command {
+    A::augment_args(clap::Command::new(name))
 }
 
 fn parse(program: clap::Command, words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
@@ -225,10 +220,8 @@ impl Cli {
     /// # Errors
     /// Fails on invalid usage. clap also returns the output of `--help` and `--version` as errors.
     pub fn read() -> Result<Self, clap::Error> {
-        Self::from_arg_matches(&parse(
-            Self::command(),
-            flag_compat::normalized(std::env::args_os()),
-        )?)
+        let words = flag_compat::normalized(std::env::args_os());
+        Self::from_arg_matches(&parse(Self::command(), words)?)
     }
 }
 
@@ -239,6 +232,7 @@ impl Invocation {
     /// Fails on invalid usage. clap also returns the output of `--help` and `--version` as errors.
     pub fn read() -> Result<Self, clap::Error> {
         let words = flag_compat::normalized(std::env::args_os());
+
         // Parse the agent's flags without building the subcommands, which would permanently fragment the agent's heap.
         let is_agent = words
             .get(1)
@@ -249,6 +243,7 @@ impl Invocation {
         {
             return Ok(Self::Agent(Options::from_arg_matches(&matches)?.into()));
         }
+
         let matches = parse(program(), words)?;
         let command = match matches.subcommand() {
             None => return Ok(Self::Agent(Options::from_arg_matches(&matches)?.into())),
@@ -294,6 +289,7 @@ impl Invocation {
             }
             Self::Command(command) => matches!(command.0, CommandKind::Backup(_)),
         };
+
         if reads_store {
             environment_file::restart_with_system_file()
         } else {
@@ -334,9 +330,8 @@ impl AnyCommand {
                 Box::pin(turns::command::run(&args, output, interrupt)).await
             }
             CommandKind::Backup(args) => {
-                Ok(Box::pin(backup::command::run(&args, output, interrupt))
-                    .await?
-                    .into())
+                let outcome = Box::pin(backup::command::run(&args, output, interrupt)).await?;
+                Ok(outcome.into())
             }
             CommandKind::Clone(args) => Ok(clone::run(&args, output).await?.into()),
             CommandKind::CopyBinary(args) => Ok(copy_binary::run(&args, output)?.into()),

@@ -10,6 +10,7 @@ pub(crate) fn ask_confirmation(yes: bool, output: &mut Output<'_>) -> io::Result
     if yes {
         return Ok(true);
     }
+
     let stdin = io::stdin();
     if !stdin.is_terminal() {
         writeln!(
@@ -18,10 +19,12 @@ pub(crate) fn ask_confirmation(yes: bool, output: &mut Output<'_>) -> io::Result
         )?;
         return Ok(false);
     }
+
     write!(output.err, "Continue? [y/N] ")?;
     output.err.flush()?;
     let mut answer = String::new();
     io::Read::take(stdin.lock(), 1024).read_line(&mut answer)?;
+
     let agreed = matches!(answer.trim().to_lowercase().as_str(), "y" | "yes");
     if !agreed {
         writeln!(output.err, "nothing was changed")?;

@@ -63,8 +63,9 @@ pub enum VerifyInputError {
     Json(serde_json::Error),
     /// The file contains no certificate.
     #[error(
-        "the file has no `certificate`: no cluster was bootstrapped, or the cluster was adopted; pass the output of \
-         `chronik-agent bootstrap --format json` from an agent that knows the cluster"
+        "the file has no `certificate`: no cluster was bootstrapped, \
+         or the cluster was adopted; pass the output of `chronik-agent bootstrap --format json` \
+         from an agent that knows the cluster"
     )]
     Missing,
     /// The certificate is malformed or fails verification.

@@ -44,6 +44,8 @@ const WITHOUT_EQUIVALENT: &[(&[&str], &str)] = &[
 /// Rewrites a command line, including the program's name, into the form that clap expects.
 pub(super) fn normalized(words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut words = with_double_dashes(words);
+
+    // Accept Consul's `agent` and `version` commands.
     let has_only_flags = words
         .get(2)
         .is_none_or(|word| word.as_encoded_bytes().starts_with(b"-"));
@@ -52,6 +54,7 @@ pub(super) fn normalized(words: impl IntoIterator<Item = OsString>) -> Vec<OsStr
         Some("version" | "-v") if words.len() == 2 => words[1] = "--version".into(),
         Some(_) | None => {}
     }
+
     with_joined_specs(words)
 }
 
@@ -59,38 +62,52 @@ pub(super) fn normalized(words: impl IntoIterator<Item = OsString>) -> Vec<OsStr
 fn with_joined_specs(words: Vec<OsString>) -> Vec<OsString> {
     let is_pair = |word: &str| !word.starts_with('-') && word.contains('=');
     let is_discover = words.get(1).is_some_and(|word| word == "discover");
-    let (mut joined, mut rest) = (Vec::<OsString>::new(), words.into_iter().peekable());
-    joined.extend(rest.next());
+
+    // The program's name, and everything from `--` on, stay as they are.
+    let mut rest = words.into_iter().peekable();
+    let mut joined: Vec<OsString> = rest.next().into_iter().collect();
     while let Some(mut word) = rest.next_if(|word| word != "--") {
         let text = word.to_str().unwrap_or_default();
         let expects_spec = is_discover || joined.last().is_some_and(|flag| flag == "--retry-join");
-        let spec = text
-            .strip_prefix("--retry-join=")
-            .or(expects_spec.then_some(text));
-        if let Some(first) = spec.filter(|first| is_pair(first)) {
+        let spec_start = if let Some(value) = text.strip_prefix("--retry-join=") {
+            Some(value)
+        } else if expects_spec {
+            Some(text)
+        } else {
+            None
+        };
+
+        if let Some(first) = spec_start
+            && is_pair(first)
+        {
             // An expanded variable is split at spaces, but keeps its quotes.
-            let keeps_quotes = first
-                .trim_start_matches(['"', '\'', '“', '‘'])
-                .starts_with("provider=")
-                && !first.starts_with("provider=");
+            let keeps_quotes = is_quoted_provider(first);
             while let Some(pair) = rest.next_if(|next| next.to_str().is_some_and(is_pair)) {
-                let pair = pair.to_string_lossy();
                 word.push(" ");
-                word.push(if keeps_quotes {
-                    pair.into_owned()
+                if keeps_quotes {
+                    word.push(pair);
                 } else {
-                    with_quoted_value(&pair)
-                });
+                    word.push(with_quoted_value(&pair.to_string_lossy()));
+                }
             }
         }
         joined.push(word);
     }
-    joined.into_iter().chain(rest).collect()
+
+    joined.extend(rest);
+    joined
+}
+
+/// Returns true if `word` begins with a quotation mark, followed by `provider=`.
+fn is_quoted_provider(word: &str) -> bool {
+    let bare = word.trim_start_matches(['"', '\'', '“', '‘']);
+    bare != word && bare.starts_with("provider=")
 }
 
 /// Quotes the value of `KEY=VALUE`, whether or not a shell has removed the quotes that it had.
 fn with_quoted_value(pair: &str) -> String {
     let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+
     // A command's quotes are for the shell that runs it.
     let value = if key == "command" {
         value
@@ -102,10 +119,9 @@ fn with_quoted_value(pair: &str) -> String {
     } else {
         key.to_owned()
     };
-    format!(
-        "{key}=\"{}\"",
-        value.replace('\\', "\\\\").replace('"', "\\\"")
-    )
+
+    let escaped = value.replace('\\', "\\\\").replace('"', "\\\"");
+    format!("{key}=\"{escaped}\"")
 }
 
 /// Rewrites `-name` to `--name`, up to the `--` that begins the command of `exec`.
@@ -137,28 +153,36 @@ pub(super) fn with_expanded_paths(command: Command) -> Command {
 
 /// Returns advice on a command or flag that does not exist. `is_agent` is true if there is no subcommand.
 fn advice_for_unknown(word: &str, is_agent: bool) -> Option<String> {
-    let advice = if word.starts_with("--") && word.contains(' ') {
-        "a flag and its value are in one argument: make them two items of the list, or write --flag=VALUE"
-    } else if word.rsplit('/').next() == Some("chronik-agent") {
-        "leave out the program's name: a container's command is appended to the image's entry point"
-    } else if word.starts_with("provider=") {
-        "put a provider spec after --retry-join, or try it with 'discover'"
-    } else if let Some(usage) =
-        other_names::guess(word).filter(|_| is_agent && word.starts_with('-'))
-    {
+    if word.starts_with("--") && word.contains(' ') {
+        let advice = "a flag and its value are in one argument: \
+                      make them two items of the list, or write --flag=VALUE";
+        return Some(advice.to_owned());
+    }
+    if word.rsplit('/').next() == Some("chronik-agent") {
+        let advice = "leave out the program's name: \
+                      a container's command is appended to the image's entry point";
+        return Some(advice.to_owned());
+    }
+    if word.starts_with("provider=") {
+        let advice = "put a provider spec after --retry-join, or try it with 'discover'";
+        return Some(advice.to_owned());
+    }
+
+    let is_agent_flag = is_agent && word.starts_with('-');
+    if is_agent_flag && let Some(usage) = other_names::guess(word) {
         return Some(format!("use '{usage}'"));
-    } else if let Some((_, ours)) = EQUIVALENTS.iter().find(|(name, _)| *name == word) {
+    }
+    if let Some((_, ours)) = EQUIVALENTS.iter().find(|(name, _)| *name == word) {
         let theirs = word.strip_prefix('-').unwrap_or(word);
         return Some(format!(
             "the equivalent of Consul's or Serf's '{theirs}' is '{ours}'"
         ));
-    } else {
-        WITHOUT_EQUIVALENT
-            .iter()
-            .find(|(names, _)| names.contains(&word))?
-            .1
-    };
-    Some(advice.to_owned())
+    }
+
+    let (_, advice) = WITHOUT_EQUIVALENT
+        .iter()
+        .find(|(names, _)| names.contains(&word))?;
+    Some((*advice).to_owned())
 }
 
 /// Replaces clap's guess at an unknown command or flag by what is known about it. `words` is the command line.
@@ -171,30 +195,42 @@ pub(super) fn with_advice(mut error: clap::Error, words: &[OsString]) -> clap::E
     let is_agent = words
         .get(1)
         .is_some_and(|first| first.as_encoded_bytes().starts_with(b"-"));
+
     // Clap takes any stray word for a subcommand.
     let is_stray = error.kind() == ErrorKind::ArgumentConflict && command.is_some();
+    let is_unknown = matches!(
+        error.kind(),
+        ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand
+    );
+    let lacks_server_kind =
+        error.kind() == ErrorKind::InvalidValue && word.starts_with("--server <");
+
     let tip = if is_stray || word.starts_with("provider=") {
-        // The value of a pair may be a secret.
-        let word = word.split_inclusive('=').next().unwrap_or_default();
+        // The value of a pair may be a secret, so the error is replaced by one that shows only the key.
+        let key = word.split_inclusive('=').next().unwrap_or_default();
         error = clap::Error::new(ErrorKind::UnknownArgument);
         error.insert(
             ContextKind::InvalidArg,
-            ContextValue::String(word.to_owned()),
+            ContextValue::String(key.to_owned()),
         );
-        advice_for_unknown(word, is_agent).filter(|_| word == "provider=").or_else(|| {
-            Some("put a command before its flags, quote a value with spaces, and write a list as A,B and a switch as --flag=false".to_owned())
-        })
-    } else if matches!(
-        error.kind(),
-        ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand
-    ) {
+
+        if key == "provider=" {
+            advice_for_unknown(key, is_agent)
+        } else {
+            let advice = "put a command before its flags, quote a value with spaces, \
+                          and write a list as A,B and a switch as --flag=false";
+            Some(advice.to_owned())
+        }
+    } else if is_unknown {
         advice_for_unknown(&word, is_agent)
+    } else if lacks_server_kind {
+        let advice = "name the kind of server, as in '--server etcd'; \
+                      Consul's '-server' is the default here";
+        Some(advice.to_owned())
     } else {
-        (error.kind() == ErrorKind::InvalidValue && word.starts_with("--server <")).then(|| {
-            "name the kind of server, as in '--server etcd'; Consul's '-server' is the default here"
-                .to_owned()
-        })
+        None
     };
+
     if let Some(tip) = tip {
         error.remove(ContextKind::SuggestedArg);
         error.remove(ContextKind::SuggestedSubcommand);

@@ -26,7 +26,8 @@ pub(super) const FIRST_STEPS: &[(&str, &str)] = &[
         "finds the other hosts by their EC2 tag",
     ),
     (
-        "chronik-agent --retry-join SPEC --bootstrap-expect 3 --server chronik \\\n    --server-secret-file FILE",
+        "chronik-agent --retry-join SPEC --bootstrap-expect 3 \
+         --server chronik \\\n    --server-secret-file FILE",
         "runs beside Chronik, as a sidecar container or a service",
     ),
     (
@@ -149,7 +150,8 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
     ),
     (
         "exec",
-        "exec -- etcd --data-dir /var/lib/etcd --listen-peer-urls http://0.0.0.0:2380 --listen-client-urls http://0.0.0.0:2379",
+        "exec -- etcd --data-dir /var/lib/etcd --listen-peer-urls http://0.0.0.0:2380 \
+         --listen-client-urls http://0.0.0.0:2379",
         "waits for the decision of an agent with --server etcd, then runs etcd",
     ),
     (
@@ -254,36 +256,42 @@ pub(super) fn with_grouped_help(program: Command, is_summary: bool) -> Command {
     for (command, meaning) in FIRST_STEPS {
         writeln!(text, "  {command}\n      {meaning}").expect(WRITE_INFALLIBLE);
     }
-    text += &(group(&program, "Common commands", COMMON_COMMANDS) + COMMON_FLAGS);
+    text += &group(&program, "Common commands", COMMON_COMMANDS);
+    text += COMMON_FLAGS;
+
     if is_summary {
         text += "\nUse --help for all commands and flags, and for more examples.";
     } else {
-        text.extend(
-            GROUPS
-                .iter()
-                .map(|(title, names)| group(&program, title, names)),
-        );
+        for (title, names) in GROUPS {
+            text += &group(&program, title, names);
+        }
         text += &format!("\n{{all-args}}{{after-help}}\n\n{}", examples(""));
     }
-    let with_examples = |command: Command| {
-        if EXAMPLES
-            .iter()
-            .all(|(name, ..)| *name != command.get_name())
-        {
-            return command;
-        }
-        let own = command
-            .get_after_help()
-            .map(|text| format!("{text}\n\n"))
-            .unwrap_or_default();
-        let text = own + &examples(command.get_name());
-        command.after_help(text)
-    };
+
+    // The subcommands are hidden from clap's own list, because the groups above replace it.
     program
         .mut_subcommands(|command| with_examples(command).hide(true))
         .help_template(text)
 }
 
+/// Appends a subcommand's examples, if it has any, to its help.
+fn with_examples(command: Command) -> Command {
+    let has_examples = EXAMPLES
+        .iter()
+        .any(|(name, ..)| *name == command.get_name());
+    if !has_examples {
+        return command;
+    }
+
+    let mut after_help = match command.get_after_help() {
+        Some(text) => format!("{text}\n\n"),
+        None => String::new(),
+    };
+    after_help += &examples(command.get_name());
+    command.after_help(after_help)
+}
+
+/// Lists the subcommands `names` under a title, each with a short description.
 fn group(program: &Command, title: &str, names: &[&str]) -> String {
     let mut text = format!("\n{title}:\n");
     for command in names

@@ -33,19 +33,18 @@ pub(crate) enum Condition {
 impl FromStr for Condition {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
-        match text.split_once('=') {
-            None if text == "joined" => Ok(Self::Joined),
-            None if text == "quorum" => Ok(Self::Quorum),
-            None if text == "bootstrap" => Ok(Self::Bootstrap),
-            None if text == "established" => Ok(Self::Established),
-            None if text == "vote" => Ok(Self::Vote),
-            Some(("members", count)) => count
-                .parse()
-                .map(Self::Members)
-                .map_err(|_| format!("invalid number of members `{count}`; write members=3")),
-            None | Some(_) => {
-                Err("write joined, members=N, quorum, bootstrap, established or vote".to_owned())
-            }
+        if let Some(count) = text.strip_prefix("members=") {
+            let invalid = |_| format!("invalid number of members `{count}`; write members=3");
+            return count.parse().map(Self::Members).map_err(invalid);
+        }
+
+        match text {
+            "joined" => Ok(Self::Joined),
+            "quorum" => Ok(Self::Quorum),
+            "bootstrap" => Ok(Self::Bootstrap),
+            "established" => Ok(Self::Established),
+            "vote" => Ok(Self::Vote),
+            _ => Err("write joined, members=N, quorum, bootstrap, established or vote".to_owned()),
         }
     }
 }
@@ -90,7 +89,11 @@ impl Condition {
 
     /// Returns the conditions for starting a server. Even an established cluster may tell it to wait.
     pub(crate) fn then_bootstrap(self) -> impl Iterator<Item = Self> {
-        std::iter::once(self).chain((self != Self::Bootstrap).then_some(Self::Bootstrap))
+        let mut conditions = vec![self];
+        if self != Self::Bootstrap {
+            conditions.push(Self::Bootstrap);
+        }
+        conditions.into_iter()
     }
 
     /// Returns the API path to poll for this condition.
@@ -105,17 +108,19 @@ impl Condition {
 
     /// Returns the query parameters that a launcher such as `exec` adds to `GET /v1/bootstrap`: `look=true`, so that
     /// the agent does not record the request, and the server's id if it is known. Other requests get none.
-    fn requester_query(
-        self,
-        requester: &DecisionRequester,
-    ) -> impl Iterator<Item = (&'static str, String)> {
-        let launcher = match requester {
-            DecisionRequester::Launcher(id) if self.path() == "/v1/bootstrap" => Some(id),
-            DecisionRequester::Launcher(_) | DecisionRequester::Server => None,
+    fn requester_query(self, requester: &DecisionRequester) -> Vec<(&'static str, String)> {
+        let DecisionRequester::Launcher(server_id) = requester else {
+            return Vec::new();
         };
-        let look = launcher.map(|_| ("look", "true".to_owned()));
-        let server_id = launcher.and_then(Clone::clone).map(|id| ("server_id", id));
-        look.into_iter().chain(server_id)
+        if self.path() != "/v1/bootstrap" {
+            return Vec::new();
+        }
+
+        let mut query = vec![("look", "true".to_owned())];
+        if let Some(id) = server_id {
+            query.push(("server_id", id.clone()));
+        }
+        query
     }
 
     fn evaluate(
@@ -123,56 +128,65 @@ impl Condition {
         client: &Client,
         response: &RawApiResponse,
     ) -> Result<ConditionStatus, ClientError> {
-        let unmet = match self {
+        match self {
             Self::Joined => {
                 let myself: api::LocalAgentInfo = client.parse(self.path(), response)?;
-                (!myself.joined)
-                    .then(|| "the agent has not been in contact with any other agent".to_owned())
+                if !myself.joined {
+                    let why = "the agent has not been in contact with any other agent";
+                    return Ok(ConditionStatus::Unmet(why.to_owned()));
+                }
             }
             Self::Members(wanted) => {
                 let members: api::Members = client.parse(self.path(), response)?;
-                let alive = members
-                    .members
-                    .iter()
-                    .filter(|member| member.status == MemberStatus::Alive);
-                let alive = alive.count();
-                (alive < wanted).then(|| format!("{alive} of {wanted} members are alive"))
+                let all = members.members.iter();
+                let alive = all
+                    .filter(|member| member.status == MemberStatus::Alive)
+                    .count();
+                if alive < wanted {
+                    let why = format!("{alive} of {wanted} members are alive");
+                    return Ok(ConditionStatus::Unmet(why));
+                }
             }
             Self::Quorum => {
                 let quorum: api::Quorum = client.parse(self.path(), response)?;
-                (!quorum.has_quorum).then(|| quorum.reasons.join("; "))
+                if !quorum.has_quorum {
+                    return Ok(ConditionStatus::Unmet(quorum.reasons.join("; ")));
+                }
             }
             Self::Bootstrap | Self::Established | Self::Vote => {
-                let bootstrap: api::bootstrap::Bootstrap = client.parse(self.path(), response)?;
-                if bootstrap.decision == DecisionName::Conflict {
-                    return Ok(ConditionStatus::Conflict(bootstrap.why()));
-                }
-                let waits = bootstrap.decision == DecisionName::Wait;
-                let votes =
-                    bootstrap.established && bootstrap.me.as_ref().is_some_and(|me| me.voter);
-                let (met, unmet) = match self {
-                    Self::Vote => (
-                        votes,
-                        "the local server is not a voter yet: see `chronik-agent voters`",
-                    ),
-                    Self::Established => (
-                        bootstrap.established,
-                        "no server has told its agent yet that the cluster has formed",
-                    ),
-                    Self::Joined | Self::Members(_) | Self::Quorum | Self::Bootstrap => {
-                        (!waits, "")
-                    }
-                };
-                (!met).then(|| {
-                    if waits {
-                        bootstrap.why()
-                    } else {
-                        unmet.to_owned()
-                    }
-                })
+                let bootstrap = client.parse(self.path(), response)?;
+                return Ok(self.evaluate_decision(&bootstrap));
             }
+        }
+
+        Ok(ConditionStatus::Met)
+    }
+
+    /// Checks one of the conditions that depend on the bootstrap decision.
+    fn evaluate_decision(self, bootstrap: &api::bootstrap::Bootstrap) -> ConditionStatus {
+        if bootstrap.decision == DecisionName::Conflict {
+            return ConditionStatus::Conflict(bootstrap.why());
+        }
+
+        let must_wait = bootstrap.decision == DecisionName::Wait;
+        let is_voter = bootstrap.established && bootstrap.me.as_ref().is_some_and(|me| me.voter);
+        let is_met = match self {
+            Self::Vote => is_voter,
+            Self::Established => bootstrap.established,
+            Self::Joined | Self::Members(_) | Self::Quorum | Self::Bootstrap => !must_wait,
         };
-        Ok(unmet.map_or(ConditionStatus::Met, ConditionStatus::Unmet))
+        if is_met {
+            return ConditionStatus::Met;
+        }
+
+        let why = if must_wait {
+            bootstrap.why()
+        } else if self == Self::Vote {
+            "the local server is not a voter yet: see `chronik-agent voters`".to_owned()
+        } else {
+            "no server has told its agent yet that the cluster has formed".to_owned()
+        };
+        ConditionStatus::Unmet(why)
     }
 
     /// Polls the agent until the condition is met, a conflict occurs or `limit` expires.
@@ -200,21 +214,17 @@ impl Condition {
     ) -> Result<ConditionWaitResult, ClientError> {
         let mut index: Option<u64> = None;
         loop {
-            let poll = index.map(|index| {
-                [
-                    ("index", index.to_string()),
-                    ("wait", format!("{}s", LONG_POLL_DURATION.as_secs())),
-                ]
-            });
-            let path = with_query(
-                self.path(),
-                self.requester_query(requester)
-                    .chain(poll.into_iter().flatten()),
-            );
-            let response = match waiting
+            let mut query = self.requester_query(requester);
+            if let Some(index) = index {
+                query.push(("index", index.to_string()));
+                query.push(("wait", format!("{}s", LONG_POLL_DURATION.as_secs())));
+            }
+            let path = with_query(self.path(), query);
+
+            let polled = waiting
                 .report_during(client.get(&path, LONG_POLL_DURATION))
-                .await
-            {
+                .await;
+            let response = match polled {
                 // Retry without the index, because a restarted agent numbers its changes from the beginning.
                 Err(error) if error.is_transient() => {
                     waiting.set_reason(error.to_string());
@@ -225,6 +235,7 @@ impl Condition {
                 }
                 result => result?,
             };
+
             match self.evaluate(client, &response)? {
                 ConditionStatus::Met => return Ok(ConditionWaitResult::Met(response)),
                 ConditionStatus::Conflict(why) => return Ok(ConditionWaitResult::Conflict(why)),

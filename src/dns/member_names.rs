@@ -24,6 +24,7 @@ impl MemberName {
             return None;
         }
 
+        // Strip a leading `_ENDPOINT._tcp`, or `_tcp` alone.
         let service_labels = labels
             .iter()
             .take(2)

@@ -16,7 +16,12 @@ use hickory_proto::{
 };
 
 use super::member_names::MemberName;
-use crate::{endpoint_check, handle::Handle, server_list::ServerList, snapshot::Snapshot};
+use crate::{
+    endpoint_check,
+    handle::Handle,
+    server_list::{ServerList, UsableServer},
+    snapshot::Snapshot,
+};
 
 /// The largest query, and the largest response over UDP. No path fragments a datagram of this size.
 pub(super) const MAX_PAYLOAD: u16 = 1232;
@@ -45,15 +50,16 @@ pub(super) struct Zone {
 
 impl Zone {
     pub(super) fn new(cluster: &ClusterName, own_ip: IpAddr, handle: Handle) -> Self {
-        let [origin, leader, targets, name_server] = ["", "leader", "ip", "ns"].map(|prefix| {
+        let name = |prefix: &str| {
             below(&format!("{prefix}.{cluster}.internal"), &Name::root())
                 .expect("a cluster name fits into a label")
-        });
+        };
+
         Self {
-            origin,
-            leader,
-            targets,
-            name_server,
+            origin: name(""),
+            leader: name("leader"),
+            targets: name("ip"),
+            name_server: name("ns"),
             own_ip,
             handle,
         }
@@ -61,15 +67,18 @@ impl Zone {
 
     /// Returns the encoded response, or `None` if the message is not a query.
     pub(super) fn respond(&self, bytes: &[u8], transport: Transport) -> Option<Vec<u8>> {
-        let header = Header::from_bytes(bytes)
-            .ok()
-            .filter(|it| it.metadata.message_type == MessageType::Query)?;
+        let header = Header::from_bytes(bytes).ok()?;
+        if header.metadata.message_type != MessageType::Query {
+            return None;
+        }
+
         let mut response = Message::response(header.metadata.id, header.metadata.op_code);
         response.metadata = Metadata::response_from_request(&header.metadata);
         let Ok(request) = Message::from_vec(bytes) else {
             response.metadata.response_code = ResponseCode::FormErr;
             return response.to_vec().ok();
         };
+
         if let Some(edns) = &request.edns {
             // The DO bit is copied even by an unsigned zone (RFC 3225, 3).
             response
@@ -78,32 +87,31 @@ impl Zone {
                 .set_max_payload(MAX_PAYLOAD)
                 .set_dnssec_ok(edns.flags().dnssec_ok);
         }
-        response.queries.extend(request.queries.first().cloned());
-        response.metadata.response_code = match &request.queries[..] {
-            _ if request.version() > 0 => ResponseCode::BADVERS,
-            _ if request.metadata.op_code != OpCode::Query => ResponseCode::NotImp,
-            [query] => self.answer(query, &mut response),
-            _ => ResponseCode::FormErr,
+        if let Some(query) = request.queries.first() {
+            response.queries.push(query.clone());
+        }
+
+        response.metadata.response_code = if request.version() > 0 {
+            ResponseCode::BADVERS
+        } else if request.metadata.op_code != OpCode::Query {
+            ResponseCode::NotImp
+        } else if let [query] = &request.queries[..] {
+            self.answer(query, &mut response)
+        } else {
+            ResponseCode::FormErr
         };
+
         let limit = match transport {
             Transport::Udp => request.max_payload().min(MAX_PAYLOAD),
             Transport::Tcp => u16::MAX,
         };
-        let encode = |message: &Message| {
-            message
-                .to_vec()
-                .ok()
-                .filter(|bytes| bytes.len() <= limit.into())
-        };
-        encode(&response).or_else(|| {
-            // Missing additional records are no reason to truncate (RFC 2181, 9).
-            response.additionals.clear();
-            encode(&response).or_else(|| encode(&response.truncate()))
-        })
+        encode_within(response, limit.into())
     }
 
+    /// Adds the records that answer `query` to `response`, and returns the response code.
     fn answer(&self, query: &Query, response: &mut Message) -> ResponseCode {
-        let (name, kind) = (query.name(), query.query_type());
+        let name = query.name();
+        let kind = query.query_type();
         let is_transfer = matches!(kind, RecordType::AXFR | RecordType::IXFR);
         if !self.origin.zone_of(name) || query.query_class() != DNSClass::IN || is_transfer {
             return ResponseCode::Refused;
@@ -122,17 +130,20 @@ impl Zone {
 
         response.metadata.authoritative = true;
         add_answers(query, &records, response);
-        // Many clients take the first answer, so the query's random id chooses it.
-        match usize::from(response.metadata.id).checked_rem(response.answers.len()) {
-            Some(first) => response.answers.rotate_left(first),
-            None => response.authorities.push(self.soa(serial)),
+        if response.answers.is_empty() {
+            response.authorities.push(self.soa(serial));
+        } else {
+            // Many clients take the first answer, so the query's random id chooses it.
+            let first = usize::from(response.metadata.id) % response.answers.len();
+            response.answers.rotate_left(first);
         }
 
         // A name exists if there is anything below it (RFC 8020).
-        let exists = records.iter().any(|record| name.zone_of(&record.name))
-            || member_name
-                .is_some_and(|it| it.parent == *name && it.parent_exists(&snapshot.membership));
-        if exists {
+        let has_records = records.iter().any(|record| name.zone_of(&record.name));
+        let is_parent_of_members = |member_name: MemberName| {
+            member_name.parent == *name && member_name.parent_exists(&snapshot.membership)
+        };
+        if has_records || member_name.is_some_and(is_parent_of_members) {
             ResponseCode::NoError
         } else {
             ResponseCode::NXDomain
@@ -170,18 +181,17 @@ impl Zone {
             .unwrap_or_default();
 
         if self.targets.zone_of(name) && !snapshot.is_searching() {
-            for endpoint in snapshot
-                .membership
-                .active()
-                .flat_map(|member| member.endpoints.values())
-            {
+            let members = snapshot.membership.active();
+            for endpoint in members.flat_map(|member| member.endpoints.values()) {
                 if let Some((target, Some(ip), _)) = self.target(endpoint) {
                     records.push(address_record(&target, ip));
                 }
             }
             return Some(records);
         }
-        if list?.leader.is_none() && self.leader.zone_of(name) {
+
+        let list = list?;
+        if list.leader.is_none() && self.leader.zone_of(name) {
             return None;
         }
 
@@ -211,18 +221,23 @@ impl Zone {
         Record::from_rdata(self.origin.clone(), TTL, RData::SOA(soa))
     }
 
+    /// Returns the records of every server at the zone's origin, and those of the leader also under `leader`.
     fn server_records(&self, list: &ServerList) -> Vec<Record> {
         let mut records = Vec::new();
         for server in &list.servers {
-            for parent in std::iter::once(&self.origin).chain(server.leader.then_some(&self.leader))
-            {
-                if !server.has_failing_check {
-                    records.push(address_record(parent, server.ip));
-                }
-                self.add_services(parent, &server.endpoints, &mut records);
+            self.add_server(&self.origin, server, &mut records);
+            if server.leader {
+                self.add_server(&self.leader, server, &mut records);
             }
         }
         records
+    }
+
+    fn add_server(&self, parent: &Name, server: &UsableServer, records: &mut Vec<Record>) {
+        if !server.has_failing_check {
+            records.push(address_record(parent, server.ip));
+        }
+        self.add_services(parent, &server.endpoints, records);
     }
 
     /// Adds an SRV record below `parent` for each endpoint, and the address of its target.
@@ -235,7 +250,9 @@ impl Zone {
                 continue;
             };
 
-            records.extend(ip.map(|ip| address_record(&target, ip)));
+            if let Some(ip) = ip {
+                records.push(address_record(&target, ip));
+            }
             // HAProxy sends no traffic to a target with the weight 0.
             records.push(Record::from_rdata(
                 name,
@@ -248,12 +265,10 @@ impl Zone {
     /// Splits `HOST:PORT`. An SRV target must be a name, so an IP address gets one in this zone.
     fn target(&self, endpoint: &str) -> Option<(Name, Option<IpAddr>, u16)> {
         let (host, port) = endpoint.rsplit_once(':')?;
-        let ip = host
-            .trim_matches(['[', ']'])
-            .split('%')
-            .next()?
-            .parse()
-            .ok();
+        // An IPv6 address has brackets, and may have a scope after `%`.
+        let bare_host = host.trim_matches(['[', ']']).split('%').next()?;
+        let ip = bare_host.parse().ok();
+
         let name = match ip {
             Some(IpAddr::V4(ip)) => below(&ip.to_string().replace('.', "-"), &self.targets),
             Some(IpAddr::V6(ip)) => below(&format!("{:032x}", ip.to_bits()), &self.targets),
@@ -261,6 +276,22 @@ impl Zone {
         };
         Some((name?, ip, port.parse().ok()?))
     }
+}
+
+/// Encodes `response` in at most `limit` bytes, leaving out records if necessary.
+fn encode_within(mut response: Message, limit: usize) -> Option<Vec<u8>> {
+    let encode = |message: &Message| message.to_vec().ok().filter(|bytes| bytes.len() <= limit);
+    if let Some(bytes) = encode(&response) {
+        return Some(bytes);
+    }
+
+    // Missing additional records are no reason to truncate (RFC 2181, 9).
+    response.additionals.clear();
+    if let Some(bytes) = encode(&response) {
+        return Some(bytes);
+    }
+
+    encode(&response.truncate())
 }
 
 fn address_record(name: &Name, ip: IpAddr) -> Record {
@@ -278,7 +309,11 @@ fn add_answers(query: &Query, records: &[Record], response: &mut Message) {
 
     for record in records {
         let is_asked_type = [record.record_type(), RecordType::ANY].contains(&query.query_type());
-        if !is_asked_type || record.name != *query.name() || !answered.insert(&record.data) {
+        if !is_asked_type || record.name != *query.name() {
+            continue;
+        }
+        let is_new = answered.insert(&record.data);
+        if !is_new {
             continue;
         }
 
@@ -288,9 +323,10 @@ fn add_answers(query: &Query, records: &[Record], response: &mut Message) {
             record.data.clone(),
         ));
         if let RData::SRV(SRV { target, .. }) | RData::NS(NS(target)) = &record.data {
-            response
-                .additionals
-                .extend(unused_addresses.remove(target).cloned());
+            let unused_address = unused_addresses.remove(target);
+            if let Some(address) = unused_address {
+                response.additionals.push(address.clone());
+            }
         }
     }
 }
@@ -298,14 +334,18 @@ fn add_answers(query: &Query, records: &[Record], response: &mut Message) {
 /// Returns the endpoints by service name. etcd's clients use both of their names if both exist, so `client`
 /// stands in for one only if the server has neither.
 fn services(endpoints: &Endpoints) -> impl Iterator<Item = (&str, &str)> {
-    let all = || {
-        endpoints
-            .iter()
-            .map(|(name, endpoint)| (name.as_str(), endpoint.as_str()))
-    };
-    let has_etcd_name = all().any(|(name, _)| matches!(name, "etcd-client" | "etcd-client-ssl"));
-    let client = all().find(|(name, _)| *name == "client" && !has_etcd_name);
-    all().chain(client.map(|(_, endpoint)| ("etcd-client", endpoint)))
+    let named = endpoints
+        .iter()
+        .map(|(name, endpoint)| (name.as_str(), endpoint.as_str()));
+    let has_etcd_name = named
+        .clone()
+        .any(|(name, _)| matches!(name, "etcd-client" | "etcd-client-ssl"));
+
+    let aliases = named
+        .clone()
+        .filter(move |(name, _)| *name == "client" && !has_etcd_name)
+        .map(|(_, endpoint)| ("etcd-client", endpoint));
+    named.chain(aliases)
 }
 
 /// Returns the name `labels.parent`, unless it is too long.

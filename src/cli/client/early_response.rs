@@ -28,16 +28,18 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ReadAfterClose<S> {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        match ready!(Pin::new(&mut self.0).poll_write(cx, buf)) {
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset
-                ) =>
-            {
-                Poll::Pending
-            }
-            written => Poll::Ready(written),
+        let written = ready!(Pin::new(&mut self.0).poll_write(cx, buf));
+        let is_closed = written.as_ref().is_err_and(|error| {
+            matches!(
+                error.kind(),
+                io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset
+            )
+        });
+
+        if is_closed {
+            Poll::Pending
+        } else {
+            Poll::Ready(written)
         }
     }
 

@@ -17,7 +17,8 @@ pub(crate) struct KeepAlive(watch::Sender<Option<Connection>>);
 
 impl KeepAlive {
     pub(super) fn take(&self) -> Option<Connection> {
-        self.0.send_replace(None).filter(|it| it.sender.is_ready())
+        let idle = self.0.send_replace(None);
+        idle.filter(|connection| connection.sender.is_ready())
     }
 
     pub(super) fn put(&self, connection: Connection) {

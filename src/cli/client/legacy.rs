@@ -17,26 +17,48 @@ const OPTIONAL_FIELDS: [&str; 4] = ["begun", "group", "starts", "unwritten"];
 /// Returns the path and body without that key or field, or `None` if omitting it would change the request's meaning.
 pub(super) fn strip_unsupported(path: &str, body: &Bytes, detail: &str) -> Option<(String, Bytes)> {
     let (route, query) = path.split_once('?').unwrap_or((path, ""));
-    let rejected = |prefix| Some(detail.split_once(prefix)?.1.split_once('`')?.0);
-    if rejected("unknown query key `")
-        .is_some_and(|key| route == "/v1/bootstrap" && OPTIONAL_KEYS.contains(&key))
+
+    if let Some(key) = quoted_name(detail, "unknown query key `")
+        && route == "/v1/bootstrap"
+        && OPTIONAL_KEYS.contains(&key)
     {
-        let is_kept = |pair: &&str| {
-            pair.split('=')
-                .next()
-                .is_some_and(|key| !OPTIONAL_KEYS.contains(&key))
-        };
-        let kept: Vec<_> = query.split('&').filter(is_kept).collect();
-        let reduced = format!("{route}?{}", kept.join("&"))
-            .trim_end_matches('?')
-            .to_owned();
-        return (reduced != path).then(|| (reduced, body.clone()));
+        let reduced = without_optional_keys(route, query);
+        if reduced == path {
+            return None;
+        }
+        return Some((reduced, body.clone()));
     }
-    let field = rejected("unknown field `")?;
+
+    let field = quoted_name(detail, "unknown field `")?;
     let mut fields: Map<String, Value> = serde_json::from_slice(body).ok()?;
-    let is_unset = fields.remove(field)? == false;
+    let value = fields.remove(field)?;
+
+    // A switch that is off means the same as one that is absent.
+    let is_unset = value == Value::Bool(false);
     let is_optional = route == "/v1/server" && OPTIONAL_FIELDS.contains(&field);
-    (is_unset || is_optional).then(|| (path.to_owned(), Value::Object(fields).to_string().into()))
+    if !is_unset && !is_optional {
+        return None;
+    }
+    Some((path.to_owned(), Value::Object(fields).to_string().into()))
+}
+
+/// Returns the text between `prefix` and the next backtick in an error message.
+fn quoted_name<'a>(detail: &'a str, prefix: &str) -> Option<&'a str> {
+    let (_, rest) = detail.split_once(prefix)?;
+    let (name, _) = rest.split_once('`')?;
+    Some(name)
+}
+
+/// Joins `route` with the pairs of `query` whose keys are not optional.
+fn without_optional_keys(route: &str, query: &str) -> String {
+    let is_kept = |pair: &&str| {
+        let key = pair.split('=').next().unwrap_or_default();
+        !OPTIONAL_KEYS.contains(&key)
+    };
+    let kept: Vec<_> = query.split('&').filter(is_kept).collect();
+
+    let path = format!("{route}?{}", kept.join("&"));
+    path.trim_end_matches('?').to_owned()
 }
 
 /// Reads a response after adding the required fields that the agent's first release did not have.
@@ -50,19 +72,26 @@ pub(super) fn parse_with_defaults<T: DeserializeOwned>(path: &str, body: &[u8]) 
         "/v1/bootstrap/override" => json!({"complete": true, "missing": []}),
         _ => return None,
     };
+
     let mut response = serde_json::from_slice(body).ok()?;
     insert_defaults(&mut response, defaults);
     serde_json::from_value(response).ok()
 }
 
+/// Adds the fields of `defaults` that `value` lacks, at any depth.
 fn insert_defaults(value: &mut Value, defaults: Value) {
-    let (Value::Object(fields), Value::Object(defaults)) = (value, defaults) else {
+    let Value::Object(fields) = value else {
         return;
     };
+    let Value::Object(defaults) = defaults else {
+        return;
+    };
+
     for (name, default) in defaults {
-        match fields.get_mut(&name) {
-            Some(inner) => insert_defaults(inner, default),
-            None => _ = fields.insert(name, default),
+        if let Some(inner) = fields.get_mut(&name) {
+            insert_defaults(inner, default);
+        } else {
+            fields.insert(name, default);
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::{
     api::{
         bootstrap::{
             Bootstrap, EstablishedRequest, ResetRequest, ResetResponse, ResetScope, ResolveRequest,
-            VoterRequest, VouchRequest,
+            Voter, VoterRequest, VouchRequest,
         },
         former_id,
         status::ClusterStatus,
@@ -149,57 +149,38 @@ struct ResetArgs {
     yes: bool,
 }
 
+/// Parses a `--voter` value: a node id, an ordinal or `NAME=ADDR`. A leading `N=` gives the voter's number.
 fn parse_voter(text: &str) -> Result<VoterRequest, String> {
-    if let Some((name, address)) = text.split_once('=') {
+    let mut voter = VoterRequest::default();
+
+    if let Some((name, value)) = text.split_once('=') {
         if let Ok(number) = name.parse() {
-            let named = parse_voter(address)?;
-            let is_numbered = named.ordinal.is_some();
-            let voter = VoterRequest {
-                ordinal: Some(number),
-                ..named
-            };
-            return if is_numbered {
-                Err(format!("has two numbers: write {number}=ID"))
-            } else {
-                Ok(voter)
-            };
+            voter = parse_voter(value)?;
+            if voter.ordinal.is_some() {
+                return Err(format!("has two numbers: write {number}=ID"));
+            }
+            voter.ordinal = Some(number);
+        } else {
+            voter.endpoint = Some([(name.to_owned(), value.to_owned())].into());
         }
-        let endpoint = [(name.to_owned(), address.to_owned())].into();
-        return Ok(VoterRequest {
-            endpoint: Some(endpoint),
-            ..VoterRequest::default()
-        });
+    } else if let Ok(ordinal) = text.parse() {
+        voter.ordinal = Some(ordinal);
+    } else if let Ok(id) = text.parse::<NodeId>() {
+        voter.id = Some(id.to_string());
+    } else {
+        let advice =
+            "write a node id, an ordinal such as 2, or an endpoint such as raft=10.0.0.9:5001";
+        return Err(advice.to_owned());
     }
-    if let Ok(ordinal) = text.parse() {
-        return Ok(VoterRequest {
-            ordinal: Some(ordinal),
-            ..VoterRequest::default()
-        });
-    }
-    let id: NodeId = text.parse().map_err(|_| {
-        "write a node id, an ordinal such as 2, or an endpoint such as raft=10.0.0.9:5001"
-            .to_owned()
-    })?;
-    Ok(VoterRequest {
-        id: Some(id.to_string()),
-        ..VoterRequest::default()
-    })
+
+    Ok(voter)
 }
 
 pub(crate) async fn run(args: BootstrapArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     match args.act {
         None => {
-            let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
-                writeln!(
-                    output.out,
-                    "{}\n",
-                    summary::bootstrap(&client.parse(BOOTSTRAP_PEEK_PATH, response)?)
-                )?;
-                table::show_fields(output, &client.parse(BOOTSTRAP_PEEK_PATH, response)?)?;
-                Ok(Outcome::Done)
-            };
             args.view
-                .run(BOOTSTRAP_PEEK_PATH, args.format, output, show)
+                .run(BOOTSTRAP_PEEK_PATH, args.format, output, show_decision)
                 .await
         }
         Some(BootstrapSubcommand::Complete(args)) => complete(args, output).await,
@@ -213,6 +194,19 @@ pub(crate) async fn run(args: BootstrapArgs, output: &mut Output<'_>) -> Result<
     }
 }
 
+/// Prints a summary of the bootstrap decision, followed by all of its fields.
+fn show_decision(
+    client: &Client,
+    response: &RawApiResponse,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
+    let decision: Bootstrap = client.parse(BOOTSTRAP_PEEK_PATH, response)?;
+    writeln!(output.out, "{}\n", summary::bootstrap(&decision))?;
+
+    table::show_fields(output, &client.parse(BOOTSTRAP_PEEK_PATH, response)?)?;
+    Ok(Outcome::Done)
+}
+
 async fn complete(args: CompleteArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let known = client.peek_bootstrap().await?.cluster_id;
@@ -223,6 +217,7 @@ async fn complete(args: CompleteArgs, output: &mut Output<'_>) -> Result<Outcome
         )?;
         return Ok(Outcome::Failed);
     };
+
     let request = EstablishedRequest {
         cluster_id: cluster_id.to_string(),
         config_index: args.config_index,
@@ -233,43 +228,46 @@ async fn complete(args: CompleteArgs, output: &mut Output<'_>) -> Result<Outcome
     if !are_voters_in_effect(&client, &request.voters).await {
         writeln!(
             output.err,
-            "the voters have not changed, because another list takes precedence or this host is not a voter: run this on \
-             a voter with a higher --config-index, or, if the cluster has no server, use `chronik-agent voters replace`"
+            "the voters have not changed, because another list takes precedence \
+             or this host is not a voter: run this on a voter with a higher --config-index, \
+             or, if the cluster has no server, use `chronik-agent voters replace`"
         )?;
         return Ok(Outcome::Failed);
     }
 
     writeln!(
         output.out,
-        "cluster {cluster_id} is recorded as formed; the bootstrap decision for the local server is {}",
+        "cluster {cluster_id} is recorded as formed; \
+         the bootstrap decision for the local server is {}",
         response.decision
     )?;
-    for voter in response
-        .voters
-        .iter()
-        .flatten()
-        .filter(|voter| voter.ordinal.is_none())
-    {
-        let endpoint = || {
-            voter
-                .endpoints
-                .iter()
-                .next()
-                .map(|(name, address)| format!("{name}={address}"))
-        };
-        let known = voter
-            .name
-            .as_ref()
-            .map(ToString::to_string)
-            .or(voter.id.map(|id| id.to_string()));
-        writeln!(
-            output.err,
-            "voter {} has no number: servers that use numeric ids, such as Chronik and ZooKeeper, do not start \
-             without one; set it with --voter N=ID, and list all other voters too",
-            known.or_else(endpoint).unwrap_or_default()
-        )?;
+
+    for voter in response.voters.iter().flatten() {
+        if voter.ordinal.is_none() {
+            writeln!(
+                output.err,
+                "voter {} has no number: servers that use numeric ids, such as Chronik and \
+                 ZooKeeper, do not start without one; set it with --voter N=ID, \
+                 and list all other voters too",
+                voter_label(voter)
+            )?;
+        }
     }
     Ok(Outcome::Done)
+}
+
+/// Returns the voter's name, or else its id, or else its first endpoint.
+fn voter_label(voter: &Voter) -> String {
+    if let Some(name) = &voter.name {
+        return name.to_string();
+    }
+    if let Some(id) = voter.id {
+        return id.to_string();
+    }
+    match voter.endpoints.iter().next() {
+        Some((name, address)) => format!("{name}={address}"),
+        None => String::new(),
+    }
 }
 
 /// Returns false if the agent's status shows other voters than the `requested` ones. An earlier release has no status.
@@ -304,11 +302,13 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
         i_will_lose_data: args.i_will_lose_data,
         cluster_id: args.cluster.map(|id| id.to_string()),
     };
+
     if let Some(id) = args.cluster {
         writeln!(
             output.err,
-            "This abandons cluster {id}: no server will be told to start in it or join it any more, and its servers \
-             will wait until you move their data directories aside."
+            "This abandons cluster {id}: no server will be told to start in it \
+             or join it any more, and its servers will wait until you move \
+             their data directories aside."
         )?;
     } else {
         let cluster = known
@@ -316,26 +316,25 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
             .map_or_else(|| "no cluster".to_owned(), |id| format!("cluster {id}"));
         writeln!(
             output.err,
-            "This agent belongs to {cluster}. It will discard its state and bootstrap votes, and start over as a \
-             new node with a new id. The server's data is not changed; if the server still has data, the agent learns \
-             the cluster from it again."
+            "This agent belongs to {cluster}. It will discard its state and bootstrap votes, \
+             and start over as a new node with a new id. The server's data is not changed; \
+             if the server still has data, the agent learns the cluster from it again."
         )?;
     }
     if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
+
     let ResetResponse { forgotten, answer } = client.post("/v1/bootstrap/reset", &request).await?;
-    match (answer.new_id, args.cluster) {
-        (Some(id), _) => writeln!(output.out, "the agent was reset; its new node id is {id}")?,
-        (None, Some(id)) => writeln!(
-            output.out,
-            "cluster {id} is abandoned{}",
-            describe_directive_scope(&client).await?
-        )?,
-        (None, None) if forgotten == Some(ResetScope::Rival) => {
-            writeln!(output.out, "the other cluster is forgotten")?
-        }
-        (None, None) => writeln!(output.out, "the agent starts over as a new node")?,
+    if let Some(id) = answer.new_id {
+        writeln!(output.out, "the agent was reset; its new node id is {id}")?;
+    } else if let Some(id) = args.cluster {
+        let scope = describe_directive_scope(&client).await?;
+        writeln!(output.out, "cluster {id} is abandoned{scope}")?;
+    } else if forgotten == Some(ResetScope::Rival) {
+        writeln!(output.out, "the other cluster is forgotten")?;
+    } else {
+        writeln!(output.out, "the agent starts over as a new node")?;
     }
     Ok(Outcome::Done)
 }
@@ -345,8 +344,8 @@ async fn retract(args: RetractArgs, output: &mut Output<'_>) -> Result<Outcome, 
     let response: Bootstrap = client.delete("/v1/bootstrap/established").await?;
     writeln!(
         output.out,
-        "the cluster id and voter list that this node published are retracted; the bootstrap decision for the local \
-         server is {}",
+        "the cluster id and voter list that this node published are retracted; \
+         the bootstrap decision for the local server is {}",
         response.decision
     )?;
     Ok(Outcome::Done)
@@ -356,13 +355,15 @@ async fn resolve(args: ResolveArgs, output: &mut Output<'_>) -> Result<Outcome, 
     let client = args.at.client()?;
     writeln!(
         output.err,
-        "Cluster {} is kept, and all other clusters with the same name are abandoned: their servers will wait until you \
-         move their data directories aside, and then join it.",
+        "Cluster {} is kept, and all other clusters with the same name are abandoned: \
+         their servers will wait until you move their data directories aside, \
+         and then join it.",
         args.keep
     )?;
     if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
+
     let request = ResolveRequest {
         keep: args.keep.to_string(),
     };
@@ -374,23 +375,18 @@ async fn vouch(args: VouchArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
     let client = args.at.client()?;
     writeln!(
         output.err,
-        "Bootstrap will ignore the agent {} unless it responds again. If it is only unreachable and has already \
-         agreed to bootstrap a cluster, this can cause a split brain: \
-         continue only if the agent is permanently gone.",
+        "Bootstrap will ignore the agent {} unless it responds again. \
+         If it is only unreachable and has already agreed to bootstrap a cluster, \
+         this can cause a split brain: continue only if the agent is permanently gone.",
         args.gone
     )?;
     if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
+
     let done = format!("{} no longer counts for bootstrap", args.gone);
-    send_directive(
-        &client,
-        "/v1/bootstrap/vouch",
-        &VouchRequest { gone: args.gone },
-        &done,
-        output,
-    )
-    .await
+    let request = VouchRequest { gone: args.gone };
+    send_directive(&client, "/v1/bootstrap/vouch", &request, &done, output).await
 }
 
 /// Posts an operator command that changes the bootstrap state to the agent's API. Then prints the `done` message, the

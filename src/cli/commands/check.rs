@@ -13,13 +13,6 @@ use crate::{
 
 /// Describes what the agent would do with this configuration, one setting per line and without secrets.
 pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) -> String {
-    let list = |items: Vec<String>| {
-        if items.is_empty() {
-            "none".to_owned()
-        } else {
-            items.join(", ")
-        }
-    };
     let advertised = match advertised {
         Ok(advertised) => format!("{} ({})", advertised.addr, advertised.because),
         Err(error) => error.to_string(),
@@ -34,95 +27,89 @@ pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) ->
         ("role", config.role.to_string()),
         ("gossip", format!("{} over UDP and TCP", config.bind)),
         ("advertised", advertised),
-        (
-            "http",
-            list(config.http.iter().map(ToString::to_string).collect()),
-        ),
+        ("http", join_or_none(config.http.iter())),
         ("http token", http_token(config)),
         ("state", config.state_dir.display().to_string()),
         ("encryption", encryption(config)),
         ("profile", config.profile.word().to_owned()),
         ("bootstrap", describe_bootstrap(config)),
-        (
-            "endpoints",
-            list(config.endpoints.iter().map(ToString::to_string).collect()),
-        ),
-        ("tags", list(tags.collect())),
+        ("endpoints", join_or_none(config.endpoints.iter())),
+        ("tags", join_or_none(tags)),
     ];
-    rows.extend(
-        config
-            .flags
-            .metrics
-            .map(|addr| ("metrics", format!("http://{addr}"))),
-    );
-    rows.extend(config.flags.dns.map(|addr| {
-        (
-            "dns",
-            format!("{addr}, for the zone {}.internal", config.cluster),
-        )
-    }));
+
+    if let Some(addr) = config.flags.metrics {
+        rows.push(("metrics", format!("http://{addr}")));
+    }
+    if let Some(addr) = config.flags.dns {
+        let description = format!("{addr}, for the zone {}.internal", config.cluster);
+        rows.push(("dns", description));
+    }
     if let Some(server) = &config.server {
         let queried = format!("{}, queried at {}", server.kind().word(), server.place());
-        rows.push((
-            "server",
-            if server.is_api() {
-                "reports through the HTTP API".to_owned()
-            } else {
-                queried
-            },
-        ));
-    }
-    if let Some(url) = config
-        .flags
-        .backup
-        .url
-        .as_ref()
-        .filter(|_| !config.flags.has_snapshots())
-    {
-        rows.push((
-            "backup",
-            format!("{url}, which only remembers the cluster; no backups are taken"),
-        ));
-    } else if let Some(url) = &config.flags.backup.url {
-        let [interval, retention] = [config.flags.backup.interval, config.flags.backup.retention]
-            .map(humantime::format_duration);
-        let encrypted = if config.flags.backup.key_file.is_some() {
-            ", encrypted"
+        let description = if server.is_api() {
+            "reports through the HTTP API".to_owned()
         } else {
-            ""
+            queried
         };
-        let recovery = if config.flags.backup.auto_recover {
-            "is automatic"
-        } else {
-            "is on request"
-        };
-        rows.push((
-            "backup",
-            format!(
-                "{url}, every {interval}, kept for {retention}{encrypted}; a recovery {}",
-                config.flags.recovery_obstacle().unwrap_or(recovery)
-            ),
-        ));
+        rows.push(("server", description));
     }
+    if let Some(description) = describe_backup(config) {
+        rows.push(("backup", description));
+    }
+
     if config.retry_join.is_empty() {
-        rows.push((
-            "seeds",
-            "none: this agent waits for other agents to contact it".to_owned(),
-        ));
+        let description = "none: this agent waits for other agents to contact it";
+        rows.push(("seeds", description.to_owned()));
     }
     for spec in config.seed_specs() {
         rows.push(("seeds", spec));
     }
+
     for variable in &config.ignored_variables {
-        rows.push((
-            "ignored",
-            format!("{variable} in the environment: no flag has that name"),
+        let description = format!("{variable} in the environment: no flag has that name");
+        rows.push(("ignored", description));
+    }
+
+    rows.into_iter()
+        .map(|(name, value)| format!("{name:<11} {value}\n"))
+        .collect()
+}
+
+fn join_or_none(items: impl Iterator<Item = impl ToString>) -> String {
+    let items: Vec<String> = items.map(|item| item.to_string()).collect();
+    if items.is_empty() {
+        "none".to_owned()
+    } else {
+        items.join(", ")
+    }
+}
+
+/// Describes the backup store and its use, or returns `None` without `--backup`.
+fn describe_backup(config: &Config) -> Option<String> {
+    let backup = &config.flags.backup;
+    let url = backup.url.as_ref()?;
+    if !config.flags.has_snapshots() {
+        return Some(format!(
+            "{url}, which only remembers the cluster; no backups are taken"
         ));
     }
-    let rows = rows
-        .into_iter()
-        .map(|(name, value)| format!("{name:<11} {value}\n"));
-    rows.collect()
+
+    let interval = humantime::format_duration(backup.interval);
+    let retention = humantime::format_duration(backup.retention);
+    let encrypted = if backup.key_file.is_some() {
+        ", encrypted"
+    } else {
+        ""
+    };
+    let recovery = if backup.auto_recover {
+        "is automatic"
+    } else {
+        "is on request"
+    };
+    Some(format!(
+        "{url}, every {interval}, kept for {retention}{encrypted}; a recovery {}",
+        config.flags.recovery_obstacle().unwrap_or(recovery)
+    ))
 }
 
 /// Describes the API token file and which requests require the token.
@@ -162,8 +149,11 @@ fn describe_bootstrap(config: &Config) -> String {
         SeedGate::Patient => "",
         SeedGate::Strict => ", and every seed has answered",
     };
-    let regardless = |expect| format!(", regardless of --bootstrap-expect {expect}");
-    let overruled = config.bootstrap_expect.map(regardless).unwrap_or_default();
+    let overruled = match config.bootstrap_expect {
+        Some(expect) => format!(", regardless of --bootstrap-expect {expect}"),
+        None => String::new(),
+    };
+
     match (config.admission, &config.founders, config.bootstrap_expect) {
         (BootstrapPolicy::Only(id), ..) => format!("never: joins cluster {id} or none{overruled}"),
         (BootstrapPolicy::JoinOnly, ..) => {

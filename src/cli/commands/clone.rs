@@ -54,7 +54,12 @@ struct ActionFlags {
     #[arg(long)]
     yes: bool,
     /// How long to wait for the result; the change continues after a timeout
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = humantime::parse_duration)]
+    #[arg(
+        long,
+        value_name = "DURATION",
+        default_value = "2m",
+        value_parser = humantime::parse_duration
+    )]
     timeout: Duration,
 }
 
@@ -66,24 +71,29 @@ pub(crate) async fn run(args: &CloneArgs, output: &mut Output<'_>) -> Result<Out
         CloneSubcommand::Detach(flags) => (
             CloneAction::Detach,
             flags,
-            "This makes a new cluster from this copy's data. The other copies move their data aside and join it.",
+            "This makes a new cluster from this copy's data. \
+             The other copies move their data aside and join it.",
         ),
         CloneSubcommand::Rejoin(flags) => (
             CloneAction::Rejoin,
             flags,
-            "This moves the data aside. The host then joins the cluster at its seeds, even if that is the original.",
+            "This moves the data aside. \
+             The host then joins the cluster at its seeds, even if that is the original.",
         ),
         CloneSubcommand::Resume { flags, .. } => (
             CloneAction::Resume,
             flags,
-            "This starts the server as a member of the original cluster. Its old host must not have run it since \
-             the data was copied, and must never run it again.",
+            "This starts the server as a member of the original cluster. \
+             Its old host must not have run it since the data was copied, \
+             and must never run it again.",
         ),
     };
+
     writeln!(output.err, "{effect}")?;
     if !ask_confirmation(flags.yes, output)? {
         return Ok(Outcome::Failed);
     }
+
     let client = flags.at.client()?;
     let i_will_lose_data = matches!(
         args.act,
@@ -92,24 +102,18 @@ pub(crate) async fn run(args: &CloneArgs, output: &mut Output<'_>) -> Result<Out
             ..
         }
     );
-    let response = client
-        .post(
-            "/v1/clone",
-            &CloneRequest {
-                action,
-                i_will_lose_data,
-            },
-        )
-        .await;
+    let request = CloneRequest {
+        action,
+        i_will_lose_data,
+    };
+    let response = client.post("/v1/clone", &request).await;
     let _: Value = response.map_err(|error| error.explain_missing_route("upgrade it"))?;
+
     let progress =
         "the change is in progress; the output of `chronik-agent exec` shows any obstacle";
-    let outcome = wait(
-        &client,
-        Some(progress),
-        &mut WaitProgress::new(Some(flags.timeout), output),
-    )
-    .await?;
+    let mut waiting = WaitProgress::new(Some(flags.timeout), output);
+    let outcome = wait(&client, Some(progress), &mut waiting).await?;
+
     if matches!(outcome, Outcome::Done) {
         let node = if action == CloneAction::Resume {
             "the same"
@@ -132,12 +136,13 @@ pub(crate) async fn wait(
             .retry(async || client.get_json(BOOTSTRAP_PEEK_PATH).await)
             .await?;
         let reason = &decision["reasons"][0];
-        if !reason["cause"]
+        let is_quarantined = reason["cause"]
             .as_str()
-            .is_some_and(WaitCause::is_quarantine)
-        {
+            .is_some_and(WaitCause::is_quarantine);
+        if !is_quarantined {
             return Ok(Outcome::Done);
         }
+
         waiting.set_reason(progress.or(reason["message"].as_str()).unwrap_or_default());
         if waiting.is_expired() {
             return Ok(waiting.report_timeout()?);

@@ -30,13 +30,14 @@ pub(crate) fn completions(
     mut program: Command,
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
-    for (name, words) in FLAGS.iter().map(|flag| (flag.name, words(flag.name))) {
-        if !words.is_empty() {
-            program = program.mut_arg(name, |arg| {
-                arg.value_parser(PossibleValuesParser::new(words))
-            });
+    for flag in FLAGS.iter() {
+        let values = words(flag.name);
+        if !values.is_empty() {
+            let parser = PossibleValuesParser::new(values);
+            program = program.mut_arg(flag.name, |arg| arg.value_parser(parser));
         }
     }
+
     let mut text = Vec::new();
     clap_complete::generate(args.shell, &mut program, "chronik-agent", &mut text);
     output.out.write_all(&text)?;
@@ -65,6 +66,7 @@ pub(crate) fn man(
             .cloned()
             .ok_or(CliError::NoCommand(name))?,
     };
+
     let man = Man::new(page).manual("chronik-agent");
     man.render_title(output.out)?;
     man.render_name_section(output.out)?;
@@ -86,8 +88,8 @@ const FILES: &[(&str, &str)] = &[
     ),
     (
         "/var/lib/chronik-agent/node.json",
-        "this node's private key, bootstrap votes and other state: never copy it or restore it \
-        from a backup",
+        "this node's private key, bootstrap votes and other state: \
+         never copy it or restore it from a backup",
     ),
     (
         "/var/lib/chronik-agent/peers.json",
@@ -112,46 +114,56 @@ const VARIABLES: &[(&str, &str)] = &[
     ),
 ];
 
-/// Writes the manual sections that clap does not generate: environment, files, exit status and examples.
+/// Writes the manual sections that clap does not generate: environment, files, exit status and examples. `name` is the
+/// subcommand, or empty for the main page.
 fn write_extra_sections(name: &str, out: &mut dyn io::Write) -> io::Result<()> {
-    let owned = |rows: &[(&str, &str)]| -> Vec<(String, String)> {
-        rows.iter()
-            .map(|(term, meaning)| ((*term).to_owned(), (*meaning).to_owned()))
-            .collect()
-    };
-    let (variables, files) = if name.is_empty() {
-        let flags = FLAGS
+    let is_main_page = name.is_empty();
+    let mut roff = Roff::new();
+
+    if is_main_page {
+        let variables = FLAGS
             .iter()
             .map(|flag| (flag.variable(), format!("the same as --{}", flag.name)));
-        (flags.collect(), owned(FILES))
+        add_section(&mut roff, "ENVIRONMENT", variables.collect());
+        add_section(&mut roff, "FILES", owned_rows(FILES));
     } else {
-        (owned(VARIABLES), Vec::new())
-    };
+        add_section(&mut roff, "ENVIRONMENT", owned_rows(VARIABLES));
+    }
+
     let codes = EXIT_CODES
         .iter()
         .map(|(code, meaning)| (code.to_string(), (*meaning).to_owned()));
-    let examples = EXAMPLES.iter().filter(|(of, ..)| *of == name);
-    let examples =
-        examples.map(|(_, line, meaning)| (format!("chronik-agent {line}"), (*meaning).to_owned()));
-    let first_steps = owned(if name.is_empty() { FIRST_STEPS } else { &[] });
-    let mut roff = Roff::new();
-    for (title, rows) in [
-        ("ENVIRONMENT", variables),
-        ("FILES", files),
-        ("EXIT STATUS", codes.collect()),
-        (
-            "EXAMPLES",
-            first_steps.into_iter().chain(examples).collect(),
-        ),
-    ] {
-        if !rows.is_empty() {
-            roff.control("SH", [title]);
-        }
-        for (term, meaning) in rows {
-            roff.control("TP", []);
-            roff.text([bold(term)]);
-            roff.text([roman(meaning)]);
+    add_section(&mut roff, "EXIT STATUS", codes.collect());
+
+    let mut examples = if is_main_page {
+        owned_rows(FIRST_STEPS)
+    } else {
+        Vec::new()
+    };
+    for (command, line, meaning) in EXAMPLES {
+        if *command == name {
+            examples.push((format!("chronik-agent {line}"), (*meaning).to_owned()));
         }
     }
+    add_section(&mut roff, "EXAMPLES", examples);
+
     roff.to_writer(out)
+}
+
+/// Adds a section that lists terms with their meanings, unless there are none.
+fn add_section(roff: &mut Roff, title: &str, rows: Vec<(String, String)>) {
+    if !rows.is_empty() {
+        roff.control("SH", [title]);
+    }
+    for (term, meaning) in rows {
+        roff.control("TP", []);
+        roff.text([bold(term)]);
+        roff.text([roman(meaning)]);
+    }
+}
+
+fn owned_rows(rows: &[(&str, &str)]) -> Vec<(String, String)> {
+    rows.iter()
+        .map(|(term, meaning)| ((*term).to_owned(), (*meaning).to_owned()))
+        .collect()
 }

@@ -96,45 +96,39 @@ pub(crate) async fn config(args: ConfigArgs, output: &mut Output<'_>) -> Result<
     match args.act {
         ConfigSubcommand::Show { at, format } => show(&at, format, output).await,
         ConfigSubcommand::Reload { at } => {
-            let (client, path) = (at.client()?, "/v1/config/reload");
+            let client = at.client()?;
+            let path = "/v1/config/reload";
             let response = client.post_bytes(path, Bytes::new()).await?;
             print_changes(&client.parse(path, &response)?, output)
         }
         ConfigSubcommand::Set { at, log_level } => {
-            set(
-                &at,
-                &SetRequest {
-                    log_level: Some(log_level),
-                    ..SetRequest::default()
-                },
-                output,
-            )
-            .await
+            let request = SetRequest {
+                log_level: Some(log_level),
+                ..SetRequest::default()
+            };
+            set(&at, &request, output).await
         }
     }
 }
 
 pub(crate) async fn tags(args: TagsArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
+    // In the request, a tag without a value is removed.
     let (at, tags): (_, BTreeMap<_, _>) = match args.act {
-        TagsSubcommand::Set { at, tags } => (
-            at,
-            tags.into_iter()
-                .map(|(key, value)| (key, Some(value)))
-                .collect(),
-        ),
+        TagsSubcommand::Set { at, tags } => {
+            let changes = tags.into_iter().map(|(key, value)| (key, Some(value)));
+            (at, changes.collect())
+        }
         TagsSubcommand::Unset { at, tags } => {
-            (at, tags.into_iter().map(|key| (key, None)).collect())
+            let changes = tags.into_iter().map(|key| (key, None));
+            (at, changes.collect())
         }
     };
-    set(
-        &at,
-        &SetRequest {
-            tags,
-            ..SetRequest::default()
-        },
-        output,
-    )
-    .await
+
+    let request = SetRequest {
+        tags,
+        ..SetRequest::default()
+    };
+    set(&at, &request, output).await
 }
 
 async fn set(
@@ -159,12 +153,14 @@ fn print_changes(
 }
 
 async fn show(at: &ApiFlags, format: Format, output: &mut Output<'_>) -> Result<Outcome, CliError> {
-    let (client, path) = (at.client()?, "/v1/config");
+    let client = at.client()?;
+    let path = "/v1/config";
     let response = client.get(path, Duration::ZERO).await?;
     if format == Format::Json {
         output.out.write_all(&response.body)?;
         return Ok(Outcome::Done);
     }
+
     let Configuration { settings, .. } = client.parse(path, &response)?;
     let shown = |values: &[String]| {
         if values.is_empty() {
@@ -173,12 +169,13 @@ async fn show(at: &ApiFlags, format: Format, output: &mut Output<'_>) -> Result<
             values.join(", ")
         }
     };
+
     let mut rows = vec![["FLAG", "VALUE", "FROM"].map(str::to_owned).to_vec()];
     for setting in settings {
-        let waits = setting
-            .after_restart
-            .map(|next| format!("; {} after a restart", shown(&next)));
-        let origin = setting.origin + &waits.unwrap_or_default();
+        let mut origin = setting.origin;
+        if let Some(next) = &setting.after_restart {
+            origin += &format!("; {} after a restart", shown(next));
+        }
         rows.push(vec![setting.flag, shown(&setting.values), origin]);
     }
     table::show(output, &rows)?;

@@ -1,6 +1,10 @@
 //! Implements `copy-binary`. The container image has no `cp` with which an init container could do this.
 
-use std::{fs, io, path::PathBuf};
+use std::{
+    fs, io,
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+};
 
 use clap::{Args, ValueHint};
 
@@ -30,19 +34,12 @@ pub(crate) fn run(args: &CopyBinaryArgs, output: &mut Output<'_>) -> Result<Outc
     } else {
         args.path.clone()
     };
-    // The program is streamed, because an init container has little memory, and renamed, because it may be running.
+
     let temporary = atomic_file::temporary_path(&target);
-    let copy = || -> io::Result<()> {
-        fs::copy(std::env::current_exe()?, &temporary)?;
-        fs::set_permissions(
-            &temporary,
-            std::os::unix::fs::PermissionsExt::from_mode(MODE),
-        )?;
-        fs::rename(&temporary, &target)
-    };
-    let Err(error) = copy() else {
+    let Err(error) = copy_program(&temporary, &target) else {
         return Ok(Outcome::Done);
     };
+
     fs::remove_file(&temporary).ok();
     writeln!(
         output.err,
@@ -50,4 +47,11 @@ pub(crate) fn run(args: &CopyBinaryArgs, output: &mut Output<'_>) -> Result<Outc
         target.display()
     )?;
     Ok(Outcome::Failed)
+}
+
+/// The program is streamed, because an init container has little memory, and renamed, because it may be running.
+fn copy_program(temporary: &Path, target: &Path) -> io::Result<()> {
+    fs::copy(std::env::current_exe()?, temporary)?;
+    fs::set_permissions(temporary, fs::Permissions::from_mode(MODE))?;
+    fs::rename(temporary, target)
 }

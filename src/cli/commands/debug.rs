@@ -2,9 +2,9 @@
 
 use std::{
     fs::{OpenOptions, Permissions},
-    io::Write as _,
+    io::{self, Write as _},
     os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -60,6 +60,7 @@ enum DebugSubcommand {
 pub(crate) async fn run(args: DebugArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let DebugSubcommand::Bundle { at, output: file } = args.act;
     let client = at.client()?;
+
     let mut bundle = Map::new();
     for path in BUNDLE_PATHS {
         let part = match client.get(path, Duration::ZERO).await {
@@ -72,27 +73,15 @@ pub(crate) async fn run(args: DebugArgs, output: &mut Output<'_>) -> Result<Outc
         };
         bundle.insert(path.to_owned(), part);
     }
+
     let mut text = serde_json::to_vec_pretty(&bundle).expect("JSON values always serialise");
     text.push(b'\n');
     if file.as_os_str() == "-" {
         output.out.write_all(&text)?;
         return Ok(Outcome::Done);
     }
-    // Make the file private, because member names and addresses are sensitive too.
-    let opened = OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&file);
-    let written = opened.and_then(|mut opened| {
-        // The mode above applies only to a new file. A device such as /dev/null keeps its own.
-        if opened.metadata()?.is_file() {
-            opened.set_permissions(Permissions::from_mode(0o600))?;
-        }
-        opened.write_all(&text)
-    });
-    if let Err(error) = written {
+
+    if let Err(error) = write_private(&file, &text) {
         writeln!(
             output.err,
             "--output {}: cannot be written: {error}; name another file, or -",
@@ -100,6 +89,7 @@ pub(crate) async fn run(args: DebugArgs, output: &mut Output<'_>) -> Result<Outc
         )?;
         return Ok(Outcome::Failed);
     }
+
     let size = text.len().div_ceil(1024);
     writeln!(
         output.out,
@@ -107,4 +97,20 @@ pub(crate) async fn run(args: DebugArgs, output: &mut Output<'_>) -> Result<Outc
         file.display()
     )?;
     Ok(Outcome::Done)
+}
+
+/// Writes a file that only its owner can read, because member names and addresses are sensitive too.
+fn write_private(path: &Path, text: &[u8]) -> io::Result<()> {
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(path)?;
+
+    // The mode above applies only to a new file. A device such as /dev/null keeps its own.
+    if file.metadata()?.is_file() {
+        file.set_permissions(Permissions::from_mode(0o600))?;
+    }
+    file.write_all(text)
 }

@@ -59,10 +59,12 @@ pub(crate) async fn run(
         () = interrupt.as_mut() => return Ok(Outcome::Done),
         () = std::future::ready(()) => {}
     }
+
     let dir = std::env::temp_dir().join(format!("chronik-agent-demo-{}", std::process::id()));
     let mut nodes = DemoHost::start_all(args.nodes, args.server, &dir)?;
     let shown = watch(&mut nodes, output, interrupt.as_mut()).await;
     stop(&mut nodes).await;
+
     if args.keep {
         writeln!(output.out, "state and logs are kept in {}", dir.display())?;
     } else if let Err(error) = fs::remove_dir_all(&dir) {
@@ -71,6 +73,7 @@ pub(crate) async fn run(
     shown.map(|()| Outcome::Done)
 }
 
+/// Shows the state of the hosts until the user quits. On a terminal, a digit kills or restarts that host.
 async fn watch(
     nodes: &mut [DemoHost],
     output: &mut Output<'_>,
@@ -81,35 +84,29 @@ async fn watch(
     } else {
         None
     };
-    let page = nodes
-        .first()
-        .map(|node| format!("in a browser: http://{}/ui", node.http()));
-    let last = nodes.len().min(9);
-    let hint = if keys.is_some() {
-        format!("press {last} to kill node-{last}, and again to bring it back; q quits")
-    } else {
-        let victim = nodes.last().map_or(0, DemoHost::pid);
-        format!("try `kill -9 {victim}` to see the others notice; Ctrl-C quits")
-    };
     let output_kind = if output.terminal {
         DemoOutputKind::Terminal
     } else {
         DemoOutputKind::Pipe
     };
-    let mut screen = Screen::new(output_kind, page.into_iter().chain([hint]).collect());
+    let mut screen = Screen::new(output_kind, usage_hints(nodes, keys.is_some()));
+
     loop {
+        // Without a keyboard, nothing can restart a host.
         if keys.is_none() && nodes.iter_mut().all(|node| node.exit_status().is_some()) {
             let last = nodes
                 .first()
                 .map_or_else(String::new, DemoHost::last_log_line);
             return Err(DemoError::AllEnded(last).into());
         }
+
         // Race against the interrupt, so that Ctrl-C does not wait for a paused agent.
         let rows = tokio::select! {
             rows = collect_rows(nodes) => rows,
             () = interrupt.as_mut() => return Ok(()),
         };
         screen.draw(output.out, &rows)?;
+
         let pressed = async {
             match &mut keys {
                 Some(keys) => keys.next().await,
@@ -119,16 +116,45 @@ async fn watch(
         tokio::select! {
             () = tokio::time::sleep(REFRESH_INTERVAL) => {}
             () = interrupt.as_mut() => return Ok(()),
-            key = pressed => match key.to_digit(10) {
-                Some(number) => {
-                    let index = (number as usize).wrapping_sub(1);
-                    nodes.get_mut(index).map_or(Ok(()), DemoHost::toggle)?;
+            key = pressed => {
+                if key == 'q' {
+                    return Ok(());
                 }
-                None if key == 'q' => return Ok(()),
-                None => {}
-            },
+                toggle_host(nodes, key)?;
+            }
         }
     }
+}
+
+/// Returns the lines to show below the table.
+fn usage_hints(nodes: &[DemoHost], has_keyboard: bool) -> Vec<String> {
+    let mut hints = Vec::new();
+    if let Some(node) = nodes.first() {
+        hints.push(format!("in a browser: http://{}/ui", node.http()));
+    }
+
+    if has_keyboard {
+        let last = nodes.len().min(9);
+        hints.push(format!(
+            "press {last} to kill node-{last}, and again to bring it back; q quits"
+        ));
+    } else {
+        let victim = nodes.last().map_or(0, DemoHost::pid);
+        hints.push(format!(
+            "try `kill -9 {victim}` to see the others notice; Ctrl-C quits"
+        ));
+    }
+    hints
+}
+
+/// Kills or restarts the host whose number is `key`, counting from 1. Other keys do nothing.
+fn toggle_host(nodes: &mut [DemoHost], key: char) -> Result<(), DemoError> {
+    if let Some(number @ 1..) = key.to_digit(10)
+        && let Some(node) = nodes.get_mut(number as usize - 1)
+    {
+        node.toggle()?;
+    }
+    Ok(())
 }
 
 /// The API responses fetched from one demo agent.
@@ -161,6 +187,7 @@ async fn collect_rows(nodes: &mut [DemoHost]) -> Vec<Row> {
         } else {
             None
         };
+
         let unknown = || "-".to_owned();
         rows.push(Row {
             name: node.name.clone(),
@@ -183,15 +210,16 @@ async fn collect_rows(nodes: &mut [DemoHost]) -> Vec<Row> {
 
 fn describe_members(members: &api::Members) -> String {
     use MemberStatus::{Alive, Failed, Left, Suspect};
-    let counts = [Alive, Suspect, Failed, Left].map(|status| {
-        let count = members
-            .members
-            .iter()
-            .filter(|member| member.status == status)
-            .count();
-        (count > 0).then(|| format!("{count} {status}"))
-    });
-    counts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+
+    let mut counts = Vec::new();
+    for status in [Alive, Suspect, Failed, Left] {
+        let all = members.members.iter();
+        let count = all.filter(|member| member.status == status).count();
+        if count > 0 {
+            counts.push(format!("{count} {status}"));
+        }
+    }
+    counts.join(", ")
 }
 
 fn describe_quorum(quorum: &api::Quorum) -> String {
@@ -201,22 +229,26 @@ fn describe_quorum(quorum: &api::Quorum) -> String {
 
 /// Describes the state of an agent's local server, or its bootstrap decision if no server responds.
 fn describe_server(view: &DemoAgentStatus) -> String {
-    match &view.myself.driver {
-        Some(driver) if driver.answers => {
-            let leads = driver
-                .leader
-                .as_ref()
-                .is_some_and(|leader| leader.id == Some(view.myself.id));
-            if leads { "up (leader)" } else { "up" }.to_owned()
-        }
-        _ => match view.bootstrap.decision {
-            DecisionName::Wait => "waiting".to_owned(),
-            DecisionName::Bootstrap => "ready to bootstrap".to_owned(),
-            DecisionName::Resume => "ready to resume".to_owned(),
-            DecisionName::Join => "ready to join".to_owned(),
-            DecisionName::Conflict => "conflict".to_owned(),
-        },
+    if let Some(driver) = &view.myself.driver
+        && driver.answers
+    {
+        let leader = driver.leader.as_ref().and_then(|leader| leader.id);
+        let state = if leader == Some(view.myself.id) {
+            "up (leader)"
+        } else {
+            "up"
+        };
+        return state.to_owned();
     }
+
+    let state = match view.bootstrap.decision {
+        DecisionName::Wait => "waiting",
+        DecisionName::Bootstrap => "ready to bootstrap",
+        DecisionName::Resume => "ready to resume",
+        DecisionName::Join => "ready to join",
+        DecisionName::Conflict => "conflict",
+    };
+    state.to_owned()
 }
 
 /// Asks all demo processes to stop, and waits up to the graceful leave timeout. Any that remain are killed on drop.

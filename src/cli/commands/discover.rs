@@ -79,6 +79,7 @@ pub(crate) async fn run(args: &DiscoverArgs, output: &mut Output<'_>) -> Result<
         writeln!(output.err, "warning: {doubt}")?;
     }
     let provider = spec.connect(DEFAULT_GOSSIP_PORT)?;
+
     #[expect(
         clippy::disallowed_methods,
         reason = "the CLI is outside the sans-IO core"
@@ -86,6 +87,7 @@ pub(crate) async fn run(args: &DiscoverArgs, output: &mut Output<'_>) -> Result<
     let started = Instant::now();
     let seeds = provider.discover().await;
     let took = started.elapsed();
+
     match seeds {
         Ok(seeds) => show(&spec, seeds, took, args.format, output),
         Err(error) => {
@@ -107,60 +109,43 @@ fn show(
     } else {
         Outcome::Done
     };
-    let as_table = match format {
-        Some(Format::Json) => {
-            let result = DiscoverJsonOutput {
-                provider: spec.provider(),
-                spec: spec.to_string(),
-                addrs: seeds.addrs,
-                took_s: seconds(took),
-                valid_for_s: seeds.valid_for.map(seconds),
-                warnings: seeds.warnings,
-                instances: seeds
-                    .instances
-                    .iter()
-                    .map(|(addr, instance)| (*addr, instance.into()))
-                    .collect(),
-            };
-            writeln!(output.out, "{}", result.json())?;
-            return Ok(outcome);
-        }
-        Some(Format::Table) => true,
-        None => output.terminal,
-    };
-    let knows_instances = !seeds.instances.is_empty();
-    let row = |addr: &SocketAddr| {
-        let mut row = vec![addr.to_string(), spec.provider().to_owned()];
-        if knows_instances {
-            let known = seeds.instances.get(addr);
-            let zone = known
-                .and_then(|instance| instance.zone.clone())
-                .unwrap_or_default();
-            row.extend([
-                known.map_or_else(String::new, |it| it.id.clone()),
-                known.map_or_else(String::new, |it| it.state.clone()),
-                zone,
-            ]);
-        }
-        row
-    };
-    if as_table {
+
+    if format == Some(Format::Json) {
+        let result = DiscoverJsonOutput {
+            provider: spec.provider(),
+            spec: spec.to_string(),
+            addrs: seeds.addrs,
+            took_s: seconds(took),
+            valid_for_s: seeds.valid_for.map(seconds),
+            warnings: seeds.warnings,
+            instances: seeds
+                .instances
+                .iter()
+                .map(|(addr, instance)| (*addr, instance.into()))
+                .collect(),
+        };
+        writeln!(output.out, "{}", result.json())?;
+        return Ok(outcome);
+    }
+
+    let rows = seeds.addrs.iter().map(|addr| row(spec, &seeds, addr));
+    if format == Some(Format::Table) || output.terminal {
         let mut heading = vec!["ADDR".to_owned(), "SOURCE".to_owned()];
-        if knows_instances {
+        if !seeds.instances.is_empty() {
             heading.extend(["INSTANCE", "STATE", "ZONE"].map(str::to_owned));
         }
-        let rows: Vec<Vec<String>> = std::iter::once(heading)
-            .chain(seeds.addrs.iter().map(row))
-            .collect();
+        let rows: Vec<Vec<String>> = std::iter::once(heading).chain(rows).collect();
         table::show(output, &rows)?;
     } else {
-        for addr in &seeds.addrs {
-            writeln!(output.out, "{}", row(addr).join("\t"))?;
+        for row in rows {
+            writeln!(output.out, "{}", row.join("\t"))?;
         }
     }
+
     for warning in &seeds.warnings {
         writeln!(output.err, "warning: {warning}")?;
     }
+
     let count = match seeds.addrs.len() {
         1 => "1 address".to_owned(),
         count => format!("{count} addresses"),
@@ -174,4 +159,22 @@ fn show(
         seconds(took)
     )?;
     Ok(outcome)
+}
+
+/// Returns the cells for one address. The columns about its instance exist only if the provider describes instances.
+fn row(spec: &Spec, seeds: &Seeds, addr: &SocketAddr) -> Vec<String> {
+    let mut row = vec![addr.to_string(), spec.provider().to_owned()];
+    if seeds.instances.is_empty() {
+        return row;
+    }
+
+    match seeds.instances.get(addr) {
+        Some(instance) => {
+            row.push(instance.id.clone());
+            row.push(instance.state.clone());
+            row.push(instance.zone.clone().unwrap_or_default());
+        }
+        None => row.extend([String::new(), String::new(), String::new()]),
+    }
+    row
 }

@@ -37,20 +37,23 @@ pub(crate) async fn run(args: ForgetArgs, output: &mut Output<'_>) -> Result<Out
             return Ok(Outcome::Failed);
         }
     };
+
     for (_, name) in &found {
         writeln!(
             output.err,
-            "This removes {name} from every agent's member list until it is seen alive again, and discards the server \
-             status and voter list that it published."
+            "This removes {name} from every agent's member list until it is seen alive again, \
+             and discards the server status and voter list that it published."
         )?;
     }
     writeln!(
         output.err,
-        "If all voters of a cluster are forgotten, the cluster is abandoned: a new one can be bootstrapped in its place."
+        "If all voters of a cluster are forgotten, the cluster is abandoned: \
+         a new one can be bootstrapped in its place."
     )?;
     if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
+
     for (id, name) in found {
         let path = format!("/v1/members/{id}");
         let response: api::ForgetResponse = client.delete(&path).await?;
@@ -62,9 +65,9 @@ pub(crate) async fn run(args: ForgetArgs, output: &mut Output<'_>) -> Result<Out
         if response.counts {
             writeln!(
                 output.err,
-                "The node may have voted in the bootstrap, so it still counts towards the bootstrap quorum until \
-                 you declare it permanently \
-                 gone: `chronik-agent bootstrap vouch --gone {id}`"
+                "The node may have voted in the bootstrap, so it still counts \
+                 towards the bootstrap quorum until you declare it permanently gone: \
+                 `chronik-agent bootstrap vouch --gone {id}`"
             )?;
         }
     }
@@ -84,36 +87,45 @@ async fn find(
     node: &str,
 ) -> Result<Result<Vec<(NodeId, String)>, String>, CliError> {
     let members: api::Members = client.get_json("/v1/members").await?;
-    let id = node
-        .parse()
-        .ok()
-        .map(|id| api::former_id::resolve(&members, id));
-    let is_match = |member: &&api::Member| member.name.as_str() == node || Some(member.id) == id;
-    let matching: Vec<&api::Member> = members.members.iter().filter(is_match).collect();
-    // Rebuilt hosts keep their names, so select all failed or left predecessors of the live member.
-    let inactive: Vec<&api::Member> = matching
+    let given_id = node.parse::<NodeId>().ok();
+    let current_id = given_id.map(|id| api::former_id::resolve(&members, id));
+    let matching: Vec<&api::Member> = members
+        .members
         .iter()
-        .copied()
-        .filter(|member| !member.status.is_active())
+        .filter(|member| member.name.as_str() == node || Some(member.id) == current_id)
         .collect();
-    let named = |member: &&api::Member| (member.id, format!("{} ({})", member.name, member.id));
-    Ok(match (matching.as_slice(), node.parse::<NodeId>()) {
-        ([one], _) => Ok(vec![named(one)]),
-        ([_, _, ..], _) if !inactive.is_empty() => Ok(inactive.iter().map(named).collect()),
+
+    if matching.is_empty() {
         // A node that is no longer a member may still be known through its server's reports.
-        ([], Ok(id)) => Ok(vec![(id, id.to_string())]),
-        ([], Err(_)) => match find_voter(client, node).await {
-            Some(id) => Ok(vec![(id, format!("{node} ({id})"))]),
-            None => Err(format!(
-                "no member is called {node:?}: `chronik-agent members` lists their names and ids"
-            )),
-        },
-        (several, _) => {
-            let several: Vec<String> = several.iter().map(|member| named(member).1).collect();
-            Err(format!(
-                "several members are called {node:?}: specify one of them by id: {}",
-                several.join(", ")
-            ))
+        if let Some(id) = given_id {
+            return Ok(Ok(vec![(id, id.to_string())]));
         }
-    })
+        if let Some(id) = find_voter(client, node).await {
+            return Ok(Ok(vec![(id, format!("{node} ({id})"))]));
+        }
+        return Ok(Err(format!(
+            "no member is called {node:?}: `chronik-agent members` lists their names and ids"
+        )));
+    }
+
+    let label = |member: &api::Member| format!("{} ({})", member.name, member.id);
+    if let [member] = matching[..] {
+        return Ok(Ok(vec![(member.id, label(member))]));
+    }
+
+    // Rebuilt hosts keep their names, so select all failed or left predecessors of the live member.
+    let inactive: Vec<_> = matching
+        .iter()
+        .filter(|member| !member.status.is_active())
+        .map(|member| (member.id, label(member)))
+        .collect();
+    if !inactive.is_empty() {
+        return Ok(Ok(inactive));
+    }
+
+    let labels: Vec<String> = matching.into_iter().map(label).collect();
+    Ok(Err(format!(
+        "several members are called {node:?}: specify one of them by id: {}",
+        labels.join(", ")
+    )))
 }

@@ -39,6 +39,7 @@ pub(crate) async fn join(args: JoinArgs, output: &mut Output<'_>) -> Result<Outc
     let client = args.at.client()?;
     let request = api::JoinRequest { addrs: args.addrs };
     let response: api::JoinResponse = client.post("/v1/join", &request).await?;
+
     for result in &response.results {
         match &result.error {
             None => writeln!(output.out, "{} joined", result.addr)?,
@@ -70,7 +71,13 @@ pub struct LeaveArgs {
     #[arg(long)]
     if_scaled_down: bool,
     /// How long to wait for the server to be removed
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, default_value = "10m", requires = "removal")]
+    #[arg(
+        long,
+        value_name = "DURATION",
+        value_parser = humantime::parse_duration,
+        default_value = "10m",
+        requires = "removal"
+    )]
     timeout: Duration,
 }
 
@@ -87,45 +94,54 @@ pub(crate) async fn leave(
 ) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
-    if args.if_scaled_down
-        && !client
-            .get_json::<StatefulSetStatus>("/v1/statefulset")
-            .await?
-            .scaled_down
-    {
-        writeln!(
-            output.out,
-            "this pod is not being scaled down, so its server stays a member"
-        )?;
-        return Ok(Outcome::Done);
-    }
-    let removes_server = args.for_good || args.if_scaled_down;
-    if removes_server && myself.driver.is_none() {
-        writeln!(
-            output.err,
-            "this agent does not manage its server's membership: start it with --server, or remove the server with \
-             its own tool and then leave without --for-good"
-        )?;
-        return Ok(Outcome::Failed);
-    }
-    if removes_server && !remove_server(&client, myself.id, args.timeout, output).await? {
-        let timeout = humantime::format_duration(args.timeout);
-        writeln!(
-            output.err,
-            "timed out after {timeout}: the agent keeps running, and its server is still a member"
-        )?;
-        return Ok(Outcome::TimedOut);
-    }
+
     if args.if_scaled_down {
-        writeln!(output.out, "the server has been removed from its cluster")?;
-        return Ok(Outcome::Done);
-    }
-    if removes_server && myself.driver.is_some_and(|it| it.server == ServerFlag::API) {
-        match tokio::time::timeout(STOP_TIMEOUT, wait_for_stop(&client)).await {
-            Ok(stopped) => stopped?,
-            Err(_) => writeln!(output.err, "the removed server is still running: stop it")?,
+        let statefulset: StatefulSetStatus = client.get_json("/v1/statefulset").await?;
+        if !statefulset.scaled_down {
+            writeln!(
+                output.out,
+                "this pod is not being scaled down, so its server stays a member"
+            )?;
+            return Ok(Outcome::Done);
         }
     }
+
+    let removes_server = args.for_good || args.if_scaled_down;
+    if removes_server {
+        let Some(driver) = &myself.driver else {
+            writeln!(
+                output.err,
+                "this agent does not manage its server's membership: start it with --server, \
+                 or remove the server with its own tool and then leave without --for-good"
+            )?;
+            return Ok(Outcome::Failed);
+        };
+
+        let is_removed = remove_server(&client, myself.id, args.timeout, output).await?;
+        if !is_removed {
+            let timeout = humantime::format_duration(args.timeout);
+            writeln!(
+                output.err,
+                "timed out after {timeout}: the agent keeps running, \
+                 and its server is still a member"
+            )?;
+            return Ok(Outcome::TimedOut);
+        }
+
+        // With --if-scaled-down, the agent keeps running.
+        if args.if_scaled_down {
+            writeln!(output.out, "the server has been removed from its cluster")?;
+            return Ok(Outcome::Done);
+        }
+
+        if driver.server == ServerFlag::API {
+            match tokio::time::timeout(STOP_TIMEOUT, wait_for_stop(&client)).await {
+                Ok(stopped) => stopped?,
+                Err(_) => writeln!(output.err, "the removed server is still running: stop it")?,
+            }
+        }
+    }
+
     client.post_bytes("/v1/leave", Bytes::new()).await?;
     writeln!(output.out, "the agent has left and is stopping")?;
     Ok(Outcome::Done)
@@ -133,15 +149,14 @@ pub(crate) async fn leave(
 
 /// Waits for a server that only its agent can tell to stop, and that might otherwise join again.
 async fn wait_for_stop(client: &Client) -> Result<(), ClientError> {
-    while client
-        .get_json::<api::LocalAgentInfo>("/v1/self")
-        .await?
-        .driver
-        .is_some_and(|it| it.answers)
-    {
+    loop {
+        let myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
+        let is_running = myself.driver.is_some_and(|driver| driver.answers);
+        if !is_running {
+            return Ok(());
+        }
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
-    Ok(())
 }
 
 /// The flags of `health`.
@@ -157,11 +172,11 @@ pub struct HealthArgs {
 pub(crate) async fn health(args: HealthArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let Some(what) = args.what else {
-        output
-            .out
-            .write_all(&client.get("/livez", Duration::ZERO).await?.body)?;
+        let response = client.get("/livez", Duration::ZERO).await?;
+        output.out.write_all(&response.body)?;
         return Ok(Outcome::Done);
     };
+
     match fetch_evidence(&client, what).await?.check(what) {
         Ok(passed) => {
             writeln!(output.out, "{passed}")?;
@@ -178,24 +193,26 @@ async fn fetch_evidence(client: &Client, what: HealthCheck) -> Result<HealthEvid
     let known = client.peek_bootstrap().await?;
     let info: api::Info = client.get_json("/v1/info").await?;
     let myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
+
     let has_driver = info.config.server.is_some() || myself.driver.is_some();
+    let voters = if has_driver {
+        Some(client.get_json("/v1/voters").await?)
+    } else {
+        None
+    };
+    let status = match client.get_json("/v1/status").await {
+        // Older agents do not have this route.
+        Err(ClientError::Refused { status: 404, .. }) if what != HealthCheck::CaughtUp => None,
+        status => Some(status?),
+    };
+
+    let reason_codes = known.reasons.iter().map(|reason| reason.code.as_str());
     Ok(HealthEvidence {
         id: myself.id,
-        is_surplus: HealthEvidence::is_surplus(
-            known.decision,
-            known.reasons.iter().map(|it| it.code.as_str()),
-        ),
+        is_surplus: HealthEvidence::is_surplus(known.decision, reason_codes),
         is_voter: known.established && known.me.is_some_and(|me| me.voter),
         report: myself.server,
-        voters: if has_driver {
-            Some(client.get_json("/v1/voters").await?)
-        } else {
-            None
-        },
-        status: match client.get_json("/v1/status").await {
-            // Older agents do not have this route.
-            Err(ClientError::Refused { status: 404, .. }) if what != HealthCheck::CaughtUp => None,
-            status => Some(status?),
-        },
+        voters,
+        status,
     })
 }

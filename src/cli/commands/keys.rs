@@ -78,25 +78,17 @@ pub(crate) async fn run(args: KeysArgs, output: &mut Output<'_>) -> Result<Outco
         KeysSubcommand::List { at } => (at, "/v1/keys", None),
         KeysSubcommand::Install { at, file } => {
             let key = read_single_key(&file).map_err(|error| CliError::Key { file, error })?;
-            (
-                at,
-                "/v1/keys/install",
-                Some(Zeroizing::new(json(&InstallRequest {
-                    key: key.to_string(),
-                }))),
-            )
+            let body = json(&InstallRequest {
+                key: key.to_string(),
+            });
+            (at, "/v1/keys/install", Some(body))
         }
-        KeysSubcommand::Use { at, id } => (
-            at,
-            "/v1/keys/use",
-            Some(Zeroizing::new(json(&KeyIdRequest { id }))),
-        ),
-        KeysSubcommand::Remove { at, id } => (
-            at,
-            "/v1/keys/remove",
-            Some(Zeroizing::new(json(&KeyIdRequest { id }))),
-        ),
+        KeysSubcommand::Use { at, id } => (at, "/v1/keys/use", Some(json(&KeyIdRequest { id }))),
+        KeysSubcommand::Remove { at, id } => {
+            (at, "/v1/keys/remove", Some(json(&KeyIdRequest { id })))
+        }
     };
+
     let client = at.client()?;
     let response = match body {
         None => client.get(path, Duration::ZERO).await?,
@@ -107,6 +99,7 @@ pub(crate) async fn run(args: KeysArgs, output: &mut Output<'_>) -> Result<Outco
         }
     };
     let response: KeysResponse = client.parse(path, &response)?;
+
     show(&response, output)?;
     Ok(if response.done {
         Outcome::Done
@@ -119,6 +112,7 @@ fn show(response: &KeysResponse, output: &mut Output<'_>) -> io::Result<()> {
     let head = ["NAME", "ADDRESS", "PRIMARY", "INSTALLED", "PROBLEM"]
         .map(str::to_owned)
         .to_vec();
+
     let rows = response.members.iter().map(|member| {
         let name = member
             .name
@@ -134,12 +128,14 @@ fn show(response: &KeysResponse, output: &mut Output<'_>) -> io::Result<()> {
             problem,
         ]
     });
+
     let rows: Vec<_> = std::iter::once(head).chain(rows).collect();
     table::show(output, &rows)
 }
 
-fn json<T: serde::Serialize>(request: &T) -> Vec<u8> {
-    serde_json::to_vec(request).expect("requests contain only strings")
+/// Serialises a request into a buffer that is wiped on drop, because it may hold a key.
+fn json<T: serde::Serialize>(request: &T) -> Zeroizing<Vec<u8>> {
+    Zeroizing::new(serde_json::to_vec(request).expect("requests contain only strings"))
 }
 
 /// Reads the only key in `file`.
@@ -151,6 +147,7 @@ fn read_single_key(file: &Path) -> Result<Zeroizing<String>, KeyInstallInputErro
     } else {
         private_file::read_from(text::open(file)?, SECRET_LIMIT)?
     };
+
     let text = Zeroizing::new(text::decode_commented(&bytes)?);
     let keyring = Keyring::parse(&text)?;
     let count = keyring.ids().count();

@@ -81,52 +81,56 @@ pub(crate) async fn run(args: MembersArgs, output: &mut Output<'_>) -> Result<Ou
         "/v1/members",
         statuses.chain(roles).chain(tags).chain(datacenters),
     );
+
     let format = if args.format == Some(MembersFormat::Json) {
         Format::Json
     } else {
         Format::Table
     };
     let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
-        let members: api::VersionedMembers = client.parse(&path, response)?;
-        let mut members = members.members;
-        if matches!(args.format, None | Some(MembersFormat::Table)) {
-            members.iter_mut().for_each(|it| {
-                it.member
-                    .tags
-                    .retain(|key, _| !ReservedTag::is_internal(key))
-            });
-        }
-        let members = &members;
-        match args.format {
-            Some(MembersFormat::Template) => {
-                let filled =
-                    render_per_member(args.template.as_deref().unwrap_or_default(), members);
-                writeln!(
-                    output.out,
-                    "{}",
-                    filled.map_err(CliError::Template)?.join("\n")
-                )?;
-            }
-            Some(MembersFormat::Wide) => table::show(output, &wide_rows(members))?,
-            Some(MembersFormat::Table) => print_fitted_table(members, output)?,
-            None if output.terminal => print_fitted_table(members, output)?,
-            Some(MembersFormat::Json) | None => {
-                for member in members {
-                    let cells: Vec<_> = row(member)
-                        .iter()
-                        .map(|cell| shown(cell).into_owned())
-                        .collect();
-                    writeln!(output.out, "{}", cells.join("\t"))?;
-                }
-            }
-        }
-        Ok(if members.is_empty() {
-            Outcome::NothingMatched
-        } else {
-            Outcome::Done
-        })
+        let response: api::VersionedMembers = client.parse(&path, response)?;
+        let template = args.template.as_deref().unwrap_or_default();
+        print_members(response.members, args.format, template, output)
     };
     args.view.run(&path, format, output, show).await
+}
+
+/// Prints the members in `format`. The default is a table on a terminal, and tab-separated lines otherwise.
+fn print_members(
+    mut members: Vec<VersionedMember>,
+    format: Option<MembersFormat>,
+    template: &str,
+    output: &mut Output<'_>,
+) -> Result<Outcome, CliError> {
+    let hides_internal_tags = matches!(format, None | Some(MembersFormat::Table));
+    if hides_internal_tags {
+        for VersionedMember { member, .. } in &mut members {
+            member.tags.retain(|key, _| !ReservedTag::is_internal(key));
+        }
+    }
+
+    match format {
+        Some(MembersFormat::Template) => {
+            let lines = render_per_member(template, &members).map_err(CliError::Template)?;
+            writeln!(output.out, "{}", lines.join("\n"))?;
+        }
+        Some(MembersFormat::Wide) => table::show(output, &wide_rows(&members))?,
+        Some(MembersFormat::Table) => print_fitted_table(&members, output)?,
+        None if output.terminal => print_fitted_table(&members, output)?,
+        // For JSON, the caller has printed the response and discards this output.
+        Some(MembersFormat::Json) | None => {
+            for member in &members {
+                let cells = row(member).map(|cell| shown(&cell).into_owned());
+                writeln!(output.out, "{}", cells.join("\t"))?;
+            }
+        }
+    }
+
+    Ok(if members.is_empty() {
+        Outcome::NothingMatched
+    } else {
+        Outcome::Done
+    })
 }
 
 /// Prints the member table to fit 80 columns, or with all columns if the terminal is wide enough.
@@ -134,15 +138,21 @@ fn print_fitted_table(members: &[VersionedMember], output: &mut Output<'_>) -> i
     if members.is_empty() {
         return writeln!(output.out, "No member matches.");
     }
-    let plain: Vec<_> = members.iter().map(|it| it.member.clone()).collect();
+
+    let plain: Vec<_> = members
+        .iter()
+        .map(|versioned| versioned.member.clone())
+        .collect();
     writeln!(output.out, "{}\n", summary::members(&plain))?;
-    let wide = wide_rows(members);
-    if output.terminal && table::natural_width(&wide) <= usize::from(table::width()) {
-        return table::show(output, &wide);
+
+    let mut rows = wide_rows(members);
+    if output.terminal && table::natural_width(&rows) <= usize::from(table::width()) {
+        return table::show(output, &rows);
     }
-    let mut rows = wide;
-    rows.iter_mut()
-        .for_each(|row| _ = row.drain(WIDE_ONLY_COLUMNS));
+
+    for row in &mut rows {
+        row.drain(WIDE_ONLY_COLUMNS);
+    }
     table::show(output, &rows)?;
     writeln!(
         output.out,
@@ -158,14 +168,15 @@ pub(crate) fn render_per_member(
 ) -> Result<Vec<String>, String> {
     let mut environment = minijinja::Environment::new();
     environment.set_undefined_behavior(minijinja::UndefinedBehavior::Strict);
-    let wrong = |error: minijinja::Error| format!("--template {template:?}: {error}");
-    let parsed = environment.template_from_str(template).map_err(wrong)?;
+
+    let explain = |error: minijinja::Error| format!("--template {template:?}: {error}");
+    let parsed = environment.template_from_str(template).map_err(explain)?;
     members
         .iter()
         .map(|member| {
             parsed
                 .render(minijinja::value::Serde(member))
-                .map_err(wrong)
+                .map_err(explain)
         })
         .collect()
 }
@@ -188,14 +199,16 @@ fn wide_rows(members: &[VersionedMember]) -> Vec<Vec<String>> {
         "VERSION",
     ]
     .map(str::to_owned);
-    let row = |versioned: &VersionedMember| {
+
+    let mut rows = vec![heading.to_vec()];
+    for versioned in members {
         let [name, addr, _, role, _, endpoints, tags, id, version] = row(versioned);
         let member = &versioned.member;
         let mark = if member.myself { "*" } else { "" }.to_owned();
         let rtt = member
             .rtt_s
             .map_or_else(|| "-".to_owned(), |rtt| format!("{:.1} ms", rtt * 1e3));
-        vec![
+        rows.push(vec![
             mark,
             name,
             addr,
@@ -207,44 +220,37 @@ fn wide_rows(members: &[VersionedMember]) -> Vec<Vec<String>> {
             tags,
             id,
             version,
-        ]
-    };
-    std::iter::once(heading.to_vec())
-        .chain(members.iter().map(row))
-        .collect()
+        ]);
+    }
+    rows
 }
 
 /// Formats a member's status followed by any problems, such as `alive, degraded`.
 fn format_status(member: &api::Member) -> String {
-    let is_active = matches!(member.status, MemberStatus::Alive | MemberStatus::Suspect);
-    let problems = [
-        (member.degraded, ", degraded"),
-        (
-            is_active && member.server == Some(ServerState::Silent),
-            ", server down",
-        ),
-        (
-            is_active && member.reach == Some(Reach::Stream),
-            ", TCP only",
-        ),
-        (
-            is_active && member.reach == Some(Reach::Others),
-            ", reachable only indirectly",
-        ),
-    ];
-    let problems = problems
-        .iter()
-        .filter(|(applies, _)| *applies)
-        .map(|(_, label)| *label);
-    member.status.to_string() + &problems.collect::<String>()
+    let mut status = member.status.to_string();
+    if member.degraded {
+        status += ", degraded";
+    }
+    if !member.status.is_active() {
+        return status;
+    }
+
+    if member.server == Some(ServerState::Silent) {
+        status += ", server down";
+    }
+    match member.reach {
+        Some(Reach::Stream) => status += ", TCP only",
+        Some(Reach::Others) => status += ", reachable only indirectly",
+        Some(Reach::Datagram) | None => {}
+    }
+    status
 }
 
 /// Returns the columns of the tab-separated output. Scripts depend on the order, so add new columns last.
-fn row(
-    VersionedMember {
+fn row(versioned: &VersionedMember) -> [String; 9] {
+    let VersionedMember {
         member, version, ..
-    }: &VersionedMember,
-) -> [String; 9] {
+    } = versioned;
     let endpoints = member
         .endpoints
         .iter()
@@ -253,6 +259,7 @@ fn row(
         .tags
         .iter()
         .map(|(key, value)| format!("{key}={value}"));
+
     [
         member.name.to_string(),
         member.addr.to_string(),

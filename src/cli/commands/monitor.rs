@@ -1,6 +1,6 @@
 //! Implements `monitor`, which streams the agent's events.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use chronik_core::escape::shown;
 use clap::Args;
@@ -33,47 +33,61 @@ pub struct MonitorArgs {
 pub(crate) async fn run(args: &MonitorArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let mut response = client.get(PATH, Duration::ZERO).await?;
-    let mut last = match args.since {
+    let mut last_seen = match args.since {
         Some(_) => 0,
         None => client.parse::<Events>(PATH, &response)?.index,
     };
-    let mut since = args.since;
+    // `--since` applies only to the first response.
+    let mut max_age = args.since;
+
     loop {
         let Events { index, notices } = client.parse(PATH, &response)?;
         // Up to release 0.5.0, a restarted agent numbers its events from 1 again.
-        last = if index < last { 0 } else { last };
-        let is_old = |event: &Event| {
-            since.map_or(event.past, |since| {
-                relative_time::since(event.notice.at) > since
-            })
-        };
-        for event in notices
-            .iter()
-            .filter(|event| event.notice.number > last && !is_old(event))
-        {
-            let notice = &event.notice;
-            if output.terminal {
-                let remedy = notice
-                    .remedy
-                    .as_ref()
-                    .map(|remedy| format!(": {remedy}"))
-                    .unwrap_or_default();
-                let text = notice.text.clone() + &remedy;
-                writeln!(
-                    output.out,
-                    "{:<10} {:<5} {}",
-                    ago(notice.at),
-                    notice.level,
-                    shown(&text)
-                )?;
-            } else {
-                let line = serde_json::to_string(event)
-                    .expect("a notice contains only strings and numbers");
-                writeln!(output.out, "{line}")?;
+        if index < last_seen {
+            last_seen = 0;
+        }
+
+        for event in &notices {
+            if event.notice.number > last_seen && !is_too_old(event, max_age) {
+                print_event(event, output)?;
             }
         }
-        (last, since) = (index, None);
+        last_seen = index;
+        max_age = None;
+
         output.out.flush()?;
         response = watch::next_response(&client, PATH, &response, output).await?;
     }
+}
+
+/// Returns true if the event is older than `max_age` or, without one, happened before the agent started.
+fn is_too_old(event: &Event, max_age: Option<Duration>) -> bool {
+    match max_age {
+        Some(max_age) => relative_time::since(event.notice.at) > max_age,
+        None => event.past,
+    }
+}
+
+/// Prints a sentence on a terminal, and a line of JSON otherwise.
+fn print_event(event: &Event, output: &mut Output<'_>) -> io::Result<()> {
+    if !output.terminal {
+        return writeln!(output.out, "{}", to_json(event));
+    }
+
+    let notice = &event.notice;
+    let mut text = notice.text.clone();
+    if let Some(remedy) = &notice.remedy {
+        text += &format!(": {remedy}");
+    }
+    writeln!(
+        output.out,
+        "{:<10} {:<5} {}",
+        ago(notice.at),
+        notice.level,
+        shown(&text)
+    )
+}
+
+fn to_json(event: &Event) -> String {
+    serde_json::to_string(event).expect("a notice contains only strings and numbers")
 }

@@ -6,7 +6,7 @@ use chronik_core::wire::MAX_DATAGRAM;
 use clap::Args;
 
 use crate::{
-    api::reachability::{Origin, Reachability, Target, Transport},
+    api::reachability::{Origin, Reachability, Transport},
     cli::{
         api_flags::ApiFlags,
         error::CliError,
@@ -31,9 +31,11 @@ pub(crate) async fn run(
     args: &ReachabilityArgs,
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
-    let (client, path) = (args.at.client()?, "/v1/reachability");
+    let client = args.at.client()?;
+    let path = "/v1/reachability";
     let response = client.get(path, Duration::ZERO).await?;
     let Reachability { from, left_out } = client.parse(path, &response)?;
+
     let problems = describe_problems(&from);
     let outcome = if problems.is_empty() {
         Outcome::Done
@@ -44,6 +46,7 @@ pub(crate) async fn run(
         output.out.write_all(&response.body)?;
         return Ok(outcome);
     }
+
     if problems.is_empty() {
         writeln!(
             output.out,
@@ -57,45 +60,48 @@ pub(crate) async fn run(
     if left_out > 0 {
         writeln!(output.out, "{left_out} more agents were not queried.")?;
     }
+
     if from.len() <= MAX_MATRIX_AGENTS {
-        let heading = ["FROM \\ TO".to_owned()]
-            .into_iter()
-            .chain(from.iter().map(|from| from.name.to_string()));
-        let row = |row: &Origin| {
-            let cells = from.iter().map(|column| cell(row, column));
-            [row.name.to_string()].into_iter().chain(cells).collect()
-        };
-        let rows: Vec<Vec<String>> = [heading.collect()]
-            .into_iter()
-            .chain(from.iter().map(row))
-            .collect();
         writeln!(output.out)?;
-        table::show(output, &rows)?;
+        table::show(output, &matrix(&from))?;
     }
     Ok(outcome)
 }
 
+/// Returns a table with one row for each sending agent, and one column for each receiving agent.
+fn matrix(agents: &[Origin]) -> Vec<Vec<String>> {
+    let mut heading = vec!["FROM \\ TO".to_owned()];
+    heading.extend(agents.iter().map(|to| to.name.to_string()));
+
+    let mut rows = vec![heading];
+    for from in agents {
+        let mut row = vec![from.name.to_string()];
+        row.extend(agents.iter().map(|to| cell(from, to)));
+        rows.push(row);
+    }
+    rows
+}
+
+/// Describes how `from` reaches `to`.
 fn cell(from: &Origin, to: &Origin) -> String {
     if from.id == to.id {
         return ".".to_owned();
     }
-    match from.to.iter().find(|target| target.id == to.id) {
-        _ if !from.answers => "?".to_owned(),
-        Some(Target {
-            by: Some(Transport::Udp),
-            rtt_s,
-            ..
-        }) => rtt_s.map_or_else(|| "udp".to_owned(), |rtt| format!("{:.1} ms", rtt * 1e3)),
-        Some(Target {
-            by: Some(Transport::Tcp),
-            ..
-        }) => "tcp only".to_owned(),
-        Some(Target {
-            by: Some(Transport::Others),
-            ..
-        }) => "indirect".to_owned(),
-        Some(Target { by: None, .. }) => "not probed".to_owned(),
-        None => "unreachable".to_owned(),
+    if !from.answers {
+        return "?".to_owned();
+    }
+    let Some(target) = from.to.iter().find(|target| target.id == to.id) else {
+        return "unreachable".to_owned();
+    };
+
+    match target.by {
+        Some(Transport::Udp) => match target.rtt_s {
+            Some(rtt) => format!("{:.1} ms", rtt * 1e3),
+            None => "udp".to_owned(),
+        },
+        Some(Transport::Tcp) => "tcp only".to_owned(),
+        Some(Transport::Others) => "indirect".to_owned(),
+        None => "not probed".to_owned(),
     }
 }
 
@@ -108,29 +114,39 @@ fn describe_problems(agents: &[Origin]) -> Vec<String> {
             continue;
         }
         for to in agents.iter().filter(|to| to.id != from.id) {
-            let target = from.to.iter().find(|target| target.id == to.id);
-            let (name, other) = (&from.name, &to.name);
-            problems.extend(match target.map(|target| target.by) {
-                Some(Some(Transport::Tcp)) => Some(format!(
-                    "{name} reaches {other} only over TCP: open the port for UDP in both directions."
-                )),
-                Some(Some(Transport::Others)) => Some(format!(
-                    "{name} reaches {other} only through other agents: open the port for UDP and TCP in both \
-                     directions."
-                )),
-                None => Some(format!("{name} cannot reach {other}.")),
-                Some(Some(Transport::Udp) | None) => None,
-            });
-            let bytes = target.and_then(|target| target.datagram_bytes);
-            if let Some(bytes) = bytes
-                .filter(|bytes| usize::try_from(*bytes).is_ok_and(|bytes| bytes < MAX_DATAGRAM))
-            {
-                problems.push(format!(
-                    "{name} can only send datagrams of {bytes} bytes to {other}, but gossip needs up \
-                     to {MAX_DATAGRAM}: raise the MTU on that path."
-                ));
-            }
+            problems.extend(describe_path_problems(from, to));
         }
+    }
+    problems
+}
+
+/// Returns one sentence for each problem on the path from one agent to another.
+fn describe_path_problems(from: &Origin, to: &Origin) -> Vec<String> {
+    let name = &from.name;
+    let other = &to.name;
+    let Some(target) = from.to.iter().find(|target| target.id == to.id) else {
+        return vec![format!("{name} cannot reach {other}.")];
+    };
+
+    let mut problems = Vec::new();
+    match target.by {
+        Some(Transport::Tcp) => problems.push(format!(
+            "{name} reaches {other} only over TCP: open the port for UDP in both directions."
+        )),
+        Some(Transport::Others) => problems.push(format!(
+            "{name} reaches {other} only through other agents: \
+             open the port for UDP and TCP in both directions."
+        )),
+        Some(Transport::Udp) | None => {}
+    }
+
+    if let Some(bytes) = target.datagram_bytes
+        && usize::try_from(bytes).is_ok_and(|bytes| bytes < MAX_DATAGRAM)
+    {
+        problems.push(format!(
+            "{name} can only send datagrams of {bytes} bytes to {other}, \
+             but gossip needs up to {MAX_DATAGRAM}: raise the MTU on that path."
+        ));
     }
     problems
 }

@@ -46,6 +46,7 @@ pub(crate) async fn run(args: RttArgs, output: &mut Output<'_>) -> Result<Outcom
         None => vec![("to", args.one)],
     };
     let path = with_query("/v1/rtt", pairs);
+
     let response = match client.get(&path, Duration::ZERO).await {
         Err(ClientError::Refused {
             status: 404,
@@ -57,19 +58,28 @@ pub(crate) async fn run(args: RttArgs, output: &mut Output<'_>) -> Result<Outcom
         }
         response => response?,
     };
+
     let rtt: Rtt = client.parse(&path, &response)?;
     if args.format == RttFormat::Json {
         output.out.write_all(&response.body)?;
     }
-    let (from, to) = (&rtt.from.name, &rtt.to.name);
-    let (Some(seconds), Some(basis)) = (rtt.rtt_s, rtt.basis) else {
+
+    let from = &rtt.from.name;
+    let to = &rtt.to.name;
+    let Rtt {
+        rtt_s: Some(seconds),
+        basis: Some(basis),
+        ..
+    } = rtt
+    else {
         writeln!(
             output.err,
-            "the round trip between {from} and {to} is not known yet: their network coordinates are available only \
-             after they have been probed"
+            "the round trip between {from} and {to} is not known yet: \
+             their network coordinates are available only after they have been probed"
         )?;
         return Ok(Outcome::NothingMatched);
     };
+
     if args.format == RttFormat::Text {
         let ms = seconds * 1e3;
         match basis {

@@ -42,7 +42,12 @@ pub struct WaitArgs {
     )]
     what: Condition,
     /// How long to wait, including the time for the agent to start
-    #[arg(long, default_value = "60s", value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(
+        long,
+        default_value = "60s",
+        value_name = "DURATION",
+        value_parser = humantime::parse_duration
+    )]
     timeout: Duration,
     /// Output format [default: a summary on a terminal, otherwise json]
     #[arg(long, value_enum)]
@@ -61,6 +66,7 @@ pub(crate) async fn run(args: &WaitArgs, output: &mut Output<'_>) -> Result<Outc
             &mut waiting,
         )
         .await;
+
     let response = match waited {
         Ok(ConditionWaitResult::Met(response)) => response,
         Ok(ConditionWaitResult::Conflict(why)) => {
@@ -71,6 +77,7 @@ pub(crate) async fn run(args: &WaitArgs, output: &mut Output<'_>) -> Result<Outc
         Err(error) if error.is_transient() => return Ok(waiting.report_timeout()?),
         Err(error) => return Err(error.into()),
     };
+
     match args.format {
         None if waiting.output.terminal => writeln!(
             output.out,
@@ -92,6 +99,7 @@ fn summary(
     response: &RawApiResponse,
 ) -> Result<String, ClientError> {
     let path = condition.path();
+
     Ok(match condition {
         Condition::Joined => {
             let myself: api::LocalAgentInfo = client.parse(path, response)?;

@@ -13,66 +13,80 @@ use crate::{
 
 /// Summarises the quorum status, with the fix if quorum is lost.
 pub(crate) fn quorum(quorum: &Quorum) -> String {
-    let Quorum {
-        voters,
-        voters_alive: alive,
-        required,
-        missing,
-        ..
-    } = quorum;
-    let count = match (alive, voters) {
-        (1, 1) => "the only voter is alive".to_owned(),
-        (alive, voters) if alive == voters => {
-            format!("all {voters} voters are alive, and {required} are needed")
-        }
-        (1, voters) => format!("1 of {voters} voters is alive, and {required} are needed"),
-        (alive, voters) => {
-            format!("{alive} of {voters} voters are alive, and {required} are needed")
-        }
-    };
-    let gone = missing
-        .iter()
-        .map(|missing| format!("{} {}", missing.name, describe_missing_voter(missing)));
-    let gone = gone.collect::<Vec<_>>().join(", ");
-    let gone = if gone.is_empty() {
-        gone
-    } else {
-        format!(" {gone}.")
-    };
+    let count = describe_voter_count(quorum);
+    let gone = describe_missing_voters(&quorum.missing);
+    let reasons = quorum.reasons.join("; ");
+
     match quorum.status {
         QuorumStatus::Quorate => format!("There is a quorum: {count}.{gone}"),
-        QuorumStatus::Lost if quorum.stale => {
-            format!(
-                "NO QUORUM VISIBLE FROM THIS HOST: {}. Reconnect this host to the others.{gone}",
-                quorum.reasons.join("; ")
-            )
-        }
-        QuorumStatus::Lost if missing.is_empty() => format!("NO QUORUM: {}.", quorum.reasons.join("; ")),
         QuorumStatus::Lost => {
-            let hosts: Vec<&str> = missing.iter().map(|missing| missing.name.as_str()).collect();
-            let hosts = hosts.join(", ");
-            let has_agent =
-                |missing: &UnavailableVoter| missing.status.is_some_and(|status| status.is_active());
-            let remedy = if missing.iter().all(has_agent) {
-                format!("Start the server on {hosts}, or restart it if it is already running.")
-            } else if kubernetes::is_in_pod() {
-                "Run `chronik-agent status` for the fix.".to_owned()
+            if quorum.stale {
+                format!(
+                    "NO QUORUM VISIBLE FROM THIS HOST: {reasons}. \
+                     Reconnect this host to the others.{gone}"
+                )
+            } else if quorum.missing.is_empty() {
+                format!("NO QUORUM: {reasons}.")
             } else {
-                format!("Run `systemctl start chronik-agent` on {hosts}, and start the server there.")
-            };
-            format!("NO QUORUM: {count}.{gone} {remedy}")
-        }
-        QuorumStatus::Forming if !missing.is_empty() => {
-            format!(
-                "The cluster is bootstrapped, and its servers are starting: {}.",
-                quorum.reasons.join("; ")
-            )
+                let remedy = restart_advice(&quorum.missing);
+                format!("NO QUORUM: {count}.{gone} {remedy}")
+            }
         }
         QuorumStatus::Forming => {
-            "There is no cluster yet, and no quorum: `chronik-agent bootstrap` shows what it is waiting for."
-                .to_owned()
+            if quorum.missing.is_empty() {
+                "There is no cluster yet, and no quorum: \
+                 `chronik-agent bootstrap` shows what it is waiting for."
+                    .to_owned()
+            } else {
+                format!("The cluster is bootstrapped, and its servers are starting: {reasons}.")
+            }
         }
-        QuorumStatus::Conflict => format!("NO QUORUM: {}.", quorum.reasons.join("; ")),
+        QuorumStatus::Conflict => format!("NO QUORUM: {reasons}."),
+    }
+}
+
+fn describe_voter_count(quorum: &Quorum) -> String {
+    let alive = quorum.voters_alive;
+    let voters = quorum.voters;
+    let required = quorum.required;
+
+    if alive == 1 && voters == 1 {
+        "the only voter is alive".to_owned()
+    } else if alive == voters {
+        format!("all {voters} voters are alive, and {required} are needed")
+    } else if alive == 1 {
+        format!("1 of {voters} voters is alive, and {required} are needed")
+    } else {
+        format!("{alive} of {voters} voters are alive, and {required} are needed")
+    }
+}
+
+/// Returns a sentence about the missing voters, with a leading space, or nothing if there are none.
+fn describe_missing_voters(missing: &[UnavailableVoter]) -> String {
+    if missing.is_empty() {
+        return String::new();
+    }
+
+    let phrases: Vec<_> = missing
+        .iter()
+        .map(|voter| format!("{} {}", voter.name, describe_missing_voter(voter)))
+        .collect();
+    format!(" {}.", phrases.join(", "))
+}
+
+/// Says how to bring the missing voters back, which depends on whether their agents are running.
+fn restart_advice(missing: &[UnavailableVoter]) -> String {
+    let hosts: Vec<&str> = missing.iter().map(|voter| voter.name.as_str()).collect();
+    let hosts = hosts.join(", ");
+    let has_agent =
+        |voter: &UnavailableVoter| voter.status.is_some_and(|status| status.is_active());
+
+    if missing.iter().all(has_agent) {
+        format!("Start the server on {hosts}, or restart it if it is already running.")
+    } else if kubernetes::is_in_pod() {
+        "Run `chronik-agent status` for the fix.".to_owned()
+    } else {
+        format!("Run `systemctl start chronik-agent` on {hosts}, and start the server there.")
     }
 }
 
@@ -90,29 +104,36 @@ fn describe_missing_voter(missing: &UnavailableVoter) -> String {
 
 /// Summarises how many members are alive and which are suspect or failed.
 pub(crate) fn members(members: &[Member]) -> String {
-    let with = |status: MemberStatus| members.iter().filter(move |member| member.status == status);
-    let alive = with(MemberStatus::Alive).count();
-    let mut message = match (alive, members.len()) {
-        (1, 1) => "The only member is alive".to_owned(),
-        (alive, all) if alive == all => format!("All {all} members are alive"),
-        (alive, all) => format!("{alive} of {all} members are alive"),
+    const MAX_NAMED: usize = 3;
+    let with_status =
+        |status: MemberStatus| members.iter().filter(move |member| member.status == status);
+
+    let alive = with_status(MemberStatus::Alive).count();
+    let all = members.len();
+    let mut message = if alive == 1 && all == 1 {
+        "The only member is alive".to_owned()
+    } else if alive == all {
+        format!("All {all} members are alive")
+    } else {
+        format!("{alive} of {all} members are alive")
     };
+
     for (status, word) in [
         (MemberStatus::Suspect, "suspected"),
         (MemberStatus::Failed, "failed"),
     ] {
-        let mut gone: Vec<_> = with(status)
+        let mut gone: Vec<_> = with_status(status)
             .map(|member| format!("{} for {}", member.name, age(member.since)))
             .collect();
-        let more = gone.len().saturating_sub(3);
-        gone.truncate(3);
-        if !gone.is_empty() {
-            let more = if more > 0 {
-                format!(" and {more} more")
-            } else {
-                String::new()
-            };
-            message += &format!("; {word}: {}{more}", gone.join(", "));
+        if gone.is_empty() {
+            continue;
+        }
+
+        let more = gone.len().saturating_sub(MAX_NAMED);
+        gone.truncate(MAX_NAMED);
+        message += &format!("; {word}: {}", gone.join(", "));
+        if more > 0 {
+            message += &format!(" and {more} more");
         }
     }
     message + "."
@@ -124,6 +145,7 @@ pub(crate) fn bootstrap(response: &Bootstrap) -> String {
         .cluster_id
         .map_or_else(String::new, |id| format!(" {id}"));
     let voters = response.voters.as_ref().map_or(0, Vec::len);
+
     let message = match response.decision {
         DecisionName::Wait => format!("The server must wait: {}.", response.why()),
         DecisionName::Conflict => {
@@ -136,27 +158,27 @@ pub(crate) fn bootstrap(response: &Bootstrap) -> String {
             let founders = response.founders.as_ref().map_or(0, Vec::len);
             let ordinal = response.me.and_then(|me| me.ordinal).unwrap_or_default();
             format!(
-                "Bootstrap cluster{cluster}: initialise this server as member number {ordinal}, with exactly these \
-                 {founders} initial members, then tell the agent that the cluster has formed, with `chronik-agent \
-                 bootstrap complete`."
+                "Bootstrap cluster{cluster}: initialise this server as member number {ordinal}, \
+                 with exactly these {founders} initial members, then tell the agent \
+                 that the cluster has formed, with `chronik-agent bootstrap complete`."
             )
         }
         DecisionName::Resume => {
             format!(
-                "This server is one of {voters} voters of cluster{cluster}: start it with its data, never \
-                 initialise it."
+                "This server is one of {voters} voters of cluster{cluster}: \
+                 start it with its data, never initialise it."
             )
         }
         DecisionName::Join => {
             format!("Cluster{cluster} exists: ask one of its {voters} voters to add this server.")
         }
     };
-    if response.reasons.is_empty()
-        || matches!(
-            response.decision,
-            DecisionName::Wait | DecisionName::Conflict
-        )
-    {
+
+    let includes_reasons = matches!(
+        response.decision,
+        DecisionName::Wait | DecisionName::Conflict
+    );
+    if includes_reasons || response.reasons.is_empty() {
         return message;
     }
     // If the decision lets the server start, any reasons are problems that need attention.

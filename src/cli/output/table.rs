@@ -19,7 +19,7 @@ pub(crate) fn write(out: &mut dyn Write, rows: &[Vec<String>]) -> io::Result<()>
 
 /// Writes rows with aligned columns to standard output, wrapping long cells on a terminal.
 pub(crate) fn show(output: &mut Output<'_>, rows: &[Vec<String>]) -> io::Result<()> {
-    let width = output.terminal.then(width);
+    let width = if output.terminal { Some(width()) } else { None };
     writeln!(output.out, "{}", format_aligned(rows, width))
 }
 
@@ -45,12 +45,13 @@ fn format_aligned(rows: &[Vec<String>], width: Option<u16>) -> String {
             .set_content_arrangement(ContentArrangement::Dynamic)
             .set_width(width);
     }
+
     for row in rows {
         table.add_row(row.iter().map(|cell| shown(cell)));
     }
-    table.column_iter_mut().for_each(|column| {
+    for column in table.column_iter_mut() {
         column.set_padding((0, 2));
-    });
+    }
     table.trim_fmt()
 }
 
@@ -61,6 +62,8 @@ pub(crate) fn show_fields(output: &mut Output<'_>, value: &Value) -> io::Result<
     show(output, &rows)
 }
 
+/// Adds a row of path and value for each leaf of `value`. The items of an array of objects are numbered from 1;
+/// those of any other array share its path.
 fn flatten_fields(path: &str, value: &Value, rows: &mut Vec<Vec<String>>) {
     match value {
         Value::Object(object) if !object.is_empty() => {

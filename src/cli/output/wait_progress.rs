@@ -53,7 +53,8 @@ impl<'a, 'b> WaitProgress<'a, 'b> {
         reason = "the CLI is outside the sans-IO core"
     )]
     pub(crate) fn new(timeout: Option<Duration>, output: &'a mut Output<'b>) -> Self {
-        let (since, started_at) = (SystemTime::now(), now());
+        let since = SystemTime::now();
+        let started_at = now();
         let reason = "the agent has not answered yet".to_owned();
         Self {
             output,
@@ -116,37 +117,41 @@ impl<'a, 'b> WaitProgress<'a, 'b> {
         mut request: impl AsyncFnMut() -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
         loop {
-            match self.report_during(request()).await {
-                Err(error) if error.is_transient() => {
-                    self.set_reason(error.to_string());
-                    if self.fails_fast || self.is_expired() {
-                        return Err(error);
-                    }
-                    let pause = self
-                        .remaining()
-                        .map_or(RETRY_INTERVAL, |left| left.min(RETRY_INTERVAL));
-                    self.report_during(tokio::time::sleep(pause)).await;
-                }
+            let error = match self.report_during(request()).await {
+                Err(error) if error.is_transient() => error,
                 result => return result,
+            };
+
+            self.set_reason(error.to_string());
+            if self.fails_fast || self.is_expired() {
+                return Err(error);
             }
+
+            let pause = self
+                .remaining()
+                .map_or(RETRY_INTERVAL, |left| left.min(RETRY_INTERVAL));
+            self.report_during(tokio::time::sleep(pause)).await;
         }
     }
 
+    /// Prints the reason for waiting if it has changed, and keeps extending systemd's start timeout.
     fn report_progress(&mut self) {
         if self.printed_at.elapsed() < PROGRESS_INTERVAL {
             return;
         }
+
         let since = humantime::format_rfc3339_seconds(crate::snapshot::printable_time(self.since));
         let message = format!("waiting since {since}: {}", shown(&self.reason));
         let is_new = self.reason != self.printed_reason;
-        if is_new
-            || self
-                .extended_at
-                .is_none_or(|at| at.elapsed() >= SYSTEMD_EXTENSION_INTERVAL)
-        {
+
+        let is_extension_due = self
+            .extended_at
+            .is_none_or(|at| at.elapsed() >= SYSTEMD_EXTENSION_INTERVAL);
+        if is_new || is_extension_due {
             systemd::ask_for_time(&message, SYSTEMD_EXTENSION);
             self.extended_at = Some(now());
         }
+
         if is_new {
             // Keep waiting even if standard error is closed.
             writeln!(self.output.err, "{message}").ok();

@@ -31,7 +31,8 @@ pub(crate) struct WatchFlags {
 impl WatchFlags {
     /// Returns the client if the output is printed only once.
     pub(crate) fn single_shot_client(&self) -> Option<Client> {
-        self.at.client().ok().filter(|_| !self.watch)
+        let client = self.at.client().ok()?;
+        if self.watch { None } else { Some(client) }
     }
 
     /// Fetches `path` and prints the response as raw JSON or through `show`. With `--watch`, repeats after every
@@ -54,26 +55,26 @@ impl WatchFlags {
             }
             response => response?,
         };
+
         loop {
             if self.watch && output.terminal {
                 write!(output.out, "{CLEAR_SCREEN}")?;
             }
+
             // For JSON, print the response unchanged, but still call `show` to get the exit code.
             let outcome = match format {
                 Format::Json => {
                     output.out.write_all(&response.body)?;
-                    show(
-                        &client,
-                        &response,
-                        &mut Output {
-                            out: &mut std::io::sink(),
-                            err: output.err,
-                            terminal: false,
-                        },
-                    )?
+                    let mut discarded = Output {
+                        out: &mut std::io::sink(),
+                        err: output.err,
+                        terminal: false,
+                    };
+                    show(&client, &response, &mut discarded)?
                 }
                 Format::Table => show(&client, &response, output)?,
             };
+
             if !self.watch {
                 return Ok(outcome);
             }
@@ -98,16 +99,22 @@ pub(crate) async fn next_response(
     };
     let separator = if path.contains('?') { '&' } else { '?' };
     let mut disconnected = false;
+
     loop {
-        let poll = match last.index.filter(|_| !disconnected) {
+        // After a disconnection, fetch the current state without waiting for a change.
+        let index = if disconnected { None } else { last.index };
+        let poll = match index {
             Some(index) => format!("{path}{separator}index={index}&wait={}s", wait.as_secs()),
             None => path.to_owned(),
         };
+
         match client.get(&poll, wait).await {
-            Ok(response) if output.terminal || disconnected || response.index != last.index => {
-                return Ok(response);
+            Ok(response) => {
+                let has_changed = disconnected || response.index != last.index;
+                if has_changed || output.terminal {
+                    return Ok(response);
+                }
             }
-            Ok(_) => {}
             // The agent is probably restarting.
             Err(error) if error.is_transient() => {
                 if !disconnected {

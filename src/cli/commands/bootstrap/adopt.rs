@@ -7,7 +7,7 @@ use chronik_core::{
     bootstrap::ClusterId,
     escape::shown,
     membership::MemberStatus,
-    node::{NodeId, Role},
+    node::{NodeId, NodeName, Role},
     string_enum::StringEnum as _,
 };
 use clap::Args;
@@ -25,7 +25,7 @@ use crate::{
     },
     servers::{
         Kind,
-        running_settings::{Announcement, NODE_ID},
+        running_settings::{Announcement, NODE_ID, Values},
     },
 };
 
@@ -48,75 +48,49 @@ pub(crate) struct AdoptArgs {
 pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let members: api::Members = client.get_json("/v1/members").await?;
-    args.voter
-        .iter_mut()
-        .for_each(|id| *id = api::former_id::resolve(&members, *id));
-    let is_selected = |member: &&api::Member| {
-        let all = args.voter.is_empty()
-            && member.role == Role::Server
-            && member.status == MemberStatus::Alive;
-        all || args.voter.contains(&member.id)
-    };
-    let selected: Vec<&api::Member> = members.members.iter().filter(is_selected).collect();
-    if let Some(unknown) = args
-        .voter
-        .iter()
-        .find(|id| selected.iter().all(|member| member.id != **id))
-    {
+    for id in &mut args.voter {
+        *id = api::former_id::resolve(&members, *id);
+    }
+
+    let selected = select_voters(&members, &args.voter);
+    let is_unknown = |id: &&NodeId| selected.iter().all(|member| member.id != **id);
+    if let Some(unknown) = args.voter.iter().find(is_unknown) {
         writeln!(
             output.err,
             "unknown agent {unknown}: `chronik-agent members` lists the known agents"
         )?;
         return Ok(Outcome::Failed);
     }
-    let names: Vec<String> = selected
-        .iter()
-        .map(|member| member.name.to_string())
-        .collect();
+
     let decision = client.peek_bootstrap().await?;
     let mut myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
-    if let Some(driver) = myself
-        .driver
-        .as_mut()
-        .filter(|driver| driver.group.is_none())
+    if let Some(driver) = &mut myself.driver
+        && driver.group.is_none()
     {
         driver.group = announced_cluster_name(&selected);
     }
+
+    // The servers' settings are checked only at the first adoption.
     let known = decision.cluster_id;
-    if let Some(problems) =
-        find_problems(&selected).filter(|_| known.is_none() && !args.skip_checks)
-    {
+    let must_check = known.is_none() && !args.skip_checks;
+    if must_check && let Some(problems) = find_problems(&selected) {
         writeln!(output.err, "cannot adopt the cluster:{problems}")?;
         return Ok(Outcome::Failed);
     }
+
+    // The server's data may belong to another cluster than the known one, as after a restore from a snapshot.
     let disagrees = decision
         .reasons
         .iter()
         .any(|reason| reason.code == "server_disagrees");
     let restored = id_from_data(&myself).filter(|id| disagrees && known != Some(*id));
-    match known {
-        Some(id) if restored.is_some() => writeln!(
-            output.err,
-            "This abandons cluster {id} and continues with the different cluster in this server's data, with the \
-             servers on {} as its voters. Writes that this data lacks are lost.",
-            names.join(", ")
-        )?,
-        None => writeln!(
-            output.err,
-            "This registers the servers on {} as the voters of an existing cluster: all other servers will join it, \
-             and no new cluster will be bootstrapped.",
-            names.join(", ")
-        )?,
-        Some(id) => writeln!(
-            output.err,
-            "This registers the servers on {} as the voters of cluster {id}, replacing the voter list that the agents \
-             have now.",
-            names.join(", ")
-        )?,
-    }
+
+    let effect = describe_effect(&selected, known, restored.is_some());
+    writeln!(output.err, "{effect}")?;
     if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
+
     let ids: BTreeSet<NodeId> = selected.iter().map(|member| member.id).collect();
     let cluster_id = restored
         .or(known)
@@ -128,12 +102,57 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
         adopt: true,
     };
     let response: Bootstrap = client.put("/v1/bootstrap/established", &request).await?;
+
     writeln!(
         output.out,
         "cluster {cluster_id} is adopted; the bootstrap decision for the local server is {}",
         response.decision
     )?;
     Ok(Outcome::Done)
+}
+
+/// Returns the members whose ids are `requested`, or all live servers if none are.
+fn select_voters<'a>(members: &'a api::Members, requested: &[NodeId]) -> Vec<&'a api::Member> {
+    let is_selected = |member: &&api::Member| {
+        if requested.is_empty() {
+            member.role == Role::Server && member.status == MemberStatus::Alive
+        } else {
+            requested.contains(&member.id)
+        }
+    };
+    members.members.iter().filter(is_selected).collect()
+}
+
+/// Describes what the adoption does, for the confirmation prompt.
+fn describe_effect(
+    selected: &[&api::Member],
+    known: Option<ClusterId>,
+    is_restored: bool,
+) -> String {
+    let names: Vec<String> = selected
+        .iter()
+        .map(|member| member.name.to_string())
+        .collect();
+    let names = names.join(", ");
+
+    let Some(id) = known else {
+        return format!(
+            "This registers the servers on {names} as the voters of an existing cluster: \
+             all other servers will join it, and no new cluster will be bootstrapped."
+        );
+    };
+    if is_restored {
+        format!(
+            "This abandons cluster {id} and continues with the different cluster in this \
+             server's data, with the servers on {names} as its voters. \
+             Writes that this data lacks are lost."
+        )
+    } else {
+        format!(
+            "This registers the servers on {names} as the voters of cluster {id}, \
+             replacing the voter list that the agents have now."
+        )
+    }
 }
 
 fn voter(id: NodeId, selected: &[&api::Member]) -> VoterRequest {
@@ -150,38 +169,53 @@ fn voter(id: NodeId, selected: &[&api::Member]) -> VoterRequest {
 
 /// Lists what must be fixed before the adoption, each problem on a new line.
 fn find_problems(selected: &[&api::Member]) -> Option<String> {
-    let (mut problems, mut first) = (Vec::new(), None);
     let is_numbered = selected.iter().any(|member| node_id(member).is_some());
+    let mut problems = Vec::new();
+    // The first server that announces shared settings, with which the others are compared.
+    let mut reference: Option<(&NodeName, Values)> = None;
+
     for member in selected {
-        let (name, Announcement { settings, problem }) =
-            (&member.name, Announcement::of(&member.tags));
+        let name = &member.name;
+        let Announcement { settings, problem } = Announcement::of(&member.tags);
         if let Some(problem) = problem {
             problems.push(format!("{name}: {problem}"));
-        } else if is_numbered && node_id(member).is_none() {
+            continue;
+        }
+        if is_numbered && node_id(member).is_none() {
             problems.push(format!(
                 "{name}: its node id is not known yet; start its server, and try again"
             ));
-        } else if !settings.shared.is_empty() {
-            let (other, theirs) = &*first.get_or_insert_with(|| (name, settings.shared.clone()));
-            for key in theirs
-                .keys()
-                .chain(settings.shared.keys())
-                .collect::<BTreeSet<_>>()
-            {
-                let [here, there] = [&settings.shared, theirs]
-                    .map(|it| it.get(key).map_or("unset", String::as_str));
-                if here != there {
-                    problems.push(format!(
-                        "{name}: `{key}` is {here}, but {there} on {other}; give all servers the same value"
-                    ));
-                }
+            continue;
+        }
+        if settings.shared.is_empty() {
+            continue;
+        }
+
+        let ours = settings.shared;
+        let Some((other, theirs)) = &reference else {
+            reference = Some((name, ours));
+            continue;
+        };
+        let keys: BTreeSet<_> = theirs.keys().chain(ours.keys()).collect();
+        for key in keys {
+            let here = ours.get(key).map_or("unset", String::as_str);
+            let there = theirs.get(key).map_or("unset", String::as_str);
+            if here != there {
+                problems.push(format!(
+                    "{name}: `{key}` is {here}, but {there} on {other}; \
+                     give all servers the same value"
+                ));
             }
         }
     }
-    problems
+
+    if problems.is_empty() {
+        return None;
+    }
+    let lines = problems
         .iter()
-        .map(|problem| format!("\n  {}", shown(problem)))
-        .reduce(|all, line| all + &line)
+        .map(|problem| format!("\n  {}", shown(problem)));
+    Some(lines.collect())
 }
 
 /// Returns the name that other servers report for their cluster, from which its id must be derived.
@@ -208,19 +242,27 @@ fn node_id(member: &api::Member) -> Option<u16> {
 /// cluster identifier, the id is derived from that, so every node computes the same one. Otherwise it is derived from
 /// the node ids in `voters`.
 fn derive_cluster_id(myself: &api::LocalAgentInfo, voters: &BTreeSet<NodeId>) -> ClusterId {
-    let polled = myself.driver.as_ref().and_then(|driver| {
-        let kind = driver
-            .server
-            .split_once('=')
-            .map_or(driver.server.as_str(), |(kind, _)| kind);
-        let group = driver.group.as_ref()?;
-        // `exec` uses the cluster id as the name of a NATS cluster, and that name must not change.
-        let configured = group.parse().ok().filter(|_| kind == Kind::Nats.word());
-        configured.or_else(|| Some(ClusterId::adopted_group(&myself.cluster, kind, group)))
-    });
     id_from_data(myself)
-        .or(polled)
+        .or_else(|| id_from_driver(myself))
         .unwrap_or_else(|| ClusterId::adopted(&myself.cluster, voters))
+}
+
+/// Derives the cluster id from the server's own identifier for its cluster, if the driver has read it.
+fn id_from_driver(myself: &api::LocalAgentInfo) -> Option<ClusterId> {
+    let driver = myself.driver.as_ref()?;
+    let group = driver.group.as_ref()?;
+    let kind = match driver.server.split_once('=') {
+        Some((kind, _address)) => kind,
+        None => driver.server.as_str(),
+    };
+
+    // `exec` uses the cluster id as the name of a NATS cluster, and that name must not change.
+    if kind == Kind::Nats.word()
+        && let Ok(id) = group.parse()
+    {
+        return Some(id);
+    }
+    Some(ClusterId::adopted_group(&myself.cluster, kind, group))
 }
 
 /// Returns the id of the cluster that the local server's data names. The server need not be running.

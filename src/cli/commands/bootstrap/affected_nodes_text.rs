@@ -1,7 +1,5 @@
 //! Describes whether an operator directive applies to every node or only to the node on which it was issued.
 
-use chronik_core::membership::MemberStatus;
-
 use crate::{
     api,
     cli::{client::Client, error::CliError},
@@ -15,19 +13,21 @@ pub(crate) async fn describe_directive_scope(client: &Client) -> Result<String, 
     if info.encryption.enabled {
         return Ok(" on every node".to_owned());
     }
+
     let members: api::Members = client.get_json("/v1/members").await?;
-    let others = members.members.iter().filter(|member| {
-        !member.myself && matches!(member.status, MemberStatus::Alive | MemberStatus::Suspect)
-    });
-    let others: Vec<String> = others
+    let others: Vec<String> = members
+        .members
+        .iter()
+        .filter(|member| !member.myself && member.status.is_active())
         .map(|member| format!("{} at {}", member.name, member.addr.ip()))
         .collect();
-    Ok(if others.is_empty() {
-        " on this node; no other node is alive".to_owned()
-    } else {
-        format!(
-            " on this node; without --encrypt-key-file run the same command on every other node too: {}",
-            others.join(", ")
-        )
-    })
+    if others.is_empty() {
+        return Ok(" on this node; no other node is alive".to_owned());
+    }
+
+    Ok(format!(
+        " on this node; without --encrypt-key-file run the same command \
+         on every other node too: {}",
+        others.join(", ")
+    ))
 }

@@ -39,28 +39,24 @@ pub(crate) struct OverrideArgs {
 pub(crate) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let members: api::Members = client.get_json("/v1/members").await?;
-    let name = |id: &NodeId| {
-        let member = members
-            .members
-            .iter()
-            .find(|member| member.id == api::former_id::resolve(&members, *id));
-        member.map_or_else(
-            || format!("{id} (unknown)"),
-            |member| format!("{} ({id})", member.name),
-        )
-    };
-    let founders: Vec<String> = args.founders.iter().map(name).collect();
+
+    let founders: Vec<String> = args
+        .founders
+        .iter()
+        .map(|id| founder_label(&members, *id))
+        .collect();
     let replaced = describe_replaced_clusters(&client.peek_bootstrap().await?, &[]);
     writeln!(
         output.err,
-        "This bootstraps a new cluster{replaced}: its initial members are {}. It takes effect once each of them has \
-         accepted it; a server that was started in another cluster stays in that cluster until you move its data \
-         directory aside.",
+        "This bootstraps a new cluster{replaced}: its initial members are {}. \
+         It takes effect once each of them has accepted it; a server that was started in another \
+         cluster stays in that cluster until you move its data directory aside.",
         founders.join(", ")
     )?;
     if !ask_confirmation(args.yes, output)? {
         return Ok(Outcome::Failed);
     }
+
     let response = send_override(&client, &args).await?;
     let reported: Vec<ClusterId> = response
         .missing
@@ -70,11 +66,13 @@ pub(crate) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
     if reported.is_empty() {
         return report_override_result(&response, output);
     }
+
+    // Some founders know clusters that the override did not name. Abandoning those needs a second confirmation.
     print_missing_founders(&response, output)?;
     writeln!(
         output.err,
-        "If you repeat the override, it also abandons the clusters that these servers reported, including their \
-         data, and bootstraps a new cluster{}.",
+        "If you repeat the override, it also abandons the clusters that these servers reported, \
+         including their data, and bootstraps a new cluster{}.",
         describe_replaced_clusters(&client.peek_bootstrap().await?, &reported)
     )?;
     if args.yes {
@@ -84,26 +82,38 @@ pub(crate) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
     if !ask_confirmation(false, output)? {
         return Ok(Outcome::Failed);
     }
-    report_override_result(&send_override(&client, &args).await?, output)
+
+    let response = send_override(&client, &args).await?;
+    report_override_result(&response, output)
+}
+
+fn founder_label(members: &api::Members, id: NodeId) -> String {
+    let current_id = api::former_id::resolve(members, id);
+    match members
+        .members
+        .iter()
+        .find(|member| member.id == current_id)
+    {
+        Some(member) => format!("{} ({id})", member.name),
+        None => format!("{id} (unknown)"),
+    }
 }
 
 /// Returns the phrase " in place of cluster …" for a forced bootstrap (`bootstrap override`). It lists the clusters
 /// that would be given up: those that this agent knows, and those in `reported`, which the new cluster's initial
 /// members know. The phrase is empty if there are none.
 fn describe_replaced_clusters(known: &Bootstrap, reported: &[ClusterId]) -> String {
-    let overrides = known
-        .words
-        .overrides
-        .iter()
-        .map(|directive| directive.cluster_id);
-    let clusters = known
-        .cluster_id
-        .into_iter()
-        .chain(known.clusters.iter().flatten().copied());
-    let all: BTreeSet<ClusterId> = clusters
-        .chain(overrides)
-        .chain(reported.iter().copied())
-        .collect();
+    let mut all: BTreeSet<ClusterId> = reported.iter().copied().collect();
+    if let Some(id) = known.cluster_id {
+        all.insert(id);
+    }
+    if let Some(conflicting) = &known.clusters {
+        all.extend(conflicting);
+    }
+    for directive in &known.words.overrides {
+        all.insert(directive.cluster_id);
+    }
+
     if all.is_empty() {
         return String::new();
     }
@@ -143,20 +153,24 @@ fn report_override_result(
         )?;
         return Ok(Outcome::Done);
     }
+
     print_missing_founders(response, output)?;
     let id = response.cluster_id;
-    if response.missing.iter().all(|missing| missing.unsaid) {
+    let only_needs_repeating = response.missing.iter().all(|missing| missing.unsaid);
+    if only_needs_repeating {
         writeln!(
             output.out,
-            "cluster {id} will be bootstrapped once the same command has been run on those nodes \
-            too"
+            "cluster {id} will be bootstrapped once the same command \
+             has been run on those nodes too"
         )?;
         return Ok(Outcome::Done);
     }
+
     writeln!(
         output.err,
-        "cluster {id} will be bootstrapped once these initial members accept it too; until then, the others wait: \
-         check their agents, or cancel the override with `chronik-agent bootstrap reset --cluster {id}`"
+        "cluster {id} will be bootstrapped once these initial members accept it too; \
+         until then, the others wait: check their agents, or cancel the override \
+         with `chronik-agent bootstrap reset --cluster {id}`"
     )?;
     let is_refused = response.missing.iter().any(|missing| missing.why.is_some());
     Ok(if is_refused {

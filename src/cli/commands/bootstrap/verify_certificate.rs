@@ -41,23 +41,29 @@ struct CertificateEnvelope {
 }
 
 pub(crate) fn run(args: &VerifyArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
-    let failed = |file: &Path| {
-        let file = file.to_owned();
-        |error| CliError::Proof { file, error }
+    let certificate = read_and_parse(&args.file, parse_certificate)?;
+    let ids = match &args.ids {
+        Some(file) => Some(read_and_parse(file, parse_ids)?),
+        None => None,
     };
-    let text = read(&args.file).map_err(failed(&args.file))?;
-    let certificate = parse_certificate(&text).map_err(failed(&args.file))?;
-    let ids = args.ids.as_ref().map(|file| {
-        read(file)
-            .and_then(|text| parse_ids(&text))
-            .map_err(failed(file))
-    });
-    let ids = ids.transpose()?;
+
     let untrusted = print_verification(&certificate, ids.as_ref(), output)?;
     Ok(if untrusted == 0 {
         Outcome::Done
     } else {
         Outcome::Failed
+    })
+}
+
+/// Reads and parses an input file. An error names the file.
+fn read_and_parse<T>(
+    file: &Path,
+    parse: fn(&str) -> Result<T, VerifyInputError>,
+) -> Result<T, CliError> {
+    let parsed = read(file).and_then(|text| parse(&text));
+    parsed.map_err(|error| CliError::Proof {
+        file: file.to_owned(),
+        error,
     })
 }
 
@@ -75,7 +81,8 @@ fn read(file: &Path) -> Result<String, VerifyInputError> {
 
 fn parse_certificate(text: &str) -> Result<Certificate, VerifyInputError> {
     let value: serde_json::Value = serde_json::from_str(text).map_err(VerifyInputError::Json)?;
-    let inner = if value.get("acceptances").is_some() {
+    let is_bare_certificate = value.get("acceptances").is_some();
+    let inner = if is_bare_certificate {
         value
     } else {
         let envelope: CertificateEnvelope =
@@ -85,23 +92,24 @@ fn parse_certificate(text: &str) -> Result<Certificate, VerifyInputError> {
     serde_json::from_value(inner).map_err(VerifyInputError::NotProven)
 }
 
+/// Parses a list of node ids, which may be quoted, separated by commas or spaces, and followed by `#` comments.
 fn parse_ids(text: &str) -> Result<BTreeSet<NodeId>, VerifyInputError> {
     let is_separator = |char: char| char.is_whitespace() || ",\"'[]".contains(char);
-    let ids = text.lines().zip(1..).flat_map(|(text, line)| {
-        let words = text
-            .split('#')
-            .next()
-            .unwrap_or_default()
-            .split(is_separator);
-        words
+
+    let mut ids = BTreeSet::new();
+    for (text, line) in text.lines().zip(1..) {
+        let uncommented = text.split('#').next().unwrap_or_default();
+        for word in uncommented
+            .split(is_separator)
             .filter(|word| !word.is_empty())
-            .map(move |id| (line, id))
-    });
-    ids.map(|(line, id)| {
-        id.parse()
-            .map_err(|error| VerifyInputError::Id { line, error })
-    })
-    .collect()
+        {
+            let id = word
+                .parse()
+                .map_err(|error| VerifyInputError::Id { line, error })?;
+            ids.insert(id);
+        }
+    }
+    Ok(ids)
 }
 
 /// Prints the contents of a verified bootstrap certificate, which proves that the agents agreed on the cluster's
@@ -123,7 +131,9 @@ fn print_verification(
             format!("exactly the {} servers that were named", named.ids().len())
         }
     };
-    let (id, name) = (certificate.id(), certificate.cluster());
+
+    let id = certificate.id();
+    let name = certificate.cluster();
     writeln!(
         output.out,
         "Proven: in bootstrap attempt {}, {} nodes accepted the bootstrap of",
@@ -131,7 +141,8 @@ fn print_verification(
         signers.len()
     )?;
     writeln!(output.out, "cluster {id} called {name}, expecting {terms}.")?;
-    let yours = |id: &NodeId| match ids {
+
+    let trust_label = |id: &NodeId| match ids {
         Some(ids) if ids.contains(id) => ", yours",
         Some(_) => ", NOT AMONG YOURS",
         None => "",
@@ -142,14 +153,16 @@ fn print_verification(
         } else {
             "did not sign"
         };
-        let (name, addr) = (&founder.name, founder.addr);
+        let name = &founder.name;
+        let addr = founder.addr;
         writeln!(
             output.out,
             "  founder {} {name} at {addr}: {signed}{}",
             founder.id,
-            yours(&founder.id)
+            trust_label(&founder.id)
         )?;
     }
+
     let others: Vec<&NodeId> = signers
         .iter()
         .filter(|id| certificate.founder(**id).is_none())
@@ -158,14 +171,16 @@ fn print_verification(
         writeln!(
             output.out,
             "  {other}: signed, not a founder{}",
-            yours(other)
+            trust_label(other)
         )?;
     }
+
     writeln!(
         output.out,
-        "This does not prove that it is the only cluster with this name, that no operator overrode it,\nor that its \
-         voters are still the same."
+        "This does not prove that it is the only cluster with this name, \
+         that no operator overrode it,\nor that its voters are still the same."
     )?;
+
     let all = signers
         .iter()
         .copied()
@@ -175,8 +190,8 @@ fn print_verification(
     if untrusted > 0 {
         writeln!(
             output.err,
-            "{untrusted} of the nodes that signed the cluster's initial member list, or are on it, are not among the \
-             node ids that you gave"
+            "{untrusted} of the nodes that signed the cluster's initial member list, \
+             or are on it, are not among the node ids that you gave"
         )?;
     }
     Ok(untrusted)

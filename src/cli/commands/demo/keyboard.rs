@@ -19,11 +19,14 @@ impl KeyPressReader {
         if !stdin.is_terminal() {
             return None;
         }
-        let before = tcgetattr(&stdin).ok()?;
-        let mut now = before.clone();
-        now.local_modes
+
+        let saved_termios = tcgetattr(&stdin).ok()?;
+        let mut unbuffered = saved_termios.clone();
+        unbuffered
+            .local_modes
             .remove(LocalModes::ICANON | LocalModes::ECHO);
-        tcsetattr(&stdin, OptionalActions::Now, &now).ok()?;
+        tcsetattr(&stdin, OptionalActions::Now, &unbuffered).ok()?;
+
         let (press, pressed) = channel(16);
         // Use a detached thread, because a terminal read blocks until the next key press, possibly forever.
         std::thread::spawn(move || {
@@ -33,9 +36,10 @@ impl KeyPressReader {
                 .map_while(Result::ok)
                 .try_for_each(|key| press.blocking_send(key))
         });
+
         Some(Self {
             pressed,
-            saved_termios: before,
+            saved_termios,
         })
     }
 

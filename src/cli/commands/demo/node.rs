@@ -65,30 +65,37 @@ impl DemoHostAddrs {
     /// uses ephemeral ports.
     fn find(count: u16) -> io::Result<Vec<Self>> {
         let local = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
-        let of = |[gossip, http, client, peer]: [SocketAddr; 4]| Self {
-            gossip,
-            http,
-            server: DemoAddresses { client, peer },
-        };
+        let is_free =
+            |at: &SocketAddr| TcpListener::bind(at).is_ok() && UdpSocket::bind(at).is_ok();
+
         let usual: Vec<_> = (0..count)
             .map(|host| [0, 1, 2, 3].map(|port| local(DEFAULT_GOSSIP_PORT + 10 * host + port)))
             .collect();
-        let is_free =
-            |at: &SocketAddr| TcpListener::bind(at).is_ok() && UdpSocket::bind(at).is_ok();
         if usual.iter().flatten().all(is_free) {
-            return Ok(usual.into_iter().map(of).collect());
+            return Ok(usual.into_iter().map(Self::from_addrs).collect());
         }
+
         // Keep every listener open until the last is bound, so that no port is assigned twice.
-        let held = (0..4 * count).map(|_| TcpListener::bind(local(0)));
-        let held = held.collect::<io::Result<Vec<_>>>()?;
-        let addrs = held
-            .iter()
-            .map(TcpListener::local_addr)
-            .collect::<io::Result<Vec<_>>>()?;
-        Ok(addrs
-            .chunks_exact(4)
-            .filter_map(|four| Some(of(four.try_into().ok()?)))
-            .collect())
+        let mut listeners = Vec::new();
+        let mut hosts = Vec::new();
+        for _ in 0..count {
+            let mut addrs = [local(0); 4];
+            for addr in &mut addrs {
+                let listener = TcpListener::bind(local(0))?;
+                *addr = listener.local_addr()?;
+                listeners.push(listener);
+            }
+            hosts.push(Self::from_addrs(addrs));
+        }
+        Ok(hosts)
+    }
+
+    fn from_addrs([gossip, http, client, peer]: [SocketAddr; 4]) -> Self {
+        Self {
+            gossip,
+            http,
+            server: DemoAddresses { client, peer },
+        }
     }
 }
 
@@ -102,11 +109,14 @@ struct DemoProcess {
 impl DemoProcess {
     fn start(mut command: Command, log: &Path) -> io::Result<Self> {
         let log = fs::OpenOptions::new().create(true).append(true).open(log)?;
-        let foreign = std::env::vars_os().map(|(name, _)| name);
-        for variable in foreign.filter(|name| name.to_string_lossy().starts_with("CHRONIK_AGENT_"))
-        {
-            command.env_remove(variable);
+
+        // Inherited settings would change the demo's agents.
+        for (variable, _) in std::env::vars_os() {
+            if variable.to_string_lossy().starts_with("CHRONIK_AGENT_") {
+                command.env_remove(variable);
+            }
         }
+
         // Use a separate process group, so that Ctrl-C reaches only the demo, which then stops the child.
         command
             .stdin(Stdio::null())
@@ -114,6 +124,7 @@ impl DemoProcess {
             .stderr(log)
             .process_group(0)
             .kill_on_drop(true);
+
         let child = command.spawn()?;
         let pid = child
             .id()
@@ -125,18 +136,18 @@ impl DemoProcess {
     /// Describes the process's exit code or terminating signal, or returns `None` while it is running.
     fn exit_status(&mut self) -> Option<String> {
         let status = self.child.try_wait().ok()??;
-        let code = || format!("exit code {}", status.code().unwrap_or_default());
-        Some(
-            status
-                .signal()
-                .map_or_else(code, |signal| format!("signal {signal}")),
-        )
+        Some(match status.signal() {
+            Some(signal) => format!("signal {signal}"),
+            None => format!("exit code {}", status.code().unwrap_or_default()),
+        })
     }
 
     /// Sends SIGTERM to the process.
     fn terminate(&self) {
         // Ignore the error if the process has already exited.
-        self.pid.map(|pid| kill_process(pid, Signal::TERM).ok());
+        if let Some(pid) = self.pid {
+            kill_process(pid, Signal::TERM).ok();
+        }
     }
 }
 
@@ -166,9 +177,12 @@ impl DemoHost {
         {
             return Err(DemoError::NoServer(program));
         }
+
         let addrs = DemoHostAddrs::find(count).map_err(DemoError::Ports)?;
         let seeds: Vec<_> = addrs.iter().map(|at| at.gossip.to_string()).collect();
-        let host = |(number, at): (usize, &DemoHostAddrs)| {
+
+        let mut hosts = Vec::new();
+        for (number, at) in addrs.iter().enumerate() {
             let name = format!("node-{}", number + 1);
             let mut flags = vec![
                 "--cluster=demo".to_owned(),
@@ -184,9 +198,9 @@ impl DemoHost {
             if let Some(server) = server {
                 flags.extend((server.demo.agent_flags)(at.server));
             }
-            Self::start(name, *at, flags, dir, server)
-        };
-        addrs.iter().enumerate().map(host).collect()
+            hosts.push(Self::start(name, *at, flags, dir, server)?);
+        }
+        Ok(hosts)
     }
 
     fn start(
@@ -202,9 +216,10 @@ impl DemoHost {
             error,
         };
         fs::create_dir_all(&dir).map_err(failed)?;
-        let agent = Self::agent(&flags, &dir)?;
+
+        let agent = Self::start_agent(&flags, &dir)?;
         let server_process = server
-            .map(|server| Self::server_process(server, &addrs, &dir))
+            .map(|server| Self::start_server(server, &addrs, &dir))
             .transpose()?;
         Ok(Self {
             name,
@@ -217,7 +232,7 @@ impl DemoHost {
         })
     }
 
-    fn agent(flags: &[String], dir: &Path) -> Result<DemoProcess, DemoError> {
+    fn start_agent(flags: &[String], dir: &Path) -> Result<DemoProcess, DemoError> {
         let mut command = Command::new(std::env::current_exe().map_err(DemoError::Start)?);
         command
             .args(flags)
@@ -226,7 +241,7 @@ impl DemoHost {
         DemoProcess::start(command, &dir.join("agent.log")).map_err(DemoError::Start)
     }
 
-    fn server_process(
+    fn start_server(
         server: DemoServerKind,
         at: &DemoHostAddrs,
         dir: &Path,
@@ -252,10 +267,11 @@ impl DemoHost {
             }
             return Ok(());
         }
-        self.agent = Self::agent(&self.flags, &self.dir)?;
+
+        self.agent = Self::start_agent(&self.flags, &self.dir)?;
         self.server_process = self
             .server
-            .map(|server| Self::server_process(server, &self.addrs, &self.dir))
+            .map(|server| Self::start_server(server, &self.addrs, &self.dir))
             .transpose()?;
         Ok(())
     }

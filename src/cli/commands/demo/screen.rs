@@ -58,46 +58,62 @@ impl Screen {
         if changed.is_empty() {
             return Ok(());
         }
-        if self.output_kind == DemoOutputKind::Terminal {
-            if !self.drawn.is_empty() {
-                // Move the cursor up to the previous heading and clear everything below it.
-                write!(out, "\x1b[{}A\x1b[J", rows.len() + 1 + self.hints.len())?;
-            }
-            let heading = ["NODE", "AGENT", "MEMBERS", "QUORUM", "SERVER"].map(str::to_owned);
-            let rows = rows.iter().map(cells);
-            let rows: Vec<Vec<String>> = std::iter::once(heading.to_vec()).chain(rows).collect();
-            // Disable line wrapping: a wrapped row would make the next redraw move up too few lines.
-            write!(out, "\x1b[?7l")?;
-            table::write(out, &rows)?;
-            self.hints
-                .iter()
-                .try_for_each(|hint| writeln!(out, "{hint}"))?;
-            write!(out, "\x1b[?7h")?;
-        } else {
-            if self.drawn.is_empty() {
-                self.hints
-                    .iter()
-                    .try_for_each(|hint| writeln!(out, "{hint}"))?;
-            }
-            for Row {
-                name,
-                process,
-                sees,
-                quorum,
-                server,
-            } in changed
-            {
-                writeln!(
-                    out,
-                    "{name} {process}; sees {sees}; quorum {quorum}; server {server}"
-                )?;
-            }
+
+        match self.output_kind {
+            DemoOutputKind::Terminal => self.redraw_table(out, rows)?,
+            DemoOutputKind::Pipe => self.append_changes(out, &changed)?,
         }
+
         self.drawn = rows
             .iter()
             .map(|row| (row.name.clone(), row.clone()))
             .collect();
         out.flush()
+    }
+
+    fn redraw_table(&self, out: &mut dyn Write, rows: &[Row]) -> io::Result<()> {
+        if !self.drawn.is_empty() {
+            // Move the cursor up to the previous heading and clear everything below it.
+            write!(out, "\x1b[{}A\x1b[J", rows.len() + 1 + self.hints.len())?;
+        }
+
+        let heading = ["NODE", "AGENT", "MEMBERS", "QUORUM", "SERVER"].map(str::to_owned);
+        let mut lines = vec![heading.to_vec()];
+        lines.extend(rows.iter().map(cells));
+
+        // Disable line wrapping: a wrapped row would make the next redraw move up too few lines.
+        write!(out, "\x1b[?7l")?;
+        table::write(out, &lines)?;
+        self.write_hints(out)?;
+        write!(out, "\x1b[?7h")
+    }
+
+    fn append_changes(&self, out: &mut dyn Write, changed: &[&Row]) -> io::Result<()> {
+        if self.drawn.is_empty() {
+            self.write_hints(out)?;
+        }
+
+        for row in changed {
+            let Row {
+                name,
+                process,
+                sees,
+                quorum,
+                server,
+            } = row;
+            writeln!(
+                out,
+                "{name} {process}; sees {sees}; quorum {quorum}; server {server}"
+            )?;
+        }
+        Ok(())
+    }
+
+    fn write_hints(&self, out: &mut dyn Write) -> io::Result<()> {
+        for hint in &self.hints {
+            writeln!(out, "{hint}")?;
+        }
+        Ok(())
     }
 }
 
