@@ -13,66 +13,56 @@ use super::directives::{MissingFounder, OperatorDirectives};
 
 pub use crate::compat::api_bootstrap::*;
 
-/// Defines the response for one type of reason, because the public [`Reason`] cannot gain fields.
-macro_rules! bootstrap_response {
-    ($visibility:vis $name:ident, $reason:ty $(, $($extra:tt)*)?) => {
-        /// The bootstrap decision for the local server. Returned by `GET /v1/bootstrap`, `PUT /v1/server` and `PUT
-        /// /v1/bootstrap/established`.
-        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-        #[schemars(rename = "Bootstrap")]
-        $visibility struct $name {
-            /// The change index for long polling. It increases whenever the bootstrap state changes.
-            $visibility index: u64,
-            /// The decision: what the local server should do.
-            $visibility decision: DecisionName,
-            /// The id of the cluster known to this agent; null if it knows none yet.
-            $visibility cluster_id: Option<ClusterId>,
-            /// True once a server has reported that the cluster has formed.
-            $visibility established: bool,
-            /// The version of the latest known voter list; 0 until a server reports one.
-            $visibility config_index: u64,
-            /// The local server's role in the cluster; absent if the decision is `wait` or `conflict`.
-            #[serde(default, skip_serializing_if = "Option::is_none")]
-            $visibility me: Option<LocalClusterRole>,
-            /// The cluster's initial members, sorted by member number (`ordinal`). Absent if the decision is `wait` or
-            /// `conflict`, so that no server uses them by mistake.
-            #[serde(default, skip_serializing_if = "Option::is_none")]
-            $visibility founders: Option<Vec<Founder>>,
-            /// The current voters; absent if the decision is `wait` or `conflict`.
-            #[serde(default, skip_serializing_if = "Option::is_none")]
-            $visibility voters: Option<Vec<Voter>>,
-            /// True if an operator has directed the server to recover as the cluster's only member; otherwise absent.
-            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-            $visibility recover: bool,
-            /// The leader's full member list, including this server and any learners. Present only if the decision is
-            /// `join` and this server has been admitted.
-            #[serde(default, skip_serializing_if = "Option::is_none")]
-            $visibility members: Option<Vec<Voter>>,
-            /// False if this server was admitted as a learner. Present only if the decision is `join` and this server
-            /// has been admitted.
-            #[serde(default, skip_serializing_if = "Option::is_none")]
-            $visibility voting: Option<bool>,
-            /// The signed proof that the agents agreed on the initial members, for `chronik-agent bootstrap verify`;
-            /// absent if the cluster was not formed by such an agreement.
-            #[serde(default, skip_serializing_if = "Option::is_none")]
-            #[schemars(with = "Option<serde_json::Value>")]
-            $visibility certificate: Option<Certificate>,
-            /// The ids of the clusters that claim the same name, this server's first. Present only if the decision is
-            /// `conflict`.
-            #[serde(default, skip_serializing_if = "Option::is_none")]
-            $visibility clusters: Option<Vec<ClusterId>>,
-            /// The manual bootstrap commands known to this agent, such as `bootstrap override`, `resolve` and `vouch`.
-            #[serde(flatten)]
-            $visibility words: OperatorDirectives,
-            /// The reasons for a `wait` or `conflict` decision. With any other decision, problems that need attention.
-            $visibility reasons: Vec<$reason>,
-            $($($extra)*)?
-        }
-    };
-}
-
-bootstrap_response!(pub Bootstrap, Reason);
-bootstrap_response!(pub(crate) BootstrapResponse, ReasonWithCause,
+/// The bootstrap decision for the local server. Returned by `GET /v1/bootstrap`, `PUT /v1/server` and `PUT
+/// /v1/bootstrap/established`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Bootstrap")]
+pub(crate) struct BootstrapResponse {
+    /// The change index for long polling. It increases whenever the bootstrap state changes.
+    pub(crate) index: u64,
+    /// The decision: what the local server should do.
+    pub(crate) decision: DecisionName,
+    /// The id of the cluster known to this agent; null if it knows none yet.
+    pub(crate) cluster_id: Option<ClusterId>,
+    /// True once a server has reported that the cluster has formed.
+    pub(crate) established: bool,
+    /// The version of the latest known voter list; 0 until a server reports one.
+    pub(crate) config_index: u64,
+    /// The local server's role in the cluster; absent if the decision is `wait` or `conflict`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) me: Option<LocalClusterRole>,
+    /// The cluster's initial members, sorted by member number (`ordinal`). Absent if the decision is `wait` or
+    /// `conflict`, so that no server uses them by mistake.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) founders: Option<Vec<Founder>>,
+    /// The current voters; absent if the decision is `wait` or `conflict`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) voters: Option<Vec<Voter>>,
+    /// True if an operator has directed the server to recover as the cluster's only member; otherwise absent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) recover: bool,
+    /// The leader's full member list, including this server and any learners. Present only if the decision is
+    /// `join` and this server has been admitted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) members: Option<Vec<Voter>>,
+    /// False if this server was admitted as a learner. Present only if the decision is `join` and this server
+    /// has been admitted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) voting: Option<bool>,
+    /// The signed proof that the agents agreed on the initial members, for `chronik-agent bootstrap verify`;
+    /// absent if the cluster was not formed by such an agreement.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<serde_json::Value>")]
+    pub(crate) certificate: Option<Certificate>,
+    /// The ids of the clusters that claim the same name, this server's first. Present only if the decision is
+    /// `conflict`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) clusters: Option<Vec<ClusterId>>,
+    /// The manual bootstrap commands known to this agent, such as `bootstrap override`, `resolve` and `vouch`.
+    #[serde(flatten)]
+    pub(crate) words: OperatorDirectives,
+    /// The reasons for a `wait` or `conflict` decision. With any other decision, problems that need attention.
+    pub(crate) reasons: Vec<ReasonWithCause>,
     /// The local server's own addresses. Present only in response to `PUT /v1/server`, with `--server api`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) endpoints: Option<Endpoints>,
@@ -80,11 +70,11 @@ bootstrap_response!(pub(crate) BootstrapResponse, ReasonWithCause,
     /// again as a new server. Present only in response to `PUT /v1/server`, with `--server api`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) move_data_aside: bool,
-);
+}
 
-impl Bootstrap {
+impl BootstrapResponse {
     /// Returns the messages of all reasons, joined by semicolons.
-    pub fn why(&self) -> String {
+    pub(crate) fn why(&self) -> String {
         let messages: Vec<&str> = self
             .reasons
             .iter()
@@ -142,22 +132,22 @@ impl fmt::Display for DecisionName {
 
 /// A reason for a decision, with a machine-readable code and a message that says what to do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Reason {
-    /// A stable, machine-readable identifier of the reason.
-    pub code: String,
-    /// A human-readable explanation.
-    pub message: String,
-}
-
-/// A reason for a decision, with a machine-readable code and a message that says what to do.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Reason")]
 pub(crate) struct ReasonWithCause {
-    #[serde(flatten)]
-    pub(crate) reason: Reason,
+    /// A stable, machine-readable identifier of the reason.
+    pub(crate) code: String,
+    /// A human-readable explanation.
+    pub(crate) message: String,
     /// A more specific identifier, present only if `code` has several meanings.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cause: Option<String>,
+}
+
+impl ReasonWithCause {
+    /// Returns the most specific identifier of the reason.
+    pub(crate) fn cause_or_code(&self) -> &str {
+        self.cause.as_deref().unwrap_or(&self.code)
+    }
 }
 
 /// The local server's role in the cluster.

@@ -35,7 +35,7 @@ use tokio::{
 pub(crate) use self::keep_alive::KeepAlive;
 use self::{early_response::ReadAfterClose, keep_alive::Connection};
 use crate::{
-    api::{self, INDEX_HEADER, bootstrap::Bootstrap},
+    api::{self, INDEX_HEADER, bootstrap::BootstrapResponse},
     config::HttpAddr,
     storage::api_token::{SYSTEM_FILE, Token},
 };
@@ -209,7 +209,7 @@ impl Client {
 
     /// Fetches the bootstrap decision without side effects: the agent does not record that the local server has been
     /// given the decision.
-    pub(crate) async fn peek_bootstrap(&self) -> Result<Bootstrap, ClientError> {
+    pub(crate) async fn peek_bootstrap(&self) -> Result<BootstrapResponse, ClientError> {
         self.get_json(BOOTSTRAP_PEEK_PATH).await
     }
 

@@ -163,7 +163,7 @@ impl Condition {
     }
 
     /// Checks one of the conditions that depend on the bootstrap decision.
-    fn evaluate_decision(self, bootstrap: &api::bootstrap::Bootstrap) -> ConditionStatus {
+    fn evaluate_decision(self, bootstrap: &api::bootstrap::BootstrapResponse) -> ConditionStatus {
         if bootstrap.decision == DecisionName::Conflict {
             return ConditionStatus::Conflict(bootstrap.why());
         }

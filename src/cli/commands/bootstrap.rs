@@ -13,8 +13,8 @@ use serde::Serialize;
 use crate::{
     api::{
         bootstrap::{
-            Bootstrap, EstablishedRequest, ResetRequest, ResetResponse, ResetScope, ResolveRequest,
-            Voter, VoterRequest, VouchRequest,
+            BootstrapResponse, EstablishedRequest, ResetRequest, ResetResponse, ResetScope,
+            ResolveRequest, Voter, VoterRequest, VouchRequest,
         },
         former_id,
         status::ClusterStatus,
@@ -200,7 +200,7 @@ fn show_decision(
     response: &RawApiResponse,
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
-    let decision: Bootstrap = client.parse(BOOTSTRAP_PEEK_PATH, response)?;
+    let decision: BootstrapResponse = client.parse(BOOTSTRAP_PEEK_PATH, response)?;
     writeln!(output.out, "{}\n", summary::bootstrap(&decision))?;
 
     table::show_fields(output, &client.parse(BOOTSTRAP_PEEK_PATH, response)?)?;
@@ -224,7 +224,7 @@ async fn complete(args: CompleteArgs, output: &mut Output<'_>) -> Result<Outcome
         voters: args.voter,
         adopt: args.adopt,
     };
-    let response: Bootstrap = client.put("/v1/bootstrap/established", &request).await?;
+    let response: BootstrapResponse = client.put("/v1/bootstrap/established", &request).await?;
     if !are_voters_in_effect(&client, &request.voters).await {
         writeln!(
             output.err,
@@ -341,7 +341,7 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
 
 async fn retract(args: RetractArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
-    let response: Bootstrap = client.delete("/v1/bootstrap/established").await?;
+    let response: BootstrapResponse = client.delete("/v1/bootstrap/established").await?;
     writeln!(
         output.out,
         "the cluster id and voter list that this node published are retracted; \
@@ -398,7 +398,7 @@ async fn send_directive(
     done: &str,
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
-    let response: Bootstrap = client.post(path, request).await?;
+    let response: BootstrapResponse = client.post(path, request).await?;
     writeln!(
         output.out,
         "{done}{}; the bootstrap decision for the local server is {}",

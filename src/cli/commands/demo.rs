@@ -161,7 +161,7 @@ fn toggle_host(nodes: &mut [DemoHost], key: char) -> Result<(), DemoError> {
 struct DemoAgentStatus {
     members: api::Members,
     quorum: api::Quorum,
-    bootstrap: api::bootstrap::Bootstrap,
+    bootstrap: api::bootstrap::BootstrapResponse,
     myself: api::LocalAgentInfo,
 }
 

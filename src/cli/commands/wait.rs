@@ -114,7 +114,7 @@ fn summary(
         Condition::Quorum => summary::quorum(&client.parse(path, response)?),
         Condition::Bootstrap => summary::bootstrap(&client.parse(path, response)?),
         Condition::Established | Condition::Vote => {
-            let bootstrap: api::bootstrap::Bootstrap = client.parse(path, response)?;
+            let bootstrap: api::bootstrap::BootstrapResponse = client.parse(path, response)?;
             let cluster = bootstrap
                 .cluster_id
                 .map(|id| id.to_string())

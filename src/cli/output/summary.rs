@@ -6,7 +6,7 @@ use super::relative_time::{age, ago};
 use crate::{
     api::{
         Member, Quorum, UnavailableVoter,
-        bootstrap::{Bootstrap, DecisionName},
+        bootstrap::{BootstrapResponse, DecisionName},
     },
     os::kubernetes,
 };
@@ -140,7 +140,7 @@ pub(crate) fn members(members: &[Member]) -> String {
 }
 
 /// Summarises the bootstrap decision and what to do next.
-pub(crate) fn bootstrap(response: &Bootstrap) -> String {
+pub(crate) fn bootstrap(response: &BootstrapResponse) -> String {
     let cluster = response
         .cluster_id
         .map_or_else(String::new, |id| format!(" {id}"));

@@ -409,10 +409,8 @@ pub(crate) fn to_api_driver(seen: &PolledServerStatus) -> schema::Driver {
 /// action even if the server may start.
 fn reasons(bootstrap: &Status, snapshot: &Snapshot) -> Vec<schema::ReasonWithCause> {
     let to_api = |why: &Reason| schema::ReasonWithCause {
-        reason: schema::Reason {
-            code: why.code().to_owned(),
-            message: snapshot.explain(why),
-        },
+        code: why.code().to_owned(),
+        message: snapshot.explain(why),
         cause: WaitCause::of(why).map(|cause| cause.code.to_owned()),
     };
 
@@ -425,9 +423,7 @@ fn reasons(bootstrap: &Status, snapshot: &Snapshot) -> Vec<schema::ReasonWithCau
     };
 
     if let Some(fault) = &bootstrap.fault {
-        let is_listed = reasons
-            .iter()
-            .any(|listed| listed.reason.code == fault.code());
+        let is_listed = reasons.iter().any(|listed| listed.code == fault.code());
         if !is_listed {
             reasons.push(to_api(fault));
         }

@@ -53,10 +53,7 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<String, Prob
 /// Returns the evidence for a health check, apart from the server's own report, which only the HTTP server has.
 pub(crate) fn health_evidence(handle: &Handle, snapshot: &Snapshot) -> HealthEvidence {
     let known = to_api_bootstrap(&snapshot.founding, snapshot);
-    let reason_codes = known
-        .reasons
-        .iter()
-        .map(|listed| listed.reason.code.as_str());
+    let reason_codes = known.reasons.iter().map(|listed| listed.code.as_str());
 
     HealthEvidence {
         id: snapshot.about.id,

@@ -15,7 +15,7 @@ use clap::Args;
 use crate::{
     api::{
         self,
-        bootstrap::{Bootstrap, EstablishedRequest, VoterRequest},
+        bootstrap::{BootstrapResponse, EstablishedRequest, VoterRequest},
     },
     cli::{
         api_flags::ApiFlags,
@@ -101,7 +101,7 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
         voters: ids.iter().map(|id| voter(*id, &selected)).collect(),
         adopt: true,
     };
-    let response: Bootstrap = client.put("/v1/bootstrap/established", &request).await?;
+    let response: BootstrapResponse = client.put("/v1/bootstrap/established", &request).await?;
 
     writeln!(
         output.out,

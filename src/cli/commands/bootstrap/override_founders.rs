@@ -9,7 +9,7 @@ use clap::Args;
 use crate::{
     api::{
         self,
-        bootstrap::{Bootstrap, OverrideRequest, OverrideResponse},
+        bootstrap::{BootstrapResponse, OverrideRequest, OverrideResponse},
     },
     cli::{
         api_flags::ApiFlags,
@@ -102,7 +102,7 @@ fn founder_label(members: &api::Members, id: NodeId) -> String {
 /// Returns the phrase " in place of cluster …" for a forced bootstrap (`bootstrap override`). It lists the clusters
 /// that would be given up: those that this agent knows, and those in `reported`, which the new cluster's initial
 /// members know. The phrase is empty if there are none.
-fn describe_replaced_clusters(known: &Bootstrap, reported: &[ClusterId]) -> String {
+fn describe_replaced_clusters(known: &BootstrapResponse, reported: &[ClusterId]) -> String {
     let mut all: BTreeSet<ClusterId> = reported.iter().copied().collect();
     if let Some(id) = known.cluster_id {
         all.insert(id);

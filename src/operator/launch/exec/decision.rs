@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::{running_settings, server_config::ServerConfigArgs};
 use crate::{
-    api::bootstrap::{Bootstrap, DecisionName, Founder, ServerRequest},
+    api::bootstrap::{BootstrapResponse, DecisionName, Founder, ReasonWithCause, ServerRequest},
     cli::{client::Client, error::CliError, output::wait_progress::WaitProgress},
     servers::launch::{
         config_file::RenderedConfigFile,
@@ -24,7 +24,7 @@ use crate::{
 #[derive(Clone, Deserialize)]
 #[serde(try_from = "Value")]
 pub(super) struct Decision {
-    pub(super) response: Bootstrap,
+    pub(super) response: BootstrapResponse,
     /// The same for templates, which may use the fields of a newer agent.
     pub(super) values: Value,
 }
@@ -57,7 +57,7 @@ impl TryFrom<Value> for Decision {
     type Error = serde_json::Error;
     fn try_from(values: Value) -> Result<Self, Self::Error> {
         Ok(Self {
-            response: Bootstrap::deserialize(&values)?,
+            response: BootstrapResponse::deserialize(&values)?,
             values,
         })
     }
@@ -103,17 +103,15 @@ impl Decision {
     }
 
     pub(super) fn assessment(&self) -> Assessment {
-        let Bootstrap {
+        let BootstrapResponse {
             decision,
             established,
             recover,
             cluster_id,
             ..
         } = self.response;
-        let reasons = self.values["reasons"].as_array().into_iter().flatten();
-        let causes: Vec<&str> = reasons
-            .filter_map(|reason| reason["cause"].as_str().or(reason["code"].as_str()))
-            .collect();
+        let reasons = self.response.reasons.iter();
+        let causes: Vec<&str> = reasons.map(ReasonWithCause::cause_or_code).collect();
 
         match decision {
             DecisionName::Resume if established && !recover => Assessment::Confirmed,

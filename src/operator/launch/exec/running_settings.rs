@@ -17,7 +17,7 @@ pub(super) const SERVERS_PATH: &str = "/v1/members?role=server";
 /// Returns the result of [`of`] for the agent's present members.
 pub(super) async fn collect(
     client: &Client,
-    decision: &api::bootstrap::Bootstrap,
+    decision: &api::bootstrap::BootstrapResponse,
     previous: Option<&[PathBuf]>,
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<Values, CliError> {
@@ -30,7 +30,9 @@ pub(super) async fn collect(
 }
 
 /// Returns the voters of an adopted cluster, which is one without founders.
-fn adopted_voters(decision: &api::bootstrap::Bootstrap) -> Option<&[api::bootstrap::Voter]> {
+fn adopted_voters(
+    decision: &api::bootstrap::BootstrapResponse,
+) -> Option<&[api::bootstrap::Voter]> {
     let is_adopted = decision.founders.as_ref().is_none_or(Vec::is_empty);
     if is_adopted {
         decision.voters.as_deref()
@@ -43,7 +45,7 @@ fn adopted_voters(decision: &api::bootstrap::Bootstrap) -> Option<&[api::bootstr
 /// `None` for an empty one.
 pub(super) fn of(
     servers: &[api::Member],
-    decision: &api::bootstrap::Bootstrap,
+    decision: &api::bootstrap::BootstrapResponse,
     previous: Option<&[PathBuf]>,
 ) -> Values {
     let Some(voters) = adopted_voters(decision) else {
