@@ -51,7 +51,7 @@ pub(super) async fn wait_for_address_change(config: &Config, current: SocketAddr
             next => candidate = next,
         }
 
-        // A candidate is checked_seeds again soon. Without one, the kernel's notification is the time to look.
+        // A candidate is checked again soon. Without one, the kernel's notification is the time to look.
         if candidate.is_none()
             && let Some(netlink) = &netlink
         {

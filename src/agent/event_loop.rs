@@ -347,7 +347,8 @@ impl EventLoop {
 
         self.handle_frames(now);
 
-        // In the next iteration, datagrams get as much time as all other input took in this one.
+        // The next iteration reads datagrams until it has lasted as long as all other input took in this one, within
+        // fixed bounds.
         let other_input_time = now.elapsed().saturating_sub(datagram_time);
         let (min_time, max_time) = DATAGRAM_TIME_PER_ITERATION;
         intake.time_limit = other_input_time.clamp(min_time, max_time);
