@@ -10,6 +10,7 @@ mod client;
 mod data_ownership;
 pub(crate) mod descriptor;
 mod driver;
+mod endpoint_role;
 mod error;
 mod etcd;
 mod health_check_results;
@@ -35,6 +36,7 @@ pub(crate) use self::etcd::{
 };
 pub(crate) use self::{
     client::certificate_probe::presented_chain,
+    endpoint_role::EndpointRole,
     etcd::enable_auth::enable_auth as enable_etcd_auth,
     health_check_results::ServerHealth,
     hooks::{

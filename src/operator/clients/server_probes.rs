@@ -9,6 +9,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+use crate::servers::EndpointRole;
+
 /// The time allowed beyond two round trips. A dead host stays listed for at most this much longer.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 /// The interval grows by this much with each probe: a host that shuts down stops its server soon after its agent.
@@ -57,10 +59,8 @@ impl ServerProbes {
 /// Returns the client port at the agent's own address. A driver without a `client` endpoint has that port first.
 fn address(agent: &Member) -> Option<SocketAddr> {
     let endpoints = &agent.endpoints;
-    let client = endpoints
-        .iter()
-        .find(|(name, _)| name.as_str().ends_with("client"));
-    let (_, endpoint) = client.or(endpoints.first_key_value())?;
+    let first = endpoints.values().next().map(String::as_str);
+    let endpoint = EndpointRole::Client.address(endpoints).or(first)?;
 
     let (_host, port) = endpoint.rsplit_once(':')?;
     Some(SocketAddr::new(agent.addr.ip(), port.parse().ok()?))

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, convert::Infallible, net::SocketAddr, time::Dur
 use chronik_core::survivors::Support;
 use futures_util::future::join_all;
 
-use crate::{handle::Handle, os::port_check};
+use crate::{handle::Handle, os::port_check, servers::EndpointRole};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The most seeds that are checked, so that a wide provider query does not become a port scan.
@@ -81,10 +81,8 @@ fn seed_addresses(handle: &Handle) -> BTreeSet<String> {
     let Some(endpoints) = snapshot.myself().map(|me| &me.endpoints) else {
         return BTreeSet::new();
     };
-    let peer = endpoints
-        .iter()
-        .find(|(name, _)| name.as_str().contains("peer"));
-    let Some((_, address)) = peer.or(endpoints.first_key_value()) else {
+    let first = endpoints.values().next().map(String::as_str);
+    let Some(address) = EndpointRole::Peer.address(endpoints).or(first) else {
         return BTreeSet::new();
     };
     let Some(port) = address

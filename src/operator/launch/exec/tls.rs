@@ -25,7 +25,7 @@ use crate::{
         host::{HostCertificate, server_names},
     },
     servers::{
-        Kind, TlsFiles,
+        EndpointRole, Kind, TlsFiles,
         capabilities::StartingMember,
         launch::{error::ExecError, setting_origin::config_error},
         presented_chain,
@@ -346,10 +346,7 @@ pub(super) async fn serves_under_newer_ca(
         secret: None,
     };
 
-    let Some((_, address)) = endpoints
-        .iter()
-        .find(|(key, _)| key.as_str().ends_with("client"))
-    else {
+    let Some(address) = EndpointRole::Client.address(endpoints) else {
         return false;
     };
     let chain = presented_chain(address, &files, false)
