@@ -108,7 +108,8 @@ fn cluster_routes() -> Vec<Route> {
             "from",
             "The name or id of one member; this agent by default.",
         )
-        .parameter::<String>("to", "The name or id of the other member."),
+        .parameter::<String>("to", "The name or id of the other member.")
+        .long_poll(),
         get(
             "/v1/reachability",
             "which members can reach each other over UDP or TCP, as reported by each agent",
