@@ -150,7 +150,7 @@ struct OutgoingDials {
 /// The state for reading datagrams, which is carried from one iteration to the next.
 struct DatagramIntake {
     buffer: Vec<u8>,
-    /// The time that the next iteration may spend on datagrams.
+    /// The time after the start of the next iteration at which it stops reading datagrams.
     time_limit: Duration,
     /// The number of datagrams handled since the timers last ran.
     since_timers: usize,

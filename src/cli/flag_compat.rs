@@ -205,15 +205,18 @@ pub(super) fn with_advice(mut error: clap::Error, words: &[OsString]) -> clap::E
     let lacks_server_kind =
         error.kind() == ErrorKind::InvalidValue && word.starts_with("--server <");
 
-    let tip = if is_stray || word.starts_with("provider=") {
-        // The value of a pair may be a secret, so the error is replaced by one that shows only the key.
-        let key = word.split_inclusive('=').next().unwrap_or_default();
+    // The value of a pair may be a secret, so the error is replaced by one that shows only the key.
+    let may_be_pair = is_stray || word.starts_with("provider=");
+    let key = word.split_inclusive('=').next().unwrap_or_default();
+    if may_be_pair {
         error = clap::Error::new(ErrorKind::UnknownArgument);
         error.insert(
             ContextKind::InvalidArg,
             ContextValue::String(key.to_owned()),
         );
+    }
 
+    let tip = if may_be_pair {
         if key == "provider=" {
             advice_for_unknown(key, is_agent)
         } else {

@@ -181,8 +181,11 @@ async fn remove_local_server(handle: &Handle, configuration: &LiveConfig) {
 
 /// Takes the next step of the removal and describes it. Returns `None` once the instance may be terminated.
 async fn removal_step(handle: &Handle, config: &Config) -> Option<String> {
-    // Without a driver, there is no server to remove.
-    config.server.as_ref()?;
+    // Without a driver, there is no server to remove, so the instance may go.
+    let has_driver = config.server.is_some();
+    if !has_driver {
+        return None;
+    }
 
     // The first request is a dry run. If it returns a plan, the second confirms it with the plan's ticket.
     let me = handle.snapshot().about.id;
@@ -225,8 +228,8 @@ async fn removal_step(handle: &Handle, config: &Config) -> Option<String> {
     objection_to_deleting()
 }
 
-/// Returns true if the local server is a voter of an established cluster, or has data. Without a leader, a spare may
-/// have the best copy that is left.
+/// Returns true if the cluster is established, and the local server is one of its voters or has data. Without a leader,
+/// a spare may have the best copy that is left.
 fn may_be_needed(snapshot: &Snapshot, me: NodeId) -> bool {
     let Some(cluster) = &snapshot.founding.cluster else {
         return false;

@@ -55,7 +55,7 @@ pub(crate) fn command() -> Command {
     SetupArgs::augment_args(Command::new("setup")).mut_args(adapt_flag)
 }
 
-/// Adapts one of the agent's flags to `setup`. All of them work, but the help shows only the common ones.
+/// Adapts one of the agent's flags to `setup`. The help shows only the common ones.
 fn adapt_flag(arg: Arg) -> Arg {
     let arg = arg.env(None).help_heading(None);
     match arg.get_id().as_str() {

@@ -87,7 +87,8 @@ pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
 }
 
 impl GroupHealth<'_> {
-    /// Publishes the broken servers that the group is replacing. If there are none, reports those that are due.
+    /// Publishes the broken servers that the group is replacing. If there are none and `may_report` is set, reports
+    /// those that are due.
     async fn exchange(&mut self, may_report: bool) -> Result<(), String> {
         self.observe();
 
@@ -175,7 +176,7 @@ impl GroupHealth<'_> {
 
     /// Reports `server` if that is due, or returns the objection.
     async fn report(&mut self, server: &BrokenServer) -> Result<Option<&'static str>, String> {
-        let Some(case) = self.case(server).filter(Case::is_due) else {
+        let Some(case) = self.observe_case(server).filter(Case::is_due) else {
             return Ok(None);
         };
         if let Some(reason) = case.objection(None) {
@@ -190,7 +191,7 @@ impl GroupHealth<'_> {
         let guard_allows = group == GroupState::Settled && self.is_removal_allowed(&node).await;
 
         // The cluster may have changed during the requests.
-        let Some(case) = self.case(server) else {
+        let Some(case) = self.observe_case(server) else {
             return Ok(None);
         };
         let objection = case.objection(Some(Consent {
@@ -222,8 +223,9 @@ impl GroupHealth<'_> {
         )
     }
 
-    /// Returns the current facts about `server`; `None` if it works, was shut down, or the planner has a repair.
-    fn case(&mut self, server: &BrokenServer) -> Option<Case> {
+    /// Updates which servers are broken, and returns the facts about `server`. Returns `None` if it works, was shut down,
+    /// or the planner has a repair.
+    fn observe_case(&mut self, server: &BrokenServer) -> Option<Case> {
         let verdict = self.observe()?;
         if verdict.next.is_some() {
             return None;
@@ -258,18 +260,15 @@ impl GroupHealth<'_> {
         let repair = self.handle.operator.repair.get();
         let last_failure = repair.shared.history.last_failure_except(server.node);
 
+        let broken_since = *self.broken_since.get(server)?;
+        let kind = config.server.as_ref()?.kind();
         Some(Case {
-            broken_for: now() - *self.broken_since.get(server)?,
+            broken_for: now() - broken_since,
             timeout: settings
                 .replace_failed
                 .map(|timeout| timeout.max(min_timeout)),
             responds: agent.status == MemberStatus::Alive,
-            is_fully_replicated: config
-                .server
-                .as_ref()?
-                .kind()
-                .properties()
-                .is_fully_replicated,
+            is_fully_replicated: kind.properties().is_fully_replicated,
             copy: DataCopy::of(&snapshot, server.node),
             current_voters,
             desired_voters: settings.voters.map_or(0, VoterCount::get),

@@ -201,12 +201,16 @@ pub(crate) fn survey(
         };
 
         // A host that is down counts as `Down`, unless it was last seen with a later revision than the file.
-        let is_excused = without.contains(&host.name);
-        let is_skipped = if host.is_up || lag == Lag::Ahead {
-            is_excused && (lag == Lag::Unknown || !host.is_voter)
-        } else {
+        let counts_as_down = !host.is_up && lag != Lag::Ahead;
+        if counts_as_down {
             lag = Lag::Down;
+        }
+
+        let is_excused = without.contains(&host.name);
+        let is_skipped = if counts_as_down {
             !host.is_voter || (is_excused && has_majority)
+        } else {
+            is_excused && (lag == Lag::Unknown || !host.is_voter)
         };
 
         if is_skipped {
