@@ -1,9 +1,64 @@
-//! The agent as a library: call [`agent::Agent::bind`], then [`agent::Agent::run`], which runs until it is stopped.
+//! The agent as a library. A server that embeds it finds its peers, and learns whether to create a cluster or join one.
 //!
-//! A server that embeds the agent talks to it through a [`handle::Handle`]: [`handle::Handle::decision`] returns
-//! whether to bootstrap, join or resume; [`handle::Handle::establish`] reports that the cluster exists;
-//! [`handle::Handle::snapshot`] returns all other state. `examples/embedded` bootstraps a real Raft group this way.
-#![doc = include_str!("ARCHITECTURE.md")]
+//! ```no_run
+//! use chronik_agent::{
+//!     agent::Agent,
+//!     bootstrap::Decision,
+//!     config::{Config, Host, Options},
+//! };
+//!
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! let options = Options::from_flags([
+//!     ("retry-join", "host-1,host-2,host-3"),
+//!     ("bootstrap-expect", "3"),
+//!     ("endpoint", "raft=:5001"),
+//! ]);
+//! let config = Config::resolve(&options, &Host::here())?;
+//!
+//! let agent = Agent::bind(config).await?;
+//! let handle = agent.handle();
+//! let running = tokio::spawn(agent.run(std::future::pending()));
+//!
+//! match handle.decision().await? {
+//!     Decision::Bootstrap(group) => println!("create a cluster of {:?}", group.founders),
+//!     Decision::Join(group) => println!("ask {:?} to add this server", group.voters),
+//!     Decision::Resume(_) => println!("start with the existing data"),
+//!     other => println!("do not start: {:?}", other.reasons()),
+//! }
+//!
+//! for member in handle.snapshot().membership.active() {
+//!     println!("{} is at {}", member.name, member.addr);
+//! }
+//!
+//! handle.leave().await?;
+//! running.await??;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! A server that stores data calls [`Handle::begin`](handle::Handle::begin) instead of `decision`, so that the agent
+//! notices a lost disk. Once its cluster has formed, it calls [`Handle::establish`](handle::Handle::establish).
+//! `examples/embedded` bootstraps and repairs a real Raft group.
+//!
+//! # Modules for an embedder
+//!
+//! | Module | Use |
+//! |---|---|
+//! | [`config`] | Build the settings |
+//! | [`agent`] | Bind and run the agent |
+//! | [`handle`] | Query and control the running agent |
+//! | [`bootstrap`] | Report the server's state, and read the decision |
+//! | [`snapshot`], [`membership`], [`quorum`] | Read the members and the quorum |
+//! | [`node`] | Name nodes and their endpoints |
+//! | [`providers`] | Add a source of seed addresses |
+//! | [`api`] | Decode the responses of the HTTP API |
+//!
+//! The other modules make up the `chronik-agent` program. [`architecture`] describes how they fit together.
+
+#[cfg(doc)]
+#[doc = include_str!("ARCHITECTURE.md")]
+pub mod architecture {}
 
 pub mod agent;
 pub mod api;
