@@ -1,5 +1,6 @@
 //! Checks the project's conventions that lints do not cover. Each rule is also tested with a snippet that breaks it.
 
+mod compressed_code;
 mod imports;
 mod layers;
 mod operator;
@@ -563,6 +564,36 @@ fn no_file_exceeds_line_limit() {
     );
     let hidden = "#[cfg(any(test, fuzzing))]\n#[doc(hidden)]\npub mod b;";
     assert_eq!(test_modules("src/lib.rs", hidden), ["src/b"]);
+}
+
+/// Returns the path and line of each place that `find` reports in the product's code.
+fn find_in_product(find: fn(&str) -> Vec<usize>) -> Vec<String> {
+    let mut found = Vec::new();
+    for (path, text) in without_test_modules(files(".rs")) {
+        if !is_source(&path) {
+            continue;
+        }
+        for line in find(&text) {
+            found.push(format!("{path}:{line}"));
+        }
+    }
+    found
+}
+
+#[test]
+fn values_are_bound_one_per_statement() {
+    assert_no_violations(
+        find_in_product(compressed_code::find_tuple_bindings),
+        "give each value its own `let`",
+    );
+}
+
+#[test]
+fn conditions_are_written_with_if() {
+    assert_no_violations(
+        find_in_product(compressed_code::find_hidden_conditions),
+        "write the condition with `if`, not as a combinator that ignores its argument",
+    );
 }
 
 #[test]
