@@ -64,6 +64,35 @@ const NOT_LISTED: &str =
 const NO_WRITABLE_MASTER: &str =
     "no master accepts writes; start a majority of the servers, each with its Sentinel";
 
+/// What the local Sentinel contributes to a poll: its view of the cluster, or else the reason why it has none.
+struct LocalSentinel {
+    view: Option<SentinelView>,
+    problem: Option<String>,
+}
+
+impl LocalSentinel {
+    /// Interprets the Sentinel's reply. Only an inconclusive error fails the poll; any other becomes the problem.
+    fn from_reply(
+        reply: Result<SentinelState, ServerRequestError>,
+    ) -> Result<Self, ServerRequestError> {
+        let problem = match reply {
+            Ok(SentinelState::Monitoring(view)) => {
+                return Ok(Self {
+                    view: Some(*view),
+                    problem: None,
+                });
+            }
+            Ok(SentinelState::Idle | SentinelState::Shared) => NOT_MONITORING.to_owned(),
+            Err(error) if error.fault.is_inconclusive() => return Err(error),
+            Err(error) => format!("the local Sentinel at {error}"),
+        };
+        Ok(Self {
+            view: None,
+            problem: Some(problem),
+        })
+    }
+}
+
 /// The local server and its Sentinel.
 #[derive(Debug)]
 struct Redis {
@@ -129,14 +158,10 @@ impl Redis {
             tracing::debug!(%error, "cannot change the replica's priority");
         }
 
-        let (own_view, sentinel_problem) = match sentinel_state {
-            Ok(SentinelState::Monitoring(view)) => (Some(*view), None),
-            Ok(SentinelState::Idle | SentinelState::Shared) => {
-                (None, Some(NOT_MONITORING.to_owned()))
-            }
-            Err(error) if error.fault.is_inconclusive() => return Err(error),
-            Err(error) => (None, Some(format!("the local Sentinel at {error}"))),
-        };
+        let LocalSentinel {
+            view: own_view,
+            problem: sentinel_problem,
+        } = LocalSentinel::from_reply(sentinel_state)?;
 
         let is_still_master = own_view
             .as_ref()
@@ -171,7 +196,8 @@ impl Redis {
             view.knows(own_address)
         };
         let is_writable = master.as_ref().is_some_and(Info::accepts_writes);
-        let leader = if is_writable && is_discovered && !view.master.is_failing_over {
+        let is_master_ready = is_writable && is_discovered && !view.master.is_failing_over;
+        let leader = if is_master_ready {
             Some(view.master.address.clone())
         } else {
             None
@@ -182,6 +208,7 @@ impl Redis {
             problem = Some(NO_WRITABLE_MASTER);
         }
 
+        // The local server has replied. So has the master, which lists the replicas that stream from it.
         let mut known_up = BTreeSet::from([own_address]);
         if let Some(master) = &master {
             known_up.insert(&view.master.address);

@@ -81,7 +81,7 @@ struct Status {
 /// The effect of a membership change on ZooKeeper's member list.
 #[derive(Default)]
 struct ListChange {
-    /// The line to add, or to replace_members the one with the same id.
+    /// The line to add. It replaces any line with the same id.
     joining: Option<Server>,
     /// The id of the line to remove.
     leaving: Option<u16>,

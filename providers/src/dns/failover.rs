@@ -146,7 +146,7 @@ impl NameServerPool {
 
     /// Sends `query` to the name servers in `order`, starting the next request without cancelling slow earlier ones.
     /// Returns the first answer that has records or a CNAME. Negative answers and errors are stored in `outcomes`, at
-    /// the server's index in `order`.
+    /// the server's index in `order`. Returns `None` once a negative answer is final, or every server has finished.
     async fn race(
         &self,
         order: &[&Server],
@@ -167,6 +167,7 @@ impl NameServerPool {
                 return None;
             }
 
+            // Each pass starts one more server: the first at once, the others after a failure or the failover delay.
             let starts_next_server = negative.is_none() && started < order.len();
             if starts_next_server {
                 let index = started;
@@ -188,12 +189,9 @@ impl NameServerPool {
                     }
                 }
                 () = sleep(self.timeouts.failover_delay), if starts_next_server => {
-                    for (server, outcome) in order[..started].iter().zip(outcomes.iter()) {
-                        if outcome.is_none() {
-                            server.is_unresponsive.store(true, Ordering::Relaxed);
-                        }
-                    }
+                    mark_unresponsive(&order[..started], outcomes);
                 }
+                // The preferred servers have had their time to contradict the negative answer.
                 () = &mut negative_grace, if negative.is_some() => return None,
             }
         }
@@ -236,6 +234,15 @@ impl NameServerPool {
             server.lacks_edns.store(true, Ordering::Relaxed);
         }
         outcome
+    }
+}
+
+/// Marks each of the `queried` servers that has no outcome yet as unresponsive.
+fn mark_unresponsive(queried: &[&Server], outcomes: &[Option<Outcome>]) {
+    for (server, outcome) in queried.iter().zip(outcomes) {
+        if outcome.is_none() {
+            server.is_unresponsive.store(true, Ordering::Relaxed);
+        }
     }
 }
 

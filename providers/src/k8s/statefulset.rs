@@ -103,8 +103,8 @@ impl StatefulSet {
     }
 }
 
-/// Tells whether a rolling update has yet to replace `pod`. Returns `None` if a field is missing, as with the strategy
-/// `OnDelete`, which has no partition.
+/// Tells whether a rolling update has yet to replace `pod`. Returns `None` with the strategy `OnDelete`, which has no
+/// partition, or if the revisions cannot be compared.
 fn is_outdated(set: &DynamicObject, pod: &DynamicObject, ordinal: u32) -> Option<bool> {
     let partition = set
         .data

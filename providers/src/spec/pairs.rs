@@ -120,34 +120,42 @@ pub(crate) fn parse_spec(text: &str) -> Result<Vec<Pair>, SpecSyntaxError> {
     {
         return as_written;
     }
+
     let Some(inner) = inside_outer_quotes(text) else {
         return as_written;
     };
+    let without_quotes = parse_inside_quotes(text, inner);
+    if without_quotes.is_ok() {
+        return without_quotes;
+    }
 
+    // Neither reading gives a spec. The first one applies if the opening quote belongs to a key, as in `"tag.a b"=c`.
+    let is_key_quoted = match &as_written {
+        Ok(_) => text.trim().starts_with(['"', '\'']),
+        Err(error) => !error.before.is_empty(),
+    };
+    if is_key_quoted {
+        as_written
+    } else {
+        without_quotes
+    }
+}
+
+/// Parses `inner`, the part of `text` between its outer quotes. An error's column counts from the start of `text`.
+fn parse_inside_quotes(text: &str, inner: &str) -> Result<Vec<Pair>, SpecSyntaxError> {
     // Inside double quotes, a shell needs the spec's own quotes to be escaped.
-    let trimmed = text.trim();
-    let unquoted = if trimmed.starts_with('"') && is_one_word(text) {
+    let mut result = if text.trim().starts_with('"') && is_one_word(text) {
         parse(&inner.replace("\\\"", "\""))
     } else {
         parse(inner)
     };
-    let Err(mut error) = unquoted else {
-        return unquoted;
-    };
-
-    // The first quote may belong to a key, as in `"tag.a b"=c`.
-    let is_key_quoted = match &as_written {
-        Ok(_) => trimmed.starts_with(['"', '\'']),
-        Err(error) => !error.before.is_empty(),
-    };
-    if is_key_quoted {
-        return as_written;
-    }
 
     // The column must count the opening quote and the whitespace before it.
-    let indentation = text.chars().take_while(|c| c.is_whitespace()).count();
-    error.column += indentation + 1;
-    Err(error)
+    if let Err(error) = &mut result {
+        let indentation = text.chars().take_while(|c| c.is_whitespace()).count();
+        error.column += indentation + 1;
+    }
+    result
 }
 
 /// Returns the text between a leading and a trailing quote of the same kind, which may be typographic.

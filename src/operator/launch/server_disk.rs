@@ -47,6 +47,13 @@ pub(crate) async fn put(
     Ok(ok_response(json(&verdict)))
 }
 
+/// A server that rejoins its cluster by starting. Only such a server is guarded against resuming on old data, so only
+/// its id is kept in the volume record.
+struct GuardedServer {
+    id: String,
+    has_data: bool,
+}
+
 /// Compares the report with the volume record, which it updates if the server starts.
 fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
     let state_dir = api.shared.configuration.now().config.state_dir.clone();
@@ -67,16 +74,17 @@ fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
         Err(error) => (Default::default(), Some(unreadable_record(&file, &error))),
     };
 
-    // Only a server that rejoins by starting is guarded against resuming, so only its id is recorded.
-    let guarded_server = match server {
-        Some(server) if rejoins_on_start => {
-            Some((server.report.server_id.to_string(), server.report.has_state))
-        }
-        Some(_) | None => None,
-    };
+    let mut guarded_server = None;
+    if rejoins_on_start && let Some(server) = server {
+        guarded_server = Some(GuardedServer {
+            id: server.report.server_id.to_string(),
+            has_data: server.report.has_state,
+        });
+    }
+
     let mut resume_refusal = None;
-    if let Some((server_id, has_state)) = &guarded_server
-        && *has_state
+    if let Some(guarded) = &guarded_server
+        && guarded.has_data
     {
         // A server that can be recovered alone must be able to start alone.
         let needs_contact = kind.is_some_and(|kind| kind.recovery.is_none());
@@ -85,9 +93,9 @@ fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
             &*snapshot.founding,
             &*snapshot.quorum,
         );
-        let is_superseded = record.is_superseded(server_id);
+        let is_superseded = record.is_superseded(&guarded.id);
         let resume = Resume::of(view, snapshot.about.id, is_superseded, needs_contact);
-        resume_refusal = resume.and_then(|resume| resume.refusal(server_id, &file));
+        resume_refusal = resume.and_then(|resume| resume.refusal(&guarded.id, &file));
     }
     let launcher_refusal = report
         .start_refusal
@@ -115,7 +123,12 @@ fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
 
     if report.stage.is_starting() && disk.allows_start() {
         let own_device = mounts::locate(&state_dir).map(|location| location.device);
-        let started = record.after_start(&report.dirs, own_device.as_deref(), guarded_server);
+        let started = record.after_start(
+            &report.dirs,
+            own_device.as_deref(),
+            guarded_server.map(|guarded| (guarded.id, guarded.has_data)),
+        );
+
         // A full state directory must not keep a server with intact data from running.
         if started != record
             && let Err(error) = volume_record::write(&state_dir, &started)

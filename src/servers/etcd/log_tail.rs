@@ -236,7 +236,8 @@ pub(super) fn append(dir: &Path, requests: &[Vec<u8>]) -> io::Result<u64> {
 /// Records that all of `tail`, which was read from the log in `dir`, is committed. A torn end is cut off as etcd would do
 /// it, after the file has been copied.
 pub(super) fn commit_all(dir: &Path, tail: &LogTail) -> io::Result<()> {
-    let Some(path) = files(dir).map_err(io::Error::other)?.into_iter().max() else {
+    let newest_file = files(dir).map_err(io::Error::other)?.into_iter().max();
+    let Some(path) = newest_file else {
         return Ok(());
     };
     let log = fs::read(&path)?;
@@ -259,15 +260,20 @@ pub(super) fn commit_all(dir: &Path, tail: &LogTail) -> io::Result<()> {
     });
 
     // If these differ, a snapshot has replaced the log, or it is damaged before its end, which etcd reports.
-    let ends_with_tail = last_index == tail.applied + tail.entries.len() as u64;
-    let Some(state) = last_state else {
-        return Ok(());
-    };
-    let is_all_committed = number(&state, STATE_COMMIT).unwrap_or_default() >= last_index;
-    if !ends_with_tail || is_all_committed {
+    let tail_end = tail.applied + tail.entries.len() as u64;
+    if last_index != tail_end {
         return Ok(());
     }
 
+    let Some(state) = last_state else {
+        return Ok(());
+    };
+    let committed_index = number(&state, STATE_COMMIT).unwrap_or_default();
+    if committed_index >= last_index {
+        return Ok(());
+    }
+
+    // Anything but zeros after the last intact record is left from an interrupted write.
     let file = File::options().write(true).open(&path)?;
     let has_torn_end = log[end as usize..].iter().any(|byte| *byte != 0);
     if has_torn_end {
@@ -275,21 +281,25 @@ pub(super) fn commit_all(dir: &Path, tail: &LogTail) -> io::Result<()> {
         file.set_len(end)?;
     }
 
-    let mut term = number(&state, STATE_TERM).unwrap_or_default();
-    let mut vote = number(&state, STATE_VOTE).unwrap_or_default();
-    if last_term > term {
-        // A vote holds only for the term in which it was cast.
-        term = last_term;
-        vote = 0;
-    }
-
+    let (term, vote) = term_and_vote(&state, last_term);
+    let commit = last_index;
     let mut writer = RecordWriter {
         log: Vec::new(),
         checksum,
     };
-    writer.push(STATE, message(&[term, vote, last_index], &[]));
+    writer.push(STATE, message(&[term, vote, commit], &[]));
     file.write_all_at(&writer.log, end)?;
     file.sync_all()
+}
+
+/// Returns the term and the vote for the state record that follows `state`, if the last entry has `last_term`.
+fn term_and_vote(state: &[u8], last_term: u64) -> (u64, u64) {
+    let term = number(state, STATE_TERM).unwrap_or_default();
+    if last_term > term {
+        // A vote holds only for the term in which it was cast.
+        return (last_term, 0);
+    }
+    (term, number(state, STATE_VOTE).unwrap_or_default())
 }
 
 /// Returns the request that clears `alarm`, if that is about space. etcd raises it again if the database is still full.

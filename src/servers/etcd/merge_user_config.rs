@@ -434,15 +434,8 @@ fn check_peer_scheme(
     settings: &EtcdSettings,
 ) -> Result<(), ExecError> {
     let advertised = rendered_flag_value(context, "initial-advertise-peer-urls");
-    if !context.has_data
-        && let Some(scheme) = context.renderer.running("peer_scheme")
-        && urls(advertised).any(|url| url.scheme != scheme)
-    {
-        let cause = format!(
-            "the adopted cluster has {scheme} peer URLs, but this member would have {advertised}"
-        );
-        let fix = format!("use {scheme} in listen-peer-urls");
-        return Err(config_error(cause, &fix));
+    if !context.has_data {
+        check_adopted_peer_scheme(context, advertised)?;
     }
 
     let Some(listen) = settings.get("listen-peer-urls") else {
@@ -451,6 +444,8 @@ fn check_peer_scheme(
     let Some(own_url) = urls(advertised).next() else {
         return Ok(());
     };
+
+    // A new member is reached at the URL that it advertises.
     if !context.has_data && conflicting_scheme(&listen, own_url).is_some() {
         return Err(config_error(
             format!("{listen}, but --set scheme is {}", own_url.scheme),
@@ -458,12 +453,33 @@ fn check_peer_scheme(
         ));
     }
 
-    let is_exempt =
-        !has_other_members(context) || context.evaluate("peer_url_updated | default")? == "true";
-    if !context.has_data || is_exempt {
+    if !has_other_members(context) {
         return Ok(());
     }
-    check_stored_peer_scheme(context, settings, &listen)
+
+    // An existing member is reached at the URL in its data, unless that was updated while the member was stopped.
+    let is_stored_url_outdated = context.evaluate("peer_url_updated | default")? == "true";
+    if context.has_data && !is_stored_url_outdated {
+        check_stored_peer_scheme(context, settings, &listen)?;
+    }
+    Ok(())
+}
+
+/// Fails if one of the `advertised` peer URLs has another scheme than those of the adopted cluster.
+fn check_adopted_peer_scheme(
+    context: &ConfigMergeContext<'_>,
+    advertised: &str,
+) -> Result<(), ExecError> {
+    if let Some(scheme) = context.renderer.running("peer_scheme")
+        && urls(advertised).any(|url| url.scheme != scheme)
+    {
+        let cause = format!(
+            "the adopted cluster has {scheme} peer URLs, but this member would have {advertised}"
+        );
+        let fix = format!("use {scheme} in listen-peer-urls");
+        return Err(config_error(cause, &fix));
+    }
+    Ok(())
 }
 
 /// Fails if the peer listeners in `listen` conflict with every peer URL that the member's data records for it.

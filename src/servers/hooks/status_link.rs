@@ -72,15 +72,16 @@ struct Call {
 struct CallGuard<'a> {
     link: &'a StatusLink,
     number: u64,
-    afterwards: Connection,
+    state_on_drop: Connection,
 }
 
 impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
         self.link.0.send_modify(|state| {
-            if state.calls == self.number {
+            let is_latest_call = state.calls == self.number;
+            if is_latest_call {
                 state.held = None;
-                state.connection = self.afterwards;
+                state.connection = self.state_on_drop;
             }
         });
     }
@@ -103,26 +104,10 @@ impl StatusLink {
         let counts_as_removed = is_removed && !is_rejoining;
         let stop = ServerStep::stop(&status);
 
-        // Hold the call for the driver to answer. If this future is dropped, the guard marks the connection as closed.
+        // The guard is dropped when this function returns or its future is dropped, and then sets the connection's state.
         let at = now();
         let (reply, answer) = oneshot::channel();
-        let mut guard = CallGuard {
-            link: self,
-            number: 0,
-            afterwards: Connection::Closed,
-        };
-        self.0.send_modify(|state| {
-            state.calls += 1;
-            guard.number = state.calls;
-            state.held = Some(Call { status, at, reply });
-            state.connection = Connection::Open;
-
-            if !counts_as_removed {
-                state.removed_since = None;
-            } else if state.removed_since.is_none() {
-                state.removed_since = Some(at);
-            }
-        });
+        let mut guard = self.hold(Call { status, at, reply }, counts_as_removed);
 
         let step = match timeout(MAX_HOLD, answer).await {
             Ok(Ok(step)) => step,
@@ -136,12 +121,37 @@ impl StatusLink {
         let removed_since = self.0.borrow().removed_since;
         let is_stop_due = removed_since.is_some_and(|since| at >= since + STOP_DELAY);
         if step.is_none() && is_stop_due {
+            // The guard marks the connection as closed, because the server is told to stop.
             self.0.send_modify(|state| state.removed_since = None);
             return Ok(Some(stop));
         }
 
-        guard.afterwards = Connection::Open;
+        guard.state_on_drop = Connection::Open;
         Ok(step)
+    }
+
+    /// Holds `call` for the driver to answer, in place of any earlier one, and notes since when the server has counted as
+    /// removed. The returned guard marks the connection as closed, unless its `state_on_drop` is changed.
+    fn hold(&self, call: Call, counts_as_removed: bool) -> CallGuard<'_> {
+        let at = call.at;
+        let mut guard = CallGuard {
+            link: self,
+            number: 0,
+            state_on_drop: Connection::Closed,
+        };
+        self.0.send_modify(|state| {
+            state.calls += 1;
+            guard.number = state.calls;
+            state.held = Some(call);
+            state.connection = Connection::Open;
+
+            if !counts_as_removed {
+                state.removed_since = None;
+            } else if state.removed_since.is_none() {
+                state.removed_since = Some(at);
+            }
+        });
+        guard
     }
 
     /// Answers a report with `stop` at once.

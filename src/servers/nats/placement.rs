@@ -65,7 +65,8 @@ impl PlacementReader {
             .collect();
         let ids = names_by_id.keys().cloned().collect();
 
-        // Followers of a busy stream always trail their leader, so a problem counts only if a second inventory has it too.
+        // Followers of a busy stream always trail their leader, so after a problem a second inventory decides. It is
+        // measured against the leaders' positions in the first.
         let first = inventory(server, &running).await?;
         let latest = if first.first_problem(&first, &ids).is_some() {
             sleep(CATCH_UP_TIME).await;
@@ -85,28 +86,40 @@ impl PlacementReader {
             .into_values()
             .filter(|name| !running.contains(name.as_str()))
             .collect();
-        if down.is_empty() {
-            return Ok(placement);
+        if !down.is_empty() {
+            self.add_stopped_streams(&mut placement, server, dialer, latest, &visible, &down)
+                .await;
         }
+        Ok(placement)
+    }
 
-        // A stream that exists, but that no running server reports, is on the stopped servers.
-        for account in &latest.accounts {
+    /// Adds the streams that exist but are not `visible` on a running server, and so must be on the servers in `down`.
+    /// If an account's streams cannot be listed, `placement` says so instead.
+    async fn add_stopped_streams(
+        &self,
+        placement: &mut Placement,
+        server: &mut Connection,
+        dialer: &Dialer,
+        inventory: &Inventory,
+        visible: &BTreeSet<AssetName>,
+        down: &BTreeSet<String>,
+    ) {
+        for account in &inventory.accounts {
             let listed = stream_names::list(server, dialer, account).await.ok();
             let Some(existing) = listed.as_ref().or(self.tracked_streams()) else {
-                placement.unlisted.clone_from(&down);
+                placement.unlisted.clone_from(down);
                 placement.pending = Some(format!(
                     "cannot list the streams of account {account} on stopped servers; import its \
                      $JS.API.STREAM.NAMES into the system account, as the manual's NATS page shows"
                 ));
                 continue;
             };
-            for name in existing.difference(&visible) {
+            for name in existing.difference(visible) {
                 if name.account == *account {
-                    placement.groups.push(group_on_stopped_servers(name, &down));
+                    placement.groups.push(group_on_stopped_servers(name, down));
                 }
             }
         }
-        Ok(placement)
     }
 
     /// Returns the streams that may exist according to the watched requests; `None` if a request may have been missed.

@@ -41,32 +41,58 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
 
     let is_classic = is_classic_format(&main_file);
     if let Some(setting) = variables.exact(CONFIG_FILE) {
-        let is_among_extra_files = glob::Pattern::new(&extra_files)
-            .is_ok_and(|pattern| pattern.matches_path(context.path));
-        let reads_generated_file = is_among_extra_files || context.is_generated(&main_file);
-        if reads_generated_file {
+        if reads_generated_file(context, &main_file, &extra_files) {
             return Ok(());
         }
 
-        // An assignment in rabbitmq-env.conf would override the variable that is set below.
+        // An assignment in rabbitmq-env.conf would override the variable that `replace_main_file` sets.
         let is_from_environment = setting.origin == CONFIG_FILE;
         let can_replace = is_from_environment && setting.is_literal() && !is_classic;
         if !can_replace {
-            if context.has_data {
-                return Ok(());
-            }
-            let cause = format!(
-                "{setting}, so RabbitMQ would not read the generated file with the cluster settings"
-            );
-            let fix = "name a .conf file with CONFIG_FILE in rabbitmq-env.conf instead";
-            return Err(config_error(cause, fix));
+            return check_start_without_generated_file(context, &setting);
         }
     }
 
+    replace_main_file(context, &main_file, is_classic)
+}
+
+/// Returns true if the generated file is the main file, or matches the pattern `extra_files`.
+fn reads_generated_file(
+    context: &ConfigMergeContext<'_>,
+    main_file: &Path,
+    extra_files: &str,
+) -> bool {
+    let is_among_extra_files =
+        glob::Pattern::new(extra_files).is_ok_and(|pattern| pattern.matches_path(context.path));
+    is_among_extra_files || context.is_generated(main_file)
+}
+
+/// Lets only a node with data start although `setting` keeps it from reading the generated file.
+fn check_start_without_generated_file(
+    context: &ConfigMergeContext<'_>,
+    setting: &Setting,
+) -> Result<(), ExecError> {
+    if context.has_data {
+        return Ok(());
+    }
+
+    let cause = format!(
+        "{setting}, so RabbitMQ would not read the generated file with the cluster settings"
+    );
+    let fix = "name a .conf file with CONFIG_FILE in rabbitmq-env.conf instead";
+    Err(config_error(cause, fix))
+}
+
+/// Makes the generated file the main file. The user's `main_file` is merged into it, unless it has the classic format.
+fn replace_main_file(
+    context: &mut ConfigMergeContext<'_>,
+    main_file: &Path,
+    is_classic: bool,
+) -> Result<(), ExecError> {
     let is_rendered = context.files.iter().any(|file| file.path == main_file);
     let has_main_file = main_file.is_file() || is_rendered;
-    if has_main_file && !is_classic && !context.is_generated(&main_file) {
-        merge(context, &main_file)?;
+    if has_main_file && !is_classic && !context.is_generated(main_file) {
+        merge(context, main_file)?;
     }
 
     let generated_file = std::path::absolute(context.path).unwrap_or_default();

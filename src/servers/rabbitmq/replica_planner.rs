@@ -75,7 +75,7 @@ pub(super) fn remove<'a>(
         }
     }
 
-    // The groups that would lose their majority with the node must be moved first.
+    // The groups that would have no majority without the node must be moved first.
     let at_risk: Vec<&Group> = affected
         .iter()
         .copied()

@@ -2,11 +2,12 @@
 
 use std::{io, time::Duration};
 
-use chronik_core::launch::{Obstacle, ObstacleKind};
+use chronik_core::launch::ObstacleKind;
 
 use super::{
     local_server::{LocalServer, now},
     old_data,
+    recovery::TaskOutcome,
 };
 use crate::{
     api,
@@ -18,14 +19,14 @@ use crate::{
 /// The pause after a failure. An attempt may copy the whole database.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Does the next part of `task`. Returns `None` if nothing was left to do.
+/// Does the next part of `task`, if any is left.
 pub(super) async fn advance(
     client: &Client,
     task: &CloneTask,
     server: &LocalServer,
     found: &DataDirInspection,
     waiting: &mut WaitProgress<'_, '_>,
-) -> Result<Option<Result<(), Obstacle>>, CliError> {
+) -> Result<TaskOutcome, CliError> {
     let detach_tool = server
         .flag()
         .and_then(|flag| flag.kind().properties().detach);
@@ -55,13 +56,13 @@ pub(super) async fn advance(
                 Err(join_error) => Err(io::Error::from(join_error)),
             }
         }
-        _ => return Ok(None),
+        _ => return Ok(TaskOutcome::Unchanged),
     };
 
     match result {
         Ok(message) => {
             waiting.note(&message);
-            Ok(Some(Ok(())))
+            Ok(TaskOutcome::Changed)
         }
         Err(why) => {
             let obstacle = ObstacleKind::Refused.because(format!(
@@ -72,7 +73,7 @@ pub(super) async fn advance(
             waiting
                 .report_during(tokio::time::sleep(RETRY_INTERVAL))
                 .await;
-            Ok(Some(Err(obstacle)))
+            Ok(TaskOutcome::Blocked(obstacle))
         }
     }
 }

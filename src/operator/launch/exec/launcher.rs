@@ -18,7 +18,7 @@ use super::{
     old_data::{self, OldDataCheck},
     preconditions,
     recorder::{Recorder, is_other_kind},
-    recovery::Restorer,
+    recovery::{Restorer, TaskOutcome},
     resume_record::ResumeRecord,
     running_settings,
     server_config::ServerConfigArgs,
@@ -159,40 +159,57 @@ impl Launcher<'_, '_, '_> {
             }
             (Instruction::Check(Check::Record), _) => Box::pin(self.check_record(round)).await,
             (Instruction::StartFromRecord, _) => Box::pin(self.start_from_record(round)).await,
-            (Instruction::Wait(obstacle), _) if round.facts.is_agent_unusable => {
-                self.wait_for_agent(obstacle, round).await
-            }
-            // Nothing may touch the directory of a missing volume.
-            (Instruction::Wait(obstacle), _) if round.facts.data.is_none() => {
-                self.pause(obstacle, RECHECK_INTERVAL, Next::Reopen).await
+            (Instruction::Wait(obstacle), opened) => {
+                Box::pin(self.handle_obstacle(obstacle, opened, round)).await
             }
 
             // Every other instruction needs the directory open.
-            (_, unopened @ None) => {
-                let opened = unopened.insert(self.open(&round.verdict).await?);
-                self.await_decision(opened, round).await
-            }
+            (_, unopened @ None) => self.open_and_await_decision(unopened, round).await,
             (Instruction::Check(check), Some(opened)) => {
                 Box::pin(self.check(check, opened, round)).await
             }
             (Instruction::AwaitDecision, Some(opened)) => self.await_decision(opened, round).await,
-            (Instruction::Wait(obstacle), Some(opened))
-                if opened.found.is_ok() || !self.waiting.is_expired() =>
-            {
-                self.wait(obstacle, opened, round).await
-            }
-            // The data cannot be read, and waiting is useless or has timed out.
-            (Instruction::Wait(_) | Instruction::Fail, opened) => {
-                match opened.take().map(|opened| opened.found) {
-                    Some(Err(error)) => Err(error.into()),
-                    Some(Ok(_)) | None => Ok(Next::Reopen),
-                }
-            }
+            (Instruction::Fail, opened) => fail_with_inspection_error(opened.take()),
             (Instruction::MoveAside(evidence), Some(opened)) => {
                 Ok(self.move_aside(&evidence, opened, round))
             }
             (Instruction::Start, Some(opened)) => Box::pin(self.start(opened, round)).await,
         }
+    }
+
+    /// Waits while `obstacle` holds the server back. Fails if the data is still unreadable when the wait times out.
+    async fn handle_obstacle(
+        &mut self,
+        obstacle: Obstacle,
+        directory: &mut Option<Opened>,
+        round: &Round,
+    ) -> Result<Next, CliError> {
+        if round.facts.is_agent_unusable {
+            return self.wait_for_agent(obstacle, round).await;
+        }
+
+        // Only a missing volume is an obstacle before the data is inspected. Nothing may touch its directory.
+        if round.facts.data.is_none() {
+            return self.pause(obstacle, RECHECK_INTERVAL, Next::Reopen).await;
+        }
+
+        let Some(opened) = directory else {
+            return self.open_and_await_decision(directory, round).await;
+        };
+        if opened.found.is_err() && self.waiting.is_expired() {
+            return fail_with_inspection_error(directory.take());
+        }
+        self.wait(obstacle, opened, round).await
+    }
+
+    /// Opens the directory, stores it in `directory`, and waits for the agent's decision about its data.
+    async fn open_and_await_decision(
+        &mut self,
+        directory: &mut Option<Opened>,
+        round: &Round,
+    ) -> Result<Next, CliError> {
+        let opened = directory.insert(self.open(&round.verdict).await?);
+        self.await_decision(opened, round).await
     }
 
     /// Pauses while the agent gives no decision, and `obstacle` prevents a start without one.
@@ -520,25 +537,24 @@ impl Launcher<'_, '_, '_> {
         opened: &mut Opened,
         round: &mut Round,
     ) -> Result<Next, CliError> {
-        let mut result = None;
+        let mut outcome = TaskOutcome::Unchanged;
         if round.verdict.has_recovery_tasks()
             && let Some(restorer) = &mut opened.restorer
         {
-            result = Box::pin(restorer.advance(self.client, self.waiting)).await?;
+            outcome = Box::pin(restorer.advance(self.client, self.waiting)).await?;
         }
-        if result.is_none()
+        if matches!(outcome, TaskOutcome::Unchanged)
             && let Some(task) = &round.verdict.clone
             && let Ok(found) = &opened.found
         {
-            result = copied_data::advance(self.client, task, &opened.server, found, self.waiting)
+            outcome = copied_data::advance(self.client, task, &opened.server, found, self.waiting)
                 .await?;
         }
 
-        match result {
-            // The task has changed the directory.
-            Some(Ok(())) => return Ok(Next::Reopen),
-            Some(Err(obstacle)) => round.facts.tasks = Some(Err(obstacle)),
-            None => round.facts.tasks = Some(Ok(())),
+        match outcome {
+            TaskOutcome::Changed => return Ok(Next::Reopen),
+            TaskOutcome::Blocked(obstacle) => round.facts.tasks = Some(Err(obstacle)),
+            TaskOutcome::Unchanged => round.facts.tasks = Some(Ok(())),
         }
         Ok(Next::Check)
     }
@@ -638,8 +654,8 @@ impl Launcher<'_, '_, '_> {
             && verdict.has_recovery_tasks()
             && let Some(restorer) = &mut opened.restorer
         {
-            let task_result = Box::pin(restorer.advance(client, self.waiting)).await?;
-            if task_result.is_some() {
+            let outcome = Box::pin(restorer.advance(client, self.waiting)).await?;
+            if matches!(outcome, TaskOutcome::Changed | TaskOutcome::Blocked(_)) {
                 return Ok(Next::Reopen);
             }
         }
@@ -754,6 +770,14 @@ impl Launcher<'_, '_, '_> {
             supervised.recorder = Some(Recorder::new(server.clone(), decision, has_store, true));
         }
         Ok(supervised)
+    }
+}
+
+/// Returns the error of the latest inspection. If there is none, the directory is opened again.
+fn fail_with_inspection_error(opened: Option<Opened>) -> Result<Next, CliError> {
+    match opened.map(|opened| opened.found) {
+        Some(Err(error)) => Err(error.into()),
+        Some(Ok(_)) | None => Ok(Next::Reopen),
     }
 }
 

@@ -60,6 +60,27 @@ pub(super) struct LocalServer {
     pub(super) start_guard: Option<Arc<dyn StartGuard>>,
 }
 
+/// Replaces the agent's paths for automatic TLS with those that this process can read.
+fn use_local_tls_paths(
+    info: &mut api::Info,
+    settings: &mut NewerSettings,
+    dir: &Path,
+    configuration: &ServerConfigArgs,
+) {
+    // This process may see the CA at another path.
+    if configuration.tls_ca_file.is_some() {
+        settings.tls.ca_file.clone_from(&configuration.tls_ca_file);
+    }
+
+    // The agent's own certificate is in its private state directory.
+    if info.config.server_ca_file.is_some() {
+        let [ca, cert, key] = pki::host::files(dir);
+        info.config.server_ca_file = Some(ca.display().to_string());
+        info.config.server_cert_file = Some(cert.display().to_string());
+        info.config.server_key_file = Some(key.display().to_string());
+    }
+}
+
 impl Location {
     /// Selects the driver by the agent's `--server` and, if `uses_defaults`, the templates that the user has not given.
     pub(super) fn new(
@@ -70,21 +91,15 @@ impl Location {
         mut configuration: ServerConfigArgs,
         uses_defaults: bool,
     ) -> Result<Self, ExecError> {
-        // Automatic TLS is one of the defaults. This process may see the CA at another path.
+        // Automatic TLS is one of the defaults.
         if !uses_defaults {
             settings.tls.ca_file = None;
-        } else if settings.tls.ca_file.is_some() && configuration.tls_ca_file.is_some() {
-            settings.tls.ca_file.clone_from(&configuration.tls_ca_file);
         }
         let has_auto_tls = settings.tls.ca_file.is_some();
-
-        if has_auto_tls && info.config.server_ca_file.is_some() {
-            // The agent's own certificate is in its private state directory.
-            let [ca, cert, key] = pki::host::files(dir);
-            info.config.server_ca_file = Some(ca.display().to_string());
-            info.config.server_cert_file = Some(cert.display().to_string());
-            info.config.server_key_file = Some(key.display().to_string());
+        if has_auto_tls {
+            use_local_tls_paths(&mut info, &mut settings, dir, &configuration);
         }
+
         configuration.secret_variables = secret_sources(&info, &settings)
             .filter_map(|path| private_file::variable(path).map(OsString::from))
             .collect();
@@ -101,12 +116,14 @@ impl Location {
                 Some(driver) => driver.values()?,
                 None => Vec::new(),
             };
-            if has_managed_tls && has_auto_tls && !settings.tls.allows_plain {
+            let requires_tls = has_managed_tls && has_auto_tls && !settings.tls.allows_plain;
+            if requires_tls {
                 // The scheme of a restored member.
                 values.push(("scheme", "https".to_owned()));
             }
             configuration.apply_defaults(kind, dir, values);
         }
+
         let has_templates = kind.is_some_and(|kind| !kind.properties().templates.is_empty());
         configuration.is_managed_otherwise = info.config.server.is_some() && !has_templates;
 

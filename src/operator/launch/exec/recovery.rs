@@ -75,6 +75,16 @@ pub(super) struct Restorer {
     pub(super) is_in_place: bool,
 }
 
+/// What an attempt at a task of a recovery or a `clone` command means for the server's start.
+pub(super) enum TaskOutcome {
+    /// No task has changed the data, and none holds the server back.
+    Unchanged,
+    /// A task has changed the directory, which must be opened again.
+    Changed,
+    /// A task holds the server back, although the decision may allow its start.
+    Blocked(Obstacle),
+}
+
 /// The last task that has failed.
 struct Failure {
     error: String,
@@ -130,13 +140,12 @@ impl Restorer {
         &*self.snapshots
     }
 
-    /// Reports the data, and carries out the agent's task. Returns `Ok` if the directory must be opened again, and an
-    /// obstacle if the task holds the server back although the decision may not.
+    /// Reports the data, and carries out the agent's task.
     pub(super) async fn advance(
         &mut self,
         client: &Client,
         waiting: &mut WaitProgress<'_, '_>,
-    ) -> Result<Option<Result<(), Obstacle>>, CliError> {
+    ) -> Result<TaskOutcome, CliError> {
         let journal =
             RestoreJournal::read(&self.server.dirs.dir).map_err(|error| self.file_error(error))?;
 
@@ -147,7 +156,7 @@ impl Restorer {
         {
             self.install(journal.clone())
                 .map_err(|error| self.file_error(error))?;
-            return Ok(Some(Ok(())));
+            return Ok(TaskOutcome::Changed);
         }
 
         let report = self.describe_stopped();
@@ -158,12 +167,27 @@ impl Restorer {
             self.has_exported = true;
             let message = waiting.report_during(self.export(client, &report)).await;
             waiting.note(&message);
-            return Ok(None);
+            return Ok(TaskOutcome::Unchanged);
         }
         let Some(task) = instruction.task else {
-            return Ok(None);
+            return Ok(TaskOutcome::Unchanged);
         };
 
+        Ok(self
+            .attempt_task(client, task, journal, report, waiting)
+            .await)
+    }
+
+    /// Attempts `task`, unless a failure is too recent, and records the result. A recovery without the store holds the
+    /// server back for as long as it makes no progress.
+    async fn attempt_task(
+        &mut self,
+        client: &Client,
+        task: Task,
+        journal: Option<RestoreJournal>,
+        report: LauncherReport,
+        waiting: &mut WaitProgress<'_, '_>,
+    ) -> TaskOutcome {
         // A local restoration belongs to a recovery without the store.
         let restoration = match &task {
             Task::Stage(wanted) => Some(wanted),
@@ -181,7 +205,7 @@ impl Restorer {
         if let Task::Stage(wanted) = &task {
             if is_local && !self.can_stage() {
                 // The server starts, and recovers in place.
-                return Ok(None);
+                return TaskOutcome::Unchanged;
             }
             order = Some(wanted.order);
         }
@@ -204,7 +228,7 @@ impl Restorer {
                     // The agent would otherwise first take installed data for another cluster's.
                     send(client, &self.describe_stopped()).await;
                 }
-                return Ok(Some(Ok(())));
+                return TaskOutcome::Changed;
             }
             // With a store, the error is printed with the agent's reason to wait.
             Some(Err(error)) => {
@@ -221,9 +245,9 @@ impl Restorer {
         }
 
         if is_local {
-            return Ok(Some(Err(self.obstacle(is_installed))));
+            return TaskOutcome::Blocked(self.obstacle(is_installed));
         }
-        Ok(None)
+        TaskOutcome::Unchanged
     }
 
     /// Carries out `task` on the stopped server's data, and returns a message about it. Returns `None` if the task is

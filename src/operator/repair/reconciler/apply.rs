@@ -201,23 +201,51 @@ impl ChangeApplier {
                 }
             }
 
-            // The round goes on only if the refusal persists.
-            let Some(problem) = self.refusals.problem(now()) else {
-                return Ok(status);
-            };
-            // An admission status must follow the survey that it is based on, with no other in between.
-            if !planned.announce_to.is_empty() {
+            let is_reported = self.report_lasting_refusal(planned, cluster).await?;
+            if !is_reported {
                 return Ok(status);
             }
-            self.interval = POLL_INTERVAL;
-            self.notify_refusal(change, problem, cluster).await?;
         }
 
+        // No change was planned, or the server keeps refusing it.
         let reported_poll = Poll {
             driver: &*driver,
             response: reported,
         };
-        move_leadership(&plan, reported_poll).await;
+        self.finish_round(plan, reported_poll, request).await?;
+        Ok(status)
+    }
+
+    /// Reports that the server refuses `planned`, if the refusal persists or needs an operator. Returns true if it did,
+    /// in which case the round goes on.
+    async fn report_lasting_refusal(
+        &mut self,
+        planned: &PlannedChange,
+        cluster: &Cluster,
+    ) -> Result<bool, Stopped> {
+        let Some(problem) = self.refusals.problem(now()) else {
+            return Ok(false);
+        };
+        // An admission status must follow the survey that it is based on, with no other in between.
+        if !planned.announce_to.is_empty() {
+            return Ok(false);
+        }
+
+        self.interval = POLL_INTERVAL;
+        self.notify_refusal(&planned.step.change, problem, cluster)
+            .await?;
+        Ok(true)
+    }
+
+    /// Ends a round that has changed no member: moves the leadership if that is planned, and, if this agent is acting
+    /// and has no request to answer, sends the admission statuses and restores the replication.
+    async fn finish_round(
+        &mut self,
+        plan: Plan,
+        poll: Poll<'_>,
+        request: Option<&Request>,
+    ) -> Result<(), Stopped> {
+        move_leadership(&plan, poll).await;
 
         if !plan.is_acting {
             self.refusals.clear();
@@ -225,9 +253,9 @@ impl ChangeApplier {
             self.handle
                 .council(MembershipRpcCommand::Tell(plan.statuses))
                 .await?;
-            self.replication.restore(&*driver, reported).await;
+            self.replication.restore(poll.driver, poll.response).await;
         }
-        Ok(status)
+        Ok(())
     }
 
     /// Makes the checks that the planner asks for, all at once. Unlike `poll`, `reported` lacks the pending joins.

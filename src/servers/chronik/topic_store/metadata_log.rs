@@ -62,10 +62,14 @@ enum TopicChange<'a> {
 }
 
 impl MetadataLog {
-    /// Reads the log in the data directory `dir`.
+    /// Reads the log in the data directory `dir`. It has three kinds of segments:
+    ///
+    /// - The agent's, since format version 2. Each holds the whole catalog, so only the last one counts.
+    /// - The agent's, in format version 1. They contribute changes to the topics.
+    /// - The server's own. They contribute changes too, and are also recorded in `own`.
     pub(super) fn read(dir: &Path, me: u16, voters: &[u16]) -> io::Result<(Self, Catalog)> {
         let mut log = Self::default();
-        let mut stored = Vec::new();
+        let mut stored_catalog = Vec::new();
         let mut changes = Vec::new();
         let mut position = 0;
 
@@ -76,12 +80,8 @@ impl MetadataLog {
                 log.agent_segments.push(path);
             }
 
-            // Since format version 2, the agent's segment holds the whole catalog, so the last one counts.
-            let holds_catalog = Events::new(&bytes)
-                .next()
-                .is_some_and(|first| first.agent.is_some());
-            if holds_catalog {
-                stored = Events::new(&bytes).collect();
+            if holds_whole_catalog(&bytes) {
+                stored_catalog = Events::new(&bytes).collect();
                 continue;
             }
 
@@ -96,7 +96,7 @@ impl MetadataLog {
             }
         }
 
-        let catalog = log.build_catalog(&stored, &changes, me, voters);
+        let catalog = log.build_catalog(&stored_catalog, &changes, me, voters);
         Ok((log, catalog))
     }
 
@@ -404,6 +404,13 @@ fn is_agent_segment(bytes: &[u8]) -> bool {
         .next()
         .is_some_and(|first| TopicChange::of(&first.payload).is_some());
     begins_with_topic && Events::new(bytes).all(|event| event.created_by_node == 0)
+}
+
+/// Returns true for an agent's segment of format version 2 or later, which begins with an event that has [`AgentFields`].
+fn holds_whole_catalog(bytes: &[u8]) -> bool {
+    Events::new(bytes)
+        .next()
+        .is_some_and(|first| first.agent.is_some())
 }
 
 pub(super) fn has_agent_segment(dir: &Path) -> bool {
