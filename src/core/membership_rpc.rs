@@ -86,7 +86,9 @@ pub struct RpcContext<'a> {
 /// A status survey in progress: one request sent to several agents, and the responses so far.
 #[derive(Debug)]
 struct Survey {
+    /// The nodes whose liveness the agents are asked to report.
     about: Vec<NodeId>,
+    /// The agents that were asked and have not responded yet.
     missing: BTreeSet<NodeId>,
     reports: BTreeMap<NodeId, AgentStatusReport>,
     resend_at: Option<Instant>,
@@ -101,7 +103,8 @@ impl Survey {
         replica: &Replica,
         now: Instant,
     ) -> impl Iterator<Item = (NodeId, MembershipRpcMessage)> {
-        // Connections are opened in order, and the members' responses matter most.
+        // Connections are opened in order. The agents that the survey is about come first, because their responses
+        // matter most.
         let (members, others): (Vec<&NodeId>, Vec<_>) =
             self.missing.iter().partition(|to| self.about.contains(to));
         members.into_iter().chain(others).map(move |to| {
@@ -296,11 +299,13 @@ impl MembershipRpc {
                 self.handle_status_report(from, request_id, report, is_trusted, now);
             }
             MembershipRpcMessage::AdmissionStatus(status) => {
+                // A status that does not list the server gives no permission to start it, and is always passed on.
                 if !status.is_listed {
                     return RpcDispatch::Word(status);
                 }
 
-                // Permission to start is dropped if it rests on a report of data that may be gone.
+                // A status that lists the server permits it to start. It is dropped if the leader relied on this
+                // agent's report that the server has data, and that data may since have been lost.
                 let is_outdated = self.take_outdated_report(from, view.server);
                 if !is_outdated {
                     return RpcDispatch::Word(status);
@@ -403,7 +408,8 @@ impl MembershipRpc {
             attachment: None,
         };
 
-        // An agent of an earlier release neither sends nor reads the shared state.
+        // An agent of an earlier release neither sends nor reads the shared state, so it cannot learn that the local
+        // server is a lagging learner. It is then not told the applied index, on which it might promote that learner.
         let has_shared_state = request.attachment.is_some();
         if has_shared_state {
             report.attachment = Some(self.replica.attachment_for(to, now));

@@ -107,6 +107,9 @@ impl PollSchedule {
     }
 
     /// Records a finished poll.
+    ///
+    /// `attempts`, which determines the backoff, starts again at one if the poll succeeded after a failure, or
+    /// succeeded after the search for peers has ended. Otherwise it grows by one.
     pub fn handle_poll(&mut self, poll: Poll) {
         let has_recovered =
             poll.has_succeeded() && self.last.is_some_and(|last| !last.has_succeeded());
@@ -122,6 +125,9 @@ impl PollSchedule {
     }
 
     /// Adapts the schedule to the state of the cluster.
+    ///
+    /// The first view after a poll plans the next one. Later views move that poll if this agent's duty has changed, and
+    /// bring it forward if more seeds or voters are down than before, because their replacements may be listed.
     pub fn handle_view(&mut self, view: &PollView<'_>, now: Instant) {
         let Some(last) = self.last else { return };
 
@@ -182,6 +188,8 @@ impl PollSchedule {
     fn regular_poll(&mut self, last: &Poll) -> Instant {
         let longest = self.longest_interval(last);
 
+        // An agent that searches for peers, or whose poll has failed, starts with a short interval that doubles with
+        // each attempt. An agent on standby does not hurry after a failure, because others poll for it.
         let is_backing_off = match last.outcome {
             PollOutcome::Listed { .. } => self.duty == Duty::Searching,
             PollOutcome::Failed => !matches!(self.duty, Duty::Standby { .. }),
@@ -203,7 +211,10 @@ impl PollSchedule {
         last.next_allowed().max(last.began + interval)
     }
 
-    /// Returns the interval at which any backoff ends.
+    /// Returns the regular interval between polls, which is also the limit of any backoff.
+    ///
+    /// Without a shared quota, it is the provider's usual interval with jitter, shortened to the result's TTL, or
+    /// `DUTY_INTERVAL` after a failure. With a shared quota, it depends on this agent's duty.
     fn longest_interval(&mut self, last: &Poll) -> Duration {
         let PollIntervals {
             settled,

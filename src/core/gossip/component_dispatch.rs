@@ -238,7 +238,8 @@ impl GossipComponents {
 
     /// Sends a message that the SWIM engine has built, unless it is a ping to another datacenter.
     fn send_foca_message(&mut self, mut message: OutgoingMessage, now: Instant) {
-        // If this node has no local member to probe, foca chooses a remote one. Those have their own schedule.
+        // If this node has no local member to probe, foca chooses a remote one. That ping is dropped, because the
+        // failure detector probes other datacenters on a schedule of its own.
         let is_ping = matches!(message.header.message, MessageType::Ping(_));
         if is_ping && self.members.remote_datacenter(&message.to.id).is_some() {
             return;
@@ -404,6 +405,9 @@ impl GossipComponents {
 
     /// Queues an outbound request. Skips a redundant state or digest request, and fails the request if this node has
     /// stopped gossiping.
+    ///
+    /// A state or digest request is redundant if one with the same purpose is already pending for that address.
+    /// Requests that carry member entries go through `queue_checked`, which may first ask the peer for its identity.
     fn queue_request(
         &mut self,
         to: SocketAddr,
@@ -424,7 +428,8 @@ impl GossipComponents {
 
         match request {
             OutboundRequest::State => {
-                self.queue_checked((to, purpose), DialContent::State, None, now)
+                let identified_recipient = None;
+                self.queue_checked((to, purpose), DialContent::State, identified_recipient, now)
             }
             OutboundRequest::Entries(request, recipient) => {
                 self.queue_checked((to, purpose), DialContent::encode(&request), recipient, now);
@@ -446,7 +451,7 @@ impl GossipComponents {
             }
         }
 
-        // A full queue drops an older dial to make room.
+        // A full queue drops an older dial to make room. The timer reports that dial as failed to whoever asked for it.
         if self.link.dials().has_dropped() {
             self.timers.schedule(now, TimerEvent::FailDroppedDials);
         }
@@ -515,7 +520,8 @@ impl GossipComponents {
             return;
         }
 
-        // A record that is relayed is not also gossiped.
+        // In a large cluster, a new record may be relayed to a few chosen members (see `sync::relay`). It is then not
+        // gossiped as well.
         let mut out = Vec::new();
         if let Rumour::Metadata(owner, record) = &rumour
             && self.wants_record(owner.id, record.stamp())
@@ -678,6 +684,7 @@ impl GossipComponents {
         };
 
         let old = old_record.metadata();
+        // An observer runs no server, so none of its changes affects the quorum.
         if old.role == Role::Observer {
             return true;
         }
@@ -722,6 +729,7 @@ impl GossipComponents {
         }
     }
 
+    /// Adds a member unless the member table is full. The addition is gossiped only if the rumour queue has room.
     fn add_member(&mut self, member: MemberState) {
         if !self.members.has_room_for(&member.peer.id) {
             return;

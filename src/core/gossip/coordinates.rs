@@ -105,6 +105,8 @@ impl Coordinates {
     }
 
     /// Records a round-trip time to a peer and updates this node's coordinate.
+    ///
+    /// The median of the last few round trips is used, so that one delayed ack does not move the coordinate.
     pub(super) fn measure(&mut self, id: NodeId, rtt: Duration) {
         if rtt > MAX_RTT {
             return;

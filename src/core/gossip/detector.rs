@@ -115,6 +115,7 @@ impl Detector {
         let Some(suspicion) = self.open_suspicions.get_mut(&accused.id) else {
             return false;
         };
+        // The open suspicion does not match if it is about another generation of the member, or an earlier incarnation.
         if suspicion.accused != accused || suspicion.incarnation < incarnation {
             return false;
         }
@@ -229,6 +230,8 @@ impl Detector {
             return;
         }
 
+        // Store the accusation as a confirmation, which may shorten the timeout of this node's own suspicion. This
+        // node's own accusation, gossiped back to it, confirms nothing.
         let is_known_generation = !matches!(
             context.members.liveness(&accused),
             MemberLiveness::Unknown | MemberLiveness::OtherGeneration
@@ -246,7 +249,8 @@ impl Detector {
         let link_delay = self.link_delay(&accused.id, context.members);
         let confirmed = (context.timing.suspicion + link_delay * 2) * flap_factor;
 
-        // A failed connection is also weak evidence if the member was wrongly declared failed before.
+        // A connection timeout shortens the wait only if it is good evidence that the host is down. It is not if the
+        // member was recently declared failed by mistake, which a `flap_factor` above 1 indicates.
         let is_conclusive =
             flap_factor == 1 && self.is_connect_timeout_conclusive(accused, context.members);
         let unreachable = if is_conclusive {
@@ -286,7 +290,14 @@ impl Detector {
         ));
     }
 
-    /// Checks an open suspicion, and declares the member failed if the suspicion has timed out.
+    /// Checks an open suspicion when its timer fires. The first of these cases applies:
+    ///
+    /// - The member is no longer suspect at that incarnation, for example because it has refuted. The suspicion is
+    ///   closed.
+    /// - The timeout has not passed. The suspect is notified again if that is due, and the next review is scheduled.
+    /// - This node appears to be, or to have just been, cut off from the network. The timeout starts again.
+    /// - There is reason to doubt the failure. The timeout starts again, a limited number of times.
+    /// - Otherwise the member is declared failed.
     ///
     /// The timer of a suspicion that has been refuted is never passed to the SWIM library. foca 2.0.0 would tell the
     /// member that it is down even though it refuted in time, which forces a healthy member to rejoin. At 20 % packet
@@ -320,17 +331,21 @@ impl Detector {
             return;
         }
 
-        // The suspicion has timed out. It starts again if this node may be the one that is cut off.
+        // The suspicion has timed out. It starts again if this node may be the one that is cut off. `is_isolated` stops
+        // holding the declaration back once the silence has lasted for `ISOLATION_GRACE`.
         let confirmers = self.confirmers(suspicion);
         if suspicion.is_isolated(&confirmers, context) {
             self.restart_suspicion(id, context, rng, out);
             return;
         }
 
+        // This node can therefore still be cut off here. The declaration then says so, and is discarded once this node
+        // hears from a member again. If the suspect is the only other member, silence is what its failure would cause.
         let is_cut_off = context.others() > 1 && suspicion.silence(&confirmers, context).is_some();
         let is_uncorroborated = suspicion.is_uncorroborated(&confirmers, context);
 
-        // It also starts again, a limited number of times, if there is reason to doubt the failure.
+        // The failure is in doubt if the suspect has sent a message, or if other members are reachable and none
+        // confirms the suspicion. Once the postponements are used up, the member is declared failed regardless.
         if is_uncorroborated && let Some(suspicion) = self.open_suspicions.get_mut(&id) {
             let is_postponed = suspicion.try_postpone();
             if is_postponed {
@@ -340,6 +355,8 @@ impl Detector {
         }
 
         self.open_suspicions.remove(&id);
+        // The members that were told of the suspicion directly are also told of the failure, unless it is still in
+        // doubt. In that case they learn of it only through gossip.
         if is_announced && !is_uncorroborated {
             let down = MemberState::new(accused, incarnation, SwimStatus::Down);
             notify_members(&down, context, out);
@@ -407,6 +424,9 @@ impl Detector {
     }
 
     /// Starts probing a member over both UDP and TCP, because the node `asker` suspects it and wants a second opinion.
+    ///
+    /// No probe is needed if the member has already refuted the suspicion: `asker` is sent its current state. Nor is
+    /// there one if the member is not active here; if it has just been declared failed, `asker` is sent a confirmation.
     pub(super) fn start_confirm_probe(
         &mut self,
         asker: Peer,
@@ -452,6 +472,10 @@ impl Detector {
 
     /// Ends a probe of a suspected member that other nodes asked this node to run, and sends them the result. Called
     /// after a response, a refused connection or a timeout.
+    ///
+    /// `evidence` is `Refused` after a refused connection. It is `Silent` after both a response and a timeout, which
+    /// are told apart by whether the member has been heard from since the probe began. Unless it has answered, this
+    /// node suspects it too, and confirms the requesters' suspicion.
     pub(super) fn end_confirm_probe(
         &mut self,
         id: &NodeId,
@@ -489,7 +513,8 @@ impl Detector {
             source: SuspicionSource::Check,
         }));
 
-        // The requesters' own accusations are mostly gossiped to dead members during a mass failure.
+        // During a mass failure, the requesters' own accusations are mostly gossiped to dead members and may never
+        // arrive here. The request of a known survivor therefore counts as its accusation.
         for requester in &requesters {
             if context.is_survivor(&requester.id) {
                 self.confirmations.insert(Accusation {
@@ -522,6 +547,7 @@ impl Detector {
         out: &mut Vec<Action>,
     ) {
         match (purpose, failure) {
+            // The connection timed out, which may shorten the timeout of an open suspicion.
             (
                 DialPurpose::Ping(accused) | DialPurpose::Check(accused),
                 Some(DialError::Unreached(_)),
@@ -548,6 +574,7 @@ impl Detector {
                     self.end_confirm_probe(&accused.id, Evidence::Silent, context, out);
                 }
             }
+            // The ack of a ping has been processed as a SWIM message, and other failures are no evidence.
             _ => {}
         }
     }
@@ -570,6 +597,7 @@ impl Detector {
         let Some((probed, sent_at)) = self.probes.pending_target() else {
             return;
         };
+        // A target whose own messages still arrive is running, although its advertised address refuses connections.
         if probed != target || self.one_way.is_still_sending(&target, sent_at, context) {
             return;
         }
@@ -602,6 +630,8 @@ impl Detector {
 
         let liveness = context.members.liveness(&accused);
         let Some(suspect_since) = liveness.suspect_since(incarnation) else {
+            // The member is not suspect at this incarnation. Suspect it now, unless a sweep is running and is at its
+            // limits; the sweep then probes the member later.
             let has_room = self.open_suspicions.len() < MAX_PENDING;
             let is_left_to_sweep = self.sweeps.try_defer(accused.id, has_room);
             if !is_left_to_sweep {
@@ -628,6 +658,8 @@ impl Detector {
         }
     }
 
+    /// Returns true if this node has an open suspicion of `accused` because of another node's declaration. That
+    /// suspicion's own timeout then decides, and further declarations are ignored.
     fn is_verifying_declaration(&self, accused: &Peer) -> bool {
         self.open_suspicions
             .get(&accused.id)
@@ -728,7 +760,8 @@ impl Detector {
         let Some(rtt) = rtt else {
             return;
         };
-        // In a mass failure, the regular probes fail through no fault of this node.
+        // In a mass failure, the regular probes fail through no fault of this node, and worsen its health score. A
+        // prompt answer during a sweep makes up for that.
         if context.sweep_began.is_some() && rtt <= context.timing.probe_rtt {
             self.health.improve();
         }
@@ -784,14 +817,19 @@ impl Detector {
 
         match self.probes.end() {
             Some(SwimProbeOutcome::Answered) => self.health.improve(),
+            // Each member that was asked to probe indirectly and sent no nack suggests a local problem. If none could
+            // be asked, the failed probe counts as one such sign.
             Some(SwimProbeOutcome::Failed { silent_helpers }) => {
                 self.health.worsen(silent_helpers.unwrap_or(1));
 
-                // If the members that were asked to help are silent too, many may have failed.
+                // If the members that were asked to help are silent too, many may have failed, so start or extend a
+                // sweep. That does not apply if a one-way link or packet loss explains the failure.
                 let are_helpers_silent =
                     silent_helpers.is_some_and(|count| count >= MIN_SILENT_HELPERS);
                 if are_helpers_silent && !is_one_way && !self.probes.is_failure_ordinary() {
-                    self.sweeps.record_failed_probe(None, context.now);
+                    let silent_datacenter = None;
+                    self.sweeps
+                        .record_failed_probe(silent_datacenter, context.now);
                 }
             }
             None => {}

@@ -37,8 +37,10 @@ pub(super) enum IdentityOutcome {
 }
 
 impl GossipComponents {
-    /// Queues a request that carries member entries. Unless the node at `to` has just named itself as `recipient`, or
-    /// anyone there is introduced, the request is held until that node has answered an identity query.
+    /// Queues a request that carries member entries, which must not reach an agent of another deployment. It is sent at
+    /// once if the node at `to` has just named itself as `recipient`, if an operator asked to join that address, or if
+    /// any node at that address counts as introduced. Otherwise an identity query is sent, and the request is held
+    /// until its response has been accepted.
     pub(super) fn queue_checked(
         &mut self,
         (to, purpose): (SocketAddr, DialPurpose),
@@ -91,7 +93,8 @@ impl GossipComponents {
             return Err(OWN_ADDRESS_ERROR.to_owned());
         }
 
-        // Anti-entropy keeps this node in step with a member, at the member's own address.
+        // If the dialled address is only an alias, such as a load balancer, that has led to an active member, the state
+        // exchange is skipped. Anti-entropy already syncs with that member at its own address.
         let is_alias_of_member = peer.addr() != dial.to && self.members.liveness(&peer).is_active();
         if dial.purpose == DialPurpose::Exchange
             && is_alias_of_member

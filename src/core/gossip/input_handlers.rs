@@ -68,11 +68,13 @@ impl Gossip {
         self.parts.finish_input(now);
     }
 
+    /// Passes a decoded datagram to the handler for its kind. Kinds that are not valid over UDP are counted as refused.
     fn process_datagram(&mut self, from: SocketAddr, datagram: &Datagram<'_>, now: Instant) {
         match datagram.opened.kind {
             Kind::Swim => self.process_swim_datagram(from, datagram, now),
             Kind::Goodbye => self.process_leave_datagram(from, datagram, now),
-            // These kinds belong on a TCP connection.
+            // These kinds belong on a TCP connection, and name no sender. A datagram that fails the replay check has
+            // already been counted as a replay, so it is not also counted as refused.
             Kind::Request | Kind::Reply | Kind::Refusal | Kind::Challenge => {
                 let is_admitted = self.admit_datagram(from, datagram, None);
                 if is_admitted {
@@ -93,7 +95,8 @@ impl Gossip {
         let origin = datagram.opened.origin;
 
         if datagram.freshness == Freshness::UnknownSender {
-            // Accept a datagram from an unknown process only if its generation is already known as an active member.
+            // There is no replay window for the sending process yet. The datagram is trusted, and starts one, only if
+            // the generation that it names is already an active member.
             let is_active_member =
                 sender.is_some_and(|peer| self.parts.members.liveness(&peer).is_active());
             if !is_active_member {
@@ -111,6 +114,8 @@ impl Gossip {
     fn process_swim_datagram(&mut self, from: SocketAddr, datagram: &Datagram<'_>, now: Instant) {
         let payload = &datagram.opened.payload;
         let me = self.parts.swim.me();
+        // `packet` is `None` or `Some(Err(_))` if the payload is malformed, and `Some(Ok(None))` if it is not addressed
+        // to this node's current identity.
         let message = restore(payload, &me);
         let packet = message.as_deref().map(SwimPacket::open);
 
@@ -154,6 +159,11 @@ impl Gossip {
     }
 
     /// Processes a SWIM message received over UDP or TCP.
+    ///
+    /// The message is ignored if this node has stopped gossiping, if it is not from another node to this node's current
+    /// identity, or if the sender's start time lies implausibly far in the future. Its membership updates are applied
+    /// only if the sender is also proven, that is, this node has the sender's signature over its start time and
+    /// address.
     fn process_packet(&mut self, packet: &SwimPacket<'_>, transport: Transport, now: Instant) {
         let me = self.parts.swim.me();
         let sender = packet.header.src;
@@ -177,6 +187,7 @@ impl Gossip {
             return;
         }
 
+        // Handle the cookies and echoes that validate the sender's address. The validator ignores all other items.
         for item in packet.items() {
             self.parts.link.validator().handle_item(sender.addr(), item);
         }
@@ -187,6 +198,7 @@ impl Gossip {
             self.run_actions([Action::exchange(sender.addr())], now);
             return;
         }
+        // A sender that an operator has removed is only told that it is down, which makes it rejoin.
         if let Some(notification) = self.parts.notify_forgotten(sender) {
             self.run_actions([notification], now);
             return;
@@ -265,6 +277,7 @@ impl Gossip {
             .collect();
 
         if !new_members.is_empty() {
+            // If the member table has no room for them, all updates and items of the message are dropped.
             if self.parts.members.is_full() {
                 filtered = packet.header_only();
             } else if spare_rumour_capacity(self.parts.swim.backlog()) == 0 {
@@ -276,7 +289,8 @@ impl Gossip {
             }
         }
 
-        // The header is itself an update: it shows that the sender is alive at that incarnation.
+        // The header is itself an update: it shows that the sender is alive at that incarnation. If that is news, the
+        // member table must refresh the sender's entry too.
         let sender = packet.header.src;
         let is_known_alive = matches!(
             self.parts.members.liveness(&sender),
@@ -367,6 +381,9 @@ impl Gossip {
     }
 
     /// Answers a request that offers member entries and asks for those with the encoded hashes `wanted`.
+    ///
+    /// Returns `None` if the offered state cannot be decoded, and declines the request if it was meant for a previous
+    /// holder of this node's address.
     fn answer_sync_entries(
         &mut self,
         from: SocketAddr,
@@ -388,6 +405,9 @@ impl Gossip {
 
     /// Answers a push/pull exchange: merges the peer's state and returns this node's. An identity query gets only this
     /// node's identity.
+    ///
+    /// Returns `None` if the peer's state cannot be decoded, and declines the request if it was meant for a previous
+    /// holder of this node's address.
     fn answer_exchange(
         &mut self,
         from: SocketAddr,
@@ -408,6 +428,8 @@ impl Gossip {
         self.parts.link.record_key(sender.addr(), origin);
         self.parts.link.validate_by_connection(from, sender.addr());
 
+        // The merge may replace the sender's record. If the old one is from another run of the sender, `state_for`
+        // sends it back, so that the sender can detect a restored state directory.
         let previous_record = self.parts.members.record(&sender.id).cloned();
         self.parts.merge_state(state, Dissemination::Gossiped, now);
 
@@ -438,6 +460,8 @@ impl Gossip {
         state: EncodedState,
         now: Instant,
     ) -> Result<Option<SharedState>, FrameError> {
+        // A sender that has checked whom it dials cannot have misaddressed its state. Releases up to 0.4.0 do not
+        // check.
         let is_checked = state.intent() == StateIntent::Checked;
         let state = self.parts.decode_state(state)?;
         if is_checked {
@@ -502,7 +526,16 @@ impl Gossip {
         self.end_dial(exchange, Some(reply), now);
     }
 
-    /// Ends a request. It has no `reply` if it was dropped from the queue without being dialled.
+    /// Handles the end of an outbound request. `reply` is the response frame or the connection's error, or `None` if
+    /// the request was dropped from the queue without being dialled, which counts as a failure.
+    ///
+    /// Normally the response is processed, and the outcome is reported to the component that asked for the dial. There
+    /// are four exceptions, each with an early return:
+    ///
+    /// - The link has queued a retry, or does not know the exchange.
+    /// - The request was a keyring request, whose result goes to `keyring_rpc`.
+    /// - The request was a challenge to a possible duplicate of this node, whose result goes to `handle_proof`.
+    /// - The request was an identity query, and the real request has now been queued.
     fn end_dial(
         &mut self,
         exchange: ExchangeId,
@@ -511,12 +544,14 @@ impl Gossip {
     ) {
         let was_dialled = reply.is_some();
         let reply = reply.unwrap_or_else(|| Err(DialError::Failed(DIAL_DROPPED_ERROR.to_owned())));
+        // If the link retries the request, this function is called again when the retry ends.
         let Some(ended) = self.parts.link.end(exchange, reply, now) else {
             return;
         };
         let FinishedDial { to, purpose, .. } = ended;
 
-        // Whatever its purpose, a dial shows which cluster and protocol version are at the address.
+        // Whatever its purpose, a dial shows which cluster and protocol version are at the address. A request that was
+        // never dialled must not count as a check of the protocol version, which bootstrap waits for.
         let mut out = Vec::new();
         let rng = self.parts.timers.rng();
         self.parts
@@ -526,7 +561,8 @@ impl Gossip {
             self.parts.joining.record_protocol(to, ended.mismatch, now);
         }
 
-        // Keyring requests and challenges decode their own responses.
+        // `process_response` rejects the replies to keyring requests and challenges. Each of the two has its own
+        // decoder, which also handles a failed connection.
         if let DialPurpose::Keys(request_id, member_id) = purpose {
             let response = keyring_rpc::decode_response(member_id, to, ended.response);
             let keyring = self.parts.link.keyring();
@@ -549,6 +585,7 @@ impl Gossip {
             purpose,
         };
         let outcome = match self.process_response(dial, ended.recipient, ended.response, now) {
+            // The peer has only identified itself. The outcome is reported when the real request ends.
             Ok(IdentityOutcome::Continues) => {
                 self.run_actions(out, now);
                 return;
@@ -582,6 +619,7 @@ impl Gossip {
                     .detector
                     .end_tcp_probe(purpose, failure, &context, &mut out);
             }
+            // Gossip does not track the outcome of the first four, and the last two have been handled above.
             DialPurpose::Exchange
             | DialPurpose::SyncEntries
             | DialPurpose::SyncDigest
@@ -619,7 +657,11 @@ impl Gossip {
         Ok(IdentityOutcome::Finished)
     }
 
-    /// Processes a response. If `expected` is given, a state from any other node needs an introduction of its own.
+    /// Processes the response to a request that was sent to `to`. Fails with a message if the response is malformed,
+    /// declines the request, or comes from a node with which member lists may not be exchanged.
+    ///
+    /// `expected` is the node that named itself at `to` before the request was sent, if any. A state from any other
+    /// node is merged only if that node is known or has been introduced (see `join::introduction`).
     fn process_reply(
         &mut self,
         (to, purpose): (SocketAddr, DialPurpose),
@@ -635,6 +677,7 @@ impl Gossip {
         match reply {
             Reply::Same | Reply::Ack => Ok(()),
             Reply::Declined => Err(DECLINED_ERROR.to_owned()),
+            // `end_dial` handles the requests that have these replies, so here they answer the wrong request.
             Reply::Keys(_) | Reply::Proof(_) => Err(WireError::Foreign.to_string()),
             Reply::Swim(EmbeddedDatagrams(datagrams)) => {
                 if datagrams.is_empty() {
@@ -645,6 +688,8 @@ impl Gossip {
                 }
                 Ok(())
             }
+            // The digests differ, so the sync goes on with an exchange of the differing entries. Releases up to 0.4.0
+            // do not name the `sender`.
             Reply::Differ(their_hashes, sender) => {
                 if let Some(id) = sender {
                     self.require_introduction(to, id, now)?;
@@ -693,11 +738,13 @@ impl Gossip {
     fn handle_ignored_probe(&mut self, to: SocketAddr, purpose: DialPurpose, now: Instant) {
         let is_isolated = gossip_context!(self.parts, now).isolated_for().is_some();
         if is_isolated {
-            // The peers have restarted and no longer know this node.
+            // This node hears from nobody, so its peers have probably restarted and no longer know it. A state exchange
+            // introduces it again.
             self.run_actions([Action::exchange(to)], now);
             return;
         }
 
+        // Otherwise it is enough to send this node's signed record to the probed member.
         let me = self.parts.swim.me();
         if let DialPurpose::Ping(peer) | DialPurpose::Check(peer) = purpose
             && let Some(record) = self.parts.members.record(&me.id).cloned()
@@ -727,6 +774,8 @@ impl Gossip {
 
     /// Merges the membership state that the node at `to` sent in response to a request. If that node has more entries
     /// to send, requests them.
+    ///
+    /// Fails if the state comes from this node itself, or from another process that claims this node's id.
     fn process_state_reply(
         &mut self,
         to: SocketAddr,
@@ -763,6 +812,8 @@ impl Gossip {
             }
         }
 
+        // Continue a sync that takes several exchanges. If there is none but the state was incomplete, a new comparison
+        // of digests finds the entries that were left out.
         let has_changed = self.parts.members.digest() != digest_before;
         let mut next_step = self.parts.anti_entropy.next_step(to, has_changed);
         if next_step.is_none() && is_partial {
@@ -784,6 +835,9 @@ impl Gossip {
     }
 
     /// Sends a peer the entries that it lacks, and requests those that this node lacks.
+    ///
+    /// `recipient` is the node that has just named itself at `to`. If it is `None`, an identity query may have to come
+    /// first.
     fn send_entries(
         &mut self,
         (to, recipient): (SocketAddr, Option<NodeId>),
@@ -791,7 +845,9 @@ impl Gossip {
         wanted: Vec<EntryHash>,
         now: Instant,
     ) {
-        // A few entries that differ both ways are changes in flight. In a large cluster, there nearly always are some.
+        // If each side lacks the same small number of entries, those are probably two versions of the same members'
+        // entries, whose changes are still being spread. A large cluster nearly always has some, so they do not bring
+        // the next sync forward. Any other difference does.
         let are_changes_in_flight = self.parts.swim.size() > MAX_UNRELAYED_SIZE
             && lacking.len() == wanted.len()
             && wanted.len() <= MAX_RELAYED_PER_MERGE;
@@ -858,7 +914,8 @@ impl Gossip {
             TimerEvent::DuplicateCheck => self.check_duplicate(now),
             TimerEvent::FailDroppedDials => {
                 while let Some(exchange) = self.parts.link.dials().poll_dropped() {
-                    self.end_dial(exchange, None, now);
+                    let no_reply = None;
+                    self.end_dial(exchange, no_reply, now);
                 }
             }
             TimerEvent::Sweep => parts.detector.advance_sweep(&context, rng, &mut out),
@@ -917,6 +974,7 @@ impl Gossip {
                 let chosen = parts
                     .anti_entropy
                     .choose_fetch_peer(&context, rng, &mut out);
+                // Fetch the missing records by a sync, unless one is already running. A retry is scheduled either way.
                 if let Some(to) = chosen
                     && !parts.link.is_syncing()
                 {
@@ -953,7 +1011,10 @@ impl Gossip {
         let rng = parts.timers.rng();
 
         match parts.swim.stage(&timer) {
+            // The time to wait for a direct ack is over.
             Some(ProbeStage::Indirect) => parts.detector.retry_probe(&context, rng, out),
+            // The probe period is over. `end_probe` returns the target if it did not answer although its own messages
+            // arrive, which may make it degraded.
             Some(ProbeStage::Next) => {
                 let one_way_target = parts.detector.end_probe(&context, out);
                 parts.detector.start_remote_probe(&context, rng, out);

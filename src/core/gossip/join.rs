@@ -116,6 +116,7 @@ struct JoinAttempt {
     all_addrs: Option<BTreeSet<SocketAddr>>,
     /// Addresses not dialled yet, popped from the end.
     waiting: Vec<SocketAddr>,
+    /// Number of addresses at which an agent has responded, or that count as reached without a dial.
     reached: usize,
     batch_size: usize,
 }
@@ -295,6 +296,9 @@ impl JoinState {
     }
 
     /// Returns true if `state`, from an agent that does not check whom it dials, must be declined.
+    ///
+    /// That is the case if it was meant for a previous holder of this node's address, unless the addresses in its
+    /// member list show that the sender belongs to this deployment.
     pub(super) fn is_misaddressed(
         &mut self,
         state: &SharedState,
@@ -376,7 +380,7 @@ impl JoinState {
         let is_news = self.other_cluster.insert(addr);
         if is_news {
             // That cluster probably has more seeds in the list, and each delays the bootstrap until it has been
-            // dialled.
+            // dialled. A few of the seeds that have not answered are therefore dialled now.
             let unanswered = self
                 .seeds
                 .iter()
@@ -557,7 +561,8 @@ impl JoinState {
             && round.reached > 0
             && needs_one_seed(context)
         {
-            // A seed that is a member would only send the same list again, so it counts as reached without a dial.
+            // An observer that has reached one seed has its member list. Another seed that is a member would only send
+            // the same list again, so it counts as reached without a dial.
             let member_addrs: BTreeSet<_> =
                 context.members.active().map(|peer| peer.addr()).collect();
             let waiting_before = round.waiting.len();
@@ -620,6 +625,7 @@ impl JoinState {
         out: &mut Vec<Action>,
     ) {
         self.expire_operator_addrs(context.now);
+        // An address that an operator asked to join needs no further dial once a member has it.
         self.operator_addrs
             .retain(|addr, _| !context.swim.members().any(|peer| peer.addr() == *addr));
         self.protocol_checks.expire(&self.seeds, context);
@@ -689,6 +695,7 @@ impl JoinState {
         }
 
         missing.extend(failed);
+        // A member of the previous run whose agent speaks an incompatible protocol version also counts as missing.
         for (addr, _) in self.protocol_checks.incompatible() {
             if self.cached.contains(&addr) {
                 missing.insert(addr);
@@ -696,7 +703,8 @@ impl JoinState {
         }
         missing.remove(&self.own);
 
-        // An index beyond the set picks nothing. The set is small enough for a linear scan.
+        // If there are more active members than missing addresses, the index may lie beyond the set and pick nothing.
+        // The set is small enough for a linear scan.
         let choices = missing.len().max(active_count).max(1);
         let index = rng.random_range(0..choices);
         missing.into_iter().nth(index)

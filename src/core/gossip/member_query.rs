@@ -107,6 +107,7 @@ impl MemberQuery {
         let ended = self.link.end(exchange, reply, now)?;
         let response = ended.response.ok();
         let members = response.and_then(|opened| self.decode(&opened.payload));
+        // A peer that closes the connection without an answer has still accepted it.
         let has_connected = matches!(ended.failure, None | Some(DialError::Closed));
 
         let answer = if let Some(members) = members {
@@ -136,7 +137,8 @@ impl MemberQuery {
             .iter()
             .find(|record| record.owner() == state.sender.id);
 
-        // The agent counts itself among its recent contacts.
+        // The agent counts itself among its recent contacts, so a count of one means that it is isolated and cannot
+        // tell who is alive.
         let has_contact = state.strength.recent_contacts > 1;
         let members = state.members.iter().map(|member| {
             let is_alive = has_contact && member.status == SwimStatus::Alive;

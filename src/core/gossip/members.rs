@@ -142,6 +142,7 @@ impl MemberTable {
         let seen = self.observe(|_| true, swim, own, now);
         let mut refreshed = self.upsert(&seen);
 
+        // Every observed member now has an entry, so any further entries belong to members that foca has removed.
         if seen.len() < self.entries.len() {
             let present: BTreeSet<_> = seen.iter().map(|snapshot| snapshot.peer.id).collect();
             let ids = self.entries.iter().map(|(id, _)| *id);
@@ -171,7 +172,8 @@ impl MemberTable {
         let seen = self.observe(is_selected, swim, own, now);
         let mut refreshed = self.upsert(&seen);
 
-        // Few entries are removed at a time, so a linear search for each is cheap enough.
+        // An id that foca did not report has been removed there, or was never a member. Few entries are removed at a
+        // time, so a linear search for each is cheap enough.
         if seen.len() < ids.len() {
             for id in ids {
                 let is_gone = self.entries.contains(id)
@@ -212,6 +214,8 @@ impl MemberTable {
         seen
     }
 
+    /// Converts foca's state of a member. A member that is down counts as left if its leave message is known, and as
+    /// failed otherwise.
     fn snapshot_of(&self, member: &MemberState, now: Instant) -> MemberSnapshot {
         let status = match member.status {
             SwimStatus::Alive => MemberStatus::Alive,

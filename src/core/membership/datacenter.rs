@@ -55,6 +55,9 @@ pub fn unreachable(membership: &Membership) -> BTreeMap<&str, Vec<&Member>> {
 }
 
 /// Returns those of a datacenter's `members` that were lost together, or `None` if it has no outage.
+///
+/// There is an outage if no member is alive, at least one has failed rather than being only suspect, and at least two
+/// changed their status within `OUTAGE_WINDOW` of the latest change.
 fn lost_in_outage(mut members: Vec<&Member>) -> Option<Vec<&Member>> {
     let has_failed_member = members
         .iter()

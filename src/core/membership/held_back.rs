@@ -53,7 +53,8 @@ impl HeldBack {
         Self::ALL.iter().any(|held| held.code == reason.code())
     }
 
-    /// Returns the fault that a voter's agent announces, or a new agent that has the endpoints of a departed one.
+    /// Returns the fault that a voter's agent announces, if that agent is active. Otherwise returns `REINSTALLED` if an
+    /// active agent with the voter's endpoints announces it; any other fault of such an agent is ignored.
     pub fn of_voter(voter: &Voter, membership: &Membership) -> Option<Self> {
         if let Some(agent) = membership.agent_of(voter)
             && agent.status.is_active()

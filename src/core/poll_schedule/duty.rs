@@ -86,6 +86,10 @@ pub struct PollView<'a> {
 
 impl PollView<'_> {
     /// Returns this agent's duty. `group` is `None` for a provider without a shared quota.
+    ///
+    /// An agent searches if it is cut off, or is a server that still waits for a bootstrap or for more servers.
+    /// Otherwise it polls, unless `POLLING_AGENTS` members of its group in its datacenter rank ahead of it.
+    /// `is_failing` is true if this agent's last poll failed.
     pub(super) fn duty(&self, group: Option<PollGroup>, is_failing: bool, now: Instant) -> Duty {
         let Some(me) = self.membership.members.get(&self.me) else {
             return Duty::Searching;
@@ -101,7 +105,8 @@ impl PollView<'_> {
             return Duty::Polling;
         };
 
-        // A spec without a region returns other instances in each datacenter.
+        // Only members of the same datacenter can poll for this agent, because a spec without a region returns
+        // different instances in each datacenter.
         let own_datacenter = datacenter::of(&me.tags);
         let mut group_size = 1;
         let mut ahead = 0;

@@ -247,6 +247,7 @@ impl Sealer {
             )
             .map_err(|_| WireError::Forged(key_id))?;
 
+        // An unknown kind is rejected only after authentication, so a modified kind byte is reported as forged.
         let kind = kind.ok_or(WireError::Foreign)?;
         Ok(OpenedPacket {
             kind,
@@ -274,6 +275,9 @@ impl Sealer {
     }
 
     /// Checks that a TCP request is not a replay. See [`super::Wire::admit_request`].
+    ///
+    /// `packet` is the request's own id. Its `payload` begins with `proof`, the id of a packet that the sender has
+    /// received from this process, and the rest is returned if the request is fresh.
     pub(super) fn admit_request<'a>(
         &mut self,
         packet: PacketId,
@@ -285,7 +289,8 @@ impl Sealer {
         };
         let proof = PacketId::from_bytes(proof);
 
-        // Without this check, a recorded request to one member could be sent to another.
+        // The quoted packet must be one of this process. Without this check, a recorded request to one member could be
+        // sent to another.
         if proof.boot != self.boot {
             return ReplayCheck::PossibleReplay;
         }

@@ -101,7 +101,8 @@ fn ping(number: u8) -> SwimMessage {
     }
 }
 
-/// Returns true if nobody has answered the sweep lately, unless that has lasted so long that they must count as failed.
+/// Returns true if this node may be unable to receive: it is isolated, or has heard from nobody since the sweep began.
+/// Once the isolation has lasted for `ISOLATION_GRACE`, returns false, because the others may really be down.
 fn may_be_deaf(context: &GossipContext<'_>) -> bool {
     if let Some(silence) = context.isolated_for() {
         return silence < ISOLATION_GRACE;
@@ -212,6 +213,10 @@ impl ExtraProbes {
 
     /// Moves an unanswered probe to its next stage when its timer fires. Returns its failure if that suggests that
     /// other members have failed too.
+    ///
+    /// The stages are `Sent`, `Retried` and `Expired`. At the first timer, the probe is repeated over TCP and through
+    /// other members. At the second, it has failed, and the target is suspected if `suspicion_of` allows it. At the
+    /// third, the probe is forgotten; until then a late ack still measures the link.
     pub(super) fn advance(
         &mut self,
         (id, number): (NodeId, u8),
@@ -253,10 +258,14 @@ impl ExtraProbes {
                 out.push(wake_after(LATE_ACK_WINDOW, probe));
 
                 let report = self.suspicion_of(&target, Evidence::Silent, context)?;
+                // A sweep probes many members, so it raises no suspicion while this node may be the one that receives
+                // nothing.
                 if !is_sweep || !may_be_deaf(context) {
                     out.push(Action::Suspect(report));
                 }
 
+                // Every failed probe of a sweep extends it. Any other probe starts or extends one only if the target's
+                // whole datacenter is silent.
                 let outage = self.silent_datacenter(&id, sent_at, context);
                 if is_sweep || outage.is_some() {
                     Some(WiderFailure { outage })

@@ -139,19 +139,19 @@ impl FlapDetector {
     /// Records a change in a member's status, and returns true if it counts as flapping: the member became suspect,
     /// failed, or returned from failure.
     ///
-    /// `renewed` is true if the member has rejoined without restarting. That counts as a return from failure even if
+    /// `has_rejoined` is true if the member has rejoined without restarting. That counts as a return from failure even if
     /// this node never saw it fail, because a member rejoins only after being declared failed.
     fn record_status(
         &mut self,
         id: NodeId,
         before: MemberStatus,
         after: MemberStatus,
-        renewed: bool,
+        has_rejoined: bool,
         now: Instant,
     ) -> bool {
         use MemberStatus::{Alive, Failed, Suspect};
 
-        let was_declared_failed = before == Failed || (renewed && before.is_active());
+        let was_declared_failed = before == Failed || (has_rejoined && before.is_active());
         let has_returned = was_declared_failed && after.is_active();
         let has_stopped_responding = before == Alive && matches!(after, Suspect | Failed);
         if !has_returned && !has_stopped_responding {
@@ -160,6 +160,7 @@ impl FlapDetector {
 
         let is_extended = self.timeout_factor(id, now) > 1;
         let history = self.members.entry(id).or_default();
+        // Earlier false failures stop counting once the longer timeout that they earned has expired.
         if !is_extended {
             history.false_failures = 0;
         }
@@ -231,6 +232,7 @@ fn count_unseen_refutations(MemberTransition { before, after }: &MemberTransitio
     use MemberStatus::{Alive, Suspect};
     let refuted = after.incarnation.saturating_sub(before.incarnation);
     match (before.status, after.status) {
+        // This node has seen one of the refuted suspicions.
         (Suspect, Alive) => refuted.saturating_sub(1),
         (Alive, Alive | Suspect) | (Suspect, Suspect) => refuted,
         _ => 0,

@@ -34,6 +34,7 @@ impl LinkRtts {
             self.links.clear();
         }
 
+        // As in RFC 6298, a new sample has a weight of 1/8 in the mean and 1/4 in the deviation.
         let estimate = match self.links.get(&to) {
             Some(old) => Estimate {
                 mean: (old.mean * 7 + rtt) / 8,

@@ -440,6 +440,7 @@ impl Probes {
                 TimerDelay::NarrowJitter(health.scale(period))
             }
             SwimTimer::Gossip { .. } => TimerDelay::NarrowJitter(wait),
+            // foca asks for this probe to start at once.
             SwimTimer::NextProbe { .. } => TimerDelay::Exactly(wait),
         }
     }

@@ -113,8 +113,8 @@ pub(crate) fn schedule_next_probe(
     let spread = context.timing.probe_period / 2;
     let is_probe = |event: &TimerEvent| context.swim.is_probe(event);
 
-    // Undo any stretching of the period caused by a slow response: slow samples age out only as fast as new ones
-    // arrive.
+    // The health score and slow round trips stretch the probe period, and slow samples age out only as fast as new ones
+    // arrive. After a prompt answer, the timers therefore return to the normal schedule.
     if round_trip <= context.timing.probe_rtt {
         timers.bring_forward(is_probe, next_probe);
     }

@@ -104,6 +104,9 @@ impl Suspicion {
     }
 
     /// Returns how long the suspect has to refute. Refused connections and confirmations shorten that time.
+    ///
+    /// `confirmers` holds the evidence of each other node that confirms the suspicion, and `others` is the number of
+    /// members that could confirm it.
     fn timeout(
         &self,
         confirmers: &[Evidence],
@@ -126,7 +129,9 @@ impl Suspicion {
 
         let shortest = waits.confirmed;
         if confirmations == needed {
-            // Without any confirmation, this node cannot tell whether its own host or the suspect's is partitioned.
+            // The suspicion is fully confirmed, or nobody else could confirm it (`needed` is zero). A connection
+            // timeout shortens the wait only in the first case: alone, this node cannot tell whether its own host or
+            // the suspect's is partitioned.
             return if self.connect_timed_out && needed > 0 {
                 waits.unreachable.min(shortest)
             } else {

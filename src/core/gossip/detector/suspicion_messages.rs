@@ -19,7 +19,7 @@ use crate::gossip::{
 /// Number of members asked to confirm a suspicion by probing: twice the required confirmations plus one, since some of
 /// them may be slow or down too.
 const CONFIRM_FANOUT: usize = 5;
-/// The number that suffices in a sweep, if they have just been heard from.
+/// Number of members asked to confirm a suspicion during a sweep, if all of them are known to have survived.
 const SURVIVOR_FANOUT: usize = 3;
 /// Maximum number of members notified directly of a crash. The rest learn of it through gossip.
 const MAX_NOTIFIED: usize = 64;

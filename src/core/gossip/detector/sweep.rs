@@ -40,6 +40,7 @@ pub(in crate::gossip) struct Sweeps {
     voters: Vec<NodeId>,
     /// The times at which the last few members failed, newest first.
     failures: VecDeque<Instant>,
+    /// True while a timer for the next round is scheduled.
     has_timer: bool,
     is_disabled: bool,
 }
@@ -55,10 +56,12 @@ struct Sweep {
     /// The members that others have declared failed faster than this node can check. They go before the queue.
     declared: BTreeSet<NodeId>,
     /// Number of declarations that were checked at once since the last round. They count towards the next one.
-    checked: usize,
+    declarations_checked: usize,
     /// A datacenter in which nothing responds. Its members come first.
     outage: Option<DatacenterKey>,
+    /// The time at which the voters were last probed.
     voters_checked: Option<Instant>,
+    /// The voters that have not answered since this sweep probed them.
     unanswered: BTreeMap<NodeId, VoterProbe>,
 }
 
@@ -136,7 +139,7 @@ impl Sweeps {
             budget: 0,
             queue: Vec::new(),
             declared: BTreeSet::new(),
-            checked: 0,
+            declarations_checked: 0,
             outage: None,
             voters_checked: None,
             unanswered: BTreeMap::new(),
@@ -172,12 +175,15 @@ impl Sweeps {
 
     /// Returns true if the sweep will probe a member that another node has declared failed, because checking that at once
     /// would exceed its limits.
+    ///
+    /// Returns false if the caller must check the declaration itself: no sweep is running, or this round still has
+    /// capacity. `has_room` is true if the caller may open another suspicion.
     pub(super) fn try_defer(&mut self, declared: NodeId, has_room: bool) -> bool {
         let Some(sweep) = &mut self.current else {
             return false;
         };
-        if has_room && sweep.checked < MAX_PER_ROUND {
-            sweep.checked += 1;
+        if has_room && sweep.declarations_checked < MAX_PER_ROUND {
+            sweep.declarations_checked += 1;
             return false;
         }
 
@@ -225,13 +231,14 @@ impl Sweeps {
                 && !context.is_survivor(&peer.id)
                 && !is_pending(&peer.id)
         };
+        // Start another pass over the members if the last one is finished and failures have paid for more probes.
         if sweep.queue.is_empty() && sweep.budget > 0 {
             let members = context.members.active().filter(needs_probe).collect();
             sweep.begin_pass(members, context, rng);
         }
 
-        let mut room = room.min(MAX_PER_ROUND - sweep.checked);
-        sweep.checked = 0;
+        let mut room = room.min(MAX_PER_ROUND - sweep.declarations_checked);
+        sweep.declarations_checked = 0;
         while room > 0 && sweep.budget > 0 {
             let Some(peer) = sweep.pop_candidate(context) else {
                 break;
@@ -243,7 +250,8 @@ impl Sweeps {
             }
         }
 
-        // The declaration of such a member has missed this node, which has no timeout of its own for it.
+        // Use any remaining room, without charging the budget, for members that other nodes have reported as suspect
+        // long ago. This node has probably missed the news of their failure, and has no timeout of its own for them.
         let overdue = context
             .members
             .active()
@@ -301,7 +309,7 @@ impl Sweeps {
             return false;
         }
 
-        // The silent voters still count as active.
+        // The silent voters still count as active. The majority is in doubt if it holds with them and not without them.
         let active = self
             .voters
             .iter()
@@ -326,6 +334,10 @@ impl Sweeps {
 
 impl Sweep {
     /// Returns the voters to probe in this round, and records their probes as unanswered.
+    ///
+    /// The voters are probed in the first round. They are probed again after `VOTER_CHECK_PERIODS`, but only if there
+    /// has been a further failure or one of them has not answered. A voter that was heard from within the last probe
+    /// period is skipped.
     fn due_voters(&mut self, voters: &[NodeId], context: &GossipContext<'_>) -> Vec<Peer> {
         let now = context.now;
         let period = context.timing.probe_period;

@@ -152,7 +152,8 @@ impl<'a> SwimPacket<'a> {
 
         let bytes = match self.items {
             Some(items) => self.encode_with(&kept, items),
-            // An update is malformed, so the engine will reject the message.
+            // An update is malformed, so the engine will reject the message. Its other updates are not acted on here
+            // either.
             None => {
                 declarations.clear();
                 has_unproven = false;

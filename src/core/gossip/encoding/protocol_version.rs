@@ -78,6 +78,7 @@ pub(crate) fn older_sender(request: &[u8]) -> Option<SocketAddr> {
     decoder.array().ok()?;
     decoder.map().ok()?;
 
+    // Fields 0 to 2 of the state are byte strings. Only the sender is needed, once the version is known.
     let sender = read_bytes_field(&mut decoder, 0);
     let _members = read_bytes_field(&mut decoder, 1);
     let _leave_messages = read_bytes_field(&mut decoder, 2);

@@ -387,7 +387,10 @@ impl SharedState {
             state.absences = decode_absences(absences, &state.members);
         }
 
-        // The larger the frame, the less time remains for signatures.
+        // Two limits apply. `max_signatures` bounds the time spent on verification: entries beyond it are skipped, and
+        // the state is marked as partial. A larger frame takes longer to decode and so gets fewer signatures, but at
+        // least an eighth of `MAX_VERIFIED`. `MAX_STATE_STATEMENTS` bounds the number of records and leave messages
+        // together, verified or not: a frame that exceeds it is rejected.
         let record_bytes = encoded.records.into_encoded();
         let frame_size = record_bytes.len() + encoded.members.len() + encoded.left.len();
         let max_signatures = MAX_VERIFIED
@@ -397,8 +400,11 @@ impl SharedState {
         let records = metadata_records::read(&record_bytes, MAX_STATE_MEMBERS, start_offset(me))
             .map_err(malformed)?;
 
-        // Leave messages may use half of the signatures. The rest of them are still checked for their form and number.
-        let (mut statements, _) = records.size_hint();
+        // Leave messages may use half of the signatures, so that some remain for the records. Those beyond that are not
+        // verified, but are still parsed and counted towards `MAX_STATE_STATEMENTS`.
+        let (record_count, _) = records.size_hint();
+        let mut statements = record_count;
+        let max_verified_leaves = max_signatures / 2;
         let mut leave_bytes = encoded.left.as_slice();
         while !leave_bytes.is_empty() {
             let (peer, seal) = get_leave(&mut leave_bytes)?;
@@ -407,7 +413,7 @@ impl SharedState {
                 return Err(FrameError::new("more leave messages than the limit allows"));
             }
 
-            if state.left.len() == max_signatures / 2 {
+            if state.left.len() == max_verified_leaves {
                 state.is_partial = true;
             } else if is_news(&peer) {
                 let Some(leave) = verifier.verify_leave(peer, seal) else {
@@ -417,20 +423,20 @@ impl SharedState {
             }
         }
 
-        // Skip an invalid record instead of rejecting the whole state, because another version may have different
-        // validation rules.
-        let mut signatures = state.left.len();
+        // The records get the signatures that the leave messages have not used. A record that fails verification is
+        // skipped instead of rejecting the whole state, because another version may have different validation rules.
+        let mut signatures_checked = state.left.len();
         for record in records {
             let record = record.map_err(malformed)?;
             let Some(claimed) = record.claimed().filter(&is_wanted) else {
                 continue;
             };
-            if signatures == max_signatures {
+            if signatures_checked == max_signatures {
                 state.is_partial = true;
                 break;
             }
 
-            signatures += 1;
+            signatures_checked += 1;
             if let Ok(verified) = verifier.read(claimed, record.bytes) {
                 state.records.push(verified);
             }

@@ -106,6 +106,7 @@ struct PendingChallenge {
 }
 
 impl Challenge {
+    /// Creates the signed challenge that the process with the identity `peer` and the id `instance` sends to `to`.
     fn sign(
         key: &NodeKey,
         cluster: &ClusterName,

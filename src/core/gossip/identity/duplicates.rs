@@ -33,6 +33,7 @@ struct KnownDuplicate {
     /// Epoch (start timestamp) in the most recent proof from the other process with this node's key.
     epoch: Epoch,
     has_stopped: bool,
+    /// Number of consecutive challenges that the duplicate has left without a valid proof.
     missed: u8,
 }
 
@@ -107,7 +108,8 @@ impl DuplicateTracker {
         {
             let is_in_quiet_period = known.raised_at.is_some_and(|at| now < at + quiet);
             if is_in_quiet_period {
-                return EpochConflict::StillRunning(false);
+                let is_first_time = false;
+                return EpochConflict::StillRunning(is_first_time);
             }
 
             let has_raised_again = epoch > known.epoch;

@@ -68,6 +68,9 @@ impl GossipComponents {
     /// Handles the entry that a peer's member list has for this node. If it shows this node as suspect or failed, the
     /// SWIM engine refutes it. If it has a different address, that address is checked for another process that uses
     /// this node's key.
+    ///
+    /// If the entry would take precedence over this node's identity, because it shows a later rejoin of this run or the
+    /// same generation at another address, this node raises its start timestamp (epoch) above it.
     pub(crate) fn handle_own_entry(
         &mut self,
         claim: MemberState,
@@ -119,7 +122,8 @@ impl GossipComponents {
 
         let is_first_unrecorded_run = self.local_key.record_foreign(proof);
         if is_first_unrecorded_run {
-            out.push(Action::Emit(Event::ForeignLife(false)));
+            let is_known_to_run = false;
+            out.push(Action::Emit(Event::ForeignLife(is_known_to_run)));
         }
 
         // Peers prefer the later generation, so this node outbids it unless that process keeps doing the same.
@@ -132,12 +136,14 @@ impl GossipComponents {
                 EpochConflict::Supersede => self.advance_epoch_past(other.epoch()),
                 EpochConflict::StillRunning(is_first_time) => {
                     if is_first_time {
-                        out.push(Action::Emit(Event::ForeignLife(true)));
+                        let is_known_to_run = true;
+                        out.push(Action::Emit(Event::ForeignLife(is_known_to_run)));
                     }
                 }
             }
         }
 
+        // If that process may still be running at another address, a challenge shows whether it is a duplicate.
         let may_be_running = is_later || is_first_unrecorded_run;
         if may_be_running && other.addr() != me.addr() {
             out.push(Action::Challenge(other.addr()));
@@ -273,7 +279,8 @@ impl GossipComponents {
         self.finish_input(now);
     }
 
-    /// Reacts to the proof that another process, at `addr`, holds this node's key. `is_news` is true for its first one.
+    /// Reacts to the proof that another process, at `addr`, holds this node's key. If both are still gossiping and this
+    /// one started later, it stops. `is_news` is true if no duplicate was known before this proof.
     fn handle_duplicate(
         &mut self,
         addr: SocketAddr,
@@ -533,6 +540,9 @@ impl GossipComponents {
 
     /// Returns the live members whose new records in `state` are to be relayed. Their rumours will not be news here, so
     /// this node's neighbours would otherwise miss them.
+    ///
+    /// Returns none if the state has more than `MAX_RELAYED_PER_MERGE` new records. That indicates a mass join, which
+    /// syncs spread.
     fn members_to_relay(&self, state: &SharedState) -> Vec<MemberState> {
         if state.records.len() > MAX_RELAYED_PER_MERGE {
             return Vec::new();
@@ -619,6 +629,8 @@ impl GossipComponents {
         }
 
         self.members.record_contact(sender, now);
+        // Queue the merge: first the leave messages, then the sender, then the other members, and last the sender's
+        // entry for this node.
         for leave in state.left {
             if leave.peer().id != me {
                 out.push(Action::RecordLeave(leave));

@@ -145,6 +145,9 @@ impl LocalKey {
     }
 
     /// Signs this process's response to a challenge.
+    ///
+    /// While this process is gossiping, it reports the identity by which the two processes decide which of them started
+    /// later. Once it has stopped, it reports its current identity `peer`, whose epoch the other process must exceed.
     pub(crate) fn prove(
         &self,
         challenge: &Challenge,

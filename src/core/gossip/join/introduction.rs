@@ -207,6 +207,9 @@ impl Introductions {
 
     /// Returns true if this node may exchange its member list with the node `id`, which has answered at `addr`.
     /// Otherwise it records an unknown node, and requests a provider poll if `addr` is a seed.
+    ///
+    /// A node is accepted if it is already known, if any node at `addr` counts as introduced, or if `addr` is a seed
+    /// that a provider has listed again since this same node was first seen there.
     pub(super) fn accept(
         &mut self,
         addr: SocketAddr,
@@ -296,6 +299,7 @@ impl Introductions {
         }
 
         let me = context.me();
+        // The sender expects another node here if its list has this node's address but not its id.
         let lists_my_id = state.members.iter().any(|member| member.peer.id == me.id);
         let lists_my_addr = state
             .members

@@ -43,7 +43,9 @@ impl OlderCallers {
         seeds: &BTreeSet<SocketAddr>,
         context: &GossipContext<'_>,
     ) -> bool {
-        // A sender that still has a quorum has not lost its only seed.
+        // The sender is accepted if this node is the deployment's only seed and has probably replaced the one that the
+        // sender has lost, or if their seed addresses overlap enough. A sender that still has a quorum has not lost its
+        // only seed.
         let has_sender_quorum = state.strength.majority != QuorumConfidence::No;
         let is_sole_seed = self
             .sole_seed_since

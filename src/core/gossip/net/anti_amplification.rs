@@ -175,7 +175,8 @@ impl AddressValidator {
         let allowance = self.budget.map_or(usize::MAX, |budget| budget.allowance);
         self.append_echo(to, &mut fitted, allowance);
 
-        // Pings always carry a cookie, because they get a reply that can echo it.
+        // Pings always carry a cookie, because they get a reply that can echo it. Other messages carry one only after
+        // several have been sent to the address without validating it.
         let unsolicited = self.unsolicited.get(&to).copied().unwrap_or(0);
         let needs_cookie = is_ping(message) || unsolicited > ALWAYS_COOKIE_AFTER;
         if needs_cookie && self.has_room_for_item(&fitted, allowance) {

@@ -181,11 +181,14 @@ impl Link {
         {
             return InboundRequest::Answered(Some(self.wire.seal_name(query)));
         }
+        // Any other kind of packet is not valid at the start of an exchange, and gets no response.
         if opened.kind != Kind::Request {
             self.count_refused();
             return InboundRequest::Answered(None);
         }
 
+        // A request that may be a replay is answered with a challenge, whose packet id the peer quotes when it repeats
+        // the request.
         let ReplayCheck::Fresh(payload) = self.wire.admit_request(&opened) else {
             self.counters.challenged += 1;
             self.expects_follow_up = true;
@@ -193,7 +196,8 @@ impl Link {
             return InboundRequest::Answered(Some(challenge));
         };
 
-        // Without encryption, accept an advertised address only if its IP matches the connection's source.
+        // Report a request in protocol version 1 with the address that its sender advertises. Without encryption anyone
+        // could claim that address, so its IP must match the connection's source.
         let is_encrypted = opened.origin.is_some();
         if let Some(addr) = protocol_version::older_sender(payload)
             && (is_encrypted || is_same_host(from, addr))
@@ -206,6 +210,8 @@ impl Link {
             Ok(request) => InboundRequest::Request(Some(request), opened.origin),
             Err(error) => {
                 tracing::debug!(%error, "request refused");
+                // An unknown kind of request is answered with the supported protocol versions. Any other malformed
+                // request is left to the caller.
                 if error.is_unknown_variant() {
                     self.count_refused();
                     return self.unsupported(opened.origin);
@@ -258,6 +264,13 @@ impl Link {
 
     /// Completes an outbound request with its response or error. Returns `None` if the request is unknown or is being
     /// retried.
+    ///
+    /// `reply` is the response frame or the connection's error. The request is queued again, under the same exchange
+    /// id, in two cases, provided that `RequestRetries` has an attempt left:
+    ///
+    /// - The peer suspects a replay and has answered with a challenge. The same request is repeated.
+    /// - The peer has closed the connection without an answer. The next attempt uses another key, probes for an older
+    ///   protocol version, or asks for the peer's cluster name.
     pub(crate) fn end<'a>(
         &mut self,
         exchange: ExchangeId,
@@ -274,11 +287,14 @@ impl Link {
         } = self.exchanges.remove(&exchange)?;
         self.dials.end(exchange);
 
-        // The outer error is that of the connection, and the inner one that of the response's envelope.
+        // After decoding, `reply` is `Err(_)` if the connection failed, `Ok(Err(_))` if a response arrived but its
+        // envelope was rejected, and `Ok(Ok(_))` if the response is readable.
         let failure = reply.as_ref().err().cloned();
         let reply = reply.map(|frame| self.open_reply(to, packet_id, frame, now));
 
         let is_other_cluster = matches!(reply, Ok(Err(WireError::OtherCluster(_))));
+        // Check whether the response shows an incompatible protocol version. If this attempt sent the version probe
+        // instead of the real request, an acknowledgement shows that the peer is older.
         let was_version_probe = retries.as_ref().is_some_and(RequestRetries::is_probe);
         let mismatch = match &reply {
             Ok(Ok(opened)) => protocol_version::mismatch(opened, was_version_probe),
@@ -286,6 +302,8 @@ impl Link {
             Ok(Err(_)) | Err(_) => None,
         };
 
+        // Reduce all kinds of failure to one message. An incompatible peer is a failure even if its response is
+        // readable.
         let response = if let Some(mismatch) = mismatch {
             Err(format!(
                 "incompatible agent ({mismatch}): {}",
@@ -301,6 +319,7 @@ impl Link {
             }
         };
 
+        // Retry instead of reporting the result, if another attempt could succeed.
         let is_challenge = response
             .as_ref()
             .is_ok_and(|opened| opened.kind == Kind::Challenge);
@@ -364,7 +383,8 @@ impl Link {
     /// Sends a SWIM message, applying amplification limits if the address has not been validated.
     pub(crate) fn send_swim(&mut self, to: SocketAddr, message: &[u8]) {
         // A TCP response goes to the host that opened the connection, and with encryption only members can send, so
-        // neither needs limits.
+        // neither needs limits. A datagram still goes through the validator if the echo of the recipient's cookie has
+        // to be appended to it.
         if self.is_unlimited(to)
             && (self.is_replying_over_tcp(to) || !self.validator.has_pending_echo(to))
         {

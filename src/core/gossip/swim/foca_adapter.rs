@@ -162,7 +162,8 @@ impl FocaAdapter {
             }
         }
 
-        // foca never revives a generation once it is marked failed, so active entries take precedence.
+        // foca never revives a generation once it is marked failed. A member that the other side lists as down is
+        // therefore added as down only if it is not active on either side.
         down.retain(|failed| {
             members
                 .iter()
@@ -368,6 +369,7 @@ impl FocaAdapter {
                     Some(FocaOutput::Timer(timer, after))
                 }
             }
+            // foca has suspected a member. The failure detector runs the timeout instead of foca's timer.
             Timer::ChangeSuspectToDown {
                 member_id,
                 incarnation,
@@ -412,6 +414,8 @@ impl FocaAdapter {
         let mut body = bytes.as_slice();
         let mut header = get_header(&mut body).expect("the codec produced a valid header");
 
+        // Send the ping to the scheduled target instead of foca's random choice. foca still expects an ack from its own
+        // choice, and gets a fake one whether or not the ping was redirected.
         if let MessageType::Ping(number) = header.message {
             let chosen_by_foca = to;
             let scheduled_target = self.probe_target.take();

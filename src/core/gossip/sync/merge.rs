@@ -57,6 +57,7 @@ pub(crate) fn merge_members(
         }
     }
 
+    // Gossip the first updates, as many as the rumour queue has room for, and apply the rest only locally.
     let gossip_limit = match dissemination {
         Dissemination::Gossiped => spare_rumour_capacity(context.swim.backlog()),
         Dissemination::LocalOnly => 0,
@@ -115,7 +116,9 @@ fn decide_merge(theirs: &MemberState, ours: Option<&MemberState>) -> MergeDecisi
                 SwimStatus::Suspect,
             ))
         }
+        // The member is already suspect here, and a peer's list alone never marks it as failed.
         (SwimStatus::Down, SwimStatus::Suspect) => MergeDecision::Ignore,
+        // Both entries are active or both are down. The SWIM engine decides between them by incarnation.
         _ => MergeDecision::Apply(*theirs),
     }
 }

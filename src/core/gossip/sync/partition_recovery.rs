@@ -239,13 +239,16 @@ impl PartitionHealer {
         let they_have_quorum = theirs.strength.majority != QuorumConfidence::No;
 
         let must_yield = match (they_see_me, we_see_them) {
-            // If only one node is considered failed, it was isolated or paused and its view is stale, so it yields. The
-            // exception is if only that node has a quorum: then the other node was the isolated one and has since been
-            // added as a new member.
+            // Only this node is considered failed. It was isolated or paused and its view is stale, so it yields. The
+            // exception is if only this node has a quorum: then the other node was the isolated one, and has since been
+            // added here as a new member.
             (Down, Other) => they_have_quorum || !we_have_quorum,
+            // Only the other node is considered failed. By the same rule, this node yields only if the other node has a
+            // quorum and this node has none.
             (Other, Down) => they_have_quorum && !we_have_quorum,
-            // Each node declared the other failed, although one may have since learnt this and started a new
-            // generation.
+            // The early return above leaves only `(Down, Down)`, `(Down, Renewed)` and `(Renewed, Down)`. In all three,
+            // each node has declared the other failed; `Renewed` means that the node has started a new generation
+            // since. Neither view is more credible, so the side with the smaller `SideWeight` yields.
             _ => {
                 let our_weight = weight(our_strength, context.swim.active_states(), me.id);
                 let their_members = theirs.members.iter().copied();
@@ -275,6 +278,8 @@ impl PartitionHealer {
             return;
         }
 
+        // The members that this node considers failed stand for the other side. If that side is large, the nodes of
+        // this side spread their connections over it instead of all dialling `there`.
         let chosen = if failed.len() <= MAX_SMALL_SIDE {
             *there
         } else {

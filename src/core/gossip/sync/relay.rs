@@ -43,6 +43,7 @@ pub(crate) struct RecordRelay {
     waiting: VecDeque<WaitingRecord>,
     /// The earliest time of the scheduled round. A timer that fires before it has been superseded.
     next_round: Option<Instant>,
+    /// True if a record has been dropped, and a sync requested in its place, since the relay was last idle.
     has_overflowed: bool,
 }
 
@@ -50,7 +51,7 @@ pub(crate) struct RecordRelay {
 struct WaitingRecord {
     owner: NodeId,
     is_newcomer: bool,
-    /// The last members that sent this node the record, and so do not need it.
+    /// The last members that sent this node the record, and so do not need it. Unused places hold the owner's id.
     senders: [NodeId; 3],
 }
 
@@ -76,7 +77,8 @@ impl RecordRelay {
             out.push(Action::SyncSoon);
         }
 
-        // A newcomer does not wait for a round that is far off.
+        // Schedule a round if there is none. The record of a new member also gets an earlier round if the scheduled one
+        // is more than half a gossip period away.
         let gossip_period = context.timing.gossip_period;
         let needs_round = match self.next_round {
             None => true,
@@ -103,7 +105,8 @@ impl RecordRelay {
         }
     }
 
-    /// Sends at most one datagram to each recipient. The next round comes late enough to batch a stream of joins.
+    /// Relays one batch of waiting records, in at most one datagram to each recipient, and schedules the next round.
+    /// The pause before that round lets further records accumulate. If no record is waiting, the rounds stop.
     pub(crate) fn run_round(
         &mut self,
         context: &GossipContext<'_>,
@@ -125,7 +128,8 @@ impl RecordRelay {
             .filter(|(record, _)| record.is_newcomer)
             .count();
 
-        // A server that starts changes its record twenty times, and only the last version matters.
+        // Pause for longer if only changes of existing members were relayed and nothing else is waiting. A server that
+        // starts changes its record twenty times, and only the last version matters.
         let pause = if newcomers == 0 && self.waiting.is_empty() {
             context.timing.gossip_period * 3 / 2
         } else {

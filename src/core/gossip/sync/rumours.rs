@@ -193,6 +193,7 @@ fn get_proof(bytes: &mut &[u8]) -> Result<(Peer, UnverifiedProof), PeerError> {
     Ok((owner, proof))
 }
 
+/// Decodes the body of an `ACCUSED` item: the accuser, the suspect's generation, its incarnation and the evidence.
 fn read_accusation(mut bytes: &[u8]) -> Result<Accusation, RumourError> {
     let mut from = [0; NodeId::LEN];
     bytes
@@ -369,6 +370,7 @@ impl RumourKey {
         }
     }
 
+    /// Returns the key of an accusation. A later or stronger accusation by the same accuser has a higher version.
     fn of_accusation(accusation: &Accusation) -> Self {
         // The version orders accusations by rejoin count, then by incarnation, then by the strength of the evidence.
         let accused = &accusation.accused;
@@ -435,6 +437,7 @@ impl RumourHandler {
         }
     }
 
+    /// Records `stamp` as the newest version seen of a rumour about `node`. If the cache is full, it is emptied first.
     fn remember(&mut self, (node, subject): (NodeId, RumourSubject), stamp: Stamp) {
         if self.newest.len() + self.newest_metadata.len() >= MAX_TOPICS {
             self.newest.clear();
