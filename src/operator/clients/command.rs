@@ -37,6 +37,7 @@ pub(crate) struct ServersArgs {
     template: Option<String>,
 }
 
+/// Prints the usable servers, once or on every change. An empty list gives [`Outcome::NothingMatched`].
 pub(crate) async fn run(args: &ServersArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let format = if args.format == Some(MembersFormat::Json) {
         Format::Json

@@ -19,6 +19,8 @@ use crate::{
     snapshot::Snapshot,
 };
 
+/// Responds with HTTP 200 if the condition in `for` holds, and otherwise with 503 and the reasons. `for=vote` also
+/// fails while the server is being drained for its maintenance turn.
 pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<String, Problem> {
     let checks = Query::parse(&uri, &["for"])?.choices::<HealthCheck>("for")?;
     let [check] = checks[..] else {

@@ -41,7 +41,9 @@ const PROBE_ONLY_TIME: Duration = Duration::from_secs(120);
 /// Age up to which a verdict marks the local server as lagging. It outlasts a restart of the verdict's author.
 const LAG_TTL: Duration = Duration::from_secs(30);
 
-/// Returns what this agent tells the others about its server.
+/// Returns what this agent tells the others about its server: that it leads, that clients should not use it, or that
+/// the agent cannot check it. Returns `None` if none of these needs saying, or if the server is no voter of an
+/// established cluster.
 pub(crate) fn own_claim(
     machine: &Machine,
     seen: &PolledServerStatus,
@@ -73,7 +75,7 @@ pub(crate) fn own_claim(
             cannot_check.then_some(ServerClaim::Unchecked)
         }
         LocalServerState::Down | LocalServerState::WrongCluster => {
-            // The others read `server_up` if it is gossiped.
+            // If `server_up` is gossiped, the others judge the server by that, so a claim is needed only without it.
             let server_up = machine.gossip().own_metadata().founding.server_up;
             server_up.is_none().then_some(ServerClaim::Unusable)
         }
@@ -91,7 +93,8 @@ fn is_lagging(me: NodeId, seen: &PolledServerStatus, repair: &RepairState, now: 
 
     match verdict.member(me).map(|member| member.state) {
         Some(MemberState::Behind | MemberState::Stalled) => true,
-        // A verdict from the minority side of a partition calls the working servers down.
+        // `Down` counts only if the verdict's side can write, because a verdict from the minority side of a partition
+        // calls the working servers down.
         Some(MemberState::Down) => verdict.is_writable,
         // Clients need not wait to learn whether it is slow or down, as long as the others work without it.
         Some(MemberState::Unknown) => {
@@ -349,7 +352,8 @@ impl UsableServers {
         let is_usable = match (agent.founding.server_up, agent.founding.attestation) {
             (Some(is_up), attestation) => is_up && attestation != Attestation::Blank,
             (None, Attestation::HoldsData) => true,
-            // A restarted agent has forgotten that its server is down.
+            // Gossip does not say whether the server is up, as after a restart of its agent. It counts as usable,
+            // unless it was unusable before and its agent has made no claim since.
             (None, _) => claim.is_some() || before != Some(Evidence::Unusable),
         };
         Some(if is_usable {
@@ -397,14 +401,17 @@ fn later_verdict<'a>(agent: &Member, sources: Sources<'a>) -> Option<&'a MemberV
     verdict.member(agent.id)
 }
 
-/// Returns the leader. The slower sources serve if its agent is gone, cannot log in or is of an earlier release.
+/// Returns the leader's agent from the first source that names one: an agent's own claim, the local server, or the
+/// verdict. The last two are slower, and serve if the leader's agent is gone, cannot log in or is of an earlier
+/// release.
 fn leader(sources: Sources<'_>, agents: &[&Member]) -> Option<NodeId> {
     let snapshot = sources.snapshot;
     if let Some(leader) = claimed_leader(&snapshot.membership) {
         return Some(leader);
     }
 
-    // A spare holds no election, so it names its last leader for as long as there is no other.
+    // A spare holds no election, so it names its last leader for as long as there is no other. Its server is therefore
+    // trusted only while the cluster has a quorum.
     let is_voter = agents.iter().any(|agent| agent.id == snapshot.about.id);
     let trusts_local_server = snapshot.quorum.has_quorum() || is_voter;
     if trusts_local_server

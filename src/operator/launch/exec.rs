@@ -94,6 +94,8 @@ pub struct ExecArgs {
     command: Vec<OsString>,
 }
 
+/// Runs `exec`. With the hidden `--parent`, this process is the child of a supervising `exec`, and only becomes the
+/// server. Otherwise, a failure to launch the server is also reported to the agent, if `--for` waits for a decision.
 pub(crate) async fn run(
     mut args: ExecArgs,
     output: &mut Output<'_>,
@@ -118,6 +120,8 @@ pub(crate) async fn run(
     result
 }
 
+/// Waits until the server may start, and then runs it, either as a supervised child or in place of this process.
+/// Returns only if the wait ends without a start, or on an error.
 async fn launch(
     args: &ExecArgs,
     output: &mut Output<'_>,
@@ -145,6 +149,8 @@ async fn launch(
     .into())
 }
 
+/// Waits for the condition of `--for`, and returns the command to run or the outcome with which to exit. With a data
+/// directory, the [`Launcher`] also checks the data.
 async fn wait_for_launch(args: &ExecArgs, output: &mut Output<'_>) -> Result<End, CliError> {
     args.configuration.check()?;
     let dir = find_data_dir(args, output)?;
@@ -153,6 +159,8 @@ async fn wait_for_launch(args: &ExecArgs, output: &mut Output<'_>) -> Result<End
 
     let end = match &dir {
         Some(dir) => {
+            // Only a command that waits for the bootstrap decision starts the server, and so may restart it without the
+            // agent.
             let agent_timeout = if args.what.decides() {
                 args.agent_timeout
             } else {
@@ -202,7 +210,8 @@ fn find_data_dir(args: &ExecArgs, output: &mut Output<'_>) -> Result<Option<Path
     Ok(dir)
 }
 
-/// Waits as the `wait` command does. A server needs a data directory if its agent has `--server`.
+/// Waits as the `wait` command does, and renders the command, without any check of the server's data. Fails if the
+/// command starts the server of an agent with `--server`, because that needs a data directory.
 async fn start_without_data_dir(
     client: &Client,
     args: &ExecArgs,

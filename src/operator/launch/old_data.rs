@@ -38,6 +38,7 @@ use crate::{
 /// The time allowed for the leader's agent to poll its server and check the members.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
 
+/// Responds with whether the old data may be moved aside, and with the evidence or the reason why it must stay.
 pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
     Query::parse(&uri, &[])?;
     let snapshot = api.handle.snapshot();
@@ -89,7 +90,8 @@ pub(crate) fn local(api: &Api, snapshot: &Snapshot) -> Local {
     let driver = api.shared.driver.as_ref();
     let operator = &api.handle.operator;
 
-    // The reason for the removal may have arrived only with this check.
+    // The history may already show that the removal was meant to keep this server out, before the removal record has
+    // been written.
     let is_removal_unrecorded = !removal_record::exists(config)
         && operator
             .repair
@@ -98,7 +100,7 @@ pub(crate) fn local(api: &Api, snapshot: &Snapshot) -> Local {
             .history
             .keeps_out(snapshot.about.id)
             == Some(true);
-    // A StatefulSet runs only the pods that it wants as members.
+    // A StatefulSet runs only the pods that it wants as members, so a removal never keeps a running pod out.
     let can_be_kept_out = config.flags.statefulset.is_none();
     let position = snapshot.myself().and_then(Position::of);
 

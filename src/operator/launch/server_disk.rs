@@ -55,6 +55,9 @@ struct GuardedServer {
 }
 
 /// Compares the report with the volume record, which it updates if the server starts.
+///
+/// Returns the verdict for `exec`: whether a volume is missing or the start is refused, and which rebuilds, recoveries
+/// and other tasks apply to this host.
 fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
     let state_dir = api.shared.configuration.now().config.state_dir.clone();
     let snapshot = api.handle.snapshot();
@@ -86,7 +89,8 @@ fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
     if let Some(guarded) = &guarded_server
         && guarded.has_data
     {
-        // A server that can be recovered alone must be able to start alone.
+        // A kind that supports `voters recover` must be able to start without contact with the other voters. Any other
+        // kind needs that contact.
         let needs_contact = kind.is_some_and(|kind| kind.recovery.is_none());
         let view = (
             &*snapshot.membership,

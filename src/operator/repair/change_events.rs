@@ -23,7 +23,8 @@ type RecordId = ((u64, NodeId), u64);
 /// Tracks which records of the history have been reported.
 #[derive(Debug, Default)]
 pub(crate) struct ChangeEvents {
-    /// Whether each record was done at the last update. The first update sees the stored history.
+    /// For each record at the last update, whether its change was complete then. It is `None` before the first update,
+    /// which sees the history that was stored on disk.
     known: Option<BTreeMap<RecordId, bool>>,
     /// The event of a recovery, which replaces all members, until the next update.
     pub(crate) recovery: Option<Event>,
@@ -31,6 +32,9 @@ pub(crate) struct ChangeEvents {
 
 impl ChangeEvents {
     /// Returns an event for each change that is newly known to be complete.
+    ///
+    /// A pending recovery event comes first. A change from before the agent `started` is marked `is_past` and dated
+    /// back to when it was made, unless this agent has seen it in progress.
     pub(crate) fn update(
         &mut self,
         history: &History,
@@ -58,10 +62,11 @@ impl ChangeEvents {
                 // The first update sees only the stored history.
                 None => true,
                 Some(known) => match known.get(&record_id(change)) {
-                    // It has been reported.
+                    // The change was already complete at the last update, so it has been reported.
                     Some(true) => continue,
                     // This agent has seen it in progress.
                     Some(false) => false,
+                    // The record is new to this agent, so only its time shows whether it precedes the start.
                     None => !age_at_start.is_zero(),
                 },
             };

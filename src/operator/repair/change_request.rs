@@ -31,6 +31,9 @@ pub(crate) enum ForwardError {
 
 /// Forwards a request to the leader's agent, and returns its response. Without `ticket` it is a dry run, which
 /// returns the plan and a single-use ticket. Passing that ticket applies the plan.
+///
+/// A request to remove the local server also notifies the backup task, and records for the status why this host cannot
+/// leave yet.
 pub(crate) async fn forward(
     handle: &Handle,
     (operation, target): (ChangeOperation, ChangeTarget<'_>),
@@ -52,7 +55,7 @@ pub(crate) async fn forward(
         .as_ref()
         .map(|response| (response.verdict, &response.text))
     {
-        // The server may still refuse the plan, as it did the last one.
+        // A plan leaves the recorded obstacle as it is, because the server may still refuse to carry it out.
         Ok((ChangeResultKind::Plan, _)) => return response,
         Ok((ChangeResultKind::Made | ChangeResultKind::Done, _)) => None,
         Ok((ChangeResultKind::Waits | ChangeResultKind::Refused, why)) => Some(why.clone()),
@@ -85,14 +88,16 @@ async fn send_to_leader(
         return send_to_agent(handle, &snapshot, agent, request, ticket).await;
     }
 
-    // If the leader has no agent, another voter's takes over. A stopped server cannot name the leader at all, and some
-    // removals begin by stopping it.
+    // No live agent is known for the leader. If the leader has no agent, another voter's agent acts for it, so each
+    // running voter is tried. That is also done if the local server is down: it cannot name the leader then, and some
+    // removals begin by stopping it. Otherwise, an unknown leader means that there is none.
     let has_leader = leader_agent.is_some() || reported_leader.is_some();
     if !has_leader && handle.operator.repair.get().server_health.state != LocalServerState::Down {
         return Err(ForwardError::NoLeader);
     }
 
     for voter in running_voters(&snapshot) {
+        // Without a known leader, the local server is down, so this agent cannot be the one that acts.
         if !has_leader && voter == snapshot.about.id {
             continue;
         }

@@ -143,7 +143,7 @@ async fn execute_change(
         let result = request.send(None).await;
         let response = match result {
             Ok(response) => response,
-            // A name can become unknown as soon as its member is removed.
+            // The agent refuses a name that it no longer knows. If the member has left the list, the removal is done.
             Err(ClientError::Refused { status: 409, .. }) if request.is_removed().await => break,
             Err(error) if now() < until && should_retry_plan(&error, has_begun, elected_by) => {
                 print_wait(error, &mut message, output)?;
@@ -319,7 +319,9 @@ async fn status(client: &Client) -> Option<ClusterStatus> {
     client.get_json("/v1/status").await.ok()
 }
 
-/// Waits until the successor of the cluster `old` accepts writes, or the kept server leads that cluster alone.
+/// Waits until the recovery is complete: either a cluster with another id than `old` accepts writes, or the kept server
+/// is the leader and only member. Fails if the backup store shows that the recovery has ended while it still records
+/// `old`, which means that the recovery was cancelled.
 async fn wait_for_recovery(
     client: &Client,
     old: Option<ClusterId>,
@@ -375,12 +377,13 @@ async fn wait_for_recovery(
 /// A membership change request in progress.
 struct VoterChangeSession<'a> {
     client: &'a Client,
+    /// The last segment of the request's path: `add`, `remove` or `replace`.
     operation: &'a str,
     node: String,
     i_will_lose_data: bool,
     /// The replacement server named by the latest plan.
     replacement: Option<String>,
-    /// The server's own id of the member that `voters remove` is removing.
+    /// The server's own id of the member that `voters remove` is removing. It is set once the plan is accepted.
     member: Option<String>,
 }
 
@@ -514,6 +517,9 @@ fn report_refusal(error: ClientError, output: &mut Output<'_>) -> Result<Outcome
 }
 
 /// Removes the local server from the cluster if it is a member. Returns false if it is still a member after `timeout`.
+///
+/// Each step takes two requests: one without a ticket gets the plan, and one with the plan's ticket carries it out. The
+/// user is not asked for confirmation.
 pub(crate) async fn remove_local_server(
     client: &Client,
     myself: NodeId,

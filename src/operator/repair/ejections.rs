@@ -25,7 +25,8 @@ pub(crate) fn restore(handle: &Handle, state_dir: &Path) {
     let stored = ejected_members::load(state_dir);
     handle.operator.repair.state.update(|state| {
         state.absent.unmanaged.ejected = stored.members.clone();
-        // The result of an earlier `eject` on this host must be overwritten, or the next one might print it.
+        // `unaware_hosts` is the result of an earlier `eject` on this host, which the next one might print. Setting
+        // `stored` to `None` makes `watch` rewrite the file without it.
         state.absent.stored = if stored.unaware_hosts.is_some() {
             None
         } else {
@@ -101,7 +102,8 @@ fn unaware_hosts(handle: &Handle) -> Vec<String> {
         .unaware_hosts(snapshot.about.id, &snapshot.membership, voters)
 }
 
-/// Returns true if the file was written. A failure appears in the status.
+/// Writes the ejected members to the state directory, and returns true on success. A failure appears in the status.
+/// `unaware` is given only when this host is ejected, and names the hosts that have not stored that.
 async fn save(
     handle: &Handle,
     state_dir: &Path,

@@ -49,6 +49,7 @@ fn index(snapshot: &Snapshot) -> u64 {
     snapshot.about.index_base() + snapshot.server.as_ref().map_or(0, |server| server.index)
 }
 
+/// Handles `GET /v1/voters`, which may be a long poll.
 pub(crate) async fn get(
     State(api): State<Api>,
     uri: Uri,
@@ -111,6 +112,8 @@ pub(crate) fn describe_unknown_state(api: &Api, seen: &PolledServerStatus) -> Op
 }
 
 /// Forwards a membership change request to the leader's agent and returns its response.
+///
+/// In a cluster without a server, the agents make the change themselves. A refusal becomes HTTP 409.
 async fn forward_change_request(
     api: &Api,
     operation: ChangeOperation,
@@ -164,6 +167,7 @@ async fn forward_change_request(
     })))
 }
 
+/// Returns the last poll of the local server. Fails with HTTP 409 on an observer, or on an agent without `--server`.
 fn require_server_status(snapshot: &Snapshot) -> Result<&PolledServerStatus, Problem> {
     if snapshot
         .myself()
@@ -183,6 +187,8 @@ fn require_server_status(snapshot: &Snapshot) -> Result<&PolledServerStatus, Pro
     })
 }
 
+/// Converts a failure to reach the leader's agent into an HTTP error. If no leader is known because the local server's
+/// state is unknown, the error explains that instead.
 fn describe_forward_error(api: &Api, seen: &PolledServerStatus, error: ForwardError) -> Problem {
     match error {
         ForwardError::NoLeader => {
@@ -206,6 +212,8 @@ fn describe_forward_error(api: &Api, seen: &PolledServerStatus, error: ForwardEr
     }
 }
 
+/// Builds the response to `GET /v1/voters`: the members of the last poll, the local server's health, the voters that
+/// have lost their data with the fix for each, and the versions from the current verdict.
 pub(crate) fn build_voters_response(
     handle: &Handle,
     snapshot: &Snapshot,

@@ -45,7 +45,9 @@ pub(crate) async fn refresh(handle: &Handle) {
         .update(|state| state.absent.unmanaged.listening = listening);
 }
 
-/// Returns the addresses to check, which are none unless some kind of recovery is possible.
+/// Returns the addresses whose ports must be checked. There are none unless a recovery is possible, from the local data
+/// or from the backup store. An agent that knows its cluster checks the addresses that the event loop has named. One
+/// that knows no cluster checks the seeds, provided that the store records a cluster with members.
 fn addresses(handle: &Handle) -> BTreeSet<String> {
     let repair = handle.operator.repair.get();
     let store = handle

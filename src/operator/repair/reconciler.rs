@@ -114,7 +114,7 @@ pub(crate) struct Reconciler {
     error_log: ServerErrorLog,
     /// Number of consecutive failed polls.
     failures: u32,
-    /// The time of the last answer, if every poll since has timed out.
+    /// The time of the server's last answer. A poll that fails for any reason but a timeout clears it.
     answered_at: Option<Instant>,
     port: PortWatch,
     poll_timeout: Duration,
@@ -199,7 +199,11 @@ impl Reconciler {
 
     /// Polls the server and handles membership change requests until the agent stops.
     pub(crate) async fn run(mut self) {
-        let published = self.handle.see(self.status.clone(), false, None).await;
+        let is_unresponsive = false;
+        let published = self
+            .handle
+            .see(self.status.clone(), is_unresponsive, None)
+            .await;
         if published.is_err() {
             return;
         }
@@ -226,6 +230,9 @@ impl Reconciler {
     }
 
     /// Answers an operator's request from a fresh poll, and makes the first step of its plan if asked to.
+    ///
+    /// While a removal waits only for the evidence of further rounds, the request is held and the poll is repeated, for
+    /// up to [`PROOF_TIMEOUT`]. If the round gives no response, the reply is that this agent does not lead.
     async fn handle_change_request(&mut self, queued: QueuedChangeRequest) -> Result<(), Stopped> {
         let QueuedChangeRequest {
             operation,
@@ -290,6 +297,8 @@ impl Reconciler {
         ))
     }
 
+    /// Polls the local server once, and publishes the result. A response from another host's server or from a separate
+    /// cluster counts as a failed poll.
     async fn poll_server(&mut self) -> Result<(), Stopped> {
         let polled = self.query_server().await;
         let snapshot = self.handle.snapshot();
@@ -303,12 +312,16 @@ impl Reconciler {
                 state,
                 ..ServerHealth::default()
             };
-            return self.handle_failed_poll(health, problem, true).await;
+            let should_warn = true;
+            return self.handle_failed_poll(health, problem, should_warn).await;
         }
         self.handle_response(response, &snapshot).await
     }
 
     /// Decides whether `error` shows that the server is down or leaves its state unknown, and records the failed poll.
+    ///
+    /// The state is unknown if the server may only be slow, or if something listens but the agent cannot log in,
+    /// complete the TLS handshake or understand the reply. Any other error means that the server is down.
     async fn handle_poll_error(
         &mut self,
         error: &ServerRequestError,
@@ -325,7 +338,8 @@ impl Reconciler {
                 ..ServerHealth::default()
             };
             let problem = self.driver.explain(error);
-            return self.handle_failed_poll(health, problem, true).await;
+            let should_warn = true;
+            return self.handle_failed_poll(health, problem, should_warn).await;
         }
 
         if error.fault.is_inconclusive() {
@@ -340,7 +354,8 @@ impl Reconciler {
                     && kind.properties().serves_if_login_refused,
                 ..ServerHealth::default()
             };
-            return self.handle_failed_poll(health, problem, true).await;
+            let should_warn = true;
+            return self.handle_failed_poll(health, problem, should_warn).await;
         }
 
         let health = ServerHealth {
@@ -350,17 +365,20 @@ impl Reconciler {
         };
         let is_unreachable = matches!(error.fault, Fault::Unreachable(_));
         if is_unreachable && has_lost_data {
-            // The usual advice, to start the server, would be wrong. A notice has logged the fix.
+            // The usual advice, to start the server, would be wrong. No warning is needed, because the notice about the
+            // lost data has already logged the fix.
             let name = if kind == Kind::Hooks {
                 "the local server"
             } else {
                 kind.word()
             };
             let problem = format!("{name} is not running, because its data is lost");
-            return self.handle_failed_poll(health, problem, false).await;
+            let should_warn = false;
+            return self.handle_failed_poll(health, problem, should_warn).await;
         }
 
-        // An unreachable server is normal before its first start and during a restart, so do not warn.
+        // An unreachable server is normal before its first start and during a restart, so it causes a warning only once
+        // it has missed several polls in an established cluster. Any other fault causes one at once.
         let cluster = snapshot.founding.cluster.as_ref();
         let is_established = cluster.is_some_and(|cluster| cluster.established);
         let is_overdue = is_established && self.failures + 1 >= UNRESPONSIVE_THRESHOLD;
@@ -369,9 +387,10 @@ impl Reconciler {
         self.handle_failed_poll(health, problem, should_warn).await
     }
 
-    /// Returns true if the server has answered recently, and nothing shows that it has stopped since.
+    /// Returns true if `fault` may only mean that the server is slow: the poll has timed out, the server's port is not
+    /// known to be closed, and its last answer is less than [`TIMEOUT_GRACE`] old.
     fn may_be_slow(&self, fault: &Fault) -> bool {
-        // A server with `--server api` counts as unreachable after its first timeout.
+        // With `--server api`, the polls after the first timeout fail as `Unreachable`, so those count as timeouts too.
         let is_unreachable_again = self.failures > 0 && matches!(fault, Fault::Unreachable(_));
         let is_late = matches!(fault, Fault::Silent(_)) || is_unreachable_again;
 
@@ -399,7 +418,7 @@ impl Reconciler {
             group: Some(identity.group),
             ..self.status.clone()
         });
-        // A heartbeat would count the server as up.
+        // `once` marks the report as no heartbeat, because a heartbeat would count the server as up.
         self.handle
             .attest(ServerReport {
                 once: true,
@@ -425,6 +444,7 @@ impl Reconciler {
         problem: String,
         should_warn: bool,
     ) -> Result<(), Stopped> {
+        // An unknown state without a timeout means that something responded, but that the poll was of no use.
         let is_rejected = health.state == LocalServerState::Unknown && !health.has_timed_out;
         if !health.has_timed_out {
             self.answered_at = None;
@@ -493,6 +513,8 @@ impl Reconciler {
     }
 
     /// Handles a successful poll: reports the server and its voters, runs the planner, and publishes the status.
+    ///
+    /// The voters are reported and the planner runs only if the server is verified to be in this agent's cluster.
     async fn handle_response(
         &mut self,
         response: ServerPollResult,
@@ -537,7 +559,8 @@ impl Reconciler {
             reconciled = Box::pin(self.applier.reconcile(&response, cluster, None)).await?;
             problems.extend(self.applier.problem());
         } else {
-            self.applier.skip_round(false).await?;
+            let is_slow = false;
+            self.applier.skip_round(is_slow).await?;
             problems.extend(self.verifier(&response, snapshot).cluster_mismatch());
         }
 
@@ -573,6 +596,7 @@ impl Reconciler {
         } else {
             LocalServerState::Up
         };
+        // Restarting a server that is known to hold no data costs nothing.
         let restart_cost = if reconciled.is_empty {
             None
         } else {
@@ -623,7 +647,8 @@ impl Reconciler {
             .find(|member| member.member == response.identity.member);
         let is_numbered = me.is_some_and(|me| me.number.is_some());
 
-        // A member number does not identify the data, so keep the id that `exec` stores with the data.
+        // A member number does not identify the data. If the driver cannot read an identity from the data either, the
+        // id and the start counter of the last report, which `exec` stores with the data, are kept.
         let kept_report = if is_numbered && !has_identity_in_data {
             last_report
         } else {
@@ -648,7 +673,10 @@ impl Reconciler {
 
         if last.is_some_and(|last| last.excludes(&server_id)) {
             // The previous local server is gone, and a different one now responds at its address.
-            self.handle.see(self.status.clone(), true, None).await?;
+            let is_unresponsive = true;
+            self.handle
+                .see(self.status.clone(), is_unresponsive, None)
+                .await?;
         }
 
         // `exec` compares this index with the end of the server's log, to detect data restored from a backup.
@@ -666,7 +694,8 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Returns the report of `list`, unless the list may be stale or uncommitted.
+    /// Returns the report of `list` if the list can be trusted as committed, or if it results from the admission of a
+    /// second voter. Returns `None` otherwise.
     fn trusted_report(
         &self,
         list: &VoterMap,
@@ -678,7 +707,8 @@ impl Reconciler {
             return Some(report);
         }
 
-        // After `voters recover`, the server lists the voters that were given up until it has restarted.
+        // The exception for a second voter does not apply to kinds that support `voters recover`. After that command,
+        // such a server lists the voters that were given up until it has restarted.
         if self.driver.kind().facts().recovery.is_some() {
             return None;
         }

@@ -32,7 +32,7 @@ struct Plan {
     text: String,
 }
 
-/// Returns the cluster, if its voters are the agents' own affair.
+/// Returns the cluster if it has no server, so that the agents keep its voter list themselves.
 pub(super) fn cluster(snapshot: &Snapshot) -> Option<&Cluster> {
     let cluster = snapshot.founding.cluster.as_ref()?;
     let is_serverless =
@@ -72,7 +72,8 @@ pub(super) async fn change(
         ));
     }
 
-    // The ticket names this plan for these voters, so it expires with any change. It fits a JSON number.
+    // The ticket is a hash of this plan and the current voters, so any change invalidates it. The shift leaves 53 bits,
+    // which a JSON number holds exactly.
     let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((
         &cluster.voters,
         plan.successor,
@@ -130,6 +131,8 @@ async fn execute(handle: &Handle, plan: Plan) -> Result<VoterChangeResponse, Pro
     }
 
     let snapshot = handle.snapshot();
+    // A replacement removes the predecessor first. Once that is done, the response names the successor as `newcomer`,
+    // and the client continues with `voters add`.
     let has_begun = match predecessor {
         Some(predecessor) => !is_voter(&snapshot, predecessor),
         None => is_voter(&snapshot, successor),
@@ -150,6 +153,8 @@ async fn execute(handle: &Handle, plan: Plan) -> Result<VoterChangeResponse, Pro
     })
 }
 
+/// Plans to replace the voter that `node` names with a waiting host. Fails if `node` names no voter or only live ones,
+/// if no host is waiting, or if an earlier replacement has left the cluster short of a voter.
 fn plan_replacement(snapshot: &Snapshot, cluster: &Cluster, node: &str) -> Result<Plan, Problem> {
     let members = &snapshot.membership.members;
     let is_alive = |id: &NodeId| {
@@ -208,7 +213,8 @@ fn plan_replacement(snapshot: &Snapshot, cluster: &Cluster, node: &str) -> Resul
     })
 }
 
-/// Returns `None` if the node is a voter already.
+/// Plans to add the live agent `node` as a voter, which is allowed only while the cluster is below its size. Returns
+/// `None` if the node is a voter already.
 fn plan_addition(
     snapshot: &Snapshot,
     cluster: &Cluster,

@@ -13,7 +13,8 @@ use crate::{
     servers::{LocalServerState, PolledServerStatus},
 };
 
-/// Returns what `voters recover` can do with this agent's kind of server.
+/// Returns what `voters recover` can do with this agent's kind of server, or `Preempted` if a recovery through this
+/// cluster's backup store has already begun.
 pub(crate) fn support(handle: &Handle) -> Support {
     let has_recovery_order = |link: &BackupLink| {
         let state = link.state();
@@ -41,14 +42,16 @@ pub(crate) fn is_restorable(handle: &Handle) -> bool {
     handle.operator.repair.get().copy.support == Support::Ranked
 }
 
-/// Returns the position that this agent announces.
+/// Returns the position of the local copy of the data, which this agent announces so that the copies can be compared
+/// for `voters recover`. Returns `None` if this kind of server cannot be recovered.
 pub(crate) fn position(
     machine: &Machine,
     seen: &PolledServerStatus,
     state: &OperatorState,
     now: Instant,
 ) -> Option<Position> {
-    // The index is written before the obstacle is cleared, so it is read afterwards.
+    // A report of `exec` stores the committed index before it clears the obstacle. Reading them in the opposite order
+    // ensures that a cleared obstacle is never paired with an older index.
     let host = state.launch.host();
     let repair = state.repair.get();
     if repair.copy.support == Support::None {

@@ -76,6 +76,7 @@ fn adapt_flag(arg: Arg) -> Arg {
     }
 }
 
+/// Runs `setup`, and prints any error. Invalid flags or secrets give exit code 64.
 pub(crate) fn run(args: &SetupArgs, output: &mut Output<'_>) -> Completion {
     if args.agent.config.is_some() || args.agent.check {
         let message = "setup takes neither --config nor --check: \

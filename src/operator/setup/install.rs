@@ -19,7 +19,8 @@ use crate::{
     config::{Config, FLAGS, Host, Options, file_settings, secret_sources},
 };
 
-/// Prints each step before it runs. Every refusal comes before the first change.
+/// Inspects the host, plans the steps of `setup`, and prints each one before it runs. Every refusal comes before the
+/// first change. `new_token` becomes the API token unless the host already has one.
 pub(crate) fn run(
     secrets_file: &Path,
     new_token: &str,
@@ -64,7 +65,8 @@ pub(crate) fn run(
     };
     let steps = plan::plan(&request, &host)?;
 
-    // A rotation does not depend on the store.
+    // The settings, including the backup store, are tried out only on a host that is not configured yet. A later run,
+    // such as for a rotation of the secrets, must not depend on the store.
     if !host.is_configured() {
         let has_passed = scratch
             .check(

@@ -143,6 +143,8 @@ fn explain_inactive_unit(state: &AgentUnit, unit: &UnitProperties) -> String {
     }
 }
 
+/// Fetches and prints the status, and converts the cluster's health into the command's result. Without `--watch`, it
+/// first waits briefly for any missing evidence.
 async fn query(args: &StatusArgs, output: &mut Output<'_>) -> Result<Completion, CliError> {
     if let Some(client) = args.view.single_shot_client() {
         // After a timeout, the status says what is unconfirmed.
@@ -183,6 +185,8 @@ async fn wait_for_evidence(client: &Client) {
     }
 }
 
+/// Returns true if the bad health may be due to missing evidence: an unavailable cluster has a problem that says so, or
+/// all problems of a degraded one do.
 fn lacks_evidence(status: &ClusterStatus) -> bool {
     let mut codes = status
         .problems
@@ -199,6 +203,7 @@ fn lacks_evidence(status: &ClusterStatus) -> bool {
     }
 }
 
+/// Prints the summary, the overview, the tables of voters and locations, and the problems.
 fn print(status: &ClusterStatus, output: &mut Output<'_>) -> io::Result<()> {
     let health = match status.health {
         Health::Healthy => "HEALTHY",
@@ -266,7 +271,8 @@ fn print_table(
     table::show(output, &rows)
 }
 
-/// These lines are not wrapped, so that their commands can be copied.
+/// Prints a problem or a note, with the agents' next action, the fix and the `other_hosts` that have the same note. The
+/// lines are not wrapped, so that their commands can be copied.
 fn print_problem(
     problem: &StatusProblem,
     other_hosts: &[&str],

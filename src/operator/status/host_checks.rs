@@ -94,7 +94,9 @@ fn check(
 /// `exec` has `reported`.
 fn measure(config: &Config, reported: Option<Vec<VolumeSpace>>) -> Vec<VolumeSpace> {
     let mut volumes = reported.unwrap_or_else(|| {
-        let record = volume_record::read(&config.state_dir, true).unwrap_or_default();
+        let is_safe_without_record = true;
+        let record =
+            volume_record::read(&config.state_dir, is_safe_without_record).unwrap_or_default();
         record
             .mount_points()
             .filter_map(|dir| VolumeSpace::of(&dir))
@@ -120,7 +122,8 @@ fn nearly_full(me: Option<&str>, volumes: &[VolumeSpace], copies: &OldCopies) ->
         return None;
     }
 
-    // In a pod, the state shares the data's volume, which the agent knows only by that path.
+    // A copy is left out only if it is known to be on a volume that has room. A copy on no known volume is named,
+    // because in a pod the agent knows the data's volume only by the path of its state directory.
     let is_on_other_volume = |copy: &str| {
         let holders = volumes
             .iter()

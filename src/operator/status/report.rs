@@ -55,6 +55,7 @@ pub(crate) fn current(state: &OperatorState, snapshot: &Snapshot) -> ClusterStat
 }
 
 impl Sources<'_> {
+    /// Collects the agent's facts, and has the core assess the cluster's health from them.
     pub(crate) fn assess(self) -> Status {
         let Self {
             snapshot,
@@ -166,6 +167,7 @@ impl Sources<'_> {
         problems
     }
 
+    /// Returns a problem for each member whose messages arrive, but which cannot be reached at its advertised address.
     fn unreachable_members(self) -> Vec<Problem> {
         let unreachable = &self.state.status.get().unreachable;
         let members = unreachable
@@ -214,7 +216,7 @@ impl Sources<'_> {
             return differences;
         }
 
-        // Each host reports this itself too, unless it has a worse fault.
+        // This host is left out, because its own certificate check reports the retired CA unless it has a worse fault.
         let me = self.own_name();
         let needing_restart = hosts
             .iter()
@@ -322,7 +324,8 @@ impl Sources<'_> {
         })
     }
 
-    /// With a verdict, only current voters count as alive.
+    /// Returns the voters' locations, and whether the quorum would survive the loss of each. With a verdict, only the
+    /// voters that the status finds dependable count as alive. Without one, the result is based on the snapshot alone.
     fn failure_domains(self, status: &Status) -> Vec<FailureDomain> {
         if self.repair.verdict.current.is_none() {
             return failure_domains::of(self.snapshot);
@@ -338,6 +341,7 @@ impl Sources<'_> {
         failure_domains::with_liveness(self.snapshot, is_alive, tolerated)
     }
 
+    /// Describes the backup store, the latest backup and any recovery for the status.
     fn backup_status(self, link: &BackupLink) -> BackupStatus {
         let last_recovery = self.last_recovery();
         let state = link.state();
@@ -454,6 +458,8 @@ fn local_server(seen: &PolledServerStatus, repair: &RepairState) -> LocalServer 
     }
 }
 
+/// Describes a failing seed provider. That degrades the cluster if the provider has never answered or has failed
+/// [`PROVIDER_FAILURES`] times in a row, and is only a note otherwise.
 fn provider_problem(report: &ProviderReport) -> Option<Problem> {
     let message = format!(
         "provider {} is failing: {}",

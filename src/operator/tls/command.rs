@@ -104,6 +104,7 @@ pub(crate) fn run(
     }
 }
 
+/// Creates a CA in a new private file at `path`, and returns the message to print. Fails if the file exists.
 fn init(path: &Path) -> Result<String, String> {
     private_file::require_file(path)?;
     if path.exists() {
@@ -135,7 +136,8 @@ fn issue(ca_file: &Path, name: &str, dir: &Path, lifetime: Duration) -> Result<S
     let cert = dir.join(format!("{name}.crt"));
     let key = dir.join(format!("{name}.key"));
 
-    // A renewal finds a bundle of this CA, rather than a CA file with its key, and no other client's files.
+    // It is a renewal if `ca.crt` is a bundle of this CA, is not a CA file with its key, which must not be overwritten,
+    // and any existing certificate belongs to the client `name`.
     let old_bundle = read_certificates(&ca);
     let is_same_ca = authority.is_trusted_by(&old_bundle)
         || find_anchor(authority.certificates(), &old_bundle).is_some();

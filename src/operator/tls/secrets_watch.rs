@@ -60,7 +60,9 @@ pub(crate) async fn watch(handle: Handle, config: Arc<Config>) {
     }
 }
 
-/// `files` are those of the gossip keys, the backup keys and the admin key. One that cannot be read counts as empty.
+/// Publishes the fingerprints of the backup and admin keys, and notes about an unsaved backup key or an unfinished
+/// rotation. `files` are those of the gossip keys, the backup keys and the admin key. One that cannot be read counts as
+/// empty.
 async fn read_and_publish(handle: &Handle, config: &Config, files: [Option<PathBuf>; 3]) {
     let backup_ids = config.flags.backup.keys().ids().await;
     let read_all = move || files.map(|path| read_private(&path?).ok());

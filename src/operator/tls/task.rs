@@ -44,7 +44,8 @@ struct CertificateWatch {
     presented: BTreeMap<&'static str, (Instant, Vec<Certificate>)>,
 }
 
-/// Returns at once if there is no certificate to watch.
+/// Renews the agent's certificate and publishes the state of this host's certificates, at intervals. Returns at once if
+/// there is no certificate to watch.
 pub(crate) async fn watch(handle: Handle, config: Arc<Config>) {
     let settings = config.flags.tls.clone();
     let Some(server) = config.server.clone() else {
@@ -129,6 +130,9 @@ impl LocalCertificates {
 }
 
 /// Renews the agent's certificate if that is due, but only from a CA that the local server accepts.
+///
+/// `served` is the chain that the local server presents, which the CA must cover. If it is empty, the CA must be
+/// trusted by the last ones, unless the agent has no usable certificate.
 fn renew(own: &mut HostCertificate, served: &[Certificate]) -> Option<Finding> {
     // While the server is down, it is not known whether `exec` will take an unrelated CA.
     let last_trusted = if own.is_usable(wall_time()) {
@@ -191,7 +195,8 @@ impl CertificateWatch {
                 && !trusted.is_empty()
                 && let Some(mismatch) = self.check_peers(&trusted).await
             {
-                // A restart would not end that trust.
+                // The mismatch replaces the advice to restart, because a restart would not end the trust in a retired
+                // CA that a peer still uses.
                 findings.retain(|finding| *finding != Finding::RetiredCaTrusted);
                 findings.push(mismatch);
             }
@@ -313,7 +318,8 @@ impl CertificateWatch {
     /// Returns a finding if the peer presents a certificate from an untrusted CA, or one that is not valid now.
     async fn check_peer(&self, peer: &Member, trusted: &[Certificate]) -> Option<Finding> {
         let address = self.peer_address(&peer.endpoints)?;
-        let chain = presented_chain(&address, &self.config.server_tls, false).await?;
+        let has_greeting = false;
+        let chain = presented_chain(&address, &self.config.server_tls, has_greeting).await?;
         let is_valid = chain.first()?.validity.contains(unix_seconds(wall_time()));
 
         if find_anchor(trusted, &chain).is_none() {

@@ -20,6 +20,8 @@ use crate::{
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Does the next part of `task`, if any is left.
+///
+/// `task.detach` is `None` for a rejoin. For a detach, it is the server id in the copied data.
 pub(super) async fn advance(
     client: &Client,
     task: &CloneTask,

@@ -65,6 +65,9 @@ impl TryFrom<Value> for Decision {
 
 impl Decision {
     /// Reports the local server's state to the agent and returns its decision.
+    ///
+    /// If `begun` is true, the request announces that the server is about to start, which the agent records before it
+    /// responds.
     pub(super) async fn request(
         client: &Client,
         found: &DataDirInspection,
@@ -102,6 +105,8 @@ impl Decision {
         }
     }
 
+    /// Returns what this decision means for the resume record. Only a plain `resume` in an established cluster confirms
+    /// the record. A `wait` is judged by its causes, and any other decision rejects the record.
     pub(super) fn assessment(&self) -> Assessment {
         let BootstrapResponse {
             decision,

@@ -67,7 +67,8 @@ pub(super) struct Launcher<'a, 'b, 'c> {
     pub(super) condition: Condition,
     pub(super) agent_timeout: AgentTimeout,
     pub(super) countdown: Countdown,
-    /// True if the agent last said that a volume is missing. Any record is then that of a copy which the volume hides.
+    /// True if the agent last said that a volume is missing. A resume record in the directory is then ignored, because
+    /// it belongs to other data, which the volume hides when it is mounted.
     pub(super) is_volume_missing: bool,
     /// Remembers the installed server's version from one round to the next.
     pub(super) installation: Option<Arc<dyn Snapshots>>,
@@ -79,6 +80,7 @@ struct Opened {
     server: Arc<LocalServer>,
     restorer: Option<Restorer>,
     old_data: OldDataCheck,
+    /// True if the last wait found the condition of `--for` met, and a decision made.
     is_condition_met: bool,
     /// The latest inspection.
     found: Result<DataDirInspection, ExecError>,
@@ -123,6 +125,7 @@ enum Next {
 }
 
 impl Launcher<'_, '_, '_> {
+    /// Repeats [`Self::step`] until the server may start or `exec` must exit.
     pub(super) async fn run(mut self) -> Result<End, CliError> {
         let mut opened: Option<Opened> = None;
         let mut round = Round::default();
@@ -135,7 +138,8 @@ impl Launcher<'_, '_, '_> {
                     round = Round::default();
                 }
                 Ok(Next::End(end)) => return Ok(end),
-                // Requests fail fast while there is a resume record to fall back on.
+                // `fails_fast` is set while there is a resume record to fall back on. A failed request is then no error:
+                // the round continues without the agent.
                 Err(CliError::Client(error))
                     if self.waiting.fails_fast && !self.waiting.is_expired() =>
                 {
@@ -245,6 +249,8 @@ impl Launcher<'_, '_, '_> {
     }
 
     /// Finds out whether the resume record lets the server start without its agent.
+    ///
+    /// The findings are stored in `round`. Nothing is checked before the second half of `--agent-timeout`.
     async fn check_record(&mut self, round: &mut Round) -> Result<Next, CliError> {
         // The default findings make the server wait.
         let findings = round.facts.record.insert(Findings::default());
@@ -269,6 +275,7 @@ impl Launcher<'_, '_, '_> {
             .await;
         *findings = self.countdown.complete(examined, self.waiting.elapsed());
 
+        // `examine` deletes the record if the other voters show a removal or a newer cluster.
         let is_revoked = ResumeRecord::read(self.dir).is_none();
         if is_revoked && let Some(obstacle) = findings.obstacle() {
             self.waiting.note(&format!(
@@ -279,6 +286,8 @@ impl Launcher<'_, '_, '_> {
         Ok(Next::Check)
     }
 
+    /// Prepares the server's start from its resume record, without the agent's decision. If the other servers are not
+    /// ready for it, pauses and begins a new round instead.
     async fn start_from_record(&mut self, round: &mut Round) -> Result<Next, CliError> {
         let Some(recorded) = round.recorded.take() else {
             return Ok(Next::Round);
@@ -302,7 +311,8 @@ impl Launcher<'_, '_, '_> {
 
     /// Reports the data, and applies the agent's decision to the resume record.
     async fn request_decision(&mut self, found: &DataDirInspection) -> Result<Decision, CliError> {
-        let decision = Decision::request(self.client, found, false, self.waiting).await?;
+        let begun = false;
+        let decision = Decision::request(self.client, found, begun, self.waiting).await?;
         if decision.assessment().revokes_record() || self.agent_timeout == AgentTimeout::Never {
             ResumeRecord::revoke(self.dir);
             self.waiting.fails_fast = false;
@@ -354,7 +364,11 @@ impl Launcher<'_, '_, '_> {
         })
     }
 
-    /// Returns `None` if the agent manages the server that was opened, and whose data is in the directory.
+    /// Checks the agent's `--server`, and returns `None` if the round may go on. If it names another kind of server
+    /// than the resume record, the agent counts as unusable in this round. If it has changed since the directory was
+    /// opened, the directory must be opened again.
+    ///
+    /// This also makes requests fail at the first error if there is a resume record to fall back on.
     async fn check_agent(
         &mut self,
         opened: Option<&Opened>,
@@ -487,7 +501,7 @@ impl Launcher<'_, '_, '_> {
             }
             (Check::PackageData, Some(found), Some(decision)) => {
                 let result = preconditions::package_data(server, found, decision, self.waiting);
-                // An earlier agent shows only this field.
+                // An agent of an earlier release shows only `start_refusal`, and not the report's `obstacle`.
                 opened.report.start_refusal = result.clone().err().map(|obstacle| obstacle.detail);
                 facts.package_data = Some(result);
             }
@@ -575,7 +589,7 @@ impl Launcher<'_, '_, '_> {
             }
         }
 
-        // The agent knows its own refusal better.
+        // An obstacle that is the agent's own refusal is not reported back to it.
         if round.verdict.disk().refusal.as_ref() != Some(&obstacle) {
             opened.report.obstacle = Some(obstacle.clone());
         }
@@ -638,6 +652,9 @@ impl Launcher<'_, '_, '_> {
     }
 
     /// Prepares the command, and tells the agent that the server is starting, which it may no longer allow.
+    ///
+    /// If a recovery task intervenes, or the agent's last verdict or decision forbids the start, the directory is
+    /// opened again.
     async fn start(&mut self, opened: &mut Opened, round: &mut Round) -> Result<Next, CliError> {
         let Ok(found) = &opened.found else {
             return Ok(Next::Round);
@@ -649,7 +666,7 @@ impl Launcher<'_, '_, '_> {
         let server = &opened.server;
         let verdict = &round.verdict;
 
-        // The request may be newer than this round's check of the tasks.
+        // The request for a recovery may have arrived after this round's check of the tasks, so check them again.
         if decision.response.recover
             && verdict.has_recovery_tasks()
             && let Some(restorer) = &mut opened.restorer
@@ -678,7 +695,8 @@ impl Launcher<'_, '_, '_> {
         }
 
         let starting = server.data.record_start()?;
-        let last_decision = Decision::request(client, &starting, true, self.waiting).await?;
+        let begun = true;
+        let last_decision = Decision::request(client, &starting, begun, self.waiting).await?;
         if !last_decision.allows_start() {
             return Ok(Next::Reopen);
         }
@@ -767,7 +785,13 @@ impl Launcher<'_, '_, '_> {
         }
 
         if self.agent_timeout.applies_to(server)? {
-            supervised.recorder = Some(Recorder::new(server.clone(), decision, has_store, true));
+            let is_confirmed = true;
+            supervised.recorder = Some(Recorder::new(
+                server.clone(),
+                decision,
+                has_store,
+                is_confirmed,
+            ));
         }
         Ok(supervised)
     }

@@ -166,6 +166,8 @@ impl Location {
         server_flag(&self.info)?.snapshots(&TlsFiles::default())
     }
 
+    /// Opens the data directory. If no driver can read the server's identity from its data, `exec` keeps the id in a
+    /// file of its own there.
     pub(super) fn open(self, command: &[OsString]) -> Result<LocalServer, ExecError> {
         let Self {
             dirs,

@@ -42,7 +42,8 @@ pub(super) struct AgentView {
     pub(super) is_supervised: bool,
 }
 
-/// Returns only if the server must stop, with the reason.
+/// Asks the other voters which cluster they serve, whenever [`Lookout`] finds that due. Returns the reason to stop the
+/// server once one of them serves a newer cluster. Never returns if this kind of server cannot be asked.
 pub(super) async fn watch(
     server: Arc<LocalServer>,
     mut agent: watch::Receiver<AgentView>,
@@ -109,7 +110,8 @@ async fn check_voters(
         return successor;
     }
 
-    // A marker from an earlier run stays until every voter is back.
+    // Without an agent, the marker is set while the server may have writes that the others lack. It is removed only
+    // once every voter lists this server again, even if it is from an earlier run.
     let has_all_voters = answers
         .iter()
         .all(|voter| voter.answer == Answer::ListsServer);
@@ -119,7 +121,9 @@ async fn check_voters(
     None
 }
 
-/// Without an agent, the list of voters ages. A host that the cluster has since removed may serve any other.
+/// Changes a `Successor` answer to `Unrelated` if the server's own data does not list that voter as a member. Without
+/// an agent, `voters` may be outdated, and a host that has since been removed may serve any other cluster. If no
+/// members can be read from the data, the answers stand.
 fn disregard_former_members(
     server: &LocalServer,
     voters: &[OtherVoter],

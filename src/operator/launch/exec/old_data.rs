@@ -32,6 +32,9 @@ pub(super) struct OldDataCheck {
 
 impl OldDataCheck {
     /// Returns the agent's evidence for a move, or the reason why the data stays. `found` is `None` for unreadable data.
+    ///
+    /// The agent is asked at most once per [`CHECK_INTERVAL`]. In between, and if it gives no verdict on this very
+    /// data, the last reason is repeated.
     pub(super) async fn ask(
         &mut self,
         client: &Client,
@@ -97,6 +100,8 @@ impl OldDataCheck {
         }
     }
 
+    /// Moves the old data aside, and prints `evidence` as the reason. A failure is returned as an obstacle, which is
+    /// only a delay if the error is `WouldBlock`, and a refusal otherwise.
     pub(super) fn move_aside(
         &mut self,
         server: &LocalServer,

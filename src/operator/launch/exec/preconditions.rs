@@ -111,7 +111,8 @@ pub(super) async fn founders(
         }
     }
 
-    // Concurrent overrides would block each other. Without a key, the other founders must repeat the first one's.
+    // Concurrent overrides would block each other, so only the first founder sends one. Without a gossip key, each
+    // other founder must then repeat it on its own agent, which the response shows as `unsaid`.
     let is_first = founders[0].id == server.info.id;
     let must_repeat = response
         .words
@@ -194,7 +195,8 @@ pub(super) async fn peers(
 ) -> Result<Option<Box<dyn StartStep>>, Obstacle> {
     let response = &decision.response;
     let is_joining = !found.has_state && response.decision == DecisionName::Join;
-    // A founder that keeps its data in memory looks as if its first start had failed.
+    // A founder that keeps its data only in memory has none after a restart, so it is told to bootstrap again. If the
+    // cluster is established, it may have run nevertheless.
     let is_established_founder =
         response.decision == DecisionName::Bootstrap && response.established;
     let may_have_run = found.has_state || is_established_founder;
@@ -250,6 +252,8 @@ pub(super) fn finish(
     })
 }
 
+/// Checks a server that may have run before: no voter may have been seen in a newer cluster, and the driver must find
+/// nothing that blocks the restart.
 async fn check_restart(
     client: Option<&Client>,
     server: &LocalServer,

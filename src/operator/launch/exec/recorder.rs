@@ -37,6 +37,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// Keeps the record of a running server in step with the agent's decision.
 pub(super) struct Recorder {
     server: Arc<LocalServer>,
+    /// Whether the agent has a backup store; `None` if it directs no recoveries at all.
     has_store: Option<bool>,
     /// False for a server that has started from the record, until the agent agrees.
     is_confirmed: bool,
@@ -132,6 +133,8 @@ impl Recorder {
                 if assessment.revokes_record() {
                     self.revoke().await;
                 }
+                // Only a server that has started from the record, and that the agent has not confirmed since, is
+                // stopped here.
                 if assessment == Assessment::Unsafe && !self.is_confirmed {
                     return decision.response.why();
                 }
@@ -170,6 +173,8 @@ impl Recorder {
     /// Returns `None` if it must be tried again soon, because the agent or the server is not ready.
     async fn store(&mut self, client: &Client, decision: Decision) -> Option<()> {
         let info: Value = client.get_json("/v1/info").await.ok()?;
+        // The settings of an agent that manages another kind of server must not enter the record. A retry would not
+        // help.
         if is_other_kind(&self.server, &info) {
             return Some(());
         }

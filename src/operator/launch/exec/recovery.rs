@@ -66,10 +66,13 @@ pub(super) struct Restorer {
     kind: Kind,
     snapshots: Arc<dyn Snapshots>,
     failure: Option<Failure>,
-    /// What the agent's last instruction said; `None` before the first.
+    /// Whether the agent's last instruction was urgent, as it is around a recovery or a shutdown; `None` before the
+    /// first.
     is_urgent: Option<bool>,
     has_exported: bool,
+    /// The number of attempts to stage that took longer than [`LONG_ATTEMPT`].
     long_attempts: u32,
+    /// The number of failed tasks in a recovery without the store.
     failed_attempts: u32,
     /// True while the running server is carrying out a recovery itself.
     pub(super) is_in_place: bool,
@@ -225,7 +228,8 @@ impl Restorer {
                 waiting.note(&message);
                 self.failure = None;
                 if is_local {
-                    // The agent would otherwise first take installed data for another cluster's.
+                    // Report the result at once. Otherwise, the agent would take newly installed data for another
+                    // cluster's.
                     send(client, &self.describe_stopped()).await;
                 }
                 return TaskOutcome::Changed;
@@ -503,7 +507,9 @@ impl Restorer {
         }
     }
 
-    /// Describes the host of a running server.
+    /// Describes the host of a running server. Without a store, the report has only the staged data. With one, it also
+    /// says whether this host is ready for a recovery. The check that the data can move, and the free space, are
+    /// included only while the agent's instruction is urgent.
     fn describe(&self) -> LauncherReport {
         let staged = RestoreJournal::read(&self.server.dirs.dir)
             .ok()
@@ -520,7 +526,8 @@ impl Restorer {
         let is_urgent = self.is_urgent == Some(true);
         let mut readiness = self.snapshots.check_tools(&self.server.command);
         if readiness.is_ok() && is_urgent {
-            readiness = self.check_movable(true);
+            let may_run = true;
+            readiness = self.check_movable(may_run);
         }
 
         // A present problem takes precedence over the last task's failure.
@@ -576,7 +583,8 @@ impl Restorer {
         }
     }
 
-    /// After the commit, it would be too late to find that the old data cannot make way.
+    /// Checks that the old data can be moved aside, because it would be too late to find that out once the recovery is
+    /// committed. If the server `may_run`, the checks that need it stopped are left out.
     fn check_movable(&self, may_run: bool) -> io::Result<()> {
         if !self.server.dirs.dir.exists() {
             return Ok(());
@@ -607,7 +615,8 @@ impl Restorer {
             return result;
         }
 
-        // A long attempt counts as progress. The recovery is cancelled if the last attempt's error stays.
+        // The agent cancels the recovery if the last attempt's error stays in the reports. An attempt that has run this
+        // long counts as progress, so the error is withdrawn, but only for the first few such attempts.
         if self.long_attempts < MAX_LONG_ATTEMPTS {
             report.error = None;
         }
@@ -622,7 +631,7 @@ impl Restorer {
         RestoreJournal::clear(dir)?;
         let download = restore_journal::download_path(dir)?;
 
-        // The server's own data has the agent's user.
+        // A backup may lack the agent's user, so its login is requested. The server's own data already has that user.
         let login = if restoration.is_local() {
             None
         } else {
@@ -691,6 +700,7 @@ impl Restorer {
     /// Moves any data aside, and returns the end of a sentence that says where it went.
     fn move_aside(&self, report: &LauncherReport) -> io::Result<String> {
         let entries = self.server.entries()?;
+        // Without a driver that reads the data, a missing server id means that the directory holds no data.
         let is_blank =
             report.server_id.is_none() && matches!(self.server.data, DataDir::Generic { .. });
         if is_blank || entries.is_empty() {

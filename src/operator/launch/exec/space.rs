@@ -36,7 +36,8 @@ pub(super) fn old_copies(dirs: &ServerDataDirs) -> OldCopies {
         .collect()
 }
 
-/// Reports until the agent asks for a defragmentation.
+/// Reports the volumes every second, until the agent asks for a defragmentation that this host can make. While the data
+/// grows, it also extends systemd's start timeout.
 pub(super) async fn watch(server: &LocalServer, api: &ApiFlags) -> Defragmentation {
     let tool = server
         .flag()
@@ -112,6 +113,7 @@ fn inspect(
 }
 
 impl Defragmentation {
+    /// Runs the defragmentation, reports to the agent every second meanwhile, and then reports the result.
     pub(super) async fn run(self, api: &ApiFlags) {
         let mut report = SpaceReport {
             volumes: self.volumes,

@@ -408,7 +408,8 @@ pub(super) fn exec_child(parent: i32, command: &[OsString]) -> io::Result<Infall
     Err(io::Error::other("its parent has exited"))
 }
 
-/// Finds a missing program here, because the child cannot tell the agent.
+/// Fails if the server's program cannot be executed, which is checked here because the child cannot tell the agent. The
+/// program is sought in the command's `PATH`, and then as it is given. Without a `PATH`, nothing is checked.
 fn check_program(server: &Command) -> io::Result<()> {
     let Some((_, Some(path))) = server.get_envs().find(|(name, _)| *name == "PATH") else {
         return Ok(());

@@ -88,7 +88,8 @@ pub(super) fn observe(server: &LocalServer, prepared: &Prepared) -> Option<Obsta
 fn address_in_use(server: &LocalServer, prepared: &Prepared) -> Option<SocketAddr> {
     let kind = server.flag()?.kind();
     for endpoint in kind.facts().endpoints {
-        // A companion process, such as Sentinel, rightly holds its port.
+        // The endpoint of a companion process, such as Sentinel, is skipped, because that process rightly holds its
+        // port. It is recognised by a template without programs of its own, whose name ends the endpoint's name.
         let is_companions = kind.properties().templates.iter().any(|template| {
             template.programs.is_empty() && endpoint.names[0].ends_with(template.name)
         });

@@ -40,6 +40,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct ServerTls {
     /// It keeps the CAs that the server has loaded.
     certificate: HostCertificate,
+    /// The finding to report if the server allows or still uses plain connections.
     plain: Option<Finding>,
     pub(super) template_variables: Vec<(&'static str, Value)>,
 }
@@ -82,12 +83,15 @@ fn configured_cas(server: &LocalServer) -> Vec<Certificate> {
 }
 
 /// Provides a certificate for the checks before the start, some of which connect to other servers.
+///
+/// If there is no usable certificate, one is issued. A usable one is replaced only if the configured CA is a successor
+/// of the stored ones and no longer covers it.
 pub(super) fn ensure_certificate(server: &LocalServer) {
     let Some(mut certificate) = host_certificate(server, &Endpoints::new()) else {
         return;
     };
     if !certificate.is_usable(now()) {
-        // The start reports a failure.
+        // Any CA is accepted. A failure is ignored here, because `ServerTls::prepare` reports it before the start.
         certificate.refresh(|_| true, now());
         return;
     }
@@ -133,7 +137,8 @@ impl ServerTls {
         let last = stored_cas(&certificate);
         certificate.kept = still_needed(&last, server, decision).await;
 
-        // With an unrelated CA, the server would be cut off from the running voters.
+        // If a running voter still needs one of the last CAs, an unrelated CA would cut the server off from it. Such a
+        // CA is therefore accepted only if no voter does, or if there is no usable certificate to fall back on.
         let accepts_any = certificate.kept.is_empty() || !certificate.is_usable(now());
         let (_, finding) = certificate.refresh(|ca| accepts_any || ca.is_trusted_by(&last), now());
         if let Some(finding) = finding
@@ -349,7 +354,8 @@ pub(super) async fn serves_under_newer_ca(
     let Some(address) = EndpointRole::Client.address(endpoints) else {
         return false;
     };
-    let chain = presented_chain(address, &files, false)
+    let has_greeting = false;
+    let chain = presented_chain(address, &files, has_greeting)
         .await
         .unwrap_or_default();
     let Some((leaf, issuers)) = chain.split_first() else {

@@ -101,6 +101,11 @@ pub(super) async fn ask(
         .collect()
 }
 
+/// Asks one voter's server for its cluster and members, and compares them with `me`, the identity in the local data. If
+/// there is no such identity, or this kind of server cannot be asked, only the voter's ports are checked.
+///
+/// A voter in another cluster is a `Successor` if that cluster lists it under its known name, and otherwise
+/// `Unrelated`. A voter that listens but gives no list is `Open`, unless it serves under a newer CA.
 async fn ask_voter(server: &LocalServer, me: Option<&Identity>, voter: &OtherVoter) -> Answer {
     let check_port = || port_check::check(voter.endpoints.values());
     let Some(me) = me else {

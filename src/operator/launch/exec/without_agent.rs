@@ -143,13 +143,14 @@ impl RecordedServer {
             return Ok(None);
         };
 
+        let uses_defaults = true;
         let location = Location::new(
             info,
             newer.config,
             dir,
             command,
             configuration.clone(),
-            true,
+            uses_defaults,
         )?;
         if location.is_inspected() && !location.has_data() {
             return Ok(None);
@@ -236,7 +237,8 @@ impl RecordedServer {
         let restorer = record
             .has_store
             .and_then(|has_store| Restorer::new(server.clone(), has_store));
-        let recorder = Recorder::new(server.clone(), &decision, record.has_store, false);
+        let is_confirmed = false;
+        let recorder = Recorder::new(server.clone(), &decision, record.has_store, is_confirmed);
         let supervised = Supervised {
             server,
             restorer: restorer.map(Box::new),

@@ -17,6 +17,7 @@ use crate::{
 const MAX_RETRIES: u32 = 20;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Prints the members as a table, and any problems on standard error. With JSON, prints the agent's response as it is.
 pub(super) async fn run(
     client: &Client,
     format: Format,
@@ -29,6 +30,7 @@ pub(super) async fn run(
     }
 
     let mut response: VotersResponse = client.get_json("/v1/voters").await?;
+    // A server that has just started lists no members yet. If a loss of data is reported, that is shown at once.
     for _ in 0..MAX_RETRIES {
         if !response.voters.members.is_empty() || !response.data_lost.is_empty() {
             break;

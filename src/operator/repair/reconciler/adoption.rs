@@ -60,15 +60,18 @@ impl SettingsWatch {
         self.announced.to_tag()
     }
 
-    /// Records a failed poll, and its `problem` if the server runs but the agent cannot manage it.
+    /// Records a failed poll. `problem` is given if the server runs but the agent cannot manage it, and is announced
+    /// only while the agent knows neither a cluster nor a report about the server.
     pub(super) fn handle_failure(&mut self, problem: Option<&str>, snapshot: &Snapshot) {
         self.read_at = None;
-        // A server that was reported all the same has only lost its agent's login, and `exec` restores that.
+        // If the server or its cluster is already known, the agent has only lost its login, which `exec` restores.
         let is_unknown = snapshot.founding.cluster.is_none() && snapshot.founding.server.is_none();
         self.set_problem(if is_unknown { problem } else { None });
     }
 
-    /// Reads the settings if they are due. Without a leader, the server may have been started with wrong ones.
+    /// Handles a successful poll. While no cluster is known, checks that the server can be adopted and reads its
+    /// settings on every poll. In an adopted cluster, reads them every [`READ_INTERVAL`], and in a bootstrapped one
+    /// never.
     pub(super) async fn handle_poll(
         &mut self,
         poll: Poll<'_>,
@@ -90,6 +93,7 @@ impl SettingsWatch {
             }
         }
 
+        // A server without a leader may have been started with wrong settings, so they are not read.
         if response.leader.is_none() {
             return;
         }
@@ -179,6 +183,8 @@ pub(super) fn locate(
             continue;
         }
 
+        // The responding server cannot be identified if it lists a wildcard address with this agent's peer port, or
+        // only a number that no agent has assigned.
         let is_anonymous = match member.addresses.first() {
             Some(address) => is_wildcard(address) && split_address(address).1 == announced_port,
             None => member.number.is_some() && !agents_assign_numbers,

@@ -46,12 +46,16 @@ use crate::{
 pub(super) struct ReconcileStatus {
     pub(super) listed: Vec<PolledMemberStatus>,
     pub(super) waits: Vec<WaitingServerStatus>,
+    /// The members whose state could not be checked, by the server's own id, each with the error.
     pub(super) unknown: BTreeMap<String, String>,
     pub(super) replication_pending: Option<String>,
+    /// True if the local server is known to hold no data groups, such as streams or queues.
     pub(super) is_empty: bool,
+    /// The number of voters to which this agent asks the cluster to shrink.
     pub(super) shrink_target: Option<usize>,
     /// The response, if the round had a request.
     pub(super) response: Option<ChangeResult>,
+    /// True if the requested removal waits only for the evidence of the next rounds.
     pub(super) awaits_proof: bool,
 }
 
@@ -108,7 +112,8 @@ impl ChangeApplier {
             .or_else(|| self.replication.problem())
     }
 
-    /// Tells the other agents that the local server gives no view of the cluster.
+    /// Tells the other agents that the local server gives no view of the cluster. If it `is_slow`, meaning that it has
+    /// only timed out recently, it still counts as up for this host's maintenance turn.
     pub(super) async fn skip_round(&mut self, is_slow: bool) -> Result<(), Stopped> {
         self.interval = POLL_INTERVAL;
         self.link
@@ -145,6 +150,9 @@ impl ChangeApplier {
     }
 
     /// Runs one round on the latest poll of the local server, and makes at most one membership change.
+    ///
+    /// The round ends early, without [`Self::finish_round`], if the planned change has expired, has been made, or has
+    /// met a refusal that is not reported yet.
     pub(super) async fn reconcile(
         &mut self,
         reported: &ServerPollResult,
@@ -161,7 +169,8 @@ impl ChangeApplier {
             response: &with_pending_joins,
         };
         let Some(view) = poll.view(&self.own_endpoints, &self.handle.snapshot()) else {
-            self.skip_round(false).await?;
+            let is_slow = false;
+            self.skip_round(is_slow).await?;
             return Ok(ReconcileStatus::default());
         };
 
@@ -226,7 +235,9 @@ impl ChangeApplier {
         let Some(problem) = self.refusals.problem(now()) else {
             return Ok(false);
         };
-        // An admission status must follow the survey that it is based on, with no other in between.
+        // `announce_to` is empty on a repeated attempt. On a first attempt, `begin_plan` has announced the change in a
+        // second survey. No admission status may be sent then, because it must directly follow the survey that it is
+        // based on.
         if !planned.announce_to.is_empty() {
             return Ok(false);
         }
@@ -280,6 +291,7 @@ impl ChangeApplier {
         let (evidence, reports, placement) = tokio::join!(poll.check(&checks), survey, placement);
 
         let mut reports = reports?;
+        // The call to `survey` also shares `update`, so it is made even if the planner has asked for no reports.
         if checks.survey.is_none() {
             reports.clear();
         }
@@ -337,6 +349,8 @@ impl ChangeApplier {
             .collect();
         let unhealthy = operator.cloud.get().unhealthy.clone();
 
+        // The planner runs only on a successful poll.
+        let is_server_up = true;
         let inputs = Inputs {
             me: snapshot.about.id,
             desired: observe::desired(&self.configuration.now().config, &self.handle),
@@ -345,7 +359,7 @@ impl ChangeApplier {
             agents: &snapshot.membership,
             terminated: &terminated,
             unhealthy: &unhealthy,
-            host: &observe::host_report(&self.handle, true),
+            host: &observe::host_report(&self.handle, is_server_up),
             shared: &shared,
             request,
             now: now(),
@@ -382,6 +396,8 @@ impl ChangeApplier {
         self.refusals
             .record(change, &error, all_voters_up, started..now());
 
+        // If the driver offers a leadership transfer as the remedy for this error, it is made only once the refusals
+        // have persisted with every voter up.
         if let Some(transfer) = self.driver.clear_stuck_leader(poll.response, &error)
             && self.refusals.take_transfer(now())
         {
@@ -398,6 +414,9 @@ impl ChangeApplier {
     }
 
     /// Makes a planned change, normally through the driver.
+    ///
+    /// A takeover changes only the agents' voter list. For a kind of server that joins by itself, an admission, or the
+    /// removal of a server that has not joined yet, changes only the pending joins.
     async fn apply(
         &mut self,
         planned: &PlannedChange,
@@ -562,7 +581,8 @@ async fn move_leadership(plan: &Plan, poll: Poll<'_>) {
     }
 }
 
-/// Converts a planned change into the driver's request. Returns `None` if the server to add has no known address.
+/// Converts a planned change into the driver's request. Returns `None` if the server to add has no known agent or
+/// address, or if the poll does not list a member that the change names.
 fn member_change(
     planned: &PlannedChange,
     observation: &ClusterObservation,
@@ -581,8 +601,14 @@ fn member_change(
     };
 
     Some(match &planned.step.change {
-        Change::AdmitLearner(joiner) => admit(joiner, false)?,
-        Change::AdmitVoter(joiner) => admit(joiner, true)?,
+        Change::AdmitLearner(joiner) => {
+            let votes = false;
+            admit(joiner, votes)?
+        }
+        Change::AdmitVoter(joiner) => {
+            let votes = true;
+            admit(joiner, votes)?
+        }
         Change::Promote(named) => MemberChange::Promote {
             member: member(named)?,
         },

@@ -108,6 +108,7 @@ impl Poll<'_> {
         })
     }
 
+    /// Describes for the planner what the driver and its kind of server can do, as of this poll.
     fn abilities(self) -> Abilities {
         let Self { driver, response } = self;
         let kind = driver.kind();
@@ -192,7 +193,9 @@ impl Poll<'_> {
             }
         }
 
-        // A leader that has moved may still be listed at its old address, and without a driver no name is the usual one.
+        // No endpoint has the listed address, as when a leader that has moved is still listed at its old one. With a
+        // built-in driver, the caller falls back on the usual endpoint name. Other kinds have no usual name, so their
+        // endpoint is recognised by its port.
         let has_usual_name = !self.driver.kind().facts().endpoints.is_empty();
         if has_usual_name {
             return None;

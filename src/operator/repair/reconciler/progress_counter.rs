@@ -28,7 +28,9 @@ struct PublishedIndex {
 impl ProgressCounter {
     /// Takes note of the `last` report about this server, and of its reasons to wait. Call this for every response.
     pub(super) fn observe(&mut self, last: Option<&ServerReport>, reasons: &[Reason]) {
-        // The last report is a heartbeat unless the server has just been started.
+        // This agent's own reports are heartbeats. If the last report is missing, or was sent only `once`, as by
+        // `exec`, this is the first response since the server started. Its `starts` is then the end of the server's
+        // log.
         let is_first_response = last.is_none_or(|last| last.once);
         if is_first_response {
             *self = Self {
@@ -40,7 +42,9 @@ impl ProgressCounter {
         }
     }
 
-    /// Returns the index to publish.
+    /// Returns the index to publish. That is `applied`, or the end of the log while a restarted server is still
+    /// applying it. The previously published index is repeated instead if the data `version` and the `members` are
+    /// unchanged, and the log has advanced by fewer than [`MAX_UNPUBLISHED`] entries.
     pub(super) fn next(
         &mut self,
         applied: u64,

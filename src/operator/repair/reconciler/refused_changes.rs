@@ -94,8 +94,9 @@ impl RefusalTracker {
         Some(format!("the leader cannot {change}: {error}"))
     }
 
-    /// Returns the last error instead of another attempt, if a stuck change has just got no usable reply. Attempts that
-    /// time out back to back would leave no time to answer an operator.
+    /// Returns the last error if `change` must not be attempted now: it is stuck, and its last attempt got no usable
+    /// reply less than [`STUCK_TIME`] ago. Attempts that time out back to back would leave no time to answer an
+    /// operator.
     pub(super) fn check_backoff(
         &self,
         change: &Change,

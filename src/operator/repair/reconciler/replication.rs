@@ -20,7 +20,9 @@ pub(super) struct ReplicationMonitor {
 }
 
 impl ReplicationMonitor {
-    /// Returns where the data is. A recent result is reused unless `must_be_fresh`.
+    /// Returns where the data is. The last result is reused if it is recent, was made for the same members and found
+    /// the replication complete, unless `must_be_fresh` is set or the driver considers it stale. A failed check gives
+    /// an unknown placement.
     pub(super) async fn check(
         &mut self,
         driver: &dyn Driver,

@@ -145,8 +145,9 @@ impl Verifier<'_> {
             .any(|listed| listed.id == agent.id)
     }
 
-    /// Returns true if `member`, whose address this agent does not announce, is nevertheless its voter. Without a built-in
-    /// driver, the id in the data does not name the member.
+    /// Returns true if `member` is this agent's own voter although it is listed at an address that this agent does not
+    /// announce. This applies only to a server that is managed through hooks, because the id stored with its data does
+    /// not name the member.
     fn has_moved(&self, member: &ServerMember) -> bool {
         let me = self.snapshot.about.id;
         let cluster = self.snapshot.founding.cluster.as_ref();
@@ -161,7 +162,8 @@ impl Verifier<'_> {
             return agent == me;
         }
 
-        // The record may already have the new address. A voter of this cluster that no agent claims is then the local one.
+        // The agents' voter list may already have the new address, so that the lookup above finds nothing. An
+        // unnumbered voter of this very cluster that no agent claims is then the local one.
         member.votes
             && member.number.is_none()
             && !self.response.identity.group.is_empty()

@@ -78,8 +78,8 @@ impl VoterMap {
         self.to_report(cluster, response)
     }
 
-    /// Converts this voter list to a report, whether or not it is committed. Returns `None` if any voter is
-    /// unidentified.
+    /// Converts this voter list to a report, whether or not it is committed. Returns `None` if the list is empty, which
+    /// is how [`Self::from_response`] leaves it if any voter is unidentified.
     pub(super) fn to_report(
         &self,
         cluster: &Cluster,
@@ -168,13 +168,18 @@ pub(super) fn agent<'a>(
 }
 
 /// Finds the agent of a member that is known only by its id, among the voters' agents that have no other member.
+///
+/// If exactly one such member and one such agent remain, they belong together. Otherwise, the member gets the agent
+/// that it had at the last poll or is named after. Returns `None` if there is no such agent.
 fn agent_by_elimination<'a>(
     kind: Kind,
     response: &ServerPollResult,
     member: &ServerMember,
     snapshot: &'a Snapshot,
 ) -> Option<&'a Member> {
-    // A member with an unknown number is new, so it cannot match an agent in the accepted voter list.
+    // Elimination applies only to a member that the server lists with neither an address nor a number. A member that
+    // does have a number would have been matched by `known_agent` if the accepted voter list had that number. It is
+    // therefore a new member, and must not be paired with an agent from that list.
     let is_known_only_by_id =
         |listed: &ServerMember| listed.addresses.is_empty() && listed.number.is_none();
     if !is_known_only_by_id(member) {
@@ -240,12 +245,14 @@ fn known_agent<'a>(
         return agents.get(&id);
     }
 
-    // From here on, any holder of the data is an agent that has been forgotten.
+    // If `holder` is set here, its agent is no longer among the gossip members. With hooks, the member stays with that
+    // forgotten agent, and does not pass to a new agent at the same address.
     if kind == Kind::Hooks && holder.is_some() {
         return None;
     }
+    // The same holds for a member that is named after the forgotten agent's data, unless it is known to be up. A new
+    // server at the member's address would have another name, so it is not this member.
     if member.is_up != Some(true) && agent_by_name(kind, response, member, snapshot).is_some() {
-        // Another server at the member's address would have another name.
         return None;
     }
     agent_by_announced_address(member, snapshot)
@@ -268,8 +275,11 @@ fn agent_by_announced_address<'a>(
     live.or(candidates.first()).copied()
 }
 
-/// An agent that announces a member's address may be a new agent on the same host. Its server has no data and must
-/// not take that member's place, or it would vote without the member's log.
+/// Returns true if `agent`, which announces the member's address, may be taken for the member's agent.
+///
+/// It may be a new agent on the same host, whose empty server would vote without the member's log. A member that is
+/// known to have run therefore goes only to an agent that has reported data or is a founder or voter, unless no voters
+/// are known yet.
 fn may_own(agent: &Member, member: &ServerMember, snapshot: &Snapshot) -> bool {
     if member.has_run != Some(true) {
         return true;
@@ -303,7 +313,8 @@ fn agent_by_data(
         .and_then(|id| snapshot.founding.holders.get(&id))
         .copied();
 
-    // After a takeover, the old agent still reports data under the member's id.
+    // With pinned data, a replacement takes over the old member's number, while the old agent still reports data under
+    // the member's id. The holder therefore counts only if the voter list assigns it that number.
     if kind.properties().has_pinned_data
         && let Some(successor) = agent_by_ordinal(member, snapshot)
     {
@@ -313,7 +324,8 @@ fn agent_by_data(
         return holder;
     }
 
-    // A server that is managed through hooks may reuse a member's id.
+    // A server that is managed through hooks, and whose members have no numbers, may reuse a member's id. The holder
+    // then counts only while it is alive. Otherwise, the voter recorded at the member's address does.
     let is_alive = |id: &NodeId| {
         snapshot
             .membership
@@ -327,7 +339,8 @@ fn agent_by_data(
     )
 }
 
-/// Returns the agent that holds this member's data, if the member is named after that data and not after its address.
+/// Returns the agent that holds this member's data, for kinds of server whose member name is the id that `exec` stores
+/// with the data. Returns `None` for all other kinds.
 fn agent_by_name(
     kind: Kind,
     response: &ServerPollResult,
@@ -395,6 +408,9 @@ pub(super) fn with_addresses(
 }
 
 /// Returns the peer address that the member's agent announces, or else the one in the agents' voter list.
+///
+/// The agent is found by the member's number, or else by its name. The voter list is used only if that agent is not
+/// among the gossip members.
 fn announced_address(
     kind: Kind,
     response: &ServerPollResult,

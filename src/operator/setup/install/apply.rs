@@ -52,6 +52,7 @@ impl Scratch {
         secrets_file: &Path,
     ) -> io::Result<bool> {
         let (uid, gid) = host.agent_ids.unwrap_or((UNUSED_ID, UNUSED_ID));
+        // With a directory store, the agent's user will get the id of that directory's owner.
         let uid = host.store.as_ref().map_or(uid, |store| store.uid);
         let state = format!("{SCRATCH}/state");
         fs::create_dir_all(&state)?;
@@ -122,6 +123,7 @@ fn stage(name: &str, text: &str, uid: u32) -> io::Result<String> {
     Ok(path)
 }
 
+/// Carries out one step of the plan on this host.
 pub(super) fn step(step: &Step) -> Result<(), String> {
     match step {
         Step::RetireDebianEtcd => return retire_debian_etcd(),

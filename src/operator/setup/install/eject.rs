@@ -56,6 +56,8 @@ struct Plan {
 }
 
 impl Ejection {
+    /// Takes the lock, checks the host and plans the ejection, unless the host is already ejected. `may_start` is
+    /// `--start`, which allows the ejection while `exec` has not started etcd.
     pub(crate) fn prepare(ca_file: &Path, may_start: bool) -> Result<Self, String> {
         if !rustix::process::geteuid().is_root() || UnitProperties::read("etcd").is_none() {
             return Err(
@@ -79,6 +81,7 @@ impl Ejection {
         self.plan.as_ref().map(|plan| &plan.summary[..])
     }
 
+    /// Switches the units unless an earlier run has, stops the agent, and starts etcd if `exec` was still waiting.
     /// Returns the last line for the user. `warn` gets a message if other agents may not know of the ejection.
     pub(crate) fn apply(&self, warn: &mut dyn FnMut(String)) -> Result<&'static str, String> {
         if let Some(plan) = &self.plan {
@@ -100,7 +103,7 @@ impl Ejection {
             return Ok("ejected; etcd is starting");
         }
 
-        // `exec` always adds arguments.
+        // `exec` always adds arguments, so an etcd without any was started directly by the new drop-in.
         if process.arguments.is_empty() {
             Ok("ejected; etcd runs with its own settings")
         } else {
@@ -223,6 +226,7 @@ impl Plan {
 
         let agent_unit = UnitProperties::read(AGENT);
         let was_active = agent_unit.is_some_and(|unit| unit.get("ActiveState") == "active");
+        // While this file exists, the stopping agent tells the other agents of the ejection.
         write(EJECTING, "", 0o644)?;
         let stopped = stop_agent();
         fs::remove_file(EJECTING).ok();

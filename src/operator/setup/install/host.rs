@@ -120,6 +120,7 @@ pub(super) fn installed_server() -> Server {
     }
 }
 
+/// Collects everything that the plan depends on. Fails if the agent's unit or a required program is not installed.
 pub(super) fn inspect(server: Server, config: &Config) -> Result<HostState, String> {
     let files = existing_files(server)?;
 

@@ -287,6 +287,8 @@ fn check_etcd(secrets: &Secrets, host: &HostState) -> Result<bool, String> {
         ));
     }
 
+    // A running unit is acceptable only if it is Debian's unused standalone etcd, which `setup` retires. If the unit is
+    // not running, nothing else may hold etcd's ports.
     let is_other_etcd = if host.server_unit.is_running {
         host.data != DataState::Unused
     } else {
@@ -394,7 +396,8 @@ fn follows_ca(secrets: &Secrets, installed: &str) -> bool {
         return true;
     }
 
-    // A file from before a rotation would work too, but bring back the old key.
+    // The new file must also contain the CA that now signs. A file from before a rotation could pass `can_follow` too,
+    // but would bring back the old key.
     let mut certificates = secrets.authority.certificates().iter();
     let knows_signer = certificates.any(|ca| ca.public_key == old.signer().public_key);
     secrets.authority.can_follow(&old) && knows_signer
@@ -409,7 +412,8 @@ fn keeps_backup_keys(secrets: &Secrets, installed: &str) -> bool {
         .all(|key| secrets.backup_keys.contains(key))
 }
 
-/// Returns the text of the config file. Only the package's example is replaced.
+/// Returns the text that the config file must have. A file that is missing or has only the package's example settings
+/// is replaced. Any other file is kept as it is, and is refused if it contradicts the wanted settings.
 fn config(given: &FileSettings, host: &HostState) -> Result<String, String> {
     let parse = |text| file_settings::parse(CONFIG, text).map_err(|error| error.to_string());
     let wanted = settings(host.server, given)?;
@@ -447,7 +451,9 @@ fn config(given: &FileSettings, host: &HostState) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// Returns the id that the agent's user must get. The files of a directory store are private to one id on all hosts.
+/// Returns the id that the agent's user must get, or `None` if it needs no change. The files of a directory store are
+/// private to one id on all hosts, so on a new host the user takes the id of the directory's owner. Fails if another
+/// local user has that id.
 fn user_id(host: &HostState) -> Result<Option<u32>, String> {
     if host.is_configured() {
         return Ok(None);
@@ -486,7 +492,8 @@ fn files(request: &Request<'_>, config: &str, host: &HostState) -> Vec<(&'static
     let environment = "# Credentials for the store and the providers, as NAME=VALUE.\n";
     files.push(kept(ENVIRONMENT, environment, FOR_AGENT));
 
-    // Before the config file, whose absence says that these settings are new.
+    // An existing drop-in is kept only on a configured host. It is written before the config file, because the host
+    // counts as configured once that file exists.
     if host.server == Server::Etcd {
         let drop_in = agent_drop_in(host);
         if host.is_configured() {

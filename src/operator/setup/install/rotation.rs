@@ -176,6 +176,9 @@ fn switch_to_new_keys(file: &Secrets, next: &mut Secrets) -> Result<(), String> 
 }
 
 /// Compares the hosts with the file. `without` excuses any host but a running voter that is seen to lag.
+///
+/// A host that is down is skipped if it is no voter, or if `without` names it and most voters are up. Any other host
+/// that differs is skipped only if `without` names it, and it is no voter or its secrets are unknown.
 pub(crate) fn survey(
     file: &Secrets,
     scope: &BTreeSet<Secret>,
@@ -252,6 +255,7 @@ fn lag(
         }
     }
 
+    // A revision of zero means that the host reports none, so it does not count as behind.
     if host.revision > file.revision {
         lags.push(Lag::Ahead);
     } else if host.revision != 0 && host.revision < file.revision {

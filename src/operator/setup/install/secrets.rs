@@ -111,7 +111,7 @@ impl Secrets {
         })
     }
 
-    /// An error begins with `label` and the path.
+    /// Reads and parses a secrets file, which must be private. An error begins with `label` and the path.
     pub(crate) fn read(label: &str, path: &Path) -> Result<Self, String> {
         let name = path.display();
         let text = match private_file::read(path, AllowedOwner::Any) {
@@ -129,7 +129,8 @@ impl Secrets {
             .map_err(|why| format!("{label} {name}: {why}"))
     }
 
-    /// No error quotes the text.
+    /// Parses the text of a secrets file, which must have a gossip key, a backup key and a complete CA. No error quotes
+    /// the text, because it is secret.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let lines = text.lines().map(str::trim).zip(1_u32..);
         let mut lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));

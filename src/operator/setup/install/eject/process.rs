@@ -15,6 +15,8 @@ pub(super) struct EtcdProcess {
 }
 
 impl EtcdProcess {
+    /// Returns the unit's running etcd, or else the etcd command that its `exec` is waiting to run. Fails if the unit
+    /// is stopped or runs neither.
     pub(super) fn find(unit: &UnitProperties) -> Result<Self, String> {
         let main = unit.get("MainPID");
         let main_command = read(main, "cmdline")?;

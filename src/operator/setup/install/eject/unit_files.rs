@@ -72,7 +72,8 @@ fn is_dependency(property: &str) -> bool {
     is_binding || (property.starts_with("Exec") && !is_main_command)
 }
 
-/// `source` is the unit with its drop-ins, and `settings` the text of etcd's new settings.
+/// Returns the drop-in that makes etcd's unit run `program` directly, without the agent's groups and credentials.
+/// `source` is the text of the unit with its drop-ins, and `settings` the text of etcd's new settings.
 pub(super) fn etcd_drop_in(
     unit: &UnitProperties,
     source: &str,
@@ -96,7 +97,8 @@ pub(super) fn etcd_drop_in(
         groups.join(" "),
     );
 
-    // The unit would fail once the source of a credential is deleted.
+    // The agent's credentials are dropped unless the new settings refer to them, because the unit would fail once the
+    // source of one is deleted. A drop-in can only reset the whole list, so the others are listed again.
     let is_unused = |credential: &&str| {
         let (id, path) = credential.split_once(':').unwrap_or_default();
         path.contains(AGENT) && !settings.contains(&format!("etcd.service/{id}"))
