@@ -125,6 +125,7 @@ pub struct Bootstrap {
     wait_reasons: Vec<Reason>,
     /// A reason from the backup store to take part in no ballot, and not to start the server.
     hold: Option<TypedReason>,
+    /// The latest decision for the local server, with its cluster and warnings.
     outcome: DecisionOutcome,
 }
 
@@ -174,6 +175,7 @@ impl Bootstrap {
         if !self.must_ignore(&message.body) {
             self.dispatch_message(from, &message.body, now);
         }
+        // If the message has ended this node's ballot, the next one starts only after a backoff.
         if had_round && self.paxos.round().is_none() {
             self.timers.on_ballot_failed(now);
         }
@@ -188,7 +190,8 @@ impl Bootstrap {
             return self.inputs.blocking_fault().is_some();
         }
 
-        // Otherwise an agent with a wrong or missing --backup would bootstrap with this one's vote.
+        // While the backup store holds this agent back and no cluster is known, it casts no vote. Otherwise an agent
+        // with a wrong or missing --backup would bootstrap with this one's vote.
         let asks_for_vote = matches!(body, Body::Prepare(_) | Body::Accept(_));
         asks_for_vote && self.hold.is_some() && self.cluster().is_none()
     }
@@ -199,6 +202,7 @@ impl Bootstrap {
             Body::Known(theirs) => self.handle_state_push(from, theirs),
             Body::Answer(response) => self.handle_state_response(from, response, now),
             Body::Look(probe) => self.handle_empty_data_request(from, *probe, now),
+            // The flag says whether the sender's server has no data and is waiting to start.
             Body::Blank(probe) => self.handle_empty_data_response(from, *probe, true, now),
             Body::NotBlank(probe) => self.handle_empty_data_response(from, *probe, false, now),
             Body::Prepare(_)
@@ -255,6 +259,7 @@ impl Bootstrap {
         let cluster = self.cluster()?;
         let newest = record.authority().newest_generation(cluster.id).number;
 
+        // A recovery has begun the newest generation, but the local data is still that of the generation before it.
         if self.inputs.recovery().is_some() || self.dropped_by_recovery().is_some() {
             return newest.checked_sub(1);
         }
@@ -320,6 +325,7 @@ impl Bootstrap {
     /// Records that the local server is about to be started, and returns the decision to start it with. The caller must
     /// start the server only after the record is saved, and not at all if the decision is to wait.
     pub fn server_begins(&mut self, report: ServerReport, now: Instant) -> Decision {
+        // While this flag is set, a retry of a start that was already granted is not mistaken for a loss of data.
         self.inputs.set_starting(true);
         self.server_attests(report, now);
         self.inputs.set_starting(false);
@@ -383,6 +389,7 @@ impl Bootstrap {
             return Err(ResolveRefused::Unknown(kept));
         }
 
+        // Proposed overrides are given up too, so that they cannot become rival clusters later.
         let mut given_up: BTreeSet<ClusterId> = active.clusters.keys().copied().collect();
         for proposal in self.offers() {
             given_up.insert(proposal.founding.id());
@@ -607,8 +614,12 @@ impl Bootstrap {
         self.outcome.cluster.as_ref()
     }
 
-    /// Returns the version and the voters of a list that a server has reported for this node's cluster. Failing that
-    /// of an initial member's server, it may be that of one of the `successors`, who are not trusted otherwise.
+    /// Returns the version and the voters of the list that a server has reported for this node's cluster, or `None` if
+    /// no server has.
+    ///
+    /// A list from a trusted node (an initial member, or a voter that one has listed) comes first. If there is none,
+    /// the result is the latest list from the `successors`, the nodes that the succession of voters has chosen. Their
+    /// lists are not trusted elsewhere.
     pub(crate) fn voters_listed_by(
         &self,
         successors: &BTreeSet<NodeId>,

@@ -421,7 +421,8 @@ impl Machine {
 
         self.update_peer_view_if_due(now);
 
-        // Only gossip detects that the process was paused.
+        // Two changes come with time alone and raise no event: gossip finds that its view is stale (or fresh again)
+        // because the process was paused, and an observer's delayed announcement becomes due.
         if self.gossip.is_stale(now) != self.quorum.stale || self.observer_summary.is_due(now) {
             self.refresh_tracker.mark_outdated();
         }
@@ -523,7 +524,8 @@ impl Machine {
         match event {
             Event::SaveEpoch(epoch) => self.epoch_state.begin(epoch),
             Event::Founding(from, bytes) => self.handle_peer_message(from, &bytes, now),
-            // Peers know of a run under this node's id that its record lacks.
+            // Peers know of a run under this node's id that its record lacks. If that run is still going on, the record
+            // was copied. Otherwise it was rolled back.
             Event::ForeignLife(is_running) => {
                 let distrust = if is_running {
                     UntrustedRecord::Copied
@@ -566,8 +568,11 @@ impl Machine {
         let dispatch = rpc_dispatch::handle_rpc_message(&mut self.rpc, state, from, bytes, now);
 
         match dispatch {
+            // The membership RPC has handled the message completely.
             RpcDispatch::Here => {}
+            // The leader's agent says whether the local server has been added to the cluster.
             RpcDispatch::Word(status) => self.bootstrap().hear_admittance(from, *status, now),
+            // The message is not one of the membership RPC, so it can only be for bootstrap.
             RpcDispatch::Foreign => match self.bootstrap.open(from, bytes) {
                 Ok(message) => self.bootstrap().handle_message(from, &message, now),
                 Err(error) => tracing::debug!(%from, %error, "bootstrap message refused"),

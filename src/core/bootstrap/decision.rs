@@ -158,6 +158,9 @@ impl DecisionContext<'_> {
 
     /// Returns a conflict if another agent uses this node's id, or if several clusters are active and none can be
     /// selected.
+    ///
+    /// `selected` is this node's cluster. A node that is pinned with `--cluster-id` never reports a split brain,
+    /// because it ignores all other clusters.
     fn conflict(&self, selected: Option<ClusterId>) -> Option<Conflict> {
         let duplicate = self.inputs.peer_view().duplicate;
         let is_split_brain = selected.is_none()
@@ -322,7 +325,8 @@ impl DecisionContext<'_> {
             });
         }
 
-        // The server names no other cluster, but the start history may.
+        // The server has not named another cluster. It may still have the data of the cluster in which it was last
+        // started, which blocks the start only if that cluster was given up.
         let started = saved.started_cluster()?;
         let may_have_other_data =
             started != cluster.id && !data_identity::proves(inputs, cluster.id);
@@ -361,6 +365,10 @@ impl DecisionContext<'_> {
     }
 
     /// Returns the reason to wait if the local server's progress counter is lower than one that was recorded for it.
+    ///
+    /// The data is then an old copy. A fresh restore from a snapshot has its own reason, because an operator may
+    /// confirm it. The other two reasons differ in their remedy: with a driver, the agents replace the server
+    /// themselves.
     fn outdated_data_reason(&self, cluster: &Cluster) -> Option<Reason> {
         let Self { saved, inputs, .. } = self;
         let server = inputs.server_with_data()?;
@@ -417,6 +425,8 @@ impl DecisionContext<'_> {
         }
 
         let empty_server = self.classify_empty_server(cluster.id);
+        // An empty server must not take over the vote of another server that had its endpoint. A voter that may have
+        // lost its own data skips this check, because the rules for voters below cover it.
         let may_reuse_endpoint = match empty_server {
             Some(EmptyServerClass::New) => true,
             Some(EmptyServerClass::PossibleDataLoss) => !group.me.voter,
@@ -431,6 +441,7 @@ impl DecisionContext<'_> {
         }
 
         let history = self.saved.start_history(cluster.id);
+        // A server that was removed and then added again as a new member is expected to have no data.
         let has_new_ordinal =
             history.is_some_and(|history| history.is_readmitted(group.me.ordinal));
         let is_readmitted = has_new_ordinal || self.inputs.is_added_again(cluster.id);
@@ -438,7 +449,8 @@ impl DecisionContext<'_> {
             return self.decide_for_founder(cluster, group, empty_server);
         }
 
-        // This voter was added to the running cluster, so it never initialises one.
+        // This voter was added to the running cluster, so it never initialises one. `None` means that its server has
+        // data or has not reported.
         match empty_server {
             None => Decision::Resume(group),
             Some(EmptyServerClass::New) => Decision::Join(group),
@@ -476,7 +488,8 @@ impl DecisionContext<'_> {
         let history = saved.start_history(cluster.id);
         let holds_data = inputs.server_holds_data();
 
-        // Without any voter list, nothing says that this server was removed.
+        // If no voter list is known at all, the server's absence from it does not mean that it was removed, so it may
+        // resume with its data.
         if holds_data && group.voters.is_empty() {
             return match data_identity::group_from_data(saved, inputs, active, cluster, group) {
                 Ok(group) => Decision::Resume(group),
@@ -489,6 +502,8 @@ impl DecisionContext<'_> {
             return Decision::Join(group);
         }
 
+        // The leader's agent must confirm the membership in two cases: the server has data and was a voter, so it has
+        // presumably been removed; or it has no data and is of a kind that may not start without permission.
         let was_voter = group.me.founder || history.is_some_and(|history| history.named);
         let needs_confirmation = if holds_data {
             was_voter
@@ -520,11 +535,14 @@ impl DecisionContext<'_> {
             return Decision::Resume(group);
         }
 
+        // If the agent's state has a fault, consent is not checked. The server waits in any case, for one of the
+        // reasons below.
         if inputs.fault().is_none() && !self.consents_to_be_founder(cluster) {
             return wait_for(Reason::NotAccepted { cluster_id });
         }
 
-        // A server that may have lost data initialises again only if no other server can depend on its lost writes.
+        // A server that may have lost data initialises again only if no other server can depend on its lost writes: the
+        // cluster has never been reported as running, and all initial members were confirmed to be empty.
         let check = inputs.empty_data_check();
         if empty_server == Some(EmptyServerClass::PossibleDataLoss) {
             if cluster.established {
@@ -559,7 +577,8 @@ impl DecisionContext<'_> {
         match self.inputs.config().entry {
             ServerJoinMethod::Free => Some(reason),
             ServerJoinMethod::Admitted | ServerJoinMethod::ByItself => {
-                self.admission_wait_reason(cluster.id, true)
+                let needs_confirmation = true;
+                self.admission_wait_reason(cluster.id, needs_confirmation)
             }
         }
     }
@@ -659,6 +678,8 @@ impl DecisionContext<'_> {
     /// reason in free text is left out.
     fn delayed_promotion_warning(&self, cluster_id: ClusterId, group: &Group) -> Option<Reason> {
         let status = self.inputs.admission_status(cluster_id)?;
+        // `members` is empty until the leader's agent lists the server as a member. A readmission carries the delay
+        // `Removed` only as a marker, so it is no reason for a warning.
         if group.members.is_empty() || status.is_readmission() {
             return None;
         }
@@ -742,7 +763,9 @@ impl DecisionContext<'_> {
         let as_member = members.iter().find(is_local);
         let as_founder = active.represented_founder(cluster.id, me, &|id| inputs.is_alive(id));
 
-        // A founder that was removed from the cluster is never given its old ordinal again.
+        // The ordinal comes from the voter list, else from the leader's member list, else from the initial
+        // configuration. The last does not apply to an initial member that was removed, which is never given its old
+        // ordinal again.
         let mut ordinal = as_voter.or(as_member).and_then(|entry| entry.ordinal);
         let is_removed = cluster.established && as_voter.is_none();
         if ordinal.is_none() && !is_removed {

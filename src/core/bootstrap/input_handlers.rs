@@ -47,7 +47,8 @@ impl Bootstrap {
         self.inputs.set_protocols(protocols);
     }
 
-    /// Notes the agents whose servers run. This takes effect with the next input.
+    /// Takes the `agents` whose servers are running, and tells the rollback guard whether the cluster is down: a driver
+    /// manages the servers, and no voter's server runs. This takes effect with the next input.
     pub(crate) fn set_running_servers(&mut self, mut agents: impl Iterator<Item = NodeId>) {
         let has_running_voter = self
             .cluster()
@@ -125,7 +126,9 @@ impl Bootstrap {
         self.finish_input(now);
     }
 
-    /// Ends an operator's confirmation of restored data if the local server has just reported that it runs.
+    /// Uses up an operator's confirmation of restored data (`bootstrap adopt`) once the local server runs with that
+    /// data, so that the confirmation does not also cover a later restore. It does so by publishing the server's voter
+    /// list, but not while the rollback guard is waiting for peers.
     fn end_restore_confirmation(&mut self) {
         let Some(cluster) = &self.outcome.cluster else {
             return;
@@ -246,6 +249,7 @@ impl Bootstrap {
             .paxos
             .learn(&response.knowledge, &config.cluster_name, config.words);
         if has_changed {
+            // Postpone the next sync with every peer, so that the new entries are not forwarded at once.
             self.timers.record_synced(&self.inputs.replica_ids(), now);
         }
     }
@@ -271,7 +275,8 @@ impl Bootstrap {
 
         // A server that was told to initialise and now reports its cluster must have been started.
         if self.paxos.record().may_have_started_in(cluster_id) {
-            self.record_server_started(cluster_id, false);
+            let joins_claim = false;
+            self.record_server_started(cluster_id, joins_claim);
         }
         self.rollback_guard.waive(cluster_id);
 
@@ -294,6 +299,7 @@ impl Bootstrap {
         let previous = record
             .own_group()
             .filter(|own| own.cluster_id == cluster_id);
+        // An operator's list for a known cluster starts a new generation, which supersedes all earlier lists.
         let generation = if report.adopt && active.clusters.contains_key(&cluster_id) {
             if !record.authority().may_report(cluster_id, &is_alive) {
                 return Err(ReportRefused::NotNamed(cluster_id));
@@ -303,7 +309,9 @@ impl Bootstrap {
                 .newest_generation(cluster_id)
                 .next(&voters)
         } else {
-            // A voter list generation set by an operator propagates through the reports of the voters that it retains.
+            // A server's list keeps this node's previous generation. It moves up to the generation of the list in use
+            // only if that list names this node, so a voter that an operator has left out cannot publish in the new
+            // generation.
             let own = previous.map(|previous| previous.generation);
             let current = active.generation(cluster_id, record.node_id(), &is_alive);
             own.unwrap_or_default().max(current.unwrap_or_default())
@@ -325,6 +333,7 @@ impl Bootstrap {
                 .flatten()
                 .max(),
         };
+        // The server has supplied no version, so the placeholder above is replaced with one that the agent assigns.
         if report.config_index.is_none() {
             group.index = self.assign_list_index(&group, previous);
         }
@@ -332,7 +341,11 @@ impl Bootstrap {
         Ok(id_replacement::keep_voters(group, record))
     }
 
-    /// Returns the cluster that `report` names, unless this agent belongs to another or has no grounds to adopt it.
+    /// Returns the cluster that `report` names. A cluster that is not active here is accepted only if an operator
+    /// adopts it or the local server has data.
+    ///
+    /// # Errors
+    /// Fails if this agent belongs to another cluster or is pinned to one, or if an unknown cluster is not accepted.
     fn reported_cluster(
         &self,
         report: &EstablishedReport,
@@ -405,8 +418,12 @@ impl Bootstrap {
         Ok(())
     }
 
-    /// Abandons the clusters that a disaster recovery has `replaced`. If the local server has `restored` their data,
-    /// declares it the only voter of that new cluster.
+    /// Abandons the clusters that a disaster recovery has `replaced`. `restored` is the id of the new cluster, if the
+    /// local server has restored the data into one. Unless that cluster is already active, the local server is declared
+    /// its only voter.
+    ///
+    /// Does nothing if there is neither an active cluster to abandon nor a new one to declare, or if the agent's state
+    /// has a fault.
     #[doc(hidden)]
     pub fn replace_clusters(
         &mut self,
@@ -428,13 +445,14 @@ impl Bootstrap {
             return;
         }
 
-        // The first new directive overrules every earlier `Keep`, which revives the clusters that those gave up. They must
-        // be abandoned again.
+        // A new `Over` directive overrules every earlier `Keep` directive, and so revives the clusters that those had
+        // given up. These clusters must therefore be abandoned again, each with an `Over` of its own.
         to_abandon.extend(active.directives.ended_clusters());
         self.abandon_unless_ended(&to_abandon, by);
 
-        // The first pass skips a cluster that is still ended when its turn comes, and may revive it afterwards. The
-        // second abandons those. It revives none, because one `Over` does not undo another.
+        // The call is repeated on purpose. Suppose that a `Keep` has ended cluster A, and that cluster B is active. The
+        // first call skips A as already ended, then issues `Over(B)`, which overrules the `Keep` and revives A. The
+        // second call abandons A. No third call is needed, because one `Over` never undoes another.
         self.abandon_unless_ended(&to_abandon, by);
 
         if let Some(cluster_id) = new_cluster {
@@ -471,7 +489,10 @@ impl Bootstrap {
         };
 
         match self.apply_established_report(&report) {
-            Ok(()) => self.record_server_started(cluster_id, false),
+            Ok(()) => {
+                let joins_claim = false;
+                self.record_server_started(cluster_id, joins_claim);
+            }
             Err(error) => tracing::warn!(%error, "cannot continue with the restored data"),
         }
     }
@@ -482,8 +503,11 @@ impl Bootstrap {
         self.inputs.recovery().map(|pending| pending.request)
     }
 
-    /// Returns a number that identifies the pending recovery, and whether it is unsaved or held back after a restart. Returns `None` if
-    /// the cluster must keep its id: `--cluster-id` names it, or no gossip key makes the other agents trust a new one.
+    /// Returns a number that identifies the pending recovery, and a flag that is true while the recovery must wait: the
+    /// agent's state has a fault, or the recovery is held back after a restart.
+    ///
+    /// Returns `None` if no recovery is pending, or if the cluster must keep its id. It must if `--cluster-id` names
+    /// it, or if there is no gossip key, without which the other agents would not trust a new id.
     pub(crate) fn recovery_under_new_id(&self) -> Option<(u64, bool)> {
         let has_key = self.config().words == DirectiveScope::Everywhere;
         if !has_key || self.inputs.pinned_cluster().is_some() {
@@ -524,6 +548,8 @@ impl Bootstrap {
             .unwrap_or_default()
     }
 
+    /// Cancels the pending recovery and withdraws its voter list. `cause` is logged. Fails if no recovery is pending,
+    /// or if the local server has already begun the new cluster.
     pub(crate) fn cancel_recovery(
         &mut self,
         cause: &str,
@@ -590,7 +616,11 @@ impl Bootstrap {
         }));
     }
 
-    /// Ends the pending recovery if it no longer applies, and releases the server when its hold has passed.
+    /// Checks whether the pending recovery still applies.
+    ///
+    /// It is dropped if a later voter list has replaced the one that it published. It is cancelled, and its list
+    /// withdrawn, if the old cluster has had a leader since the request. Otherwise it stays pending, and the hold that
+    /// follows a restart of the agent is lifted once it has expired.
     fn review_recovery(&mut self, now: Instant) {
         let Some(mut pending) = self.inputs.recovery() else {
             return;
@@ -651,7 +681,9 @@ impl Bootstrap {
         id_replacement::rename_founders(&mut self.inputs, self.paxos.record());
         data_identity::identify(self.paxos.record(), &mut self.inputs);
 
-        // A forgotten node that has returned may vote again, so it must still be counted.
+        // Departed initial members of clusters that have ended (`settled`) no longer count as possible participants in
+        // a ballot. The exception is a forgotten node that is alive again, because it may vote again. A retired id
+        // never can.
         let active = self.paxos.record().active_clusters();
         let state = self.paxos.replicated_state();
         let mut settled = active.settled_ids();
@@ -737,6 +769,8 @@ impl Bootstrap {
             self.request_state(id);
         }
 
+        // While the rollback guard waits, this node's report is not rewritten for migrated ids, because a new report
+        // could overwrite the peers' evidence of a rollback.
         let mut has_report_changed = false;
         if !is_guarded {
             has_report_changed = id_replacement::update_report(&mut self.paxos, &self.inputs);
@@ -756,8 +790,8 @@ impl Bootstrap {
     /// out not to count, such as agents of another cluster, are removed from the total. This is safe because acceptors
     /// refuse the next ballot too if they still count too many servers.
     fn recheck_server_limit(&mut self) {
-        // This runs for every input, with up to thousands of seeds. Both lists are sorted, so one pass finds out if any
-        // is new.
+        // This code runs for every input, with up to thousands of seeds. Both collections are sorted, so the one shared
+        // iterator `remaining` finds out in a single pass whether every unanswered seed has been recorded before.
         let unanswered = &self.inputs.peer_view().unanswered_seeds;
         let mut remaining = self.ever_unanswered_seeds.iter();
         let are_all_known = unanswered
@@ -798,6 +832,8 @@ impl Bootstrap {
         let check = &self.empty_data_check;
         self.timers.wake_at(check.next_deadline(now));
 
+        // While the check is not running, all other initial members are listed. The decision shows this list only if
+        // the check has not passed.
         let unconfirmed = if check.is_running() {
             check.unconfirmed()
         } else {
@@ -859,6 +895,7 @@ impl Bootstrap {
             self.empty_data_check.record_peer_check(now);
         }
 
+        // If this node is running the same check, the response asks the peer to delay its server's start in turn.
         let answer = EmptyDataProbe {
             holds: self.empty_data_check.is_running(),
             ..probe
@@ -884,6 +921,7 @@ impl Bootstrap {
             return;
         };
 
+        // A response about another cluster counts as "not empty", and so restarts the check.
         let is_empty = is_empty && probe.cluster_id == cluster.id;
         if is_empty && probe.holds && cluster.has_founder(from) {
             self.empty_data_check.record_peer_check(now);
@@ -930,6 +968,8 @@ impl Bootstrap {
         } else {
             self.outbox.record()
         };
+        // If `record` shows no cluster although the ballot gives no reason to wait, the cluster has not been saved yet.
+        // The reason to wait is then the pending write, or the fault that prevents it.
         let unsaved_reason = self.inputs.fault().cloned().unwrap_or(Reason::Saving);
         let waiting = if self.wait_reasons.is_empty() {
             std::slice::from_ref(&unsaved_reason)
@@ -943,6 +983,7 @@ impl Bootstrap {
             self.inputs.record_unlisted();
         }
 
+        // The rollback guard may open once the record that the decision follows contains the peers' answers.
         if is_in_memory || self.is_durable() {
             self.rollback_guard.mark_durable();
         }
@@ -958,13 +999,16 @@ impl Bootstrap {
         self.apply_store_hold();
     }
 
-    /// Replaces the decision with `wait` while the backup store gives a reason to.
+    /// Replaces the decision with `wait` while the backup store gives a reason to. A fault of the agent's state is
+    /// reported before that reason.
     fn apply_store_hold(&mut self) {
         let Some(hold) = &self.hold else {
             return;
         };
 
-        // A server whose agent has lost its state waits anyway, and its other reasons say how to go on.
+        // If the server has data but its agent knows no cluster, the decision is already to wait. Its reasons are kept,
+        // because they tell the operator how to go on, whereas `CLUSTER_EXISTS` only forbids bootstrapping an empty
+        // cluster.
         let is_orphaned = self.cluster().is_none() && self.inputs.server_holds_data();
         if is_orphaned && hold.cause == WaitCause::CLUSTER_EXISTS {
             return;
@@ -994,7 +1038,7 @@ impl Bootstrap {
     /// first. Anti-entropy reaches the rest.
     fn push_state(&mut self, mut others: Vec<NodeId>) {
         let cluster = self.outcome.cluster.as_ref();
-        // `false` sorts first.
+        // Initial members and voters get the key `false`, which sorts first.
         others.sort_by_key(|id| !cluster.is_some_and(|cluster| cluster.has_say(*id)));
         others.truncate(MAX_PEERS_PER_BATCH);
         self.outbox

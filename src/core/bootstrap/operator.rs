@@ -142,6 +142,7 @@ fn evaluate_trusted_override(
     initial_config: &InitialConfig,
     server: LocalServerDataState,
 ) -> OverrideReply {
+    // A configuration that Paxos chose is no override, and needs no consent.
     let Some(operator) = initial_config.operator() else {
         return OverrideReply::Accepted;
     };
@@ -168,6 +169,7 @@ fn evaluate_trusted_override(
         return OverrideReply::Accepted;
     }
     for id in active.clusters.keys().copied() {
+        // Every node is treated as alive here, so that the reply does not depend on gossip.
         let cluster = active.cluster(id, &|_| true);
         if cluster.is_some_and(|cluster| cluster.established) {
             return OverrideReply::Established(id);
@@ -244,6 +246,8 @@ pub(super) fn build_override(
     let ballot = next_ballot(record, seen);
     let initial_config = InitialConfig::new(cluster_name, ballot, entries, Some(operator));
 
+    // A running cluster always refuses the override. The state of this node and of its server matters only if this node
+    // is one of the new initial members. Each of the others gives its own reply later.
     match reply_to_override(record, &initial_config, server) {
         OverrideReply::Established(id) => Err(OverrideRefused::Established(id)),
         OverrideReply::Begun if is_founder => {

@@ -59,8 +59,9 @@ impl PeerView {
             let Some(last) = tombstone.last else {
                 continue;
             };
+            // A node that is still in the view needs no tombstone: its gossiped state decides whether it counts.
             let is_member = tombstone.id == me || self.nodes.contains_key(&tombstone.id);
-            // Another node at the same address has replaced the forgotten one: see `PeerView::counted`.
+            // A forgotten node is not added back if a counted node has its address, because that node has replaced it.
             let is_replaced = ids.values().any(|addr| *addr == last.addr);
             if !is_member && !is_replaced {
                 ids.insert(tombstone.id, last.addr);

@@ -169,9 +169,9 @@ pub enum ReportRefused {
 pub(crate) struct KnownAgent<'a> {
     pub(crate) entry: &'a Founder,
     pub(crate) is_alive: bool,
-    /// True if its server had data of the cluster at its last report.
+    /// True if the agent's server had data of the cluster at its last report.
     pub(crate) holds_data: bool,
-    /// True if it is a founder, or a stored voter list has its id.
+    /// True if the agent is an initial member, or if any stored voter list of the cluster names it by id.
     pub(crate) was_listed: bool,
 }
 
@@ -239,6 +239,9 @@ fn voter_with_ordinal(ordinal: u16, cluster: &Cluster, known: &[KnownAgent<'_>])
 
 impl EstablishedReport {
     /// Matches each entry of this voter list, given by id, number or endpoint, to a voter of `cluster`.
+    ///
+    /// A member number in an entry replaces the one that the voter had. Fails if an entry cannot be matched, or if two
+    /// entries have the same voter or the same number.
     pub(super) fn resolve(
         &self,
         cluster: &Cluster,
@@ -283,8 +286,24 @@ impl VoterReport {
         }
     }
 
-    /// Finds the server at an endpoint. A listed voter keeps its endpoint against a new agent without data, until a
-    /// list omits it or gives it another number. After that, a live agent comes before a failed one.
+    /// Returns the voter that the endpoint `name`=`address` refers to.
+    ///
+    /// Several agents may have announced the same endpoint, for example if a host was reinstalled. The order of
+    /// preference keeps a new agent without data from inheriting the vote of the server that had the endpoint before:
+    ///
+    /// 1. A live agent that is already a voter.
+    /// 2. A live agent whose server has data of this cluster.
+    /// 3. An agent, alive or not, that is already a voter, unless this entry has a different member number.
+    /// 4. A voter that the current list shows at the endpoint, again unless the number differs.
+    /// 5. A departed agent whose server had data but was never listed by id, if such a voter is at the endpoint.
+    /// 6. Any live agent.
+    /// 7. The first departed agent that was never listed by id.
+    ///
+    /// All but the fourth consider only agents that announce the endpoint. If none applies, the result is a voter
+    /// without an id, which is known only by its endpoint.
+    ///
+    /// # Errors
+    /// Fails if the first group that is not empty has more than one candidate.
     fn resolve_endpoint(
         &self,
         name: &EndpointName,
@@ -310,10 +329,12 @@ impl VoterReport {
         let mut listed_at_endpoint = same_number.clone();
         listed_at_endpoint.retain(|voter| voter.endpoints.get(name) == Some(address));
         let is_endpoint_listed = !listed_at_endpoint.is_empty();
-        // A cluster that is older than its agents can have voters that ran without one.
+        // A listed voter without an id is a candidate only in a cluster that is older than its agents, where it may
+        // have run without one. In any other cluster, the later groups look for its agent.
         listed_at_endpoint.retain(|voter| voter.id.is_some() || cluster.founding.is_none());
 
-        // Any of them keeps an empty successor waiting.
+        // Several candidates in this last group are not an ambiguity. Whichever is listed, a new server without data at
+        // this endpoint has to wait, so the first is taken.
         let mut first_never_listed = agents_where(&|agent| !agent.was_listed);
         first_never_listed.truncate(1);
 
@@ -325,8 +346,7 @@ impl VoterReport {
             agents_where(&|agent| agent.ran_unlisted() && is_endpoint_listed);
         let live_agents = agents_where(&|agent| agent.is_alive);
 
-        // The first tier that is not empty decides, and it must have exactly one candidate. If all are empty, the voter
-        // is known only by its endpoint.
+        // The first group that is not empty decides.
         let by_preference = [
             live_voters,
             live_with_data,

@@ -62,8 +62,9 @@ fn sync_fanout(differing: usize, role: Role) -> usize {
 #[derive(Debug)]
 pub(super) struct BootstrapTimers {
     me: NodeId,
-    /// The timing of the profile, and the same adapted to the slowest link.
+    /// The timing as configured.
     profile: BallotTiming,
+    /// The timing in use: `profile`, lengthened to fit the slowest link.
     timing: BallotTiming,
     rng: StdRng,
     settled: Option<StableFounderSet>,
@@ -141,6 +142,7 @@ impl BootstrapTimers {
     /// Updates the timers for a received message. The sender counts as responsive unless it refuses to take part. A new
     /// ballot from another node postpones this node's own, to give it time to finish.
     pub(super) fn on_message(&mut self, from: NodeId, body: &Body, now: Instant) {
+        // A refusal because of a higher promise comes from a server that does take part, so it counts as a response.
         let refuses = matches!(body, Body::Nack(nack) if nack.refusal != Refusal::Promised);
         if !refuses {
             self.unanswered_since.remove(&from);
@@ -349,6 +351,8 @@ impl BootstrapTimers {
         if was_quiet {
             // No peer is contacted until the end of a round that has used up its quota.
             let delay = self.rng.random_range(Duration::ZERO..=spread);
+            // The delay takes the form of a round whose quota is already used up (`usize::MAX` peers contacted), so
+            // that no peer is contacted until it ends.
             self.sync.round = Some((now + delay, usize::MAX));
         }
     }
@@ -379,7 +383,9 @@ impl BootstrapTimers {
         let quota_left = sync_fanout(waiting.len(), role).saturating_sub(contacted);
         let count = due.min(quota_left);
 
-        // Wake up when the next peer can be contacted.
+        // Wake up when the next peer can be contacted. That is at the end of the round if the quota leaves due peers
+        // waiting; otherwise when the first peer that is not due becomes so; otherwise when those selected now are due
+        // again.
         if count < due {
             self.wake_at(round_ends_at);
         } else if let Some((synced_at, _)) = waiting.get(due) {

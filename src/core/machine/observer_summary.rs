@@ -16,6 +16,7 @@ const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct ObserverSummary {
     /// The time at which this observer announces its state, unless a live server announces the same one first.
     announce_at: Option<Instant>,
+    /// True if the last call to [`Self::select`] withheld the actual summary.
     is_holding_back: bool,
 }
 
@@ -27,6 +28,10 @@ impl ObserverSummary {
 
     /// Returns the summary to announce, given the `actual` one and the one that is `announced` now. Nothing is held back
     /// unless a live server announces the same cluster: an observer may be the only evidence that a cluster exists.
+    ///
+    /// While it holds back, the observer repeats the cluster details that it announced before, and announces no state
+    /// digest (`knowledge`). It stops holding back if it has announced a different cluster, or if no live server has
+    /// had the same state for `DIVERGENCE_TIMEOUT`.
     pub(super) fn select(
         &mut self,
         (actual, announced): (BootstrapSummary, BootstrapSummary),

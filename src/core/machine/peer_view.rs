@@ -66,6 +66,8 @@ pub(super) fn build_seed_list(
             continue;
         }
 
+        // `only_provider` is the one-element set of the previous new seed's provider. It is replaced when the provider
+        // changes.
         if !only_provider.contains(&by) {
             only_provider = Arc::new(BTreeSet::from([by]));
         }
@@ -214,6 +216,8 @@ impl PeerViewBuilder<'_> {
         })
     }
 
+    /// Classifies a member as recently heard from directly, alive only according to other nodes, or gone. A suspect
+    /// member is never in direct contact.
     fn contact(&self, member: &Member, now: Instant) -> Contact {
         let period = self.gossip.timing().probe_period;
         let size = self.membership.members.len();
@@ -284,6 +288,7 @@ pub(super) fn direct_contact_window(probe_period: Duration, members: usize) -> D
 /// Returns true if a member must be counted as a possible voter in bootstrap: a server that has not ruled out voting,
 /// or a node whose metadata has not arrived yet. A server that has left counts only if it has already voted.
 fn may_vote(member: &Member) -> bool {
+    // Until its metadata arrives, a member has its id as its name.
     let lacks_metadata = member.id.is_printed_as(member.name.as_str());
     if lacks_metadata {
         return true;

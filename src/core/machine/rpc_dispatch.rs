@@ -34,6 +34,8 @@ pub(super) fn own_status_report(
         .iter()
         .any(|reason| matches!(reason, Reason::ServerStateLost { .. }));
 
+    // A server with data is waiting only if it has begun to join and is not in a voter list yet. An empty server that
+    // does not ask to start is in an unknown state.
     let server = match bootstrap.attestation() {
         Attestation::HoldsData if is_waiting => ReportedServerState::Waiting,
         Attestation::HoldsData => ReportedServerState::Begun,
@@ -88,6 +90,7 @@ pub(super) fn handle_rpc_message(
         }
         way_to(membership.members.get(&id)?)
     };
+    // Without a gossip key any host could send a request, so only voters may ask for membership changes.
     let may_request_change = |id| has_key || cluster.is_some_and(|cluster| cluster.has_voter(id));
 
     let context = RpcContext {

@@ -138,10 +138,16 @@ impl LocalServerTracker {
         self.answers_polls = has_answered;
     }
 
-    /// Takes note of the current decision. Other waits, such as the rollback guard's, also occur while a server runs.
+    /// Derives from the current decision whether the server's reports come from a process that only waits for
+    /// permission to start (`is_held_back`), so that they do not show that the server is up.
+    ///
+    /// That is the case if a cluster is known, the server does not answer its driver's polls, and it is told to wait
+    /// while it is empty, removed, or has faulty data. Other waits, such as the rollback guard's, do not count, because
+    /// they also occur while a server runs.
     pub(super) fn record_decision(&mut self, bootstrap: &Bootstrap) {
         let reasons = bootstrap.decision().reasons();
-        // With a driver, a running learner has this reason until the leader's agent contacts its own.
+        // `RemovedVoter` counts only without a driver. With one, a running learner has this reason too, until the
+        // leader's agent contacts the learner's agent.
         let is_removed = bootstrap.config().entry == ServerJoinMethod::Free
             && matches!(reasons, [Reason::RemovedVoter { .. }]);
         let is_empty = bootstrap.attestation() == Attestation::Blank && !reasons.is_empty();

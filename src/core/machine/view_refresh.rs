@@ -192,6 +192,9 @@ impl Machine {
     }
 
     /// Publishes `metadata` with the merged tags. While it is too large, the operator's largest tags are left out.
+    ///
+    /// Bootstrap is told if the endpoints or the zone have changed. If the metadata is too large even without any tag,
+    /// nothing is published.
     pub(super) fn publish_metadata(&mut self, mut metadata: Metadata, now: Instant) {
         let before = self.gossip.own_metadata().clone();
         metadata.tags = self.tags.merged();
@@ -201,7 +204,8 @@ impl Machine {
                 break;
             };
 
-            // The largest tag goes first, but an essential one only when no other is left.
+            // The metadata is too large, so the tag with the longest value is dropped. The first part of the key ranks
+            // every other tag above the essential ones, which are therefore dropped only when no other is left.
             let tags = metadata.tags.iter();
             let largest =
                 tags.max_by_key(|(key, value)| (!ReservedTag::is_essential(key), value.len()));
@@ -238,6 +242,7 @@ impl Machine {
         }
     }
 
+    /// Passes a peer's message to the succession of voters. The message is dropped if no cluster is known.
     pub(super) fn handle_succession_message(
         &mut self,
         from: NodeId,
@@ -307,6 +312,10 @@ impl Machine {
     }
 
     /// Returns the members that must not count towards the quorum, because this node has not heard from them recently.
+    ///
+    /// The candidates are the voters that gossip reports as silent, and the missing voters that are still suspect. If
+    /// gossip's view `is_stale`, every member is a candidate. This node, and any member that gossip hears now, is left
+    /// out.
     fn silent_members(&self, is_stale: bool, now: Instant) -> BTreeSet<NodeId> {
         let members = &self.membership.members;
         let mut silent = BTreeSet::new();
@@ -314,7 +323,8 @@ impl Machine {
         if is_stale {
             silent.extend(members.keys().copied());
         } else {
-            // Contact with a new host ends an isolation, but does not bring back the voters that fell silent.
+            // A voter that was missing from the last quorum stays a candidate while it is suspect. Contact with a new
+            // host ends this node's isolation, but does not show that such a voter is back.
             for id in self.quorum.missing.iter().filter_map(|voter| voter.id) {
                 let status = members.get(&id).map(|member| member.status);
                 if status == Some(MemberStatus::Suspect) {
@@ -361,7 +371,9 @@ impl Machine {
 
     /// Copies changed members from gossip into the cached membership view.
     pub(super) fn sync_membership(&mut self) {
-        // In a large cluster, bootstrap need not learn at once of changes that concern only bystanders.
+        // In a large cluster, bootstrap's view is rebuilt only at the next periodic check if every changed member is a
+        // bystander (see `is_bystander`) both before and after its change. A new member has no earlier state to check,
+        // and a removed one is never a bystander.
         let mut can_wait = self.membership.members.len() > MAX_EAGERLY_REFRESHED_MEMBERS;
 
         while let Some(id) = self.gossip.poll_change() {

@@ -8,7 +8,10 @@ use crate::{
     succession::{Succession, SuccessionView},
 };
 
-/// Returns the cluster for API readers. Its voters are the successors, unless a server has listed others.
+/// Returns the cluster for API readers, or `None` if none is known.
+///
+/// If the succession of voters has no list for the cluster, this is bootstrap's cluster unchanged. Otherwise its voters
+/// are those that a server has reported or, failing that, those that the succession has chosen.
 pub(super) fn cluster(
     bootstrap: &Bootstrap,
     succession: &Succession,
@@ -65,6 +68,8 @@ pub(super) fn view<'a>(
     let is_listed_by_successor = succession
         .voters(cluster.id)
         .is_some_and(|voters| bootstrap.voters_listed_by(voters).is_some());
+    // The succession may not change the voters once a server reports them, while another agent uses this node's id, or
+    // while the agent's state has a fault.
     let may_change = !is_listed_by_successor && !is_duplicate && bootstrap.fault().is_none();
 
     Some(SuccessionView {

@@ -42,6 +42,7 @@ pub(crate) struct EmptyDataCheck {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EmptyDataRequests {
     pub(crate) number: u64,
+    /// True if the receivers must briefly delay starting their servers, because this round can complete the check.
     pub(crate) holds: bool,
     pub(crate) to: Vec<NodeId>,
 }
@@ -61,7 +62,7 @@ impl EmptyDataCheck {
             return;
         }
 
-        // The low bits leave room to number all rounds of this check.
+        // Each round adds one to the request number. The shift leaves the low 31 bits free for that.
         let number = u64::from(draw()) << 31;
         *self = Self {
             target,
@@ -128,6 +129,9 @@ impl EmptyDataCheck {
 
     /// Records an initial cluster member's answer to whether its server has no data. If `is_empty` is false, all
     /// earlier answers are discarded and the check starts over.
+    ///
+    /// The answer is ignored if it belongs to another round, if the sender was not asked, or if the check has already
+    /// passed.
     pub(crate) fn record_response(&mut self, from: NodeId, number: u64, is_empty: bool) {
         let is_asked = self
             .target
@@ -158,6 +162,7 @@ impl EmptyDataCheck {
             self.rounds += 1;
             self.number += 1;
             self.requested_at = None;
+            // Every member must confirm again in the next round, if there is one.
             if !self.has_passed() {
                 self.confirmed.clear();
             }

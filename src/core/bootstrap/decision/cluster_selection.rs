@@ -120,6 +120,7 @@ impl DecisionContext<'_> {
         let Some(server) = inputs.server_with_data() else {
             return false;
         };
+        // Data that names a cluster is identified. `other_cluster_reason` checks that it names the right one.
         if server.cluster_id.is_some() {
             return false;
         }
@@ -202,9 +203,13 @@ impl DecisionContext<'_> {
             || self.saved.may_have_started_in(cluster.id)
     }
 
-    /// Returns true if the cluster's initial configuration matches this node's bootstrap settings, or has a source that
-    /// this node trusts: an override, or its own state from before the upgrade to key-based ids. An override without a
-    /// certificate is trusted only with a gossip key.
+    /// Returns true if this node can agree to the cluster's initial configuration without having voted for it.
+    ///
+    /// - With a certificate, the configuration must be an override, or have been chosen under this node's own bootstrap
+    ///   settings.
+    /// - If the cluster has no initial configuration, this node must have no bootstrap settings either.
+    /// - A configuration without a certificate predates key-based ids. It must be this node's own from before the
+    ///   upgrade, or an override while there is a gossip key, or have the expected number of initial members.
     fn is_acceptable_config(&self, cluster: &Cluster) -> bool {
         let Self { saved, inputs, .. } = self;
         let own_expectation = inputs.config().terms.as_ref();
@@ -221,8 +226,7 @@ impl DecisionContext<'_> {
             return own_expectation.is_none();
         };
 
-        // Without a certificate there are no bootstrap settings to compare, and no founder has consented to an
-        // override.
+        // A configuration without a certificate records no bootstrap settings, so only its size can be compared.
         let own_origin = saved.authority().former_ids().own();
         let was_own_cluster =
             own_origin.is_some_and(|origin| origin.cluster_id == Some(cluster.id));

@@ -31,14 +31,20 @@ pub(crate) fn proves(inputs: &DecisionInputs, id: ClusterId) -> bool {
         && derived_id(inputs).is_some()
 }
 
-/// Adds the id of the cluster that the local server's data belongs to, if the server did not name it and the agent's
-/// saved state shows it.
+/// Sets the cluster id in the local server's report, if the server's data names a cluster and the agent's state shows
+/// which id the agents use for it. There are two cases:
+///
+/// - The id derived from the data is an alias of a cluster that the agents bootstrapped, and the server has already
+///   been resumed under that alias. The report then gets the original id.
+/// - The derived id is no alias, the server has named no cluster, and the active clusters are known by derived ids. The
+///   report then gets the derived id.
 pub(crate) fn identify(record: &BootstrapRecord, inputs: &mut DecisionInputs) {
     let Some(derived) = derived_id(inputs) else {
         return;
     };
 
-    // This runs after every input, and a running server has normally named its cluster already.
+    // A server that has named a cluster other than the derived one is left alone. This is the usual case for a running
+    // server, and returning early saves computing the active clusters after every input.
     let reported = inputs.server().and_then(|server| server.cluster_id);
     if reported.is_some_and(|id| id != derived) {
         return;
@@ -57,6 +63,9 @@ pub(crate) fn identify(record: &BootstrapRecord, inputs: &mut DecisionInputs) {
 
 /// Returns true if the active clusters are known by ids that are derived from data, so that the local data's id, `derived`,
 /// can be compared with them. Data that yields another id than such a cluster's is foreign to it.
+///
+/// Any of three things shows this: `derived` is itself active; the local server last ran in an active cluster under a
+/// derived id; or, with a gossip key, all data that agents have published is under its derived id.
 fn uses_derived_ids(
     record: &BootstrapRecord,
     inputs: &DecisionInputs,
@@ -115,6 +124,7 @@ pub(crate) fn claim(record: &BootstrapRecord, inputs: &mut DecisionInputs, obsta
         .filter(|node| node.attestation == Attestation::HoldsData)
         .count();
     let other_peers = inputs.alive_servers().count() - peers_with_data;
+    // The local server has data too.
     let with_data = peers_with_data + 1;
     let majority_has_data = with_data > expected / 2;
     let others_could_bootstrap = other_peers >= expected;
@@ -159,7 +169,8 @@ fn set_cluster(inputs: &mut DecisionInputs, id: ClusterId) {
 /// resumed from its data, the servers that hold that data stand in for the voters.
 ///
 /// # Errors
-/// Returns the reason to wait if too few of those servers are alive.
+/// Returns the reason to wait unless the live ones among those servers are a majority of the expected number, and
+/// include the local server.
 pub(super) fn group_from_data(
     saved: &BootstrapRecord,
     inputs: &DecisionInputs,
@@ -171,6 +182,7 @@ pub(super) fn group_from_data(
     let reports = active
         .authority
         .authoritative_reports(cluster.id, None, &is_alive);
+    // The cluster is resumed from its data if no server has reported it as running, and its id is the derived one.
     let is_resumed_from_data = reports.is_empty() && derived_id(inputs) == Some(cluster.id);
     if !is_resumed_from_data {
         return Ok(group);
@@ -182,6 +194,7 @@ pub(super) fn group_from_data(
         if is_alive(holder)
             && let Some(agent) = inputs.announced(holder)
         {
+            // Only the agent's id, name and endpoints are known. The ordinal 0 is a placeholder that `None` overrides.
             voters.push(Voter {
                 ordinal: None,
                 ..Voter::founder(0, agent)

@@ -69,7 +69,8 @@ pub(crate) struct DecisionInputs {
 struct StorageHealth {
     /// The reason why the state cannot be read, trusted or written.
     fault: Option<Reason>,
-    /// True while the agent acts on its unsaved record. This outlasts the fault until the disk has caught up.
+    /// True while the agent acts on its unsaved record because a write has failed. It stays true after the fault is
+    /// cleared, until every change has been written.
     is_in_memory: bool,
 }
 
@@ -193,8 +194,8 @@ impl DecisionInputs {
             return false;
         };
 
-        // Of two live peers at one address, the one with the higher id counts. Ids say nothing about age, so this may be
-        // the departed one until it is declared failed.
+        // A peer at this node's own address is never alive. Of two live peers at one address, only the one with the
+        // higher id counts. Ids say nothing about age, so that may be the departed one until gossip declares it failed.
         let addr = node.founder.addr;
         let is_successor = |(other, successor): (&NodeId, &PeerViewEntry)| {
             *other > id && successor.is_alive() && successor.founder.addr == addr
@@ -284,8 +285,12 @@ impl DecisionInputs {
         self.is_empty_since_removal = self.server_is_empty();
     }
 
-    /// Returns true if the local server was removed and added again, although neither its id nor a number shows that. The
-    /// voter list alone may be wrong, and the leader alone may have missed a start.
+    /// Returns true if the local server was removed and added again, although neither its id nor a member number shows
+    /// that. This applies only to servers that the leader's agent adds.
+    ///
+    /// Either that agent has sent an explicit readmission, or it lists a server that has been empty since the voter
+    /// list lacked it. The second case needs both facts: the voter list alone may be wrong, and the leader alone may
+    /// have missed a start.
     pub(crate) fn is_added_again(&self, id: ClusterId) -> bool {
         if self.config.entry != ServerJoinMethod::Admitted {
             return false;
@@ -332,6 +337,7 @@ impl DecisionInputs {
         self.server.as_ref()
     }
 
+    /// Stores the local server's latest report, and discards what is known only about its previous data or identity.
     pub(crate) fn set_server(&mut self, report: ServerReport) {
         // An admission status applies to the member whose data the server had. If that data is gone, the leader's agent
         // must confirm again that the member has never run.

@@ -82,6 +82,8 @@ impl RecoveryRequest {
     /// Returns true if the voter list that this node currently gossips is still the one that the recovery request
     /// published.
     pub(crate) fn is_current(self, record: &BootstrapRecord) -> bool {
+        // The request's list has a version that the agent assigned. A version from the server (`is_given`) means that
+        // the server has reported since.
         let own = record.own_group();
         record.node_id() == self.node_id
             && own.is_some_and(|own| {
@@ -92,8 +94,8 @@ impl RecoveryRequest {
     }
 }
 
-/// If a recovery has taken the local server's vote, returns the kept server's agent, and whether the local server last
-/// listed that one as a voter.
+/// Returns `None` unless a recovery on another host has taken the local server's vote. Otherwise returns the agent of
+/// the server that the recovery kept, and whether the local server's own last voter list included that server.
 pub(crate) fn dropped_by(
     record: &BootstrapRecord,
     cluster: &Cluster,
@@ -114,14 +116,16 @@ pub(crate) fn dropped_by(
     Some((kept, own.has_voter(kept)))
 }
 
-/// Returns the agent whose recovery has superseded the `own` voter list without changing the cluster id.
+/// Returns the agent whose recovery has superseded the `own` voter list without changing the cluster id. Returns `None`
+/// if `own` is of the newest generation, or if that generation does not consist of a single known agent.
 fn kept_under_same_id(record: &BootstrapRecord, own: &GroupReport) -> Option<NodeId> {
     let newest = record.authority().newest_generation(own.cluster_id);
     if own.generation == newest {
         return None;
     }
 
-    // A generation has only a digest of its voters, so each known agent is tried as the only voter.
+    // A recovery starts a generation with the kept server as its only voter. A generation stores just a digest of its
+    // voters (`named`), so the digest is computed for each known agent until one matches.
     record.knowledge.reports.keys().copied().find(|id| {
         let only_voter = Voter {
             id: Some(*id),

@@ -66,10 +66,12 @@ pub(crate) struct RollbackGuard {
 
 /// The voters whose agents have not yet confirmed that the local server's data is not from an older snapshot.
 struct UnansweredVoters<'a> {
+    /// The voters whose answers would count towards `need`: all silent ones while a majority is lacking, and after that
+    /// only those whose agents are alive.
     voters: Vec<&'a Voter>,
     /// How many more of these voters' agents must answer before a rollback of the local data can be ruled out.
     need: usize,
-    /// The voters whose agents have not answered, whether needed or not.
+    /// All voters whose agents have not answered, including those whose answers are not needed.
     silent: Vec<&'a Voter>,
 }
 
@@ -148,7 +150,7 @@ impl RollbackGuard {
             .search_until
             .get_or_insert(now + SEARCH_FACTOR * timing.patience);
 
-        // The timer stops unless the guard is still searching or asking.
+        // Taking the retry time stops the timer. Only the `Search` and `Ask` steps below set it again.
         let scheduled_retry = self.retry_at.take();
         let Some(cluster) = cluster else {
             return Vec::new();
@@ -246,7 +248,8 @@ impl RollbackGuard {
         saved: &BootstrapRecord,
         inputs: &DecisionInputs,
     ) -> Option<Reason> {
-        // Without a report from the server, only a peer's copy of an earlier report can have raised the counter.
+        // If the recorded progress has grown since startup although the server has not reported, the higher value came
+        // from a peer's copy of an earlier report. This agent's own state was therefore rolled back.
         let has_progress_grown = is_further(recorded_progress(saved), self.progress_at_start);
         if inputs.server().is_none() && has_progress_grown {
             let remedy = "start the server through `chronik-agent exec`, or send its data status \
@@ -267,6 +270,8 @@ impl RollbackGuard {
             silent,
         } = self.unanswered_voters(cluster, saved, inputs);
         if need == 0 {
+            // Enough agents have answered. The guard is either still looking for a recovered cluster among the silent
+            // voters, or has finished and waits for the answers to be saved.
             let is_searching = !silent.is_empty() && !self.checked.contains(&cluster.id);
             if !is_searching {
                 return Some(Reason::Saving);
@@ -324,6 +329,7 @@ impl RollbackGuard {
             }
         }
 
+        // A majority has answered if at most `minority` agents are silent.
         let minority = agent_count.saturating_sub(1) / 2;
         let short_of_majority = silent.len().saturating_sub(minority);
         if short_of_majority > 0 {
@@ -361,7 +367,8 @@ pub(crate) fn agent_of(
         return Some(successor.id);
     }
 
-    // An agent that is known only by its former id has not migrated, so it has no reports to remember.
+    // No live agent stands for the voter, so its own departed agent is returned. The exception is an agent that is
+    // known only by its former id: it has not migrated, and so has no reports to remember.
     voter.id.filter(|id| !id.is_legacy())
 }
 
@@ -374,16 +381,19 @@ fn has_endpoints_of(agent: &Founder, voter: &Voter) -> bool {
 /// Returns true if the local server must wait for peers to confirm that its data was not rolled back. Returns false if
 /// no answer from a peer could prevent the start.
 fn guard_applies(cluster: &Cluster, record: &BootstrapRecord, inputs: &DecisionInputs) -> bool {
+    // If the server has not reported, the guard applies only if this agent has recorded progress for it before.
     let Some(server) = inputs.server() else {
         return recorded_progress(record).is_some();
     };
 
-    // Without a counter, `exec` still has to learn whether its server was removed.
+    // Data with a progress counter can be compared with what the peers remember. A one-off report (`once`) comes from
+    // `exec`, which needs the peers' answers even without a counter, to learn whether its server was removed.
     if server.has_state {
         return server.starts.is_some() || server.once;
     }
 
-    // The snapshot may predate a voter's first start. A retried start request has already passed the guard.
+    // The server is empty. A voter must still be checked, because the host may have been reverted to a snapshot from
+    // before its first start. A retried start request is exempt, because it has already passed the guard.
     let is_retry = record
         .start_history(cluster.id)
         .is_some_and(|history| inputs.is_repeated_start_request(history));

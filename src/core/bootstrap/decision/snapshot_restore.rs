@@ -101,7 +101,8 @@ fn open_confirmation<'a>(
         .generation(cluster.id, record.node_id(), &|id| inputs.is_alive(id))?;
     let has_operator_set_voters = current.number > 0;
 
-    // A running etcd always supplies an index, so an own list without one is the operator's.
+    // The server has run since if this agent's list is of the operator's generation or a later one, and has a version
+    // from the server. A running etcd always supplies one, so a list without it is the one that the operator set.
     let has_run_since = own.generation.number >= current.number && own.index.is_given;
     if has_operator_set_voters && !has_run_since {
         Some((own, current))

@@ -71,6 +71,7 @@ impl<'a> FormerIds<'a> {
             return self.me;
         }
 
+        // Among several claimants, those that were reset or forgotten do not count.
         if claimants.len() > 1 {
             claimants.retain(|id| !self.state.is_gone(*id));
         }
@@ -159,7 +160,8 @@ impl<'a> FormerIds<'a> {
             return None;
         }
 
-        // The digest covers the cluster name, which `record 1` did not store and which may have changed.
+        // A peer's configuration must match its digest. This node's own is trusted without that check, because the
+        // digest covers the cluster name, which `record 1` did not store and which may have changed.
         let is_trusted = report.signer() == self.me || initial_config.is_genuine(report.cluster());
         is_trusted.then_some(initial_config)
     }

@@ -122,7 +122,8 @@ pub(in crate::bootstrap) fn update_report(
 
     let ids = record.authority().former_ids();
 
-    // A local report is one that is not gossiped. It stays so only while the node is an observer.
+    // An upgraded observer keeps its report to itself (`is_local`) instead of gossiping it. That ends when the node is
+    // no longer an observer.
     let was_local = ids.own().is_some_and(|origin| origin.is_local);
     let stays_local = was_local && inputs.config().role == Role::Observer;
 

@@ -114,7 +114,8 @@ impl LegacyRecord {
         let is_founder = cluster.is_some_and(|cluster| cluster.has_founder(former_id));
         let is_member = is_voter || is_founder;
 
-        // A list would make this cluster the node's own, and so end a conflict in which a non-member has to wait.
+        // A node that knows a rival cluster and is no member of this one must keep waiting in that conflict. It
+        // publishes no voter list, because a list would make this cluster its own.
         let may_publish_list = is_member || rival.is_none();
         let group = match cluster {
             Some(cluster) if cluster.established && may_publish_list => {
@@ -123,6 +124,8 @@ impl LegacyRecord {
             Some(_) | None => None,
         };
 
+        // The origin names the cluster, unless the voter list already does and there is no initial configuration to
+        // add.
         let list_says_all = group.is_some() && initial_config.is_none();
         let cluster_id = if list_says_all {
             None
@@ -179,8 +182,8 @@ fn to_initial_config(stored: StoredFounding) -> InitialConfig {
 
 /// Converts the stored voter list into the form in which agents gossip it.
 fn to_group_report(cluster: &Cluster) -> GroupReport {
-    // At index 0 the list is usually just the founders, and any list that a server reports must take precedence over
-    // that.
+    // A list at index 0 that equals the initial members was never reported by a server. It is marked as not
+    // server-supplied (`is_given` is false), so that any list that a server reports outranks it.
     let founders = cluster
         .founding
         .clone()
@@ -222,7 +225,8 @@ fn to_start_history(
         .filter(|claim| claim.cluster_id == cluster.id)
         .map(|claim| claim.server_id);
 
-    // `exec` named servers by a UUID in a hidden file, which survives `rm -r DIR/*`. Other ids are lost with the data.
+    // A server id that is a UUID shows that `exec` launched the server. `exec` kept that id in a hidden file, which
+    // survives `rm -r DIR/*`, so only `begun` can reveal such a loss of data. Other ids are lost with the data.
     let was_launched = server_id
         .as_ref()
         .is_some_and(|id| Uuid::parse_str(&id.to_string()).is_ok());

@@ -135,7 +135,8 @@ fn verify_new_entries(
     let known = &record.knowledge;
     let mut new = ReplicatedState::default();
     let mut left = max;
-    // The rollback guard relies on a response including this node's own report, so one check is reserved for it.
+    // The rollback guard relies on a response including this node's own report. A response, which is recognised by its
+    // larger `max`, therefore gets one extra check for that report. A push gets none.
     let mut reserved = usize::from(max == MAX_VERIFIED_PER_RESPONSE);
 
     // Without a gossip key, any host could send a directive.

@@ -69,6 +69,7 @@ pub(crate) fn build_tombstone(
         return Err(ForgetRefused::Unknown(id));
     }
 
+    // The tombstone records whether the node may have voted, so that it still counts in later ballots.
     let counts = inputs.electorate().ids.contains_key(&id);
     Ok(NodeTombstone {
         id,

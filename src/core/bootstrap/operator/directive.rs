@@ -257,7 +257,8 @@ impl DirectiveEffects {
             }
         }
 
-        // A retired cluster stays retired after a later directive, unless that directive keeps this very cluster.
+        // The loop above has skipped overruled directives. An overruled `Keep` has no effect, but an overruled `Over`
+        // still retires its cluster, unless a `Keep` that is in effect keeps that very cluster.
         for directive in directives.values() {
             if let DirectiveAction::Over(cluster) = directive.said
                 && !kept.contains(&cluster)

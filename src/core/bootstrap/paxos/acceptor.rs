@@ -172,6 +172,7 @@ impl BootstrapRecord {
             return Err(Refusal::TooFar);
         }
 
+        // There is no limit with `--founders`, because any two majorities of the named servers overlap.
         let Some(max) = part.server_limit else {
             return Ok(());
         };

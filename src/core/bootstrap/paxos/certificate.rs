@@ -143,6 +143,9 @@ impl Deref for Certificate {
 impl TryFrom<UnvalidatedCertificate> for Certificate {
     type Error = InvalidConfigCertificate;
 
+    /// Validates a certificate. All acceptances must be the same statement about this very configuration, and the
+    /// configuration must match its id and the bootstrap settings. The signers must form a quorum or, for an override,
+    /// include the node where it was issued.
     fn try_from(claimed: UnvalidatedCertificate) -> Result<Self, InvalidConfigCertificate> {
         let UnvalidatedCertificate {
             founding: initial_config,

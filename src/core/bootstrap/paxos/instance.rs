@@ -87,9 +87,11 @@ impl PaxosInstance {
         self.oversized_electorate.as_ref()
     }
 
-    /// Allows a new ballot after one was abandoned because too many servers could vote. Addresses in `seeds` that this
-    /// node no longer counts as possible servers are subtracted, and the block is lifted if the rest are within the
-    /// limit.
+    /// Allows a new ballot after one was abandoned because too many servers could vote.
+    ///
+    /// `seeds` holds every address that this node has ever seen as unanswered. Those that it no longer counts are
+    /// removed from the abandoned ballot's servers, whereas addresses that only other nodes reported stay. The servers
+    /// that this node counts now are added, and the block is lifted if the total is within the limit.
     pub(crate) fn recheck_server_limit(
         &mut self,
         seeds: &BTreeSet<SocketAddr>,
@@ -158,6 +160,8 @@ impl PaxosInstance {
         answer
     }
 
+    /// Brings the running ballot's participants up to date, then lets `add` record a promise or an acceptance in it.
+    /// The vote is dropped if no ballot is running, or if this node currently refuses all ballots.
     fn record_vote(
         &mut self,
         part: &Participation<'_>,
@@ -210,6 +214,7 @@ impl PaxosInstance {
         }
 
         let Ok(expectation) = part.terms else { return };
+        // `None` means that the ballot is not large, so that the ordinary quorum applies.
         let quorum = if part.server_limit.is_some() {
             expectation.large_quorum(all.len())
         } else {
@@ -267,7 +272,8 @@ impl PaxosInstance {
             has_changed = true;
         }
 
-        // An operator has forgotten this node. A report with a new sequence number shows that it is alive.
+        // If an operator has forgotten this node, it publishes its report under a new sequence number, which shows that
+        // it is alive. The report must be gossiped even if it was kept local before.
         if self.replicated_state().is_forgotten(me) {
             let mut report = self.record.own_report().cloned().unwrap_or_default();
             report.number += 1;
@@ -292,6 +298,7 @@ impl PaxosInstance {
             }
         }
 
+        // The remembered progress is restored, unless a copy of this agent published it for another voter's server.
         if let Some(claim) = &remembered.holds
             && !self.record.is_claim_of_copy(claim)
         {
@@ -356,6 +363,7 @@ impl PaxosInstance {
 
         let mut has_changed = false;
         for proposal in proposals {
+            // `missing` has an entry for this node only if it is an initial member that has not accepted yet.
             let Some(previous_reply) = proposal.missing.get(&self.me()) else {
                 continue;
             };
@@ -436,6 +444,9 @@ impl PaxosInstance {
 
     /// Starts a ballot with a round above both the last promise and `seen`. The node first records its own promise, so
     /// that it never runs the same ballot twice.
+    ///
+    /// `seen` is the highest round seen in messages. Returns `None`, and starts nothing, if this node refuses all
+    /// ballots or its own acceptor does not promise this one.
     pub(crate) fn start_round(&mut self, seen: u64, part: &Participation<'_>) -> Option<Ballot> {
         let expectation = part.terms.ok()?;
         let promised = self.record.promised.map_or(0, |promised| promised.round);

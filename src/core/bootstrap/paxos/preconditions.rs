@@ -59,7 +59,8 @@ impl BallotPreconditions {
         } else if let Some(expectation) = &config.terms {
             eligible = eligible_servers(inputs, expectation, record.node_id());
             check_servers(inputs, paxos, expectation, eligible.len(), &mut reasons);
-            // These reasons would describe an incompatible peer as silent.
+            // These checks are skipped while an incompatible peer is known. That peer already blocks the ballot, and
+            // their reasons would wrongly describe it as silent.
             if !has_incompatible_peer {
                 check_server_limit(inputs, paxos, expectation, &eligible, now, &mut reasons);
                 next_deadline = check_seeds(inputs, now, &mut reasons);
@@ -85,7 +86,8 @@ fn local_obstacles(inputs: &DecisionInputs, record: &BootstrapRecord) -> Vec<Rea
     reasons.extend(inputs.fault().cloned());
     reasons.extend(record.doubt.map(UntrustedRecord::reason));
 
-    // This only blocks the ballot. The decision reports the pending override instead.
+    // A pending override blocks the ballot, and any reason serves for that. This one is never shown, because the
+    // decision reports the pending override instead.
     if record.pending_override().is_some() {
         reasons.push(Reason::AboutToAgree);
     }
@@ -129,7 +131,8 @@ fn eligible_servers(
     expectation: &FounderExpectation,
     me: NodeId,
 ) -> BTreeSet<NodeId> {
-    // Among many servers, probes take long to reach each one, and every new contact would restart the settle timer.
+    // A server must normally be in direct contact. That is waived in a large ballot (more than 2N - 1 servers), where
+    // probes take long to reach each server, and every new contact would restart the settle timer.
     let is_large = expectation
         .large_quorum(inputs.electorate().len())
         .is_some();
@@ -257,11 +260,14 @@ fn check_server_limit(
     } else {
         expectation.expect() - 1
     };
+    // `max` is the largest number of counted servers with which a ballot can succeed. Up to `small_limit` (2N - 1)
+    // servers need no large ballot, and more than `limit` are never allowed.
     let max = (voting + may_be_absent).clamp(small_limit, limit);
 
     if counted.len() > max {
         reasons.push(too_many_servers_reason(inputs, counted, max, now));
     } else if let Some(electorate) = paxos.oversized_electorate() {
+        // This node counts few enough servers, but its last ballot learned of too many from the acceptors.
         reasons.push(too_many_servers_reason(inputs, electorate, limit, now));
     }
 }

@@ -53,6 +53,8 @@ impl Proposer<'_> {
                 Reason::ExpectMismatch { .. } | Reason::FoundersDiffer { .. }
             )
         });
+        // Only these two conditions end a ballot that is already running. Other unmet preconditions just keep a new one
+        // from starting.
         let must_abandon = !takes_part || do_settings_differ;
         if must_abandon && self.paxos.round().is_some() {
             self.paxos.abandon_round();
@@ -92,6 +94,7 @@ impl Proposer<'_> {
             Some(round) => self.pending_acceptors(round),
             None => BTreeSet::new(),
         };
+        // If no response is outstanding and there is no other reason to wait, a large ballot may still lack promises.
         if reasons.is_empty() && missing.is_empty() {
             reasons.extend(self.too_few_promises_reason());
         }
@@ -106,7 +109,9 @@ impl Proposer<'_> {
         });
     }
 
-    /// Returns the reason to wait if a large ballot lacks promises. The missing servers may be known only to acceptors.
+    /// Returns a `too_many_servers` reason if a large ballot (one that counts more than 2N - 1 servers) lacks promises.
+    /// It lists the servers that the ballot counts, because some may be known only to the acceptors and not to this
+    /// node.
     fn too_few_promises_reason(&self) -> Option<Reason> {
         let round = self.paxos.round()?;
         let expectation = self.inputs.config().terms.as_ref()?;
@@ -150,6 +155,9 @@ impl Proposer<'_> {
     }
 
     /// Advances the current ballot as far as the responses received so far allow.
+    ///
+    /// If a proposed initial member has timed out, the ballot is relaxed so that any quorum can complete it. Once a
+    /// configuration is chosen, it is pushed to the peers. Until then, the outstanding requests are sent.
     fn advance(&mut self) {
         self.try_propose();
 
@@ -170,6 +178,9 @@ impl Proposer<'_> {
     }
 
     /// Enters phase 2 once a quorum has promised and the other servers have either responded or timed out.
+    ///
+    /// The wait for the other servers lasts one `retry` interval, or `MISSING_ZONE_RETRIES` more if a whole zone has
+    /// not promised.
     fn try_propose(&mut self) {
         let Some(expectation) = &self.inputs.config().terms else {
             return;
@@ -203,7 +214,8 @@ impl Proposer<'_> {
         }
     }
 
-    /// Returns true if a zone has live servers, but none of them has promised.
+    /// Returns true if a promise is outstanding from a zone in which no server has promised yet. This node's own zone
+    /// always counts as covered, and servers without a zone are ignored.
     fn lacks_a_zone(&self, round: &PaxosRound) -> bool {
         let peers = &self.inputs.peer_view().nodes;
         let zone_of = |id: &NodeId| peers.get(id)?.zone.as_deref();
@@ -225,6 +237,9 @@ impl Proposer<'_> {
 
     /// Returns true if the ballot has waited too long (`BallotTiming::patience`) for the vote of a proposed initial
     /// cluster member. The caller then lets any quorum complete the ballot.
+    ///
+    /// Also starts the timeout of each missing initial member that has none yet, and schedules a wake-up for the
+    /// earliest. Returns false if the ballot is already relaxed.
     fn poll_founder_timeout(&mut self) -> bool {
         let Some(round) = self.paxos.round() else {
             return false;
@@ -254,7 +269,8 @@ impl Proposer<'_> {
         true
     }
 
-    /// Sends the current request to the servers that have not responded, at most once per `retry` interval.
+    /// Sends the current phase's request to the servers that have not responded, at most once per `retry` interval.
+    /// Does nothing if no ballot is running.
     fn send_pending_requests(&mut self) {
         let Some(round) = self.paxos.round() else {
             return;
@@ -270,6 +286,7 @@ impl Proposer<'_> {
 
         let request = round.current_request(expectation);
         for id in self.pending_acceptors(round) {
+            // A resend does not restart the timeout, which runs from the first request that the server left unanswered.
             self.timers.start_response_timeout(id, self.now);
             self.outbox.push(id, request.clone());
         }
@@ -290,6 +307,8 @@ impl Proposer<'_> {
 /// With `--bootstrap-expect`, they are picked from the servers that sent a promise, spread across zones and in the
 /// order of their ids. With `--founders`, every named server is taken. If one of those sent no promise, its name and addresses come
 /// from gossip; that configuration is proposed only after the ballot has stopped waiting for that server.
+///
+/// Returns `None` if a named server has neither promised nor appeared in gossip.
 fn choose_founders(
     expectation: &FounderExpectation,
     promises: &Promises,

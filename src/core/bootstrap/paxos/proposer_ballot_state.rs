@@ -213,6 +213,9 @@ impl PaxosRound {
     pub(crate) fn missing_founders(&self, expectation: &FounderExpectation) -> BTreeSet<NodeId> {
         let needed: BTreeSet<NodeId> = match &self.phase {
             BallotPhase::Preparing(_) if !self.can_propose(expectation) => BTreeSet::new(),
+            // In phase 1, the initial members are those of an earlier accepted configuration, or else those that
+            // `--founders` names. With only a count, they will be picked from the servers that promised, so none is
+            // missing.
             BallotPhase::Preparing(promises) => match (highest_accepted(promises), expectation) {
                 (Some(accepted), _) => accepted.founding.ids().collect(),
                 (None, FounderExpectation::Named(named)) => named.ids().clone(),
@@ -301,6 +304,9 @@ impl PaxosRound {
     }
 
     /// Returns the certificate for the configuration once enough servers have accepted it.
+    ///
+    /// A strict ballot needs all initial members, and a relaxed one a quorum. A large ballot needs its large quorum as
+    /// well.
     pub(crate) fn chosen(&self, expectation: &FounderExpectation) -> Option<Certificate> {
         let BallotPhase::Accepting {
             founding: initial_config,

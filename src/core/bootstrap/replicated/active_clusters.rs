@@ -148,7 +148,8 @@ impl<'a> ActiveClusters<'a> {
         let mut clusters = collect_evidence(authority);
 
         clusters.retain(|id, evidence| {
-            // A cluster stays active if the directive that gives it up is contradicted by another.
+            // A cluster that an operator has given up is dropped. `has_ended` is false if a concurrent directive keeps
+            // the cluster, so a disputed one stays active.
             if directives.has_ended(*id) {
                 return false;
             }
@@ -402,6 +403,8 @@ fn is_overridden(
             return true;
         }
         if was_chosen_by_paxos {
+            // The override does not name this cluster, so it replaces it only if no server has reported it as running.
+            // The predicate treats every node as alive.
             let selection = authority.select_voter_list(id, initial_config, &|_| true);
             if !selection.established {
                 return true;

@@ -93,15 +93,21 @@ impl<'a> ReportAuthority<'a> {
     ) -> Option<BTreeSet<NodeId>> {
         let mut trusted = self.roots_of_trust(id, initial_config)?;
         let has_key = self.scope == DirectiveScope::Everywhere;
-        self.spread_trust(&mut trusted, id, has_key);
+        let includes_takeovers = has_key;
+        self.spread_trust(&mut trusted, id, includes_takeovers);
 
         if !has_key && !trusted.iter().any(|node| is_alive(*node)) {
-            self.spread_trust(&mut trusted, id, true);
+            let includes_takeovers = true;
+            self.spread_trust(&mut trusted, id, includes_takeovers);
         }
         Some(trusted)
     }
 
     /// Returns the nodes with which trust starts, or `None` if every node is trusted.
+    ///
+    /// Normally these are the initial members. For a cluster that is older than its agents or than key-based ids, every
+    /// node is trusted if there is a gossip key. Without one, the root is this node if its server has listed the
+    /// voters, or else the initial members if this node is one of them. If neither holds, every node is trusted.
     fn roots_of_trust(
         self,
         id: ClusterId,
@@ -138,7 +144,8 @@ impl<'a> ReportAuthority<'a> {
                 .collect();
             let mut found: Vec<NodeId> = listed.iter().copied().collect();
 
-            // Iterating over reporters bounds the work, however many former ids the lists contain.
+            // A list may name a voter by its id from before the migration, in which case its current id is trusted too.
+            // Looping over the reporters instead of the listed ids bounds the work, however long the lists are.
             for reporter in self.state.reports.keys() {
                 if let Some(former) = ids.former(*reporter)
                     && listed.contains(&former)
@@ -264,6 +271,7 @@ impl<'a> ReportAuthority<'a> {
     ) -> VoterListSelection<'a> {
         let ids = self.former_ids();
         let reports = self.valid_reports(id, initial_config, is_alive);
+        // A cluster without an initial configuration is known only from its servers, so it counts as running.
         let established = initial_config.is_none() || !reports.is_empty();
 
         let mut candidates = reports.clone();

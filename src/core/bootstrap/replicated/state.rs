@@ -117,6 +117,9 @@ impl ReplicatedState {
     }
 
     /// Copies the entries of `theirs` that belong to the cluster `name`, are new here, and fit within the size limits.
+    ///
+    /// The report and the retirement of this node (`me`) are never copied. Operator commands are copied only if `scope`
+    /// is `Everywhere`, which means that there is a gossip key.
     fn insert_missing(
         &mut self,
         theirs: &Self,

@@ -55,7 +55,7 @@ pub(crate) fn record_server_data(
     let data_cluster = cluster_of_data(record, &server, cluster);
     paxos.record_listed_as_voter(votes_in);
     if votes_in.is_some() && server.has_state {
-        // An admission is valid for one join only.
+        // The server is a voter with data, so its join is complete. Its admission must not be used for another join.
         inputs.clear_admission_status();
     }
 
@@ -86,6 +86,9 @@ fn may_be_of_other_cluster(
 
 /// Returns the cluster to which the server's data is attributed. Returns `None` if there is no data, if its cluster is
 /// unknown, or if this node knows only other clusters or has `selected` another.
+///
+/// Data that names no cluster is attributed to the `selected` one if this node is one of its voters, or if the server
+/// was started in it.
 fn cluster_of_data(
     record: &BootstrapRecord,
     server: &ServerReport,
@@ -124,7 +127,8 @@ fn record_start(
         let me = paxos.me();
         let own_entry = cluster.voters.iter().find(|voter| voter.id == Some(me));
         let ordinal = own_entry.and_then(|voter| voter.ordinal);
-        paxos.update_start_history(id, |history| history.record_started(ordinal, false));
+        let is_newcomer = false;
+        paxos.update_start_history(id, |history| history.record_started(ordinal, is_newcomer));
     }
 
     let Some(progress) = server.starts else {
@@ -174,7 +178,9 @@ fn publish_data_claim(
         return false;
     }
 
-    // Peers may have the only record of the progress since the last successful write.
+    // The published claim stays as it is in three cases. While writes fail, it is not withdrawn, because the peers may
+    // have the only record of the latest progress. While the rollback guard waits, it is not changed, because the
+    // peers' copies are the evidence of a rollback. With a blocking fault, nothing is published.
     let would_erase_only_record = inputs.is_in_memory() && claim.is_none();
     let would_overwrite_evidence = is_guarded && published.is_some();
     if would_erase_only_record || would_overwrite_evidence || inputs.blocking_fault().is_some() {

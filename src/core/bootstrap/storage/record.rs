@@ -306,7 +306,9 @@ impl BootstrapRecord {
         active
     }
 
-    /// For each agent that reports data of an active cluster, returns the id derived from that data and the cluster's id.
+    /// Returns a pair `(derived id, cluster id)` for each server that is known to have data of an active cluster, from
+    /// the agents' reports and from the local start history. The first id is derived from the server's id, and the
+    /// second is the one under which its data was reported. Servers whose ids name no cluster are left out.
     pub(crate) fn published_ids(&self, active: &ActiveClusters<'_>) -> Vec<(ClusterId, ClusterId)> {
         let Some(name) = &self.cluster_name else {
             return Vec::new();
@@ -484,14 +486,15 @@ impl BootstrapRecord {
         history.begun = true;
 
         if let Some(progress) = remembered.starts {
-            // A driver may publish the counter under its own id for the server, but `exec` compares it under the id in
-            // the data directory. An id recorded at the first start is not kept, because it may be that of an empty
-            // directory.
+            // The counter is recorded under the server id in the start history if possible: a driver may have published
+            // it under another id, but `exec` looks it up under the one in the data directory. An id from the first
+            // start (`number` is at most 1) is not used, because it may be that of an empty directory.
             let server_id = match &history.last_start {
                 Some(last) if last.number > 1 => last.server_id.clone(),
                 Some(_) | None => remembered.server_id.clone(),
             };
-            history.record_progress(&server_id, progress, false);
+            let goes_back = false;
+            history.record_progress(&server_id, progress, goes_back);
         }
 
         if let Some(own) = self.own_data_claim()

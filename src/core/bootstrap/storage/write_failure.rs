@@ -31,6 +31,8 @@ pub(crate) fn allows(
 }
 
 /// Returns the replicated state that peers may see.
+///
+/// This is the `saved` state with the `latest` reports, which may be unsaved.
 pub(crate) fn shareable_state(
     saved: &BootstrapRecord,
     latest: &BootstrapRecord,
