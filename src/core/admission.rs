@@ -210,7 +210,8 @@ impl Admission {
         self.decider.facts.safeguards.clone_from(safeguards);
         self.decider.facts.repair.clone_from(inputs);
 
-        // `reconcile` already removes a new member that is not ready.
+        // A change that has a cause is a repair or a layout change. The exception is the removal of a new member that
+        // is not ready, which `reconcile` already returns.
         let is_repair = |scheduled: &Scheduled| {
             let cause = scheduled.candidate.cause();
             cause.is_some_and(|cause| cause != RepairCause::NotReady)
@@ -223,7 +224,8 @@ impl Admission {
         } = schedule.into_iter().find(is_repair)?;
         let (voter, cause) = candidate.removes?;
 
-        // A move between zones begins with a promotion. Its second step must know which voter to remove.
+        // A move between zones begins with a promotion. Once that promotion is due, the voter and the learner are
+        // recorded, because the second step must know which voter to remove.
         if let Change::Promote(learner) = &candidate.change {
             let handover = Handover {
                 voter: voter.id.clone(),

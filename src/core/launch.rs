@@ -115,6 +115,8 @@ pub fn decide(facts: &Facts) -> Instruction {
     let Some(data) = &facts.data else {
         return Instruction::Check(Check::Data);
     };
+    // The launcher gives up if it cannot use the directory, or if the data is unreadable and neither a rebuild nor a
+    // recovery could replace it.
     let is_unreadable = matches!(data, Data::Unreadable(_));
     let is_beyond_repair = is_unreadable && !disk.is_replaceable;
     if *data == Data::Inaccessible || is_beyond_repair {
@@ -132,6 +134,7 @@ pub fn decide(facts: &Facts) -> Instruction {
 
     match facts.permission {
         None => Instruction::Check(Check::Permission),
+        // `DataIsOld` gets here only with an empty directory, which leaves nothing to move aside.
         Some(Permission::DataIsOld | Permission::Withheld) => Instruction::AwaitDecision,
         Some(Permission::Start | Permission::Resume) => decide_start(facts, disk),
     }
@@ -168,7 +171,9 @@ fn decide_on_unusable_data(facts: &Facts, data: &Data) -> Instruction {
     Instruction::Wait(reason_to_keep.clone())
 }
 
-/// Makes the last checks once the bootstrap decision allows a start.
+/// Makes the last checks once the bootstrap decision allows a start. Returns the first check that has yet to be made or
+/// the first obstacle, and `Start` if there is neither. Only a server that resumes needs the `Sync` check, and only one
+/// without data needs the `Founders` check.
 fn decide_start(facts: &Facts, disk: &Disk) -> Instruction {
     if facts.permission == Some(Permission::Resume) && facts.sync.is_none() {
         return Instruction::Check(Check::Sync);

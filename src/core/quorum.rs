@@ -77,7 +77,8 @@ pub struct Quorum {
     pub reasons: Vec<String>,
 }
 
-/// Explains why a voter does not count. `is_silent` is true if this node has not heard from its agent recently.
+/// Explains why a voter does not count towards the quorum. `is_silent` is true if its agent is listed as active, but
+/// this node has not heard from it recently.
 fn missing_reason(voter: &Voter, membership: &Membership, is_silent: bool) -> String {
     let agent = membership.agent_of(voter);
     let name = agent.map_or_else(|| voter.to_string(), |agent| agent.name.to_string());
@@ -183,7 +184,8 @@ impl Quorum {
         )
     }
 
-    /// As [`Self::assess`], but the `silent` members count as missing even if the view is not stale.
+    /// Computes the quorum status like [`Self::assess`], but the `silent` members, which this node has not heard from
+    /// recently, count as missing even if the view is not stale. `is_stale` is true if this node was paused or cut off.
     pub(crate) fn assess_without(
         membership: &Membership,
         bootstrap: &Status,
@@ -207,6 +209,7 @@ impl Quorum {
             quorum.reasons.push(reason.to_owned());
         }
 
+        // If the servers report different voter lists under the same version, it is unknown whose majority counts.
         let lists_differ = bootstrap
             .remarks
             .iter()
@@ -216,6 +219,7 @@ impl Quorum {
             quorum.reasons.push(reason.to_string());
         }
 
+        // A conflict overrides the status and replaces all the reasons found so far.
         if let Some(addr) = duplicate {
             quorum.status = QuorumStatus::Conflict;
             quorum.reasons = vec![Reason::DuplicateId { addr }.to_string()];
@@ -243,7 +247,8 @@ impl Quorum {
         let mut reasons = Vec::new();
         for voter in &cluster.voters {
             let Some(agent) = membership.agent_of(voter) else {
-                reasons.push(missing_reason(voter, membership, false));
+                let is_agent_silent = false;
+                reasons.push(missing_reason(voter, membership, is_agent_silent));
                 missing.push(Missing::of_unseen_voter(voter));
                 continue;
             };
@@ -362,7 +367,8 @@ impl Quorum {
 
     /// Replaces this status with `next`. If they differ, increments the index and returns true.
     pub fn update(&mut self, mut next: Self, now: Instant) -> bool {
-        // A voter whose agent is active is missing since this node first found it so.
+        // A missing voter whose agent is still active has no time of failure in gossip. It keeps the time at which this
+        // node first found it missing.
         for missing in &mut next.missing {
             if missing.status.is_some() && missing.since.is_none() {
                 let known = self.missing.iter().find(|known| known.id == missing.id);

@@ -118,6 +118,7 @@ pub(crate) struct Succession {
     /// The consensus of the cluster with this id. `None` until a cluster is known.
     current: Option<(ClusterId, Consensus)>,
     stored: Option<SuccessionRecord>,
+    /// The messages that have yet to be sent. They are held back until the state is stored.
     held: Outgoing,
     /// When this node starts its next ballot, if it still has a reason to then.
     ballot_at: Option<Instant>,
@@ -256,7 +257,9 @@ impl Succession {
         applies.then_some(&record.state)
     }
 
-    /// Starts over if the cluster is another than before, as after `bootstrap override`.
+    /// Makes `cluster` the one whose voters are agreed on. If it differs from the current one, as after `bootstrap
+    /// override`, the consensus starts again from the stored state for that cluster, or else from its initial members.
+    /// A cluster whose initial members are unknown gets no consensus.
     fn select_cluster(&mut self, cluster: &Cluster) {
         let current_id = self.current.as_ref().map(|(id, _)| *id);
         if current_id == Some(cluster.id) {
@@ -290,8 +293,10 @@ impl Succession {
             && is_serverless(view.cluster, view.membership)
     }
 
-    /// Adopts a list that `from` calls chosen. Without a gossip key, any host can join and say so. It is then believed
-    /// only if it is a voter, if this node has voted for that list, or if too few voters are left to ask.
+    /// Adopts `list` if it is later than this node's, and `from`, which reports that it has been chosen, can be
+    /// trusted. With a gossip key, every member is trusted. Without one, any host can join and make that claim, so it
+    /// is believed only if `from` is a voter, if this node has voted for that list, or if no majority of the voters is
+    /// alive to ask.
     fn learn(&mut self, from: NodeId, list: &VoterList, view: &SuccessionView<'_>) {
         let Some(state) = self.consensus().map(Consensus::state) else {
             return;
@@ -374,6 +379,8 @@ impl Succession {
             return;
         };
 
+        // The first ballot is scheduled after a random delay that grows with the number of servers, so that waiting
+        // hosts rarely compete.
         let Some(ballot_at) = self.ballot_at else {
             let servers =
                 u32::try_from(view.membership.active_servers().count()).unwrap_or(u32::MAX);
@@ -401,7 +408,9 @@ impl Succession {
         self.deliver_own_messages(view, now);
     }
 
-    /// Returns the list that this node wants next, and the time from which it may propose it.
+    /// Returns the list that this node wants next, and the time from which it may propose it. An operator's unexpired
+    /// request takes precedence over this node's own wish to become a voter. Returns `None` if no change is wanted, if
+    /// this node may not vote, or if no majority of the voters is alive.
     fn next_proposal(&self, view: &SuccessionView<'_>, now: Instant) -> Option<(Voters, Instant)> {
         let state = self.consensus()?.state();
         let policy = self.policy(&state.list, view);
@@ -415,7 +424,8 @@ impl Succession {
             None
         };
 
-        // An interrupted ballot is settled by proposing the current voters again.
+        // A vote that this node has accepted, but that has not led to a new list, belongs to a ballot that may have
+        // been interrupted. Proposing the current voters again settles that ballot.
         if proposal.is_none() && state.accepted.is_some() {
             proposal = Some((state.list.voters.clone(), now + SETTLE_DELAY));
         }

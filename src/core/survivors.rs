@@ -92,6 +92,8 @@ pub fn choose<'a>(
         .filter_map(|voter| membership.agent_of(voter))
         .filter(|agent| agent.status.is_active())
         .collect();
+    // Gossip can show a quorum while the servers have no leader, so the recovery is refused only if a majority of the
+    // voters also reports a leader.
     let with_leader = live_voters.iter().filter(|voter| has_leader(voter)).count();
     if quorum.has_quorum() && with_leader >= quorum.required {
         return Err(Refusal::HasLeader);
@@ -138,7 +140,9 @@ pub(crate) fn is_superseded(machine: &Machine) -> bool {
         return false;
     }
 
-    // A recovery that keeps the cluster id can be cancelled until the kept server leads.
+    // The local server runs in a configuration that a recovery has replaced under the same cluster id. Such a recovery
+    // can be cancelled until the kept server leads, so it counts only once a voter of the new configuration has a
+    // leader.
     let Some(cluster) = &status.cluster else {
         return false;
     };
@@ -148,7 +152,7 @@ pub(crate) fn is_superseded(machine: &Machine) -> bool {
 }
 
 /// Returns the server to keep, `named` or else the best of the live `voters`, unless another may have better data or is
-/// still running.
+/// still running. `is_ranked` is true if this kind of server has indexes by which copies can be compared.
 fn compare<'a>(
     voters: &[&'a Member],
     named: Option<&'a Member>,
@@ -163,7 +167,8 @@ fn compare<'a>(
     let keep = named.or(best).ok_or(Refusal::NoData)?;
     check_keepable(keep, named.is_some())?;
 
-    // After an earlier recovery, equal indexes stand for different writes.
+    // The kept copy's index cannot be compared if that copy has diverged in an earlier recovery, because equal indexes
+    // then stand for different writes.
     let is_comparable = is_ranked && Position::of(keep) != Some(Position::Diverged);
 
     // No other copy may have a higher index. If the kept one has yet to be read, it is not known to be behind.
@@ -177,6 +182,7 @@ fn compare<'a>(
         return Err(Refusal::Behind(best));
     }
 
+    // Every other voter's server must be known to be stopped.
     let running = voters
         .iter()
         .find(|voter| voter.id != keep.id && may_run(voter));
@@ -200,6 +206,8 @@ fn check_keepable(keep: &Member, is_named: bool) -> Result<(), Refusal<'_>> {
         if may_run(keep) {
             return Err(Refusal::HasLeader);
         }
+        // A stopped server announces none if it is empty and not a voter, and only the operator can name such a server.
+        // For a voter that was chosen automatically, the missing position only means that its copy cannot be ranked.
         if is_named {
             return Err(Refusal::NoData);
         }

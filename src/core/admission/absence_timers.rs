@@ -22,7 +22,9 @@ pub(super) const STABILISATION_TIME: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Default)]
 pub(super) struct AbsenceTimers {
     last_observed: Option<Instant>,
+    /// The time since which each dead voter has been dead.
     dead: BTreeMap<ServerId, Instant>,
+    /// The time since which each learner has been down, and each added voter has been waiting for its first start.
     not_up: BTreeMap<ServerId, Instant>,
     /// The start and the latest observation of each learner's recent outage.
     learner_outages: BTreeMap<ServerId, (Instant, Instant)>,
@@ -35,6 +37,7 @@ impl AbsenceTimers {
         let is_continuous = self
             .last_observed
             .is_some_and(|last| now.saturating_duration_since(last) <= MAX_OBSERVATION_GAP);
+        // After a long pause in the observations, a member may have recovered unnoticed, so the timers start again.
         if !is_continuous {
             self.dead.clear();
             self.not_up.clear();
@@ -42,8 +45,9 @@ impl AbsenceTimers {
         self.last_observed = Some(now);
 
         self.not_up = carry_over_timers(&self.not_up, observation, now, |id, member| {
-            // A voter that was seen as never started keeps that status until it is up, even if its agent reports a
-            // start in the meantime.
+            // This timer covers a learner that is down, and a voter that has never started. A voter keeps that status
+            // until it is up or the member list shows that it has run, even if its agent reports a start in the
+            // meantime.
             let was_unstarted = self.not_up.contains_key(id) && member.has_run != Some(true);
             let is_unstarted = was_unstarted || observation.has_never_run(member);
             !member.is_up() && (!member.is_voter || is_unstarted)

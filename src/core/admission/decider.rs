@@ -87,7 +87,11 @@ impl Decider {
             .collect()
     }
 
-    /// Returns why each agent's join, promotion or removal must wait while `step` is made.
+    /// Returns `step`, the change that is made now, with the reason why each other agent's join, promotion or removal
+    /// must wait.
+    ///
+    /// Where a [`Hold`] explains an agent's wait better, the agent is listed in the returned map instead of in the
+    /// outcome's `waits`.
     pub(crate) fn waits(
         &self,
         step: Option<Step>,
@@ -98,7 +102,8 @@ impl Decider {
         let mut outcome = policy.outcome_for(step.clone());
         let mut holds = BTreeMap::new();
 
-        // A reason that depends on a member of unknown health gives way to a hold that names that member.
+        // If an agent's reason would be different with the members of unknown health up, it is replaced by a hold that
+        // names such a member.
         if let Some(hold) = self.facts.safeguards.unknown_hold(observation) {
             let optimistic = self.facts.safeguards.assume_up(observation);
             let waits_if_up = self.policy(&optimistic, now).outcome_for(step).waits;
@@ -110,7 +115,8 @@ impl Decider {
             }
         }
 
-        // So does the reason of a server that is unfit to join or to be promoted.
+        // The reason of an unfit server is replaced by the hold that says why it is unfit. For a server that is already
+        // a member, only a hold that also prevents its promotion counts.
         for (&node, hold) in &self.facts.unfit {
             let is_member = observation.member_of(node).is_some();
             let applies = !is_member || self.facts.promotion_hold(Some(node)).is_some();
@@ -123,9 +129,13 @@ impl Decider {
         // With a pinned placement, a joining server may really be waiting for an operator's consent.
         for (node, agent) in policy.joiners() {
             let hold = match outcome.waits.get(&node) {
+                // `InLine` means that the server has passed the admission checks, but those ignore the data. Its
+                // addition may still be held back, because it would reassign the data or the version is unsupported.
                 Some(MembershipWaitReason::InLine) => {
-                    pinned::reassignment(&policy, &agent.name, false)
+                    let is_removal = false;
+                    pinned::reassignment(&policy, &agent.name, is_removal)
                 }
+                // The server waits for a voter that is down, whose takeover needs consent if it puts data at risk.
                 Some(
                     MembershipWaitReason::VoterToReplace { voter, .. }
                     | MembershipWaitReason::VoterDown { voter },
@@ -140,7 +150,9 @@ impl Decider {
         (outcome, holds)
     }
 
-    /// Returns why automatic repair, although enabled, plans nothing for a voter that is down.
+    /// Returns why automatic repair plans nothing for the voter `id`, which is down. Returns `None` if a repair passes
+    /// the quorum guard, or if repair does not apply: it is disabled, the quorum is lost, or the voter has yet to
+    /// start.
     pub(crate) fn obstacle(
         &self,
         id: &ServerId,
@@ -175,7 +187,7 @@ impl Decider {
         guard::data_hold(&self.policy(observation, now), id)
     }
 
-    /// Names the data that `change` gives up.
+    /// Names the data that the cluster may lose through `change`, or returns `None` if no data is at risk.
     pub(crate) fn data_given_up(
         &self,
         change: &Change,
@@ -185,6 +197,7 @@ impl Decider {
         if let Some((displaced, ..)) = pinned::takeover(change, observation) {
             return placement.at_risk_in_takeover(displaced);
         }
+        // With a pinned placement, any other addition or removal reassigns all the data.
         if placement.is_pinned {
             return placement.all_data();
         }
@@ -249,7 +262,9 @@ impl Decider {
         succession::successor(&policy, leaver)
     }
 
-    /// Returns the dead voters that may be removed along with `change`.
+    /// Returns the dead voters that may be removed along with `change`: those that have been dead for
+    /// `--replace-failed` or, if `change` is a requested removal, all of them. A voter that is in maintenance or holds
+    /// needed data is left out.
     pub(crate) fn gone_beside(
         &self,
         change: &Change,
@@ -268,7 +283,8 @@ impl Decider {
                 continue;
             }
 
-            let holds_needed_data = self.facts.placement.at_risk(id, false).is_some();
+            let is_running = false;
+            let holds_needed_data = self.facts.placement.at_risk(id, is_running).is_some();
             if !holds_needed_data {
                 gone.insert(id.clone());
             }
@@ -290,7 +306,8 @@ impl Decider {
     }
 }
 
-/// Returns why a request must be delayed, given its results if the members of unknown health are up and if they are down.
+/// Returns why a request must be delayed, or `None` if `if_down` stands as its result. `if_up` and `if_down` are the
+/// results of the request with the members of unknown health assumed up and assumed down.
 fn request_hold(
     policy: &PolicyEvaluator<'_>,
     request: &OperatorRequest,
@@ -304,6 +321,8 @@ fn request_hold(
         if safeguards.unknown.len() > 1 {
             return safeguards.unknown_hold(policy.observation);
         }
+        // If both evaluations plan the same step, the unknown health is irrelevant, and only the guard can delay that
+        // step.
         if let Ok(RequestEvaluation::Does(plan_if_up)) = if_up
             && plan_if_up.step == plan.step
         {
@@ -319,6 +338,7 @@ fn request_hold(
         return Some(hold.clone());
     }
 
+    // Any other difference between the two results is due to a member of unknown health.
     if if_up == if_down {
         None
     } else {

@@ -43,7 +43,8 @@ pub(super) fn check(
         Change::RemoveAndPromote { voter, .. } => {
             check_ordinal_persisted(policy, &voter.id)?;
             let is_up = members[&voter.id].is_up();
-            let after = policy.tally.without_voter(is_up).with_voter(true);
+            let is_learner_up = true;
+            let after = policy.tally.without_voter(is_up).with_voter(is_learner_up);
             check_quorum(policy, after)
         }
         // The other voters must form a quorum, so that a wrong address cannot make the cluster unavailable.
@@ -64,17 +65,19 @@ fn check_new_voter(policy: &PolicyEvaluator<'_>) -> Result<(), MembershipWaitRea
     policy.check_no_future_voter()?;
     check_growth(policy)?;
 
-    // Only an operator adds a second voter, after a warning that the quorum is suspended until it starts.
+    // The quorum must hold while the new voter has yet to start. A cluster with one voter is exempt: only an operator
+    // adds a second voter, after a warning that the quorum is suspended until it starts.
     let VoterTally { up, voters } = policy.tally;
-    let keeps_quorum = policy.tally.with_voter(false).has_quorum();
+    let is_new_voter_up = false;
+    let keeps_quorum = policy.tally.with_voter(is_new_voter_up).has_quorum();
     if keeps_quorum || voters == 1 || !policy.rules.has(Rule::NewMajority) {
         return Ok(());
     }
     Err(MembershipWaitReason::QuorumLost { up, voters })
 }
 
-/// Returns the reason why the data does not allow `change` yet: it would give up a copy that is needed, or add a server
-/// that has no room for one or has an incompatible version.
+/// Returns why `change` must wait for a reason other than the quorum: it needs an operator's consent, counts on the
+/// host that has the maintenance turn, adds or promotes an unfit server, or gives up a copy of the data that is needed.
 pub(super) fn hold(policy: &PolicyEvaluator<'_>, change: &Change) -> Option<Hold> {
     if let Some(hold) = pinned::hold(policy, change) {
         return Some(hold);
@@ -93,7 +96,8 @@ pub(super) fn hold(policy: &PolicyEvaluator<'_>, change: &Change) -> Option<Hold
     };
     match change {
         Change::AdmitLearner(joiner) | Change::AdmitVoter(joiner) => {
-            // The other reasons for being unfit keep a server only from being chosen automatically.
+            // Only these three holds forbid the addition. The others, such as a back-off, only keep the server from
+            // being chosen automatically, so an operator may still add it.
             let hold = policy.facts.unfit.get(&joiner.node)?;
             let is_binding = matches!(
                 hold,
@@ -102,9 +106,13 @@ pub(super) fn hold(policy: &PolicyEvaluator<'_>, change: &Change) -> Option<Hold
             is_binding.then(|| hold.clone())
         }
         Change::Promote(learner) => promotion_hold(learner),
-        Change::Remove(removed, _) => removal_hold(policy, &removed.id, 0),
+        Change::Remove(removed, _) => {
+            let promoted_learners = 0;
+            removal_hold(policy, &removed.id, promoted_learners)
+        }
         Change::RemoveAndPromote { voter, learner } => {
-            promotion_hold(learner).or_else(|| removal_hold(policy, &voter.id, 1))
+            let promoted_learners = 1;
+            promotion_hold(learner).or_else(|| removal_hold(policy, &voter.id, promoted_learners))
         }
         Change::UpdateAddress { .. } => None,
     }
@@ -120,7 +128,8 @@ fn removal_hold(policy: &PolicyEvaluator<'_>, removed: &ServerId, promoted: usiz
         ..
     } = *policy;
 
-    // The removal of a voter that is down commits only if a majority of the others is current.
+    // The two replication checks below apply only to a voter that may be running. A learner is not part of the quorum,
+    // and the removal of a voter that is down commits only if a majority of the others is current anyway.
     let member = &observation.list.members[removed];
     let may_be_running = member.is_up() || facts.safeguards.unknown.contains_key(removed);
     if !member.is_voter || !may_be_running {
@@ -147,7 +156,9 @@ fn removal_hold(policy: &PolicyEvaluator<'_>, removed: &ServerId, promoted: usiz
     data_hold(policy, removed)
 }
 
-/// Holds back a change that counts on a host which may stop at any moment, because it has the maintenance turn.
+/// Holds back a change that counts on the holder of the maintenance turn, whose host may stop at any moment. A change
+/// counts on the holder if it gives the holder a vote or, while the holder is a running voter, if it adds a voter that
+/// has yet to start or removes another running voter.
 fn turn_hold(policy: &PolicyEvaluator<'_>, change: &Change) -> Option<Hold> {
     let observation = policy.observation;
     let holder = policy.facts.turn?;
@@ -191,7 +202,9 @@ pub(super) fn interrupts_turn(policy: &PolicyEvaluator<'_>, candidate: &Candidat
     policy.facts.is_in_maintenance(member) && !cannot_return
 }
 
-/// Returns the reason to keep a member whose removal could lose data that is not on a majority of the voters.
+/// Returns why the member `id` must stay for the sake of its data: its copy may be the right one among differing
+/// copies, or the only current one, or too few other replicas are current. Returns `None` if its removal risks no data,
+/// or if the operator accepts the loss. A pinned placement has its own rules.
 pub(super) fn data_hold(policy: &PolicyEvaluator<'_>, id: &ServerId) -> Option<Hold> {
     let facts = policy.facts;
     if facts.placement.is_pinned {
@@ -249,6 +262,8 @@ pub(super) fn emptied_host<'a>(
 
         let is_empty = agent.server == AgentServerState::Waiting
             && policy.facts.repair.empty_servers.contains(node);
+        // The voter's own agent either reports the loss, or reports an empty server although the member list shows that
+        // the voter has run. Another agent counts only if it has the dead voter's address and is not a member itself.
         let has_lost_data = if voter.node == Some(*node) {
             agent.server == AgentServerState::Lost || (is_empty && voter.has_run == Some(true))
         } else {
@@ -265,8 +280,9 @@ pub(super) fn emptied_host<'a>(
     None
 }
 
-/// Returns true if moving a vote between two agents would concentrate the voters on a host, in a zone or in a
-/// datacenter.
+/// Returns true if moving a vote from the agent `from` to the agent `to` would concentrate the voters on a host, in a
+/// zone or in a datacenter. That is so if the vote moves to another of these that already has at least as many voters
+/// as the one that it leaves. A level that is unknown for either agent is skipped.
 pub(super) fn worsens_spread(
     policy: &PolicyEvaluator<'_>,
     from: Option<NodeId>,
@@ -311,6 +327,7 @@ fn check_removal(
     why: Removal,
 ) -> Result<(), MembershipWaitReason> {
     let member = &policy.observation.list.members[id];
+    // Giving up a voter that is running or leaving is a choice, so it needs stricter checks than removing a failed one.
     let is_voluntary = member.is_up() || why == Removal::Leaves;
     if member.is_voter && is_voluntary {
         check_can_spare_voter(policy, id)?;
@@ -340,7 +357,8 @@ fn check_can_spare_voter(
         return Err(policy.not_started_reason(starting_id, starting));
     }
 
-    // From an odd number of voters, the quorum does not shrink with the removal.
+    // While another voter is down, the removal is allowed only from an even number of voters, where it also makes the
+    // quorum smaller. From an odd number, the same quorum would have to come from fewer voters.
     if let Some((down_id, down)) = policy.first_down(Some(id))
         && !policy.tally.is_even()
         && policy.rules.has(Rule::NoLeaveWhileVoterDown)

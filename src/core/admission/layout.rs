@@ -26,7 +26,9 @@ pub(super) struct LayoutRules<'a> {
 }
 
 impl<'a> LayoutRules<'a> {
-    /// Proposes the next layout change.
+    /// Proposes the next layout change: the removal of a voter if there are more than `--voters`, and otherwise a move
+    /// between zones. Proposes nothing unless repair is enabled, all voters are up and current, replication is
+    /// complete, and no host is about to be terminated.
     pub(super) fn candidate(&self) -> Option<Candidate> {
         let PolicyEvaluator {
             observation, facts, ..
@@ -44,7 +46,8 @@ impl<'a> LayoutRules<'a> {
             return self.rebalance();
         }
 
-        // The surplus voter may come from the first step of a move between zones.
+        // If the surplus comes from the promotion that began a move between zones, that move is finished by removing
+        // its old voter.
         let members = &observation.list.members;
         let is_voter = |id: &ServerId| members.get(id).is_some_and(|member| member.is_voter);
         if let Some(handover) = &facts.handover
@@ -93,8 +96,11 @@ impl<'a> LayoutRules<'a> {
             return None;
         }
 
-        let (id, voter) = self.most_redundant_voter(None)?;
-        let mut candidate = removal(id, voter, RepairCause::ScaleDown, None);
+        // Any voter may be chosen, even the leader, and no server takes its place.
+        let excepted_voter = None;
+        let replacement = None;
+        let (id, voter) = self.most_redundant_voter(excepted_voter)?;
+        let mut candidate = removal(id, voter, RepairCause::ScaleDown, replacement);
         if tally.voters <= 3 {
             candidate.wait = Timeout::Long("the cluster will then tolerate no failure");
         }
@@ -120,6 +126,8 @@ impl<'a> LayoutRules<'a> {
                 return None;
             }
 
+            // The first step is the learner's promotion. The candidate still names the voter that the second step
+            // removes.
             if self.has(LayoutRule::PromoteFirst) {
                 candidate.change = Change::Promote(named_member(learner_id, learner));
             }
@@ -129,11 +137,12 @@ impl<'a> LayoutRules<'a> {
             return Some(candidate);
         }
 
+        // No learner that is ready would improve the spread, but a waiting server might.
         self.free_learner_slot()
     }
 
-    /// Proposes to remove a learner in a crowded zone, if the server accepts no further one and a server in a better zone
-    /// is waiting.
+    /// Proposes to remove a learner so that a waiting server can take its slot. That requires that all slots are taken,
+    /// that no present learner would spread the voters more evenly across zones, and that the waiting server would.
     fn free_learner_slot(&self) -> Option<Candidate> {
         let observation = self.policy.observation;
         let improves_spread = |node: NodeId| self.voter_to_move_to(node).is_some();
@@ -201,7 +210,8 @@ impl<'a> LayoutRules<'a> {
     }
 
     /// Returns the last voter by name in the most crowded zone, so that an operator can predict which hosts remain.
-    /// Within that zone, a voter whose removal puts no data at risk is preferred.
+    /// Within that zone, a voter whose removal puts no data at risk is preferred. The voter of the agent `except` is
+    /// never chosen.
     fn most_redundant_voter(
         &self,
         except: Option<NodeId>,
@@ -212,7 +222,13 @@ impl<'a> LayoutRules<'a> {
             .max_by_key(|(id, voter)| {
                 // The earlier criteria take precedence, and `true` is greater than `false`.
                 let voters_in_zone = self.policy.voters_in_zone_of(voter.node);
-                let is_safe_to_remove = self.policy.facts.placement.at_risk(id, true).is_none();
+                let is_running = true;
+                let is_safe_to_remove = self
+                    .policy
+                    .facts
+                    .placement
+                    .at_risk(id, is_running)
+                    .is_none();
                 (voters_in_zone, is_safe_to_remove, name_order(&voter.name))
             })
     }

@@ -27,8 +27,9 @@ pub(crate) fn takeover<'a>(
     Some((id, member, joiner))
 }
 
-/// Returns the empty server that can take over from `voter`: its own, one at its address, or any other. Without a gossip
-/// key, any host can pose as another, so there must be only one.
+/// Returns the agent whose empty server can take over from `voter`. In order of preference, that is the voter's own
+/// agent, one at the voter's address, or any other. Without a gossip key any host can pose as another, so the last
+/// choice is made only if there is exactly one candidate.
 pub(super) fn successor<'a>(
     policy: &PolicyEvaluator<'a>,
     voter: &ClusterMemberEntry,
@@ -75,6 +76,7 @@ fn can_take_over(
         return false;
     }
 
+    // The voter's own agent qualifies only if its server has lost its data.
     if voter.node == Some(node) {
         return agent.server == AgentServerState::Lost;
     }
@@ -93,7 +95,11 @@ fn is_stopped(observation: &ClusterObservation, voter: &ClusterMemberEntry) -> b
     observation.is_dead(voter) || (!voter.is_up() && has_lost_data)
 }
 
-/// Returns why no consent lets a request replace this member yet. A running one is replaced as usual if there is no data.
+/// Returns why a voter of a pinned placement cannot be replaced yet, even if the operator accepts a loss of data: the
+/// server's version is unsupported, or the voter may still run and use its ordinal.
+///
+/// Returns `None` if the voter is stopped, or if it is running in a cluster without data, where it is replaced as
+/// usual. These rules do not apply to a learner or to another kind of placement.
 pub(super) fn replacement_hold(policy: &PolicyEvaluator<'_>, id: &ServerId) -> Option<Hold> {
     let placement = &policy.facts.placement;
     let member = policy.observation.list.members.get(id)?;
@@ -121,27 +127,32 @@ fn version_hold(policy: &PolicyEvaluator<'_>) -> Option<Hold> {
         .map(Hold::UnsupportedVersion)
 }
 
-/// Returns why `change` needs consent.
+/// Returns why `change` needs an operator's consent to a loss of data, or why the server's version forbids it.
 pub(super) fn hold(policy: &PolicyEvaluator<'_>, change: &Change) -> Option<Hold> {
     if let Some((id, ..)) = takeover(change, policy.observation) {
         return member_hold(policy, id);
     }
     match change {
         Change::AdmitLearner(joiner) | Change::AdmitVoter(joiner) => {
-            reassignment(policy, &joiner.name, false)
+            let is_removal = false;
+            reassignment(policy, &joiner.name, is_removal)
         }
         Change::Remove(member, _) | Change::RemoveAndPromote { voter: member, .. } => {
-            reassignment(policy, &member.name, true)
+            let is_removal = true;
+            reassignment(policy, &member.name, is_removal)
         }
         Change::Promote(_) | Change::UpdateAddress { .. } => None,
     }
 }
 
-/// Returns why the cheapest way to do without a member needs consent: its takeover if it is down, or else its removal.
+/// Returns why the cluster cannot do without the member `id` yet. A running member would be removed, which reassigns
+/// all data, and one that is down would be taken over by an empty server. Returns `None` if the server's version allows
+/// changes, and either no data is at risk or the operator accepts its loss.
 pub(super) fn member_hold(policy: &PolicyEvaluator<'_>, id: &ServerId) -> Option<Hold> {
     let member = policy.observation.list.members.get(id)?;
     if member.is_up() {
-        return reassignment(policy, &member.name, true);
+        let is_removal = true;
+        return reassignment(policy, &member.name, is_removal);
     }
     if let Some(hold) = version_hold(policy) {
         return Some(hold);
@@ -160,7 +171,8 @@ pub(super) fn member_hold(policy: &PolicyEvaluator<'_>, id: &ServerId) -> Option
     })
 }
 
-/// Returns why the addition or removal of the server `name` needs consent.
+/// Returns why the server `name` cannot be added or, if `is_removal` is true, removed: the server's version forbids all
+/// changes, or the change would reassign the data of a pinned placement and the operator has not accepted its loss.
 pub(super) fn reassignment(
     policy: &PolicyEvaluator<'_>,
     name: &str,

@@ -197,19 +197,23 @@ impl<M: Ord> Placement<M> {
         }
     }
 
-    /// Names the data that would be safer if `member` stayed.
+    /// Names the data for whose sake `member` must stay in the cluster, or returns `None` if there is none. `state`
+    /// tells for any member whether its copies are in service, may come back or are lost.
     pub(super) fn blocking(&self, member: &M, state: impl Fn(&M) -> Holder) -> Option<String> {
-        match state(member) {
-            Holder::Running => return self.at_risk(member, true),
-            Holder::Away => return self.at_risk(member, false),
+        let member_state = state(member);
+        let is_running = member_state == Holder::Running;
+        match member_state {
+            Holder::Running | Holder::Away => return self.at_risk(member, is_running),
             Holder::Gone => {}
         }
 
-        // The lost copy is no reason to wait. But its empty successor could vote for a replica that is behind.
+        // The member's own copies are lost, so keeping it does not save them. But its empty successor could help to
+        // elect a replica that is behind. The member therefore stays while a group that is short of current replicas may
+        // still recover from its other holders.
         let groups = self
             .groups
             .iter()
-            .filter(|group| group.needs(member, false) && group.may_recover(&state));
+            .filter(|group| group.needs(member, is_running) && group.may_recover(&state));
         let may_recover_unlisted = self.unlisted.contains(member)
             && self
                 .unlisted
@@ -243,7 +247,8 @@ impl<M: Ord> ReplicaGroup<M> {
         }
     }
 
-    /// Returns true if the group may lose data when `member` is removed.
+    /// Returns true if the group may lose data when `member` is removed. `is_running` is true if that member's server
+    /// is up.
     fn needs(&self, member: &M, is_running: bool) -> bool {
         if !self.holders.contains(member) {
             return false;
@@ -252,7 +257,8 @@ impl<M: Ord> ReplicaGroup<M> {
         let can_hand_over = is_running && self.current.contains(member);
         match self.redundancy {
             Redundancy::Replicated(quorum) => {
-                // A member that is running and current counts for the quorum until it has been removed.
+                // The data is at risk if no other holder is current, or if the current holders are fewer than the
+                // quorum. A member that is running and current counts for the quorum until it has been removed.
                 let current_others = self
                     .current
                     .iter()

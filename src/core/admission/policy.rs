@@ -308,7 +308,8 @@ impl<'a> PolicyEvaluator<'a> {
                 .is_some_and(Agent::is_eligible)
     }
 
-    /// Returns true if a learner cannot be promoted even if it runs, because of its version or because its agent is gone.
+    /// Returns true if a learner cannot be promoted even if it runs: its version is incompatible, or all live voters'
+    /// agents see its agent as absent, and that absence has lasted longer than a restart takes.
     fn is_abandoned(&self, learner: &ClusterMemberEntry) -> bool {
         let hold = self.facts.promotion_hold(learner.node);
         if matches!(hold, Some(Hold::IncompatibleVersion(_))) {
@@ -345,7 +346,9 @@ impl<'a> PolicyEvaluator<'a> {
         (are_slots_full && would_accept_learner).then(|| named_member(id, learner))
     }
 
-    /// Returns the changes that add waiting servers, as learners or as voters.
+    /// Returns a change for each waiting server that adds it: as a learner if the cluster supports learners, and
+    /// otherwise as a voter if that is safe. Only a mutation test, which disables `Rule::LearnerFirst`, gets both
+    /// changes.
     pub(super) fn admissions(&self) -> Vec<Change> {
         let has_learners = self.observation.list.kind.has_learners();
         let joins_as_voter = !has_learners || !self.rules.has(Rule::LearnerFirst);
@@ -396,7 +399,8 @@ impl<'a> PolicyEvaluator<'a> {
         self.check_may_grow()?;
 
         // The new voter counts as down until its server has started.
-        let keeps_quorum = self.tally.with_voter(false).has_quorum();
+        let is_new_voter_up = false;
+        let keeps_quorum = self.tally.with_voter(is_new_voter_up).has_quorum();
         if keeps_quorum || !self.rules.has(Rule::NewMajority) {
             return Ok(());
         }
@@ -466,17 +470,20 @@ impl<'a> PolicyEvaluator<'a> {
     /// Returns the reason why the joining server must wait.
     pub(super) fn check_can_add_learner(&self) -> Result<(), MembershipWaitReason> {
         let kind = self.observation.list.kind;
+        // A server beyond the voter limit may still run as a learner, unless a mutation test has disabled that rule.
         let has_all_voters = !self.is_below_voter_limit();
         if has_all_voters && !self.rules.has(Rule::SurplusRunsAsLearner) {
             return Err(self.voter_limit_reason());
         }
 
+        // Some servers, such as etcd, reject a new learner while a voter is down.
         if !kind.admits_beside_the_dead
             && let Some((id, voter)) = self.first_down(None)
         {
             return Err(self.absence_reason(id, voter));
         }
 
+        // A slot is free if there is no learner, or if there are fewer than the server allows.
         let Some((id, learner)) = self.observation.learners().next() else {
             return Ok(());
         };

@@ -50,7 +50,8 @@ impl PolicyEvaluator<'_> {
             return false;
         }
 
-        // A move between zones must not begin if it cannot finish.
+        // The data must also allow the removal that the change leads to. This matters for a move between zones, which
+        // begins with a promotion and must not begin if it cannot finish.
         match &candidate.removes {
             Some((member, _)) => guard::data_hold(self, &member.id).is_none(),
             None => true,
@@ -73,10 +74,10 @@ impl PolicyEvaluator<'_> {
     pub(super) fn outcome_for(&self, step: Option<Step>) -> PolicyOutcome {
         let mut waits = BTreeMap::new();
         for (&node, agent) in &self.observation.agents {
-            let is_served_now = step
+            let is_subject_of_step = step
                 .as_ref()
                 .is_some_and(|step| self.affects(&step.change, node));
-            if !is_served_now && let Some(reason) = self.wait_reason(node, agent) {
+            if !is_subject_of_step && let Some(reason) = self.wait_reason(node, agent) {
                 waits.insert(node, reason);
             }
         }
@@ -102,7 +103,9 @@ impl PolicyEvaluator<'_> {
         }
     }
 
-    /// Returns the reason why an agent is waiting for a membership change, or `None` if it is not waiting.
+    /// Returns why an agent's server is waiting to be added, to be removed (if the agent is leaving) or to be promoted.
+    /// Returns `None` if the agent is not alive, or if its server is a voter that stays or a non-member that cannot
+    /// become one.
     fn wait_reason(&self, node: NodeId, agent: &Agent) -> Option<MembershipWaitReason> {
         if !agent.is_alive() {
             return None;

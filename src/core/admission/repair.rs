@@ -77,13 +77,16 @@ impl RepairRules<'_> {
         candidates
     }
 
-    /// Returns true for a learner or a new voter that has been down for too long, and for a slow or abandoned learner
-    /// that keeps another server from trying.
+    /// Returns true if a learner or a newly added voter must be removed. That is so if it has been down for
+    /// [`STARTUP_TIMEOUT`], or if it is a slow or abandoned learner whose slot a reliable host is waiting for.
+    ///
+    /// A waiting host is reliable if its server has not recently been added in vain.
     fn is_failed_newcomer(&self, id: &ServerId, member: &ClusterMemberEntry) -> bool {
         let policy = &self.policy;
         let observation = policy.observation;
 
-        // An abandoned learner gives up its slot at once if the cluster is short of a working voter.
+        // An abandoned learner, which could not be promoted even if it ran, gives up its slot at once if a reliable
+        // host is waiting for that slot and the cluster is short of a working voter.
         let is_blocking = policy
             .blocking_learner()
             .is_some_and(|learner| learner.id == *id);
@@ -94,6 +97,7 @@ impl RepairRules<'_> {
             }
         }
 
+        // A running member is removed only if it is a slow learner, no slot is free, and a reliable host is waiting.
         if member.is_up() {
             let is_slow = policy.facts.learners.slow.contains(id);
             let are_slots_full =
@@ -101,6 +105,7 @@ impl RepairRules<'_> {
             return is_slow && are_slots_full && policy.reliable_joiner().is_some();
         }
 
+        // This timer runs only for a learner that is down and for a voter that has never started.
         let Some(down_since) = policy.timers.not_up_since(id) else {
             return false;
         };
@@ -126,7 +131,8 @@ impl RepairRules<'_> {
             return None;
         }
 
-        // The leader's host may be the only one that cannot reach it, so only a ready spare justifies a repair.
+        // An agent that is alive in gossip but has not answered the challenge may be cut off from the leader's host
+        // alone. Its voter is therefore repaired only if a spare is ready.
         let agent = policy.observation.agent_of(voter)?;
         let is_alive_but_unresponsive = agent.is_alive() && !agent.is_proven;
         if is_alive_but_unresponsive && policy.promotable_learners().next().is_none() {
@@ -137,6 +143,7 @@ impl RepairRules<'_> {
             .node
             .is_some_and(|node| policy.facts.repair.terminated.contains(&node));
         let fault = match agent.life {
+            // Not all live voters' agents have confirmed that the agent is absent.
             AgentLiveness::AwayForSome(_) => return None,
             AgentLiveness::Alive => RepairCause::ServerDown,
             AgentLiveness::AwayForAll(_) if is_terminated => RepairCause::InstanceTerminated,
@@ -144,6 +151,7 @@ impl RepairRules<'_> {
             AgentLiveness::AwayForAll(_) => RepairCause::HostStopped,
         };
 
+        // These two causes take precedence over the fault that the agent's liveness shows.
         if policy.is_above_target() {
             Some(RepairCause::AboveTarget)
         } else if policy.facts.stalled.contains(id) {
@@ -186,7 +194,8 @@ impl RepairRules<'_> {
             self.repair_without_spare(id, voter, cause)?
         };
 
-        // The removal of a surplus voter from an odd number is never exempt from the rate limit.
+        // A voter that has been dead for `--replace-failed` is removed at once, regardless of the rate limit. The
+        // exception is a surplus voter among an odd number of voters, which keeps its usual wait.
         let is_overdue = policy.is_due_for_replacement(id, voter);
         let is_even = policy.tally.is_even();
         let is_due_now = is_overdue && (!is_surplus || is_even);
@@ -196,7 +205,8 @@ impl RepairRules<'_> {
             self.adjust_wait(usual_wait, id, voter, cause, replacement.is_some())
         };
 
-        // Unless the cluster is to shrink, the spare is promoted in the same change if the server can do that.
+        // The cluster shrinks if the voter is surplus, or if it is overdue and the number of voters is even. Otherwise
+        // a ready spare is promoted in the same change, if the server can do that.
         let shrinks = is_surplus || (is_overdue && is_even);
         let swap = if !shrinks && policy.rules.has(Rule::LearnerBeforeRemoval) {
             policy.swap(id, voter)
@@ -220,8 +230,9 @@ impl RepairRules<'_> {
         }
     }
 
-    /// Lengthens a short wait if the voter's lost data had no other copy. Otherwise, shortens a long wait if the voter's
-    /// instance is being replaced anyway.
+    /// Returns `wait`, with two adjustments. A short wait is lengthened if the voter has lost data that may have no
+    /// other copy. For any other voter, a long wait is shortened if a replacement exists and the voter's Auto Scaling
+    /// group is replacing its instance anyway.
     fn adjust_wait(
         &self,
         wait: Timeout,
@@ -234,13 +245,15 @@ impl RepairRules<'_> {
             observation, facts, ..
         } = self.policy;
 
+        let is_running = false;
         let is_only_copy =
-            cause == RepairCause::DataLost && facts.placement.at_risk(id, false).is_some();
+            cause == RepairCause::DataLost && facts.placement.at_risk(id, is_running).is_some();
         if is_only_copy {
             if !matches!(wait, Timeout::Short(_)) {
                 return wait;
             }
-            // The record of the server's volumes was lost too, so nothing shows whether one is missing.
+            // If the voter's own agent is gone, a new agent at its address has reported the empty server. The old
+            // agent's record of the server's volumes was lost too, so the data may be on a volume that is not mounted.
             if observation.is_dead(voter) {
                 return Timeout::Long("its old disk may hold the only copy of some data");
             }
@@ -253,7 +266,7 @@ impl RepairRules<'_> {
         wait
     }
 
-    /// Returns true if the voter's group is replacing its instance, and nothing suggests a wider outage.
+    /// Returns true if the voter's Auto Scaling group is replacing its instance, and nothing suggests a wider outage.
     fn is_given_up(&self, id: &ServerId, voter: &ClusterMemberEntry) -> bool {
         let inputs = &self.policy.facts.repair;
         voter.node.is_some_and(|node| {
@@ -261,7 +274,9 @@ impl RepairRules<'_> {
         }) && self.is_otherwise_complete(id)
     }
 
-    /// Returns how long to wait before a spare that is ready replaces the voter.
+    /// Returns how long to wait before `spare`, a learner that is ready for promotion, replaces the voter. The wait is
+    /// short if the voter's data or instance is gone. For the other causes, it is short only if the swap has no
+    /// drawback and the host was not stopped on purpose.
     fn wait_with_spare(
         &self,
         voter: &ClusterMemberEntry,
@@ -299,6 +314,7 @@ impl RepairRules<'_> {
             return Timeout::Short(RESTART_TIMEOUT);
         }
 
+        // The remaining cause is `HostStopped`. Its wait is always long, and only the explanation differs.
         let life = observation.agent_of(voter).map(|agent| agent.life);
         let is_forgotten = life == Some(AgentLiveness::AwayForAll(AbsenceReason::Forgotten));
         if cause == RepairCause::HostStopped && is_forgotten {
@@ -309,8 +325,10 @@ impl RepairRules<'_> {
         Timeout::Long("its host was shut down, and may be restarting")
     }
 
-    /// Returns the expected replacement and the wait if no spare is ready, so that the removal leaves a vacancy. Fails
-    /// with the reason if the voter must stay until there is a replacement.
+    /// Plans the repair of a voter for which no spare is ready, so that the removal leaves a vacancy. Returns the name
+    /// of the server that is expected to fill the vacancy, if there is one, and the wait before the removal.
+    ///
+    /// Fails with the reason if the voter must stay until there is such a server.
     fn repair_without_spare(
         &self,
         id: &ServerId,
@@ -327,13 +345,15 @@ impl RepairRules<'_> {
             return Ok((Some(agent.name.clone()), Timeout::Short(DATA_LOST_TIMEOUT)));
         }
 
-        // The removal helps even without a successor if it makes the quorum smaller, or if it lets a voter that is about
-        // to be terminated leave in time.
+        // The removal helps even without a successor in two cases. Removing a dead voter from an even number makes the
+        // quorum smaller. And if another, running voter is about to be terminated, the removal lets that one leave in
+        // time.
         let is_dead = observation.is_dead(voter);
         let lowers_quorum = is_dead && tally.is_even() && rules.has(Rule::ShrinkEvenCount);
         let helps_by_itself = lowers_quorum || self.policy.deadline().is_some();
 
-        // Any other removal needs a successor, unless a mutation test has disabled that rule.
+        // Any other removal needs a successor. A mutation test can disable that rule, but only for the case in which no
+        // successor could run as a learner before the removal (`must_remove_first`).
         let is_successor_rule_disabled = rules.disabled_repair == Some(RepairRule::Replacement)
             || !rules.has(Rule::JoinerBeforeRemoval);
         let may_lack_successor =
@@ -343,6 +363,9 @@ impl RepairRules<'_> {
             return Err(self.explain_missing_successor());
         }
 
+        // The removal waits for the long timeout, with two exceptions. The wait is short for a terminated instance, if
+        // it is the only fault or the removal helps by itself. The wait is extended for a voter on a live host, if it
+        // is not the only fault and the removal does not help by itself.
         let is_only_fault = self.is_otherwise_complete(id)
             || rules.disabled_repair == Some(RepairRule::FullStrength);
         let wait = if is_only_fault || helps_by_itself {
@@ -360,13 +383,15 @@ impl RepairRules<'_> {
         Ok((successor, wait))
     }
 
-    /// If the voter has lost its data, returns the server that can join in its place: the one on its host unless that is
-    /// unfit, and otherwise a waiting one.
+    /// If the voter has lost its data, returns the agent whose server can join in its place: the agent on the voter's
+    /// host or, if that one is unfit, a reliable waiting one. Returns `None` if the voter has not lost its data, or if
+    /// no server could join.
     fn successor_of_emptied(&self, voter: &ClusterMemberEntry) -> Option<&Agent> {
         let policy = &self.policy;
         let observation = policy.observation;
         let emptied = guard::emptied_host(policy, voter)?;
 
+        // No successor could join while learners that are down, but may yet be promoted, hold all the learner slots.
         let kind = observation.list.kind;
         let learners_down = policy
             .viable_learners()
@@ -383,6 +408,7 @@ impl RepairRules<'_> {
         Some(emptied)
     }
 
+    /// Explains why a voter that is down has no successor, by describing the server that is closest to becoming one.
     fn explain_missing_successor(&self) -> &'static str {
         let policy = &self.policy;
         let mut agents = policy.observation.agents.iter();
@@ -399,7 +425,9 @@ impl RepairRules<'_> {
         }
     }
 
-    /// Returns a server that can join only after `voter` is removed: a waiting one, or the voter's own without its data.
+    /// Returns the agent of a server that can join only after `voter` is removed. In order of preference, that is a
+    /// waiting server that cannot run as a learner before the removal, a new server at the voter's address, or the
+    /// voter's own server without its data.
     fn successor(&self, voter: &ClusterMemberEntry) -> Option<&Agent> {
         let policy = &self.policy;
         let PolicyEvaluator {
@@ -423,6 +451,8 @@ impl RepairRules<'_> {
             }
         }
 
+        // A server that keeps failing on its data can join again without that data. It counts only if no learner may
+        // yet take the vote.
         let is_rebuildable = voter
             .node
             .is_some_and(|node| facts.rebuildable.contains(&node));

@@ -83,7 +83,8 @@ impl<'a> RequestPlanner<'a> {
         }
 
         let change = Change::Promote(named_member(id, learner));
-        self.build_plan(change, Vec::new(), self.growth_notes(true))
+        let is_new_voter_up = true;
+        self.build_plan(change, Vec::new(), self.growth_notes(is_new_voter_up))
     }
 
     /// Plans the addition of a server that is not yet a member.
@@ -98,8 +99,10 @@ impl<'a> RequestPlanner<'a> {
         let name = agent.name.clone();
 
         if policy.observation.list.kind.has_learners() {
-            // Adding a learner does not yet change the number of failures tolerated.
-            let mut notes = self.growth_notes(true);
+            // The notes describe the cluster after the promotion, when the new voter is up. The note on the number of
+            // failures tolerated is dropped, because this step only adds a learner, which does not change that number.
+            let is_new_voter_up = true;
+            let mut notes = self.growth_notes(is_new_voter_up);
             notes.retain(|note| !matches!(note, Note::Spare { .. }));
             if let Err(reason) = guard::check_growth(policy) {
                 notes.push(Note::VoteAfter(reason));
@@ -109,7 +112,9 @@ impl<'a> RequestPlanner<'a> {
             return self.admit_learner(joiner, then, notes);
         }
 
-        let mut notes = self.growth_notes(false);
+        // Without learners, the server becomes a voter before it starts.
+        let is_new_voter_up = false;
+        let mut notes = self.growth_notes(is_new_voter_up);
         if policy.tally.voters == 1 {
             notes.push(Note::NoQuorumUntilUp(name.clone()));
         }
@@ -128,6 +133,7 @@ impl<'a> RequestPlanner<'a> {
         Ok(())
     }
 
+    /// Plans the removal of a member. The request is done if the member is no longer listed.
     fn remove(&self, id: &ServerId) -> PlannerResult {
         let Some(member) = self.policy.observation.list.members.get(id) else {
             return Ok(RequestEvaluation::Done);
@@ -153,18 +159,25 @@ impl<'a> RequestPlanner<'a> {
         }
         policy.check_quorum().map_err(OperatorRequestRefused::For)?;
 
+        // With a pinned placement, a removal would reassign all data, so an empty server takes this voter's ordinal
+        // instead.
         if policy.facts.placement.is_pinned && !voter.is_up() {
             return self.take_over(id, voter);
         }
 
         // A learner that has caught up takes the vote, in one change if the server can do that.
         if let Some(change) = policy.swap(id, voter) {
-            let after = policy.tally.without_voter(voter.is_up()).with_voter(true);
+            let is_learner_up = true;
+            let after = policy
+                .tally
+                .without_voter(voter.is_up())
+                .with_voter(is_learner_up);
             return self.build_plan(change, Vec::new(), self.notes(after));
         }
         if let Some((_, learner)) = policy.promotable_learners().next() {
             let then = vec![PlannedStep::Votes(learner.name.clone())];
-            return self.replace_by_removing_first(id, voter, then, None);
+            let in_place = None;
+            return self.replace_by_removing_first(id, voter, then, in_place);
         }
 
         // Otherwise a server must join: preferably the one on the voter's own host.
@@ -178,7 +191,8 @@ impl<'a> RequestPlanner<'a> {
         let Some((_, agent)) = policy.joiners().next() else {
             return Err(self.no_replacement_error(id, voter));
         };
-        self.replace_by_removing_first(id, voter, self.join_steps(agent), None)
+        let in_place = None;
+        self.replace_by_removing_first(id, voter, self.join_steps(agent), in_place)
     }
 
     /// Plans to give the ordinal of a voter that is down to an empty server.
@@ -203,6 +217,7 @@ impl<'a> RequestPlanner<'a> {
     /// learners while a voter is down, as with etcd.
     fn replace_with_learner(&self, id: &ServerId, voter: &ClusterMemberEntry) -> PlannerResult {
         let policy = &self.policy;
+        // If a learner may yet be promoted, the request waits for it instead of adding another.
         if let Some((learner_id, learner)) = policy.viable_learners().next() {
             let reason = policy.learner_wait_reason(learner_id, learner);
             return Ok(RequestEvaluation::Waits(reason));
@@ -212,7 +227,8 @@ impl<'a> RequestPlanner<'a> {
             return Err(self.no_replacement_error(id, voter));
         };
         if !voter.is_up() && !policy.observation.list.kind.admits_beside_the_dead {
-            return self.replace_by_removing_first(id, voter, self.join_steps(agent), None);
+            let in_place = None;
+            return self.replace_by_removing_first(id, voter, self.join_steps(agent), in_place);
         }
 
         // The replacement begins only if it can finish, so the removal is planned now and that plan discarded.
@@ -245,7 +261,9 @@ impl<'a> RequestPlanner<'a> {
         self.build_plan(change, then, notes)
     }
 
-    /// Plans a replacement that starts by removing the old voter. `in_place` names a successor on that voter's own host.
+    /// Plans a replacement that starts by removing the old voter, and continues with the steps in `then`. `in_place`
+    /// names the successor if it is on that voter's own host. Without a gossip key it is not added automatically, so
+    /// the plan tells the operator to add it.
     fn replace_by_removing_first(
         &self,
         id: &ServerId,
@@ -330,7 +348,8 @@ impl<'a> RequestPlanner<'a> {
         }))
     }
 
-    /// Returns the notes for the operator about adding one voter.
+    /// Returns the notes for the operator about adding one voter. `is_up` is true if that voter is running when it gets
+    /// its vote.
     fn growth_notes(&self, is_up: bool) -> Vec<Note> {
         let new = self.policy.tally.with_voter(is_up);
         let mut notes = self.notes(new);

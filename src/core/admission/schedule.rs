@@ -79,14 +79,17 @@ fn current_causes(policy: PolicyEvaluator<'_>) -> Vec<CauseKey> {
     causes
 }
 
-/// Returns true if a cause that this observation does not show may only be hidden for a moment.
+/// Returns true if a cause that this observation does not show may only be hidden for a moment, so that its timer is
+/// kept.
 fn may_still_hold(key: &CauseKey, policy: &PolicyEvaluator<'_>) -> bool {
     match key {
+        // A server in a crash loop is up at times.
         (Some(_), RepairCause::ServerDown) => true,
         (Some(id), _) => {
             let voter = policy.observation.list.members.get(id);
             voter.is_some_and(|voter| !voter.is_up())
         }
+        // The wait for a layout change starts again if a voter goes down.
         (None, _) => policy.first_down(None).is_none(),
     }
 }
@@ -114,7 +117,9 @@ impl Schedule {
         let now = policy.now;
         let current = current_causes(policy);
 
-        // Neither a missed status report nor a server that runs briefly in a crash loop restarts the timer.
+        // A cause that is still observed keeps its timer unless the observations have paused for long. One that is not
+        // observed keeps it briefly, so that neither a missed status report nor a short run in a crash loop restarts
+        // the timer.
         self.causes.retain(|key, timer| {
             let age = now.saturating_duration_since(timer.last_seen);
             if current.contains(key) {
@@ -136,7 +141,9 @@ impl Schedule {
         }
     }
 
-    /// Returns the times of a proposed change, or `None` if it is never due.
+    /// Returns a proposed change with the time since which its cause has held and the time at which it is due. A change
+    /// without a wait is due now, regardless of the rate limit. Returns `None` if the change is never due, as with
+    /// `--replace-failed never`.
     pub(super) fn time(
         &self,
         policy: &PolicyEvaluator<'_>,
@@ -159,7 +166,8 @@ impl Schedule {
             due = due.max(rate_limited_until);
         }
 
-        // A voter's termination overrides both the timeout and the rate limit.
+        // If a running voter is about to be terminated, the change is due `DEADLINE_MARGIN` before that, whatever the
+        // timeout and the rate limit say. The deadline does not cut the wait below `MIN_WAIT`.
         if let Some(deadline) = policy.deadline() {
             let with_margin = deadline.checked_sub(DEADLINE_MARGIN).unwrap_or(since);
             let latest = with_margin.max(since + MIN_WAIT);

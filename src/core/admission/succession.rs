@@ -10,7 +10,9 @@ use super::{
 };
 use crate::{bootstrap::ServerId, node::NodeId};
 
-/// Returns the server that must become a voter before the running voter `leaver` is removed, if there is one.
+/// Returns the agent whose server must become a voter before the running voter `leaver` is removed. In order of
+/// preference, that is a learner that is ready, one that is catching up, or a waiting host. Returns `None` if the
+/// removal need not wait for one.
 pub(super) fn successor(policy: &PolicyEvaluator<'_>, leaver: &ServerId) -> Option<NodeId> {
     let PolicyEvaluator {
         observation,
@@ -24,7 +26,8 @@ pub(super) fn successor(policy: &PolicyEvaluator<'_>, leaver: &ServerId) -> Opti
         return None;
     }
 
-    // Adding a second voter that has yet to start would suspend the quorum.
+    // A single voter without learners gets no successor, because adding a second voter that has yet to start would
+    // suspend the quorum. A cluster with more voters than its limit needs none.
     let can_grow = observation.list.kind.has_learners() || tally.voters > 1;
     let has_surplus_voter = tally.voters > observation.max_voters();
     if !can_grow || has_surplus_voter {
@@ -38,7 +41,8 @@ pub(super) fn successor(policy: &PolicyEvaluator<'_>, leaver: &ServerId) -> Opti
         return Some(spare);
     }
 
-    // The last voter cannot leave without a successor, however late it is.
+    // If the leaver's host is about to be terminated, there is no time for another server to catch up. The last voter
+    // waits anyway, because it cannot leave without a successor.
     let deadline = leaver.node.and_then(|node| facts.deadlines.get(&node));
     let is_out_of_time = deadline.is_some_and(|at| *at <= now + DEADLINE_MARGIN);
     if is_out_of_time && tally.voters > 1 {
@@ -48,7 +52,8 @@ pub(super) fn successor(policy: &PolicyEvaluator<'_>, leaver: &ServerId) -> Opti
     promising_learner(policy).or_else(|| policy.reliable_joiner().map(|(node, _)| node))
 }
 
-/// Returns the agent of a learner that has not caught up yet, but that nothing is known to keep from it.
+/// Returns the agent of a learner that can be expected to catch up: the agent is alive and not leaving, and the learner
+/// is not slow, has not recently failed to join, and is not barred from promotion.
 fn promising_learner(policy: &PolicyEvaluator<'_>) -> Option<NodeId> {
     let PolicyEvaluator {
         observation, facts, ..
@@ -78,7 +83,8 @@ pub(super) struct SuccessionTimer {
 }
 
 impl SuccessionTimer {
-    /// Records a departure request, and returns true if it should still wait for a successor.
+    /// Records a departure request, and returns true if it should still wait for a successor. The wait ends once no
+    /// successor has been running for [`STARTUP_TIMEOUT`].
     pub(super) fn should_wait(&mut self, policy: &PolicyEvaluator<'_>) -> bool {
         let PolicyEvaluator {
             observation,
@@ -88,6 +94,7 @@ impl SuccessionTimer {
         } = *policy;
         let age = |at: Instant| -> Duration { now.saturating_duration_since(at) };
 
+        // A successor runs either as a learner or, once it has its vote, as a voter beyond the limit.
         let has_running_learner = observation.learners().any(|(_, learner)| learner.is_up());
         let has_running_successor = has_running_learner || tally.up > observation.max_voters();
 

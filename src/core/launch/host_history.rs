@@ -124,7 +124,8 @@ impl Disk {
 }
 
 impl HostHistory {
-    /// Records a report from `exec` and the agent's current check of the disk. Returns the response to `exec`.
+    /// Records a report from `exec` and the agent's current check of the disk. Returns the response to `exec`, which is
+    /// `disk` with any refusal that has only just ended still in force.
     pub fn handle_report(&mut self, mut report: Report, mut disk: Disk, now: Instant) -> Disk {
         disk.refusal = self.prolong_refusal(disk.refusal, now);
         self.track_exit(&mut report, now);
@@ -138,7 +139,8 @@ impl HostHistory {
             };
             self.restarts = None;
         } else if disk.refusal.is_some() {
-            // The refusal prevents the start. Only an `exec` that is not starting keeps its own obstacle.
+            // The refusal prevents the start, so it is recorded as the obstacle. The exception is an `exec` that is not
+            // starting and reports an obstacle of its own.
             if report.stage.is_starting() || report.obstacle.is_none() {
                 report.obstacle.clone_from(&disk.refusal);
             }
@@ -171,7 +173,8 @@ impl HostHistory {
                 self.restarts = None;
             }
             LaunchStage::StartingEmpty | LaunchStage::StartingOnData => {
-                // What was observed at a start counts only if the server then fails.
+                // An obstacle that is reported at a start counts only if the server then fails. `count_start` keeps a
+                // copy of the report for that case, so the obstacle is cleared here.
                 self.count_start(report, now);
                 report.obstacle = None;
             }
@@ -253,13 +256,16 @@ impl HostHistory {
             .is_some_and(|report| report.stage == LaunchStage::Unreadable)
     }
 
-    /// Returns the reason why `exec` does not run the server, unless that is the bootstrap decision.
+    /// Returns the reason why `exec` does not run the server. In order of precedence, that is the error with which
+    /// `exec` exited, an incompatible version, the obstacle in its current report, or the failure of its last start.
+    /// Returns `None` if the server is up, or if `exec` only waits for the bootstrap decision.
     pub fn obstacle(&self, now: Instant) -> Option<Obstacle> {
         if self.up_since.is_some() {
             return None;
         }
 
-        // Without polls, nothing else would end the obstacle of a server that is started in another way.
+        // Without polls, the agent would not notice a server that was started without `exec`. The obstacle therefore
+        // expires once the last report is older than any restart interval.
         if !self.is_polled {
             let (reported_at, _) = self.report.as_ref()?;
             if now - *reported_at >= MAX_RESTART_INTERVAL {
@@ -267,6 +273,7 @@ impl HostHistory {
             }
         }
 
+        // The error of an exit is shown until a restarted `exec` has had `RETRY_TIME` to run into it again.
         if let Some((error, retried)) = &self.exit
             && retried.is_none_or(|at| now - at < RETRY_TIME)
         {
@@ -321,11 +328,13 @@ impl HostHistory {
             .or_else(|| Some(&self.failed_starts(now)?.report))
     }
 
-    /// Returns the likely reason why the server has not stayed up after its last start.
+    /// Returns the likely reason why the server has not stayed up after its last start. Returns `None` if no start is
+    /// known to have failed, or if it is too early to name a reason.
     fn start_failure(&self, now: Instant) -> Option<Obstacle> {
         let restarts = self.failed_starts(now)?;
 
-        // An `exec` that takes longer is waiting for the bootstrap decision.
+        // Without polls, the outcome of the start is unknown. And an `exec` that has been waiting for `RETRY_TIME`
+        // since that start is held back by the bootstrap decision, not by the failure.
         let is_waiting_again = restarts.retried.is_some_and(|at| now - at >= RETRY_TIME);
         if !self.is_polled || is_waiting_again {
             return None;
@@ -337,7 +346,8 @@ impl HostHistory {
             return Some(observed.unwrap_or(unexplained));
         }
 
-        // A server that is short of space may be running, and silent for another reason.
+        // Short of a crash loop, an obstacle seen at the start counts only if it is fatal and the server has had time
+        // to come up. A full disk is not fatal: the server may be running, and silent for another reason.
         let observed = observed?;
         let is_fatal = matches!(
             observed.kind,
@@ -347,6 +357,7 @@ impl HostHistory {
         (is_fatal && has_had_time).then_some(observed)
     }
 
+    /// Returns the latest report from `exec`, unless it has expired.
     fn launcher(&self, now: Instant) -> Option<&Report> {
         self.report
             .as_ref()
@@ -354,6 +365,7 @@ impl HostHistory {
             .map(|(_, report)| report)
     }
 
+    /// Returns the latest series of starts, unless the server has since stayed up or the last start is too long ago.
     fn failed_starts(&self, now: Instant) -> Option<&Restarts> {
         let has_stayed_up = self
             .up_since

@@ -72,6 +72,7 @@ pub struct Evidence {
 #[derive(Debug, Clone, Copy)]
 pub struct VoterResponse<'a> {
     pub member: &'a Member,
+    /// True if the server has been started or has data.
     pub has_begun: bool,
     pub applied: Option<u64>,
 }
@@ -83,7 +84,9 @@ impl Local {
             && status.holders.values().any(|holder| *holder == me)
     }
 
-    /// Returns what the [`Evidence`] must be about. Data of a foreign or abandoned cluster has other reasons.
+    /// Checks what the local agent can tell by itself about moving the data aside. Returns why the data is old, and the
+    /// established cluster from which [`Evidence`] must then be collected. The data of a foreign or abandoned cluster
+    /// does not count as old.
     ///
     /// # Errors
     /// Returns the reason why the data must stay.
@@ -96,7 +99,8 @@ impl Local {
             && cluster.established
             && let Some(old_data) = self.classify(status, me)
         {
-            return match self.veto(status.fault.is_some()) {
+            let has_state_fault = status.fault.is_some();
+            return match self.veto(has_state_fault) {
                 Some(obstacle) => Err(obstacle),
                 None => Ok((old_data, cluster)),
             };
@@ -108,10 +112,12 @@ impl Local {
 
     /// Returns why the server cannot start on its data, if that is a removal or a rollback.
     fn classify(self, status: &Status, me: NodeId) -> Option<OldData> {
-        // The decision does not cover data that `exec` cannot identify. The leader must still confirm the removal.
+        // The bootstrap decision cannot report a removal for data that `exec` cannot read. Such data is presumed to be
+        // a removed server's, which is safe because `Evidence::check` still needs the leader to confirm the removal.
         if self.is_unreadable && self.allows_rebuild(status, me) {
             return Some(OldData::Removed);
         }
+        // Data of a cluster that a recovery has replaced is treated like that of a removed server.
         if status.replaced_data().is_some() {
             return Some(OldData::Removed);
         }
@@ -151,8 +157,11 @@ impl Local {
 }
 
 impl Evidence {
-    /// `leader` is the agent that has planned the local server's removal, and whether it still lists that server.
-    /// `has_index` is true if this kind of server has a log index, which an agent reports only while its server responds.
+    /// Builds the evidence from the `responses` of the other voters' agents.
+    ///
+    /// `leader` is the leader's agent, if it has answered a trial request to remove the local server, with true if it
+    /// still lists that server as a member. `has_index` is true if this kind of server has a log index. An agent
+    /// reports that index only while its server responds, so the index then shows that the server is up.
     pub fn from_responses(
         (data, cluster): (OldData, &Cluster),
         status: &Status,
@@ -219,6 +228,8 @@ impl Evidence {
                 "the server was removed from the cluster"
             }
             OldData::RolledBack { reached } => {
+                // `reached` is the log index that the local server had applied before its rollback. While the server is
+                // still a member, its data stays unless the leader has applied at least that much.
                 let may_lack_writes = reached
                     .is_some_and(|reached| leader.applied.is_none_or(|applied| applied < reached));
                 if leader.lists_server && may_lack_writes {

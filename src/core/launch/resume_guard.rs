@@ -20,7 +20,11 @@ pub struct Resume {
 }
 
 impl Resume {
-    /// Returns `None` unless the decision lets the server start in an established cluster.
+    /// Collects what the agent `me` knows about the start of its server. Returns `None` unless the bootstrap decision
+    /// lets the server start in an established cluster.
+    ///
+    /// `needs_contact` is true if the start requires contact with a majority of the voters' agents. It is false for a
+    /// kind of server that can be recovered alone, and so must be able to start alone.
     pub fn of(
         (membership, status, quorum): (&Membership, &Status, &Quorum),
         me: NodeId,
@@ -29,13 +33,14 @@ impl Resume {
     ) -> Option<Self> {
         let group = status.decision.group().filter(|group| group.established)?;
 
-        // With no voters to count, `refusal` asks for no contact.
+        // If no contact is needed, no voters are counted, because `refusal` skips the majority check for zero voters.
         let agents: Vec<_> = if needs_contact {
             group.voters.iter().filter_map(|voter| voter.id).collect()
         } else {
             Vec::new()
         };
 
+        // A stale view does not show who is reachable now, so only the local agent counts then.
         let is_in_contact = |id: NodeId| {
             let is_active = membership
                 .members
@@ -61,7 +66,8 @@ impl Resume {
             )));
         }
 
-        // A majority has made any removal, so every other majority includes an agent that knows of it.
+        // Any removal was made by a majority, so every other majority includes an agent that knows of it. Zero voters
+        // means that there is no agent to ask, or that no contact is required.
         let reaches_majority = self.in_contact > self.voters / 2;
         if self.voters == 0 || reaches_majority {
             return None;

@@ -21,12 +21,14 @@ pub struct VoterAnswer {
 pub struct Successors(BTreeSet<String>);
 
 impl Successors {
-    /// Updates the set from the answers of all other voters.
+    /// Updates the set from the answers of all other voters. A voter that serves a newer cluster is added, and stays in
+    /// the set while it is down, until the set is refuted or that voter is no longer among `answers`.
     ///
-    /// `agreeing` are the voters whose agents are in contact with the local one, while that allows the start. They would
-    /// have reported a recovery.
+    /// `agreeing` names the voters whose agents are in contact with the local agent while the local agent allows the
+    /// start. Those agents would have reported a recovery.
     pub fn observe(&mut self, answers: &[VoterAnswer], agreeing: &BTreeSet<String>) {
-        // The voters were seen together. If one is in this cluster after all, as after a rotation, so are the others.
+        // The remembered voters were seen in the same newer cluster. If one of them turns out to be in the local
+        // server's cluster after all, as after a rotation of certificates, so are the others, and all are forgotten.
         let mut remembered = answers.iter().filter(|voter| self.0.contains(&voter.name));
         let is_refuted = remembered.any(|voter| {
             let does_agent_agree =
@@ -78,9 +80,13 @@ impl Lookout {
         !is_supervised || voters.any(|name| !self.seen.contains(name))
     }
 
-    /// Takes the answers of all other voters. Returns a voter that serves a newer cluster, for which the server must stop.
+    /// Takes the answers of all other voters. Returns the name of a voter that serves a newer cluster, in which case
+    /// the local server must stop.
+    ///
+    /// Also updates `outlived`, the voters without which the local cluster may have accepted writes.
     pub fn observe(&mut self, answers: &[VoterAnswer], is_supervised: bool) -> Option<String> {
-        // A voter that has been seen in this cluster is left to the agent, while that supervises the server.
+        // While the agent supervises the server, a voter that has already been seen in this cluster is ignored here,
+        // because the agent would hear of its recovery through gossip.
         let successor = answers
             .iter()
             .filter(|voter| !is_supervised || !self.seen.contains(&voter.name))
@@ -94,7 +100,9 @@ impl Lookout {
             .collect();
         let has_majority = is_majority_with_local(answers.len() - absent.len(), answers.len());
 
-        // One check is not enough, because servers that are stopped together do not stop at the same moment.
+        // A voter stops being outlived when it lists the local server again. It becomes outlived if an unsupervised
+        // majority ran without it at two checks in a row. One check is not enough, because servers that are stopped
+        // together do not stop at the same moment.
         self.outlived.retain(|name| absent.contains(name));
         if let Some(absent_before) = &self.absent
             && has_majority
@@ -104,7 +112,8 @@ impl Lookout {
                 .extend(absent_before.intersection(&absent).cloned());
         }
 
-        // Another voter may have found the newer cluster first, and stopped.
+        // A voter that serves a newer cluster is outlived at once if the local cluster has a majority. A majority at
+        // the previous check counts too, because another voter may have found the newer cluster first, and stopped.
         let had_majority = self.absent.is_some();
         if let Some(name) = &successor
             && (has_majority || had_majority)

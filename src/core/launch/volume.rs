@@ -93,8 +93,10 @@ impl VolumeRecord {
         self.superseded.iter().any(|id| id == server_id)
     }
 
-    /// Returns the record of a start in `dirs`. `own_device` holds the record. `server` is the id of a server that
-    /// erases old data, and whether it has any.
+    /// Returns the record that results from a start of the server in `dirs`.
+    ///
+    /// `own_device` is the device on which this record is stored. `server` is given only for a kind of server that
+    /// erases old data: it holds the server's id, and true if the server starts with data.
     pub fn after_start(
         &self,
         dirs: &BTreeMap<String, DirLocation>,
@@ -134,6 +136,7 @@ impl VolumeRecord {
 }
 
 impl Volume {
+    /// Describes the volume of the directory at `location`. `own_device` is the device on which the record is stored.
     /// Returns `None` for the root file system, which is never missing.
     fn of(location: &DirLocation, own_device: Option<&str>) -> Option<Self> {
         let is_root = location.mount_point.parent().is_none();
@@ -152,7 +155,8 @@ impl Volume {
         })
     }
 
-    /// Returns true if `now` is the directory that this volume would hide.
+    /// Returns true if this volume is not mounted, judging by `now`, the directory's present location. That location is
+    /// then the directory underneath, which the volume would hide.
     fn is_missing(&self, now: &DirLocation) -> bool {
         // Without the volume, the directory falls to a mount further up.
         if now.mount_point != self.mount_point {
@@ -169,7 +173,8 @@ impl Volume {
     }
 }
 
-/// Locates `dir`, an absolute path without links, in a mount table.
+/// Returns the location of `dir`, an absolute path without links, according to `table`, which has the format of
+/// `/proc/self/mountinfo`. Returns `None` if no mount in the table contains `dir`.
 pub fn locate_in(table: &str, dir: &Path) -> Option<DirLocation> {
     let mounts: Vec<Mount<'_>> = table
         .lines()
@@ -193,7 +198,8 @@ pub fn locate_in(table: &str, dir: &Path) -> Option<DirLocation> {
         next = children.min_by_key(|child| child.depth());
     }
 
-    // systemd binds a `StateDirectory` onto itself, which does not make it a volume.
+    // The result is the outermost mount through which `dir` is the same directory of the same device. That skips a
+    // directory that is bound onto itself, as systemd does with a `StateDirectory`, which does not make it a volume.
     let innermost = *crossed.last()?;
     crossed
         .into_iter()

@@ -70,7 +70,11 @@ pub struct Findings {
 }
 
 impl Assessment {
-    /// Interprets a decision to wait by the causes of its reasons. One of a later release counts as an objection.
+    /// Interprets a bootstrap decision to wait. `causes` are the codes of its reasons, and `knows_cluster` is true if
+    /// the decision names a cluster.
+    ///
+    /// Evidence against the data takes precedence over an agent that cannot tell, and that over a wait that ends by
+    /// itself. If none of these applies, as with a cause from a later release, the decision counts as an objection.
     pub fn of_wait(causes: &[&str], knows_cluster: bool) -> Self {
         let has_any = |codes: &[&str]| causes.iter().any(|cause| codes.contains(cause));
         if has_any(&["server_state_old", WaitCause::STATE_COPIED.code]) {
@@ -92,7 +96,8 @@ impl Assessment {
 }
 
 impl Findings {
-    /// Interprets the answers of all other voters.
+    /// Derives `is_replaced`, `is_removed` and `is_isolated` from the answers of all other voters. The caller sets the
+    /// other fields.
     pub fn of_voters(answers: &[VoterAnswer]) -> Self {
         let count = |wanted: Answer| {
             answers

@@ -195,14 +195,16 @@ impl Consensus {
         self.to_voters(&Body::Prepare(proposed))
     }
 
-    /// Handles a message. Call [`Self::learn`] with its list first, if the sender is trusted. `agrees` says whether this
-    /// node consents to a proposed list.
+    /// Handles a message, and returns the messages to send in response. Call [`Self::learn`] with its list first, if
+    /// the sender is trusted. `agrees` says whether this node consents to a proposed list.
     pub(super) fn handle(
         &mut self,
         from: NodeId,
         message: Message,
         agrees: impl Fn(&Voters) -> bool,
     ) -> Outgoing {
+        // A sender that is behind is told this node's list. A message about any other list than this node's is ignored:
+        // that list was not adopted, so this node takes no part in its instance.
         if message.list.index < self.state.list.index {
             return self.reply(from, Body::Learn);
         }

@@ -70,8 +70,12 @@ impl Policy<'_> {
         self.list.voters.contains(&proposer)
     }
 
-    /// Returns the next step that makes `successor` a voter, and the time from which it is allowed. The step removes
-    /// `predecessor` if one is given, and otherwise whichever voter has been gone the longest.
+    /// Returns the next list on the way to making `successor` a voter, and the time from which that list may be
+    /// proposed.
+    ///
+    /// If the list has a vacancy, the step adds `successor`, and is allowed at once. Otherwise it makes a vacancy by
+    /// removing a voter that is gone: `predecessor` if one is given, or else the voter that may be replaced first.
+    /// Returns `None` if `successor` is already a voter or cannot join, or if there is no voter to remove.
     pub(super) fn next_step(
         &self,
         successor: NodeId,

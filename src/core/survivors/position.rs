@@ -88,16 +88,20 @@ impl Position {
         matches!(self, Self::Diverged | Self::SecondCluster)
     }
 
-    /// Returns the position that this agent announces.
+    /// Returns the position that this agent announces for its server. Returns `None` if there is no established
+    /// cluster, if the server follows that cluster's leader, or if the server is empty and not a voter.
     pub fn own(machine: &Machine, server: LocalServer<'_>) -> Option<Self> {
         let status = machine.founding();
         let cluster = status
             .cluster
             .as_ref()
             .filter(|cluster| cluster.established)?;
+        // If a recovery has taken the local server's vote, this holds the agent of the server that was kept, and
+        // whether the local server last listed that server as a voter.
         let dropped = machine.dropped_by_recovery();
 
-        // A server with a leader has a position only if a recovery has gone on without both of them.
+        // A server with a leader has a position only if it runs in a second cluster: a recovery has dropped it, and its
+        // leader is not known to be a voter of the recovered cluster.
         if server.has_leader {
             let follows_voter = server
                 .leader
@@ -111,6 +115,8 @@ impl Position {
             return None;
         }
 
+        // A dropped server is announced as `Dropped` or `Diverged` only until the bootstrap decision lets it start
+        // again.
         let may_start = status.decision.group().is_some();
         if let Some((kept, was_peer)) = dropped
             && !may_start
@@ -143,9 +149,11 @@ impl Position {
 pub struct Outlived(BTreeSet<NodeId>);
 
 impl Outlived {
-    /// Updates the set. Call this while the server of the agent `me` has a leader.
+    /// Updates the set. Call this while the server of the agent `me` has a leader. A voter is added when its agent is
+    /// not active, and removed once that agent is active again and has the same replicated bootstrap state as `me`.
     pub fn observe(&mut self, me: &Member, cluster: &Cluster, membership: &Membership) {
         let voters = cluster.voters.iter().filter_map(|voter| voter.id);
+        // A server in a second cluster can accept writes that none of the recovered cluster's voters sees.
         if Position::of(me) == Some(Position::SecondCluster) {
             self.0.extend(voters);
             return;

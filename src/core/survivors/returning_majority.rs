@@ -42,16 +42,19 @@ impl MajorityWatch {
         } else {
             return;
         };
-        // It is too late for that once the server has begun the new cluster.
+        // The cancellation fails once the server has begun the new cluster. It is then too late, so the error is
+        // ignored.
         machine.cancel_recovery(cause, now).ok();
     }
 }
 
+/// Returns true if the voter's agent is active, and reports that its server holds usable data.
 fn is_intact(voter: &Voter, machine: &Machine) -> bool {
     let Some(agent) = machine.membership().agent_of(voter) else {
         return false;
     };
-    // After a restart, the agent has yet to hear whether the launcher has replaced the local data.
+    // The local voter does not count while the recovery is held after a restart of the agent, because the agent has yet
+    // to hear whether the launcher has replaced the local data.
     if agent.id == machine.me().id && machine.is_recovery_held() {
         return false;
     }

@@ -48,7 +48,8 @@ impl Unmanaged {
         self.ejected.0.contains(&id) || membership.members.get(&id).is_some_and(announces_ejection)
     }
 
-    /// Returns the voters beside which a recovery would make a second cluster.
+    /// Returns the voters that are ejected or that run without an agent, if together they are a majority of `voters`.
+    /// No agent could stop them, so a recovery would make a second cluster beside them.
     pub fn majority(&self, voters: &[Voter], membership: &Membership) -> Option<UnmanagedMajority> {
         let mut majority = UnmanagedMajority::default();
         for voter in voters {
@@ -68,8 +69,8 @@ impl Unmanaged {
         (count > voters.len() / 2).then_some(majority)
     }
 
-    /// The same for an agent that knows only the number of voters, and so has checked its seeds instead. They may be only
-    /// some of the voters, so one server is enough.
+    /// Like [`Self::majority`], for an agent that knows only the number of voters, and so has checked its seeds
+    /// instead. The seeds may be only some of the voters, so one listening server is enough to presume a majority.
     pub(crate) fn majority_of_seeds(&self, voters: usize) -> Option<UnmanagedMajority> {
         if voters == 0 || self.listening.is_empty() {
             return None;
@@ -104,7 +105,8 @@ fn has_live_agent(voter: &Voter, membership: &Membership) -> bool {
         .is_some_and(|agent| agent.status.is_active())
 }
 
-/// Returns the addresses of a voter's server, except those for which a live agent answers.
+/// Returns the known addresses of a voter's server, or none if the voter has a live agent. An address that another live
+/// agent advertises is left out.
 fn unmanaged_addresses(voter: &Voter, membership: &Membership) -> BTreeSet<String> {
     if has_live_agent(voter, membership) {
         return BTreeSet::new();
@@ -164,7 +166,9 @@ impl Ejected {
         Some(waiting.join(","))
     }
 
-    /// Returns the names of the hosts that could begin a recovery, and have not stored the ejection of `me`.
+    /// Returns the names of the hosts that could begin a recovery, and are not known to have stored the ejection of
+    /// `me`. These are the live agents with a server whose tag does not acknowledge the ejection, and the voters
+    /// without a live agent. Hosts that are ejected themselves are left out.
     pub fn unaware_hosts(
         &self,
         me: NodeId,
@@ -196,8 +200,9 @@ impl Ejected {
     }
 }
 
-/// Returns false once a member has its agent again or, if gossip has forgotten it, is no longer a voter. It stays true
-/// for as long as that agent announces the ejection.
+/// Returns true if the member `id` must stay in the set of ejected members. A member that gossip knows stays until its
+/// agent is alive, has a report from its server and no longer announces the ejection. A member that gossip has
+/// forgotten stays until the cluster is known not to have it as a voter.
 fn is_still_ejected(id: NodeId, membership: &Membership, status: &Status) -> bool {
     if let Some(member) = membership.members.get(&id) {
         let has_agent_again = member.status == MemberStatus::Alive
