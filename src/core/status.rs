@@ -182,6 +182,7 @@ impl Situation<'_> {
             return format!("{count}. The cluster can tolerate {failures}{exception}.");
         }
 
+        // The tolerance can be zero although more voters are alive than a quorum needs, as when one of them lags.
         let has_spare_voter = self.available > self.facts.quorum.required;
         if !has_spare_voter {
             format!("{count}. One more failure stops the cluster.")
@@ -224,7 +225,8 @@ impl Situation<'_> {
         format!("{alive} of {voters} voters {verb} alive")
     }
 
-    /// Returns the verdict's tolerance, or less if this agent knows of further failures.
+    /// Returns the verdict's tolerance, or less if this agent knows of further failures. It is 0 if health is
+    /// unconfirmed or an expected verdict is missing. Where no verdict is expected, the available voters alone decide.
     fn failures_tolerated(&self) -> usize {
         if self.phase == Phase::Unconfirmed || self.facts.lacks_verdict() {
             return 0;
@@ -243,6 +245,8 @@ impl Situation<'_> {
         match self.phase {
             Phase::Quorate | Phase::NotWritable => self.facts.is_writable(),
             Phase::NoQuorum | Phase::Recovering => {
+                // Only an up-to-date view of known voters shows that too few are available. A verdict that writes
+                // commit is not repeated here, because it contradicts the phase.
                 let is_lost =
                     !self.facts.quorum.stale && self.needed() > 0 && !self.voters.is_empty();
                 if is_lost || self.facts.is_writable() == Some(false) {
@@ -260,7 +264,7 @@ impl Situation<'_> {
         }
     }
 
-    /// Returns the evidence that this agent lacks about a running cluster, if any.
+    /// Returns why this agent's status of a running cluster rests on incomplete evidence, or `None` if it does not.
     fn partial_reason(&self) -> Option<&'static str> {
         let has_no_cluster_to_check = matches!(
             self.phase,

@@ -114,7 +114,9 @@ fn extends(one: Option<LogEnd>, other: Option<LogEnd>) -> bool {
     }
 }
 
-/// Returns the host that restores a backup. It has the oldest server, because older ones could not join its cluster.
+/// Returns the host that restores a backup with this `encoding`, among those that have its key, know the state of their
+/// server and hold no other cluster's data. It prefers the oldest server, because older ones could not join the cluster
+/// that a newer one creates.
 fn restorer(evidence: &Evidence, encoding: &Encoding) -> Option<NodeId> {
     let ready_hosts: Vec<_> = evidence
         .peers
@@ -125,7 +127,7 @@ fn restorer(evidence: &Evidence, encoding: &Encoding) -> Option<NodeId> {
         })
         .collect();
 
-    // Agents of release 0.3.0 know no versions, and must choose the same host.
+    // Versions count only if every host reports one. Agents of release 0.3.0 know none, and must choose the same host.
     let are_versions_known = ready_hosts
         .iter()
         .all(|(_, report)| report.version.is_some());
@@ -206,7 +208,8 @@ fn best_copy<'a>(evidence: &'a Evidence, order: &Order) -> Result<Source<'a>, St
         index: backup.index,
     };
 
-    // An order to reinstate a cluster names only a placeholder as its backup.
+    // A backup that the order names is used without a comparison. The exception is an order to reinstate a cluster,
+    // whose backup id is only a placeholder.
     if let Some(id) = &order.backup
         && order.reinstated().is_none()
     {
@@ -254,6 +257,7 @@ fn beats_backup(evidence: &Evidence, on_host: &HostCopy<'_>, stored: &Source<'_>
     if local.generation != stored.generation {
         return local.generation > stored.generation;
     }
+    // Copies without an index cannot be compared. A voter's data is then taken to be newer than any backup.
     if local.index.is_none() || stored.index.is_none() {
         return on_host.is_voter;
     }
@@ -311,7 +315,7 @@ fn is_left_behind(evidence: &Evidence, node: NodeId, data: DataCopy) -> bool {
         .any(|backed_up_branch| backed_up_branch > own_branch)
 }
 
-/// Returns the best copy on a host up to the generation `newest`.
+/// Returns the best copy on any live host, leaving out the generations after `newest`.
 fn best_host_copy<'a>(evidence: &Evidence, newest: usize) -> Option<HostCopy<'a>> {
     let copies: Vec<_> = evidence
         .peers

@@ -97,7 +97,17 @@ impl Controller {
 
     /// Returns the reason with which bootstrap must wait until the first [`Action::Apply`].
     pub fn initial_hold(&self) -> TypedReason {
-        findings::explain(Hold::StoreUnread, &self.state, None, false, "")
+        // The explanation of this hold uses none of these.
+        let host_error = None;
+        let has_snapshots = false;
+        let restore_command = "";
+        findings::explain(
+            Hold::StoreUnread,
+            &self.state,
+            host_error,
+            has_snapshots,
+            restore_command,
+        )
     }
 
     /// Returns the state as of the last poll.
@@ -152,7 +162,9 @@ impl Controller {
     /// Advances every component, and returns the actions that they ask for.
     pub fn poll(&mut self, view: &View<'_>) -> Vec<Action> {
         if let Some(request) = self.import.poll(&self.records, view, &mut self.out) {
-            self.enqueue(None, Some(request));
+            // No client waits for the restore that the import asks for.
+            let client = None;
+            self.enqueue(client, Some(request));
         }
         self.poll_commands(view);
 
@@ -175,7 +187,8 @@ impl Controller {
                 .poll(&self.records, &self.state, view, &mut self.out);
         }
 
-        // Last, so that reads of a slow store leave room for writes.
+        // The next read is started last. Only one operation runs at a time, so back-to-back reads of a slow store would
+        // otherwise keep the components above from ever writing.
         self.records.poll(&self.state, view, &mut self.out);
         std::mem::take(&mut self.out.actions)
     }
@@ -216,7 +229,8 @@ impl Controller {
             }
         }
 
-        self.enqueue(Some(client), None);
+        let cancellation = None;
+        self.enqueue(Some(client), cancellation);
     }
 
     /// Removes the first request, and passes its result to its client or to the import.
@@ -286,6 +300,7 @@ impl Controller {
 
         let is_store_usable =
             view.settings.has_snapshots && state.store_error.is_none() && state.conflict.is_none();
+        // While there is no quorum, a dry run shows whether a plain `backup restore` would be accepted.
         state.can_restore = if is_store_usable && !view.quorum.has_quorum() {
             let evidence = Evidence {
                 backups: self.schedule.backups().to_vec(),
@@ -336,6 +351,7 @@ impl Controller {
 
         self.complete_report(&mut report);
 
+        // A peer that has the record but no data may have stopped listing the store, and learns of backups by gossip.
         let has_peer_without_data = view
             .peers
             .values()
@@ -382,6 +398,7 @@ impl Controller {
     fn explain_hold(&self, report: &HostReport, view: &View<'_>) -> Option<TypedReason> {
         let hold = match self.state.hold {
             Some(hold) => hold,
+            // Until the first update has been applied, it is unknown to which cluster the local data belongs.
             None if !self.host.is_ready() => Hold::StoreUnread,
             None => return None,
         };
@@ -403,7 +420,7 @@ impl Controller {
         // A blank host with a wrong --backup must not tell a working cluster that it has been replaced.
         if let Some(record) = self.records.known()
             && report.generation(record).is_some()
-            && !self.records.is_copy()
+            && !self.records.is_from_other_store()
         {
             return record.replaced();
         }
@@ -415,9 +432,10 @@ impl Controller {
         let launcher = self.host.launcher(view.now);
         let progress = self.recovery.progress();
 
-        // The launcher gets no task until bootstrap obeys the same record.
+        // What a restore in preparation wants staged comes before what a recovery that has begun wants.
         let prepared = self.preparation.poll(launcher, &mut self.schedule, view);
         let to_stage = prepared.or_else(|| progress.restoration.clone());
+        // The launcher gets no task until bootstrap obeys the same record.
         let task = match self.host.obeys_since(&self.records) {
             Some(_) => task.or(to_stage.map(Task::Stage)),
             None => None,

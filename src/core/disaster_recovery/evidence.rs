@@ -255,7 +255,8 @@ impl Evidence {
             .collect()
     }
 
-    /// Returns the reason why a member may have data that no live host reports.
+    /// Returns the reason why a member may have data that no live host reports. Returns `None` if the member is
+    /// accounted for: its host reports the data or its loss, or the cloud confirms that the data is gone.
     pub(super) fn doubt(&self, member: &RecordedMember) -> Option<String> {
         let name = &member.name;
         let Some(peer) = self.host_of(member) else {
@@ -308,7 +309,7 @@ impl Evidence {
             .find(|member| voter.node.is_some() && member.node == voter.node)
     }
 
-    /// Checks that all live agents have read the record.
+    /// Checks that all live agents have read the record. A placeholder stands for an empty store, and needs no reading.
     pub(super) fn check_acknowledged(&self) -> Result<(), String> {
         if self.record.is_placeholder() {
             return Ok(());

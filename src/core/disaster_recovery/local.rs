@@ -57,15 +57,16 @@ pub(super) enum StoreAccess {
 #[derive(Debug, Clone)]
 pub(super) struct LocalHost {
     pub(super) node: NodeId,
-    /// The cluster that the agent knows.
+    /// The cluster that the agent knows. It may differ from that of the data on disk, which `report` describes.
     pub(super) cluster_id: Option<ClusterId>,
     /// True if that cluster already runs, or if an operator has ordered it.
     pub(super) is_cluster_confirmed: bool,
     pub(super) report: HostReport,
     pub(super) staged: Option<Staged>,
     pub(super) access: StoreAccess,
-    /// True if a live agent's server is serving the record's current generation, and has had time to back it up.
-    pub(super) is_record_served: bool,
+    /// True if some host's server is serving the record's current cluster, and that cluster has a backup or has had
+    /// time to take one. Until then, the data of a replaced cluster may still be the best copy.
+    pub(super) is_current_cluster_settled: bool,
     /// True if gossip says that a recovery has replaced the local server's cluster. That already keeps it from starting.
     pub(super) is_replaced_in_gossip: bool,
 }
@@ -105,14 +106,16 @@ impl LocalHost {
         }
     }
 
-    /// Returns what to do under `record`, the last one that this host has read.
+    /// Returns what this host must do. `record` is the last one that it has read, or `None` if it knows none.
     pub(super) fn duty(&self, record: Option<&ClusterRecord>) -> Duty {
         let mut duty = match record {
             Some(record) => self.duty_under(record),
             None => Duty::default(),
         };
 
-        // A known cluster may restart without the store. The rollback guard still holds back a minority of it.
+        // An agent that knows no cluster must read the store, which may record one. If it knows its cluster, a stopped
+        // server waits only while the first read is pending, and may restart once that has failed. The guard against
+        // rolled-back data then still holds back a minority of the cluster.
         let needs_store = match self.access {
             StoreAccess::Pending => self.cluster_id.is_none() || !self.report.is_running(),
             StoreAccess::Failed => self.cluster_id.is_none(),
@@ -136,7 +139,7 @@ impl LocalHost {
         (is_committed && !is_lost).then_some(staged)
     }
 
-    /// Returns what `record` demands of this host.
+    /// Returns what `record` demands of this host. The default duty means that it demands nothing.
     fn duty_under(&self, record: &ClusterRecord) -> Duty {
         // The host that has restored the data installs it, and then makes the new cluster its own.
         if let Some(staged) = self.committed(Some(record)) {
@@ -158,7 +161,9 @@ impl LocalHost {
             .cluster_id
             .is_some_and(|id| record.generation(id).is_none());
 
-        // An order stops every host of the recorded cluster, except one whose leader refutes it.
+        // An order for a recovery stops every host with data of the recorded cluster, and holds back every blank host
+        // that knows no other cluster. A voter that still has a leader keeps running, because it shows that the
+        // recovery is not needed, unless the operator has ordered the recovery despite that leader.
         if let Some(order) = &record.order {
             if report.is_serving(record) && !order.overrules(self.node) {
                 return Duty::default();
@@ -182,10 +187,14 @@ impl LocalHost {
         Duty::default()
     }
 
-    /// Returns what a host must do whose data is from an earlier generation than the record's.
+    /// Returns what a host must do whose data belongs to a cluster that a recovery has replaced.
+    ///
+    /// A running server is always stopped. The data is moved aside once the server is known to be stopped and the new
+    /// cluster no longer needs that copy, except after a recovery that was made without the store.
     fn duty_with_replaced_data(&self, record: &ClusterRecord) -> Duty {
-        // After a recovery without the store, that data may have later writes. The rule for old data knows, and
-        // bootstrap holds the server back.
+        // After a recovery without the store, the old data may have writes that the new cluster lacks, so it is not
+        // moved here. `launch::old_data` checks for such writes, and decides whether the data may be moved. No hold is
+        // needed either: once the agent knows the new cluster, bootstrap refuses to start a server of the old one.
         let was_without_store = record
             .last_recovery
             .as_ref()
@@ -198,7 +207,8 @@ impl LocalHost {
             };
         }
 
-        let may_move_data = self.report.server == ServerState::Stopped && self.is_record_served;
+        let may_move_data =
+            self.report.server == ServerState::Stopped && self.is_current_cluster_settled;
         let task = if may_move_data {
             Some(Task::MoveAside)
         } else {

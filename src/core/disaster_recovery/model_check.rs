@@ -183,7 +183,7 @@ impl Model {
             },
             staged: host.staged.clone().unzip().0,
             access: StoreAccess::Read,
-            is_record_served: world
+            is_current_cluster_settled: world
                 .hosts
                 .iter()
                 .any(|it| it.is_running && it.data.unzip().0 == current),

@@ -11,10 +11,12 @@ use crate::bootstrap::ClusterId;
 /// What one read finds in a store.
 #[derive(Debug, Clone, Default)]
 pub struct StoreHead {
-    /// Two stores are the same if they share a name.
+    /// The names that identify the store, such as its URL; every store has one. Two stores are the same if they share a
+    /// name. A record *counts* in a store unless it says that it was written for another one.
     pub names: BTreeSet<String>,
     /// The highest number of a record, or 0.
     pub number: u64,
+    /// The record with that number, which may have been copied from another store.
     pub latest: Option<ClusterRecord>,
     /// If the latest record does not count in this store: the newest one that names it, and its number.
     pub earlier: Option<(u64, ClusterRecord)>,
@@ -24,10 +26,13 @@ pub struct StoreHead {
 
 /// What an agent knows before it reads the store.
 pub(super) struct Reader<'a> {
+    /// The record that the agent has obeyed so far, from an earlier read or from its state directory.
     pub(super) known: Option<&'a ClusterRecord>,
     /// The number under which it has read that record since its start, or 0.
     pub(super) number: u64,
+    /// The cluster that the agent knows.
     pub(super) cluster_id: Option<ClusterId>,
+    /// True if the local server has reported that it has no data.
     pub(super) is_blank: bool,
     /// The tokens of the records that the other agents obey.
     pub(super) tokens: BTreeSet<u64>,
@@ -48,7 +53,8 @@ pub(super) enum Interpretation {
 }
 
 impl StoreHead {
-    /// Returns the record that describes the store's backups, even if it was written for another store.
+    /// Returns the record that describes the store's backups, even if it was written for another store. Without a
+    /// usable record, one is derived from the newest backup. Returns `None` if there is no such backup either.
     pub fn description(&self) -> Option<ClusterRecord> {
         let stored = match &self.earlier {
             Some((_, record)) => Some(record),
@@ -69,8 +75,10 @@ impl StoreHead {
         })
     }
 
-    /// Returns the store's cluster if it is not that of a host, which knows the clusters `own`. A blank host knows none,
-    /// and may have new seeds or a new key, but not both.
+    /// Returns the store's cluster if it is not that of the calling host, which knows the clusters `own`.
+    ///
+    /// If the host knows clusters, the store is its own if the record or a backup names one of them. A blank host knows
+    /// none, so its `deployment` is compared instead: it may have new seeds or a new gossip key, but not both.
     pub fn other_owner(
         &self,
         own: &BTreeSet<ClusterId>,
@@ -107,16 +115,20 @@ fn newest_taken_backup(backups: &[StoredBackup]) -> Option<&StoredBackup> {
 }
 
 impl Reader<'_> {
-    /// Decides which record counts: the one in the store, or the one that the agent knew before.
+    /// Decides which record the agent obeys after a read: the one in the store, or the one that it knew before.
+    ///
+    /// The store's record normally wins. The agent keeps its own if the stored one has been copied from another store,
+    /// is outdated, or is not trusted (see [`Self::doubts`]).
     pub(super) fn interpret(&self, head: &StoreHead) -> Interpretation {
-        // The record that the agent knew before, if that was written for this store.
+        // `remembered` is the record that the agent knew before, but only if that was written for this very store.
         let remembered = self.known.filter(|known| known.names(&head.names));
         let Some(stored) = head.description() else {
             return self.interpret_unclaimed_store(head, None);
         };
 
         if !stored.counts_in(&head.names) {
-            // Another store's records were copied over ours.
+            // If the store has a record at all, another store's records were copied over ours, and are ignored.
+            // Otherwise `stored` was only derived from the backups, and the store has lost its records.
             if let Some(remembered) = remembered
                 && head.latest.is_some()
             {
@@ -125,6 +137,7 @@ impl Reader<'_> {
             return self.interpret_unclaimed_store(head, Some(stored));
         }
 
+        // `stored` is the latest record, or `head.earlier` if the latest one was copied from another store.
         let stored_number = match &head.earlier {
             Some((number, _)) => *number,
             None => head.number,
@@ -136,12 +149,13 @@ impl Reader<'_> {
             return Interpretation::Obey(stored_number, stored);
         };
 
-        // The store was rolled back, or a replaced member has recreated its own record.
+        // The stored record describes a cluster that the agent knows to be replaced. Either the store was rolled back,
+        // or a member of the replaced cluster has written its own record again.
         if remembered.is_replaced(stored.cluster_id) {
             return Interpretation::Rewrite;
         }
 
-        // The latest record does not count here, and the newest one that does is older than the remembered one.
+        // If copied records have overwritten the newest of ours, the one that is left is older than the remembered one.
         let was_overwritten = head.earlier.is_some() && stored_number < self.number;
         if was_overwritten || self.doubts(&stored) {
             return Interpretation::Obey(self.number, remembered.clone());
@@ -186,6 +200,7 @@ impl Reader<'_> {
             }
         }
 
+        // The store is empty or belongs to this cluster. A host whose server has no data leaves the rewrite to others.
         if rewritable.is_some() && !self.is_blank {
             Interpretation::Rewrite
         } else {
@@ -201,9 +216,10 @@ impl Reader<'_> {
         Interpretation::Obey(0, copy)
     }
 
-    /// Returns true if `record` would stop or disown this cluster, and nothing shows that it follows the known one.
+    /// Returns true if `record` would stop or disown this agent's cluster, and nothing shows that it is a successor of
+    /// the known record. It may then have been copied from another store, and the agent does not obey it.
     fn doubts(&self, record: &ClusterRecord) -> bool {
-        // Only a record of the agent's own cluster that names its store gives grounds for doubt.
+        // The agent can judge `record` only against a known record that describes its own cluster and names a store.
         let Some(known) = self.known else {
             return false;
         };
@@ -259,8 +275,11 @@ pub(super) fn has_member(evidence: &Evidence) -> bool {
     remembers_voters || holds_data || runs_on_members_host
 }
 
-/// Checks that the recorded cluster is that of the live hosts. Equal settings do not show that, because a twin on another
-/// network has them too. They suffice if no member is left to be stopped, and the key may have been lost with those.
+/// Checks that the recorded cluster is that of the live hosts, so that they may replace it.
+///
+/// Contact with a member, or data of the cluster, shows that. Equal seeds and gossip keys do not, because an identical
+/// deployment on another network has them too. Equal seeds suffice only if all members are proven to be gone, so that
+/// none could be stopped by mistake. The key may then differ, because it may have been lost with them.
 pub(super) fn check_own(evidence: &Evidence) -> Result<(), String> {
     if has_member(evidence) {
         return Ok(());
@@ -304,7 +323,8 @@ pub(super) fn check_own(evidence: &Evidence) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that the live hosts may finish or cancel a recovery that has begun.
+/// Checks that the live hosts may finish or cancel a recovery that has begun. They may if it was requested on one of
+/// them, or if the cluster is theirs. An order of release 0.3.0 identifies the requesting agent only by its name.
 pub(super) fn check_own_order(evidence: &Evidence, order: &Order) -> Result<(), String> {
     let was_requested_here = match order.request {
         Some(request) => evidence.contacts.contains(&request.node),

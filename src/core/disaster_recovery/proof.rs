@@ -32,7 +32,8 @@ fn has_intact_data(evidence: &Evidence, voter: &RecordedMember) -> bool {
     is_readable && report.has_current_data(&evidence.record)
 }
 
-/// Returns true if a member is accounted for only by a look-alike. A pod that was deleted by force may still be running.
+/// Returns true if a member has neither its own agent alive nor a cloud instance, so that only a new agent with the
+/// same host identity can account for it. That is weak proof: a pod that was deleted by force may still be running.
 pub(super) fn rests_on_host_identity(evidence: &Evidence) -> bool {
     let is_absent = |member: &RecordedMember| {
         member

@@ -186,8 +186,10 @@ impl ClusterRecord {
         self.store.is_empty() || self.names(store)
     }
 
-    /// Returns the record of a running cluster, whose data names it `derived_id`. Returns `None` if it may not follow
-    /// `previous`, which is closed or belongs to a cluster that no operator has `abandoned`.
+    /// Returns the record of the running cluster `cluster_id`, whose data names it `derived_id`.
+    ///
+    /// Returns `None` if that record may not follow `previous`: if a recovery has replaced the cluster or is under way
+    /// in it, or if `previous` describes another cluster that no operator has `abandoned`.
     pub fn of_running_cluster(
         previous: Option<&Self>,
         (cluster_id, derived_id): (ClusterId, Option<ClusterId>),

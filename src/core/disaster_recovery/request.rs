@@ -115,6 +115,8 @@ impl Request {
         }
 
         let mut warnings = warnings(evidence, &order, &source)?;
+        // Without a backup of the stopped cluster, an undo has only the one that is taken while it still accepts
+        // writes.
         if evidence.is_served() && !self.skip_backup && !order.needs_undo() {
             let warning = "not every host can back up a stopped server, so an undo lacks the last \
                            writes unless the clients are stopped";
@@ -152,7 +154,8 @@ impl Request {
         Ok(())
     }
 
-    /// Returns the order that this request writes into the record.
+    /// Returns the order that this request writes into the record. `reinstate` is the replaced cluster whose data is to
+    /// be restored, if any. `is_unrelated` is true if the new cluster replaces none.
     fn order(
         &self,
         evidence: &Evidence,
@@ -165,6 +168,7 @@ impl Request {
         let backup = match &self.wanted {
             Wanted::MostAdvanced => None,
             Wanted::Backup(id) => Some(id.clone()),
+            // `anticipate_import` has listed the snapshot under the empty id.
             Wanted::Import => Some(String::new()),
             Wanted::Replaced => Some(NO_BACKUP.to_owned()),
         };
@@ -206,12 +210,14 @@ impl Request {
         }
     }
 
-    /// Checks that the recorded cluster may be stopped and replaced.
+    /// Checks that the recorded cluster may be stopped and replaced. Unless the request is forced or reinstates an
+    /// earlier cluster, the cloud must not list a majority of the voters as running out of reach.
     fn check_authority(&self, evidence: &Evidence) -> Result<(), String> {
         let id = evidence.record.cluster_id;
         let reinstates = self.wanted == Wanted::Replaced;
 
-        // The operator must name the cluster, unless it is known to be that of these hosts.
+        // The operator must name the cluster with --replace, unless it is known to be that of these hosts. To reinstate
+        // an earlier cluster, the name is always required.
         if let Some(named) = self.replace {
             if !evidence.record.is_current(named) {
                 return Err(format!(
@@ -339,6 +345,7 @@ fn warnings_about_old_cluster(evidence: &Evidence, order: &Order) -> Vec<String>
     }
 
     if order.is_unrelated() {
+        // The store is empty, so there is no old cluster to warn about.
         if id == imported_cluster() {
             return Vec::new();
         }

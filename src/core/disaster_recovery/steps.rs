@@ -73,7 +73,8 @@ impl Evidence {
             return false;
         };
 
-        // A host that gossip does not reach would take servers that are about to stop for unmanaged ones.
+        // A majority that runs without agents refutes the order, but only a host that takes part in it may conclude
+        // that. One that gossip does not reach would mistake servers that are about to stop for such a majority.
         let is_involved = order.holders.contains_key(&self.me)
             || order.request.is_none_or(|request| request.node == self.me);
         if self.unmanaged.is_some() && is_involved {
@@ -195,6 +196,7 @@ impl Evidence {
             return Ok(Step::Stage(restoration));
         };
 
+        // Unless another majority is ruled out, the commit waits, so that one behind a partition can cancel the order.
         let is_proven = proof.is_ok() && !proof::rests_on_host_identity(self);
         let is_certain = is_proven || self.rules_out_other_majority(order);
         if !is_certain && self.record_age < OBJECTION_PERIOD {
@@ -233,7 +235,8 @@ impl Evidence {
         }
     }
 
-    /// Returns the step while another host restores the data. An agent of an earlier release does not renew the order.
+    /// Returns the step while the host `node` restores the data. An agent of an earlier release does not renew the
+    /// order, so this host does that in its place, until that agent reports an error or [`PROXY_LIMIT`] has passed.
     fn await_restorer(&self, node: NodeId) -> Step {
         let restorer = &self.peers[&node];
         let is_earlier_release = restorer.report.can_export.is_none();
@@ -273,12 +276,14 @@ impl Evidence {
         Ok(())
     }
 
-    /// Checks that a copy that the operator was shown is either reported or accounted for.
+    /// Checks that the copy on the host `node`, which the operator was shown, is either reported by its stopped host or
+    /// accounted for.
     fn check_holder(&self, order: &Order, node: NodeId, name: &str) -> Result<(), String> {
         let report = self.peers.get(&node).map(|peer| &peer.report);
         let stopped_report = report.filter(|report| report.server == ServerState::Stopped);
 
-        // Unreadable data does not matter if the operator has chosen a backup.
+        // Unreadable data matters only if the copies are compared, which they are not if the operator has chosen a
+        // backup. An order to reinstate a cluster does compare them: the backup that it names is a placeholder.
         if let Some(data) = stopped_report.and_then(|report| report.data) {
             let is_compared = order.backup.is_none() || order.reinstated().is_some();
             if data.is_unreadable && is_compared {
@@ -301,7 +306,8 @@ impl Evidence {
         Ok(())
     }
 
-    /// Looks for a final backup that matches the data of the most advanced stopped server.
+    /// Returns the state of the backup with which the recovery can be undone. That must be a final backup with exactly
+    /// the position of the most advanced copy of the current cluster on any host.
     fn final_backup(&self) -> FinalBackup {
         let hosts_only = Self {
             backups: Vec::new(),
@@ -347,7 +353,8 @@ impl Evidence {
         } else if let Some(reinstated) =
             order.reinstated().and_then(|id| self.record.generation(id))
         {
-            // If the new cluster is lost before it has a backup, this data must outrank the one that had replaced it.
+            // The reinstated generation moves to the end, just before the new one. If the new cluster is lost before it
+            // has a backup, this data must outrank that of the cluster which had replaced it.
             let ids = generations.remove(reinstated - 1);
             generations.push(ids);
         }

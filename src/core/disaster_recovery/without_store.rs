@@ -53,7 +53,8 @@ pub fn direct_launcher(
         return if is_adopted { None } else { Some(Task::Stop) };
     }
 
-    let Some((request_number, is_held)) = machine.bootstrap().recovery_under_new_id() else {
+    // Without a pending `voters recover`, the only task is to stop a server whose cluster has been replaced.
+    let Some((request_number, must_wait)) = machine.bootstrap().recovery_under_new_id() else {
         let must_stop = launcher.is_running && survivors::is_superseded(machine);
         return must_stop.then_some(Task::Stop);
     };
@@ -69,7 +70,9 @@ pub fn direct_launcher(
         }));
     };
 
-    if is_held || launcher.is_running {
+    // The staged cluster is installed only once the server has stopped, and the request is saved and no longer held
+    // back after a restart of the agent. Until then, the launcher keeps its task.
+    if must_wait || launcher.is_running {
         return Some(Task::Stage(staged.restoration.clone()));
     }
     machine.bootstrap().note_recovery_begun();
@@ -78,7 +81,8 @@ pub fn direct_launcher(
 
 /// Records that the installed cluster `new` replaces `old`, unless the recovery has been cancelled.
 fn adopt(machine: &mut Machine, old: &Cluster, new: ClusterId, by: &Author, now: Instant) {
-    // The request itself may have been lost in a crash. Had it been cancelled, the other voters would count again.
+    // The pending request may have been lost in a crash, so the voters show whether it still stands: `voters recover`
+    // has made this node the only one, and a cancellation would have brought the others back.
     let is_only_voter = old.voters.len() == 1 && old.has_voter(machine.me().id);
     if !is_only_voter {
         return;

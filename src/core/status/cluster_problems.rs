@@ -84,6 +84,7 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
         silent_seeds(situation, Code::NoContact)
             .unwrap_or_else(|| Problem::new(Code::NoContact, Some(&situation.own_name), message))
     } else if situation.voters.is_empty() || situation.needed() == 0 {
+        // No voter is known, or enough of them are available. There is none to bring back, and so no advice.
         return Problem::new(Code::QuorumUnknown, None, quorum.reasons.join("; "));
     } else if situation.may_be_cut_off() {
         let message = "most voters are out of reach; if this host is the one that is cut off, \
@@ -93,7 +94,9 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
         Problem::new(Code::QuorumLost, None, "the cluster cannot accept writes")
     };
 
-    if let Some(advice) = scale_up(situation, None).or_else(|| situation.regrowth_advice()) {
+    // A scale-down or a recent recovery explains the outage by itself, and its advice replaces all other.
+    let any_pod = None;
+    if let Some(advice) = scale_up(situation, any_pod).or_else(|| situation.regrowth_advice()) {
         return problem.with([advice]);
     }
 
@@ -174,7 +177,9 @@ fn harmless_advice(
         advice.push(Advice::CheckOwnNetwork);
     }
 
-    // A server that only waits for the others needs nothing. Nor does one that is stopped for the comparison of the disks.
+    // A recovery is needed if the quorum would be out of reach even with the suspects back. It compares the stopped
+    // servers' disks, so a sound voter that reports its position is then not to be started. Nor does a server that only
+    // waits for the others need any step.
     let needs_recovery = outage.shortfall > outage.suspects.len();
     let mut steps = Vec::new();
     for voter in &outage.down {
@@ -247,11 +252,13 @@ fn is_on_ec2(situation: &Situation<'_>) -> bool {
     instance.is_some_and(|instance| instance.starts_with("aws:"))
 }
 
-/// Returns the way to rebuild the cluster from one copy that would be accepted now.
+/// Returns the step that rebuilds the cluster from one copy, and may lose data. Returns `None` if no such step would be
+/// accepted now.
 fn last_resort(situation: &Situation<'_>) -> Option<LastResort> {
     let facts = situation.facts;
 
-    // The others are still listed as alive for a while after they have failed, and a recovery would wait for them.
+    // A failed agent is still listed as alive for a while, and a recovery would wait for it. A majority that runs
+    // without agents could not be stopped.
     let has_silent_agent = situation
         .voters
         .iter()
@@ -280,11 +287,12 @@ fn recovery_from_survivor(situation: &Situation<'_>) -> Option<LastResort> {
     let unmanaged = server
         .map(|server| server.unmanaged.clone())
         .unwrap_or_default();
+    let survivor_named_by_operator = None;
     let choice = survivors::choose(
         (facts.membership, facts.bootstrap, facts.quorum),
         &unmanaged,
         support,
-        None,
+        survivor_named_by_operator,
     );
 
     let voters = &situation.voters;
@@ -358,7 +366,8 @@ fn stalled_bootstrap(situation: &Situation<'_>) -> Option<Problem> {
     Some(problem)
 }
 
-/// Returns the override that starts again with as many live hosts as there are voters, preferring those voters.
+/// Returns the override that bootstraps again with as many live hosts as the cluster should have voters. Its list of
+/// founders is empty if there are too few hosts.
 fn new_bootstrap(situation: &Situation<'_>) -> LastResort {
     let voters = &situation.voters;
     let mut servers: Vec<_> = situation
@@ -367,6 +376,7 @@ fn new_bootstrap(situation: &Situation<'_>) -> LastResort {
         .active_servers()
         .map(|member| member.id)
         .collect();
+    // The present voters come first, because `false` sorts before `true`.
     servers.sort_by_key(|id| !voters.iter().any(|voter| voter.id == Some(*id)));
 
     let size = situation
@@ -418,7 +428,8 @@ fn old_servers(situation: &Situation<'_>) -> Vec<Problem> {
     problems
 }
 
-/// Returns the step that is left after `voters recover`, which also suspends `--auto-recover`.
+/// Returns the problem of a host on which `voters recover` has been run, and whose server must still be restarted for
+/// that to take effect. `--auto-recover` is suspended in the meantime.
 fn pending_restart(situation: &Situation<'_>) -> Option<Problem> {
     let group = situation.facts.bootstrap.decision.group()?;
     let server = situation.facts.server.as_ref()?;
@@ -476,6 +487,8 @@ fn finding_as_problem(
     let mut problem = Problem::from(finding);
 
     if matches!(code, Code::NoLeader | Code::WritesFailing) {
+        // The problem of the lost quorum, or of the unconfirmed health, already says as much. But if enough voters are
+        // available, this finding is the cause of the outage, and goes first.
         let lacks_voters = situation.needed() > 0;
         let follows_from_lost_quorum =
             *code == Code::NoLeader && situation.phase == Phase::NoQuorum && lacks_voters;
@@ -494,6 +507,7 @@ fn finding_as_problem(
         return None;
     }
 
+    // Missing members are normal just after a recovery. A fault gets the advice to wait, and a mere note is dropped.
     if matches!(code, Code::BelowTarget | Code::SpareNotReady)
         && let Some(wait) = situation.regrowth_advice()
     {
@@ -524,8 +538,8 @@ pub(super) fn planned_removal(situation: &Situation<'_>, listed: &[Problem]) -> 
     Some(note)
 }
 
-/// Returns the problem of a cluster that has no `listed` fault but is not confirmed to be healthy, or that has just
-/// elected a leader.
+/// Returns a problem if the `listed` ones may give a wrong picture (see [`is_health_in_doubt`]). It names a voter that
+/// has been admitted but has not started if there is one, and otherwise says that health is unconfirmed.
 pub(super) fn unconfirmed(situation: &Situation<'_>, listed: &[Problem]) -> Option<Problem> {
     if !is_health_in_doubt(situation, listed) {
         return None;
@@ -573,7 +587,8 @@ fn is_health_in_doubt(situation: &Situation<'_>, listed: &[Problem]) -> bool {
     }
 }
 
-/// Returns the problem of a cluster that is used only for discovery.
+/// Returns the problem of a cluster that is used only for discovery: its failed agents or, if there are none, its
+/// silent seeds.
 fn gossip_problem(situation: &Situation<'_>) -> Option<Problem> {
     let membership = situation.facts.membership;
     let outages = datacenter::unreachable(membership);
@@ -605,8 +620,8 @@ fn gossip_problem(situation: &Situation<'_>) -> Option<Problem> {
     Some(problem)
 }
 
-/// Names the seeds of an agent that has reached none. An agent does not answer a host with another key, so that looks
-/// like a fault of the network.
+/// Returns a problem with this `code` that names the seeds, if this agent has reached none of them. The fix mentions
+/// the gossip key, because an agent does not answer a host with another key, which looks like a fault of the network.
 pub(super) fn silent_seeds(situation: &Situation<'_>, code: Code) -> Option<Problem> {
     let seeds = Vec::from_iter(situation.facts.silent_seeds.iter().map(ToString::to_string));
     let seed = seeds.first()?;

@@ -40,7 +40,8 @@ impl Condition {
         )
     }
 
-    /// Returns true if it says why the server does not run.
+    /// Returns true if the condition says why the server does not run. The listed codes are those that do not: the
+    /// faults and warnings of a host whose server may well be running, and codes that this release does not know.
     pub(super) fn is_obstacle(&self) -> bool {
         !matches!(
             self.code,
@@ -134,7 +135,7 @@ pub(super) fn condition_of(facts: &Facts<'_>, agent: &Member) -> Option<Conditio
     Some(Condition::new(Code::named(code), detail))
 }
 
-/// Returns the most serious of this host's faults.
+/// Returns the most serious of this host's faults. Gossip carries only one condition for each host.
 pub(super) fn own_condition(facts: &Facts<'_>) -> Option<Condition> {
     let standalone = |code| {
         let problem = facts
@@ -149,7 +150,8 @@ pub(super) fn own_condition(facts: &Facts<'_>) -> Option<Condition> {
         standalone(Code::Defragmenting),
         launch_obstacle(facts),
         delayed_start(facts),
-        // No lesser fault of a running server may hide an expiry, because the tolerance depends on it.
+        // An expired certificate comes before the other faults of a running server, because the other agents need to
+        // know of it to count the failures that the cluster tolerates.
         standalone(Code::CertificateExpired),
         fault.map(|fault| Condition::new(Code::Fault, fault.sentence())),
         standalone(Code::TlsFailing),
@@ -185,7 +187,8 @@ fn launch_obstacle(facts: &Facts<'_>) -> Option<Condition> {
 fn delayed_start(facts: &Facts<'_>) -> Option<Condition> {
     let decision = &facts.bootstrap.decision;
     let is_stopped_voter = facts.is_voter() && facts.server_view().is_none();
-    // Faults in the data have a tag of their own, which earlier releases read too.
+    // A server that is held back for a fault in its data announces that in a separate tag (`HeldBack`), which earlier
+    // releases read too. It gets no condition here.
     if !is_stopped_voter || HeldBack::of_reasons(decision.reasons()).is_some() {
         return None;
     }
@@ -200,12 +203,13 @@ fn delayed_start(facts: &Facts<'_>) -> Option<Condition> {
     None
 }
 
-/// Returns the first error from polling the local server, unless the server is down or slow, or a verdict covers it.
+/// Returns the first error from polling the local server. A server that is down or slow is reported in other ways, and
+/// so is one that is up, unless the cluster replicates nothing.
 fn server_error(facts: &Facts<'_>) -> Option<Condition> {
     let server = facts.server.as_ref()?;
     let is_reported = match server.probe {
         Probe::Down | Probe::Slow | Probe::Hung => false,
-        // Without replication, no verdict shows what is wrong with a server that is up.
+        // The verdict normally shows what is wrong with a server that is up. It cannot if nothing is replicated.
         Probe::Up => facts
             .verdict
             .is_some_and(|verdict| verdict.replicates_nothing()),

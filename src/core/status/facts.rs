@@ -177,8 +177,9 @@ impl Facts<'_> {
         !self.encryption.keys.is_empty()
     }
 
-    /// Returns true if this agent should have a verdict, but has none. A leader's agent that contacts a non-voter
-    /// without sending one is of an earlier release.
+    /// Returns true if this agent should have a verdict, but has none. Only an agent with a driver expects one. A
+    /// non-voter does not if the leader's agent has contacted it (`admits`) without sending one: that agent is of an
+    /// earlier release.
     pub(super) fn lacks_verdict(&self) -> bool {
         self.verdict.is_none()
             && self.server.is_some()

@@ -55,6 +55,7 @@ fn bootstrap_problems(situation: &Situation<'_>) -> Vec<Problem> {
     let bootstrap = situation.facts.bootstrap;
 
     let mut reasons: Vec<&Reason> = Vec::new();
+    // An agent that only provides discovery never bootstraps, so its reasons to wait are no problems.
     if situation.phase != Phase::DiscoveryOnly {
         reasons.extend(bootstrap.decision.reasons());
     }
@@ -71,7 +72,8 @@ fn bootstrap_problems(situation: &Situation<'_>) -> Vec<Problem> {
         .collect()
 }
 
-/// Finds a copied `--advertise`. A reinstalled host shares its address too, but only until its predecessor has failed.
+/// Returns a note if another live agent advertises this agent's address, as when `--advertise` has been copied. A
+/// reinstalled host shares the address of its predecessor too, but only until that has failed.
 fn duplicate_address(situation: &Situation<'_>) -> Option<Problem> {
     let facts = situation.facts;
     let me = facts.membership.members.get(&facts.me)?;
@@ -89,7 +91,8 @@ fn duplicate_address(situation: &Situation<'_>) -> Option<Problem> {
     Some(Problem::note(Code::DuplicateAddress, Some(&situation.own_name), message).with_fix(fix))
 }
 
-/// Returns the conditions that are not `listed`. They degrade the cluster only if they are faults of a voter.
+/// Returns the problems that the servers' agents announce about their own hosts, apart from those that are `listed`.
+/// While this agent's view is stale, it leaves out the other hosts, whose announcements may be outdated.
 pub(super) fn host_conditions(situation: &Situation<'_>, listed: &[Problem]) -> Vec<Problem> {
     let facts = situation.facts;
     let mut problems: Vec<Problem> = facts
@@ -141,13 +144,15 @@ fn host_condition(
     }
 
     let mut problem = condition.describe(name, is_local);
+    // Few conditions degrade the cluster by themselves, and the others are notes. One that keeps a voter's server from
+    // running is already part of that voter's problem.
     problem.degrades = if is_voter {
         matches!(
             condition.code,
             Code::Fault | Code::LocalServer | Code::CertificateExpired
         )
     } else {
-        // Clients may still reach the server of a former voter.
+        // A non-voter matters only if nothing is replicated: clients may still reach a former voter that holds data.
         let has_data = agent.founding.attestation == Attestation::HoldsData;
         has_data && condition.code == Code::LocalServer && situation.replicates_nothing()
     };
@@ -160,11 +165,12 @@ fn reason_problem(situation: &Situation<'_>, reason: &Reason) -> Option<Problem>
     let code = Code::named(reason.code());
     let cause = WaitCause::of(reason);
 
-    // It is listed with the voter, in the words that the other agents use.
+    // A confirmed loss of the local data is listed as this voter's problem, in the words that the other agents use.
     if matches!(reason, Reason::ServerStateLost { .. }) && facts.data_lost.contains(&facts.me) {
         return None;
     }
-    // A spare has this reason whenever the leader's agent is late to confirm that it is a member.
+    // A spare server looks like a removed voter whenever the leader's agent is late to confirm that it is a member.
+    // That is a false alarm as long as the server may be following a leader.
     let may_await_confirmation = facts.bootstrap.admits.is_none() && facts.may_follow_leader();
     if matches!(reason, Reason::RemovedVoter { .. }) && may_await_confirmation {
         return None;
@@ -173,7 +179,8 @@ fn reason_problem(situation: &Situation<'_>, reason: &Reason) -> Option<Problem>
         return silent_seeds(situation, code);
     }
 
-    // After a restore, the quorum is lost only until the operator confirms the data.
+    // If the servers were restored from a snapshot, the quorum is lost only until the operator confirms the data. This
+    // problem's advice must then come before that for the lost quorum.
     let may_follow_restore = matches!(reason, Reason::ServerDisagrees { .. })
         || cause == Some(WaitCause::SNAPSHOT_RESTORED);
     let problem = Problem {
@@ -211,6 +218,7 @@ fn advice_for_reason(
         )));
     }
 
+    // These reasons go away by themselves while a cluster that has just been recovered takes its members back.
     let passes_in_regrowth = matches!(
         cause,
         Some(WaitCause::CLUSTER_EXISTS | WaitCause::CLUSTER_REPLACED)
@@ -252,7 +260,8 @@ fn server_problems(situation: &Situation<'_>, server: &LocalServer) -> Vec<Probl
     problems
 }
 
-/// Returns false if the local server is expected not to respond: it must wait, has yet to start, or is paused on purpose.
+/// Returns true if the errors from polling the local server are worth reporting. They are not if the server is expected
+/// not to respond: it must wait, has yet to start, or is paused on purpose.
 fn are_errors_unexpected(situation: &Situation<'_>, server: &LocalServer) -> bool {
     let facts = situation.facts;
     let is_defragmenting = facts
@@ -266,6 +275,7 @@ fn are_errors_unexpected(situation: &Situation<'_>, server: &LocalServer) -> boo
     let may_start = facts.bootstrap.decision.reasons().is_empty();
     let is_forming = situation.phase == Phase::Forming;
     match server.probe {
+        // The server has responded, so its absence cannot be the cause of the error.
         Probe::Up | Probe::WrongCluster | Probe::LoginRefused => true,
         Probe::Inconclusive => may_start || is_forming,
         Probe::Down | Probe::Slow | Probe::Hung => {
@@ -306,6 +316,8 @@ fn is_wait_explained(situation: &Situation<'_>, name: &str, code: &str) -> bool 
         return true;
     }
 
+    // The remaining two waits are normal while a recovered cluster grows back. A host with diverged data, which has a
+    // problem of its own, also explains them.
     if !matches!(code, "removed_voter" | "admitted_not_up") {
         return false;
     }
@@ -357,7 +369,8 @@ fn gossip_key_notes(situation: &Situation<'_>) -> Vec<Problem> {
     notes
 }
 
-/// Failures of the store are only notes, because rollouts wait for a healthy cluster, and the store must not hold them up.
+/// Returns the notes on the backup store. Its failures do not degrade the cluster, because rollouts wait for a healthy
+/// cluster, and the store must not hold them up.
 fn store_notes(store: &ControllerState) -> Vec<Problem> {
     let mut notes = Vec::new();
 

@@ -60,7 +60,8 @@ impl<'a> ReasonContext<'a> {
             .unwrap_or_else(|| reason.remedy())
     }
 
-    /// Returns the fix for a fault in the local data that replacing this server would not or could not correct.
+    /// Returns the fix for a fault in the local data if replacing this server would be wrong or impossible: the data
+    /// may have writes that the cluster lacks, every voter has the same fault, or there is no quorum.
     fn fix_without_repair(&self, reason: &Reason) -> Option<String> {
         let is_left_out = matches!(
             reason,
@@ -108,7 +109,8 @@ impl<'a> ReasonContext<'a> {
         let me = self.name_of(self.me);
         let replace = format!("run `chronik-agent voters replace {me}` on another voter's host");
 
-        // Maintenance mode or `--replace-failed never` can still prevent the repair; `status` and `exec` say so.
+        // With a driver and a gossip key, the agents normally do the repair themselves. Maintenance mode or
+        // `--replace-failed never` can still prevent it; `status` and `exec` say so.
         let is_automatic = self.has_driver() && self.has_key;
         let fix = match reason {
             Reason::ServerStateLost { .. } if is_automatic => {
@@ -196,7 +198,8 @@ impl<'a> ReasonContext<'a> {
         }
     }
 
-    /// Returns how to make agents that already run count towards the bootstrap, which lacks `missing` servers.
+    /// Returns how to make agents that already run count towards the bootstrap, which lacks `missing` servers. Returns
+    /// `None` if there is nothing to say about such agents, so that the general remedy applies.
     fn enlist_running_agents(&self, missing: usize) -> Option<String> {
         let me = self.membership.members.get(&self.me)?;
         let expect = me.expect?;

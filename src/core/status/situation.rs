@@ -27,6 +27,7 @@ pub(super) struct Situation<'a> {
     pub(super) own_name: String,
     pub(super) phase: Phase,
     pub(super) voters: Vec<VoterState>,
+    /// The number of voters that count towards the quorum.
     pub(super) available: usize,
     /// The hosts whose servers still have a leader in the cluster that a recovery has replaced.
     pub(super) rivals: Vec<String>,
@@ -117,7 +118,9 @@ impl<'a> Situation<'a> {
             && unmoved < self.facts.quorum.required
     }
 
-    /// Returns the way to keep the new addresses, if every voter's data can be compared, so that it loses nothing.
+    /// Returns the advice on rebuilding a cluster at its voters' new addresses, if it is stranded (see
+    /// [`Self::is_stranded`]). It is given only if every voter is in contact and has usable data, so that no write is
+    /// lost.
     pub(super) fn readdressing(&self) -> Option<Advice> {
         let are_all_intact = self
             .voters
@@ -183,7 +186,8 @@ impl<'a> Situation<'a> {
             .cloned()
     }
 
-    /// Returns the advice to replace `voter`, if the planner would accept that and plans nothing itself.
+    /// Returns the advice to run `voters replace` for `voter`, if the cluster has a quorum, and the planner would
+    /// accept that request and plans nothing itself.
     pub(super) fn replacement(&self, voter: &str) -> Option<Advice> {
         let verdict = self.facts.verdict?;
         let is_replaceable = verdict
@@ -206,7 +210,8 @@ impl<'a> Situation<'a> {
         })
     }
 
-    /// Returns a host whose server is a learner or waits to be added, if there is one for each missing voter.
+    /// Returns the name of a host that is waiting to become a voter; the first by name if there are several. Returns
+    /// `None` if fewer hosts are waiting than voters are unavailable, because a new host is then needed in any case.
     pub(super) fn successor(&self) -> Option<String> {
         let names: Vec<String> = self
             .facts
@@ -246,7 +251,7 @@ impl<'a> Situation<'a> {
             .any(|(code, _)| code == Code::UnreplicatedData)
     }
 
-    /// Returns true if the verdict says so of the whole cluster, rather than of one member.
+    /// Returns true if the verdict says that the whole cluster replicates nothing, rather than one member.
     pub(super) fn replicates_nothing(&self) -> bool {
         self.follows_verdict()
             && self
@@ -263,14 +268,16 @@ impl<'a> Situation<'a> {
     }
 }
 
-/// Classifies the cluster's state. Where several phases apply, the one that is checked first wins.
+/// Classifies the cluster's state. Where several phases apply, the one that is checked first wins. `available` is the
+/// number of `voters` that count towards the quorum.
 fn phase(facts: &Facts<'_>, voters: &[VoterState], available: usize) -> Phase {
     let quorum = facts.quorum;
     let hold = facts.store().and_then(|store| store.hold);
     let do_writes_commit = facts.is_writable() == Some(true);
     let do_writes_fail = facts.is_writable() == Some(false);
 
-    // The servers can keep their quorum while most agents are down.
+    // `quorum.has_quorum()` goes by gossip between the agents. The servers can keep their quorum while most agents are
+    // down, so a leader is accepted as evidence too.
     let has_leader =
         do_writes_commit || facts.server_view().is_some_and(|server| server.has_leader);
     let has_quorum = available >= quorum.required && (quorum.has_quorum() || has_leader);
@@ -278,7 +285,8 @@ fn phase(facts: &Facts<'_>, voters: &[VoterState], available: usize) -> Phase {
     if facts.bootstrap.quarantine().is_some() {
         return Phase::Quarantine;
     }
-    // The other servers may be slow to stop, or unable to.
+    // A recovery that holds this host back may not have stopped the other servers yet, or may be unable to. The cluster
+    // counts as recovering only once it no longer works.
     let still_works = has_quorum && do_writes_commit;
     if matches!(hold, Some(Hold::Recovering | Hold::Importing)) && !still_works {
         return Phase::Recovering;
@@ -290,7 +298,8 @@ fn phase(facts: &Facts<'_>, voters: &[VoterState], available: usize) -> Phase {
         return Phase::DiscoveryOnly;
     }
 
-    // Without a driver, the cluster may never be reported as established.
+    // With a driver, a cluster is forming until it is reported as established. Without one, that report may never come,
+    // so it counts as forming only while the agents have a quorum and the servers do not.
     let have_only_agents_quorum = quorum.has_quorum() && !has_quorum;
     let awaits_first_start =
         !facts.is_established() && (facts.server.is_some() || have_only_agents_quorum);

@@ -58,6 +58,7 @@ fn is_listed_separately(
 ) -> bool {
     match situation.phase {
         Phase::DiscoveryOnly | Phase::Conflict | Phase::Quarantine | Phase::Recovering => false,
+        // This agent may be the one that is cut off, so it does not blame the voters that it cannot hear.
         Phase::NoQuorum | Phase::Unconfirmed if situation.facts.quorum.stale => {
             voter.is_in_contact || voter.server == ServerStatus::DataLost
         }
@@ -70,7 +71,8 @@ fn is_listed_separately(
     }
 }
 
-/// Returns true if `finding` is part of a voter's problem, or is explained by it.
+/// Returns true if `finding`, which has this `code`, is part of a voter's problem or is explained by it, so that it
+/// must not be listed a second time.
 pub(super) fn is_about_voter(situation: &Situation<'_>, code: &Code, finding: &Finding) -> bool {
     let mut voters = situation.voters.iter();
     let Some(voter) = voters.find(|voter| Some(&voter.name) == finding.node.as_ref()) else {
@@ -120,11 +122,14 @@ fn ejected(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
 
 /// Returns the one problem that best explains the voter's state, or `None` if it works.
 fn voter_problem(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> {
+    // A defragmentation explains any other symptom. It is only a note while the voter is up and keeps up.
     if let Some(mut problem) = condition_problem(situation, voter, &Code::Defragmenting) {
         problem.degrades = is_down(voter) || voter.progress != Some(Progress::Current);
         return Some(problem);
     }
 
+    // `next` is what the planner will do about this voter by itself. A fault of the agent comes before any of the
+    // server.
     let next = situation.next_step_for(&voter.name);
     let agent_problem = ejected(situation, voter)
         .or_else(|| other_key(voter))
@@ -202,8 +207,8 @@ fn impaired_server(situation: &Situation<'_>, voter: &VoterState) -> Option<Prob
         return Some(problem);
     }
 
-    // Without a quorum, nothing replicates.
     let symptom = finding(situation, voter, SYMPTOMS)?;
+    // Without a quorum nothing replicates, so it is no fault of this voter that its progress cannot be verified.
     if symptom.code == Code::VoterUnverified && situation.phase == Phase::NoQuorum {
         return None;
     }
@@ -214,6 +219,7 @@ fn impaired_server(situation: &Situation<'_>, voter: &VoterState) -> Option<Prob
 fn down_server(situation: &Situation<'_>, voter: &VoterState) -> Problem {
     let mut problem = root_cause(situation, voter);
 
+    // A voter may be down during its turn for maintenance. That needs no advice, unless a specific fault is known.
     let has_no_specific_fault = matches!(problem.cause, None | Some(Code::ServerSlow))
         && matches!(problem.code, Code::VoterFailed | Code::ServerDown);
     let has_turn = finding(situation, voter, &[Code::MaintenanceTurn]).is_some();
@@ -224,7 +230,8 @@ fn down_server(situation: &Situation<'_>, voter: &VoterState) -> Problem {
         return problem;
     }
 
-    // The usual fix, a replacement, would be refused.
+    // The cluster needs this voter's data, so the usual fix, a replacement, would be refused. The finding's advice
+    // takes the place of all other.
     if let Some(hold) = finding(situation, voter, DATA_HOLDS) {
         problem.cause = Some(hold.code);
         problem.message = format!("{}; {}", problem.message, hold.message);
@@ -257,7 +264,7 @@ fn changed_address(situation: &Situation<'_>, voter: &VoterState) -> Option<Prob
     let problem = Problem::new(Code::AddressChanged, Some(name), message)
         .with([Task::RestoreAddress.on(name)]);
 
-    // A lost quorum has this advice itself.
+    // In the other possible phase, `NoQuorum`, the problem of the lost quorum carries the advice on readdressing.
     if situation.phase == Phase::NotWritable {
         return Some(problem.with(situation.readdressing()));
     }
@@ -292,6 +299,7 @@ fn root_cause(situation: &Situation<'_>, voter: &VoterState) -> Problem {
         return Problem::new(Code::DataLost, Some(name), message).with([Task::FindData.on(name)]);
     }
 
+    // A refusal to start is a problem under its own code. Any other obstacle becomes the cause of the voter's problem.
     match obstacle {
         Some(obstacle) if obstacle.code == Code::StartRefused => obstacle,
         Some(obstacle) => Problem {
@@ -321,7 +329,8 @@ fn start_obstacle(situation: &Situation<'_>, voter: &VoterState) -> Option<Probl
     Some(condition.describe(&voter.name, is_local))
 }
 
-/// Returns the problem of a voter that is down for no reported reason, by what responds and what does not.
+/// Returns the problem, with this `code`, of a voter that is down for no reported reason. The message and the advice
+/// depend on whether its agent is in contact, and on what that agent sees of its server.
 fn unresponsive_voter(situation: &Situation<'_>, voter: &VoterState, code: Code) -> Problem {
     let name = &voter.name;
 
@@ -363,7 +372,8 @@ fn unresponsive_voter(situation: &Situation<'_>, voter: &VoterState, code: Code)
     Problem::new(code, Some(name), message).with([Task::StartServer.on(name)])
 }
 
-/// Returns what to do if the voter cannot be brought back, unless the agents do that themselves.
+/// Returns what to do if the voter cannot be brought back. Returns `None` if the agents replace it themselves, if there
+/// is no quorum to do so, or if it is held back for a fault in its data, whose advice covers the replacement.
 fn replacement_advice(situation: &Situation<'_>, voter: &VoterState) -> Option<Advice> {
     let facts = situation.facts;
     let name = &voter.name;
@@ -379,6 +389,7 @@ fn replacement_advice(situation: &Situation<'_>, voter: &VoterState) -> Option<A
         )));
     }
 
+    // No agent is known to manage the membership, so only the server's own tool can replace a member.
     let is_unmanaged = facts.server.is_none() && facts.verdict.is_none();
     if is_unmanaged {
         if voter.server != ServerStatus::DataLost {
@@ -396,6 +407,7 @@ fn replacement_advice(situation: &Situation<'_>, voter: &VoterState) -> Option<A
 /// Returns the advice on finding a host for the place of a voter that cannot be replaced yet.
 fn successor_advice(situation: &Situation<'_>, voter: &VoterState) -> Option<Advice> {
     let name = &voter.name;
+    // A pod is its own successor, once it has been deleted. That is advised only if its agent is out of contact.
     if situation.facts.settings.platform == Platform::Pod {
         if voter.is_in_contact {
             return None;
@@ -422,7 +434,8 @@ fn successor_advice(situation: &Situation<'_>, voter: &VoterState) -> Option<Adv
     Some(advice)
 }
 
-/// Returns the advice for a quorum that is lost because `pod`, or any, was scaled away without leaving the cluster.
+/// Returns the advice to scale the StatefulSet up again, if there is no quorum and a voter's pod was scaled away
+/// without leaving the cluster. `pod` is the voter to check, or `None` for any voter.
 pub(super) fn scale_up(situation: &Situation<'_>, pod: Option<&str>) -> Option<Advice> {
     let (statefulset, replicas) = situation.facts.settings.statefulset.as_ref()?;
     let last = situation

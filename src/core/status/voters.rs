@@ -30,12 +30,15 @@ pub struct VoterState {
     /// True if it counts towards the quorum.
     pub is_available: bool,
     pub down_since: Option<Instant>,
-    /// The fault in its data, other than the loss of all of it.
+    /// The fault in its data for which its server is held back, other than the loss of all of it.
     pub held: Option<HeldBack>,
-    /// True if its agent has been heard from, so that the next three fields are current.
+    /// True if its agent has been heard from. Otherwise the next three fields are false or `None`.
     pub(super) is_in_contact: bool,
+    /// True if its own agent reports the server as up, whether or not the other hosts can reach it.
     pub(super) responds_locally: bool,
+    /// True if its agent announces the log index of its data, by which a recovery compares the copies.
     pub(super) is_ranked: bool,
+    /// The fault that its agent announces about its host.
     pub(super) condition: Option<Condition>,
     /// True if its host sends gossip with another key.
     pub(super) has_other_key: bool,
@@ -153,7 +156,7 @@ impl Facts<'_> {
             addresses.push(agent.addr);
         }
 
-        // Agents on loopback stand for separate hosts.
+        // A host is identified by its IP address. Agents on loopback share one, so there the port must match too.
         if sender.from.ip().is_loopback() {
             addresses.contains(&sender.from)
         } else {
@@ -194,12 +197,14 @@ impl Facts<'_> {
         let assessed = self.assessed_member(id, probed.map_or(&name, |probed| &probed.name));
         let progress = assessed.map(|member| self.progress(member));
 
+        // `reporter` is the voter's agent, but only while it is in contact, so that what it reports is current.
         let reporter = agent.filter(|agent| self.is_in_contact(agent, missing));
         let condition = reporter.and_then(|agent| condition_of(self, agent));
         let reported_up = reporter.and_then(|agent| reported_up(agent, condition.as_ref()));
         let observed_up = self.observed_up(voter, assessed, probed);
         let server = self.server_status(id, [reported_up, observed_up], condition.as_ref());
 
+        // A server of which nothing is known counts as alive unless the quorum lists its voter as missing.
         let is_presumed_up = server == ServerStatus::Unknown && missing.is_none();
         let is_alive = server == ServerStatus::Up || is_presumed_up;
         let held = if missing.is_some() && !self.quorum.stale {
@@ -208,7 +213,7 @@ impl Facts<'_> {
             None
         };
 
-        // Commands accept the planner's name.
+        // A voter without a known agent is shown under the planner's name for it, because commands accept that name.
         let name = match assessed {
             Some(member) if agent.is_none() => member.name.clone(),
             Some(_) | None => name,
@@ -281,7 +286,8 @@ impl Facts<'_> {
         assessed: Option<&MemberVerdict>,
         probed: Option<&ProbedMember>,
     ) -> Option<bool> {
-        // The verdict outranks the local probe, which also fails if only this host cannot reach the server.
+        // The verdict outranks the local probe, which also fails if only this host cannot reach the server. It is passed
+        // over if it could not check the member, or if gossip has since cast doubt on it.
         if let Some(member) = assessed
             && member.state != MemberState::Unknown
             && member.state_now(self.membership) == member.state

@@ -41,9 +41,11 @@ pub(super) struct Command {
     phase: Phase,
     /// The cluster that the store recorded at first.
     cluster_id: Option<ClusterId>,
-    /// The id of the backup that has been read or staged.
+    /// The id of the backup that has proved usable, by being read or staged.
     checked: Option<String>,
+    /// The id of the backup that was taken of the present data, with which the restore can be undone.
     undo_backup: Option<String>,
+    /// The latest job that this command has given to the hosts through gossip.
     question: Option<Question>,
 }
 
@@ -103,7 +105,8 @@ impl Command {
         }
     }
 
-    /// Returns the result once there is one. A cancellation has no plan.
+    /// Advances through the phases until one has to wait. Returns `None` until the command has ended, and then the plan
+    /// of a restore, `Ok(None)` for a cancellation, or the reason for the failure.
     pub(super) fn poll(
         &mut self,
         records: &mut Records,
@@ -120,7 +123,7 @@ impl Command {
         }
     }
 
-    /// Returns the next phase, or `None` to wait.
+    /// Returns the next phase, or `None` to wait. An error ends the command.
     fn advance(
         &mut self,
         records: &mut Records,
@@ -148,6 +151,7 @@ impl Command {
                 };
                 let evidence = result?;
 
+                // The record has changed during the survey. The placeholder for an empty store has the token 0.
                 let is_outdated = evidence.record.token != records.token().unwrap_or(0);
                 if is_outdated {
                     return Ok(Some(Phase::Reading));
@@ -158,6 +162,7 @@ impl Command {
                 self.judge(evidence, records, view, out).map(Some)
             }
             Phase::Verifying(id, Some(result)) => {
+                // The request is judged anew in either case. A corrupt backup is left out of the next survey.
                 let is_intact = result.clone()?;
                 self.checked = is_intact.then(|| id.clone());
                 Ok(Some(Phase::Reading))
@@ -176,7 +181,8 @@ impl Command {
         }
     }
 
-    /// Checks that nothing else is under way in the recorded cluster, and starts to collect the evidence.
+    /// Checks that nothing else is under way in the recorded cluster, and starts to collect the evidence. Returns
+    /// `None` to give the other agents a few seconds to read a new record.
     fn begin_survey(
         &mut self,
         records: &Records,
@@ -199,7 +205,8 @@ impl Command {
             return Err(RECORD_CHANGED.to_owned());
         }
 
-        // Of two that began together, the one that the hosts answer goes on.
+        // If two agents prepare a restore at once, the hosts answer only the one with the lower id, so the other gives
+        // up.
         let has_order = evidence.record.order.is_some();
         let first_to_ask = view
             .peers
@@ -254,6 +261,8 @@ impl Command {
             undo_backup: self.undo_backup.clone(),
             ..plan
         });
+        // The snapshot is not in the store yet, so there is nothing to check or to restore, and only the plan is
+        // returned.
         if request.wanted == Wanted::Import {
             return Ok(Phase::Done(Some(plan)));
         }
@@ -262,7 +271,8 @@ impl Command {
         if let Some(backup) = source.backup
             && self.checked.as_ref() != Some(&backup.id)
         {
-            // Without a name, the copy is chosen only once the servers have stopped.
+            // Staging pays only for a confirmed request that names its backup. Without a name, the copy is chosen only
+            // once the servers have stopped.
             let is_chosen = request.is_confirmed && matches!(request.wanted, Wanted::Backup(_));
             if is_chosen && evidence.peers[&source.node].report.can_prepare {
                 let job = Job::Stage {
@@ -355,7 +365,7 @@ fn store_error(records: &Records) -> String {
     }
 }
 
-/// Returns a serving host that can back up the present data, preferably the leader's.
+/// Returns a serving host that can back up the present data: the leader's, or else the one with the highest id.
 fn undo_backup_host(
     evidence: &Evidence,
     record: &ClusterRecord,

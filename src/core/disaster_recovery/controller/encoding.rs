@@ -9,12 +9,15 @@ use crate::{
     membership::ReservedTag,
 };
 
-/// Returns the encoding to record after `previous`. It never goes back to a weaker one.
+/// Returns the encoding to record after `previous`, which is `None` for a new store. It never goes back to a weaker
+/// one.
 pub(super) fn next(previous: Option<&Encoding>, view: &View<'_>) -> Encoding {
     if !view.settings.has_snapshots {
         return previous.cloned().unwrap_or_default();
     }
 
+    // Any voter's key turns encryption on. A recorded key is replaced only if a majority of the voters prefers the new
+    // one, and every host could read it.
     if let Some((preferred, is_majority)) = preferred_key(view) {
         let key = match previous {
             Some(Encoding::Encrypted(old)) if !is_majority || !can_rotate(old, preferred, view) => {
@@ -43,8 +46,8 @@ pub(super) fn next(previous: Option<&Encoding>, view: &View<'_>) -> Encoding {
 
 /// Returns true if this host has both keys, and every host that lists its keys has the new one.
 fn can_rotate(old: &String, new: &String, view: &View<'_>) -> bool {
-    // Hosts that lack the old key more likely have a wrong file than a new key.
-    // This host's gossiped list may be older than its file.
+    // If this host lacks the old key, it more likely has a wrong key file than a new key. Its own keys are taken from
+    // that file, because its gossiped list may be older.
     let has_both = view.own_keys().contains(old) && view.own_keys().contains(new);
 
     let mut key_lists = view
@@ -54,7 +57,8 @@ fn can_rotate(old: &String, new: &String, view: &View<'_>) -> bool {
     has_both && key_lists.all(|keys| keys.contains(new))
 }
 
-/// Returns the encoding after a move to an empty store, which is the only way back to a weaker one.
+/// Returns the encoding after a move to an empty store, which is the only way back to a weaker one. It follows this
+/// host's settings, unless the encoding is plain already or the key file cannot be read.
 pub(super) fn after_move(previous: &Encoding, view: &View<'_>) -> Encoding {
     if previous.is_plain() || view.settings.backup_keys.is_err() {
         return previous.clone();
@@ -94,6 +98,7 @@ pub(super) fn for_upload(
         return Err(why.to_owned());
     }
 
+    // A host may opt out of compression by itself, because every host can read a plain backup.
     if view.settings.compresses == Some(false) {
         return Ok(Encoding::Plain);
     }
@@ -104,7 +109,8 @@ pub(super) fn lacks(key: &str) -> String {
     format!("lacks the cluster's backup key {key}…: add it to --backup-key-file")
 }
 
-/// Returns the key that comes first on the most voters, and whether they are a majority.
+/// Returns the backup key that most voters list first, and whether those are a majority of the voters. This host's own
+/// first key counts even if it is no voter. Returns `None` if none of them has a key.
 fn preferred_key<'a>(view: &'a View<'_>) -> Option<(&'a String, bool)> {
     let voters = view.voters();
     let other_voters = voters

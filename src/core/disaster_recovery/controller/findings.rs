@@ -18,7 +18,8 @@ use crate::{
 pub(super) struct Readiness(BTreeMap<NodeId, Instant>);
 
 impl Readiness {
-    /// Returns the hosts that would hold up a recovery, so that this is noticed before one is needed.
+    /// Returns the name of each host that would hold up a recovery, with the reason, so that this is noticed before one
+    /// is needed. It also tracks since when each host has had another record than `record`.
     pub(super) fn unprepared(
         &mut self,
         record: &ClusterRecord,
@@ -64,6 +65,7 @@ impl Readiness {
             return Some(format!("it {}", encoding::lacks(record.encoding.key()?)));
         }
 
+        // A host's own error is listed here only while its server runs.
         let error = report.error.as_ref()?;
         report.is_running().then(|| shown(error).into_owned())
     }
@@ -88,7 +90,7 @@ pub(super) fn other_deployment(records: &Records, view: &View<'_>) -> Option<Clu
         .deployment
         .as_ref()?
         .shares_seeds(&view.settings.deployment);
-    if shares_seeds || view.cluster_id().is_some() || records.is_copy() {
+    if shares_seeds || view.cluster_id().is_some() || records.is_from_other_store() {
         return None;
     }
 
@@ -113,7 +115,8 @@ pub(super) fn restore_command(records: &Records, view: &View<'_>) -> String {
     format!("run `chronik-agent backup restore{flag}`")
 }
 
-/// Describes a hold, with its fix. `error` is the launcher's, and `restore` a [`restore_command`].
+/// Describes why the local server is held back, with the fix. `error` is the one in this host's report, `restore` is
+/// the result of [`restore_command`], and `has_snapshots` says whether this kind of server can be restored at all.
 pub(super) fn explain(
     hold: Hold,
     state: &ControllerState,

@@ -26,12 +26,14 @@ const FIRST_BACKUP_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(super) struct Host {
     started: Instant,
+    /// The launcher's last report, however old, and the time of its arrival. [`Self::launcher`] returns it while fresh.
     launcher: Option<(Instant, Launcher)>,
     /// The last update, with its time and the token of its record.
     sent: Option<(HostUpdate, Instant, Option<u64>)>,
     is_applying: bool,
     /// The token of the record that bootstrap obeys, and since when.
     applied: Option<(Option<u64>, Instant)>,
+    /// The cluster in which the local server was last started.
     started_cluster: Option<ClusterId>,
 }
 
@@ -117,7 +119,7 @@ impl Host {
             cluster.established || is_ordered
         });
 
-        let is_record_served = records.known().is_some_and(|record| {
+        let is_current_cluster_settled = records.known().is_some_and(|record| {
             let is_backed_up = latest_backup(backups, record.cluster_id).is_some();
             let has_had_time = records.age(view.now) > FIRST_BACKUP_TIMEOUT;
             let is_served = view
@@ -143,7 +145,7 @@ impl Host {
                 .launcher(view.now)
                 .and_then(|launcher| launcher.staged.clone()),
             access,
-            is_record_served,
+            is_current_cluster_settled,
             is_replaced_in_gossip: view.bootstrap.replaced_data().is_some(),
         }
     }
@@ -209,7 +211,8 @@ impl Host {
         launcher.error.clone()
     }
 
-    /// Returns the state of the local server. It counts as stopped only if both the launcher and the driver say so.
+    /// Returns the state of the local server. It counts as stopped only if the driver finds it down, and the launcher
+    /// has reported it stopped since the known record took effect.
     fn server_state(&self, records: &Records, facts: &ServerFacts, view: &View<'_>) -> ServerState {
         // A server that is shutting down is not serving, because the hosts that stop next must not count on it.
         let launcher = self.launcher(view.now);
@@ -230,7 +233,8 @@ impl Host {
             return ServerState::Running;
         }
 
-        // A server that is about to start empty has lost nothing.
+        // A stopped server without data would count as proof that its data is lost. One that bootstrap is about to start
+        // empty has lost nothing, so its state is left unknown.
         let is_empty = launcher.server_id.is_none() && !launcher.is_unreadable;
         if is_empty && view.bootstrap.decision.group().is_some() {
             return ServerState::Unknown;
@@ -248,7 +252,8 @@ impl Host {
         }
     }
 
-    /// Describes the local data: from the launcher's inspection if there is one, and otherwise from what the agent knows.
+    /// Describes the local data, or returns `None` if the host has none. The launcher's report is used if its server is
+    /// stopped or it names the data. Otherwise the description rests on what the agent knows.
     fn data(&self, server: ServerState, facts: &ServerFacts, view: &View<'_>) -> Option<DataCopy> {
         if let Some(launcher) = self.launcher(view.now)
             && (!launcher.is_running || launcher.server_id.is_some())
@@ -278,7 +283,7 @@ impl Host {
             return None;
         }
 
-        // A server that is still receiving writes reports no index.
+        // The index is reported only if the server has no quorum, because otherwise it may still be receiving writes.
         let is_leaderless =
             facts.responds && !view.quorum.has_quorum() && server == ServerState::Running;
         Some(DataCopy {

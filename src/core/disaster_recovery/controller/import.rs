@@ -17,6 +17,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct Import {
+    /// True while the source is being copied into the store, or the request to restore it is under way.
     is_busy: bool,
     /// The id of the imported backup. A source is imported once, so that a bad one does not fill the store.
     backup: Option<String>,
@@ -61,7 +62,8 @@ impl Import {
         Some(peer.describe_progress())
     }
 
-    /// Returns the request to make, whose result goes to [`Self::finish`].
+    /// Advances a pending import if it is up to this host. Once the source is in the store, this returns the request to
+    /// restore it, whose result must be passed to [`Self::finish`].
     pub(super) fn poll(
         &mut self,
         records: &Records,

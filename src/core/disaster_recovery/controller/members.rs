@@ -21,6 +21,7 @@ const VOLUME_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct MemberRecorder {
+    /// The time since which the store has lacked the cluster or one of its agents. It is reset while it lacks neither.
     outdated_since: Option<Instant>,
     /// The instances of the last lookup, and the time of its result.
     looked_up: Vec<String>,
@@ -32,7 +33,8 @@ pub(super) struct MemberRecorder {
 impl MemberRecorder {
     /// Writes a new record if the stored one no longer describes the running cluster, and it is this agent's turn.
     pub(super) fn poll(&mut self, records: &mut Records, view: &View<'_>, out: &mut Outbox) {
-        // Any host does this at once, because the old voters may reach nothing but the store.
+        // A recovery that was made without the store is recorded by any host, without waiting for its turn. The
+        // replaced voters may reach nothing but the store, and learn only from this record that they must stop.
         if records.lacks_recovery(view) {
             if records.can_write(view)
                 && let Some(record) = records.known()
@@ -50,8 +52,8 @@ impl MemberRecorder {
         if !is_in_turn || !records.can_write(view) {
             return;
         }
-        let has_volumes = self.add_volumes(&mut next.members, view.now, out);
-        if !has_volumes {
+        let are_volumes_looked_up = self.add_volumes(&mut next.members, view.now, out);
+        if !are_volumes_looked_up {
             return;
         }
 
@@ -84,8 +86,8 @@ impl MemberRecorder {
         view.now - outdated_since >= 2 * RECORD_POLL_INTERVAL * rank
     }
 
-    /// Updates the members' volumes, or returns false while the cloud is being asked. Those of an instance that no provider
-    /// describes stay as they are.
+    /// Fills in the members' volumes from a recent lookup, and returns true. Without such a lookup, it starts one and
+    /// returns false. The volumes of an instance that no provider describes stay as they are.
     pub(super) fn add_volumes(
         &mut self,
         members: &mut [RecordedMember],
@@ -153,7 +155,9 @@ fn describe_running_cluster(records: &Records, view: &View<'_>) -> Option<Cluste
     let ids = (cluster.id, view.derived_id());
     let mut next = ClusterRecord::of_running_cluster(previous, ids, &view.abandoned(), members)?;
 
-    // Hosts may have different seeds, and those without a leader could each think that it is their turn.
+    // Hosts may have different seeds. With snapshots, only a serving voter gets here, and records its own deployment.
+    // Without them, several hosts could each think that it is their turn and overwrite each other's seeds forever, so
+    // the deployment is replaced only if it is missing or has another gossip key.
     let deployment = &view.settings.deployment;
     let has_same_key = next
         .deployment
@@ -172,7 +176,8 @@ fn describe_running_cluster(records: &Records, view: &View<'_>) -> Option<Cluste
     Some(next)
 }
 
-/// Returns the record that commits a recovery which was made without the store.
+/// Returns the record that follows `record` after a recovery that was made without the store. Gossip's latest directive
+/// to replace a cluster gives the time and the host of that recovery.
 fn successor(record: &ClusterRecord, view: &View<'_>) -> Option<ClusterRecord> {
     let cluster_id = view.cluster_id()?;
     let directives = view.bootstrap.words.iter();

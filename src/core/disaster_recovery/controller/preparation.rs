@@ -26,6 +26,7 @@ pub(super) struct Preparation {
     has_begun: bool,
     /// The last time at which the launcher was known to be staging.
     staging_at: Option<Instant>,
+    /// This host's answer, once it has one: the id of any backup that it has taken, or else the obstacle.
     answer: Option<Result<Option<String>, String>>,
 }
 
@@ -38,7 +39,9 @@ impl Preparation {
         self.question.zip(self.answer.clone())
     }
 
-    /// Returns what the launcher should stage.
+    /// Works on the question that an agent gossips, until this host has an answer. A backup is taken only by the host
+    /// that the question names, but every host answers a question about staging. Returns what the launcher should
+    /// stage.
     pub(super) fn poll(
         &mut self,
         launcher: Option<&Launcher>,
@@ -104,6 +107,7 @@ impl Preparation {
         // The launcher measures its free space only once it has been told that the matter is urgent.
         let free = launcher.free_bytes?;
 
+        // The launcher's error is an obstacle, unless it is about the staging for another order.
         if let Some(error) = &launcher.error
             && launcher
                 .failed_order
@@ -113,7 +117,8 @@ impl Preparation {
             return None;
         }
 
-        // Where no server runs, an attempt does no harm.
+        // The free space is checked only before the staging has begun to use it, and only beside a running server,
+        // which a full volume would harm.
         let copies = if is_restorer { RESTORER_COPIES } else { 1 };
         let needed = bytes.saturating_mul(copies);
         if !self.has_begun && launcher.is_running && free < needed {

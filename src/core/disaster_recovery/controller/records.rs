@@ -33,13 +33,17 @@ const OPERATIONS_TO_REACT: u32 = 3;
 #[derive(Debug)]
 pub(super) struct Records {
     started: Instant,
+    /// The record that this agent obeys. Before the first read, it is the one that was saved in the state directory.
     known: Option<ClusterRecord>,
     /// The time at which `known` was first read, and its number.
     since: Instant,
     number: u64,
+    /// What the last successful read has found. It is empty before the first one.
     head: StoreHead,
     access: StoreAccess,
-    /// The other cluster to which the last read showed the store to belong.
+    /// The other cluster to which the store belongs, if the last successful read found its contents and rejected them.
+    /// `known` then stays as it was. This is one of the two sources of [`Self::conflict`]; the other is a record that
+    /// was accepted as `known`, but describes an unrelated cluster.
     occupant: Option<ClusterId>,
     /// The operation that is under way, and the last one that has ended.
     pending: Option<(Operation, OperationStart)>,
@@ -50,6 +54,7 @@ pub(super) struct Records {
     is_read_wanted: bool,
     read_error: Option<String>,
     write_error: Option<(Instant, String)>,
+    /// The copy of `known` in the state directory.
     copy: SavedCopy,
 }
 
@@ -149,7 +154,8 @@ impl Records {
         is_working && self.access == StoreAccess::Read && has_read_on_time
     }
 
-    /// Returns a voter that would gossip the successor of the known record.
+    /// Returns a voter that polls the store and would gossip the successor of the known record, so that this agent need
+    /// not poll. Returns `None` if this agent is a voter itself, or if its last read has not succeeded.
     pub(super) fn watcher(&self, view: &View<'_>) -> Option<NodeId> {
         let token = self.token()?;
         if self.access != StoreAccess::Read || view.is_voter() {
@@ -169,15 +175,20 @@ impl Records {
         self.copy.record == self.known && !self.copy.is_saving && self.copy.error.is_none()
     }
 
-    /// Returns true if the known record was written for another store.
-    pub(super) fn is_copy(&self) -> bool {
+    /// Returns true if any read has succeeded since the agent's start. Each one yields the store's names.
+    fn has_ever_been_read(&self) -> bool {
         !self.head.names.is_empty()
+    }
+
+    /// Returns true if the known record was written for another store, as when a store has been copied.
+    pub(super) fn is_from_other_store(&self) -> bool {
+        self.has_ever_been_read()
             && self
                 .known()
                 .is_some_and(|record| !record.counts_in(&self.head.names))
     }
 
-    /// Returns true if the known record is the store's latest, and says so.
+    /// Returns true if the known record is the store's latest, and names this store as its own.
     pub(super) fn is_on_top(&self) -> bool {
         self.known == self.head.latest
             && self
@@ -217,7 +228,8 @@ impl Records {
         ))
     }
 
-    /// Returns the name of a peer that obeys a record, if this agent's store was empty even after that.
+    /// Returns the name of a peer that seems to use another store: it already gossiped a record's token before this
+    /// agent's last read began, and yet this agent has found no record.
     pub(super) fn unshared_with<'a>(&self, view: &'a View<'_>) -> Option<&'a str> {
         let last = self.last.as_ref()?;
         if self.known.is_some() || self.occupant.is_some() {
@@ -232,9 +244,11 @@ impl Records {
         Some(peer.name.as_str())
     }
 
-    /// Returns the store's cluster, if this agent has another one.
+    /// Returns the cluster to which the store belongs, if this agent has another one and must not use the store.
+    /// Returns `None` also while that cannot be told, because the agent has no cluster or no current read.
     pub(super) fn conflict(&self, view: &View<'_>) -> Option<ClusterId> {
-        // The successor of a cluster can be known from gossip before its record has been read.
+        // Gossip can announce a recovered cluster before this agent has read its record. Only a read that began after
+        // the agent learned of its present cluster can therefore show a conflict.
         let own = view.cluster_id()?;
         let has_read_since = self
             .last
@@ -267,7 +281,7 @@ impl Records {
 
     /// Returns true if a recovery without the store has replaced the recorded cluster by this agent's.
     pub(super) fn lacks_recovery(&self, view: &View<'_>) -> bool {
-        if self.occupant.is_some() || self.is_copy() {
+        if self.occupant.is_some() || self.is_from_other_store() {
             return false;
         }
         let Some(record) = self.known() else {
@@ -281,6 +295,9 @@ impl Records {
     }
 
     /// Checks that the store is the place for the backups of `cluster_id`, and that this host can encode them.
+    ///
+    /// The last read need not have succeeded: backups go on while the records are unreadable, provided that an earlier
+    /// read has shown whose store it is.
     pub(super) fn check_upload(
         &self,
         cluster_id: ClusterId,
@@ -290,15 +307,15 @@ impl Records {
             return Err(describe_conflict(other));
         }
 
-        let is_own = match self.known() {
-            Some(record) => record.is_current(cluster_id) && !self.is_copy(),
-            // A store that cannot hold a record still gets backups.
+        let accepts_cluster = match self.known() {
+            Some(record) => record.is_current(cluster_id) && !self.is_from_other_store(),
+            // A store in which the first record cannot be written still gets backups.
             None => self.write_error.is_some(),
         };
 
-        // Backups go on while the records are unreadable, once they have shown the owner.
-        let has_been_read = !self.head.names.is_empty();
-        if is_own && has_been_read && self.occupant.is_none() {
+        // `conflict` reports nothing while reads fail, so the owner that an earlier read has found is checked here.
+        let is_known_to_be_unoccupied = self.has_ever_been_read() && self.occupant.is_none();
+        if accepts_cluster && is_known_to_be_unoccupied {
             encoding::for_upload(self.known(), view)?;
             return Ok(());
         }
@@ -327,7 +344,8 @@ impl Records {
             && !has_just_failed
     }
 
-    /// Writes the successor of the known record. Requires [`Self::can_write`]. It has won if `token` is known afterwards.
+    /// Writes `record` as the store's next one. Requires [`Self::can_write`]. Several hosts may try that at once; this
+    /// one has succeeded if the known record has `token` afterwards.
     pub(super) fn write(
         &mut self,
         record: ClusterRecord,
@@ -350,6 +368,7 @@ impl Records {
         self.save_copy(view.now, out);
 
         if let Some((operation, start)) = &self.pending {
+            // A slow read is reported as failed, but stays pending, so that its result still counts when it arrives.
             let is_late = view.now >= start.at + PATIENCE + 2 * self.latency;
             if *operation == Operation::Read && is_late {
                 let late =
@@ -360,7 +379,7 @@ impl Records {
             return;
         }
 
-        // A write that is still needed has been repeated by now.
+        // A write that is still needed would have been retried by now, so an old error is no longer worth reporting.
         let is_write_error_stale = self
             .write_error
             .as_ref()
@@ -402,6 +421,7 @@ impl Records {
         } else {
             RECORD_POLL_INTERVAL
         };
+        // An agent with a watcher does not poll, because that voter gossips the token of any new record.
         let is_poll_due = state.watcher.is_none() && view.now >= last.at + interval;
 
         let is_new_token =
@@ -425,7 +445,7 @@ impl Records {
         self.copy.error = result.err().map(|error| (now, error));
     }
 
-    /// Takes what the pending read or write has found in the store.
+    /// Handles the result of the pending operation. A write ends with a read, so both yield the store's head.
     pub(super) fn handle_head(
         &mut self,
         head: Result<StoreHead, String>,
@@ -448,7 +468,7 @@ impl Records {
                 self.latency = took;
                 self.follow_head(operation, view, out);
             }
-            // The record may have been written although the response was lost.
+            // The record may have been written although the response was lost, so the store is read again.
             Err(error) if operation == Operation::Write => {
                 self.write_error = Some((view.now, error));
                 self.read_again();
@@ -487,7 +507,8 @@ impl Records {
         }
     }
 
-    /// Concludes a successful read: `record`, under `number`, is the known one from now on.
+    /// Concludes a successful read. `record` is the known one from now on, and has `number` in the store, or 0 if it
+    /// does not count there. `occupant` is the other cluster to which the store has turned out to belong, if any.
     fn accept(
         &mut self,
         record: Option<ClusterRecord>,
@@ -530,7 +551,8 @@ impl Records {
         self.read_error = Some(error);
     }
 
-    /// Returns the evidence that takes no request. An empty store gets a placeholder.
+    /// Returns the evidence that is at hand without a request to the store or the cloud. The backups and the census are
+    /// left empty for a survey to fill in. If no record is known, a placeholder stands for the empty store.
     pub(super) fn evidence(&self, view: &View<'_>) -> Evidence {
         let record = self.known.clone().unwrap_or_else(|| ClusterRecord {
             encoding: encoding::next(None, view),
@@ -553,7 +575,7 @@ impl Records {
         Evidence {
             unmanaged: view.unmanaged_majority(&record),
             record,
-            is_copy: self.is_copy(),
+            is_copy: self.is_from_other_store(),
             deployment: view.settings.deployment.clone(),
             // Every wait for the other hosts, such as the objection period, thus grows with the store's latency.
             record_age: self.age(view.now).saturating_sub(self.slack()),

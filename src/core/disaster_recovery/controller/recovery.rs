@@ -91,7 +91,8 @@ impl Recovery {
         let Some(evidence) = evidence else { return };
         let renewed_at = self.track_lease(records.number(), view.now);
 
-        // This agent's own report follows a new record within a second.
+        // This agent's own gossiped report follows a new record within a second, and a survey would be outdated by it.
+        // So none is kept until that report has the record's token, or while the store cannot be read.
         let is_reported = view
             .peers
             .get(&view.me)
@@ -136,7 +137,7 @@ impl Recovery {
     ) -> Option<(Evidence, Step)> {
         match self.survey.as_ref()?.result()? {
             Ok(mut surveyed) => {
-                // The ports may have opened since the survey began.
+                // A server without an agent may have begun to listen since the survey began.
                 surveyed.unmanaged.clone_from(&current.unmanaged);
                 let step = surveyed.next_step(staged);
                 Some((surveyed, step))
@@ -168,7 +169,8 @@ impl Recovery {
         now
     }
 
-    /// Begins a survey if the reports have changed, or if it is time to ask the cloud again. That gets rarer as a wait lasts.
+    /// Begins a survey if the reports have changed, or if it is time to ask the cloud again. While the reports stay the
+    /// same, the interval grows: it is an eighth of the time for which they have not changed, within fixed limits.
     fn begin_survey_if_due(
         &mut self,
         reports: Reports,
@@ -208,7 +210,8 @@ fn evidence_of_need(records: &Records, view: &View<'_>) -> Option<Evidence> {
     evidence.may_need_recovery().then_some(evidence)
 }
 
-/// Carries out `step`, and renews the order or gives it up when that is due.
+/// Carries out `step`, and renews the order or gives it up when that is due. `since_renewal` is the time since any host
+/// last wrote the record.
 fn take_step(
     step: Step,
     evidence: &Evidence,
@@ -270,7 +273,8 @@ fn take_step(
     StepOutcome::Taken(progress)
 }
 
-/// Writes the record that commits or cancels the recovery. It is deferred while the members' volumes are looked up.
+/// Writes the record that commits or cancels the recovery. Unless the recovery is being given up, the write is deferred
+/// until the members' volumes have been looked up.
 fn end_recovery(
     mut record: ClusterRecord,
     records: &mut Records,
@@ -281,8 +285,8 @@ fn end_recovery(
     if let Some((_, reason)) = &record.given_up {
         tracing::warn!(reason, "cancelling the recovery, which cannot go on");
     } else {
-        let has_volumes = members.add_volumes(&mut record.members, view.now, out);
-        if !has_volumes {
+        let are_volumes_looked_up = members.add_volumes(&mut record.members, view.now, out);
+        if !are_volumes_looked_up {
             return StepOutcome::Deferred;
         }
     }

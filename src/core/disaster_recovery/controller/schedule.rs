@@ -40,9 +40,11 @@ const REQUEST_PATIENCE: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(super) struct Schedule {
     backups: Vec<StoredBackup>,
-    /// The cluster and the latest backup that `covered_at` refers to.
+    /// The cluster whose backups this agent watches, and the id of its latest backup if it has one. They are set by a
+    /// *review*, which lists the stored backups and works out whether another is due.
     latest: Option<(ClusterId, Option<String>)>,
-    /// The last time at which that backup had all writes, or else since which there has been none.
+    /// The last time at which that backup had all writes. Without a backup, it is the time at which that was first
+    /// seen.
     covered_at: Instant,
     /// The end of the last review; `None` if the next one is due at once.
     reviewed_at: Option<Instant>,
@@ -56,13 +58,15 @@ pub(super) struct Schedule {
     /// The result of the last request, once it has one.
     result: Option<Result<String, String>>,
     error: Option<String>,
+    /// The last time at which the local server asked to leave its cluster.
     leaving_at: Option<Instant>,
     /// The last time at which the agent knew whether its server is up.
-    known_at: Instant,
+    server_state_known_at: Instant,
     /// From the first to the last time at which the latest backup of any host was seen running.
     busy: Range<Instant>,
+    /// True while this host or another voter is taking a backup.
     is_busy: bool,
-    /// True if that backup was this host's.
+    /// True if the backup that `busy` refers to was this host's.
     was_own: bool,
 }
 
@@ -81,7 +85,7 @@ impl Schedule {
             result: None,
             error: None,
             leaving_at: None,
-            known_at: now,
+            server_state_known_at: now,
             busy: now..now,
             is_busy: false,
             was_own: false,
@@ -145,7 +149,7 @@ impl Schedule {
             .as_ref()
             .is_some_and(|server| server.is_up || server.is_down);
         if is_server_state_known {
-            self.known_at = view.now;
+            self.server_state_known_at = view.now;
         }
         self.observe_backups(view);
 
@@ -184,7 +188,7 @@ impl Schedule {
 
         let has_no_backup = matches!(self.latest, Some((_, None)));
         let expects_first_backup = has_no_backup && view.now - self.covered_at < CHECK_INTERVAL;
-        // The local server then waits for another host's backup.
+        // A host with replaced data waits for the new cluster's first backup before it moves that data aside.
         let is_backup_awaited = state.hold == Some(Hold::Replaced);
         let check_interval = if expects_first_backup || is_backup_awaited {
             FIRST_CHECK_INTERVAL
@@ -192,6 +196,7 @@ impl Schedule {
             CHECK_INTERVAL
         };
         let pause = check_interval.min(self.interval(view));
+        // An agent with a watcher leaves the regular polling of the store to that voter.
         let is_old = state.watcher.is_none() && view.now >= reviewed_at + pause;
 
         let has_become_due = self
@@ -219,6 +224,7 @@ impl Schedule {
             self.busy.start = view.now;
         }
         self.busy.end = view.now;
+        // The running backup covers any that was due. The next review decides anew.
         self.was_own = self.running.is_some();
         self.is_due = false;
     }
@@ -243,6 +249,7 @@ impl Schedule {
         let voters = u32::try_from(view.voters().len()).ok()?;
         let slot = round * voters + view.rank().unwrap_or(0);
 
+        // A slot is no longer than the last backup took, so that short backups cause no long waits.
         let mut slot_length = STAGGER.min(self.busy.end - self.busy.start);
         if is_retry && !self.was_own {
             slot_length = slot_length.max(MIN_RETRY_STAGGER);
@@ -288,7 +295,8 @@ impl Schedule {
             return Ok(group.cluster_id);
         }
 
-        if self.known_at < view.now {
+        // `poll` has set this to the present time if the agent knows whether its server is up.
+        if self.server_state_known_at < view.now {
             Err("the agent cannot query the local server: `chronik-agent status` says why")
         } else {
             Err("the local server is not a voter with a leader: run the command on one that is")
@@ -308,7 +316,8 @@ impl Schedule {
 
     /// Returns the cluster whose backups this agent answers for. A voter that it cannot query may still be accepting writes.
     fn watched_cluster(&self, view: &View<'_>) -> Option<ClusterId> {
-        let is_unchecked_voter = view.is_voter() && view.now > self.known_at + CHECK_INTERVAL;
+        let is_unchecked_voter =
+            view.is_voter() && view.now > self.server_state_known_at + CHECK_INTERVAL;
         if !view.is_serving() && !is_unchecked_voter {
             return None;
         }
@@ -329,7 +338,8 @@ impl Schedule {
         }
     }
 
-    /// Returns the time at which this agent should take the next backup.
+    /// Returns the time at which this agent should take the next scheduled backup. Returns `None` if it watches no
+    /// cluster, has no place among the voters' agents, or must wait for a running backup.
     fn due_at(&self, view: &View<'_>) -> Option<Instant> {
         // A cluster's first backup is due at once.
         let (_, latest_id) = self.latest.as_ref()?;
@@ -342,7 +352,11 @@ impl Schedule {
         Some(due.max(self.turn(BackupKind::Scheduled, view)?))
     }
 
-    /// Works out until when the latest backup had all writes. With an outdated list, an attempt is made and reports the error.
+    /// Works out until when the latest backup had all writes, and whether the next one is due.
+    ///
+    /// `backups` is `None` if the listing has failed. The previous list is then used, so that a backup is still
+    /// attempted when due, and reports the store's error. `version` is the server's current data version, and
+    /// `encoding` is how this host would store a backup now.
     pub(super) fn handle_review(
         &mut self,
         backups: Option<Vec<StoredBackup>>,
@@ -372,7 +386,7 @@ impl Schedule {
 
         if let Some(backup) = backup {
             let is_data_unchanged = version.is_some() && backup.data_version.as_deref() == version;
-            // A new key calls for a new backup.
+            // A backup of unchanged data still has all writes. It is repeated only for a new key, or once it is old.
             let is_key_unchanged =
                 encoding.is_none_or(|encoding| backup.encoding.key() == encoding.key());
             if is_data_unchanged && is_key_unchanged && age < MAX_AGE {

@@ -64,10 +64,12 @@ impl FinalBackup {
 
         if !self.is_needed {
             if is_served_by_others(record, view) {
+                // The other voters may be stopping too, so the launcher waits until gossip has had time to say so.
                 let may_lack_news = view.now < since + GOSSIP_TIME;
                 return may_lack_news.then_some(LastBackup::Wait);
             }
 
+            // The launcher's upload needs a fresh list of the backups. Without an upload, the agent takes the backup.
             self.is_needed = true;
             if launcher.can_export {
                 schedule.review_again();

@@ -131,7 +131,8 @@ impl View<'_> {
             .is_some_and(|cluster| cluster.has_voter(self.me))
     }
 
-    /// Returns the voters that a recovery could not stop, if they are a majority.
+    /// Returns the voters that a recovery could not stop, if they are a majority. An agent that knows no cluster goes
+    /// by its seeds, and by the number of voters in `record`.
     pub(super) fn unmanaged_majority(&self, record: &ClusterRecord) -> Option<UnmanagedMajority> {
         if let Some(cluster) = &self.bootstrap.cluster {
             return self.unmanaged.majority(&cluster.voters, self.membership);
@@ -198,7 +199,9 @@ impl View<'_> {
             .collect()
     }
 
-    /// Returns this agent's place in the line of the voters' agents that have `--backup`. The leader's comes first.
+    /// Returns this agent's place, from 0, in the order in which the voters' agents take backups and write the record.
+    /// The leader's agent comes first. An agent has no place if it lacks `--backup`, if its server is down, or if its
+    /// data differs from the majority's.
     pub(super) fn rank(&self) -> Option<u32> {
         let voters = &self.bootstrap.cluster.as_ref()?.voters;
 
@@ -225,7 +228,8 @@ impl View<'_> {
         position.try_into().ok()
     }
 
-    /// Returns the clusters that an operator has given up in favour of the known one.
+    /// Returns the clusters that an operator has given up in favour of the known one, either by overriding the
+    /// bootstrap or by choosing which of two clusters to keep.
     pub(super) fn abandoned(&self) -> BTreeSet<ClusterId> {
         let mut ids = BTreeSet::new();
         if let Some(cluster) = &self.bootstrap.cluster
