@@ -123,6 +123,7 @@ fn run_boxed(
     Box::pin(run_until_left(config, sources, log, levels))
 }
 
+/// Runs the agent, and restarts it in this process after each reset or move, until it leaves the cluster.
 async fn run_until_left(
     config: Config,
     sources: Sources,
@@ -150,8 +151,9 @@ async fn run_until_left(
     }
 }
 
-/// `preferred` is the address to which the seeds have pointed, or the previous run's if that appeared late. It is set at
-/// most once per process, so that providers which disagree cannot keep the agent moving.
+/// Binds and runs the agent once, until it leaves or must restart. `preferred` carries an address over to the next run:
+/// the one to which the seeds have pointed, or that of the previous run if it appeared late. It is set at most once per
+/// process, so that providers which disagree cannot keep the agent moving.
 async fn run_until_restart(
     configuration: LiveConfig,
     reloader: &mut ConfigReloader,
@@ -164,7 +166,7 @@ async fn run_until_restart(
     let previous_ip = LocationRecord::read(&config.state_dir).map(|record| record.home.addr.ip());
     let mut agent = Agent::bind_with(configuration, preferred.clone()).await?;
 
-    let may_return =
+    let may_return_to_previous_ip =
         advertise::is_automatic(config.advertise.as_ref(), config.bind) && preferred.is_none();
     let follows_seeds = agent.may_change_address && preferred.is_none();
     let handle = agent.handle();
@@ -199,7 +201,7 @@ async fn run_until_restart(
                 *preferred = Some(next);
             }
             next = address_watch::wait_for_previous_address(&handle, previous_ip),
-                if may_return =>
+                if may_return_to_previous_ip =>
             {
                 tracing::info!(
                     was = %current, now = %next.addr,
@@ -281,11 +283,16 @@ impl Agent {
         Self::bind_with(LiveConfig::fixed(config, token), None).await
     }
 
+    /// Builds an agent that is ready to run: locks the state directory, binds the sockets, loads the node's identity,
+    /// and creates the state machine and the event loop. No task is started yet. If the stored state may be a copy, the
+    /// agent is built for quarantine, with a temporary id, a derived cluster name and no server. `preferred` is the
+    /// address that an earlier run in this process has chosen to advertise instead of the default, if any.
     async fn bind_with(
         configuration: LiveConfig,
         preferred: Option<Advertised>,
     ) -> Result<Self, AgentError> {
-        // Lock the state directory, and bind every socket.
+        // Lock the state directory, and bind every socket. `clearance` says whether the stored identity may be used at
+        // the advertised address. `quarantine` is `Some` if it may not.
         let config = configuration.now().config.clone();
         let state = StateDir::open(&config.state_dir)?;
         let listeners = bind_listeners(&config).await?;
@@ -299,7 +306,8 @@ impl Agent {
         let started = clock();
         let mut rng: StdRng = StdRng::from_rng(&mut system_rng());
 
-        // Load the node's identity.
+        // Load the node's identity, after converting a state file from before nodes had keys. `cached` are the peers'
+        // addresses from the previous run, and `on_disk` says whether this run's state has been saved.
         let metadata = core_settings::metadata(&config, advertised.addr);
         state.migrate(|old| {
             old.migrate(new_key(), &config.cluster, config.role, &metadata.endpoints)
@@ -311,6 +319,7 @@ impl Agent {
             on_disk,
         } = load_startup_state(&state, &config, &clearance, started)?;
 
+        // In quarantine, the agent gossips under a derived cluster name, so that it meets only other copies.
         let cluster = match quarantine {
             Some(quarantine) => quarantine.cluster_name(&config),
             None => config.cluster.clone(),
@@ -330,14 +339,15 @@ impl Agent {
         };
         let may_change_address = may_change_address(&config, &node);
 
-        // A possible copy manages no server.
+        // An agent in quarantine may be a copy of another node, so it does not manage the local server.
         let mut server = LocalServer::new(&config, &settings);
         if quarantine.is_some() {
             server = None;
         }
         let driver = server.as_ref().map(|server| &*server.driver);
 
-        // Create the state machine.
+        // Create the state machine. A former copy that has yet to find its new cluster may only join one, whatever the
+        // configuration allows.
         let mut bootstrap = core_settings::bootstrap_config(&config, &settings, driver);
         bootstrap.admission = clearance.restrict(config.admission);
         let gossip = start_gossip(settings, &config, started.instant)?;
@@ -363,6 +373,7 @@ impl Agent {
         let (change_tx, change_rx) = mpsc::channel(membership_rpc::MAX_QUEUED_REQUESTS);
         let (key_change_tx, key_change_rx) = mpsc::channel(key_reload::MAX_QUEUED_CHANGES);
 
+        // A driver polls its server. Without a driver, a crash is noticed by watching the server's ports.
         let crash_watch = driver.is_none().then(CrashWatch::default);
         let succession_store =
             SuccessionStore::open(&config, &mut machine, rng.next_u64(), started.instant);
@@ -381,12 +392,20 @@ impl Agent {
         };
 
         let reconciler_channels = (change_rx, PlannerLink(planner_tx));
-        let is_copy = quarantine.is_some();
-        let (operator, hooks) =
-            Operator::new(&config, &mut machine, server, reconciler_channels, is_copy);
+        let is_quarantined = quarantine.is_some();
+        // The operator holds the tasks that manage the server. `loop_hooks` is the part of it that runs inside the
+        // event loop.
+        let (operator, loop_hooks) = Operator::new(
+            &config,
+            &mut machine,
+            server,
+            reconciler_channels,
+            is_quarantined,
+        );
 
-        let reports = pollers.iter().map(ProviderPoller::report).collect();
-        let (publisher, snapshots) = Publisher::new(&machine, about.clone(), reports, hooks);
+        let provider_reports = pollers.iter().map(ProviderPoller::report).collect();
+        let (publisher, snapshots) =
+            Publisher::new(&machine, about.clone(), provider_reports, loop_hooks);
         let handle = operator.attach(create_handle(snapshots, command_tx, &publisher, &config));
         let event_loop = Box::new(EventLoop::new(
             machine, state, inputs, about, publisher, outputs, new_key,
@@ -567,7 +586,8 @@ async fn bind_gossip(
         clock().unix_ms(),
     )?;
 
-    // During the search, a node that had this address before would take an open port for its own original.
+    // The sockets are closed during a search for the original. Another displaced node, which had this address before,
+    // may be searching too, and would take the open port for its own original.
     let open_sockets = if arrival.is_displaced() {
         drop(sockets);
         None
@@ -583,8 +603,9 @@ async fn bind_gossip(
     Ok((sockets, advertised, clearance))
 }
 
-/// Chooses the address to advertise. Unless a flag names it, that to which the seeds have pointed comes first, and then
-/// that of the previous run.
+/// Chooses the address to advertise. An address that the flags determine always wins. Otherwise the order is:
+/// `preferred` if this host still has it, then the address of the previous run if it is still usable, and last the
+/// automatic choice.
 fn choose_address(
     config: &Config,
     state: &StateDir,
@@ -669,7 +690,7 @@ fn prepare_machine(
     let now = about.started.instant;
     machine.offset_indexes(about.index_base());
 
-    // No provider has been polled yet.
+    // No provider has been polled yet, so every configured one is still unheard and in its first poll.
     let has_providers = !config.retry_join.is_empty();
     machine.note_unheard_providers(has_providers);
     machine.note_first_poll_running(has_providers);
@@ -758,6 +779,7 @@ fn load_startup_state(
     started: Clock,
 ) -> Result<StartupState, StateError> {
     let unix_ms = started.unix_ms();
+    // The result is examined only after the quarantine, which takes precedence over an unreadable file.
     let loaded = load_node(state, config);
 
     let (location, is_copy) = match clearance {
@@ -789,7 +811,8 @@ fn load_startup_state(
     };
     let node = NodeRecord { epoch, founding };
 
-    // A failed write stops the start, unless this node has already started a server.
+    // A failed write stops the start, unless this node has already started a server. Such a node starts anyway, and the
+    // event loop repeats the write.
     let on_disk = match state.keep_node(&node) {
         Ok(()) => StateOnDisk::Saved,
         Err(_) if node.founding.has_started_server() => StateOnDisk::Unsaved,

@@ -97,7 +97,7 @@ impl RefUnwindSafe for BackupStore {}
 #[derive(Debug, Default)]
 struct Cache {
     latest_record: u64,
-    /// The last read whose latest record was another store's.
+    /// The last result of `head` in which the latest record was another store's.
     buried: StoreHead,
     manifests: BTreeMap<BackupKey, Backup>,
     /// Corrupt backups whose mark could not be written, as in a full store.
@@ -143,7 +143,8 @@ impl BackupStore {
             .map(BTreeSet::from_iter)
     }
 
-    /// Tries each kind of request on a probe object, and deletes it. Returns warnings.
+    /// Tries each kind of request on a probe object, and deletes the probe. Returns warnings for the two failures that
+    /// still allow backups: a retention policy keeps the probe, or large uploads do not work.
     pub(crate) async fn check(&self) -> Result<Vec<StoreError>, StoreError> {
         // Read first, because some servers create a missing bucket on the first write.
         self.read_record().await?;
@@ -187,7 +188,9 @@ impl BackupStore {
         Ok(())
     }
 
-    /// Reads what decides to whom the store belongs.
+    /// Reads what decides which cluster owns the store: the store's names and its latest record. Without any record,
+    /// the result lists the intact backups instead. If the latest record was copied from another store, the result also
+    /// has the last one that was written for this store.
     pub(crate) async fn head(&self) -> Result<StoreHead, StoreError> {
         let stored = self.read_record().await?;
         let names = self.names().await?;
@@ -304,7 +307,8 @@ impl BackupStore {
             match reads.next().await {
                 Some(Ok(backup)) => backups.push(backup),
                 Some(Err(failure)) => {
-                    // Leaving out the newest backup would make a recovery choose an older one.
+                    // A backup whose manifest cannot be fetched is left out only if its cluster has a newer intact
+                    // backup. Leaving out the newest one would make a recovery choose an older one.
                     let is_superseded = backups.iter().any(|newer| {
                         newer.origin.cluster_id == key.cluster_id && !newer.is_corrupt
                     });
@@ -332,7 +336,7 @@ impl BackupStore {
         let encode = self.encoder(&encoding, "write a backup").await?;
         let format = Format::of(&encoding);
 
-        // Before the upload, because leftovers may be what fills the store.
+        // The remains of interrupted uploads are deleted before this upload, because they may be what fills the store.
         self.delete_leftovers(&objects, &origin).await;
 
         let key = BackupKey::next(origin.cluster_id, &objects);
@@ -360,7 +364,8 @@ impl BackupStore {
             sha256: uploaded.sha256,
             is_corrupt: false,
         };
-        // The name is unique, so a manifest that exists was written by an earlier attempt of this request.
+        // Whether the manifest is new is ignored. Its name is unique, so an existing one was written by an earlier
+        // attempt of this same request.
         let create = self
             .backend
             .create(Folder::Backups, &name, backup.to_manifest());
@@ -418,7 +423,8 @@ impl BackupStore {
         Ok(())
     }
 
-    /// Deletes the backups of one cluster id that the retention rule does not keep.
+    /// Deletes the backups of one cluster id that the retention rule does not keep. It stops early once the store has
+    /// refused [`MAX_RETAINED`] deletions.
     pub(crate) async fn expire(
         &self,
         cluster_id: ClusterId,
@@ -459,6 +465,7 @@ impl BackupStore {
         self.request(&format!("read backup {id}"), found).await
     }
 
+    /// Creates the probe object `name`, and checks that the store refuses to create it twice, returns it, and lists it.
     async fn probe(&self, name: &str) -> Result<(), StoreError> {
         self.request("write a probe", self.backend.require_exclusive_create(name))
             .await?;
@@ -513,7 +520,8 @@ impl BackupStore {
         Ok(backup)
     }
 
-    /// Returns `None` if the manifest is invalid. A valid one is read only once, because no object is ever changed.
+    /// Returns the backup that a manifest describes, or `None` if the manifest is invalid. A valid manifest is cached,
+    /// because no object is ever changed.
     async fn read_manifest(&self, key: &BackupKey) -> Result<Option<Backup>, Failure> {
         let cached = self.cache.borrow().manifests.get(key).cloned();
         if cached.is_some() {
@@ -535,7 +543,8 @@ impl BackupStore {
         Ok(parsed)
     }
 
-    /// Marks the backup as corrupt if the failure proves that it is.
+    /// Returns the error for a failed download. If the failure proves that the backup is missing or damaged, this also
+    /// marks it as corrupt: in the store, or else in this process only.
     async fn download_error(self, key: BackupKey, failure: Failure) -> StoreError {
         let action = format!("read backup {}", key.id);
         if !matches!(failure, Failure::Missing | Failure::Corrupt(_)) {
@@ -557,7 +566,8 @@ impl BackupStore {
         self.error(&action, &Failure::Other(cause))
     }
 
-    /// Returns false if the store retains the object for now.
+    /// Deletes one object of a backup, or aborts the upload for a partial one. Returns true if the object is gone, and
+    /// false if a retention policy or a hold protects it for now.
     async fn delete(&self, key: &BackupKey, kind: Kind) -> Result<bool, StoreError> {
         let name = key.name(kind);
         let deleted = if let Kind::Partial(format) = kind {
@@ -606,7 +616,8 @@ fn latest<'a>(record: &ClusterRecord, backups: &'a [Backup]) -> Option<&'a Backu
     backups.iter().find(|backup| backup.id == chosen.id)
 }
 
-/// Only the store gets a later version. After a rollback, release 0.3.0 must still obey the copy in the state directory.
+/// Serializes a record for the store, with the version that its encoding requires. Only the store gets that version,
+/// because after a rollback, release 0.3.0 must still obey the copy in the state directory.
 pub(crate) fn format_record(record: ClusterRecord) -> Bytes {
     let stored = ClusterRecord {
         version: layout::version(&record.encoding),
@@ -617,6 +628,8 @@ pub(crate) fn format_record(record: ClusterRecord) -> Bytes {
         .into()
 }
 
+/// Parses the store's record with this `number`. Fails if the record is damaged, or has a version that this release
+/// does not know.
 fn parse_record(number: u64, body: &[u8]) -> Result<ClusterRecord, StoreError> {
     let damaged = |error| {
         StoreError(format!(

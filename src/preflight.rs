@@ -55,7 +55,8 @@ pub fn check_files(config: &Config) -> FileProblems {
     {
         problems.errors.push(error);
     }
-    match check_backup_support(config, false) {
+    let is_starting = false;
+    match check_backup_support(config, is_starting) {
         Ok(None) => {}
         Ok(Some(warning)) => problems.warnings.push(warning),
         Err(error) => problems.errors.push(error),
@@ -72,7 +73,8 @@ pub fn check_files(config: &Config) -> FileProblems {
     }
 
     for http in &config.http {
-        // The agent creates the state directory and its parents.
+        // The directory of a Unix socket must exist, unless it is the state directory or one of its parents, which the
+        // agent creates.
         if let HttpAddr::Unix(path) = http
             && let Some(dir) = path.parent()
             && !config.state_dir.starts_with(dir)
@@ -87,8 +89,10 @@ pub fn check_files(config: &Config) -> FileProblems {
     problems
 }
 
-/// Refuses `--backup` for a server that cannot be backed up. Earlier releases accepted that, so a cluster that may already
-/// use its store gets only the returned warning. So does any member that `is_starting`, because its server needs it.
+/// Checks that the server can be backed up if `--backup` is set, and returns `Ok(None)` if there is no problem. Earlier
+/// releases accepted `--backup` for any server, so the problem is only a warning, `Ok(Some(_))`, if the cluster may
+/// already use its store. `is_starting` is true for a real start of the agent, and false for `--check`. At a real
+/// start, any member of a cluster gets only the warning, because its server needs the agent.
 ///
 /// # Errors
 /// Names the server and the fix.
@@ -124,6 +128,7 @@ fn may_depend_on_store(config: &Config, url: &StoreUrl, is_starting: bool) -> bo
         return true;
     }
 
+    // A member of a cluster is assumed to use the store if the agent is starting, or if the store may not be asked.
     let is_membership_enough = is_starting || config.skips_store;
     if is_membership_enough && !own_cluster_ids(config).is_empty() {
         return true;
@@ -155,7 +160,8 @@ fn check_server_files(config: &Config) -> Vec<String> {
         return servers::check_files(config.server.as_ref(), &config.server_tls);
     };
 
-    // The agent issues the other files when it starts.
+    // With `--tls-ca-file`, the agent issues the server's certificates itself when it starts. Only the server's
+    // credential is checked here, and that the CA can issue a certificate.
     let files = servers::TlsFiles {
         secret: config.server_tls.secret.clone(),
         ..Default::default()
@@ -185,7 +191,10 @@ fn check_backup_key(config: &Config) -> Result<(), String> {
     ids.map(drop)
 }
 
-/// Checks that the backup store can be used, unless there is none or `--skip-store` is set.
+/// Checks that this host can use the store of `--backup`. It fails if the store is unreachable, belongs to another
+/// cluster or refuses a needed request, if a server's host lacks the backup keys, or if a new cluster cannot read
+/// `--restore-from`. Lesser problems are added to `warnings`. Nothing is checked without `--backup`, or with
+/// `--skip-store`.
 fn check_backup_store(config: &Config, warnings: &mut Vec<String>) -> Result<(), String> {
     let Some(url) = &config.flags.backup.url else {
         return Ok(());
@@ -196,36 +205,47 @@ fn check_backup_store(config: &Config, warnings: &mut Vec<String>) -> Result<(),
 
     let store = BackupStore::open(url, &config.cluster).with_keys(config.flags.backup.keys());
     let deployment = describe_deployment(config);
-    let own_ids = own_cluster_ids(config);
-    let is_new_host = own_ids.is_empty();
+    let known_cluster_ids = own_cluster_ids(config);
+    let knows_no_cluster = known_cluster_ids.is_empty();
 
     let check = async {
-        // The store must not belong to another cluster.
+        // The store must not belong to another cluster. A host that knows a cluster is compared by cluster id. One that
+        // knows none is refused only if both its seeds and its gossip keys differ from the recorded ones.
         let head = store.head().await.map_err(backup_error)?;
-        if let Some(other) = head.other_owner(&own_ids, &deployment) {
+        if let Some(other) = head.other_owner(&known_cluster_ids, &deployment) {
             return Err(format!(
                 "--backup: {url} belongs to another cluster, {other}: to join it, use its secrets \
                  and seeds; otherwise give this one its own URL, and to start it from that \
                  cluster's data, use --restore-from"
             ));
         }
-        let owner = head.description().and_then(|record| record.deployment);
-        if is_new_host && owner.is_some_and(|owner| !owner.shares_seeds(&deployment)) {
+        // Different seeds alone cause only a warning, because the host may be joining that cluster through new seeds.
+        // `description` is the store's record of its cluster, and is `None` for an unused store.
+        let recorded_deployment = head.description().and_then(|record| record.deployment);
+        if knows_no_cluster
+            && recorded_deployment.is_some_and(|recorded| !recorded.shares_seeds(&deployment))
+        {
             warnings.push(format!(
                 "--backup: the cluster in {url} has another --retry-join or namespace: \
                  unless this host joins it, use another URL"
             ));
         }
 
-        let limits = store.check().await.map_err(backup_error)?;
-        warnings.extend(limits.iter().map(|limit| format!("--backup: {limit}")));
+        // Try each kind of request on a probe object.
+        let store_warnings = store.check().await.map_err(backup_error)?;
+        warnings.extend(
+            store_warnings
+                .iter()
+                .map(|warning| format!("--backup: {warning}")),
+        );
 
-        // A server's host needs the keys of the existing backups.
+        // A server's host needs the keys for the cluster's latest and next backups. If a host that knows no cluster
+        // lacks them, it may have been given another cluster's URL, so the error says that too.
         if config.role == Role::Server
             && let Some(record) = head.description()
             && let Err(error) = store.check_keys(&record).await
         {
-            let advice = if is_new_host {
+            let advice = if knows_no_cluster {
                 format!(
                     "{url} holds cluster {}: use its secrets, or give a new cluster its own URL; ",
                     record.cluster_id
@@ -237,7 +257,7 @@ fn check_backup_store(config: &Config, warnings: &mut Vec<String>) -> Result<(),
         }
 
         // `--restore-from` matters only while there is no cluster yet.
-        let is_new_cluster = is_new_host && head.description().is_none();
+        let is_new_cluster = knows_no_cluster && head.description().is_none();
         if is_new_cluster && let Some(source) = &config.flags.backup.restore_from {
             source
                 .open(&config.cluster, None, store.keys())
@@ -246,6 +266,7 @@ fn check_backup_store(config: &Config, warnings: &mut Vec<String>) -> Result<(),
         }
         Ok(())
     };
+    // The outer error means that the check could not be run. The inner result is that of the check.
     servers::block_on(Box::pin(check)).map_err(backup_error)?
 }
 

@@ -83,11 +83,16 @@ pub(super) async fn wait_for_previous_address(
 
 /// Polls the interfaces until one that other hosts can reach has the address `ip`.
 async fn wait_for_ip(ip: IpAddr, bound: SocketAddr) -> Advertised {
+    // With `true`, an interface that other hosts are unlikely to reach would count too.
+    let is_in_cluster_configuration = false;
+
     loop {
         sleep(CONFIRM_INTERVAL).await;
 
         let interfaces = advertise::interfaces().unwrap_or_default();
-        if let Some(found) = advertise::keep_previous(ip, false, bound, &interfaces) {
+        if let Some(found) =
+            advertise::keep_previous(ip, is_in_cluster_configuration, bound, &interfaces)
+        {
             return found;
         }
     }
@@ -116,7 +121,8 @@ pub(super) async fn wait_for_seed_address(handle: &Handle) -> Advertised {
             {
                 return next;
             }
-            // The route to a member starts at this address, or at none that is better.
+            // No better address was found. If one of the seeds is already a member, the current address works, so stop
+            // looking.
             if seeds.iter().any(|seed| seed.is_member) {
                 break;
             }
@@ -148,7 +154,9 @@ fn describe_seeds(snapshot: &Snapshot) -> Vec<Seed> {
     seeds
 }
 
-/// Returns true if this node has voted, is a voter, has a server with data, or is being admitted.
+/// Returns true if a cluster's configuration may name this node's address: the node has voted, is a founder or a voter,
+/// has a server with data, or is being admitted. It also returns true if that cannot be told, because the node's own
+/// entry is missing or its stored state has a fault.
 fn may_be_configured(snapshot: &Snapshot) -> bool {
     let Some(me) = snapshot.myself() else {
         return true;

@@ -16,7 +16,8 @@ use crate::{
     servers::Driver,
 };
 
-/// Returns what this node announces about itself in gossip.
+/// Returns what this node announces about itself in gossip. An endpoint without a host of its own gets the `advertised`
+/// IP address.
 pub(super) fn metadata(config: &Config, advertised: SocketAddr) -> Metadata {
     let endpoints = config.endpoints.iter().map(|endpoint| {
         let addr = match &endpoint.host {

@@ -16,6 +16,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// server in another network namespace is judged by its heartbeats alone.
 #[derive(Debug, Default)]
 pub(super) struct CrashWatch {
+    /// True if the server was up and had an open port at the last check.
     was_open: bool,
     next_check: Option<Instant>,
 }

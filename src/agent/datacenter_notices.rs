@@ -37,7 +37,9 @@ impl DatacenterOutages {
                 .any(|lost| is_partly_back(lost, current))
     }
 
-    /// Returns the notices for new outages and recoveries, and takes their members out of `joined` and `failed`.
+    /// Returns one notice for each datacenter that has become unreachable or has recovered, and remembers the current
+    /// outages. The members that such a notice names are taken out of `failed` or `joined`, so that they are not
+    /// reported twice. `times` are the time of the notices and the time at which the change began.
     pub(super) fn update(
         &mut self,
         membership: &Membership,

@@ -156,6 +156,14 @@ struct DatagramIntake {
     since_timers: usize,
 }
 
+/// The reason why the event loop stopped reading datagrams in one iteration.
+enum DatagramsEnd {
+    /// No datagram is left in the socket.
+    Drained,
+    /// The time ran out after this many reads, so more datagrams may be waiting.
+    OutOfTime(usize),
+}
+
 /// The liveness signals that the event loop sends.
 #[derive(Default)]
 struct LivenessSignals {
@@ -260,7 +268,8 @@ impl EventLoop {
             let wake = self.wait_for_wake(stop.as_mut(), has_stop_fired).await;
             has_stop_fired |= matches!(wake, WakeReason::Stop);
 
-            // A hung disk write counts as a stall: without its disk, the agent can neither vote nor learn an outcome.
+            // The heartbeat stops during a disk write, so that the watchdog treats a hung write as a stall. Without its
+            // disk, the agent can neither vote nor learn an outcome.
             if self.persister.is_idle() {
                 self.liveness.heartbeat.beat();
             }
@@ -342,7 +351,7 @@ impl EventLoop {
         self.handle_local_input(now);
 
         let before_datagrams = now.elapsed();
-        let handled_until_limit = self.handle_datagrams(&mut intake.buffer, intake.time_limit, now);
+        let datagrams_end = self.handle_datagrams(&mut intake.buffer, intake.time_limit, now);
         let datagram_time = now.elapsed().saturating_sub(before_datagrams);
 
         self.handle_frames(now);
@@ -353,9 +362,12 @@ impl EventLoop {
         let (min_time, max_time) = DATAGRAM_TIME_PER_ITERATION;
         intake.time_limit = other_input_time.clamp(min_time, max_time);
 
-        // Run timers only after the queued datagrams, which may prove that a member is alive.
-        let is_socket_drained = handled_until_limit.is_none();
-        intake.since_timers += handled_until_limit.unwrap_or_default();
+        // The timers normally run only once the socket is empty, because a queued datagram may prove that a member is
+        // alive. During a flood, they run after every `MAX_DATAGRAMS_BEFORE_TIMERS` datagrams.
+        let is_socket_drained = matches!(datagrams_end, DatagramsEnd::Drained);
+        if let DatagramsEnd::OutOfTime(count) = datagrams_end {
+            intake.since_timers += count;
+        }
         if is_socket_drained || intake.since_timers >= MAX_DATAGRAMS_BEFORE_TIMERS {
             intake.since_timers = 0;
             self.machine.handle_timeout(now);
@@ -369,7 +381,8 @@ impl EventLoop {
 
     /// Returns the earliest time at which anything is due.
     fn next_deadline(&self) -> Instant {
-        // The start lies in the past, so waiting TCP requests wake the loop at once.
+        // If TCP requests are waiting to be started, the loop must wake at once. The agent's start time serves as a
+        // deadline that has already passed.
         let dial_backlog = self.dials.has_backlog.then_some(self.about.started.instant);
         let port_check = self
             .inputs
@@ -390,10 +403,11 @@ impl EventLoop {
             .fold(self.publisher.next_deadline(), Instant::min)
     }
 
+    /// Handles the one input that woke the event loop.
     fn handle_wake(&mut self, wake: WakeReason, now: Instant) {
         match wake {
             WakeReason::Stop => {
-                // A stop overrides a move that is in progress.
+                // A stop signal overrides a move that is in progress, so that the agent exits instead of restarting.
                 self.leaving.is_moving = false;
                 self.leave(now);
             }
@@ -413,7 +427,7 @@ impl EventLoop {
                     .succession_store
                     .handle_result(written, &mut self.machine, now);
             }
-            // Every iteration handles these anyway.
+            // The caller reads the datagrams and runs the timers in every iteration, whatever woke the loop.
             WakeReason::Datagrams | WakeReason::Timer => {}
         }
     }
@@ -430,7 +444,9 @@ impl EventLoop {
             .handle_input(input, &mut self.machine, &author, now);
     }
 
-    /// Answers another agent's request, unless its host has used up its share of the CPU time.
+    /// Answers another agent's request, unless its host has used up its share of the CPU time. Returning early drops
+    /// `reply`, which leaves the request unanswered. That also happens if the state machine has no answer, or if the
+    /// quotas have no room for it.
     fn handle_tcp_request(&mut self, request: Request, now: Instant) {
         let Request {
             from,
@@ -506,7 +522,9 @@ impl EventLoop {
         self.machine.server_attests(report, now);
     }
 
-    /// Passes the result of a poll of the local server to the state machine, and publishes it.
+    /// Passes the result of a poll of the local server to the state machine, and publishes it. `is_silent` is true if
+    /// the server has failed several polls in a row, or is in the wrong cluster, and marks it as down. `voter_list` has
+    /// the voters as the server reports them.
     fn handle_poll(
         &mut self,
         status: PolledServerStatus,
@@ -522,6 +540,7 @@ impl EventLoop {
         }
         self.machine.bootstrap().server_lists(voter_list, now);
 
+        // The applied index counts only if the server has answered this poll.
         let applied = if status.answers { status.applied } else { None };
         self.machine.council().note_applied(applied);
 
@@ -554,14 +573,14 @@ impl EventLoop {
         self.publisher.refresh(now);
     }
 
-    /// Handles received datagrams until none are left or `time_limit` has passed since `now`. Returns `None` if
-    /// none are left, and otherwise the number handled.
+    /// Passes received datagrams to the state machine, until the socket is empty or `time_limit` has passed since
+    /// `now`, the start of this iteration. Returns which of the two happened.
     fn handle_datagrams(
         &mut self,
         buffer: &mut [u8],
         time_limit: Duration,
         now: Instant,
-    ) -> Option<usize> {
+    ) -> DatagramsEnd {
         let mut count = 0;
         while now.elapsed() < time_limit {
             match self.inputs.datagrams.try_receive(buffer) {
@@ -569,16 +588,19 @@ impl EventLoop {
                     self.machine
                         .handle_datagram(canonical(from), &buffer[..length], now)
                 }
-                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return None,
+                Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
+                    return DatagramsEnd::Drained;
+                }
                 // An ICMP error for an earlier send. More datagrams may follow it.
                 Err(error) => tracing::trace!(%error, "datagram error"),
             }
             count += 1;
         }
-        Some(count)
+        DatagramsEnd::OutOfTime(count)
     }
 
-    /// Handles provider updates and client commands. They originate on this host, so peers cannot flood them.
+    /// Handles queued input from this process: one planner message, the recovery inputs, the provider updates, and as
+    /// many client commands as the time limit allows. Peers cannot flood these queues.
     fn handle_local_input(&mut self, now: Instant) {
         if let Ok(message) = self.inputs.planner.try_recv() {
             self.rpc_router
@@ -696,7 +718,8 @@ impl EventLoop {
         self.publisher
             .publish(&self.machine, quotas, writes, self.leaving.deadline, now);
 
-        // The members of a temporary identity must not replace those of the stored one.
+        // A node with a fault may run under a temporary identity, whose members must not replace the cached peers of
+        // the stored one.
         if !is_leaving && self.machine.fault().is_none() {
             self.peer_cache
                 .save_if_changed(self.machine.membership(), self.about.id, now);

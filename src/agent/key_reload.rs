@@ -63,7 +63,7 @@ pub(super) async fn watch_key_file(
     let mut sighup = SighupListener::catch("a new --encrypt-key-file is still noticed");
     let mut poll_timer = tokio::time::interval(POLL_INTERVAL);
     poll_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // The file may have changed since it was read at the start.
+    // No version counts as loaded at first, so the first poll reads the file again. It may have changed since startup.
     let mut loaded_version = None;
 
     loop {
@@ -73,6 +73,7 @@ pub(super) async fn watch_key_file(
             Some(change) = changes.recv() => Some(change),
             _ = poll_timer.tick() => {
                 let version = key_file::version(&path);
+                // A poll skips a file that is unchanged, or whose metadata cannot be read.
                 if version == loaded_version || version.is_none() {
                     continue;
                 }

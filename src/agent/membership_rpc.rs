@@ -50,10 +50,10 @@ impl MembershipRpcRouter {
         match command {
             MembershipRpcCommand::Survey {
                 about,
-                among,
+                among: asks_subjects,
                 reply,
             } => {
-                let recipients = survey_recipients(machine, &about, among);
+                let recipients = survey_recipients(machine, &about, asks_subjects);
                 let number = machine.council().survey(recipients, &about, now);
 
                 self.surveys.retain(|_, reply| !reply.is_closed());
@@ -71,7 +71,8 @@ impl MembershipRpcRouter {
                 ticket,
                 reply,
             } => {
-                // The leader's agent handles a change request itself, and any other forwards it there.
+                // The leader's agent handles a change request itself, and any other agent forwards it there. A request
+                // without a ticket is a dry run.
                 if leader == machine.me().id {
                     let queued = QueuedChangeRequest {
                         operation,

@@ -143,7 +143,8 @@ impl StatePersister {
         }
     }
 
-    /// Returns whether all changes so far were persisted, or `None` while a write is in progress.
+    /// Returns the result for the clients that wait for their changes to be saved, or `None` while a write is in
+    /// progress. It is an error if unsaved changes remain after a reset or a fault.
     pub(super) fn outcome(&self, machine: &Machine) -> Option<Result<(), Unwritten>> {
         if !self.is_idle() {
             return None;
@@ -225,13 +226,14 @@ impl StatePersister {
                 }
             }
             Err(why) => {
+                // The same write is tried again after `RETRY_DELAY`.
                 machine.save_failed(why, now);
                 self.failed = Some(FailedWrite {
                     save,
                     retry_at: now + RETRY_DELAY,
                 });
 
-                // Logged once, not at every attempt.
+                // The fault is logged only when it is new, not at every attempt.
                 if let Some(fault) = machine.fault()
                     && earlier_fault.as_ref() != Some(fault)
                 {
@@ -259,6 +261,7 @@ impl StatePersister {
             )))),
         };
 
+        // A reset has no client if the agent started it itself, after finding that another agent has its key.
         match (reply, answer) {
             (Some(reply), answer) => replies.reply_after_iteration(reply, answer),
             (None, Ok(_)) => {}
@@ -278,7 +281,8 @@ fn write_files(
     recovery::store(state, request, wall_clock())?;
     state.keep_node(record)?;
 
-    // The old node's votes may go only once that node has. A file that stays is reported at the next start.
+    // The old node's succession record holds its votes, so it is removed only after the new node's record is on disk.
+    // If the removal fails, the reset still counts, and the file is reported at the next start.
     if is_reset && let Err(error) = succession_record::remove(state.path()) {
         tracing::warn!("{error}");
     }

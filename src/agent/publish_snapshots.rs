@@ -105,7 +105,8 @@ impl Publisher {
         self.refresh_at = now;
     }
 
-    /// Publishes the other tasks' results in gossip, and reaps terminated members.
+    /// Passes the other tasks' latest results to the state machine: the gossip tags for a detach and for the endpoint
+    /// checks, any request to replace a voter, and what the operator announces. The last also reaps terminated members.
     pub(super) fn apply_results(&mut self, machine: &mut Machine, now: Instant) {
         let last = self.snapshots.borrow().clone();
 
@@ -270,6 +271,7 @@ impl Publisher {
         let mut notices = self.differ.diff(&last, &next, &status);
         notices.extend(operator_notices);
         for notice in notices {
+            // A notice about something that happened before this agent started is kept in the history, but not logged.
             if !notice.is_past {
                 let since = self.about.started.wall_at(notice.since);
                 notice.log(&humantime::format_rfc3339_seconds(since).to_string());

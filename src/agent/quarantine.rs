@@ -51,19 +51,26 @@ const PROVIDER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The recorded and the current location of the state directory at startup.
 pub(super) struct Arrival {
+    /// The stored location record, or one that was made up because none is stored. Its `home` is the place in which the
+    /// state was last used.
     record: LocationRecord,
+    /// The place in which this agent is starting.
     here: Location,
     own_ips: Vec<IpAddr>,
-    /// The node's state, if it belongs elsewhere.
+    /// The stored node, if its state may not be used here without a search for its original. `None` if the state
+    /// belongs here, or if no node is stored or readable.
     displaced: Option<NodeRecord>,
 }
 
 /// How the agent may start.
 #[derive(Debug)]
 pub(super) enum Clearance {
-    /// With its stored state, or with a new id if it `is_copy` of a node on which nothing depends.
+    /// The agent starts normally.
     Free {
+        /// The location record that the caller must store. It names the current place as the home of the state.
         record: Box<LocationRecord>,
+        /// True if the state directory is taken for a copy. The node then takes a new id, unless a cluster may depend
+        /// on the stored one.
         is_copy: bool,
     },
     /// In quarantine, because the stored state may be a copy.
@@ -71,7 +78,8 @@ pub(super) enum Clearance {
 }
 
 impl Arrival {
-    /// Compares the recorded location with the current one, and completes a change of identity that is due.
+    /// Reads where the state was last used, and compares that with the current location. If a quarantine has ended with
+    /// [`Step::Renew`], this first moves the copied identity aside, so that the agent starts as a new node.
     pub(super) fn read(
         state: &StateDir,
         config: &Config,
@@ -84,7 +92,8 @@ impl Arrival {
         let endpoints = core_settings::metadata(config, addr).endpoints;
         let here = Location::current(config, addr, endpoints, &own_ips);
 
-        // The files move before the next step is stored, so that a crash in between repeats this one.
+        // The files of the copied identity are moved aside before `Step::Join` is stored, so that `Step::Renew` is
+        // repeated after a crash in between.
         let mut stored = LocationRecord::read(dir);
         if let Some(record) = &stored
             && let Some(Step::Renew { adopt }) = record.step
@@ -96,6 +105,8 @@ impl Arrival {
         }
 
         let node = state.node().ok().flatten();
+        // Without a stored record, the home is inferred from the stored node. If that fails too, the state counts as
+        // belonging here.
         let record = match stored {
             Some(record) => record,
             None => {
@@ -117,7 +128,9 @@ impl Arrival {
         self.displaced.is_some()
     }
 
-    /// Decides how the agent may start. For displaced state, this searches for the original, which takes a few seconds.
+    /// Decides how the agent may start. State that belongs here starts freely. For displaced state, this searches for
+    /// the original, which takes a few seconds. A node on which a cluster may depend is then held in quarantine, unless
+    /// the search concludes that its state was moved. Any other node starts freely, with a new id if it is a copy.
     pub(super) async fn decide(
         self,
         state: &StateDir,
@@ -125,34 +138,38 @@ impl Arrival {
         mut rng: StdRng,
     ) -> Result<Clearance, AgentError> {
         let Self {
-            mut record,
+            record: mut previous_record,
             here,
             own_ips,
             displaced,
         } = self;
 
-        // A node that starts freely makes this place its home. Only a quarantine can wait for `exec`.
-        let remaining_step = if record.awaits_exec() {
+        // A node that starts freely gets a new record, which names this place as its home and has no findings. A
+        // pending step carries over, unless it is one for `exec`, which only a quarantine can carry out. A node that is
+        // held keeps `previous_record`, with its old home.
+        let remaining_step = if previous_record.awaits_exec() {
             None
         } else {
-            record.step.clone()
+            previous_record.step.clone()
         };
-        let record_here = Box::new(LocationRecord::new(here.clone(), remaining_step));
-        let is_other_directory = state.locations().has_moved();
+        let record_if_free = Box::new(LocationRecord::new(here.clone(), remaining_step));
+        // The fingerprint is the directory's machine id and inode. It changes when the directory is copied.
+        let has_new_fingerprint = state.locations().has_moved();
+        // This key gives the search an id of its own, and serves to test whether the node could change its id.
         let temporary_key = NodeKey::new(&Zeroizing::new(rng.random()));
 
         let Some(node) = displaced else {
             return Ok(Clearance::Free {
-                record: record_here,
-                is_copy: is_other_directory,
+                record: record_if_free,
+                is_copy: has_new_fingerprint,
             });
         };
 
         // A node on which no cluster depends can simply take a new id, so it is never held back.
         let is_dispensable = node.founding.afresh(temporary_key.clone()).is_some();
-        if is_dispensable && is_other_directory {
+        if is_dispensable && has_new_fingerprint {
             return Ok(Clearance::Free {
-                record: record_here,
+                record: record_if_free,
                 is_copy: true,
             });
         }
@@ -161,11 +178,13 @@ impl Arrival {
         let encryption = load_encryption(config, &mut rng)?;
         let stored_name = node.founding.cluster_name.clone();
         let cluster = stored_name.unwrap_or_else(|| config.cluster.clone());
-        let is_quick = is_dispensable || record.home.is_same_pod(&here);
+        // A quick search is enough if the node will not be held anyway, or if it is the same pod, of which Kubernetes
+        // runs one instance at a time.
+        let is_quick = is_dispensable || previous_record.home.is_same_pod(&here);
         let mut search = Search {
             query: MemberQuery::new(cluster, encryption, temporary_key.id(), here.addr),
             node,
-            home: record.home.clone(),
+            home: previous_record.home.clone(),
             here,
             own_ips,
             bound: config.bind.ip(),
@@ -173,29 +192,34 @@ impl Arrival {
             answers: BTreeMap::new(),
             listed_alive_since: None,
         };
-        let verdict = search_at_startup(&mut search, &mut record, config, is_quick).await;
+        let verdict = search_at_startup(&mut search, &mut previous_record, config, is_quick).await;
 
         if is_dispensable {
             return Ok(Clearance::Free {
-                record: record_here,
+                record: record_if_free,
                 is_copy: verdict == Verdict::Copied,
             });
         }
-        if verdict == Verdict::Moved && !record.awaits_exec() {
+        // If `exec` has been told to detach the server's data or to move it aside, the quarantine must finish that step
+        // whatever the verdict is.
+        if verdict == Verdict::Moved && !previous_record.awaits_exec() {
             tracing::info!(
-                from = %record.home,
+                from = %previous_record.home,
                 "the state was moved here, and no original was found"
             );
             return Ok(Clearance::Free {
-                record: record_here,
+                record: record_if_free,
                 is_copy: false,
             });
         }
 
-        // The findings must outlast a restart, because an original that falls silent may only be rebooting.
+        // The node is held. The search has added its findings to `previous_record`. They must outlast a restart,
+        // because an original that falls silent may only be rebooting.
         let dir = &config.state_dir;
-        record.write(dir).map_err(|error| write_error(dir, error))?;
-        let quarantine = Quarantine::new(search, record, verdict);
+        previous_record
+            .write(dir)
+            .map_err(|error| write_error(dir, error))?;
+        let quarantine = Quarantine::new(search, previous_record, verdict);
         Ok(Clearance::Held(Box::new(quarantine)))
     }
 }
@@ -283,6 +307,8 @@ async fn search_at_startup(
         let (findings, verdict) = rule::judge(record.findings, evidence);
         record.findings = findings;
 
+        // Two verdicts are worth another search: an original that starts at the same time may still appear, and peers
+        // may not have noticed yet that the original has stopped.
         let original_may_appear = verdict == Verdict::Moved && !is_quick;
         let may_change = verdict == Verdict::ListedAlive || original_may_appear;
         if !may_change || began.elapsed() >= GRACE {
@@ -329,7 +355,8 @@ async fn complete_join_step(mut record: Box<LocationRecord>, handle: Handle, sta
         .ok();
 }
 
-/// Polls every provider once. Returns `None` if there are providers, but none lists a seed.
+/// Polls every provider once, and returns their seeds, which are empty if no provider is configured. Returns `None` if
+/// the seeds are unknown: a provider cannot be created, or none of the providers lists a seed.
 async fn poll_seeds(config: &Config) -> Option<Vec<SocketAddr>> {
     let reach = seed_polling::reach(config);
     let mut polls = Vec::new();

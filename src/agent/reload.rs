@@ -114,7 +114,8 @@ impl ConfigReloader {
             mut changes,
         } = validation.await.map_err(|error| error.to_string())??;
 
-        // This is the last step that can fail, so it comes before any other change.
+        // Announcing the new endpoints and tags is the last step that can fail. It comes before any other change, so
+        // that a failure leaves the old configuration fully in place.
         let metadata = core_settings::metadata(&config, handle.snapshot().about.advertised);
         let announced = handle.announce(metadata.endpoints, metadata.tags).await;
         announced
@@ -130,7 +131,7 @@ impl ConfigReloader {
         self.levels.set(&config.log_level);
         self.sources = sources;
 
-        let waiting = changes
+        let awaiting_restart = changes
             .iter()
             .filter(|change| change.waits)
             .cloned()
@@ -138,7 +139,7 @@ impl ConfigReloader {
         self.active.send_replace(Arc::new(ActiveConfig {
             config: Arc::new(config),
             token,
-            waiting,
+            waiting: awaiting_restart,
             readings: before.readings + u64::from(is_reload),
         }));
 

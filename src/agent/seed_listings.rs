@@ -24,11 +24,13 @@ impl SeedListingTracker {
                 continue;
             };
 
-            // The result may describe any moment of the poll.
+            // A provider's result may describe any moment during the poll, so the seeds are dated to its beginning.
             let poll_began = report
                 .took
                 .and_then(|took| answered.checked_sub(took))
                 .unwrap_or(answered);
+            // A failed or partial poll repeats the earlier seeds without confirming them, so those keep their earlier
+            // time.
             let repeats_earlier_seeds =
                 report.error.is_some() || ProviderReport::is_partial(&report.warnings);
 
@@ -43,6 +45,8 @@ impl SeedListingTracker {
             }
         }
 
+        // The providers can be expected to find every host if one of them lists an inventory, as a cloud does, or has
+        // yet to answer.
         let finds_all_hosts = reports.iter().any(|report| {
             report.answered.is_none() || !MANUAL_PROVIDERS.contains(&report.provider)
         });

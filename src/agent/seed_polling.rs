@@ -55,7 +55,8 @@ pub(super) async fn poll_providers(
             tasks.spawn(poller.run(handle.clone(), updates.clone()));
         }
 
-        // Let them run until a reload provides their replacements. One that ends means that the agent has stopped.
+        // Let the pollers run until a reload of the configuration provides their replacements. A poller ends only when
+        // the agent has stopped.
         pollers = loop {
             tokio::select! {
                 Some(_) = tasks.join_next() => return,

@@ -40,6 +40,7 @@ const PROVIDER_FAILURE_THRESHOLD: u32 = 3;
 pub(super) struct SnapshotDiffer {
     /// Time at which the agent started or the cluster first formed, whichever is later.
     started: Instant,
+    /// The membership at the time of the last notices about members.
     members: Arc<Membership>,
     /// The voters that were unavailable when the last event was logged.
     missing: Vec<Missing>,
@@ -49,13 +50,21 @@ pub(super) struct SnapshotDiffer {
     changes: Option<(Instant, Instant)>,
     /// The providers reported as down, keyed by spec, with the start of each outage.
     providers_down: BTreeMap<String, Instant>,
-    /// The voters whose data loss is known, each with the time by which to log it, unless it has been logged.
-    data_lost: BTreeMap<NodeId, Option<Instant>>,
+    /// The voters that are known to have lost their data, each with the state of the notice about that.
+    data_lost: BTreeMap<NodeId, DataLossNotice>,
     /// The voters that have already been logged as held back.
     held_back: BTreeSet<NodeId>,
     outages: DatacenterOutages,
     /// The number of working voters, while the verdict shows a quorum that gossip does not.
     hidden_quorum: Option<usize>,
+}
+
+/// The state of the notice about one voter's data loss.
+#[derive(Debug, Clone, Copy)]
+enum DataLossNotice {
+    /// The notice may wait for the planner's advice until this time.
+    DueBy(Instant),
+    Logged,
 }
 
 /// The members whose status changed, grouped by new status.
@@ -87,7 +96,8 @@ impl SnapshotDiffer {
         }
     }
 
-    /// Returns a notice for each voter that has lost its data, once the planner has said what can be done.
+    /// Returns a notice for each voter that has lost its data and has not been reported yet. The notice includes a fix,
+    /// so it may wait for up to [`ADVICE_TIMEOUT`] until the planner has said what can be done.
     fn data_loss_notices(&mut self, next: &Snapshot, status: &Status) -> Vec<Event> {
         let now = next.taken;
         // The map is rebuilt, so that a voter that has data again is forgotten.
@@ -103,15 +113,16 @@ impl SnapshotDiffer {
             };
 
             let known = before.get(&member.id).copied();
-            let log_by = self
+            let notice_state = self
                 .data_lost
                 .entry(member.id)
-                .or_insert(known.unwrap_or(Some(now + ADVICE_TIMEOUT)));
-            let Some(deadline) = *log_by else {
-                // It has been logged.
+                .or_insert(known.unwrap_or(DataLossNotice::DueBy(now + ADVICE_TIMEOUT)));
+            let DataLossNotice::DueBy(deadline) = *notice_state else {
                 continue;
             };
 
+            // The fix comes from the problem that the status lists for this voter. Until there is one, the notice
+            // waits.
             let problem = status.problems.iter().find(|problem| {
                 problem.code == Code::DataLost && problem.node.as_ref() == Some(&voter.name)
             });
@@ -122,7 +133,7 @@ impl SnapshotDiffer {
                 continue;
             }
 
-            *log_by = None;
+            *notice_state = DataLossNotice::Logged;
             let fix = kubernetes::platform().describe(&problem.advice);
             notices.push(Event::new(
                 &notice::VOTER_DATA_LOST,
@@ -207,6 +218,8 @@ impl SnapshotDiffer {
             self.changes = Some((first, now));
         }
 
+        // Just after the start, a missing quorum is not reported, because peers are still being discovered. That holds
+        // only while no voter has been recorded as missing.
         let is_starting = !next.quorum.has_quorum()
             && self.missing.is_empty()
             && now < self.started + STARTUP_GRACE;
@@ -228,7 +241,8 @@ impl SnapshotDiffer {
             return false;
         }
 
-        // Wait for a pending data loss check, so that the log does not first advise starting that server.
+        // While a voter may still turn out to have lost its data, the changes wait. The log would otherwise first
+        // advise starting that server.
         let is_checking_data_loss = next.quorum.has_quorum()
             && LostVoters::candidates(next)
                 .iter()
@@ -286,6 +300,7 @@ impl SnapshotDiffer {
         first_change: Instant,
     ) -> Option<Event> {
         let missing_before = std::mem::replace(&mut self.missing, missing_voters(&next.quorum));
+        // If the servers are known to have a quorum, it counts as held, although too few of their agents are alive.
         let quorum_status = if self.hidden_quorum.is_some() {
             QuorumStatus::Quorate
         } else {
@@ -303,6 +318,7 @@ impl SnapshotDiffer {
             (QuorumStatus::Quorate, None) => {
                 self.voter_failure_notice(&missing_before, next, status, first_change)
             }
+            // The loss has been reported already, or the cluster is still forming or in conflict.
             (QuorumStatus::Forming | QuorumStatus::Conflict | QuorumStatus::Lost, _) => None,
         }
     }
@@ -315,6 +331,7 @@ impl SnapshotDiffer {
         first_change: Instant,
     ) -> Event {
         let quorum = &next.quorum;
+        // The quorum was lost when the last of the missing voters failed.
         let last_failure = self.missing.iter().filter_map(|voter| voter.since).max();
         let since = last_failure.unwrap_or(first_change);
         self.quorum_lost_since = Some(since);
@@ -468,6 +485,7 @@ impl SnapshotDiffer {
                         &placeholders,
                     ));
                 }
+                // The provider works, has not failed often enough yet, or has already been reported as down.
                 (None, _) | (Some(_), Some(_)) => {}
             }
         }
@@ -477,7 +495,8 @@ impl SnapshotDiffer {
 
 /// Returns true if the notice about the data loss `problem` may wait for the planner to say more.
 fn awaits_advice(problem: &Problem, next: &Snapshot, status: &Status) -> bool {
-    // An automatic repair may be over within seconds.
+    // The notice waits only while repair is off, or while the cluster is unavailable and has no leader to make a plan.
+    // Otherwise an automatic repair may be over within seconds, and the loss would never be logged.
     let is_repair_off = status
         .problems
         .iter()

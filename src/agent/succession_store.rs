@@ -30,7 +30,8 @@ pub(super) struct SuccessionStore {
 }
 
 impl SuccessionStore {
-    /// Passes the stored record to `machine`. `seed` must be random.
+    /// Loads the stored record, and starts `machine`'s part in replacing voters with it. If the record is unreadable,
+    /// the agent takes no part, and the returned store never writes. `seed` must be random.
     pub(super) fn open(config: &Config, machine: &mut Machine, seed: u64, now: Instant) -> Self {
         let participation = if config.server.is_some() {
             Participation::Learner
@@ -63,7 +64,8 @@ impl SuccessionStore {
             return;
         };
         let is_waiting = self.retry_at.is_some_and(|at| now < at);
-        // A temporary identity must not replace the record of the stored one.
+        // A node with a fault may run under a temporary identity, which must not overwrite the record of the stored
+        // one.
         if is_waiting || !self.in_flight.is_empty() || machine.fault().is_some() {
             return;
         }

@@ -61,7 +61,8 @@ impl Bucket {
     }
 
     /// Sends a request, and repeats it if the store is throttling or asks for a checksum. The outer error means that
-    /// there is no client.
+    /// there is no client. The inner result is that of the last attempt. A throttled request is repeated for up to
+    /// `retry_time`.
     async fn send<'a, T>(
         &'a self,
         retry_time: Duration,
@@ -195,7 +196,8 @@ impl Backend for Bucket {
 
     async fn create(&self, folder: Folder, name: &str, body: Bytes) -> Result<bool, Failure> {
         if folder == Folder::Records {
-            // Some S3-compatible servers ignore the condition, and not every operator runs `--check`.
+            // Before a record is written, a probe checks that the store refuses to create an object twice. Some
+            // S3-compatible servers ignore that condition, and not every operator runs `--check`.
             self.require_exclusive_create("conditional-write").await?;
         }
 
@@ -206,7 +208,8 @@ impl Backend for Bucket {
         match put.await? {
             Ok(_) => Ok(true),
             Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => Ok(false),
-            // These names are unique, so a store without conditional writes still gets backups.
+            // The store does not implement conditional writes. The names of backups are unique, so an unconditional
+            // write is safe for them.
             Err(error)
                 if folder == Folder::Backups
                     && bucket_error::refusal(&error) == Some(Refusal::NotImplemented) =>
@@ -216,7 +219,8 @@ impl Backend for Bucket {
                     .map(|()| true)
             }
             Err(error) => match self.explain(Operation::Create)(error) {
-                // Only an object that exists can be retained.
+                // A retention policy has refused the write. It can protect only an object that exists, so the name is
+                // taken.
                 Failure::Retained => Ok(false),
                 failure @ (Failure::Missing | Failure::Corrupt(_) | Failure::Other(_)) => {
                     Err(failure)
@@ -287,7 +291,8 @@ impl MultipartWriter {
             .await?;
 
         if self.bucket.checksum_client.initialized() != had_checksums {
-            // Parts may have checksums only if the upload was begun with them.
+            // Writing the marker has revealed that the store requires checksums. Parts may have them only if the upload
+            // was begun with them, so begin it again, and put the new id into the marker.
             self.bucket.abort_upload(&self.path, id).await.ok();
             id = self.bucket.begin_upload(&self.path).await?;
             let partial = self.bucket.path(Folder::Backups, &self.partial);
@@ -317,13 +322,15 @@ impl Writer for MultipartWriter {
     async fn write(&mut self, part: Bytes) -> Result<(), Failure> {
         let id = self.begin().await?;
 
-        // On a slow link, five parts at once would show no progress for five times as long as the first alone.
+        // The number of parts in flight starts at one, and grows with each stored part. On a slow link, five parts at
+        // once would show no progress for five times as long as the first alone.
         let max_others = self.stored.len().min(PARTS_IN_FLIGHT - 1);
         self.drain_to(max_others).await?;
 
         if now() > self.marked_at + MARKER_INTERVAL {
             self.marked_at = now();
-            // A locked bucket refuses this, and the marker's deletion too.
+            // Rewrite the marker, so that other uploads do not take this one for abandoned. A failure is ignored: a
+            // locked bucket refuses the rewrite, but it also refuses to delete the marker.
             let marker = self.bucket.path(Folder::Backups, &self.partial);
             self.bucket
                 .put(&marker, id.clone().into(), REQUEST_RETRY_TIME)
@@ -365,7 +372,8 @@ impl Writer for MultipartWriter {
             .await?
             .map_err(self.bucket.explain(Operation::Multipart))?;
 
-        // The snapshot is complete either way, and a later upload tries again.
+        // A failure to delete the marker is ignored. The snapshot is complete, and a later upload deletes the marker as
+        // a leftover.
         self.bucket
             .delete(Folder::Backups, &self.partial)
             .await

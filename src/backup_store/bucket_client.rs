@@ -53,6 +53,8 @@ pub(super) async fn connect(
     built.await?
 }
 
+/// Builds the S3 client from the `AWS_*` variables and the resolved `access`. `needs_checksums` is true once the store
+/// has asked for checksums. Amazon's own S3 always gets them.
 fn s3(
     address: &BucketAddress,
     access: S3Access,
@@ -64,7 +66,8 @@ fn s3(
         builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
 
-    // `from_env` would mistake an empty variable for a value.
+    // The variables are copied one by one, because `AmazonS3Builder::from_env` would mistake an empty variable for a
+    // value.
     for (name, value) in std::env::vars_os() {
         let name = name.to_string_lossy().to_lowercase();
         let value = value.to_string_lossy();
@@ -111,6 +114,7 @@ fn s3(
     Ok(Arc::new(client))
 }
 
+/// Builds the client for Google Cloud Storage, with the credentials from the environment or the instance.
 fn gcs(address: &BucketAddress) -> Result<Arc<dyn Client>, Failure> {
     let mut builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(&address.bucket);
     if let Some(endpoint) = &address.endpoint {
@@ -137,6 +141,7 @@ fn gcs(address: &BucketAddress) -> Result<Arc<dyn Client>, Failure> {
     Ok(Arc::new(built.map_err(explain)?))
 }
 
+/// Builds the client for Azure Blob Storage. The account and the endpoint in the URL override those in the environment.
 fn azure(address: &BucketAddress) -> Result<Arc<dyn Client>, Failure> {
     let mut builder = MicrosoftAzureBuilder::from_env().with_container_name(&address.bucket);
     if let Some(account) = &address.account {
@@ -215,12 +220,15 @@ impl fmt::Debug for AwsChain {
 impl CredentialProvider for AwsChain {
     type Credential = AwsCredential;
 
+    /// Returns the cached credentials, after renewing them if they expire soon or were last looked up [`RENEW_EVERY`]
+    /// ago. A failed renewal is an error only if they expire soon.
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
         let (looked_up, mut access) = self.0.borrow().clone();
         let must_renew = expires_soon(&access);
         let is_due = clock::now().duration_since(looked_up) > RENEW_EVERY;
         if must_renew || is_due {
-            // Other requests keep using valid credentials, even if this lookup hangs.
+            // The time of the lookup is recorded first, so that other requests keep using the valid credentials even if
+            // this lookup hangs.
             self.0
                 .send_modify(|(looked_up, _)| *looked_up = clock::now());
             match resolve(Some(&access.region), None).await {

@@ -41,6 +41,8 @@ pub(super) fn refusal(error: &Error) -> Option<Refusal> {
     }
 }
 
+/// Classifies the error of `operation` as a missing object, a retained object, or another failure. The last has a text
+/// with the cause, the fix and any HTTP status.
 pub(super) fn explain(error: &Error, service: Service, operation: Operation) -> Failure {
     let cause = root_cause(error).to_string();
     // A failure of this agent's own lookup of credentials is worded already.
@@ -132,7 +134,9 @@ fn describe_unknown_cause(cause: &str, status: &str, code: &str) -> String {
     }
 }
 
-/// Returns the words that follow "access is denied". Most causes of a 403 are not a missing permission.
+/// Returns the words that follow "access is denied": the cause and the fix of a 403 response. `cause` is the text of
+/// the error, `code` is the store's error code, and `permission` is what the operation needs. Most causes are not a
+/// missing permission, so that advice comes last.
 fn denial(cause: &str, code: &str, permission: &str) -> String {
     if matches!(
         code,
@@ -213,7 +217,8 @@ fn root_cause(error: &Error) -> &(dyn std::error::Error + 'static) {
     root
 }
 
-/// The type that holds the status and the body is private.
+/// Extracts the HTTP status and the store's error code from the text of an error. Each is empty if it is absent. The
+/// text is parsed because the type that holds them is private to `object_store`.
 fn status_and_code(cause: &str) -> (&str, &str) {
     (
         between(cause, "status code: ", " ").unwrap_or_default(),

@@ -52,6 +52,8 @@ fn compress_and_encrypt(input: Input, output: Output, key: Option<Identity>) -> 
     compress(input, encrypting)?.finish()?.flush()
 }
 
+/// Decrypts `input` with whichever of `keys` fits, and decompresses it into `output`. An invalid header, or one that no
+/// key fits, counts as corruption.
 fn decrypt_and_decompress(
     mut input: Input,
     output: Output,
@@ -107,8 +109,8 @@ fn decompress(input: impl Read, mut output: Output) -> Result<(), Failure> {
     }
 }
 
-/// Passes `data` through `work`. An error of `data` comes before anything that `work` makes of the missing rest.
-/// Dropping the result ends the thread.
+/// Runs `work` on a blocking thread, feeds it `data`, and returns its output as a stream. If `data` fails, the stream
+/// yields that error before any that the truncated input causes in `work`. Dropping the stream ends the thread.
 fn pipe<'a>(
     mut data: Chunks<'a>,
     work: impl FnOnce(Input, Output) -> Result<(), Failure> + Send + 'static,

@@ -70,6 +70,8 @@ impl Directory {
         .await?
     }
 
+    /// Turns an I/O error into a failure with a fix. "Not found" means a missing object only if the store's root
+    /// directory exists, because the share may otherwise not be mounted.
     fn explain(&self, error: &io::Error) -> Failure {
         let kind = error.kind();
         if kind == ErrorKind::NotFound && self.root.is_dir() {
@@ -221,6 +223,8 @@ struct FileWriter {
 }
 
 impl FileWriter {
+    /// Appends `part` to the partial file, which the first call creates, and flushes it to disk if `syncs` is set. The
+    /// file is taken out of `self` and returned.
     async fn append(&mut self, part: Bytes, syncs: bool) -> Result<File, Failure> {
         let file = self.file.take();
         let partial = self.partial.clone();
@@ -243,14 +247,16 @@ impl FileWriter {
 impl Writer for FileWriter {
     async fn write(&mut self, part: Bytes) -> Result<(), Failure> {
         self.parts += 1;
-        // The early syncs show how long the later ones may take.
+        // The file is synced after parts 1, 2 and 4, and then after every eighth. The upload scales its timeout to the
+        // slowest write so far, so the early syncs prepare it for the later ones.
         let syncs = self.parts.is_power_of_two() || self.parts.is_multiple_of(PARTS_PER_SYNC);
         self.file = Some(self.append(part, syncs).await?);
         Ok(())
     }
 
     async fn finish(&mut self, last: Bytes) -> Result<(), Failure> {
-        self.append(last, true).await?;
+        let syncs = true;
+        self.append(last, syncs).await?;
         let dir = self.directory.path(Folder::Backups);
         let from = dir.join(&self.partial);
         let to = dir.join(&self.name);
@@ -315,6 +321,7 @@ fn describe(name: String, metadata: &fs::Metadata) -> Entry {
     }
 }
 
+/// Lists the files in `dir` whose names sort after `after`. A file that is deleted during the listing is left out.
 fn list_files(dir: &Path, after: &str) -> io::Result<Vec<Entry>> {
     let mut entries = Vec::new();
     for entry in fs::read_dir(dir)? {

@@ -68,7 +68,9 @@ impl KeyFile {
         Ok(self.read().await?.iter().map(keys::id).collect())
     }
 
-    /// Uses the key `id`, or else all keys. A missing key proves nothing about the backup.
+    /// Returns the function that encodes or decodes a snapshot in `format`. For an encrypted one, it uses the key `id`,
+    /// or all keys of the file if `id` is `None`. A missing key gives `Failure::Other`, because it does not prove that
+    /// the backup is corrupt.
     pub(super) async fn converter(
         &self,
         direction: Direction,
@@ -95,6 +97,8 @@ impl KeyFile {
         Ok(found)
     }
 
+    /// Returns the error for a missing key. The fix depends on whether there is no key file, one that a command names,
+    /// or the secrets of a host.
     fn describe_missing_key(&self, id: Option<&str>) -> String {
         let needed = match id {
             Some(id) => format!("the backup key {id}…"),

@@ -59,6 +59,8 @@ pub(super) fn read(path: &Path, owner: AllowedOwner) -> Result<Vec<Identity>, St
     parse(&Zeroizing::new(text))
 }
 
+/// Returns the keys in `text`, of which there must be 1 to [`MAX_KEYS`]. Lines that do not begin with `AGE-` are
+/// ignored.
 pub(super) fn parse(text: &str) -> Result<Vec<Identity>, String> {
     let mut keys = Vec::new();
     for (index, line) in text.lines().map(str::trim).enumerate() {
@@ -66,7 +68,8 @@ pub(super) fn parse(text: &str) -> Result<Vec<Identity>, String> {
             continue;
         }
 
-        // Skipping a damaged key, or one of another kind, would make the next one encrypt.
+        // A damaged key, or one of another kind, is an error. If it were skipped, the next key would take its place as
+        // the one that encrypts.
         let Ok(key) = line.parse() else {
             let number = index + 1;
             return Err(format!(

@@ -28,7 +28,8 @@ pub(super) fn expired(
 ) -> Vec<&Backup> {
     let retention_ms = u64::try_from(retention.as_millis()).unwrap_or(u64::MAX);
 
-    // A manifest that this version cannot read may belong to a good backup of a later version.
+    // A backup whose manifest this version cannot read is never deleted, because it may be a good backup of a later
+    // version.
     let newest_first = backups
         .iter()
         .rev()
@@ -52,13 +53,16 @@ pub(super) fn expired(
     ));
     kept.extend(newest_per_period(&scheduled, DAY_MS, retention_ms));
 
+    // Requested and final backups are not thinned out. They stay for the whole retention period, unless there are too
+    // many final ones.
     for backup in &unscheduled {
         if !is_outlived(backup, &good, retention_ms) && !is_surplus(backup, &unscheduled) {
             kept.push(backup);
         }
     }
 
-    // A corrupt backup may be partly readable, so it stays until enough others have followed it.
+    // A corrupt backup may be partly readable, so it stays until `KEEP_NEWEST` good ones, or as many corrupt ones, have
+    // followed it.
     let first_recent = good.get(KEEP_NEWEST - 1).map_or(0, |backup| backup.number);
     for backup in corrupt.iter().take(KEEP_NEWEST) {
         if backup.number >= first_recent {
@@ -95,7 +99,9 @@ fn newest_per_period<'a>(
     chosen
 }
 
-/// Returns true if the cluster has run for the whole retention period since `backup`.
+/// Returns true if the cluster has run for the whole retention period since `backup`. The time is measured by counting
+/// the other days, or hours for a retention of up to a day, in which a later backup among `good` was taken. Final
+/// backups do not count.
 fn is_outlived(backup: &Backup, good: &[&Backup], retention_ms: u64) -> bool {
     let period_ms = if retention_ms > DAY_MS {
         DAY_MS
@@ -110,11 +116,13 @@ fn is_outlived(backup: &Backup, good: &[&Backup], retention_ms: u64) -> bool {
         .collect();
     later_periods.remove(&(backup.origin.unix_ms / period_ms));
 
-    // The last period has only begun, and a clock jump may have added another.
+    // Two more periods than the retention are required: the last one has only begun, and a clock jump may have added
+    // another.
     later_periods.len() as u64 >= retention_ms / period_ms + 2
 }
 
-/// Limits the final backups of a server that restarts again and again. Only those that are as advanced displace one.
+/// Returns true if `backup` was not requested by an operator, and `others` has at least [`KEEP_NEWEST`] later final
+/// backups whose data is at least as advanced. This limits the final backups of a server that restarts again and again.
 fn is_surplus(backup: &Backup, others: &[&Backup]) -> bool {
     if backup.origin.is_requested {
         return false;
@@ -143,7 +151,8 @@ pub(super) fn leftovers<'a>(
     all: &'a BTreeMap<BackupKey, BackupObjects>,
     next: &BackupOrigin,
 ) -> Vec<(&'a BackupKey, Kind)> {
-    // Stopping hosts upload at the same time, and the slowest may have the most advanced data.
+    // A final backup cleans up nothing. Stopping hosts upload at the same time, and the slowest may have the most
+    // advanced data.
     if next.is_final {
         return Vec::new();
     }
@@ -161,6 +170,8 @@ pub(super) fn leftovers<'a>(
             && latest_complete.is_some_and(|latest| latest > key.number);
 
         for (kind, entry) in objects {
+            // A partial object is also a leftover after an hour without a change. Any other object is one only if its
+            // backup was overtaken before it got a manifest.
             let is_leftover = if matches!(kind, Kind::Partial(_)) {
                 let is_abandoned = next.unix_ms.saturating_sub(entry.modified_unix_ms) > HOUR_MS;
                 is_overtaken || is_abandoned

@@ -129,6 +129,7 @@ impl RestoreSource {
             match store.list().await {
                 Ok(backups) if backups.is_empty() => {}
                 Ok(backups) => return Ok(Contents::Backups(store, backups)),
+                // A source that cannot be listed may still be a single file. This error is reported only if it is not.
                 Err(unlisted) => {
                     error = unlisted;
                     break;
@@ -143,7 +144,8 @@ impl RestoreSource {
         }
     }
 
-    /// Opens a source that is one snapshot file.
+    /// Opens a source that is one snapshot file, whose name tells its format. A compressed or encrypted file is read
+    /// twice: once here to learn its decoded size, and again by the caller.
     async fn single(&self, entry: &Entry, keys: &KeyFile) -> Result<OpenedSource, StoreError> {
         let format = Format::of_file(&self.0.location().name(""));
         let source = self.clone();

@@ -102,10 +102,13 @@ struct Reader {
 }
 
 impl Reader {
+    /// Returns the next block with the reader itself, or `None` at the end of the snapshot, and hands the slot of that
+    /// block back to the filler.
     async fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
         let block = self.blocks.recv().await;
 
-        // A failure overtakes the backlog, which is of no use then.
+        // If the filler has failed, its error is returned at once, because the queued blocks are of no use then. After
+        // the last block, wait for the filler's result.
         let ended = if block.is_some() {
             self.task.try_join_next()
         } else {
@@ -128,6 +131,7 @@ impl Reader {
             }
         };
 
+        // The slot cannot be handed back once the filler has ended.
         if let Err(unused) = self.freed.try_send(slot) {
             // Closing a large unlinked file takes a while.
             spawn_blocking(|| drop(unused));
@@ -196,7 +200,7 @@ impl Filler {
         };
 
         if self.total_bytes.is_multiple_of(BYTES_PER_SYNC) {
-            // After a failed sync, earlier blocks may be lost.
+            // A failed sync fails the whole snapshot, unlike a failed write, because earlier blocks may have been lost.
             let sync = || extent.file.sync_data().map(|()| Block::File(extent));
             return spawn_blocking(sync).await?;
         }
@@ -263,7 +267,8 @@ impl Pace {
     }
 }
 
-/// Fails unless the file in `dir`, which has `file_bytes` so far, may grow.
+/// Fails unless the spool file in `dir` may grow. `file_bytes` is its present size, and `snapshot_bytes` is how much of
+/// the snapshot has been read so far.
 fn require_room(dir: &Path, file_bytes: u64, snapshot_bytes: u64) -> io::Result<()> {
     const TMPFS_MAGIC: i128 = 0x0102_1994;
     if file_bytes >= MAX_TMPFS_BYTES && i128::from(rustix::fs::statfs(dir)?.f_type) == TMPFS_MAGIC {
@@ -274,7 +279,8 @@ fn require_room(dir: &Path, file_bytes: u64, snapshot_bytes: u64) -> io::Result<
     let free = space.f_bavail.saturating_mul(space.f_frsize);
     let size = space.f_blocks.saturating_mul(space.f_frsize);
 
-    // The kubelet evicts pods below 15%. The server may have to defragment its database and to receive another.
+    // A sixth of the disk must stay free, because the kubelet evicts pods below 15%. So must twice the snapshot,
+    // because the server may have to defragment its database and to receive another.
     let reserve = MIN_FREE_BYTES.max(size / 6).max(2 * snapshot_bytes);
     if free < reserve {
         return Err(io::Error::other(format!(

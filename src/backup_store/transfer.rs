@@ -58,7 +58,8 @@ pub(super) async fn upload(
     let mut part = parts.next().await?;
     let mut limit = PART_TIMEOUT;
     while part.len() == PART_BYTES {
-        // A read error waits for the write, which could otherwise create its object after the cleanup.
+        // The result of the read is wrapped in `Ok`, so that a read error does not cancel the write in `try_join!`. A
+        // cancelled write could still create its object after the caller's cleanup.
         let read = async { Ok(parts.next().await) };
         let start = now();
         let write = async {
@@ -112,7 +113,8 @@ pub(super) async fn download(
     Ok(stream::try_unfold(verifier, Verifier::next).boxed())
 }
 
-/// Fails if a download stalls or is cut short, which must not pass for damage.
+/// Passes on the first `bytes` bytes of a download. If it stalls or ends early, the error is `Failure::Other`, so that
+/// the backup is not marked as corrupt.
 pub(super) fn whole(chunks: Chunks<'static>, bytes: u64) -> Chunks<'static> {
     let next = |(mut chunks, left): (Chunks<'static>, u64)| async move {
         if left == 0 {
@@ -193,6 +195,8 @@ struct Verifier {
 }
 
 impl Verifier {
+    /// Returns the next chunk, or `None` after the last. Fails with `Failure::Corrupt` if the size or the hash differs
+    /// from the manifest.
     async fn next(mut self) -> Result<Option<(Bytes, Self)>, Failure> {
         if self.bytes_left == 0 {
             return Ok(None);

@@ -84,7 +84,8 @@ impl StoreUrl {
 }
 
 impl Location {
-    /// Returns the same text for every spelling of a folder here. Hosts may reach one bucket through different endpoints.
+    /// Returns the name of `folder` in this location, which is the same for every spelling of the URL. The endpoint is
+    /// left out, because hosts may reach one bucket through different endpoints.
     pub(super) fn name(&self, folder: &str) -> String {
         match self {
             Self::Directory(root) => {
@@ -143,6 +144,8 @@ impl fmt::Display for StoreUrl {
     }
 }
 
+/// Parses `BUCKET/PREFIX?PARAMETERS`, the part of a URL after its scheme. Each service has its own parameters, and each
+/// may appear once.
 fn parse_bucket(service: Service, text: &str) -> Result<BucketAddress, &'static str> {
     let (path, query) = text.split_once('?').unwrap_or((text, ""));
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));

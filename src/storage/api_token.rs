@@ -69,6 +69,8 @@ impl Token {
         self.0 == other.0
     }
 
+    /// Validates the content of a token file, ignoring surrounding whitespace. An error describes the problem and a
+    /// fix, and never quotes the token.
     fn parse(text: &str) -> Result<Self, String> {
         let line = text.trim();
         let remedy = "make one with `openssl rand -hex 32`";

@@ -177,7 +177,8 @@ impl StateFile {
         self.replace(dir, &encode(content)?)
     }
 
-    /// Replaces the file atomically and durably, and then renews the reserve if there is room.
+    /// Replaces the file atomically and durably. If the disk is full and this file may use the reserve, the write is
+    /// repeated in the space of the reserve file. Afterwards the reserve is renewed if there is room.
     pub(super) fn replace(self, dir: &Path, bytes: &[u8]) -> io::Result<()> {
         let path = self.path(dir);
 

@@ -84,7 +84,9 @@ impl LocationRecord {
         LOCATION.write(state_dir, self)
     }
 
-    /// Returns true if the state may be used at `here` without a search for its original.
+    /// Returns true if the state may be used at `here` without a search for its original. That requires the same
+    /// directory or the same host as before, the same Kubernetes workload, and no finding or pending step from an
+    /// earlier quarantine.
     pub(crate) fn belongs_at(&self, here: &Location) -> bool {
         let home = &self.home;
 
@@ -131,8 +133,9 @@ impl Location {
         }
     }
 
-    /// Infers the home of state without a record from the node's entry in the newest voter list. Returns `None` if
-    /// there is no entry, or if it shares an endpoint with `here`.
+    /// Infers where a node ran before, for state that has no location record. The source is the node's entry in the
+    /// newest voter list. Returns `None` if there is no sign of another place: the node has no entry, the entry has no
+    /// endpoints, or it shares an endpoint with `here`.
     pub(crate) fn infer(state: &BootstrapRecord, here: &Self) -> Option<Self> {
         let me = state.node_id();
 
@@ -154,7 +157,8 @@ impl Location {
             return None;
         }
 
-        // Only a founder's gossip address is stored. An endpoint that has an IP address overrides its host.
+        // The gossip address is stored only for a founder, so any other node starts from its current address. If one of
+        // the endpoints has an IP address, that replaces the IP address of either.
         let mut foundings = state.knowledge.foundings.values();
         let founder = foundings.find_map(|founding| founding.founder(me));
         let mut addr = founder.map_or(here.addr, |founder| founder.addr);

@@ -79,8 +79,8 @@ impl StateDir {
         })
     }
 
-    /// Checks whether an agent could use the directory, without changing it. Returns false if a running agent holds the
-    /// lock.
+    /// Checks whether an agent could use the directory, without changing it. Returns true if it could, and false if a
+    /// running agent holds the lock.
     ///
     /// # Errors
     /// Fails if the directory could not be created or written, or if the node's state file in it is unusable.
@@ -94,7 +94,8 @@ impl StateDir {
         check_writable(path).map_err(|error| io_error(path, "write to it", error))?;
 
         let lock = match File::open(path.join("lock")) {
-            // No agent has ever locked this directory.
+            // No agent has ever locked this directory. The directory itself then stands in for the lock file, which
+            // this check must not create.
             Err(error) if error.kind() == io::ErrorKind::NotFound => File::open(path),
             opened => opened,
         };
@@ -103,7 +104,8 @@ impl StateDir {
             return Ok(false);
         }
 
-        // A record that the agent would migrate is usable, although `node` may reject it.
+        // The state file must be readable. One in the legacy format is not checked, because `node` may reject it
+        // although the agent would migrate it at startup.
         let dir = Self {
             path: path.to_owned(),
             _lock: lock,

@@ -14,6 +14,8 @@ struct Stored {
     record: SuccessionRecord,
 }
 
+/// Reads the record, or returns `None` if there is none. An error from the operating system is reported as an I/O
+/// error, and any other as damage to the file.
 pub(crate) fn load(state_dir: &Path) -> Result<Option<SuccessionRecord>, StateError> {
     let path = SUCCESSION.path(state_dir);
     match SUCCESSION.read::<Stored>(state_dir) {

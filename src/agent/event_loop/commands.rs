@@ -31,7 +31,7 @@ impl EventLoop {
                 self.leave(now);
             }
             Command::Move => {
-                // An agent that is already leaving does not come back.
+                // If the agent is already leaving, `is_moving` becomes false, so that it exits instead of restarting.
                 self.leaving.is_moving = self.leaving.deadline.is_none();
                 self.leave(now);
             }
@@ -155,7 +155,8 @@ impl EventLoop {
         self.replies.reply_after_join(join, reply);
     }
 
-    /// Sends `decision` after the next write. If that fails, it is withheld unless it depends on nothing unsaved.
+    /// Sends `decision` once the pending write of the state has ended. If that write fails, the client gets an error
+    /// instead, unless the decision depends on no unsaved state.
     fn reply_with_decision(&mut self, reply: Reply<Decision>, decision: Decision) {
         if self.machine.bootstrap().needs_no_write(&decision) {
             self.replies.reply_after_attempt(reply, decision);

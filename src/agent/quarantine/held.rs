@@ -113,6 +113,7 @@ impl Quarantine {
             let received = timeout(TICK, requests.recv()).await;
             let config = configuration.now().config.clone();
             let snapshot = handle.snapshot();
+            // The pause between searches is a quarter of the time spent in quarantine so far, up to a limit.
             let is_search_due =
                 last_search.elapsed() >= MAX_SEARCH_INTERVAL.min(began.elapsed() / 4);
 
@@ -123,6 +124,8 @@ impl Quarantine {
                 continue;
             }
 
+            // No request has arrived, so take the next automatic step, if there is one. The verdict `Copied` is final,
+            // so no search reviews it.
             let result = if self.record.awaits_exec() {
                 self.follow_exec(&handle, &config).await
             } else if is_other_copy_detached(&snapshot, &config) {
@@ -170,13 +173,16 @@ impl Quarantine {
         Ok((evidence, verdict))
     }
 
-    /// Searches again. Resumes if the state turns out to have been moved, and restarts if another lasting verdict applies.
+    /// Searches again. If the state turns out to have been moved, the node resumes with its stored identity. If the
+    /// search gives a lasting verdict other than the one with which this run started, the agent restarts to report that
+    /// one.
     async fn review_verdict(&mut self, snapshot: &Snapshot, config: &Config) -> Result<(), String> {
         let (_, verdict) = self.search_once(snapshot, config).await?;
 
         match verdict {
             Verdict::Moved => self.resume(config).await?,
-            // These end soon, and a restart would reset their timers.
+            // These two verdicts are temporary. They cause no restart, which would reset the time for which the
+            // original has been listed as alive.
             Verdict::ListedAlive | Verdict::SeedsUnknown => {}
             Verdict::Copied
             | Verdict::OtherWorkload
@@ -207,8 +213,10 @@ impl Quarantine {
         let (evidence, _) = self.search_once(snapshot, config).await?;
 
         match request.action {
+            // Unlike the other two actions, `rejoin` may replace a step that is already pending.
             CloneAction::Rejoin => self.set_step(Step::MoveAside, config).await,
             CloneAction::Detach => {
+                // A repeated `detach` succeeds without changing anything.
                 let is_detaching = matches!(self.record.step, Some(Step::Detach(_)));
                 if is_detaching {
                     return Ok(());
@@ -234,7 +242,8 @@ impl Quarantine {
         Ok(())
     }
 
-    /// Checks that this state may continue as the original node.
+    /// Checks that this state may continue as the original node. That is never allowed while the original runs. If the
+    /// original has run since the copy was made, it is allowed only if the operator `accepts_data_loss`.
     fn check_resume(&self, evidence: Evidence, accepts_data_loss: bool) -> Result<(), String> {
         let home = &self.record.home;
 
@@ -323,20 +332,24 @@ impl Quarantine {
         self.set_step(Step::MoveAside, config).await
     }
 
-    /// Restarts as a new node once `exec` reports that the copied data is out of the way.
+    /// Checks whether `exec` has carried out the pending step, which is to make a new cluster from the copied data or
+    /// to move that data aside. If it has, this stores [`Step::Renew`] and requests a restart as a new node. Otherwise
+    /// it returns `Ok`, and is called again at the next tick.
     async fn follow_exec(&mut self, handle: &Handle, config: &Config) -> Result<(), String> {
         let Some(server) = handle.snapshot().founding.server.clone() else {
             return Ok(());
         };
         let report = server.report;
 
+        // `adopt` is the cluster that `exec` has made from the copied data, or `None` if the data was only moved aside.
         let adopt = if let Some(Step::Detach(copied_server)) = &self.record.step {
             let Some(new_cluster) = detached_cluster(&report, copied_server, config) else {
                 handle.channels.detach.send_replace(Some("preparing"));
                 return Ok(());
             };
 
-            // Stay until the other copies have seen the tag and left to follow.
+            // Announce in a gossip tag that the new cluster exists. The other copies then restart to join it, so wait
+            // until they have all left this quarantine.
             handle.channels.detach.send_replace(Some(READY));
             let all_have_left = handle.wait_for(|snapshot| other_copies(snapshot).next().is_none());
             timeout(FOLLOW_TIMEOUT, all_have_left).await.ok();

@@ -49,7 +49,8 @@ pub(super) struct Search {
 }
 
 impl Search {
-    /// Searches once. `seeds` is `None` if no provider has listed any yet.
+    /// Searches once: asks the agents at the recorded address, the cached peers and the seeds, and tries the ports of
+    /// the original's agent and server. `seeds` is `None` if there are providers, but none has listed a seed yet.
     pub(super) async fn run(&mut self, seeds: Option<&[SocketAddr]>) -> Evidence {
         let home = self.home.addr;
         let mut agents = BTreeSet::from([home]);
@@ -81,7 +82,9 @@ impl Search {
             is_other_workload: self.home.is_other_workload(&self.here),
         };
 
-        // A pod's old address says nothing, and the rollback guard deals with its restored volume.
+        // A pod changes its address when it restarts, so whatever runs at the old one is no sign of a copy. For the
+        // same pod, only an agent that answers with this node's id, or peers that list it as alive, count. A volume
+        // that was restored to an older state is left to the rollback guard.
         if self.home.is_same_pod(&self.here) {
             if evidence.occupant != Occupant::Original {
                 evidence.occupant = Occupant::Other;
@@ -98,6 +101,7 @@ impl Search {
             .iter()
             .copied()
             .find(|seed| match self.answers.get(seed) {
+                // An agent there accepts the stored cluster name and this gossip key.
                 Some(QueryAnswer::Members(_)) => true,
                 // Agents with another cluster name or gossip key never merge with this one.
                 Some(QueryAnswer::OtherCluster | QueryAnswer::Unidentified) => false,
@@ -153,13 +157,15 @@ impl Search {
                 continue;
             };
 
-            // An endpoint that this host announces too does not identify the original, so try its port on that host.
+            // The endpoint is used as it is only if it is an IP address that this host does not announce too. Otherwise
+            // it does not identify the original, so its port is tried at the original's gossip address.
             let is_announced_here = self.here.endpoints.get(name) == Some(endpoint);
             let addr = match endpoint.parse::<SocketAddr>() {
                 Ok(addr) if !is_announced_here => addr,
                 Ok(_) | Err(_) => SocketAddr::new(self.home.addr.ip(), port),
             };
 
+            // A server on one of this host's own addresses is not the original.
             if !self.own_ips.contains(&addr.ip()) {
                 addrs.insert(addr);
             }
@@ -176,11 +182,14 @@ impl Search {
         }
 
         let may_be_original = match self.answers.get(&self.home.addr) {
-            // The original's agent may have lost its state.
+            // An agent with the original's name but another id may be the original after it has lost its state. That
+            // matters only if its server still runs.
             Some(QueryAnswer::Members(list)) if list.name.as_ref() == Some(&self.home.name) => {
                 server_listens
             }
+            // Another node has taken over the address.
             Some(QueryAnswer::Members(_) | QueryAnswer::OtherCluster) => return Occupant::Other,
+            // No agent has identified itself there, so any open port may belong to the original.
             Some(_) | None => agent_listens || server_listens,
         };
         if may_be_original {
@@ -209,6 +218,7 @@ impl Search {
         let Some(seeds) = seeds else {
             return ClusterSighting::SeedsUnknown;
         };
+        // An empty list means that no provider is configured, so there are no seeds that could lead elsewhere.
         if seeds.is_empty() || seeds.iter().any(|seed| self.is_cluster_address(*seed)) {
             ClusterSighting::AtSeeds
         } else {
@@ -231,7 +241,9 @@ impl Search {
         })
     }
 
-    /// Returns the member lists of the recorded cluster. A detached copy has its name, but none of its nodes.
+    /// Returns the member lists that agents of the recorded cluster sent in the last search, each with its sender's
+    /// address. A list counts only if it has a node that the stored state knows, because a cluster that was detached
+    /// from a copy has the same cluster name, but none of the same nodes.
     fn member_lists(&self) -> impl Iterator<Item = (SocketAddr, &RemoteMembers)> {
         self.answers.iter().filter_map(|(responder, answer)| {
             let QueryAnswer::Members(list) = answer else {

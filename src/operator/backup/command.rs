@@ -173,6 +173,7 @@ async fn run_subcommand(
     Ok(Outcome::Done)
 }
 
+/// Prints the backups as a table or as JSON. The outcome is `NothingMatched` if there are none.
 async fn list(
     client: &Client,
     from: &SourceFlag,
@@ -221,6 +222,7 @@ async fn fetch_list(client: &Client, from: &SourceFlag) -> Result<(Bytes, Backup
     Ok((json.into(), list))
 }
 
+/// Returns the cells of one backup, in the order of the heading in [`list`].
 fn row(backup: &BackupEntry) -> Vec<String> {
     let index = backup
         .index
@@ -264,6 +266,7 @@ fn row(backup: &BackupEntry) -> Vec<String> {
     ]
 }
 
+/// Runs `backup restore`, from the source in `--from` or else from the cluster's own copies and backups.
 async fn restore(args: &RestoreArgs, output: &mut Output<'_>) -> Result<Outcome, Failure> {
     let mut request = RestoreRequest {
         force: args.force,
@@ -298,11 +301,11 @@ async fn recover(
         ..request
     };
 
-    let (mut plan, is_staged_first) = fetch_plan(&client, &request).await?;
+    let (mut plan, stages_before_stopping) = fetch_plan(&client, &request).await?;
     if let Some(source) = &source {
         plan.summary = format!("{}, which replaces all of its data", describe(source));
     }
-    if !is_staged_first && request.backup.is_some() {
+    if !stages_before_stopping && request.backup.is_some() {
         plan.warnings.push(
             "this agent is too old to back up the present data: use `backup now` first".to_owned(),
         );
@@ -314,7 +317,7 @@ async fn recover(
     if let Some(source) = source {
         request.backup = Some(import(&client, source, flags.replace, output).await?);
     }
-    if is_staged_first && request.backup.is_some() {
+    if stages_before_stopping && request.backup.is_some() {
         let backup = if request.skip_backup {
             ""
         } else {
@@ -326,6 +329,7 @@ async fn recover(
         )?;
     }
 
+    // This request begins the recovery. `import` is only for a plan: an uploaded snapshot is now named by its id.
     let request = RestoreRequest {
         i_will_lose_data: true,
         import: false,
@@ -340,7 +344,8 @@ async fn recover(
     wait(&client, &begun, request.backup.as_ref(), &mut waiting).await
 }
 
-/// Returns the plan, and false if the agent is so old that it stops the servers first.
+/// Asks the agent for the plan of a recovery, which changes nothing. The second result is true if the agent stages the
+/// copy before it stops any server, and false for an older agent, which stops the servers first.
 async fn fetch_plan(
     client: &Client,
     request: &RestoreRequest,
@@ -369,8 +374,9 @@ async fn fetch_plan(
     let json = response?;
     let plan = RecoveryPlan::deserialize(&json)
         .map_err(|error| client.invalid_response(RECOVERY, error.to_string()))?;
-    let is_staged_first = json.get("undo_backup").is_some();
-    Ok((plan, is_staged_first))
+    // Only an agent that stages the copy first has the field `undo_backup` in its plan, even if it is null.
+    let stages_before_stopping = json.get("undo_backup").is_some();
+    Ok((plan, stages_before_stopping))
 }
 
 /// Copies a snapshot into the cluster's own store, and returns its id there.
@@ -455,7 +461,8 @@ async fn wait(
         if let Some(store) = status.backup
             && !store.recovering
         {
-            // The plan names the cluster that was to be replaced.
+            // No recovery is in progress any more. The plan's id is that of the cluster to be replaced, so if the store
+            // still records that cluster, the recovery was cancelled.
             let is_cancelled = store.recorded_cluster_id == Some(begun.cluster_id);
             if is_cancelled {
                 let why = match store.cancelled {
@@ -496,7 +503,8 @@ fn report_recovery(
     let message = recovery.map_or("", |recovery| &recovery.message);
     writeln!(output.out, "{}", shown(message))?;
 
-    // The plan's backup was taken while the old cluster still accepted writes.
+    // The recovery's own backup, of the stopped cluster, is the best way to undo it. The plan's backup is the fallback,
+    // and was taken while the old cluster still accepted writes.
     let (undo_backup, caveat) = match recovery.and_then(|recovery| recovery.undo_backup.as_ref()) {
         Some(id) => (Some(id), ""),
         None => (

@@ -57,6 +57,8 @@ pub(crate) async fn take(State(api): State<Api>) -> Result<Response, Problem> {
     Ok(ok_response(json(&BackupEntry::from(&backup))))
 }
 
+/// Returns the plan of a recovery, and also begins it if the request has `i_will_lose_data`. The request may name at
+/// most one source, and the default is the most advanced copy.
 pub(crate) async fn restore(
     State(api): State<Api>,
     headers: HeaderMap,
@@ -102,7 +104,7 @@ pub(crate) async fn restore(
 
 /// Has the controller plan a recovery, and begin it if the request is confirmed.
 pub(crate) async fn plan(api: &Api, request: Request) -> Result<RecoveryPlan, Problem> {
-    // An agent that takes no backups says so first.
+    // If this agent takes no backups, that error comes before any other.
     link(api)?;
     if let Some(obstacle) = api
         .shared
@@ -196,6 +198,8 @@ pub(crate) async fn export(
     Ok(ok_response(json(&BackupEntry::from(&backup))))
 }
 
+/// Cancels a pending recovery, and returns the cluster's status. A recovery without the store is tried first. If none
+/// is pending, the request goes to the store's controller, if this agent has one.
 pub(crate) async fn cancel(State(api): State<Api>) -> Result<Response, Problem> {
     match cancel_without_store(&api).await? {
         Ok(()) => {}
@@ -247,7 +251,8 @@ pub(crate) async fn report(
         ..Launcher::default()
     });
 
-    // The store's controller is asked first. An agent that can recover in neither way refuses the request here.
+    // The store's controller is asked first, unless this agent has no store and can recover without one. If it can
+    // recover in neither way, `ask` refuses the request.
     let backups = &api.handle.operator.backup;
     let recovers_only_without_store =
         survivor::is_restorable(&api.handle) && backups.link.is_none();
@@ -256,7 +261,7 @@ pub(crate) async fn report(
         instruction = ask(&api, |reply| BackupCommand::Report(Box::new(report), reply)).await?;
     }
 
-    // If it has no task, a recovery without the store may have one.
+    // If the controller has no task for the launcher, a recovery without the store may have one.
     if instruction.task.is_none()
         && let Some(queries) = &backups.launcher
         && survivor::support(&api.handle) == Support::Ranked
@@ -286,6 +291,8 @@ async fn ordered_restoration(
     Ok(wanted)
 }
 
+/// Tells the launcher how to log in to the server. Only a launcher that has been told to stage the restoration in the
+/// request gets an answer.
 pub(crate) async fn login(
     State(api): State<Api>,
     headers: HeaderMap,

@@ -80,7 +80,8 @@ impl BackupTask {
         (Self::new(config, machine, updates), received)
     }
 
-    /// Returns `None` without `--backup`, and for an observer. Otherwise holds `machine` back until the task has run.
+    /// Creates the task, or returns `None` without `--backup` and for an observer. It also puts a hold on `machine`,
+    /// which then takes part in no ballot and does not start its server until the controller lifts the hold.
     fn new(
         config: &Config,
         machine: &mut Machine,
@@ -118,7 +119,9 @@ impl BackupTask {
         })
     }
 
-    /// Runs for as long as the agent does.
+    /// Runs for as long as the agent does. Each round gives the controller the current view and the last event, starts
+    /// the actions that it asks for, and waits for a job's result, a command, a new reading of the key file or a change
+    /// of state.
     pub(crate) async fn run(mut self, handle: Handle, configuration: LiveConfig) {
         let has_snapshots = self.link.snapshots.is_some();
         let mut observer = Observer::new(configuration.now().config.clone(), has_snapshots);
@@ -192,7 +195,9 @@ impl BackupTask {
         }
     }
 
-    /// Returns the future that carries out `action`, unless it is a response. Its client may have gone.
+    /// Returns the future that carries out `action`, and yields the controller's next event. An action that only
+    /// responds to API clients is carried out at once, and gives `None`. A failure to respond is ignored, because the
+    /// client may have gone.
     fn begin(
         &mut self,
         action: Action,
@@ -226,6 +231,7 @@ impl BackupTask {
                 .boxed(),
             Action::Review { with_version } => jobs.review(with_version).boxed(),
             Action::BackUp(cluster_id, kind) => {
+                // Only a requested backup answers the waiting clients. They keep waiting during any other kind.
                 let clients = if kind == BackupKind::Requested {
                     std::mem::take(&mut self.clients.backups)
                 } else {

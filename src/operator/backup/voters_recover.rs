@@ -75,7 +75,7 @@ fn is_store_usable(api: &Api, snapshot: &Snapshot) -> bool {
         .and_then(|tag| serde_json::from_str(tag).ok())
         .unwrap_or_default();
 
-    let is_compared = {
+    let store_compares_own_copy = {
         let state = link.state.borrow();
         let record = state.record.as_ref();
         state.can_restore && record.is_some_and(|record| own.has_current_data(record))
@@ -95,7 +95,7 @@ fn is_store_usable(api: &Api, snapshot: &Snapshot) -> bool {
         Some(Position::Committed(_) | Position::Unread)
     );
 
-    is_compared && is_host_ready && do_flags_allow && is_current_history
+    store_compares_own_copy && is_host_ready && do_flags_allow && is_current_history
 }
 
 fn current_voters_response(api: &Api) -> Result<Response, Problem> {
@@ -119,7 +119,8 @@ fn check_recoverable(
         ));
     }
 
-    // This comes first, because a learner keeps naming a leader that has failed.
+    // The check for a learner comes before the check for a lost quorum. A learner keeps naming a leader that has
+    // failed, so it would be told that the cluster still has one.
     if let Some(seen) = &snapshot.server {
         check_not_learner(api, snapshot, seen)?;
     }
@@ -150,6 +151,7 @@ fn check_recoverable(
     ))
 }
 
+/// Returns the reason why the local server may not be kept, with what the operator can do instead.
 fn describe_refusal(api: &Api, snapshot: &Snapshot, refusal: Refusal<'_>) -> String {
     let seen = snapshot.server.as_deref();
     match refusal {
@@ -215,6 +217,8 @@ fn check_not_learner(
     seen: &PolledServerStatus,
 ) -> Result<(), String> {
     let me = snapshot.about.id;
+    // The server's own member list decides. If that lacks this node, the bootstrap decision says whether it joined
+    // without a vote.
     let is_learner = match seen.members.iter().find(|member| member.id == Some(me)) {
         Some(member) => !member.votes,
         None => matches!(&snapshot.founding.decision, Decision::Join(group) if !group.me.voter),

@@ -74,9 +74,10 @@ async fn watch_termination(handle: Handle, configuration: LiveConfig) {
                 tracing::info!(hook, "completed the lifecycle hook");
                 break;
             }
-            // No hook waits for a spot interruption.
+            // A spot interruption has no lifecycle hook to complete, so the failure is expected.
             Err(_) if notice == TerminationNotice::SpotInterruption => break,
-            // The hook starts only after the load balancers have drained the instance.
+            // Auto Scaling starts the hook only after the load balancers have drained the instance, so an early attempt
+            // fails and is repeated.
             Err(error) if !has_warned => {
                 tracing::warn!(
                     hook,
@@ -131,7 +132,8 @@ async fn poll_notice(
         None => Ec2Lifecycle::new().await?,
     };
 
-    // A return to a warm pool runs the termination hook. A launch into the pool does not.
+    // A warm pool as the target counts as a termination only if the instance has been in service. A return to the pool
+    // runs the termination hook, whereas a launch into the pool does not.
     let target = instance.target_state().await?.unwrap_or_default();
     if target == "InService" {
         *was_in_service = true;
@@ -208,6 +210,7 @@ async fn removal_step(handle: &Handle, config: &Config) -> Option<String> {
 
     let snapshot = handle.snapshot();
     let objection_to_deleting = || DataCopy::of(&snapshot, me).objection().map(str::to_owned);
+    // The request has failed, so the leader's agent cannot say whether the server is needed. The local state decides.
     let Ok(ChangeResponse { verdict, text, .. }) = response else {
         if may_be_needed(&snapshot, me) {
             return Some("waiting for the leader's agent".to_owned());
@@ -215,6 +218,8 @@ async fn removal_step(handle: &Handle, config: &Config) -> Option<String> {
         return objection_to_deleting();
     };
 
+    // `Made` means that this request has changed the membership. The removal is recorded, so that the server does not
+    // rejoin. Only `Done`, the answer once nothing is left to do, lets the instance go.
     if verdict == ChangeResultKind::Made {
         let written = removal_record::write(config);
         handle

@@ -127,7 +127,8 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         let snapshot = handle.snapshot();
         if snapshot.discovery.index != discovery_index {
             discovery_index = snapshot.discovery.index;
-            // A process never moves to another instance, so its identity outlasts a removed tag.
+            // A process never moves to another instance. The instance that was found is therefore kept while its
+            // provider is configured, even if the provider no longer lists it.
             cloud = match cloud {
                 Some(cloud) if cloud.is_configured(&snapshot) => Some(cloud.follow_move(&snapshot)),
                 Some(_) | None => {

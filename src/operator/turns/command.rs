@@ -65,6 +65,8 @@ enum MaintenanceSubcommand {
     },
 }
 
+/// Runs a `maintenance` subcommand. Those for turns print their own results. The others show or change maintenance
+/// mode, and then print its status.
 pub(crate) async fn run(
     args: &MaintenanceArgs,
     output: &mut Output<'_>,

@@ -58,6 +58,9 @@ pub(crate) async fn put(
     Ok(ok_response(json(&status)))
 }
 
+/// Releases this host's turn, or only that of `owner` if the query names one. `failed` names an owner whose command has
+/// failed, which is recorded before its turn is released. With `node`, the cluster instead stops waiting for that other
+/// host.
 pub(crate) async fn delete(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &["owner", "node", "failed"])?;
     if let Some(owner) = query.one("failed")? {
@@ -122,7 +125,8 @@ pub(crate) fn request(
     request_restart(api, &ask, i_will_lose_data)
 }
 
-/// Passes `ask` to this host's turn, and words its response for the client.
+/// Requests or renews this host's turn for `ask`, and returns the status for that client. The status is `Waiting` with
+/// a reason if the turn is suspended or another client asked first. A request that is cancelled gives an error.
 fn request_restart(api: &Api, ask: &Ask, i_will_lose_data: bool) -> Result<TurnStatus, Problem> {
     let turns = &api.handle.operator.turns;
     let repair = api.handle.operator.repair.get();
@@ -145,7 +149,7 @@ fn request_restart(api: &Api, ask: &Ask, i_will_lose_data: bool) -> Result<TurnS
     let mut turn_after = HostTurn::default();
     turns.turn.update(|turn| {
         response = turn.request_restart(ask, facts, now());
-        // A later read could show another client's grant.
+        // The turn is copied inside the update, because a later read could show a grant to another client.
         turn_after.clone_from(turn);
     });
     let state = turn_after.request_state().unwrap_or(turn::State::Waiting);
@@ -197,7 +201,8 @@ fn restart_cost(api: &Api) -> Option<&'static str> {
     match health.state {
         LocalServerState::Up => health.restart_cost,
         LocalServerState::Down => None,
-        // This driver has never polled, so it assumes the worst.
+        // The server's health says nothing about its data. This driver instance has never polled the server, so it
+        // reports the worst cost.
         LocalServerState::Unknown | LocalServerState::WrongCluster => {
             api.shared.driver.as_deref()?.restart_cost()
         }
@@ -244,9 +249,12 @@ pub(crate) fn status(api: &Api) -> TurnStatus {
     describe(api, &own, own.state(api.handle.snapshot().about.id))
 }
 
+/// Builds the API's view of this host's turn `own` in `state`: why it waits or is overdue, and which hosts hold the
+/// turn or have not come back.
 fn describe(api: &Api, own: &HostTurn, state: turn::State) -> TurnStatus {
     let repair = api.handle.operator.repair.get();
-    // The ledger is replicated, and the greatest copy wins.
+    // The turn and the planners' shared state each have a copy of the replicated ledger. The greater copy is the newer
+    // one.
     let ledger = own.ledger().max(&repair.shared.turns);
 
     let reason = match state {

@@ -31,6 +31,8 @@ const CONSENT_GROUP: &str = "i-will-lose-data";
 const GRANT_TIMEOUT: Duration = Duration::from_secs(22);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Handles a FleetLock request for a reboot. It succeeds once this host has the turn. It fails with a conflict as soon
+/// as there is a reason to wait, or after a timeout, and the client then asks again later.
 pub(crate) async fn lock(
     State(api): State<Api>,
     headers: HeaderMap,
@@ -73,7 +75,8 @@ pub(crate) async fn unlock(
     Ok(ok_response(json(&endpoint::status(&api))))
 }
 
-/// Returns the client. The protocol's header keeps web pages out, as the content type does on other routes.
+/// Parses and validates a FleetLock request, and returns the client's id and group. The protocol's header is required
+/// because it keeps web pages out, as the content type does on other routes.
 async fn client(headers: &HeaderMap, body: Body) -> Result<FleetLockClient, Problem> {
     let invalid = |problem: Problem| problem.for_fleet_lock("invalid_request");
     if headers

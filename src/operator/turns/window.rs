@@ -90,12 +90,13 @@ impl Maintenance {
             version = version.max(window.version.saturating_add(1));
         }
 
-        self.replace(version, now + duration, true);
+        let is_local = true;
+        self.replace(version, now + duration, is_local);
     }
 
     /// Adopts the latest window among the other members' tags, and updates the tag of this agent, `me`.
     pub(crate) fn merge(&mut self, membership: &Membership, me: NodeId, now: Instant) {
-        // The tag of a member that is down can be of any age.
+        // Only live members count, because the tag of a member that is down can be of any age.
         let peer_tags = || {
             membership
                 .active()
@@ -120,13 +121,15 @@ impl Maintenance {
         self.refresh_tag(is_server, now);
     }
 
-    /// Takes over the window in another member's tag if it is later than this agent's, or only its end if that is earlier.
+    /// Merges another member's tag into this agent's window. A higher version replaces the window, the same version can
+    /// only shorten it, and a lower one is ignored. An agent without a window adopts only an open one.
     fn adopt(&mut self, tag: WindowTag, now: Instant) {
         let end = now + Duration::from_secs(tag.seconds);
+        let is_local = false;
         let Some(window) = &mut self.window else {
             // Adopting an ended window would pass it back and forth, and it would never be forgotten.
             if tag.is_open() {
-                self.replace(tag.version, end, false);
+                self.replace(tag.version, end, is_local);
             }
             return;
         };
@@ -134,7 +137,7 @@ impl Maintenance {
         match tag.version.cmp(&window.version) {
             Ordering::Less => {}
             Ordering::Equal => window.end = window.end.min(end),
-            Ordering::Greater => self.replace(tag.version, end, false),
+            Ordering::Greater => self.replace(tag.version, end, is_local),
         }
     }
 
@@ -174,7 +177,8 @@ impl Maintenance {
     }
 
     fn replace(&mut self, version: u64, end: Instant, is_local: bool) {
-        // A member that is cut off keeps the previous window open until its scheduled end.
+        // The new window is remembered for at least as long as the previous one would have been, because a member that
+        // is cut off keeps the previous one open until its scheduled end.
         let forget_at = self
             .window
             .map_or(end, |previous| previous.forget_at)

@@ -27,6 +27,8 @@ impl MaintenanceRelay {
         machine.set_tag(ReservedTag::Maintenance, window.tag().as_deref(), now);
     }
 
+    /// Logs that maintenance mode has started, has ended, or has an end that differs by at least [`MIN_LOGGED_CHANGE`]
+    /// from the logged one. `until` is its current end, or `None` if it is off.
     fn log(&mut self, until: Option<Instant>, now: Instant) {
         let remaining =
             |end: Instant| humantime::format_duration(Duration::from_secs((end - now).as_secs()));

@@ -47,8 +47,11 @@ pub(crate) struct Evidence {
 /// What all searches have shown. It is stored, because an original that falls silent may only be rebooting.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Findings {
+    /// True if the original is known to have run after the copy was made.
     pub(crate) saw_original: bool,
+    /// True if something that may be the original's agent or server was found at the recorded address.
     pub(crate) address_in_use: bool,
+    /// True if the recorded cluster was found where this agent's seeds or gossip key do not lead.
     pub(crate) cluster_elsewhere: bool,
 }
 
@@ -64,14 +67,17 @@ pub(crate) enum Verdict {
     SeedsUnknown,
 }
 
-/// Adds `evidence` to the earlier findings. A finding is withdrawn only by evidence against it, never by silence.
+/// Adds `evidence` to the earlier findings, and returns the new findings with the verdict for the strongest sign of a
+/// copy. Without any such sign, the verdict is `Moved`. A finding is withdrawn only by evidence against it, never by
+/// silence.
 pub(crate) fn judge(earlier: Findings, evidence: Evidence) -> (Findings, Verdict) {
     let findings = update_findings(earlier, evidence);
 
     let verdict = if findings.saw_original {
         Verdict::Copied
     } else if evidence.is_other_workload {
-        // The data names its peers by the original's Service, which can come back at any time.
+        // In another namespace or StatefulSet, the state never counts as moved by itself. The server's data names its
+        // peers by the original's Service, which can come back at any time.
         Verdict::OtherWorkload
     } else if findings.address_in_use {
         Verdict::AddressInUse

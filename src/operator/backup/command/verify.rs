@@ -44,6 +44,8 @@ pub(super) struct VerifyArgs {
     secrets: Option<PathBuf>,
 }
 
+/// Downloads a backup into a temporary directory, and restores it there with the server's tool. The directory is
+/// deleted afterwards, even after an `interrupt`.
 pub(super) async fn run(
     args: &VerifyArgs,
     output: &mut Output<'_>,
@@ -58,7 +60,8 @@ pub(super) async fn run(
     snapshots.check_tools(&[]).map_err(failed)?;
 
     let mut interrupt = pin!(interrupt);
-    // The signals are caught from the first poll, which must come before the directory exists.
+    // `interrupt` catches signals only from its first poll. It is polled first, so that no signal can end the process
+    // and leave the directory behind.
     let scratch = tokio::select! {
         biased;
         () = &mut interrupt => return Ok(Outcome::Stopped),
@@ -113,7 +116,8 @@ async fn open(args: &VerifyArgs) -> Result<(OpenedSource, ServerFlag, Endpoints)
 
     let keys = match &args.secrets {
         Some(path) => {
-            // With --from, the local agent may belong to another cluster.
+            // The secrets file is compared with those of the local agent's cluster only without --from, because the
+            // source may belong to another cluster.
             let is_agents_store = args.from.parse()?.is_none();
             saved_keys(path, is_agents_store.then_some(&client)).await?
         }
@@ -140,7 +144,8 @@ async fn open(args: &VerifyArgs) -> Result<(OpenedSource, ServerFlag, Endpoints)
     Ok((source, "etcd".parse()?, [peer].into()))
 }
 
-/// Returns the backup keys of a secrets file, unless the `agent` knows a host that has moved on from it.
+/// Returns the backup keys of the secrets file at `path`. With an `agent`, it fails if a live host in that agent's
+/// cluster has newer secrets than the file.
 #[cfg(all(feature = "tls", feature = "backup"))]
 async fn saved_keys(path: &Path, agent: Option<&Client>) -> Result<KeyFile, Failure> {
     use chronik_core::membership::ReservedTag;

@@ -63,6 +63,8 @@ impl Providers {
         owners
     }
 
+    /// Returns the volumes that are attached to each of `instances`, which are named `PROVIDER:ID`. The instances of a
+    /// provider that fails are left out.
     pub(super) async fn volumes(&self, instances: &[String]) -> BTreeMap<String, Vec<String>> {
         let mut volumes = BTreeMap::new();
         for (name, provider, ids) in self.owners(instances) {

@@ -28,7 +28,8 @@ pub(crate) struct PendingUpdate {
 }
 
 impl PendingUpdate {
-    /// Returns the event to publish, if any.
+    /// Applies the update to the state machine, announces this host's recovery report in gossip, and tells the backup
+    /// task in which cluster and branch the local server was last started. Returns the event to publish, if any.
     pub(crate) fn apply(self, machine: &mut Machine, by: &Author, now: Instant) -> Option<Event> {
         let HostUpdate {
             hold,
@@ -55,7 +56,9 @@ impl PendingUpdate {
     }
 }
 
-/// Returns the cluster in which the local server was last started, and its branch. Never returns if the agent is leaving.
+/// Sends an update to the event loop, and waits until it is applied. Returns the cluster in which the local server was
+/// last started, and its branch. Never returns if the event loop drops the update, as it does while the agent is
+/// leaving.
 pub(super) async fn send(
     updates: mpsc::Sender<PendingUpdate>,
     update: HostUpdate,

@@ -28,7 +28,8 @@ pub(super) struct Jobs {
 }
 
 impl Jobs {
-    /// Only a read shows whether a write has won, because a request whose response is lost is repeated.
+    /// Writes the `new` record under its number, if there is one, and then reads the store's head. The result of the
+    /// write is not used: a request whose response was lost is repeated, so only the read shows whose record has won.
     pub(super) async fn access_record(
         self,
         new: Option<(u64, ClusterRecord)>,
@@ -62,6 +63,8 @@ impl Jobs {
         Ok((census, backups))
     }
 
+    /// Lists the intact backups and, if `with_version` is set, reads the version of the server's data. Whatever cannot
+    /// be read is `None` in the event.
     pub(super) async fn review(self, with_version: bool) -> Event {
         let backups = self.list().await.ok();
         let data_version = match &self.link.snapshots {
@@ -95,6 +98,7 @@ impl Jobs {
         Ok(false)
     }
 
+    /// Copies the snapshot of `--restore-from` into this cluster's store, and returns its id there.
     pub(super) async fn import(self) -> Result<String, String> {
         let source = self
             .config
@@ -147,6 +151,8 @@ impl Jobs {
         Ok((backup.id, expired.err().map(String::from)))
     }
 
+    /// Streams a snapshot of the local server into the store. The published listing gets the new backup, or records
+    /// that the store has refused it.
     async fn upload(&self, cluster_id: ClusterId, kind: BackupKind) -> Result<Backup, String> {
         let snapshots = self
             .link

@@ -42,6 +42,8 @@ impl Observer {
         }
     }
 
+    /// Collects what the controller needs to know for one round. `keys` are the ids in the backup key file, or the
+    /// error from reading it.
     pub(super) fn view<'a>(
         &self,
         handle: &Handle,
@@ -116,6 +118,7 @@ impl Observer {
             .iter()
             .map(ToString::to_string)
             .collect();
+        // `--restore-from` applies only to an agent that may found a new cluster.
         let imports = backup.restore_from.is_some() && config.admission == BootstrapPolicy::Found;
 
         Settings {
@@ -137,6 +140,7 @@ impl Observer {
         }
     }
 
+    /// Converts a report of `exec` for the controller. An invalid server id counts as unreadable data.
     pub(super) fn launcher(&self, report: LauncherReport, snapshot: &Snapshot) -> Launcher {
         let server_id = report.server_id.clone().map(TryInto::try_into).transpose();
         Launcher {
@@ -160,8 +164,9 @@ impl Observer {
         }
     }
 
-    /// Identifies this host without the agent's state. The mounts are part of it, so that a host whose volume is not mounted
-    /// does not pass for one that has lost its data.
+    /// Identifies this host without the agent's state. The mounts are part of it, so that a host whose volume is not
+    /// mounted does not pass for one that has lost its data. Returns `None` if the host cannot be identified, as in a
+    /// pod without `--statefulset` or on a machine without an id.
     fn host_digest(&self, launcher: &LauncherReport, snapshot: &Snapshot) -> Option<String> {
         let place = if kubernetes::is_in_pod() {
             // A StatefulSet runs at most one pod of a name, and only with its claim.

@@ -121,7 +121,8 @@ impl GroupHealth<'_> {
         Ok(())
     }
 
-    /// Updates the broken servers, and returns the verdict if it is this agent's. No time counts while repair is off.
+    /// Rebuilds `broken_since` from the planner's current verdict, and returns that verdict. Returns `None`, and leaves
+    /// `broken_since` empty, if there is no verdict, another agent wrote it, or automatic repair is off.
     fn observe(&mut self) -> Option<Verdict> {
         let snapshot = self.handle.snapshot();
         let shared = self.handle.operator.repair.get().shared.clone();
@@ -174,11 +175,13 @@ impl GroupHealth<'_> {
             .collect())
     }
 
-    /// Reports `server` if that is due, or returns the objection.
+    /// Reports `server` to its group as unhealthy, if it has been broken for long enough and nothing speaks against
+    /// that. Returns the objection if there is one, and `None` both after a report and if none is due.
     async fn report(&mut self, server: &BrokenServer) -> Result<Option<&'static str>, String> {
         let Some(case) = self.observe_case(server).filter(Case::is_due) else {
             return Ok(None);
         };
+        // The local conditions are checked first, without the `Consent` that takes requests to obtain.
         if let Some(reason) = case.objection(None) {
             return Ok(Some(reason));
         }
@@ -223,8 +226,9 @@ impl GroupHealth<'_> {
         )
     }
 
-    /// Updates which servers are broken, and returns the facts about `server`. Returns `None` if it works, was shut down,
-    /// or the planner has a repair.
+    /// Updates which servers are broken, and returns the facts that decide whether `server` may be reported. Returns
+    /// `None` if there is nothing to decide: the server works again, its agent has left, the planner has a next step of
+    /// its own, or this agent is not the one that reports.
     fn observe_case(&mut self, server: &BrokenServer) -> Option<Case> {
         let verdict = self.observe()?;
         if verdict.next.is_some() {

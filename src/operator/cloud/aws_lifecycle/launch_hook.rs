@@ -28,6 +28,7 @@ pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
     let mut interval = INTERVAL;
     loop {
         let evidence = health_evidence(handle, &handle.snapshot());
+        // If the agent manages a server, the check counts only once the voters are known.
         let is_polled = evidence.voters.is_some() || config.server.is_none();
         let passes = is_polled && evidence.check(HealthCheck::CaughtUp).is_ok();
         let is_ready = had_passed && passes;
@@ -55,7 +56,8 @@ enum Launch {
     Done,
 }
 
-/// Completes the hook if the group waits for it, and the server is ready or the instance only enters a warm pool.
+/// Completes the hook if the group waits for it, and either the server `is_ready` or the instance only enters a warm
+/// pool. The result describes the state from before that, so a later call confirms a completed hook.
 async fn step(hook: &str, is_ready: bool) -> Result<Launch, String> {
     let instance = Ec2Lifecycle::new().await?;
     let target = instance.target_state().await?;

@@ -64,7 +64,7 @@ impl Case {
             return Some(reason);
         }
 
-        // With this server, the cluster must have the desired number of voters, and at least three.
+        // Counting this server, the cluster must have the desired number of voters, and at least three.
         let lacks_voters = self.current_voters + 1 < self.desired_voters.max(3);
         if !self.is_only_fault || lacks_voters {
             return Some("the rest of the cluster is not complete and healthy");
@@ -76,6 +76,7 @@ impl Case {
             return Some("another server failed within a day of it, which suggests a bad rollout");
         }
 
+        // Without `consent`, the result is `None`: no local condition objects.
         let consent = consent?;
         match consent.group {
             GroupState::MayBeShifted => {

@@ -99,6 +99,8 @@ pub(super) async fn acquire(
     await_grant(&args.at.client()?, &request, args.wait, output).await
 }
 
+/// Releases this host's turn, and waits until its server is current again. With `--node`, it instead tells the cluster
+/// to stop waiting for that host, and returns at once.
 pub(super) async fn release(
     args: &ReleaseArgs,
     output: &mut Output<'_>,
@@ -144,6 +146,7 @@ pub(super) async fn run(
         outcome = await_grant(&client, &request, args.turn.wait, output) => outcome?,
         () = &mut interrupt => Outcome::Stopped,
     };
+    // The wait has timed out or was interrupted, so withdraw the request without running the command.
     if waited != Outcome::Done {
         client
             .delete::<TurnStatus>(&release_path(&request))
@@ -183,7 +186,8 @@ async fn end_turn(
     code: u8,
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
-    // The reboot itself can kill the command.
+    // A code above `KILLED` means that a signal ended the command. It may have succeeded all the same, because the
+    // reboot itself can kill it.
     let may_have_succeeded = code == 0 || code > KILLED;
     let asks_for_reboot = args.reboot || is_reboot(&args.command);
     if (may_have_succeeded && asks_for_reboot) || shutdown::is_pending().await {
@@ -199,7 +203,8 @@ async fn end_turn(
 
     if code != 0 {
         let failure_path = with_query(PATH, [("failed", request.owner.clone())]);
-        // An agent of an earlier release rejects this, and takes the next request.
+        // Report the failure. An agent of an earlier release rejects this request, so its result is ignored, and the
+        // plain release below follows in any case.
         client.delete::<TurnStatus>(&failure_path).await.ok();
     }
     let path = release_path(&request);
@@ -237,6 +242,7 @@ async fn await_grant(
 
     while status.state != State::Granted {
         let mut reason = status.reason;
+        // If the agent has given no reason at all for `SILENCE`, print the likely one.
         let is_unexplained = last_reason.is_none() && now() >= start + SILENCE;
         if reason.is_none() && is_unexplained {
             reason = Some(String::from(
@@ -300,7 +306,8 @@ async fn renew(client: &Client, request: &TurnRequest) -> std::convert::Infallib
     }
 }
 
-/// Runs the command, and returns its exit code as a shell would. After an interruption, its children must end too.
+/// Runs the command, and returns its exit code as a shell would. On `interrupt`, it sends SIGTERM to the command, and
+/// waits for it and, for up to the turn's timeout, for the processes that it has started.
 async fn execute(
     RunArgs { command, turn, .. }: &RunArgs,
     interrupt: Pin<&mut impl FusedFuture<Output = ()>>,
@@ -313,7 +320,8 @@ async fn execute(
     let status = tokio::select! {
         status = child.wait() => status?,
         () = interrupt => {
-            // A shell dies at once, while the update that it started goes on.
+            // If the command is a shell, it dies at once, while the update that it started goes on. As a subreaper,
+            // this process inherits such orphans, and can wait for them.
             set_child_subreaper(Some(getpid())).ok();
             if let Some(pid) = pid {
                 kill_process(pid, Signal::TERM).ok();
