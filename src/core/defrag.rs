@@ -111,9 +111,11 @@ pub struct Defragmenter {
     phase: Phase,
     is_enabled: bool,
     database: Option<Database>,
+    /// True if the latest verdict says that the cluster is not writable.
     do_writes_fail: bool,
     /// Set only if a defragmentation is worthwhile.
     obstacle: Option<Obstacle>,
+    /// The time since which a defragmentation has been running, whether it was started here or by hand.
     busy_since: Option<Instant>,
     /// [`Database::compacted`] at the start of the last attempt, unless that has failed.
     compacted: u64,
@@ -159,7 +161,8 @@ impl Defragmenter {
         }
     }
 
-    /// Returns the method by which to defragment now, if any.
+    /// Returns the method by which to start a defragmentation now, if one is worthwhile, nothing prevents it, and this
+    /// host has its maintenance turn. If only the turn is missing, [`Self::wants_turn`] becomes true.
     pub fn advance(&mut self, inputs: &Inputs<'_>) -> Option<Method> {
         self.record_inputs(inputs);
         if self.phase == Phase::Running {
@@ -174,6 +177,7 @@ impl Defragmenter {
 
         // A change of leader can leave a gap between verdicts, during which the phase is kept.
         let verdict = inputs.verdict?;
+        // From here on, every early return gives up the turn or the request for it, unless it sets another phase.
         self.phase = Phase::Idle;
         let member = verdict.member(inputs.me)?;
         let method = if member.is_voter {
@@ -194,7 +198,8 @@ impl Defragmenter {
                 self.phase = Phase::AwaitsTurn;
                 return None;
             }
-            // A server that is elected during its turn gives that back, because only a new one moves the leadership.
+            // The leader is not defragmented. If the server was elected during its turn, the phase stays idle, which
+            // releases the turn: only the offer of a new one moves the leadership away.
             if database.is_leader {
                 return None;
             }
@@ -238,7 +243,8 @@ impl Defragmenter {
         is_due.then_some(database)
     }
 
-    /// Ends the attempt that [`Self::advance`] has started.
+    /// Ends the attempt that [`Self::advance`] has started. After a failure, the next attempt waits for a time that
+    /// doubles with each failure in a row.
     pub fn finish(&mut self, result: Result<(), String>, now: Instant) {
         self.phase = Phase::Idle;
         let earlier_failure = self.failure.take();
@@ -253,6 +259,8 @@ impl Defragmenter {
                     retry_at: now + FIRST_BACKOFF * (1 << doublings),
                     error,
                 });
+                // The failed attempt has not reclaimed what the last compaction freed, so that compaction counts as new
+                // again.
                 self.compacted = 0;
             }
         }
@@ -291,7 +299,8 @@ impl Defragmenter {
         Some(database.has_room())
     }
 
-    /// Returns the notes for the status of the host `name`.
+    /// Returns the notes for the status of the host `name`. While a defragmentation runs and has not timed out, that is
+    /// the only note. Otherwise, they name an obstacle, a nearly full quota and a risky server version.
     pub fn notes(&self, name: &str, now: Instant) -> Vec<Problem> {
         if self.busy_since.is_some_and(|since| now < since + TIMEOUT) {
             let message = format!("the server of {name} is defragmenting its database");
@@ -348,8 +357,10 @@ impl Defragmenter {
     fn is_worthwhile(&self, database: &Database, now: Instant) -> bool {
         let quota = database.quota_bytes.unwrap_or(u64::MAX);
 
+        // A full database that stops writes is defragmented for even a small gain.
         if self.do_writes_fail && !database.has_room() {
-            // The pages that a compaction has freed last count as used until the next write.
+            // The pages that a compaction has freed count as used until the next write, which a full database refuses.
+            // A compaction since the last attempt is therefore reason enough.
             let has_compacted_since = database.compacted != self.compacted;
             return database.would_free(quota / 100) || has_compacted_since;
         }
@@ -361,6 +372,7 @@ impl Defragmenter {
             return true;
         }
 
+        // Otherwise, a defragmentation is routine: it is rate-limited, and needs a large gain that halves the file.
         let is_routine_due = self
             .succeeded_at
             .is_none_or(|at| now >= at + ROUTINE_INTERVAL);
@@ -383,6 +395,7 @@ impl Defragmenter {
             return Some(Obstacle::UnsafeVersion);
         }
 
+        // Only voters are defragmented online, and only a voter's pause can cost the quorum.
         let has_too_few_voters = inputs
             .verdict
             .is_some_and(|verdict| verdict.voters().count() < MIN_VOTERS);
@@ -399,6 +412,7 @@ impl Defragmenter {
             return Some(Obstacle::NoTool(why.clone()));
         }
 
+        // A defragmentation writes a copy of the used pages beside the old file.
         let margin = database.used_bytes / 4 + DISK_MARGIN_BYTES;
         if launcher.free_bytes < database.used_bytes.saturating_add(margin) {
             return Some(Obstacle::NoDiskSpace);

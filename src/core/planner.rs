@@ -105,18 +105,20 @@ pub struct Planner {
     comparator: Comparator,
     /// The last known agent of each member, which outlasts that agent's place in gossip.
     agents: BTreeMap<ServerId, NodeId>,
-    /// The local server as of the last round.
+    /// The state of the local server as of the last round, which this agent reports to the others.
     own: LocalServer,
     /// The members that failed their probe or had no index in the last round.
     in_doubt: Vec<ServerId>,
     defragmenting: space::Defragmenting,
     /// The time at which the evidence of this round expires.
     expires_at: Option<Instant>,
+    /// The time of the last request that this agent has acted on, other than a dry run, or else of its first round.
     requested_at: Option<Instant>,
     /// True if this round reads the placement afresh. Between rounds, true if the next one must.
     checks_placement: bool,
-    /// The agent that has taken over a voter's ordinal, until its server has started.
+    /// The agent whose server has been given a listed voter's ordinal in a takeover, until that server has started.
     successor: Option<NodeId>,
+    /// The rule that a mutation test has disabled.
     disabled: Option<Safeguard>,
 }
 
@@ -222,8 +224,10 @@ impl Planner {
         }
     }
 
-    /// Returns the checks that this round needs, and an update that publishes the result of the poll. While all is
-    /// well, only the leader's agent makes any.
+    /// Returns the checks that this round needs, and an update that publishes the result of the poll.
+    ///
+    /// The leader's agent always surveys the other agents. Any other agent does so only if it has a request to answer,
+    /// if its server is a voter without a leader, or if no other agent reports that all is well.
     pub fn checks(&mut self, inputs: &Inputs<'_>) -> (Checks, Update) {
         let server = &self.complete(inputs.server);
         let inputs = &Inputs { server, ..*inputs };
@@ -238,11 +242,12 @@ impl Planner {
             None
         };
 
-        // A request may remove a member.
+        // A request may remove a member, and a removal needs a fresh placement.
         if inputs.request.is_some() {
             self.checks_placement = true;
         }
 
+        // The leader is asked which members acknowledge it only if probes and agents may not show that for some member.
         let has_member_in_doubt = self
             .in_doubt
             .iter()
@@ -267,7 +272,8 @@ impl Planner {
         let server = &self.complete(inputs.server);
         let with_agents = &Inputs { server, ..*inputs };
 
-        // After a pause of the agent, the evidence is too old to report or act on.
+        // After a pause of the agent, the evidence is too old to report or act on. The members then keep their states
+        // from the last round.
         let is_fresh = self.expires_at.is_some_and(|at| inputs.now < at);
         if is_fresh {
             self.apply_evidence(with_agents, evidence);
@@ -347,7 +353,7 @@ impl Planner {
         };
         let (ledger, hands_over_to) = self.turns.advance(turns::Round {
             guard,
-            decides: self.coordination.is_reporter && self.own.reaches_quorum,
+            may_change_ledger: self.coordination.is_reporter && self.own.reaches_quorum,
             is_placement_fresh: self.checks_placement,
             disabled: self.disabled,
         });
@@ -385,6 +391,7 @@ impl Planner {
             statuses = waiting::statuses(observer, &observation, &waits, self.successor);
         }
 
+        // If the leader has no agent, the leadership is moved here only when there is something for that agent to do.
         let mut moves_leadership = false;
         if has_work(inputs, &observation, &schedule) {
             moves_leadership = self.coordination.take_move(inputs);
@@ -411,7 +418,7 @@ impl Planner {
         }
     }
 
-    /// Notes that the server has made the plan's change, and returns the update that says so.
+    /// Notes that the server has made the plan's change, and returns an update that marks the change's records as done.
     pub fn applied(&mut self, plan: &Plan, now: Instant) -> Update {
         let mut changes = Vec::new();
         if let Some(planned) = &plan.step {
@@ -424,7 +431,8 @@ impl Planner {
             record.is_done = true;
         }
 
-        // The removal of a new member that has failed does not count towards the rate limit.
+        // Automatic removals are rate-limited, except that of a new member which did not start or catch up
+        // (`NotReady`).
         let is_repair = changes
             .iter()
             .filter_map(ChangeRecord::repair_cause)
@@ -445,7 +453,8 @@ impl Planner {
         }
     }
 
-    /// Polls fast only while a change or news of one is imminent. An idle spare is no reason to.
+    /// Returns the time between the start of this round and the next. It is short while other agents have yet to be
+    /// sent news, a maintenance turn is about to begin or end, hashes are awaited, or a change is imminent.
     fn interval(
         &self,
         inputs: &Inputs<'_>,
@@ -453,7 +462,8 @@ impl Planner {
         schedule: &[Scheduled],
         is_acting: bool,
     ) -> Duration {
-        // A learner that is current, but not yet for long enough, is about to become promotable.
+        // A learner that is `Up` rather than `CaughtUp` has not been current for long enough. If it is current now and
+        // reports its index, it is about to become promotable. A spare that has caught up is no reason to poll fast.
         let has_settling_learner = observation.learners().any(|(id, learner)| {
             learner.seen == ObservedHealth::Up
                 && self.progress.state(id) == MemberState::Current
@@ -474,7 +484,8 @@ impl Planner {
         }
     }
 
-    /// Returns the server's view with the agents that were identified in earlier rounds.
+    /// Returns the server's view, in which a member whose agent cannot be identified now has its agent from an earlier
+    /// round. Also remembers the members' agents for the next round.
     fn complete(&mut self, server: &ServerView) -> ServerView {
         let mut server = server.clone();
         for (id, member) in &mut server.members {
@@ -500,7 +511,8 @@ impl Planner {
         server
     }
 
-    /// Returns the evidence with what the other agents know about the placement, and forgets a finished takeover.
+    /// Returns the evidence unchanged, unless the placement is pinned. A pinned placement is only the local server's
+    /// view, so it is completed with the other agents' reports. In that case, a finished takeover is also forgotten.
     fn complete_evidence<'a>(
         &mut self,
         inputs: &Inputs<'_>,
@@ -531,7 +543,8 @@ impl Planner {
         })
     }
 
-    /// Updates the members' states and this agent's part from the evidence.
+    /// Updates from the evidence the members' states and versions, the report on the local server, and whether this
+    /// agent reports the cluster's health or takes over from the leader's agent.
     fn apply_evidence(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) {
         let server = inputs.server;
         self.progress.observe(inputs, evidence);
@@ -563,7 +576,8 @@ impl Planner {
         self.coordination.observe(inputs, evidence, self.own);
     }
 
-    /// Advances the comparison of the members' data if this agent reports, and restricts the changes if that data differs.
+    /// Advances the comparison of the members' data, and restricts the changes if the last result shows a difference.
+    /// Returns the hashing pass to start, if one is due, and that difference. Only the reporting agent starts passes.
     fn compare<'a>(
         &mut self,
         inputs: &Inputs<'_>,
@@ -575,7 +589,7 @@ impl Planner {
             self.comparator.adopt(inputs.shared.comparison.as_ref());
         }
 
-        // The comparator starts no pass in a round that does not commit.
+        // The comparator starts a pass only if `commits` is true, so clearing that flag keeps it from starting one.
         let mut round = divergence::round(Observer::new(inputs, evidence, &self.progress));
         let may_start_pass = self.coordination.is_reporter && inputs.server.abilities.has_hashes;
         if !may_start_pass {
@@ -591,7 +605,8 @@ impl Planner {
         (request, divergence)
     }
 
-    /// Brings the history up to date with the member list, and returns the changes that this completes.
+    /// Brings `history` up to date with the member list: it completes the records of changes that have taken effect,
+    /// adds changes made outside the agents, and records the intended size. Returns the records that it has completed.
     fn record_outcomes(
         &mut self,
         inputs: &Inputs<'_>,
@@ -622,7 +637,7 @@ impl Planner {
         confirmed
     }
 
-    /// Chooses a change by the rules, and holds it back if it needs newer evidence.
+    /// Chooses a change by the rules, and holds it back if it needs newer evidence. A request is then told to wait.
     fn decide(
         &mut self,
         inputs: &Inputs<'_>,
@@ -647,7 +662,9 @@ impl Planner {
         }
     }
 
-    /// Returns the change that the rules allow, and the response if there is a request.
+    /// Returns the change that the rules allow, and the response if there is a request. An operator's request comes
+    /// first, then an interrupted request, and then `due`, the automatic change whose wait is over. No change is chosen
+    /// unless this agent is the one that makes changes (`is_acting`) and its server reaches a quorum.
     fn choose(
         &mut self,
         inputs: &Inputs<'_>,
@@ -693,8 +710,13 @@ impl Planner {
         }
     }
 
-    /// Returns true if `change` needs newer evidence. A removal needs a fresh placement and, for a running voter, proof
-    /// that the others still replicate. A server that returns under its old id must first have heard of its removal.
+    /// Returns true if `change` must wait for newer evidence. That can apply to two kinds of change:
+    ///
+    /// A server without an ordinal or a built-in driver may return under its old id. It is not added as a voter while
+    /// its agent still reports it as `Lost`, because it must first have heard of its removal.
+    ///
+    /// A removal needs a placement that was read in this round. The removal of a running voter also needs proof that
+    /// the other voters still replicate; the first call for that voter starts the wait for the proof.
     fn awaits_proof(
         &mut self,
         change: &Change,
@@ -729,7 +751,8 @@ impl Planner {
         !is_proven
     }
 
-    /// Records the intent to make a change.
+    /// Records the intent to make a change, and returns all that is needed to announce and make it. `waited` is the
+    /// time for which the cause of the change has held.
     fn begin(
         &self,
         intended: Intended,
@@ -754,6 +777,7 @@ impl Planner {
             BTreeSet::new()
         };
 
+        // A member that could not be checked counts as up here, so that it is not removed along with a dead voter.
         let optimistic = self.decider.facts.safeguards.assume_up(observation);
         PlannedChange {
             also_gone: self
@@ -881,7 +905,8 @@ fn has_work(inputs: &Inputs<'_>, observation: &ClusterObservation, schedule: &[S
         || intent::unfinished(inputs).next().is_some()
 }
 
-/// Describes a scheduled change for the history. Unless it is a repair, its cause follows from the kind of change.
+/// Describes a scheduled change for the history. A change that is part of a repair or a layout change has that as its
+/// cause. The cause of any other follows from the kind of change.
 fn automatic(scheduled: &Scheduled) -> Intended {
     let candidate = &scheduled.candidate;
     let routine_cause = match candidate.change {

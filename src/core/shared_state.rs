@@ -77,8 +77,9 @@ impl SharedState {
         dependable_others <= verdict.voters().count() / 2
     }
 
-    /// Returns the finding on another host's failed turn. It cancels the request of `me` to restart, which would otherwise
-    /// apply the same update as soon as that host is rolled back. `own` is the host's ledger, which may be newer.
+    /// Returns the finding that another host's restart has failed or is overdue, if that turn is still in the ledger.
+    /// Such a finding cancels the request of `me` to restart, which would otherwise apply the same update as soon as
+    /// that host is rolled back. `own` is the local host's ledger, which may be newer than the shared one.
     pub fn failed_turn(&self, me: NodeId, own: &turn::Ledger) -> Option<&Finding> {
         let (verdict, _) = self.latest.as_ref()?;
         let newest_ledger = own.max(&self.turns);
@@ -96,7 +97,7 @@ impl SharedState {
     }
 
     /// Returns the verdict that the agent `me` may show, with the time of its observation. There is none if it is too
-    /// old or its author is gone.
+    /// old, if its author is gone, or if its author announces that its own server is down.
     pub fn verdict(
         &self,
         me: NodeId,
@@ -229,6 +230,7 @@ pub(crate) struct Attachment {
 pub struct Replica {
     state: SharedState,
     host: HostReport,
+    /// The digest of the history that each peer is known to have.
     peer_digests: BTreeMap<NodeId, u32>,
 }
 
@@ -309,7 +311,9 @@ impl Replica {
         })
     }
 
-    /// Merges what a peer sent. Without a gossip key, only voters' agents are trusted.
+    /// Merges the state that the peer `from` has sent, if it is trusted and belongs to the same cluster. Without a
+    /// gossip key, only voters' agents are trusted. In any case, notes which history the peer has, so that it is not
+    /// sent again.
     pub(crate) fn receive(
         &mut self,
         from: NodeId,
@@ -321,8 +325,9 @@ impl Replica {
             self.peer_digests.clear();
         }
 
+        // A peer that sends no state runs an earlier release, and has no use for the history. It is noted as already
+        // having this agent's, so that none is sent to it.
         let Some(sent) = sent else {
-            // An agent of an earlier release has no use for the history.
             self.peer_digests.insert(from, self.state.history.digest());
             return;
         };

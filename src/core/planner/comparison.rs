@@ -123,12 +123,14 @@ pub(super) struct Comparator {
     pub(super) result: Option<Comparison>,
     /// The cluster's members at the start of the last pass, and whether each was a voter.
     listed: BTreeMap<ServerId, bool>,
-    /// Set during a pass, to the members that are known to have applied all that the unconfirmed pass saw.
+    /// `Some` while a pass is running. It holds the members that, at its start, had applied the log up to
+    /// [`UnconfirmedPass::index`], or all ready members if no such index was required.
     running: Option<BTreeSet<ServerId>>,
     /// The last pass, if it needs another to confirm it.
     unconfirmed: Option<UnconfirmedPass>,
     /// The number of passes since the last complete result.
     passes: u32,
+    /// The time before which no pass starts, because the earlier ones gave no complete result.
     retry_at: Option<Instant>,
     disabled: Option<Rule>,
 }
@@ -137,15 +139,17 @@ pub(super) struct Comparator {
 #[derive(Debug)]
 struct UnconfirmedPass {
     hashes: Hashes,
+    /// The comparable members, grouped by their data. More than one group suggests a difference.
     groups: Vec<BTreeSet<ServerId>>,
-    /// True if it had the same hashes as the pass before it, in an idle cluster.
+    /// True if nothing was written during this pass, and it had the same hashes as the pass before it.
     is_repeat: bool,
     /// The local server's index in a later round. A member that has applied it has all that this pass saw.
     index: Option<u64>,
 }
 
 impl Comparator {
-    /// Takes the result of a pass, and returns the next pass if one is due.
+    /// Evaluates the running pass if its hashes have arrived. Otherwise, returns a new pass to start if one is due,
+    /// none is running, writes commit, and the local member and at least one other are ready.
     pub(super) fn advance(&mut self, round: &Round<'_>) -> Option<HashRequest> {
         if let Some(hashes) = round.hashes {
             let ended_pass = self.running.take();
@@ -205,7 +209,8 @@ impl Comparator {
         self.has(Rule::CaughtUp).then_some(required)
     }
 
-    /// Notes the members at the start of a pass, and returns the request for their hashes.
+    /// Notes the members at the start of a pass and which of them have applied the log up to `required_index`, and
+    /// returns the request for the hashes of all ready members.
     fn start_pass(&mut self, round: &Round<'_>, required_index: Option<u64>) -> HashRequest {
         self.listed = round
             .members
@@ -266,8 +271,9 @@ impl Comparator {
         self.running.is_some()
     }
 
-    /// Returns true while a voter's first comparison is under way, or may have shown a difference. A member that cannot
-    /// be hashed does not prolong that.
+    /// Returns true if a voter is missing from the last result, and either the first attempt to compare it is under way
+    /// or an unconfirmed pass suggests a difference. Retries after a backoff do not count as the first attempt, so a
+    /// member that cannot be hashed does not keep this true.
     pub(super) fn is_unconfirmed(&self) -> bool {
         let is_under_way = self.running.is_some() || self.unconfirmed.is_some();
         let is_first_attempt = is_under_way && self.retry_at.is_none();
@@ -310,18 +316,21 @@ impl Comparator {
     }
 
     /// Takes the hashes of a pass that has ended. They become the result if they are conclusive, and are otherwise kept
-    /// for the next pass to confirm.
+    /// for the next pass to confirm. `caught_up` holds the members that had applied the log entries which the previous
+    /// pass saw when this one started.
     fn evaluate(&mut self, hashes: &Hashes, caught_up: &BTreeSet<ServerId>, round: &Round<'_>) {
         let previous = self.unconfirmed.take();
         let is_repeat =
             hashes.is_quiet && previous.as_ref().is_some_and(|pass| pass.hashes == *hashes);
 
-        // Nothing was written between the passes, although the log advanced, so all must be at the same revision. The
-        // first pass does not count, because it has not waited for the members.
+        // After three passes with the same hashes, the cluster counts as idle: the log advanced but nothing was
+        // written, so all members must be at the same revision. Two passes are not enough, because the first one did
+        // not wait for lagging members.
         let is_second_repeat = is_repeat && previous.as_ref().is_some_and(|pass| pass.is_repeat);
         let is_idle = is_second_repeat && self.has(Rule::LatestRevision);
 
-        let groups = self.groups(hashes, is_idle.then_some(caught_up));
+        let caught_up_if_idle = is_idle.then_some(caught_up);
+        let groups = self.groups(hashes, caught_up_if_idle);
         let is_conclusive = is_idle || self.is_conclusive(hashes, &groups, previous.as_ref());
 
         // Back off before the next pass. The first inconclusive passes skip this, and it is reset by a result that covers
@@ -346,7 +355,9 @@ impl Comparator {
         });
     }
 
-    /// Returns true if a pass in a cluster that is not known to be idle needs no further pass.
+    /// Returns true if a pass in a cluster that is not known to be idle needs no further pass. Agreement is conclusive
+    /// if all members were at the same revision. A difference is conclusive if `previous` found the same groups, unless
+    /// the members were at different revisions although nothing was written during the pass.
     fn is_conclusive(
         &self,
         hashes: &Hashes,
@@ -415,16 +426,22 @@ impl Comparator {
         known_groups.len() > 1 && known_groups.iter().flatten().any(|id| !new.covers(id))
     }
 
-    /// Groups the members whose hashes are comparable by their data. `caught_up` is set if the cluster is idle.
+    /// Returns the members whose hashes are comparable, in one group for each version of the data. The result is empty
+    /// if no member is comparable, or if unequal hashes would prove nothing.
+    ///
+    /// `caught_up_if_idle` is `None` unless the cluster is known to be idle. It then holds the members that have
+    /// applied all log entries which the previous pass saw, so that lag cannot explain a revision that they lack.
     fn groups(
         &self,
         hashes: &Hashes,
-        caught_up: Option<&BTreeSet<ServerId>>,
+        caught_up_if_idle: Option<&BTreeSet<ServerId>>,
     ) -> Vec<BTreeSet<ServerId>> {
         let mut comparable = Vec::new();
         for (id, hash) in &hashes.members {
-            let is_comparable = match caught_up {
+            let is_comparable = match caught_up_if_idle {
+                // In an idle cluster, a member is left out only if it lacks the revision and may merely lag.
                 Some(caught_up) => hash.latest >= hashes.revision || caught_up.contains(id),
+                // Otherwise, only hashes of the requested revision can be compared.
                 None => hash.revision == hashes.revision,
             };
             if is_comparable {
@@ -432,7 +449,8 @@ impl Comparator {
             }
         }
 
-        // A compaction changes the hash, so only the members with the most frequent compaction point are compared.
+        // A compaction changes the hash, so only the members with the most frequent compaction point are compared. In a
+        // tie, the point of the member with the highest id among the tied ones is used.
         let compactions = Vec::from_iter(comparable.iter().map(|(_, hash)| hash.compacted));
         let Some(common_compaction) = most_frequent(&compactions) else {
             return Vec::new();
@@ -442,7 +460,7 @@ impl Comparator {
         }
 
         // In an idle cluster, another latest revision is a difference too.
-        let is_idle = caught_up.is_some();
+        let is_idle = caught_up_if_idle.is_some();
         let mut groups = BTreeMap::<_, BTreeSet<_>>::new();
         for (id, hash) in comparable {
             let latest = is_idle.then_some(hash.latest);
@@ -452,7 +470,8 @@ impl Comparator {
                 .insert(id.clone());
         }
 
-        // Without any key, etcd also hashes what a compaction has yet to delete, and what only some versions delete.
+        // If no key exists, etcd's hash also covers what a compaction has yet to delete, and what only some versions
+        // delete. After a compaction, unequal hashes then prove no difference.
         let is_unreliable = !hashes.has_keys && common_compaction > 0 && self.has(Rule::SomeKey);
         if groups.len() > 1 && is_unreliable {
             return Vec::new();
@@ -469,7 +488,8 @@ impl Comparator {
     }
 }
 
-/// Returns the value that occurs most often. Of several such values, it returns the last.
+/// Returns the value that occurs most often, or `None` if there are no values. Of several equally frequent values, it
+/// returns the one whose last occurrence in `values` is latest.
 fn most_frequent(values: &[u64]) -> Option<u64> {
     let occurrences = |value: &u64| values.iter().filter(|other| *other == value).count();
     values.iter().copied().max_by_key(occurrences)

@@ -39,8 +39,10 @@ pub(super) struct Coordination {
     pub(super) is_reporter: bool,
     /// The leader, and the time since which it has had no working agent.
     unmanaged: Option<(ServerId, Instant)>,
+    /// The time of this agent's last attempt to move the leadership.
     moved_at: Option<Instant>,
     move_interval: Duration,
+    /// The time at which each active agent was last surveyed, and so was sent the shared state.
     surveyed_at: BTreeMap<NodeId, Instant>,
     /// The time of the latest change to the verdict or the history.
     pub(super) news_at: Option<Instant>,
@@ -55,7 +57,8 @@ pub(super) fn others_verdict<'a>(inputs: &Inputs<'a>) -> Option<&'a Verdict> {
     (is_recent && verdict.author != inputs.me).then_some(verdict)
 }
 
-/// Returns true if a decision can depend on this agent's report. `members` holds the members' agents.
+/// Returns true if a decision can depend on the report of `agent`: it belongs to a member, has an open maintenance
+/// turn, announces a member's address, or is named in the request. `members` holds the members' agents.
 fn is_involved(agent: &Member, members: &BTreeSet<NodeId>, inputs: &Inputs<'_>) -> bool {
     if members.contains(&agent.id) || inputs.cluster.has_voter(agent.id) {
         return true;
@@ -76,9 +79,11 @@ fn is_involved(agent: &Member, members: &BTreeSet<NodeId>, inputs: &Inputs<'_>) 
     has_turn || is_at_listed_address || is_named_in_request
 }
 
-/// Returns true if the local agent comes first among the voters' agents that could report the cluster's health.
+/// Returns true if the local agent should report the cluster's health: its server is a leader with a quorum, or it
+/// ranks before every other voter's agent that has reported on its server. `own` is the local server's state.
 fn is_first_in_line(inputs: &Inputs<'_>, evidence: &Evidence, own: LocalServer) -> bool {
-    // A server without a leader may list only itself, even after its removal. The agents' record then counts too.
+    // A server without a leader may list only itself, even after its removal. The voters in the agents' own record then
+    // count as rivals too, and an agent that is missing from that record does not report.
     let mut voters = Vec::from_iter(inputs.voter_agents());
     if !inputs.has_leader() {
         let recorded = Vec::from_iter(inputs.cluster.voters.iter().filter_map(|voter| voter.id));
@@ -111,7 +116,8 @@ fn reporter_rank(node: NodeId, server: LocalServer) -> (bool, bool, NodeId) {
 }
 
 impl Coordination {
-    /// Returns the agents to survey: always those that a decision can depend on, and the others in turns.
+    /// Returns the agents to survey in this round, at most [`MOST`], and notes the time for each. Those that a decision
+    /// can depend on come first, and the others take turns. `members` holds the members' agents.
     pub(super) fn survey(
         &mut self,
         inputs: &Inputs<'_>,
@@ -128,6 +134,7 @@ impl Coordination {
         // Agents that were never surveyed (`None`) sort first, and then those that have waited longest.
         others.sort_by_key(|agent| self.surveyed_at.get(&agent.id));
 
+        // A voter's agent also asks the agents whose servers have said whether they have data, because those may join.
         if inputs.is_voter() {
             let with_server = others
                 .iter()
@@ -135,6 +142,8 @@ impl Coordination {
                 .filter(|agent| agent.founding.attestation != Attestation::Silent);
             queue.extend(with_server.take(MOST / 2));
         }
+        // A survey also delivers the verdict, so the reporting or leader's agent adds a batch of the other agents. An
+        // observer is included only if it is due to be sent the verdict.
         if self.is_reporter || inputs.is_leader() {
             let batch = MIN_BATCH.max(others.len() / ROUNDS_PER_CYCLE);
             let due = others
@@ -196,7 +205,8 @@ impl Coordination {
             || now >= surveyed_at + OBSERVER_INTERVAL
     }
 
-    /// Works out this agent's part from the reports of the other voters' agents.
+    /// Decides whether this agent reports the cluster's health, and times how long a leader on another host has been
+    /// without a working agent. `own` is the local server's state.
     pub(super) fn observe(&mut self, inputs: &Inputs<'_>, evidence: &Evidence, own: LocalServer) {
         let server = inputs.server;
         let remote_leader = if own.is_leader {
@@ -206,7 +216,8 @@ impl Coordination {
         };
         let leaders_agent = remote_leader.and_then(|id| server.members.get(id)?.node);
 
-        // A round has no survey only while another agent reports that all is well.
+        // There are no reports if the round had no survey, which happens only while another agent reports that all is
+        // well.
         let has_surveyed = !evidence.reports.is_empty();
         let has_leaders_verdict = others_verdict(inputs)
             .is_some_and(|verdict| Some(verdict.author) == leaders_agent && verdict.is_writable);
@@ -214,7 +225,8 @@ impl Coordination {
         self.is_reporter =
             inputs.is_voter() && !is_reported_by_other && is_first_in_line(inputs, evidence, own);
 
-        // An agent of an earlier release reports nothing about its host, but does manage its server.
+        // The leader's agent works if it reports on its server. A response without any host report also counts, because
+        // it comes from an earlier release, which does manage its server.
         let leaders_report = leaders_agent.and_then(|node| evidence.reports.get(&node));
         let is_leader_polled = leaders_report
             .is_some_and(|report| report.host().is_none_or(|host| host.server.is_some()));
@@ -246,7 +258,8 @@ impl Coordination {
         is_due.then_some(inputs.server.abilities.takeover)
     }
 
-    /// Returns true, at a limited rate, if this agent should move the leadership.
+    /// Returns true if this agent should move the leadership to its server now, and records the attempt. The interval
+    /// between attempts doubles while they follow each other closely, and otherwise returns to [`MOVE_INTERVAL`].
     pub(super) fn take_move(&mut self, inputs: &Inputs<'_>) -> bool {
         let now = inputs.now;
         let is_too_soon = self

@@ -20,9 +20,10 @@ pub(super) struct DataFindings<'a> {
 }
 
 impl DataFindings<'_> {
-    /// Returns the number of hosts that every replicated group can lose, or `None` if there are no such groups.
+    /// Returns the number of hosts that every replicated group can lose. It is 0 if the server keeps one copy of all
+    /// data, or a running member may hold unlisted data. Otherwise, it is `None` if no group is replicated.
     pub(super) fn failures_tolerated(&self) -> Option<usize> {
-        // This holds for the data that is yet to come, too.
+        // A server that never replicates tolerates no failure, even if it has no data yet.
         if self.placement.is_single_copy() {
             return Some(0);
         }
@@ -41,7 +42,8 @@ impl DataFindings<'_> {
             .min()
     }
 
-    /// Returns the findings, given the number of failures that the voters tolerate.
+    /// Returns the findings about unavailable, incompletely replicated and unreplicated data, and about a server
+    /// version that prevents changes. `by_voters` is the number of host failures that the voters' quorum tolerates.
     pub(super) fn findings(&self, by_voters: usize) -> Vec<Finding> {
         let mut findings = self.unavailable_data();
 
@@ -84,6 +86,7 @@ impl DataFindings<'_> {
         let mut findings = Vec::new();
 
         let unserved = self.group_names(|group| {
+            // A failover group consists of processes, and holds no data.
             let has_data = !matches!(group.redundancy, Redundancy::Failover(_));
             has_data && group.current.is_empty() && !self.is_orphaned(group)
         });

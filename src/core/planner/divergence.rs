@@ -63,7 +63,8 @@ pub(super) fn round(observer: Observer<'_>) -> Round<'_> {
 }
 
 impl<'a> Divergence<'a> {
-    /// Returns `None` unless members that are still listed differ.
+    /// Applies `comparison` to the members that are still listed, and finds the group that holds a majority of the
+    /// voters, if any. Returns `None` if those members do not differ.
     pub(super) fn of(comparison: &Comparison, observation: &'a ClusterObservation) -> Option<Self> {
         let groups = comparison.among(|id| observation.list.members.contains_key(id));
         if groups.len() < 2 {
@@ -88,7 +89,9 @@ impl<'a> Divergence<'a> {
         !self.majority.contains(id) && (self.splits_voters() || self.is_compared(id))
     }
 
-    /// Holds back the changes that would copy or promote doubtful data, or give up any other copy.
+    /// Adds two restrictions to `facts`. A learner with doubtful data is not promoted, and no server is added while the
+    /// leader is unknown or has doubtful data. If the voters differ among themselves, the members that may hold the
+    /// right copy are marked as disputed, which holds back their removal.
     pub(super) fn restrict(&self, facts: &mut Facts, leader: Option<&ServerId>) {
         let observation = self.observation;
         for node in observation.agents.keys() {
@@ -115,7 +118,9 @@ impl<'a> Divergence<'a> {
         facts.safeguards.disputed = disputed;
     }
 
-    /// Returns a finding for each member that a majority outvotes, or else one that names none.
+    /// Returns a finding for each member whose data differs from that of a majority of the voters. If no majority
+    /// agrees, returns one finding about the whole cluster. `is_current` tells whether a member keeps up with the
+    /// leader.
     pub(super) fn findings(&self, is_current: impl Fn(&ServerId) -> bool) -> Vec<Finding> {
         if self.majority.is_empty() {
             return vec![self.no_majority_finding()];

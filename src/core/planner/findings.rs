@@ -26,6 +26,7 @@ pub(super) struct Findings<'a> {
     pub(super) next: Option<&'a Scheduled>,
     /// True if no agent can make changes, because the leader has none.
     pub(super) is_stuck: bool,
+    /// The findings about maintenance turns.
     pub(super) of_turns: Vec<Finding>,
     pub(super) divergence: Option<&'a Divergence<'a>>,
     /// True while it is open whether a new voter holds the same data as the others.
@@ -47,6 +48,8 @@ fn kept_for_data(voter: &str, hold: &Hold) -> Finding {
 }
 
 impl Findings<'_> {
+    /// Returns the verdict of this round: the members' states, whether writes work, the next automatic step and all
+    /// findings, most serious first. The servers' versions are filled in later.
     pub(super) fn verdict(&self) -> Verdict {
         let Observer {
             inputs,
@@ -121,6 +124,7 @@ impl Findings<'_> {
         verdict
     }
 
+    /// Describes one member for the verdict. `is_writable` is false during an outage.
     fn member_verdict(
         &self,
         id: &ServerId,
@@ -133,7 +137,8 @@ impl Findings<'_> {
             progress,
         } = self.observer;
 
-        // Gossip on an isolated host declares no failures, so an outage is certain only if the other agents respond.
+        // During an outage, an agent counts as present only if it has responded to the survey. Gossip on an isolated
+        // host declares no failures, so it cannot tell an outage of the cluster from this host's isolation.
         let has_agent = member.node.is_some_and(|node| {
             let has_responded = evidence.reports.contains_key(&node);
             inputs.is_active(node) && (is_writable || has_responded)
@@ -163,7 +168,8 @@ impl Findings<'_> {
         Some(Finding::problem(&Code::SharedHost, None, message, Some(fix)).into_remark())
     }
 
-    /// Returns the age of the last known commit if it is so recent that the cluster may only be slow.
+    /// Returns the age of the last known commit if it is so recent that the cluster may only be slow. Returns `None` if
+    /// it is older or unknown, or if the server refuses writes, which slowness does not explain.
     fn commit_age_ms(&self) -> Option<u64> {
         let Observer {
             inputs,
@@ -195,8 +201,9 @@ impl Findings<'_> {
         ))
     }
 
-    /// Names the running servers that know less of the data than others do. It is only a note, because it also shows for
-    /// a moment when data is created.
+    /// Returns a note for each running server that knows fewer replica groups than another does, if the servers keep
+    /// one copy of all data. It does not degrade the health, because the counts also differ briefly when data is
+    /// created.
     fn forgetful_servers(&self) -> Vec<Finding> {
         if !self.observer.evidence.placement.is_single_copy() {
             return Vec::new();
@@ -290,7 +297,9 @@ impl Findings<'_> {
         ))
     }
 
-    /// Returns why a member is not current. Only a voter's fault degrades the cluster.
+    /// Returns why a member is not current. Only a voter's fault degrades the cluster. Unless its data volume is
+    /// missing, there is no finding for a learner in maintenance, or for a voter that is down, whose state in the
+    /// verdict says so.
     fn member_fault(&self, id: &ServerId, member: &ClusterMemberEntry) -> Option<Finding> {
         let Observer {
             inputs, progress, ..
@@ -351,7 +360,8 @@ impl Findings<'_> {
         }
     }
 
-    /// Returns why a voter that is down or stalled is not being replaced.
+    /// Returns a note on why a voter that is down or stalled is not being replaced. There is none if nothing blocks the
+    /// repair, or if the voter is in maintenance.
     fn obstacle(&self, id: &ServerId, voter: &ClusterMemberEntry) -> Option<Finding> {
         let Observer {
             inputs, progress, ..
@@ -362,7 +372,8 @@ impl Findings<'_> {
             return None;
         }
 
-        // Without a leader nothing is removed, and the placement is unknown as a matter of course.
+        // The voter's data is given as the reason only if there is a leader. Without one, nothing is removed anyway,
+        // and the placement is always unknown.
         let name = &voter.name;
         if inputs.has_leader()
             && let Some(hold) = self.decider.data_hold(id, self.observation, inputs.now)
@@ -375,7 +386,8 @@ impl Findings<'_> {
         Some(Finding::problem(&Code::RepairBlocked, Some(name), message, None).into_remark())
     }
 
-    /// Evaluates `voters replace` for each voter that is down, so that the status advises it only if it would be accepted.
+    /// Returns the names of the voters that are down and for which `voters replace` would be carried out now, so that
+    /// the status advises that command only for them. Returns `None` if there are none, or no agent can make changes.
     fn replaceable(&self) -> Option<Vec<String>> {
         let Observer {
             inputs, progress, ..
@@ -422,6 +434,7 @@ impl Findings<'_> {
         names
     }
 
+    /// Returns the finding that the leader has no working agent, if no other agent can take over the changes either.
     fn unmanaged_leader(&self) -> Option<Finding> {
         if !self.is_stuck {
             return None;
@@ -491,7 +504,8 @@ impl Findings<'_> {
         }
     }
 
-    /// Every host shows this advice, so it must make sense on the host that it names.
+    /// Returns the fix for a cluster that lacks `missing` voters, which is at least one. Every host shows the same
+    /// advice, so it must also make sense on the host that it names.
     fn growth_advice(&self, missing: usize) -> String {
         if let Some(name) = self.second_voter() {
             return format!(
@@ -499,9 +513,10 @@ impl Findings<'_> {
             );
         }
 
+        let no_step = None;
         let (_, holds) = self
             .decider
-            .waits(None, self.observation, self.observer.inputs.now);
+            .waits(no_step, self.observation, self.observer.inputs.now);
         let held = holds
             .iter()
             .find_map(|(node, hold)| Some((&self.observation.agents.get(node)?.name, hold)));
@@ -520,7 +535,8 @@ impl Findings<'_> {
             .to_owned()
     }
 
-    /// Returns the name of a server that waits for an operator to add it to a single voter without learners.
+    /// Returns the name of a server that waits for an operator to add it as the second voter of a cluster whose kind of
+    /// server has no learners. Of several, it returns the first in alphabetical order.
     fn second_voter(&self) -> Option<&str> {
         let inputs = self.observer.inputs;
         let can_change_members = inputs.server.abilities.changes.is_some();
@@ -528,7 +544,8 @@ impl Findings<'_> {
             return None;
         }
 
-        let (outcome, _) = self.decider.waits(None, self.observation, inputs.now);
+        let no_step = None;
+        let (outcome, _) = self.decider.waits(no_step, self.observation, inputs.now);
         outcome
             .waits
             .iter()

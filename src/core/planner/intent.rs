@@ -65,6 +65,7 @@ pub(super) fn failed_joins(inputs: &Inputs<'_>) -> BTreeMap<NodeId, FailedJoins>
     let mut recent = BTreeMap::new();
     for (node, (count, age)) in failures {
         if age < RECENT {
+            // The first failure is retried at once. The wait starts with the second, and doubles with each further one.
             let backs_off = count > 1 && age < FIRST_BACKOFF * 2_u32.saturating_pow(count - 2);
             recent.insert(node, FailedJoins { count, backs_off });
         }
@@ -72,8 +73,9 @@ pub(super) fn failed_joins(inputs: &Inputs<'_>) -> BTreeMap<NodeId, FailedJoins>
     recent
 }
 
-/// Returns how long a learner may show no progress. That quadruples whenever it has not been enough, so that two hosts whose
-/// progress is invisible do not displace each other forever.
+/// Returns how long the learner of the agent `node` may show no progress. The timeout quadruples each time that this
+/// learner was removed for exceeding it, so that two hosts whose progress is invisible do not displace each other
+/// forever. A promotion resets it.
 pub(super) fn catch_up_timeout(node: Option<NodeId>, inputs: &Inputs<'_>) -> Duration {
     let Some(node) = node else {
         return CATCH_UP_TIMEOUT;
@@ -135,11 +137,12 @@ fn has_replacement_ended(begun: &ChangeRecord, inputs: &Inputs<'_>) -> bool {
         .any(|removal| removal.member == begun.replaces || removal.node == begun.node)
 }
 
-/// Returns the requested removal of a former leader that has got only as far as moving the leadership.
+/// Returns the former leader and the record of its requested removal, if that removal has got only as far as moving the
+/// leadership. The record must be the last in the history, and between one and six times [`RESUME_DELAY`] old.
 pub(super) fn leader_removal<'a>(inputs: &'a Inputs<'_>) -> Option<(ServerId, &'a ChangeRecord)> {
     let last = inputs.shared.history.changes.last()?;
 
-    // The former leader's agent wrote the record, about its own server.
+    // Such a record was written by another agent, about the removal of its own server.
     let removes_author = last.action == ChangeAction::Remove && last.node == Some(last.author);
     if !removes_author || last.author == inputs.me {
         return None;

@@ -88,6 +88,8 @@ impl<'a> Observer<'a> {
         }
     }
 
+    /// Returns the operator's settings and the number of founders. The present voters stand for the founders if the
+    /// founding is not recorded. Automatic replacement is off if the agents cannot change this server's members.
     fn settings(&self) -> Settings {
         let Inputs {
             server,
@@ -128,7 +130,8 @@ impl<'a> Observer<'a> {
         Some(PersistedOrdinals { on_disk })
     }
 
-    /// Returns what the membership change rules need to know beyond the observation.
+    /// Returns what the membership change rules need to know beyond the observation. `defragmenting` holds the agents
+    /// whose servers are defragmenting or have yet to catch up after that.
     pub(super) fn facts(
         &self,
         observation: &ClusterObservation,
@@ -163,6 +166,7 @@ impl<'a> Observer<'a> {
             safeguards: Safeguards {
                 unknown,
                 replication_pending: self.evidence.placement.pending.clone(),
+                // `Divergence::restrict` fills this in if the members' data differs.
                 disputed: BTreeSet::new(),
             },
             placement: self.evidence.placement.clone(),
@@ -216,6 +220,8 @@ impl<'a> Observer<'a> {
             .collect()
     }
 
+    /// Returns the inputs for scale-downs and moves between zones: the leader's agent, and the number of voters that
+    /// each active agent asks to shrink to. `zones` gives each agent's zone or datacenter.
     fn layout_inputs(&self, zones: BTreeMap<NodeId, String>) -> LayoutInputs {
         let Inputs { server, agents, .. } = self.inputs;
         let leader = server
@@ -239,7 +245,8 @@ impl<'a> Observer<'a> {
         }
     }
 
-    /// Returns the empty servers that must not be added now, each with the reason. `turn` holds the maintenance turn.
+    /// Returns the agents whose empty servers must not be added now, each with the reason: the host has the maintenance
+    /// turn, lacks disk space, or backs off after failed joins. `turn` is the agent that has the turn or its offer.
     fn unfit_joiners(
         &self,
         observation: &ClusterObservation,
@@ -248,7 +255,7 @@ impl<'a> Observer<'a> {
     ) -> BTreeMap<NodeId, Hold> {
         let mut unfit = BTreeMap::new();
         for (&node, agent) in &observation.agents {
-            // A server that still has data must first hear that it was removed.
+            // A server that still has data gets no hold, because it must first be told that it was removed.
             let is_empty = matches!(
                 agent.server,
                 AgentServerState::Waiting | AgentServerState::Lost
@@ -257,7 +264,8 @@ impl<'a> Observer<'a> {
                 continue;
             }
 
-            // The holder could not be promoted during its turn, and would keep the others from the learner's place.
+            // If the turn's holder were added as a learner, it could not be promoted during its turn, and would occupy
+            // the learner's slot that another server could use.
             if turn == Some(node) && observation.member_of(node).is_none() {
                 unfit.insert(node, Hold::MaintenanceTurn(agent.name.clone()));
             } else if let Some(hold) = self.lack_of_space(node) {
@@ -292,8 +300,9 @@ impl<'a> Observer<'a> {
             .collect()
     }
 
-    /// Completes a pinned placement, which is only the local server's view. A member holds nothing only if its own agent
-    /// says so, because a server accepts new data without the others.
+    /// Completes a pinned placement, which is only the local server's view. Members that are down are no longer counted
+    /// as current, and members that may hold groups unknown to the local server are added to `unlisted`. A member holds
+    /// nothing only if its own agent says so, because a server accepts new data without the others.
     pub(super) fn pinned_placement(&self, observation: &ClusterObservation) -> Placement<ServerId> {
         let members = &observation.list.members;
         let mut placement = self.evidence.placement.clone();
@@ -361,6 +370,8 @@ impl<'a> Observer<'a> {
         Some(holder)
     }
 
+    /// Returns the learners that have made no progress for too long (`slow`), the learners' agents that have been gone
+    /// for longer than a restart takes (`absent`), and how this kind of server treats learners.
     fn learners(&self, observation: &ClusterObservation) -> LearnerFacts {
         let Inputs { server, now, .. } = *self.inputs;
 
@@ -396,7 +407,8 @@ impl<'a> Observer<'a> {
         !agent.status.is_active() && self.inputs.now >= agent.since + AGENT_RESTART_TIME
     }
 
-    /// Returns the live agents of the members that have moved, if the server cannot change their addresses.
+    /// Returns the live agents that announce a peer address which their member is not listed with. The result is empty
+    /// if the server can change a voter's address, because such a member is then simply updated.
     fn stranded(&self) -> BTreeSet<NodeId> {
         let inputs = self.inputs;
         if inputs.server.abilities.can_move_voter {
@@ -416,6 +428,8 @@ impl<'a> Observer<'a> {
         stranded
     }
 
+    /// Returns what gossip and the cloud provider say about lost data and lost hosts, for the rules of automatic
+    /// repair.
     fn repair_inputs(&self) -> RepairInputs {
         let agents = self.inputs.agents;
         let empty = agents
@@ -485,6 +499,7 @@ impl<'a> Observer<'a> {
         Some(Hold::NoDiskSpace { needed_mib })
     }
 
+    /// Converts a listed member for the membership change rules. It is named after its agent, if that name is known.
     fn member(&self, id: &ServerId, member: &ListedMember) -> ClusterMemberEntry {
         let agent_name = member.node.and_then(|node| self.name(node));
 
@@ -505,10 +520,12 @@ impl<'a> Observer<'a> {
         }
     }
 
-    /// Reduces a member's state to the three that the membership change rules know.
+    /// Reduces a member's state to the three that the membership change rules know. A running voter is always
+    /// `CaughtUp`, because [`Facts::lagging`] carries its lag. A learner is `CaughtUp` only once it is stable.
     fn health(&self, id: &ServerId, member: &ListedMember) -> ObservedHealth {
         match self.progress.state(id) {
             MemberState::Down | MemberState::Stalled => ObservedHealth::Down,
+            // Such a voter is also listed in `Safeguards::unknown`, so that the rules consider that it may be up.
             MemberState::Unknown if member.is_voter => ObservedHealth::Down,
             // A learner that cannot be checked is neither promoted nor timed out, and so holds up nothing else.
             MemberState::Unknown
@@ -535,6 +552,7 @@ impl<'a> Observer<'a> {
         Some(voter.name.as_ref()?.0.to_string())
     }
 
+    /// Describes an agent for the membership change rules, from gossip and its response to this round's survey.
     fn agent(&self, node: NodeId) -> Agent {
         let inputs = self.inputs;
         let gossiped = inputs.agents.members.get(&node);
@@ -548,7 +566,8 @@ impl<'a> Observer<'a> {
             None => AgentServerState::Unknown,
         };
 
-        // A voter that is about to be terminated requests its own removal, which waits for a successor.
+        // A host that is about to be terminated counts as leaving, unless its server is a voter. A voter requests its
+        // own removal instead, which waits for a successor.
         let has_deadline = self
             .host(node)
             .is_some_and(|host| host.deadline_in_ms.is_some());
@@ -565,7 +584,8 @@ impl<'a> Observer<'a> {
         }
     }
 
-    /// Combines an agent's status in gossip with what the other voters' agents say about it.
+    /// Returns whether an agent is alive according to gossip, in which a suspect still counts as alive. An absent agent
+    /// is `AwayForAll` if the live agents of all other voters confirm its absence, and otherwise `AwayForSome`.
     fn liveness(&self, node: NodeId) -> AgentLiveness {
         if node == self.inputs.me {
             return AgentLiveness::Alive;

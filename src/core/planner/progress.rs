@@ -72,12 +72,14 @@ struct MemberProgress {
     has_advanced: bool,
     /// The index at which the member stalled, until it is current again.
     stalled_at: Option<u64>,
+    /// The time since which the member has been current and has shown that it follows the leader.
     current_since: Option<Instant>,
-    /// The time since which it has been neither stable nor closer to that than before.
+    /// The time since which the member has neither been stable nor made new progress in catching up.
     stuck_since: Option<Instant>,
     catch_up: CatchUp,
     acknowledged_since: Option<Instant>,
     unacknowledged_since: Option<Instant>,
+    /// The time since which the member has known no leader although the cluster has one.
     leaderless_since: Option<Instant>,
     /// The last time at which it was not down.
     heard_at: Option<Instant>,
@@ -96,6 +98,7 @@ impl Progress {
     /// Updates the state of every member.
     pub(super) fn observe(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) {
         let now = inputs.now;
+        // In the first round and after a long gap, all earlier evidence is discarded.
         let is_continuous = self
             .observed_at
             .is_some_and(|before| now <= before + MEMORY);
@@ -134,6 +137,7 @@ impl Progress {
     ) -> MemberProgress {
         let now = inputs.now;
         let is_local = *id == inputs.server.me;
+        // A survey always yields at least the local agent's report.
         let has_surveyed = !evidence.reports.is_empty();
         let report = member.node.and_then(|node| evidence.reports.get(&node));
         let responds = answers(id, member, inputs, evidence);
@@ -152,9 +156,11 @@ impl Progress {
         // A member is cut off if it knows no leader although the cluster has one.
         let knows_leader = knows_leader(member, inputs, evidence);
         let is_leaderless = match knows_leader {
-            // Some servers, such as dqlite, name the leader only on a voter.
+            // The report counts only for a voter whose liveness the server does not state. Some servers, such as
+            // dqlite, never name the leader on a learner.
             Some(knows_leader) => !knows_leader && member.is_voter && member.is_up.is_none(),
-            // One missed report must not restart the wait for a repair.
+            // Without a report, a member that was leaderless and still responds stays leaderless, so that one missed
+            // report does not restart the wait for a repair.
             None => progress.leaderless_since.is_some() && responds == Some(true) && has_surveyed,
         };
         let is_cut_off = is_leaderless && inputs.has_leader() && !is_local;
@@ -167,8 +173,9 @@ impl Progress {
         let state = self.judge(id, member, &progress, responds, inputs, evidence);
         progress.record_judgement(state, member.is_voter, now);
 
-        // A current member is promotable if it shows that it follows: by an index or, failing that, by its report on
-        // the leader.
+        // A current member is promotable if it shows that it follows the leader: by an index or, if this kind of server
+        // has none, by its agent's report on whether it knows a leader. A server that promotes itself is never
+        // promotable by the agents.
         let abilities = inputs.server.abilities;
         let reports_only_leader = abilities.is_progress_unknown() && knows_leader.is_some();
         let follows = progress.applied.is_some() || reports_only_leader;
@@ -185,8 +192,9 @@ impl Progress {
             .unwrap_or(MemberState::Unknown)
     }
 
-    /// Returns the state to report. A member that has only just fallen silent may be slow, unless its agent is gone too
-    /// or knows that it has stopped. The rules for changes use [`Self::state`], and have their own waits.
+    /// Returns the state to show to operators. It differs from [`Self::state`] in one case: a member that is down is
+    /// shown as unknown if it was heard within [`TIMEOUT_GRACE`] and its live agent still announces it as up, because
+    /// it may only be slow. The rules for changes use [`Self::state`], and have their own waits.
     pub(super) fn reported_state(&self, id: &ServerId, inputs: &Inputs<'_>) -> MemberState {
         let state = self.state(id);
         if state != MemberState::Down {
@@ -225,8 +233,11 @@ impl Progress {
         Some(self.members.get(id)?.applied?.index)
     }
 
-    /// Returns true once a majority of the other voters has applied an entry from after the decision to remove `voter`.
-    /// Being current is not enough, because a disk may have hung within the last [`MAX_LAG`].
+    /// Returns true once a majority of the other voters is current and has applied an entry from after the decision to
+    /// remove `voter`. Being current is not enough, because a disk may have hung within the last [`MAX_LAG`].
+    ///
+    /// The first call for `voter` counts as the decision, and so does the first one after [`PROOF_LIFETIME`] has
+    /// passed.
     pub(super) fn confirm_removal(&mut self, voter: &ServerId, inputs: &Inputs<'_>) -> bool {
         let Inputs { server, now, .. } = *inputs;
 
@@ -250,7 +261,8 @@ impl Progress {
             decided_at: now,
         });
 
-        // The write check does not advance the log of every server version.
+        // The write check does not advance the log of every server version. If the local index has not moved since the
+        // decision, that index is therefore enough, but only in a later round.
         let needed_index = index.min(pending.index + 1);
         let is_later_round = pending.decided_at < now;
 
@@ -259,6 +271,7 @@ impl Progress {
             .iter()
             .filter(|(id, member)| member.is_voter && *id != voter)
             .collect();
+        // A current voter whose index is not reported counts too, because it was judged by its contact with the leader.
         let proven = other_voters
             .iter()
             .filter_map(|(id, _)| self.members.get(*id))
@@ -272,7 +285,8 @@ impl Progress {
         is_later_round && proven > other_voters.len() / 2
     }
 
-    /// Notes whether the local server has committed an entry as the leader since the last round.
+    /// Sets `advanced_after` if the local server has led since the last round and its index has grown meanwhile. A
+    /// round with an alarm does not count, because the log can then advance while writes are blocked.
     fn record_leadership(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) {
         let last_round = self.led.take();
         if !inputs.is_leader() || evidence.has_alarm {
@@ -290,7 +304,8 @@ impl Progress {
         }
     }
 
-    /// Records the leader's index. On another host, the highest index of any voter stands for it.
+    /// Records the leader's index, and drops expired ones. If the local server is not the leader, the highest known
+    /// index of any voter stands for the leader's.
     fn record_index(&mut self, inputs: &Inputs<'_>, evidence: &Evidence) {
         let now = inputs.now;
         let Some(index) = highest_voter_index(inputs, evidence) else {
@@ -311,7 +326,9 @@ impl Progress {
         }
     }
 
-    /// Returns the lowest index that shows progress. A member that failed during an outage has every index up to its end.
+    /// Returns the lowest index that a member must have applied to count as current, or `None` if no index can show
+    /// that yet. It is normally the first index seen after the log last stood still, because a member that failed
+    /// during that outage still has all the earlier ones.
     fn baseline(&self, inputs: &Inputs<'_>, evidence: &Evidence) -> Option<u64> {
         let first_after_halt = self
             .indexes
@@ -321,7 +338,8 @@ impl Progress {
             return Some(*index);
         }
 
-        // Just after an outage, wait for a new index. If none comes, the oldest known one has to do.
+        // Just after an outage has ended, wait for a new index. During the outage, or if no new index comes, the oldest
+        // known one has to do.
         let was_just_halted = self.halted_at.is_some_and(|at| inputs.now < at + MAX_LAG);
         if was_just_halted && !is_halted(inputs, evidence) {
             return None;
@@ -329,7 +347,8 @@ impl Progress {
         self.indexes.front().map(|(index, _)| *index)
     }
 
-    /// Returns a member's state according to this round's evidence. `answers` is `None` if its probe was inconclusive.
+    /// Returns a member's state according to this round's evidence. `answers` says whether the member responds, and is
+    /// `None` if that is unknown.
     fn judge(
         &self,
         id: &ServerId,
@@ -357,7 +376,8 @@ impl Progress {
             };
         }
 
-        // A member that lacks only its index is copying a snapshot.
+        // A running member that has long known no leader is stalled. The exception is one that reports no index
+        // although its kind of server has one, because it is taken to be copying a snapshot.
         let is_copying = is_comparable && progress.applied.is_none();
         let has_lost_leader = progress
             .leaderless_since
@@ -366,6 +386,7 @@ impl Progress {
             return MemberState::Stalled;
         }
 
+        // Without comparable indexes, lag cannot be measured, so a running member counts as current.
         if !is_comparable {
             return MemberState::Current;
         }
@@ -373,6 +394,7 @@ impl Progress {
             return judge_without_index(id, member, progress, inputs, evidence);
         };
 
+        // A member that lags is stalled if its own index has stopped too, and otherwise only behind.
         let oldest_missing = self
             .indexes
             .iter()
@@ -475,6 +497,8 @@ impl MemberProgress {
         }
     }
 
+    /// Stores the index in a member's report, and whether it has grown. If it is unchanged, only the time of the report
+    /// is renewed. A report without an index (`None`) clears the stored one.
     fn record_applied(&mut self, index: Option<u64>, now: Instant) {
         if let Some(applied) = &mut self.applied
             && Some(applied.index) == index
@@ -494,8 +518,8 @@ impl MemberProgress {
         });
     }
 
-    /// Restarts the timer of a stuck member if it has got further. A server that is copying the data has no index, and
-    /// so only its size can show that.
+    /// Restarts the timer of a stuck member if it has come closer to the leader's index than ever before. A server that
+    /// is still copying the data has no index, so for it, the growth of its data counts instead.
     fn record_catch_up(
         &mut self,
         stored_bytes: Option<u64>,
@@ -514,12 +538,14 @@ impl MemberProgress {
         }
     }
 
-    /// Only progress ends a stall. A missed report would otherwise restart the wait for the repair.
+    /// Adopts `state`, except that a stalled member stays stalled instead of becoming behind or unverified until it has
+    /// made progress. A missed report would otherwise restart the wait for its repair.
     fn set_state(&mut self, state: MemberState) {
         let index = self.applied.map(|applied| applied.index);
         let is_still_stalled = match (self.stalled_at, index) {
             (None, _) => false,
             (Some(stalled_at), Some(index)) => index == stalled_at,
+            // Without an index, the stall lasts while the member does not acknowledge the leader.
             (Some(_), None) => self.unacknowledged_since.is_some(),
         };
 
@@ -567,7 +593,9 @@ fn highest_voter_index(inputs: &Inputs<'_>, evidence: &Evidence) -> Option<u64> 
     indexes.into_iter().max()
 }
 
-/// Returns the state of a running member whose index is not reported, from what the leader says about it.
+/// Returns the state of a running member whose index is not reported. It is stalled if it has long not acknowledged the
+/// leader. It is current if it is the leader and writes commit, or if it is a voter that follows the leader and cannot
+/// still be catching up. Otherwise, it is unverified.
 fn judge_without_index(
     id: &ServerId,
     member: &ListedMember,
@@ -602,8 +630,9 @@ fn judge_without_index(
     }
 }
 
-/// Returns true if an agent can query the member's server, or last said that it is not up. A server acknowledges before
-/// it has caught up, so that agent must report an index first. A reinstalled host's agent is known only by its address.
+/// Returns true if an agent can be expected to report the member's index, which must then be awaited, because a server
+/// acknowledges the leader before it has caught up. That is so if the member's agent is active and announces whether
+/// its server is up, or if the last that it announced was that the server is not up.
 fn owes_index(member: &ListedMember, inputs: &Inputs<'_>) -> bool {
     if let Some(agent) = inputs.agent_of(member)
         && let Some(is_up) = agent.founding.server_up
@@ -612,6 +641,7 @@ fn owes_index(member: &ListedMember, inputs: &Inputs<'_>) -> bool {
         return true;
     }
 
+    // A reinstalled host has a new agent, which can be matched to the member only by its address.
     inputs
         .agents
         .active()
@@ -619,8 +649,9 @@ fn owes_index(member: &ListedMember, inputs: &Inputs<'_>) -> bool {
         .any(|agent| inputs.is_at_address_of(agent.id, member))
 }
 
-/// Returns true if a member that its peers list as down runs at its address, and has no progress to report yet. Without a
-/// built-in driver, that is all that shows of a long initial sync.
+/// Returns true if a member that does not respond may be in a long initial sync. This applies only to servers without a
+/// built-in driver, where the only sign is that the member's live agent announces a running server at the member's
+/// address, and reports no index for it.
 fn may_be_copying(member: &ListedMember, inputs: &Inputs<'_>, evidence: &Evidence) -> bool {
     if !inputs.server.abilities.is_status_optional {
         return false;
@@ -663,8 +694,12 @@ fn applied(report: &AgentStatusReport) -> Option<u64> {
     }
 }
 
-/// Returns whether a member responds, or `None` if that is unknown. Its own agent speaks for it only if it cannot be
-/// checked from this host.
+/// Returns whether a member responds, or `None` if that is unknown.
+///
+/// The probe from this host decides, unless it was inconclusive or the server leaves the member's liveness to its
+/// agent. In those two cases, the member's live agent is consulted. If that agent says "up", the member responds. If it
+/// has no opinion, the result is `None`. If it says "down", the probe's result stands: `None` if it was inconclusive,
+/// and otherwise `Some(false)`.
 fn answers(
     id: &ServerId,
     member: &ListedMember,
@@ -690,7 +725,9 @@ fn answers(
             agent.founding.server_up?
         };
 
-        // Only "up" is believed. Older agents also report a server as down if they cannot authenticate.
+        // An agent's "down" does not override an inconclusive probe, because older agents also report it if they cannot
+        // authenticate. Its "up" is ignored if it has missed this round's survey, unless the server leaves liveness to
+        // the agents.
         let has_missed_survey = report.is_none() && !evidence.reports.is_empty();
         if is_up && (is_left_to_agent || !has_missed_survey) {
             return Some(true);

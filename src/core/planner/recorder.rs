@@ -27,21 +27,29 @@ type Members = BTreeMap<ServerId, ClusterMemberEntry>;
 #[derive(Debug, Clone)]
 pub(super) struct Intended {
     pub(super) change: Change,
+    /// A repair cause's code, or one of the constants of [`ChangeRecord`].
     pub(super) cause: &'static str,
+    /// The name of the agent that received the operator's request, if there was one.
     pub(super) requester: Option<String>,
+    /// The name of the incoming server of a replacement. It is written only to the record of a removal.
     pub(super) replacement: Option<String>,
+    /// The id of the outgoing voter of a replacement. It is written only to records other than a removal, where it
+    /// shows which voter has yet to be removed.
     pub(super) replaces: Option<ServerId>,
 }
 
 /// Detects changes of the member list.
 #[derive(Debug, Default)]
 pub(super) struct ListWatch {
+    /// The first list, or else the last one that has stayed the same for [`SETTLE_TIME`].
     settled: Option<Members>,
+    /// The most recent list, and the time since which its voters and learners have been the same.
     latest: Option<(Members, Instant)>,
 }
 
 impl ListWatch {
-    /// Returns the previous member list, once another has settled.
+    /// Takes this round's member list. Once a list with other voters or learners has stayed the same for
+    /// [`SETTLE_TIME`], returns the list that was settled before it. It does so only once for each such change.
     pub(super) fn observe(&mut self, members: &Members, now: Instant) -> Option<Members> {
         let unchanged_since = match &self.latest {
             Some((latest, since)) if have_same_roles(latest, members) => *since,
@@ -76,13 +84,16 @@ impl Recorder<'_> {
         for mut record in self.describe_change(&intended.change) {
             record.cause = intended.cause.to_owned();
             record.requester = intended.requester.clone();
+            // Each record names the other side of a replacement: a removal names the incoming server, and any other
+            // record the outgoing voter.
             if record.action == ChangeAction::Remove {
                 record.replacement = intended.replacement.clone();
             } else {
                 record.replaces = intended.replaces.clone().map(String::from);
             }
 
-            // Some removals begin by stopping the server, so the first attempt says whether it was running.
+            // A retry keeps the first attempt's record. Some removals begin by stopping the server, so only that record
+            // says whether the server was running.
             let recorded = match self.earlier_attempt(&record) {
                 Some(earlier) => earlier.clone(),
                 None => self.append(record),
@@ -92,7 +103,8 @@ impl Recorder<'_> {
         records
     }
 
-    /// Returns a record for each member that `change` affects. The caller fills in the cause.
+    /// Returns a record for each member that `change` affects. A takeover is recorded as the removal of the member
+    /// whose ordinal is reused, followed by the addition. The caller fills in the cause.
     fn describe_change(&self, change: &Change) -> Vec<ChangeRecord> {
         let of_member = |action, member: &NamedMember| {
             self.describe(
@@ -163,7 +175,8 @@ impl Recorder<'_> {
         let members = &self.observation.list.members;
 
         for (id, member) in before {
-            // A server that joins by itself is listed under a provisional id until it starts.
+            // A server that joins by itself is listed under a provisional id until it starts, so the disappearance of a
+            // member that has never run is not recorded as a removal.
             let has_never_run = member.has_run == Some(false);
             if !members.contains_key(id) && !has_never_run {
                 self.record_unless_known(ChangeAction::Remove, id, member);
@@ -215,8 +228,11 @@ impl Recorder<'_> {
             .any(|record| record.action == action && is_same_member(record, subject))
     }
 
-    /// Records the intended number of voters. With `--voters`, only `voters add` raises it. Without, it follows the
-    /// cluster's growth, and only a deliberate removal lowers it.
+    /// Records the intended number of voters, if it has changed or an operator has just resized the cluster.
+    ///
+    /// With `--voters`, the number is at least that value. Only `voters add` raises it further, and it falls back as
+    /// the extra voters go. Without `--voters`, it follows the cluster's growth, and only a deliberate removal lowers
+    /// it.
     pub(super) fn record_size(&mut self) {
         let limit = self.inputs.desired.voters.map(VoterCount::get);
         let present = self.observation.voters().count();
@@ -244,7 +260,8 @@ impl Recorder<'_> {
         }
     }
 
-    /// Returns true if the last change came after `size` was recorded, and was meant to change the number of voters.
+    /// Returns true if the last completed change, ignoring added learners, came after `size` was recorded and was meant
+    /// to change the number of voters. A step of a replacement is not.
     fn was_resized_deliberately(&self, size: SizeRecord) -> bool {
         let mut done = self.history.done();
         let Some(last) = done.rfind(|record| record.action != ChangeAction::AddLearner) else {
@@ -258,7 +275,10 @@ impl Recorder<'_> {
         }
 
         let is_removal = last.action == ChangeAction::Remove;
-        if size.limit.is_some() {
+
+        // With `--voters`, only a requested addition resizes the cluster. Without, only a deliberate removal does.
+        let has_voters_option = size.limit.is_some();
+        if has_voters_option {
             !is_removal && last.cause == ChangeRecord::REQUESTED
         } else {
             is_removal && (last.is_requested() || last.cause == ChangeRecord::EXTERNAL)

@@ -50,8 +50,10 @@ pub enum RecordChange {
 }
 
 impl RemovalIntent {
-    /// Must be called about every second, because a longer gap counts as a pause of the host.
-    /// `is_recorded` tells whether the removal record exists.
+    /// Returns whether to write or clear the local record that keeps a removed server out of the cluster, or `None` to
+    /// leave it as it is. `is_recorded` tells whether that record exists.
+    ///
+    /// This must be called about every second, because a longer gap counts as a pause of the host.
     pub fn observe(
         &mut self,
         facts: Facts<'_>,
@@ -88,7 +90,7 @@ impl RemovalIntent {
             return None;
         }
 
-        // The timing is judged only once, when the removal is first seen.
+        // Taking the service history resets it, so the timing is judged only once, when the removal is first seen.
         let service = std::mem::take(&mut self.service);
         let was_planned = self
             .planned_at
@@ -96,10 +98,11 @@ impl RemovalIntent {
         let seems_requested =
             service.was_running(now, window) && !is_removed_by_recovery(facts) && !was_planned;
 
+        // The shared history decides if it records the intent of the removal (`Some`). Otherwise, the timing does.
         match facts.shared.history.keeps_out(facts.me) {
             None if seems_requested => Some(RecordChange::Write),
             Some(true) if !is_recorded() => Some(RecordChange::Write),
-            // The intent arrived after the removal, and corrects the guess.
+            // The history says that the server may return, which corrects an earlier guess from the timing.
             Some(false) if is_recorded() => Some(RecordChange::Clear),
             None | Some(_) => None,
         }

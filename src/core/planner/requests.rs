@@ -15,7 +15,8 @@ use crate::{
     shared_state::history::{ChangeAction, ChangeRecord},
 };
 
-/// Returns the change to make now for a request, and the response.
+/// Returns the change to make now for an operator's request, and the response. There is no change if the request is a
+/// dry run, is refused, must wait or is already fulfilled.
 pub(super) fn answer(
     decider: &mut Decider,
     request: &Request,
@@ -34,7 +35,7 @@ pub(super) fn answer(
     // A request can take several rounds. Each plans the stage that is due, and makes only the first step of that plan.
     let is_departure =
         ChangeTarget::new(&request.node).is_departure(request.operation, request.requester);
-    let (next, replaces) = next_stage(decider, resolved, is_departure, inputs, observation);
+    let (next, outgoing_voter) = next_stage(decider, resolved, is_departure, inputs, observation);
     let plan = match plan_request(decider, &next, inputs, observation) {
         Ok(plan) => plan,
         Err(response) => return (None, response),
@@ -43,13 +44,15 @@ pub(super) fn answer(
         return answer_takeover(decider, plan, request, inputs, observation);
     }
 
-    // The first step may only remove an abandoned learner that holds the slot.
+    // If a learner that never came up holds the slot that the request needs, the first step only removes that learner.
+    // Such a step is not the removal that was requested.
     let frees_slot = matches!(plan.step.change, Change::Remove(_, Removal::NotUp));
     let is_removal = matches!(plan.step.change, Change::Remove(..)) && !frees_slot;
 
-    let replacement = successor_name(&plan, replaces.as_ref(), is_departure, inputs);
+    let replacement = successor_name(&plan, outgoing_voter.as_ref(), is_departure, inputs);
 
-    // The command continues as `voters add`, or it would go on to replace the server that it has just added.
+    // `newcomer` is the id of the successor's agent, once only adding it remains. The operator's command then continues
+    // as `voters add` for that agent, or it would go on to replace the server that it has just added.
     let newcomer = if let OperatorRequest::Add(node) = &next
         && request.operation == ChangeOperation::Replace
     {
@@ -69,7 +72,7 @@ pub(super) fn answer(
         return (None, response);
     }
 
-    // A voter whose successor is added still waits for its own removal.
+    // A departing voter is told to wait until the step is its own removal, rather than one that prepares a successor.
     let verdict = if is_departure && !is_removal {
         ChangeResultKind::Waits
     } else {
@@ -86,16 +89,16 @@ pub(super) fn answer(
         cause: recorded_cause(frees_slot, is_departure),
         requester: requester_name(request, inputs),
         replacement,
-        replaces: if frees_slot { None } else { replaces },
+        replaces: if frees_slot { None } else { outgoing_voter },
     };
     (Some(intended), response)
 }
 
-/// Returns the successor that the plan names, or else the one that an earlier step of the same replacement has added.
-/// Only the plan counts for a departure.
+/// Returns the name of the server that takes the place of `outgoing_voter`: the one in the plan, or else the one that
+/// an earlier step of the same replacement has added. Only the plan counts for a departure.
 fn successor_name(
     plan: &Plan,
-    replaces: Option<&ServerId>,
+    outgoing_voter: Option<&ServerId>,
     is_departure: bool,
     inputs: &Inputs<'_>,
 ) -> Option<String> {
@@ -104,7 +107,7 @@ fn successor_name(
         return planned;
     }
 
-    let (_, begun) = intent::unfinished(inputs).find(|(id, _)| Some(id) == replaces)?;
+    let (_, begun) = intent::unfinished(inputs).find(|(id, _)| Some(id) == outgoing_voter)?;
     Some(begun.name.clone())
 }
 
@@ -128,8 +131,9 @@ fn recorded_cause(frees_slot: bool, is_departure: bool) -> &'static str {
     }
 }
 
-/// Returns the part of a request that is to be done next, and the voter that the request replaces. A departure first adds
-/// a successor, and a replacement whose successor already votes needs only the removal.
+/// Returns the part of a request that is to be done next, and the outgoing voter if the request is a replacement or a
+/// departure. A departure, in which a host asks for its own removal, first adds a successor if one is worth waiting
+/// for. A replacement whose successor already votes needs only the removal.
 fn next_stage(
     decider: &mut Decider,
     request: OperatorRequest,
@@ -176,7 +180,7 @@ fn plan_request(
             (ChangeResultKind::Done, text.to_owned())
         }
         Ok(Err(refused)) => (ChangeResultKind::Refused, refused.to_string()),
-        // These end without an operator, so the command waits.
+        // These two holds end without an operator, so the command waits. Any other hold refuses the request.
         Err(hold @ (Hold::ReplicationPending(_) | Hold::MaintenanceTurn(_))) => {
             (ChangeResultKind::Waits, hold.to_string())
         }
@@ -191,7 +195,9 @@ fn requester_name(request: &Request, inputs: &Inputs<'_>) -> Option<String> {
     Some(agent.name.to_string())
 }
 
-/// Describes or makes a takeover, after which the command only waits for the successor to start.
+/// Answers a request whose plan is a takeover, in which an empty server starts under the ordinal of a listed voter.
+/// Returns the change and its response or, for a dry run, only a description with the risks. After the change, the
+/// operator's command only waits for the new server to start.
 fn answer_takeover(
     decider: &Decider,
     plan: Plan,
@@ -212,7 +218,9 @@ fn answer_takeover(
             change,
             cause: ChangeRecord::REQUESTED,
             requester: requester_name(request, inputs),
+            // The record of the old voter's removal names the new server as its replacement.
             replacement: Some(new),
+            // `replaces` would name a voter that has yet to be removed, but a takeover leaves none.
             replaces: None,
         };
         let response = ChangeResult {
@@ -227,7 +235,8 @@ fn answer_takeover(
     if let Some(data) = decider.data_given_up(&change, observation) {
         text += &format!("\nThis may lose {data}.");
     }
-    if voter.node != Some(joiner.node) {
+    let is_other_agent = voter.node != Some(joiner.node);
+    if is_other_agent {
         text += "\nThe old server must stay stopped. If it is only cut off, two servers will use \
                  that id.";
     }
@@ -264,7 +273,8 @@ fn new_address_warning(address: &str, new: &str, is_replicated: bool) -> String 
     )
 }
 
-/// Returns the removal that finishes a requested replacement, once the successor is ready.
+/// Returns the next change of a request whose command has been interrupted, if one can be made now. Unfinished
+/// replacements come first, and then the removal of a former leader that has only transferred its leadership.
 pub(super) fn resume(
     decider: &mut Decider,
     inputs: &Inputs<'_>,
@@ -281,7 +291,9 @@ pub(super) fn resume(
     resume_request(decider, former_leader, begun, inputs, observation)
 }
 
-/// Returns the next change of the request to replace or remove `voter`, whose last step `begun` records.
+/// Returns the next change of the request to replace or remove `voter`, or `None` if none can be made now. `begun` is
+/// the record of that request's last step: either the successor's addition or promotion, or an attempt to remove
+/// `voter` that has not completed.
 fn resume_request(
     decider: &mut Decider,
     voter: ServerId,
@@ -291,6 +303,7 @@ fn resume_request(
 ) -> Option<Intended> {
     let is_departure = begun.cause == ChangeRecord::LEAVING;
     let began_with_removal = begun.action == ChangeAction::Remove;
+    // Only the removal is left if the request named no successor, or if the successor is already a running voter.
     let only_removal_is_left = if began_with_removal {
         begun.replacement.is_none()
     } else {
@@ -310,11 +323,14 @@ fn resume_request(
     let Ok(Ok(RequestEvaluation::Does(plan))) = evaluation else {
         return None;
     };
+
+    // A resumed request does not remove a learner that never came up in order to get its slot.
     let frees_slot = matches!(plan.step.change, Change::Remove(_, Removal::NotUp));
     if frees_slot {
         return None;
     }
 
+    // If the plan names no successor, it is the server that `begun` has added or promoted.
     let mut replacement = replacement(&plan);
     if replacement.is_none() && !began_with_removal {
         replacement = Some(begun.name.clone());
@@ -341,8 +357,11 @@ fn is_running_voter(record: &ChangeRecord, observation: &ClusterObservation) -> 
         .is_some_and(|(_, member)| member.is_voter && member.is_up())
 }
 
-/// Resolves a request about a member that has recently been removed: a removal is complete, and a replacement waits for
-/// the successor to vote. Returns `None` if there was no such removal, or the request is about a later membership.
+/// Resolves a request about a member that has recently been removed. A request to remove it gets the response that this
+/// is done (as `Err`), and a request to replace it becomes one to add the recorded successor.
+///
+/// Returns `None` if the request must be resolved as usual: it is an addition, there was no such removal, no successor
+/// was recorded for a replacement, or the server has become a member again.
 fn after_removal(
     request: &Request,
     inputs: &Inputs<'_>,
@@ -371,7 +390,8 @@ fn after_removal(
         ChangeOperation::Replace => {
             let replacement = removal.replacement.as_ref()?;
 
-            // A voter of that name is a later membership, unless it is the successor and has not failed since.
+            // If a voter has the removed member's name, the request is a new one about that voter. The exception is a
+            // successor of the same name that is running or has yet to start: then the old request continues.
             if let Some(member) = namesake
                 && member.is_voter
             {
@@ -434,7 +454,9 @@ fn live_agent(name: &str, observation: &ClusterObservation) -> Option<String> {
     }
 }
 
-/// Resolves the name or id in an operator's request to an agent or a cluster member.
+/// Resolves `node`, the name or id in an operator's request, to the agent to add or the member to remove or replace.
+/// The error is the final response: a refusal if `node` is unknown, ambiguous or unsuitable, or `Done` for the removal
+/// of a known agent that is not a member.
 fn resolve_request(
     operation: ChangeOperation,
     node: &str,

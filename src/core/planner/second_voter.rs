@@ -50,13 +50,14 @@ impl NewVoter {
             return None;
         }
 
-        // A new number already tells a former voter that it has been added again.
+        // Only a server without a number is tracked for `Self::status`. One with a number learns from its new number
+        // that it has been added again.
         self.0 = match joiner.number {
             Some(_) => None,
             None => Some(joiner.node),
         };
 
-        // The lowest version that the changed list can have.
+        // The change takes at least one log entry, so this is the lowest version that the changed list can have.
         let index = index.map(|index| index.saturating_add(1));
         Some(voter_list_with(
             joiner,

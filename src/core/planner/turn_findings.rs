@@ -34,7 +34,8 @@ pub(super) fn findings(guard: &TurnGuard<'_>, ledger: &Ledger) -> Vec<Finding> {
 
 /// Explains why a host that has asked for a turn does not get it. Returns `None` if nothing is in its way.
 fn waiting(guard: &TurnGuard<'_>, node: NodeId, purpose: Purpose) -> Option<Finding> {
-    let obstacle = guard.check(node, purpose, |_| true).err()?;
+    let every_voter_counts = |_| true;
+    let obstacle = guard.check(node, purpose, every_voter_counts).err()?;
     let name = guard.name(node);
     let work = work(purpose);
 

@@ -47,6 +47,7 @@ pub(super) enum Obstacle {
 pub(super) struct TurnGuard<'a> {
     pub(super) observer: Observer<'a>,
     pub(super) observation: &'a ClusterObservation,
+    /// True if a membership change is made in this round, or waits only for newer evidence.
     pub(super) is_change_due: bool,
     /// The removal or replacement that is planned next.
     pub(super) next: Option<&'a Scheduled>,
@@ -109,7 +110,9 @@ impl TurnGuard<'_> {
             .is_some_and(|(id, _)| Some(id) == leader)
     }
 
-    /// Returns the voters that keep the cluster running without `node`. Only hosts for which `counts` holds count.
+    /// Checks that the cluster can do without `node` during a turn for `purpose`. Returns the working voters that
+    /// remain, each with its agent, or else the first obstacle. A voter is relied on only if `counts` is true for its
+    /// agent.
     pub(super) fn check(
         &self,
         node: NodeId,
@@ -130,6 +133,7 @@ impl TurnGuard<'_> {
                 .collect(),
             quorum: voters / 2 + 1,
         };
+        // Even with all other voters up, there would be no quorum. Waiting helps only if the cluster is meant to grow.
         if !remaining.has_quorum() {
             let limit = inputs.desired.voters.map(VoterCount::get);
             let desired = limit.or(intent::recorded_size(inputs));
@@ -160,7 +164,7 @@ impl TurnGuard<'_> {
                 self.works(id, voter) && stays
             })
             .map_err(Obstacle::VotersNeeded)?;
-        // As the leader, such a voter could overwrite the returning host's data with a snapshot.
+        // A voter with doubtful data could become the leader, and overwrite the returning host's data with a snapshot.
         remaining
             .require(|id, _| {
                 !self
@@ -177,7 +181,8 @@ impl TurnGuard<'_> {
         let members = &self.observation.list.members;
         self.check_replicas(|id| members.get(id).is_some_and(stops), &working)?;
 
-        // A spare that restarts would delay the repair of another host.
+        // Membership changes come first. A spare that is about to replace another host's member would delay that repair
+        // if it restarted.
         if self.is_change_due || self.is_next_successor(node) {
             return Err(Obstacle::ChangeDue);
         }
@@ -261,13 +266,15 @@ impl TurnGuard<'_> {
             return Err(Obstacle::Taken(self.name(holder)));
         }
 
+        // A host that has not come back stops further restarts, but not defragmentations.
         if purpose == Purpose::Restart
             && let Some(overdue) = ledger.unfinished.iter().find(|turn| turn.node != node)
         {
             return Err(Obstacle::Stopped(overdue.name.clone()));
         }
 
-        // As the next leader's agent, it would replace the host in the middle of its turn.
+        // An agent that knows nothing of turns could become the leader's, and replace the host in the middle of its
+        // turn.
         for (_, voter) in self.observation.voters() {
             if voter
                 .node
@@ -291,8 +298,10 @@ impl TurnGuard<'_> {
     }
 
     /// Checks that every replica group keeps its quorum among the `working` voters, and that replication is complete.
+    /// `stops` tells whether a member may stop during the turn.
     ///
-    /// A group that tolerates no loss even when it is complete does not count, because no wait would help it.
+    /// A group is ignored if the turn stops none of its holders. It is also ignored if its other holders could not form
+    /// a quorum even if all were current, because no wait would help it.
     fn check_replicas(
         &self,
         stops: impl Fn(&ServerId) -> bool,

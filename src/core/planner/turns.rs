@@ -34,6 +34,7 @@ pub(super) struct Turns {
     current: Option<CurrentTurn>,
     /// The time since which each host with a turn has seemed to be back in service.
     back_since: BTreeMap<NodeId, Instant>,
+    /// The time of the last attempt to transfer the local server's leadership before its turn.
     handed_over_at: Option<Instant>,
 }
 
@@ -50,13 +51,16 @@ struct CurrentTurn {
 pub(super) struct Round<'a> {
     pub(super) guard: TurnGuard<'a>,
     /// True if this agent speaks for a cluster that has a quorum.
-    pub(super) decides: bool,
+    pub(super) may_change_ledger: bool,
+    /// True if the placement of the data was read in this round.
     pub(super) is_placement_fresh: bool,
     pub(super) disabled: Option<Safeguard>,
 }
 
 impl Turns {
-    /// Returns the next ledger, and the voter to which the local server must first transfer its leadership.
+    /// Returns the next ledger: it drops the turns that are over, and offers, grants or ends the current one. Also
+    /// returns the voter to which the local server must transfer its leadership before its own turn, if it must. An
+    /// agent that may not change the ledger only runs its timer, and returns the ledger unchanged.
     pub(super) fn advance(&mut self, round: Round<'_>) -> (Ledger, Option<ServerId>) {
         let inputs = round.guard.observer.inputs;
         let ledger = &inputs.shared.turns;
@@ -71,7 +75,7 @@ impl Turns {
             });
         }
 
-        if !round.decides {
+        if !round.may_change_ledger {
             self.back_since.clear();
             return (ledger.clone(), None);
         }
@@ -107,8 +111,9 @@ impl Turns {
         !turn.is_granted || self.back_since.contains_key(&turn.node)
     }
 
-    /// Returns what follows a granted turn: itself, a new offer or none. If it is overdue or gives way to a new offer
-    /// before its host is back, it is added to `unfinished`.
+    /// Returns the ledger's next turn after a granted one: the same turn while it lasts, a new offer if its host has
+    /// asked for another turn, or else `None`. A turn that is overdue or gives way to a new offer is moved to
+    /// `unfinished`, unless it is over.
     fn pursue_granted(
         &mut self,
         current: CurrentTurn,
@@ -120,7 +125,8 @@ impl Turns {
         let is_overdue = (inputs.now - since).as_secs() >= turn.request.timeout_s;
         let is_over = self.track_return(&turn, round);
 
-        // A host may take another turn to repair what the last one broke.
+        // A host may take another turn to repair what the last one broke. No offer goes to a host that already seems to
+        // be back from a turn, and only has to stay so.
         let has_new_request =
             waiting(&round.guard, turn.node).is_some_and(|request| request != turn.request);
         let new_offer = if has_new_request {
@@ -133,6 +139,7 @@ impl Turns {
             return if is_over { None } else { Some(turn) };
         }
 
+        // The turn leaves the ledger's current slot, and supersedes any earlier unfinished turn of the same host.
         let holder = inputs.shared.turns.holder();
         unfinished.retain(|earlier| Some(earlier.node) != holder);
         if !is_over {
@@ -141,8 +148,9 @@ impl Turns {
         new_offer
     }
 
-    /// Withdraws, keeps or grants an offer. Also returns the voter to which the local server must first transfer its
-    /// leadership.
+    /// Returns the offered turn as granted, as still offered, or `None` if the offer has expired or its host no longer
+    /// wants it. A leader that can transfer its leadership must do so before the grant. If that is the local server,
+    /// the second value is the voter to transfer it to.
     fn pursue_offer(
         &mut self,
         current: CurrentTurn,
@@ -182,6 +190,7 @@ impl Turns {
             return (Some(turn), None);
         }
 
+        // Only the leader's own agent transfers the leadership, and at a limited rate.
         let has_just_tried = self
             .handed_over_at
             .is_some_and(|at| now < at + HANDOVER_INTERVAL);
@@ -190,7 +199,7 @@ impl Turns {
         }
         self.handed_over_at = Some(now);
 
-        // A voter that waits for a turn would have to pass the leadership on again.
+        // Prefer a voter that is not waiting for a turn itself, because it would have to pass the leadership on again.
         let not_waiting = other_voters
             .iter()
             .find(|(_, node)| waiting(guard, *node).is_none());
@@ -219,7 +228,9 @@ impl Turns {
         }
         self.back_since.remove(&turn.node);
 
-        // Nobody has changed the software of a host that fails while it defragments, so that is an ordinary failure.
+        // The host is not back. Nobody has changed the software of a host that fails while it defragments, so that turn
+        // ends once it has left the ledger's current slot or its agent is gone, and ordinary repair takes over. A
+        // restart's turn stays open, so that it stops the rollout; only a mutation test ends it here.
         let is_current_turn = inputs.shared.turns.turn.as_ref() == Some(turn);
         let is_ordinary_failure = match turn.request.purpose {
             Purpose::Defragment => !is_current_turn || !inputs.is_active(turn.node),
@@ -264,7 +275,8 @@ fn is_retired(turn: &Turn, inputs: &Inputs<'_>) -> bool {
     let is_removed_on_request = last_change
         .is_some_and(|record| record.action == ChangeAction::Remove && record.is_requested());
 
-    // Only a recovery drops a member without a record.
+    // Only a recovery drops a member without a record in the history. A member whose agent is unknown may be this
+    // host's, so the host then does not count as dropped.
     let mut members = inputs.server.members.values();
     let may_be_listed = members.any(|member| member.node.is_none_or(|node| node == turn.node));
     let is_dropped = turn.was_member
@@ -275,10 +287,11 @@ fn is_retired(turn: &Turn, inputs: &Inputs<'_>) -> bool {
     inputs.terminated.contains(&turn.node) || is_removed_on_request || is_dropped
 }
 
-/// Returns for how long a host that seems to be back must stay so, or `None` if it is not back. A reinstalled host
-/// has another node id, but the same name.
+/// Returns for how long the host of `turn` must stay back before the turn ends, or `None` if it is not back. To be
+/// back, its agent must have reported in this round, and its server, if it is a member, must have caught up.
 fn time_to_settle(turn: &Turn, guard: &TurnGuard<'_>) -> Option<Duration> {
     let observation = guard.observation;
+    // A reinstalled host has another node id, so it is recognized by its name.
     let may_be_reinstalled = observation.member_of(turn.node).is_none();
     let is_same_host =
         |node: NodeId| node == turn.node || (may_be_reinstalled && guard.name(node) == turn.name);
@@ -296,11 +309,13 @@ fn time_to_settle(turn: &Turn, guard: &TurnGuard<'_>) -> Option<Duration> {
             Purpose::Restart => Some(SETTLE_TIME),
         };
     }
+    // A host that was no member before its turn has nothing to catch up with.
     if !turn.was_member {
         return Some(SETTLE_TIME);
     }
 
-    // The host has been replaced. It is back if it waits to join, and has not failed to.
+    // The host's member has been removed during the turn. The host is back if its server waits to join, and has no
+    // recent failed attempt to do so.
     let is_waiting = agent.server == AgentServerState::Waiting;
     let has_failed = intent::failed_joins(guard.observer.inputs).contains_key(node);
     (is_waiting && !has_failed).then_some(SURPLUS_TIME)
@@ -337,8 +352,13 @@ fn offer(round: Round<'_>) -> Option<Turn> {
         let Some((request, age_s)) = report.waiting else {
             continue;
         };
-        let is_safe = guard.check(node, request.purpose, |_| true).is_ok();
+        // The voters confirm a turn only after its offer, so all of them count for now.
+        let every_voter_counts = |_| true;
+        let is_safe = guard
+            .check(node, request.purpose, every_voter_counts)
+            .is_ok();
         if is_safe || round.disabled == Some(Safeguard::TurnTolerance) {
+            // The leader goes last among requests of similar age, so that a rollout moves the leadership only once.
             let head_start_s = if guard.leads(node) { 0 } else { LEADER_DELAY_S };
             allowed.push((node, request, age_s.saturating_add(head_start_s)));
         }

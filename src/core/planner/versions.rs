@@ -59,11 +59,12 @@ impl Versions {
         }
     }
 
-    /// Returns the servers that must be neither added nor promoted.
+    /// Returns a hold for each agent whose server has a version that the cluster does not accept, and so must be
+    /// neither added nor promoted.
     pub(super) fn holds(&self, observation: &ClusterObservation) -> BTreeMap<NodeId, Hold> {
         let mut holds = BTreeMap::new();
         for (&node, agent) in &observation.agents {
-            // A server that still has data must first hear that it was removed.
+            // A removed server that still has data gets no hold, because it must first be told that it was removed.
             let is_removed =
                 agent.server == AgentServerState::Begun && observation.member_of(node).is_none();
             if !is_removed && let Some(mismatch) = self.mismatch(node) {
@@ -73,7 +74,8 @@ impl Versions {
         holds
     }
 
-    /// Adds the versions and their findings. A server that does not run is reported by its own agent, which needs no leader.
+    /// Adds the versions of the cluster and its running servers to `verdict`, with the findings about them. The
+    /// incompatible version of a server that does not run is left to its own agent to report, which needs no leader.
     pub(super) fn describe(&self, mut verdict: Verdict) -> Verdict {
         verdict.cluster_version = self.cluster;
 
@@ -120,7 +122,8 @@ fn unsupported(name: &str, mismatch: Mismatch) -> Finding {
     Finding::problem(&Code::IncompatibleVersion, Some(name), message, Some(&fix)).into_remark()
 }
 
-/// Names a spare that keeps the cluster version from rising although every voter has been upgraded.
+/// Returns a note if `spare` is a learner that keeps the cluster version from rising although every voter has been
+/// upgraded. It does so if it is down, or if it runs no newer version than the cluster.
 fn holding_back(spare: &MemberVerdict, verdict: &Verdict) -> Option<Finding> {
     if spare.is_voter {
         return None;

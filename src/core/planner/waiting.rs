@@ -12,6 +12,7 @@ use crate::{
     node::{EndpointName, NodeId},
 };
 
+/// The reasons why servers wait: those from the membership change rules, and the holds, which take precedence.
 type Waits = (PolicyOutcome, BTreeMap<NodeId, Hold>);
 
 /// A server that waits for a membership change.
@@ -27,8 +28,9 @@ pub struct WaitingServer {
     pub message: String,
 }
 
-/// Builds the messages in which the leader's agent tells other agents whether their server has been added to the
-/// cluster, or why it must wait. There is one for each surveyed agent whose server is not yet a running voter.
+/// Builds the messages in which the acting agent tells other agents whether their server has been added to the cluster,
+/// or why it must wait. There is one for each surveyed agent whose server is listed or waiting, but is not yet a
+/// started voter. `successor` is the agent that has just been given a voter's ordinal in a takeover.
 pub(super) fn statuses(
     observer: Observer<'_>,
     observation: &ClusterObservation,
@@ -61,7 +63,8 @@ pub(super) fn statuses(
             continue;
         }
 
-        // A member that has run before but now has no data has lost state that the others rely on.
+        // A server is told that it is listed, and so may start, unless its member has run before and it now has no
+        // data. Such a server has lost state that the others rely on.
         let has_data = agent.server == AgentServerState::Begun;
         let is_listed = member.is_some_and(|member| has_data || member.has_run != Some(true));
         let wait = delay_of(node, waits);
@@ -86,7 +89,8 @@ pub(super) fn statuses(
 
 /// Returns the member list that a joining server starts with.
 fn members_to_join(inputs: &Inputs<'_>, observation: &ClusterObservation) -> Vec<Voter> {
-    // List the leader first, because some kinds of server start by following the first member.
+    // List the local member first. It is normally the leader, and some kinds of server start by following the first
+    // member.
     let (local, others): (Vec<&ClusterMemberEntry>, _) = observation
         .list
         .members

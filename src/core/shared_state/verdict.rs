@@ -267,6 +267,7 @@ impl Verdict {
     pub fn assess(&self, agents: &Membership) -> Assessment {
         let states: Vec<_> = self.voters().map(|voter| voter.state_now(agents)).collect();
 
+        // The evidence is partial unless a majority of the voters has an agent, and every voter's state is known.
         let voters_with_agent = self.voters().filter(|voter| voter.has_agent).count();
         let has_uncertain_voter = states
             .iter()
@@ -368,8 +369,8 @@ impl Verdict {
     }
 }
 
-/// Counts how many hosts can fail while `quorum` replicas remain, taking those with the most replicas first. Each
-/// item of `hosts` is the host of one replica.
+/// Counts how many hosts can fail while `quorum` replicas remain, taking those with the most replicas first. Each item
+/// of `hosts` is the host of one replica, or `None` if that host is unknown.
 pub(crate) fn hosts_to_spare(hosts: impl Iterator<Item = Option<String>>, quorum: usize) -> usize {
     // A replica whose host is unknown counts as a host of its own.
     let mut replicas_per_host = Vec::new();

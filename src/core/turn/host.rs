@@ -61,10 +61,12 @@ pub enum State {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct HostTurn {
     ledger: Ledger,
+    /// This host's open request, whether it waits or has been granted.
     claim: Option<Claim>,
     last_id: u64,
-    /// The last requests whose command, and whose server, have failed.
+    /// The id of the last request whose owner has reported that its command failed.
     failed_command: Option<u64>,
+    /// The id of the last request in whose turn the server has failed.
     failed: Option<u64>,
     drain_time: Option<Duration>,
 }
@@ -86,6 +88,7 @@ enum Stage {
     },
     /// Granted, but the owner has not been told.
     Draining,
+    /// Granted, and the owner may stop the server.
     Running(Restarted),
     /// Released, but the server may be about to stop.
     Lingering,
@@ -100,7 +103,8 @@ enum Restarted {
 }
 
 impl HostTurn {
-    /// Returns the state at an agent's start. `first_id` must not be close to that of an earlier start.
+    /// Returns the state at an agent's start. `held` is the stored result of [`Self::held`], whose turn continues.
+    /// Request ids count up from `first_id`, which must not be close to that of an earlier start.
     pub fn new(
         first_id: u64,
         held: Option<(u64, Ask)>,
@@ -127,9 +131,11 @@ impl HostTurn {
         }
     }
 
-    /// Asks for the turn, or renews the request. It has no effect while another owner's request is open.
+    /// Asks for the turn, or renews the request. A renewal after the drain time completes the grant. Another owner's
+    /// open request is left in place, unless `ask` is more urgent and that request has no offer yet.
     ///
-    /// If the quorum now depends on this server, a grant that the owner has not been told of is given back.
+    /// If the quorum now depends on this server (`is_server_needed`), a grant that its owner has not been told of is
+    /// given back, and `ask` becomes a new request.
     pub fn request(&mut self, ask: Ask, is_server_needed: bool, now: Instant) {
         self.expire(now);
 
@@ -188,7 +194,8 @@ impl HostTurn {
             return;
         }
 
-        // A command may have ordered a restart that has yet to stop the server.
+        // A command may have ordered a restart that has yet to stop the server, so its turn lingers until the server
+        // stops or `STOP_GRACE` has passed. Releasing it again does not shorten that.
         let is_command = claim.ask.purpose == Purpose::Restart && claim.ask.until == Until::Exit;
         match claim.stage {
             Stage::Running(Restarted::Nothing) if is_command => claim.enter(Stage::Lingering, now),
@@ -207,7 +214,8 @@ impl HostTurn {
         self.ledger = self.ledger.next(turn, unfinished);
     }
 
-    /// Takes the latest ledger, and whether the server has answered its poll.
+    /// Merges the latest ledger, and advances this host's request: a waiting one notes its offer and then its grant,
+    /// and a granted one notes that the server has stopped. `is_server_up` is true if the server has answered its poll.
     pub fn observe(&mut self, me: NodeId, ledger: &Ledger, is_server_up: bool, now: Instant) {
         self.ledger.merge(ledger);
         self.expire(now);
@@ -223,7 +231,8 @@ impl HostTurn {
                     return;
                 };
 
-                // A grant counts only if this host saw its offer, and not too long ago.
+                // A grant counts only if this host saw its offer within `GRANT_WINDOW`. Otherwise, the request is
+                // dropped, and the owner's next renewal makes a new one.
                 if !own_turn.is_granted {
                     let offered_at = Some(offered_at.unwrap_or(now));
                     claim.stage = Stage::Waiting { offered_at };
@@ -238,6 +247,7 @@ impl HostTurn {
             {
                 claim.stage = Stage::Running(Restarted::Server);
             }
+            // The stop for which the released turn was kept has happened.
             Stage::Lingering if !is_server_up => self.claim = None,
             Stage::Draining | Stage::Running(_) | Stage::Lingering => {}
         }
@@ -293,7 +303,9 @@ impl HostTurn {
         Some(state)
     }
 
-    /// Returns the state of a released turn that has not ended, or else that of the open request.
+    /// Returns the state of this host's turn for a restart. If the ledger still has a granted turn that this host has
+    /// released, that is `Recovering` while the host is the ledger's holder, and `Overdue` afterwards. Otherwise, it is
+    /// the state of the open request, or `Idle`.
     pub fn state(&self, me: NodeId) -> State {
         let open_request = self.claim.as_ref().map(|claim| claim.id);
         let has_released_turn = self.ledger.turns().any(|turn| {
@@ -374,7 +386,8 @@ impl Claim {
         let is_abandoned = now >= self.renewed_at + LEASE;
         match self.stage {
             Stage::Waiting { .. } | Stage::Draining => is_abandoned,
-            // The action can outlive an owner that was killed, unless a reboot killed it.
+            // An owner that was killed may have left its command running. Its turn therefore expires only once the
+            // timeout has passed or the agent has restarted, as in a reboot.
             Stage::Running(restarted) => {
                 let is_over = restarted == Restarted::Agent || now >= self.since + self.ask.timeout;
                 self.ask.until == Until::Exit && is_abandoned && is_over

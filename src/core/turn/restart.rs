@@ -41,7 +41,8 @@ pub enum RestartRefusal {
 }
 
 impl HostTurn {
-    /// Makes or renews a client's request.
+    /// Makes or renews a client's request for a turn to restart this host, and returns how to answer the client. A
+    /// refusal also withdraws the request.
     pub fn request_restart(
         &mut self,
         ask: &Ask,
@@ -62,12 +63,15 @@ impl HostTurn {
             return RestartResponse::OtherOwner;
         }
 
+        // A client that asks again for a turn which it holds until it releases it must wait if stopping the running
+        // server could now cost the quorum, or if no verdict shows that it would not.
         let may_cost_quorum =
             !facts.is_server_down && (facts.lacks_verdict || facts.is_server_needed);
         if was_granted && ask.until == Until::Released && may_cost_quorum {
             return RestartResponse::Suspended;
         }
 
+        // The planner's refusal cancels only a request that the client has not been granted.
         let is_waiting = self
             .request_state()
             .is_none_or(|state| state == State::Waiting);
