@@ -82,7 +82,10 @@ struct Chronik {
     api: AdminApi,
     /// The Raft address that the agent advertises.
     raft_addr: Option<String>,
+    /// The voters and the claim to leadership that each member has reported at `/admin/health`.
     member_views: watch::Sender<ChronikMemberViews>,
+    /// Each server's version and its list: the reply to `/admin/status`, which names the Raft leader and all
+    /// partitions.
     lists: ServerLists,
 }
 
@@ -102,6 +105,11 @@ impl Chronik {
         ClusterRules::of(&self.lists.get().versions())
     }
 
+    /// Polls the local server for its voters, its version and the Raft leader, and records them in `member_views` and
+    /// `lists`.
+    ///
+    /// Fails if the server does not answer, rejects the agent, is not one of its own voters, or is stalled: it knows no
+    /// leader although a majority follows one.
     async fn read_state(&self) -> Result<ServerPollResult, ServerRequestError> {
         let began = now();
         let view = self.api.health(REQUEST_TIMEOUT).await?;
@@ -116,7 +124,8 @@ impl Chronik {
         self.lists
             .review(&Vec::from_iter(view.voters.iter().copied()));
 
-        // Only this request verifies the API key.
+        // Of the three requests, only the one for the list needs the API key. An inconclusive error, such as a rejected
+        // key, fails the poll. After any other failure, the poll continues without the list.
         let list = self.lists.get().list(me);
         if let List::Failed(error) = &list
             && error.fault.is_inconclusive()
@@ -166,7 +175,12 @@ impl Chronik {
         Err(self.api.fault(HEALTH, fault))
     }
 
-    /// Returns the leader of a poll that `began` then, or adds to `troubles` why there is none.
+    /// Returns the node id of the Raft leader, for a poll that started at `began`. `view` and `list` are the local
+    /// server's replies to `/admin/health` and `/admin/status`.
+    ///
+    /// Returns `None`, and adds the reason to `troubles`, if no leader is named or the replies contradict each other.
+    /// It also returns `None` if the local server leads with a voter list that is not trusted yet. That case is left to
+    /// `ChronikMemberViews::problems` to report.
     fn leader(
         &self,
         view: &ChronikMemberView,
@@ -179,7 +193,8 @@ impl Chronik {
             return None;
         }
 
-        // Only the list names the leader. While it is old, the servers' own claims stand in for it.
+        // Only the list names the leader. If no list has been read during this poll, the leader is the server that
+        // claims to lead in its health reply.
         let named = match list {
             List::Finished {
                 began: listed_at,
@@ -221,7 +236,8 @@ impl Chronik {
             return error;
         };
 
-        // The next reply comes from a new process.
+        // The server is unreachable, so its next reply is taken to come from a new process, to which the recorded views
+        // and lists do not apply.
         self.member_views
             .send_replace(ChronikMemberViews::default());
         self.lists.discard();
@@ -245,12 +261,15 @@ impl Chronik {
         }
     }
 
+    /// Probes the other members in `poll`, records the results in `member_views`, and returns which members are up or
+    /// of unknown health. The local server counts as up, and a member in neither set is down.
     async fn probe_members(&self, poll: &ServerPollResult) -> MemberHealth {
         let probes = others(poll).map(async |(id, member)| (id, self.probe_peer(id, member).await));
         let mut peers = BTreeMap::from_iter(join_all(probes).await);
 
         let behaviour = poll.version.as_deref().and_then(Behaviour::of);
-        // `Stopped` differs from `Down` only in marking a member that loses its Raft log.
+        // `member_views` assumes that a `Stopped` member loses its Raft log. If the local version is not known to
+        // discard that log, such a member is recorded as merely `Down`.
         if !behaviour.is_some_and(|behaviour| behaviour.discards_raft_log) {
             for peer in peers.values_mut() {
                 if *peer == ChronikPeerProbe::Stopped {
@@ -329,6 +348,8 @@ impl Chronik {
         }
     }
 
+    /// Refreshes the other members' lists of partitions, and returns which servers hold each partition. The placement
+    /// forbids membership changes if the servers' versions do not allow them.
     async fn read_placement(&self, poll: &ServerPollResult) -> Placement {
         let mut lists = BTreeMap::new();
         let mut sources = Vec::new();
@@ -351,6 +372,7 @@ impl Chronik {
             } else {
                 servers.list(id)
             };
+            // A member without a usable address stays `Absent`, even if an earlier list of it is stored.
             lists.entry(id).or_insert(list);
         }
 
@@ -523,7 +545,7 @@ impl Driver for Chronik {
         Box::pin(async { Ok(self.read_placement(poll).await) })
     }
 
-    /// The lists keep their own schedule.
+    /// Always returns true, because `ServerLists` itself limits how often each server is asked for its partitions.
     fn is_placement_stale(&self) -> bool {
         true
     }
@@ -547,12 +569,14 @@ impl Driver for Chronik {
         })
     }
 
+    /// Returns what a restart of the local server makes unavailable, or `None` if no such cost is known.
     fn restart_cost(&self) -> Option<&'static str> {
         if !self.rules().is_replicated {
             return Some(SINGLE_COPY_RESTART_COST);
         }
 
-        // Without a list, the replication counts as pending, and the turn waits.
+        // No cost is reported without a list. That is safe, because the placement then reports the replication as
+        // pending, which makes a maintenance turn wait.
         let me = self.member_views.borrow().local_id();
         let List::Finished { status, .. } = self.lists.get().list(me) else {
             return None;

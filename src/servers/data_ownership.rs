@@ -56,7 +56,8 @@ impl ClusterMatch {
             return Self::Same(cluster.id);
         }
 
-        // Before drivers existed, a server may have been initialised with any token or group name.
+        // The server's identifier is not an expected one. That proves nothing in a cluster from before drivers existed,
+        // whose servers may have been initialised with any token or group name.
         if initial_config.is_legacy() {
             return Self::Open;
         }

@@ -118,6 +118,8 @@ impl Etcd {
         }
     }
 
+    /// Submits one membership change to etcd. If the member to remove is the local one, this transfers the leadership
+    /// instead and then fails, so that the new leader's agent removes it.
     async fn change_members(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
         let poll = self.local.read_from_api().await?;
 
@@ -165,6 +167,7 @@ impl Etcd {
         }
     }
 
+    /// Builds a request about `member`, an id in hexadecimal. `peer_urls` is empty except in an update of its address.
     fn member_request(
         &self,
         member: &str,
@@ -309,6 +312,8 @@ impl Driver for Etcd {
         wal::last_entry(&wal_dir(place))
     }
 
+    /// Returns the ids that a cluster founded from `initial_config` can have: one for `http` and one for `https` peer
+    /// URLs. Returns none if a founder has no peer endpoint.
     fn founded_as(&self, initial_config: &InitialConfig) -> Vec<String> {
         let mut peer_addresses = Vec::new();
         for founder in initial_config.founders().iter() {
@@ -453,7 +458,9 @@ impl Driver for Etcd {
     }
 
     fn can_move_learner(&self, poll: &ServerPollResult) -> bool {
-        // Every member applies the update. A learner that has moved cannot be asked.
+        // Every member applies the update, so each one needs a version that preserves the learner flag. A voter of
+        // unknown version prevents the move. A learner of unknown version does not, because one that has moved cannot
+        // be asked.
         let has_fix = |member: &ServerMember| match self.local.peers.known_version(member) {
             Some(version) => can_update_learner(&version),
             None => !member.votes,

@@ -86,6 +86,8 @@ impl Hooks {
         }
     }
 
+    /// Fetches the server's report, stores it for planning the next step, and converts it. A report without members
+    /// fails as leaderless, after the `initialize` hook has had its chance if the cluster is still forming.
     async fn poll(&self) -> Result<ServerPollResult, ServerRequestError> {
         let status = match &self.transport {
             Transport::Programs(programs) => programs.status().await?,
@@ -128,13 +130,15 @@ impl Hooks {
         }
     }
 
+    /// Carries out `change` as one step. If that step is a handover, because the leader itself is to be removed, this
+    /// fails afterwards so that the new leader's agent makes the removal.
     async fn apply(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
         let status = self.status.borrow().clone();
         let step = self
             .step(change, &status)
             .map_err(|problem| self.error(Fault::refused(problem)))?;
 
-        // A step that times out may still take effect.
+        // The new voter is recorded before the step is performed, because a step that times out may still take effect.
         if step.action == StepAction::Add && step.votes && step.number.is_none() {
             self.added.send_replace(Some(step.address.clone()));
         }
@@ -337,8 +341,11 @@ impl Driver for Hooks {
         }
     }
 
-    /// Earlier releases never ran a `promote` hook without `applied`, so such a hook may not check the learner's progress.
-    /// It is used only if the report also lists it in `supports`.
+    /// Returns the changes that the server supports, or `None` unless it can both gain and lose members.
+    ///
+    /// Learners are used only if the server can promote them, and either reports `applied` or lists `promote` in
+    /// `supports`. Earlier releases never ran a `promote` hook without `applied`, so such a hook may not check the
+    /// learner's progress.
     fn ability(&self) -> Option<ReconfigCapabilities> {
         let is_progress_checked = self.has_comparable_index()
             || self.status.borrow().supports.contains(&StepAction::Promote);

@@ -151,7 +151,8 @@ impl Nats {
             if let Some(ClientAddress { host, port }) = replies.get(&member.member) {
                 member.addresses.push(address(host, port));
             } else if member.is_up == Some(true) {
-                // It is either slow or has failed since its last heartbeat.
+                // The leader has heard from this member recently, but it has not answered. It is either slow or has
+                // just failed, so its state is unknown.
                 member.is_up = None;
             }
         }
@@ -174,11 +175,15 @@ impl Nats {
     }
 
     /// Removes `member` from the meta group. Fails, so that the caller retries, while a preparatory step is under way.
+    ///
+    /// The streams whose only replica is on a running member are first moved elsewhere. A member that has stopped since
+    /// the placement was last read is refused until the placement has been read again.
     async fn remove(&self, member: &str) -> Result<(), Fault> {
         let mut server = self.connect().await?;
         let meta = meta_group(&mut server).await?.ok_or(Fault::Leaderless)?;
 
-        // Only the leader reassigns the replicas of a removed server, and NATS 2.10 skips that if it is removed itself.
+        // A leader that is to be removed steps down first. Only the leader reassigns the replicas of a removed server,
+        // and NATS 2.10 skips that if it is removed itself.
         if meta.leader == member {
             command(&mut server, STEP_DOWN, &json!({})).await?;
             return Err(Fault::refused(
@@ -249,7 +254,8 @@ async fn evacuate(
             Err(Fault::Refused(error)) => {
                 return Err(Fault::refused(&format!("cannot move {name}: {error}")));
             }
-            // The reply comes from the stream's leader, which may have to be elected first.
+            // The reply comes from the stream's leader, which may have to be elected first. After a timeout, the
+            // remaining streams are left to the caller's retry.
             Err(Fault::Silent(_)) => break,
             Err(fault) => return Err(fault),
         }

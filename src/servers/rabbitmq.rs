@@ -102,6 +102,8 @@ impl RabbitMq {
         }
     }
 
+    /// Polls the local node for the members and which of them are running. If the node has a problem, the result
+    /// describes it and names no leader.
     async fn read_state(&self) -> Result<ServerPollResult, Fault> {
         let mut node = self.connect().await?;
         let status = Status::read(&mut node).await?;
@@ -228,6 +230,8 @@ impl RabbitMq {
         ))
     }
 
+    /// Reads the replicas of all queues and streams, and returns them with the connection that was used. Fails if
+    /// `poll` names no leader.
     async fn inventory(&self, poll: &ServerPollResult) -> Result<(Node, Inventory), Fault> {
         if poll.leader.is_none() {
             return Err(Fault::Leaderless);
@@ -435,7 +439,8 @@ impl Driver for RabbitMq {
     fn change<'a>(&'a self, change: &'a MemberChange, _: Option<u64>) -> ServerChangeFuture<'a> {
         Box::pin(self.await_change(async {
             let (member, _) = change.as_removal()?;
-            self.remove(member, false).await
+            let may_lose_data = false;
+            self.remove(member, may_lose_data).await
         }))
     }
 
@@ -446,7 +451,8 @@ impl Driver for RabbitMq {
     ) -> ServerChangeFuture<'a> {
         Box::pin(self.await_change(async {
             let (member, _) = change.as_removal()?;
-            self.remove(member, true).await
+            let may_lose_data = true;
+            self.remove(member, may_lose_data).await
         }))
     }
 }

@@ -152,6 +152,7 @@ impl Redis {
         let local = local?;
         let roster = self.roster.borrow().clone();
 
+        // The roster has voters once the cluster has formed. From then on, an empty replica must not be promoted.
         if !roster.voters.is_empty()
             && let Err(error) = empty_replica::update(&self.server, &local).await
         {
@@ -189,7 +190,8 @@ impl Redis {
             return Ok(local_only_result(own_address, &local, Some(NOT_LISTED)));
         }
 
-        // A new cluster or member is not ready before Sentinel has discovered it.
+        // No leader is reported before Sentinel has discovered the local server. While the cluster is forming, and so
+        // has no recorded voters, Sentinel must have discovered every member.
         let is_discovered = if roster.voters.is_empty() {
             addresses.iter().all(|address| view.knows(address))
         } else {
@@ -273,6 +275,8 @@ impl Redis {
         Survey::take(&self.server, &roster, self.polled_view()?, poll).await
     }
 
+    /// Surveys the members and their Sentinels, and returns which of them have the data. It takes into account how many
+    /// replicas the master needs to accept writes.
     async fn read_placement(
         &self,
         poll: &ServerPollResult,
@@ -286,7 +290,8 @@ impl Redis {
             tokio::join!(self.survey(poll), master.setting("min-replicas-to-write"));
         let survey = survey?;
 
-        // Where `CONFIG` is disabled, `INFO` still shows whether the setting is in use.
+        // `INFO` shows whether `min-replicas-to-write` is in use, but not its value. If `CONFIG` cannot read the value,
+        // as when that command is disabled, it is assumed to be 1.
         let min_replicas = if survey.master.needs_replicas {
             setting.ok().and_then(|text| text.parse().ok()).unwrap_or(1)
         } else {
@@ -451,6 +456,7 @@ impl Redis {
 
 /// Builds a poll result that names no leader and lists only the local server, whose state is `local`.
 fn local_only_result(address: &str, local: &Info, problem: Option<&str>) -> ServerPollResult {
+    let is_known_up = true;
     ServerPollResult {
         identity: Identity {
             group: String::new(),
@@ -460,7 +466,7 @@ fn local_only_result(address: &str, local: &Info, problem: Option<&str>) -> Serv
         leader: None,
         index: None,
         list_version: None,
-        members: vec![member(address, true)],
+        members: vec![member(address, is_known_up)],
         troubles: problem.map(str::to_owned).into_iter().collect(),
     }
 }

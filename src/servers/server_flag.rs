@@ -264,7 +264,7 @@ fn complete_url(text: &str, default: &str) -> Option<String> {
     let address_start = default.find("://").map_or(0, |at| at + "://".len());
     let (scheme_prefix, default_address) = default.split_at(address_start);
 
-    // The agent connects to this address, so `:PORT` is on loopback.
+    // `:PORT` is reduced to `PORT`, which gets the default's loopback host, because the agent connects to this address.
     let text = text
         .strip_prefix(':')
         .filter(|port| !port.contains(':'))

@@ -56,7 +56,7 @@ impl Staging {
         let result = run(&work);
 
         let cleanup = remove_tree(&work);
-        // This fails if something is staged.
+        // The staging directory itself is removed only if it is empty, so a staged result stays.
         fs::remove_dir(&self.root).ok();
 
         let value = result?;

@@ -177,7 +177,7 @@ pub(crate) fn block_on<T: Send>(future: impl Future<Output = T> + Send) -> io::R
             .enable_all()
             .build()?;
         let output = runtime.block_on(future);
-        // I/O on a hung share cannot be cancelled.
+        // The runtime's blocking tasks are not awaited, because I/O on a hung network share cannot be cancelled.
         runtime.shutdown_background();
         Ok(output)
     };
@@ -223,6 +223,8 @@ async fn write_input(stdin: Option<ChildStdin>, input: &[u8]) {
     }
 }
 
+/// Writes `input` to the program, reads its output of at most `max` bytes, and returns that output if the program exits
+/// successfully.
 async fn run_to_completion(
     group: &mut SubprocessGroup,
     input: &[u8],

@@ -160,7 +160,7 @@ impl ZooKeeper {
         let mut statuses = BTreeMap::from_iter(peer_statuses);
         statuses.insert(membership.local_id, Ok(own_status));
 
-        // A follower does not report its leader.
+        // A follower does not say who its leader is, so the leader is the member whose own status says that it leads.
         let leader = statuses
             .iter()
             .find(|(_, status)| status.as_ref().is_ok_and(|status| status.is_leader));
@@ -171,7 +171,8 @@ impl ZooKeeper {
         if leader.is_none()
             && let Some(error) = inconclusive
         {
-            // The local server is serving, so a leader exists. Reporting none would look like a lost quorum.
+            // The local server is serving, so a leader exists, and may be the member that could not be checked. The
+            // poll fails, because reporting no leader would look like a lost quorum.
             return Err(error.clone());
         }
 
@@ -202,6 +203,7 @@ impl ZooKeeper {
         })
     }
 
+    /// Returns a client for the client port of the member `server`, with the local client's scheme and TLS files.
     fn peer_client(
         &self,
         membership: &ZooKeeperMembership,
@@ -441,6 +443,7 @@ impl Driver for ZooKeeper {
         Ok(values)
     }
 
+    /// Reads `tickTime`, `initLimit` and `syncLimit`, which all servers of the ensemble must share.
     fn running_settings<'a>(&'a self, _: &'a ServerPollResult) -> SettingsFuture<'a> {
         Box::pin(async {
             let reply = self
@@ -546,6 +549,8 @@ async fn is_election_port_open(server: &Server) -> bool {
     matches!(connection, Ok(Ok(_)))
 }
 
+/// Parses the reply to `srvr`. Fails unless the server is a leader, follower or observer. A read-only server counts as
+/// leaderless.
 fn parse_status(reply: &str) -> Result<Status, Fault> {
     let value = |key: &str| reply.lines().find_map(|line| line.strip_prefix(key));
     // "3.8.0-${mvngit.commit.id}, built on 2024-12-29 17:54 UTC"

@@ -37,6 +37,8 @@ impl InSyncTracker {
                     .iter()
                     .any(|replica| replica.node_id == follower && replica.lag == 0);
                 let previous_time = previous_times.and_then(|times| times.get(&key)).copied();
+                // A follower with lag keeps the time that it was given earlier, so one that is confirmed stays
+                // confirmed for as long as the leader lists it. A newly listed one must wait.
                 let counts_from = if has_no_lag {
                     now
                 } else {

@@ -26,6 +26,7 @@ pub(super) struct JoinWait {
     began: Instant,
     /// The replicas of each partition in the last list.
     replicas: BTreeMap<(String, u32), Vec<u16>>,
+    /// The last time at which a partition's replicas changed, or the joining node's id was listed as in sync.
     changed_at: Instant,
     /// The time since which every other voter has been running.
     all_running_since: Option<Instant>,
@@ -43,6 +44,9 @@ impl JoinWait {
 
     /// Returns why node `me` must not start yet, given the partitions as a follower of the Raft leader lists them. Their
     /// in-sync replicas must be the ones that their leaders report.
+    ///
+    /// `are_all_running` is true if every other voter answers and knows a Raft leader. Returns `None` if the server may
+    /// start.
     pub(super) fn obstacle(
         &mut self,
         me: u16,
@@ -72,6 +76,7 @@ impl JoinWait {
             return None;
         }
 
+        // A partition with only one replica has no other copy to lose or to fail over to, so it is no obstacle.
         let led_partition = partitions
             .iter()
             .find(|partition| partition.leader == Some(me) && partition.replicas.len() > 1)?;
@@ -87,6 +92,8 @@ impl JoinWait {
         self.all_running_since = None;
     }
 
+    /// Records the latest list of partitions. Restarts the quiet time if a partition has been reassigned or lists node
+    /// `me` as in sync, and tracks since when all other voters have been running.
     fn observe(&mut self, me: u16, partitions: &[Partition], are_all_running: bool, now: Instant) {
         let previous = std::mem::take(&mut self.replicas);
         for partition in partitions {
@@ -94,7 +101,8 @@ impl JoinWait {
             let is_reassigned = previous
                 .get(&key)
                 .is_some_and(|replicas| *replicas != partition.replicas);
-            // While its predecessor counts as in sync, a failover could choose this server.
+            // Node `me` is stopped, so an in-sync entry with its id is left from the server that it replaces. While
+            // that entry remains, a failover could choose the empty server as the leader.
             if is_reassigned || partition.isr.contains(&me) {
                 self.changed_at = now;
             }

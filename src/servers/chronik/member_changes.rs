@@ -38,6 +38,8 @@ pub(super) struct MemberChanges<'a> {
 }
 
 impl MemberChanges<'_> {
+    /// Adds or removes a voter, and waits until the leader has applied the change. Removing a node that is not a voter
+    /// succeeds without a request. Any other kind of change, and an admission without a node id, is refused.
     pub(super) async fn apply(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
         let view = self.api.health(REQUEST_TIMEOUT).await?;
 
@@ -48,7 +50,8 @@ impl MemberChanges<'_> {
                 ..
             } => {
                 let request = self.add_request(*id, endpoints)?;
-                self.check(ADD, None)?;
+                let leaving = None;
+                self.check(ADD, leaving)?;
                 self.commit(ADD, &request, *id).await
             }
             MemberChange::Remove { member, .. } => {
@@ -83,7 +86,8 @@ impl MemberChanges<'_> {
             .commit(REMOVE, &json!({"node_id": id, "force": true}), id)
             .await;
         if let Err(error) = removal {
-            // A later step may have failed after the voter was removed.
+            // Chronik removes a node in several steps, and can report an error after the voter is already gone. The
+            // error counts only if the node is still a voter.
             let view = self.api.health(REQUEST_TIMEOUT).await?;
             if view.voters.contains(&id) {
                 return Err(error);
@@ -93,6 +97,8 @@ impl MemberChanges<'_> {
         self.commit(ADD, &request, id).await
     }
 
+    /// Removes the voter `id`, unless it is the local server or the other members are not ready for a change. `view` is
+    /// the local server's current view.
     async fn remove(&self, id: u16, view: &ChronikMemberView) -> Result<(), ServerRequestError> {
         // A leader that is removed keeps leading, and commits nothing more.
         if id == view.node_id {
@@ -110,6 +116,7 @@ impl MemberChanges<'_> {
             .await
     }
 
+    /// Builds the body of the request that adds node `id`. Fails if `endpoints` lacks one of Chronik's three addresses.
     fn add_request(&self, id: u16, endpoints: &Endpoints) -> Result<Value, ServerRequestError> {
         let address = |index: usize| match Kind::Chronik.facts().endpoints[index].of(endpoints) {
             Some((_, address)) => Ok(address),
@@ -137,6 +144,9 @@ impl MemberChanges<'_> {
 
     /// Asks Chronik to add or remove node `id`, and waits until the leader has applied the change. The wait is needed
     /// because 2.10 replies before the change is committed.
+    ///
+    /// `path` is `ADD` or `REMOVE`. On a timeout, the error says whether Chronik did not reply, or accepted the change
+    /// without applying it.
     async fn commit(&self, path: &str, request: &Value, id: u16) -> Result<(), ServerRequestError> {
         let limit = if self.is_replicated {
             STEPWISE_TIMEOUT

@@ -12,6 +12,9 @@ use crate::servers::launch::{
 };
 
 /// Makes Chronik read the generated file, with the user's configuration file merged into it.
+///
+/// The user's file is the one that `--config` or `CHRONIK_CONFIG` names. It is not merged if its path has yet to be
+/// expanded, is inside a container, or is that of the generated file.
 pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
     let mut merged = parse(context, context.path)?;
     let flag = context.launch.flag(&["c", "config"]);
@@ -28,8 +31,9 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
         check_data_dir(context, path, &user_config)?;
 
         if context.has_data && has_flag && user_config.contains_key("peers") {
-            // A member of a cluster that predates the agents. Chronik reads its voters from the file at each start, so
-            // the list must be superseded if a driver changes the members.
+            // This is a member of a cluster that predates the agents. Chronik reads its voters from the file at each
+            // start, so the user's `peers` must be superseded if a driver changes the members. Without a driver, the
+            // server keeps running from the user's file. The driver is what defines the variable `api_port`.
             let has_driver = context.evaluate("api_port").is_ok();
             if !has_driver {
                 return Ok(());
@@ -119,6 +123,9 @@ fn check_identity(
 
 /// Adds the user's settings from `file` to the generated ones in `merged`. The user's value wins, except in the
 /// settings that the agents decide.
+///
+/// If the user's value differs in one of those, a server without data is refused. A server with data gets the generated
+/// value, and the user gets a note.
 fn merge(
     context: &mut ConfigMergeContext<'_>,
     merged: &mut Table,

@@ -14,7 +14,9 @@ const MAX_NAMED: usize = 3_000;
 /// The servers that have one partition.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Copies {
+    /// The node ids that should have a copy.
     assigned: BTreeSet<u16>,
+    /// The node ids whose copy is up to date.
     in_sync: BTreeSet<u16>,
 }
 
@@ -26,6 +28,9 @@ struct Groups {
 }
 
 /// Returns the placement of a version whose partitions are only on their leaders, whatever it lists as in sync.
+///
+/// `list` is the local server's list. If it is missing, or a partition has no known leader, any of the `members` may
+/// hold data that the placement does not show.
 pub(super) fn single_copy(list: &List, members: BTreeSet<String>) -> Placement {
     let List::Finished { status, .. } = list else {
         return Placement::default().pinned().unfinished(members);
@@ -54,6 +59,9 @@ pub(super) fn single_copy(list: &List, members: BTreeSet<String>) -> Placement {
 
 /// Returns the placement of a replicating version. The local server, node `me`, names the partitions and their leaders.
 /// Each leader's own list gives the in-sync replicas.
+///
+/// `lists` has an entry for every member. The placement is marked as unfinished if the local list is missing, or the
+/// in-sync replicas of some partition are unknown.
 pub(super) fn replicated(me: u16, lists: &BTreeMap<u16, List>) -> Placement {
     let members = || lists.keys().map(u16::to_string).collect();
     let Some(List::Finished { status, .. }) = lists.get(&me) else {
@@ -108,6 +116,9 @@ pub(super) fn is_indispensable(id: u16, partitions: &[Partition]) -> bool {
 }
 
 /// Returns the replicas that the partition's leader reports as in sync, or says why they are unknown.
+///
+/// A partition whose leader is unassigned, absent or not a member has no in-sync replica. They are unknown if the
+/// leader may be running but its list is missing or does not show it as the leader.
 fn in_sync_replicas(
     partition: &Partition,
     lists: &BTreeMap<u16, List>,

@@ -63,9 +63,12 @@ struct Leadership {
 }
 
 impl ChronikMemberViews {
+    /// Records a health reply of the local server, and decides whether its leadership is trusted. Trust begins once
+    /// most of the responding members have the same voters, and lasts until the server stops leading.
     pub(super) fn handle_local(&mut self, view: ChronikMemberView) {
         // The first reply precedes the first probe, so there is nothing to compare it with yet.
         let is_first = self.local.voters.is_empty();
+        // After a change of the voters, the earlier probes are out of date, and no change is outstanding.
         if view.voters != self.local.voters {
             self.peers.clear();
             self.previous.clear();
@@ -82,6 +85,8 @@ impl ChronikMemberViews {
         }
     }
 
+    /// Records the results of a probe of the other members. While the local server is a trusted leader, also notes the
+    /// followers that have stopped after being seen up.
     pub(super) fn handle_peers(&mut self, peers: BTreeMap<u16, ChronikPeerProbe>) {
         if let Some(Leadership {
             seen_up, lost_log, ..
@@ -194,7 +199,8 @@ impl ChronikMemberViews {
                 ChronikPeerProbe::Unknown(error) => {
                     Some(format!("cannot verify the voters of node {id}: {error}"))
                 }
-                // It gets the current configuration from its agent when it starts.
+                // A member that is not running blocks nothing, because it gets the current configuration from its agent
+                // when it starts.
                 ChronikPeerProbe::Stopped | ChronikPeerProbe::Down => None,
             };
             if blocker.is_some() {
@@ -246,7 +252,8 @@ impl ChronikMemberViews {
         )
     }
 
-    /// This matters only to a membership change, so it is no reason for a restart until one is due.
+    /// Describes the problem if follower `id` has lost its Raft log under the current leader. That matters only to a
+    /// membership change, so `change_blocker` reports it and `problems` does not.
     fn lost_log(&self, id: u16) -> Option<String> {
         let leadership = self.leadership.as_ref()?;
         if !leadership.lost_log.contains(&id) {
@@ -261,6 +268,7 @@ impl ChronikMemberViews {
         ))
     }
 
+    /// Describes the problem if the Raft address of node `id` has changed since the local server first listed it.
     fn moved(&self, id: u16) -> Option<String> {
         let RaftAddress { first, current } = self.addresses.get(&id)?;
         if first == current {
@@ -295,7 +303,8 @@ impl ChronikMemberViews {
         if local.is_leader {
             return Some(missed_change(peer, local, cost));
         }
-        // If the majority shares the local configuration, it is the leader that has missed a change.
+        // The local server is a follower. If it differs from the leader and from the majority, it has missed a change.
+        // If the majority shares its voters, the leader has missed one, which the leader's own agent reports.
         if peer.is_leader && !self.is_in_majority() {
             return Some(missed_change(local, peer, cost));
         }

@@ -122,6 +122,8 @@ impl ServerLists {
         });
     }
 
+    /// Starts a background request to server `id`, unless one is running or the pause after the last one has not ended.
+    /// Returns true if it has started one.
     fn start_if_due(&self, id: u16, source: Source) -> bool {
         let is_waiting = |server: &Server| {
             server.is_request_running || server.due.is_some_and(|due| now() < due)
@@ -176,10 +178,13 @@ impl Servers {
             .is_some_and(|server| server.is_request_running)
     }
 
+    /// Forgets the servers that are not among `voters`. Marks a server as stalled if it has named no Raft leader for
+    /// `STALL_TIMEOUT`, although a majority of the voters has named the same one in that time.
     fn review(&mut self, voters: &[u16]) {
         self.0.retain(|id, _| voters.contains(id));
 
-        // A leader of 2.10 is not followed by a server that has moved, which still serves its partitions.
+        // Without replication, no server is marked as stalled. In 2.10, a server whose address has changed follows no
+        // leader, but still serves its partitions.
         if !ClusterRules::of(&self.versions()).is_replicated {
             return;
         }
@@ -216,6 +221,8 @@ impl Servers {
 }
 
 impl Server {
+    /// Stores the result of a request to this server, which is node `id`. A successful list also updates the confirmed
+    /// in-sync replicas, and the time since which the server has known no Raft leader.
     fn record(&mut self, id: u16, reply: Reply, now: Instant) {
         self.is_request_running = false;
         self.due = Some(now + reply.pause);
@@ -224,7 +231,8 @@ impl Server {
             self.version = reply.version;
         }
 
-        // A server that comes back is a new process.
+        // An absent server comes back as a new process, so its time without a leader starts again. A stalled one stays
+        // stalled until it names a leader.
         if matches!(self.list, List::Absent) {
             self.leaderless_since = None;
         }
@@ -253,6 +261,8 @@ impl Server {
 }
 
 impl Source {
+    /// Reads the list of the server with node id `id`. A peer is first asked for its id and its version, and its list
+    /// is read only if that version replicates, because only then does it show the in-sync replicas.
     async fn query(self, id: u16) -> Reply {
         let peer = match self {
             Self::Local(api) => return read_list(&api).await,
@@ -300,6 +310,7 @@ impl Reply {
     }
 }
 
+/// Requests a server's partitions, and works out the pause before the next request. The version is not read.
 async fn read_list(api: &AdminApi) -> Reply {
     let began = now();
     let result = api.status(STATUS_TIMEOUT).await;

@@ -77,6 +77,10 @@ impl ChronikStartGuard {
         }
     }
 
+    /// Decides whether the server may start, without using the cached obstacle.
+    ///
+    /// Returns `Ok(None)` if it can start as it is, and a step that stores its topics if its version may forget them.
+    /// An obstacle means that its version does not fit the data or the other servers, or that it must wait.
     async fn check_now(
         &self,
         start: &ServerStart<'_>,
@@ -85,7 +89,8 @@ impl ChronikStartGuard {
         let installed = installed_version(start.command, start.env).await;
         let origin = data_origin(&dir, start.set)?;
 
-        // A server that stores its own topics restarts whatever the others say.
+        // A member with data from a replicating version stores its own topics, so it can restart without the other
+        // voters' lists of partitions. Every other server asks for those lists.
         let needs_lists = start.is_joining || origin != DataOrigin::Replicated;
         let others = self.other_voters(start);
         let peers = if start.is_first {
@@ -104,7 +109,8 @@ impl ChronikStartGuard {
             return Err(Refused.because(reason));
         }
 
-        // A wrapper can hide the version. The data and the other servers then stand in for it.
+        // A wrapper can hide the installed version. Another voter's version then stands in for it. If no version is
+        // known, the server is assumed to forget its topics, unless its data is from a replicating version.
         let likely_version = installed.or(versions.first().copied());
         let forgets_topics = origin != DataOrigin::Replicated
             && likely_version.is_none_or(|version| version.behaviour().forgets_topics);
@@ -117,7 +123,7 @@ impl ChronikStartGuard {
             return Ok(None);
         }
 
-        // Its log must not be rearranged while it runs.
+        // Storing the topics rearranges the server's metadata log, which must not happen while the server runs.
         if self.api.health(PROBE_TIMEOUT).await.is_ok() {
             return Err(Delayed.because(format!(
                 "Chronik already runs at {}: stop that process; a wrapper script must start it \
@@ -178,6 +184,8 @@ impl ChronikStartGuard {
 }
 
 impl StartGuard for ChronikStartGuard {
+    /// Runs `check_now`, unless a recent check has found an obstacle. That obstacle is returned again for
+    /// `RECHECK_INTERVAL`, or for as long as the check took if that is longer.
     fn check<'a>(
         &'a self,
         start: &'a ServerStart<'a>,
@@ -293,8 +301,11 @@ async fn query_peer(id: u16, peer: Option<&AdminApi>, needs_list: bool) -> Peer 
     Peer { id, version, list }
 }
 
-/// Says why the server must wait for a list of the topics. A new one always needs it. A member waits only while a majority
-/// runs without it, so that the wait cannot keep a cluster down.
+/// Succeeds if a peer has listed the topics, or the server may start without such a list. Otherwise says why it must
+/// wait.
+///
+/// A joining server waits unless it has no peers. An existing member waits only while a majority runs without it and
+/// withholds the list, so that the wait cannot keep a cluster down.
 fn require_list(peers: &[Peer], is_joining: bool) -> Result<(), String> {
     let mut withheld = Vec::new();
     let mut absent = Vec::new();
@@ -335,6 +346,9 @@ fn require_list(peers: &[Peer], is_joining: bool) -> Result<(), String> {
 }
 
 /// Returns Chronik's data directory, which may be below the one that `exec` was given.
+///
+/// `attested` is the directory that `exec` was given, and is the default. A different `--set data_dir` takes
+/// precedence, and then the `data_dir` in one of the generated files, `outputs`.
 fn data_dir(attested: &Path, outputs: &[PathBuf], set: &[(String, String)]) -> PathBuf {
     let given = find_dir_setting(&[], set, "data_dir").filter(|dir| dir != attested);
     let configured = outputs.iter().find_map(|file| {
@@ -350,6 +364,7 @@ fn data_dir(attested: &Path, outputs: &[PathBuf], set: &[(String, String)]) -> P
 /// Infers from the files in `dir`, or from `--set data_version`, which version wrote the data.
 fn data_origin(dir: &Path, set: &[(String, String)]) -> Result<DataOrigin, Obstacle> {
     let has = |name: &str| dir.join(name).exists();
+    // Only replicating versions create these two entries.
     if has("catalog-raft") || has("leader-epochs") {
         return Ok(DataOrigin::Replicated);
     }
@@ -365,6 +380,7 @@ fn data_origin(dir: &Path, set: &[(String, String)]) -> Result<DataOrigin, Obsta
             .ok_or_else(|| Refused.because(problem));
     }
 
+    // `exec` stores topics only for a version that forgets them, and such a version does not replicate.
     Ok(if topic_store::exists(dir) {
         DataOrigin::Unreplicated
     } else {
@@ -373,6 +389,8 @@ fn data_origin(dir: &Path, set: &[(String, String)]) -> Result<DataOrigin, Obsta
 }
 
 /// Runs `chronik-server --version`. Returns `None` if a container or a script hides the program.
+///
+/// `given` holds the variables from `--env`.
 async fn installed_version(command: &[OsString], given: &[(String, String)]) -> Option<Version> {
     let mut launch = ServerCommandLine {
         argv: command.to_vec(),

@@ -98,7 +98,8 @@ impl TopicStore {
         voters.push(me);
         let (log, mut catalog) = MetadataLog::read(&dir, me, &voters).map_err(unreadable)?;
 
-        // A topic that was created again just before the server stopped is as unknown as any new one.
+        // A log that was written after its topic's deletion belongs to a new topic of the same name. The record of the
+        // deletion is dropped, so that the topic counts as unknown unless a running voter lists it.
         let stored = stored_topics(&dir).map_err(unreadable)?;
         for (name, written_at) in &stored {
             if catalog.is_deleted(name) && log.is_created_again(name, *written_at) {
@@ -153,7 +154,8 @@ impl TopicStore {
             write_segment(&self.segment, &bytes)?;
         }
 
-        // The new segment has everything that they had, so a crash before this point loses nothing.
+        // The agent's earlier segments are removed last. The new one supersedes them, so a crash at any point loses
+        // nothing.
         for old in self.log.agent_segments() {
             fs::remove_file(old)?;
             sync_dir(parent_dir(old))?;
@@ -227,7 +229,8 @@ impl TopicStore {
         }
     }
 
-    /// Updates the catalog from the running servers. Also returns how long to pause before the next time.
+    /// Updates the catalog from the lists of the local server and of the peers that answer. Fails only if the local
+    /// server cannot be listed. The second result is the pause before the next comparison, also after a failure.
     async fn compare(&mut self) -> (Result<(), String>, Duration) {
         let local = match self.local.identify(self.me).await {
             Ok(local) => local,

@@ -38,6 +38,7 @@ pub(super) fn refusal(installed: Version, data: DataOrigin, peers: &[Version]) -
 
     match data {
         DataOrigin::Empty => {
+            // An empty server may start if some peer is compatible, or if no peer answers.
             if peers.iter().any(is_compatible) {
                 return None;
             }
@@ -67,7 +68,8 @@ pub(super) fn refusal(installed: Version, data: DataOrigin, peers: &[Version]) -
                 return None;
             }
 
-            // These versions leave no trace of their own, so the data may well be theirs.
+            // The versions from `REPLICATION` up to `RAFT_CATALOG` replicate, but their files can look like those of
+            // 2.10. The data is accepted as theirs if this server or a peer has such a version, and no peer is older.
             let leaves_no_trace = |version: &Version| (REPLICATION..RAFT_CATALOG).contains(version);
             let is_plausible = leaves_no_trace(&installed) || peers.iter().any(leaves_no_trace);
             if is_plausible && peers.iter().all(is_compatible) {

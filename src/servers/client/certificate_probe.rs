@@ -14,8 +14,8 @@ use crate::pki::{certificate::Certificate, x509};
 const TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_GREETING_BYTES: u64 = 64 << 10;
 
-/// Returns the chain at `HOST:PORT`, valid or not. It is empty for a plain port, and `None` if that is unknown.
-/// NATS `has_greeting`: it sends a line before the handshake.
+/// Returns the certificate chain at `HOST:PORT`, valid or not. It is empty for a plain port, and `None` if that is
+/// unknown. `has_greeting` is true for a server that sends a line before the TLS handshake, as NATS does.
 pub(crate) async fn presented_chain(
     address: &str,
     files: &TlsFiles,
@@ -26,7 +26,7 @@ pub(crate) async fn presented_chain(
         .ok()?
         .ok()?;
     if has_greeting {
-        // With `handshake_first`, there is none.
+        // NATS sends no greeting with `handshake_first`, so a timeout here is ignored.
         let mut greeting = BufReader::new(&mut stream).take(MAX_GREETING_BYTES);
         timeout(TIMEOUT, greeting.read_until(b'\n', &mut Vec::new()))
             .await

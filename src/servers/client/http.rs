@@ -211,6 +211,8 @@ impl Client {
         .map(|reply| reply.body)
     }
 
+    /// Sends a request with the method and the body in `content`, and waits for up to `within`. A failure other than
+    /// that timeout is checked for a TLS mismatch.
     async fn send_with_timeout(
         &self,
         path: &str,
@@ -228,6 +230,8 @@ impl Client {
         Err(self.fault(path, fault))
     }
 
+    /// Sends a request with this client's credential. A `GET` request runs in its own task, so that it can finish and
+    /// leave an open connection even if the caller gives up.
     async fn send_request(
         &self,
         path: &str,
@@ -354,6 +358,7 @@ async fn handshake(
     Ok(Connection::new(url, sender, io))
 }
 
+/// Sends `request` on an open connection, and reads the response. Any status other than 200 is an error.
 async fn exchange(
     sender: &mut Sender,
     request: Request<Full<Bytes>>,

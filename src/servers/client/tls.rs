@@ -119,7 +119,8 @@ async fn find_mismatch(url: &Url, files: &TlsFiles, fault: &Fault) -> Option<Str
             ))
         }
         (Fault::Broken(_), true) => detect_certificate_rejection(url, files).await,
-        // A line-based server is still waiting for the end of what it takes for a command.
+        // A plain, line-based server takes the TLS handshake for an unfinished command, and keeps waiting. It does
+        // reply to a complete line.
         (Fault::Silent(_), true) => {
             let port_uses_tls = replies_with_tls(url, b"PING\r\n").await?;
             if port_uses_tls {

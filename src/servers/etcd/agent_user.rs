@@ -99,6 +99,9 @@ fn certificate_login(client: &Client) -> io::Result<Login> {
 }
 
 /// Returns the requests after which the database at `path` has the agent's user, ready for [`set_password`].
+///
+/// There are none if authentication is disabled, or if the user already has the root role and can be kept. A user whose
+/// password cannot be overwritten is deleted and created again, with its roles and a placeholder password.
 pub(super) fn requests(path: &Path, login: &Login) -> io::Result<Vec<Vec<u8>>> {
     if !is_enabled(path)? {
         return Ok(Vec::new());
@@ -117,7 +120,8 @@ pub(super) fn requests(path: &Path, login: &Login) -> io::Result<Vec<Vec<u8>>> {
 
     let existing = user(path, name)?;
     if let Some(user) = &existing {
-        // `set_password` overwrites the hash in place, so the old one must be as long.
+        // `set_password` overwrites the hash in place, so the old one must have the same length, and the user must not
+        // have the `no_password` option. A login by certificate needs no password, so any user can be kept.
         let can_be_kept = match hash {
             Some(hash) => user.options.is_empty() && user.hash.len() == hash.len(),
             None => true,
@@ -147,6 +151,7 @@ pub(super) fn requests(path: &Path, login: &Login) -> io::Result<Vec<Vec<u8>>> {
 
 /// Stores the agent's password in the restored database at `path`.
 pub(super) fn set_password(path: &Path, login: &Login) -> io::Result<()> {
+    // The caller has had etcd apply these requests. If any are still needed, they have not taken effect.
     if !requests(path, login)?.is_empty() {
         return Err(io::Error::other(
             "etcd did not create the agent's user: check --server-secret-file",

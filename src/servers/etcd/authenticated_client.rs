@@ -119,6 +119,7 @@ impl Session {
             Err(error) if needs_login(&error) => error,
             result => return result,
         };
+        // A token that was obtained over TLS is never sent over a plain connection.
         if would_expose_token {
             return Err(rejection);
         }
@@ -135,6 +136,8 @@ impl Session {
         remote.send(method, request, limit).await
     }
 
+    /// Logs in with `secret`, which is `USER:PASSWORD`, and stores the token. Succeeds without a token if
+    /// authentication is disabled.
     async fn log_in(&self, secret: &str) -> Result<(), ServerRequestError> {
         let login_error = |fault| self.client.fault(LOGIN.grpc, fault);
         let Some((name, password)) = secret.split_once(':') else {
@@ -155,11 +158,12 @@ impl Session {
             Err(error) => error,
         };
 
-        // Older versions reject a leftover token after `auth disable`.
+        // After `auth disable`, older versions reject a leftover token, which leads to this login. That token has been
+        // discarded, so the caller's retry works without one.
         if is_refusal(&error, "authentication is not enabled") {
             return Ok(());
         }
-        // The server has just answered, so it is not down.
+        // A login follows a response from etcd, so its timeout is reported as a refusal and not as a silent server.
         if matches!(error.fault, Fault::Silent(_)) {
             return Err(login_error(Fault::refused("the login timed out")));
         }

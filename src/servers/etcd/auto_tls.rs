@@ -36,10 +36,13 @@ pub(super) fn flags(
     } else {
         &["https"]
     };
+    // etcd's default client URL is converted only if the user has set no client listener.
     let default_client_url = match get("listen-client-urls") {
         Some(_) => None,
         None => Some("http://localhost:2379"),
     };
+    // Each entry has a setting's name, the URL to convert if the user has not set it, and the schemes that it gets.
+    // Only the first client scheme is advertised.
     let url_settings = [
         (
             "listen-peer-urls",

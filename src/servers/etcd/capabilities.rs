@@ -25,6 +25,8 @@ pub(super) struct EtcdAccess {
 }
 
 impl PeerInspection for EtcdAccess {
+    /// Returns the cluster id and the members that the peer port of `voter` reports. It tries the agent's TLS files
+    /// first, and then the peer certificate that etcd's command line, `server`, configures.
     fn members_at<'a>(
         &'a self,
         voter: &'a Endpoints,

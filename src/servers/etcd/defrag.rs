@@ -54,6 +54,7 @@ impl Defrag for EtcdDefrag {
         Ok(Box::pin(offline_defrag::run(command)))
     }
 
+    /// Clears the NOSPACE alarm of every member that has one. Returns true if there was any.
     fn clear_alarm(&self) -> BoxFuture<'_, Result<bool, ServerRequestError>> {
         Box::pin(async {
             let query = AlarmRequest {

@@ -36,6 +36,8 @@ pub(crate) async fn enable_auth(url: Url, files: TlsFiles) {
     tracing::info!("etcd's authentication is enabled");
 }
 
+/// Creates the root user with the agent's password, grants it the root role and enables authentication. Does nothing if
+/// authentication is already enabled.
 async fn attempt(session: &Session) -> Result<(), ServerRequestError> {
     let secret = session.secret()?;
     let Some((ROOT, password)) = secret.as_deref().and_then(|secret| secret.split_once(':')) else {
@@ -56,7 +58,7 @@ async fn attempt(session: &Session) -> Result<(), ServerRequestError> {
         if !is_refusal(&error, "already exists") {
             return Err(error);
         }
-        // An older password would lock the agents out.
+        // The root user already exists, possibly with another password, which would lock the agents out.
         session
             .call::<Empty>(SET_PASSWORD, &user, CHANGE_TIMEOUT)
             .await?;
@@ -91,7 +93,8 @@ async fn is_enabled(session: &Session, user: &LoginRequest) -> Result<bool, Serv
     Err(error)
 }
 
-/// Since 3.5, etcd replicates only a password's hash. A 3.4 member ignores that, and would give root an empty password.
+/// Fails if the local member is newer than 3.4 while another member, or the cluster version, is still 3.4. Since 3.5,
+/// etcd replicates only a password's hash. A 3.4 member ignores that, and would give root an empty password.
 async fn check_versions(session: &Session) -> Result<(), ServerRequestError> {
     let local: Status = session.call(STATUS, &Empty {}, CHANGE_TIMEOUT).await?;
     let list: EtcdMemberListResponse = session.call(LIST, &Empty {}, CHANGE_TIMEOUT).await?;
@@ -99,7 +102,8 @@ async fn check_versions(session: &Session) -> Result<(), ServerRequestError> {
     let peers = EtcdPeerClient::new(session.client.clone());
     let members = peers.record(list.members);
     let members: Vec<_> = members.iter().collect();
-    let mut versions = peers.versions(&members, Duration::ZERO).await;
+    let max_age = Duration::ZERO;
+    let mut versions = peers.versions(&members, max_age).await;
     if let Some(reported) = read_versions(&session.client).await {
         versions.push(reported.cluster);
     }

@@ -116,6 +116,7 @@ pub(super) async fn call(
         return open(client, path, metadata, message).await?.single().await;
     }
 
+    // A read runs through `client.reads`, which needs a future that owns its arguments.
     let owned_client = client.clone();
     let path = path.to_owned();
     let message = message.to_vec();
@@ -201,8 +202,14 @@ async fn exchange(
     message: &[u8],
 ) -> Result<Response, Fault> {
     let mut sender = connection.sender.clone().ready().await.map_err(broken)?;
-    let (response, mut upload) = sender.send_request(request, false).map_err(broken)?;
-    upload.send_data(frame(message), true).map_err(broken)?;
+    let ends_with_headers = false;
+    let (response, mut upload) = sender
+        .send_request(request, ends_with_headers)
+        .map_err(broken)?;
+    let ends_request = true;
+    upload
+        .send_data(frame(message), ends_request)
+        .map_err(broken)?;
 
     let (head, body) = response.await.map_err(broken)?.into_parts();
     let is_grpc = head
@@ -223,6 +230,7 @@ async fn exchange(
         connection,
     };
     let has_body = response.receive().await?;
+    // A response without a body is always a failure. Its status is the better error, if it reports one.
     if !has_body {
         check_status(&response.trailers().await?)?;
         return Err(invalid_framing());

@@ -51,6 +51,9 @@ impl EtcdHashes {
 
     /// Hashes the local member, and then those `others` that respond. A member applies no write while it hashes, so
     /// they take turns.
+    ///
+    /// The local member is hashed at `revision`, or at its latest one if that is `None` or unavailable. The others are
+    /// hashed at the same revision as the local member where possible.
     pub(super) async fn read(
         &self,
         others: &[ServerId],
@@ -67,7 +70,8 @@ impl EtcdHashes {
         let own = self.hash_or_latest(me, revision).await?;
         let mut members = BTreeMap::from([(own_id, own)]);
 
-        // For the revision of its last compaction, 3.4 returns an error, and 3.5 may return a hash from before it.
+        // If the local revision is that of the last compaction, the others are asked for their latest hash instead. For
+        // that revision, 3.4 returns an error, and 3.5 may return a hash from before the compaction.
         let compared_revision = if own.revision == own.compacted {
             None
         } else {
@@ -110,6 +114,7 @@ impl EtcdHashes {
         }
     }
 
+    /// Returns the hash of `member` at `revision`, or at its latest revision if that is `None`.
     async fn hash(
         &self,
         member: &Member,
@@ -131,7 +136,9 @@ impl EtcdHashes {
         })
     }
 
-    /// Asks the peer port, which needs no login and also serves a learner, and then the API.
+    /// Requests the hash of `member`. The local member is asked through its API. Any other is asked at its peer port,
+    /// which needs no login and also serves a learner, and then at each of its API URLs, until a result is final. If
+    /// none is, the peer port's error is returned.
     async fn request_hash(
         &self,
         member: &Member,
@@ -169,6 +176,7 @@ impl EtcdHashes {
         Ok(hash)
     }
 
+    /// Requests the hash at the first valid peer URL of `member`. Fails if the response is from another cluster.
     async fn ask_peer_port(
         &self,
         member: &Member,

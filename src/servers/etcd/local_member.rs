@@ -70,6 +70,8 @@ impl LocalEtcdMember {
         let may_have_restarted = since_served.is_some_and(|elapsed| elapsed >= SERVING_TIME);
 
         // A member that has served clients gets a long timeout, which leaves no time to read its peer port afterwards.
+        // So if it has been silent for long enough to have restarted, that port is read concurrently. Otherwise the
+        // fallback is just the timeout error.
         let (from_api, fallback_if_silent) = tokio::join!(Box::pin(self.read_from_api()), async {
             let unserved = self.error(STATUS.grpc, Fault::Silent(SERVING_TIMEOUT));
             if may_have_restarted {
@@ -80,7 +82,8 @@ impl LocalEtcdMember {
         });
         let error = match from_api {
             Ok(poll) => {
-                // The peer port may have answered last.
+                // The concurrent read of the peer port sets `is_leaderless` too, and may have finished last. The API's
+                // answer takes precedence.
                 self.is_leaderless.send_replace(poll.leader.is_none());
                 self.served_at.send_replace(Some(now()));
                 return Ok(poll);
@@ -89,6 +92,7 @@ impl LocalEtcdMember {
         };
 
         let has_timed_out = matches!(error.fault, Fault::Silent(_));
+        // `since_served` is set if the member had served clients, and so got the long timeout.
         if has_timed_out && since_served.is_some() {
             return fallback_if_silent;
         }
@@ -162,6 +166,10 @@ impl LocalEtcdMember {
     }
 
     /// Reads the member's state from `/metrics` after a login failed with `login_error`.
+    ///
+    /// This works only for a learner or a member without a leader, which cannot process logins. For any other member it
+    /// returns `login_error`. The metrics lack the cluster id, which comes from the peer port or else from the `known`
+    /// server ids.
     async fn read_from_metrics(
         &self,
         login_error: ServerRequestError,
@@ -231,6 +239,7 @@ impl LocalEtcdMember {
         let leaderless = || self.error("", Fault::Leaderless);
         let (group, members) = match self.peer_list().await {
             Ok(listed) => listed,
+            // Something answers on the peer port, so the member is running, but its list cannot be read.
             Err(error) if error.fault.is_inconclusive() => return Err(leaderless()),
             Err(_) => return Err(unserved),
         };

@@ -53,6 +53,7 @@ pub(super) struct LogTail {
 }
 
 impl LogTail {
+    /// Reads the entries after the index `applied` from the write-ahead log in `dir`.
     pub(super) fn read(dir: &Path, applied: u64) -> io::Result<Self> {
         let mut paths = files(dir).map_err(io::Error::other)?;
         paths.sort();
@@ -149,7 +150,7 @@ impl LogTail {
             if index == self.applied && is_intact() {
                 self.applied_term = number(entry, ENTRY_TERM);
             }
-            // The whole tail comes after this index.
+            // A new leader has rewritten the log from this index on, which discards every entry collected so far.
             if !self.entries.is_empty() && is_intact() {
                 self.entries.clear();
             }
@@ -247,6 +248,7 @@ pub(super) fn commit_all(dir: &Path, tail: &LogTail) -> io::Result<()> {
     let mut last_term = 0;
     let mut last_index = first_index(&path).unwrap_or_default().saturating_sub(1);
     let (end, checksum) = scan(&log[..], |kind, data, is_intact| {
+        // The checksum record carries over the previous file's checksum, so it cannot be verified here.
         if kind != CHECKSUM && !is_intact() {
             return false;
         }
@@ -259,7 +261,8 @@ pub(super) fn commit_all(dir: &Path, tail: &LogTail) -> io::Result<()> {
         true
     });
 
-    // If these differ, a snapshot has replaced the log, or it is damaged before its end, which etcd reports.
+    // If the newest file does not end where `tail` does, a snapshot has replaced the log, or the log is damaged before
+    // its end, which etcd reports. It is left unchanged in both cases.
     let tail_end = tail.applied + tail.entries.len() as u64;
     if last_index != tail_end {
         return Ok(());
@@ -310,7 +313,8 @@ pub(super) fn disarm_request(alarm: &[u8]) -> Option<Vec<u8>> {
 
     let member = number(alarm, ALARM_MEMBER).unwrap_or_default();
     let disarm = message(&[DEACTIVATE, member, NO_SPACE], &[]);
-    let header = message(&[1], &[]);
+    let request_id = 1;
+    let header = message(&[request_id], &[]);
     Some(message(
         &[],
         &[(ALARM_REQUEST, &disarm), (REQUEST_HEADER, &header)],

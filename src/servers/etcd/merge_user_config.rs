@@ -36,10 +36,14 @@ const PEER_ENDPOINT_EXPR: &str = "endpoint(node, 'etcd-peer', 'peer')";
 /// The settings that etcd would use without `exec`.
 struct EtcdSettings {
     launch: ServerCommandLine,
+    /// The flag or variable that names etcd's configuration file, and the content of that file.
     file: Option<(Setting, EtcdYamlDocument)>,
 }
 
 impl EtcdSettings {
+    /// Reads the settings of `launch`, including its configuration file, which may be one of the `pending` files that
+    /// are not written yet. The file is left unread if its path has yet to be expanded, or a script or container hides
+    /// it.
     fn load(launch: &ServerCommandLine, pending: &[RenderedConfigFile]) -> Result<Self, ExecError> {
         let file_setting = launch
             .flag(&["config-file"])
@@ -225,6 +229,8 @@ fn append_flags(launch: &mut ServerCommandLine, flags: Vec<String>) {
     }
 }
 
+/// If the agent manages TLS, adds the flags that give etcd its certificates and convert its URLs. Fails if a script or
+/// container hides the URLs, or the user's settings conflict with automatic TLS.
 fn apply_auto_tls(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
     let Some(tls) = context.renderer.object("auto_tls") else {
         return Ok(());
@@ -328,7 +334,7 @@ fn check_wrapper(
     context: &ConfigMergeContext<'_>,
     settings: &EtcdSettings,
 ) -> Result<(), ExecError> {
-    // A member with data reads the membership from its data directory, so it does not need the flags.
+    // A member with data reads the membership from its data directory, so it needs the flags only for a recovery.
     if context.has_data && !context.renderer.is_recovering() {
         return Ok(());
     }
@@ -342,7 +348,8 @@ fn check_wrapper(
         ));
     }
 
-    // A script may fill in the flags itself, from `{{ }}` in its text or its variables.
+    // A script that does not forward its arguments may fill in the flags itself, from `{{ }}` in its text or its
+    // variables. `substitute` is the text whose presence in the script shows that it does.
     let cluster_id = context.evaluate("cluster_id")?;
     let is_id_in_variable = context
         .launch
@@ -483,6 +490,8 @@ fn check_adopted_peer_scheme(
 }
 
 /// Fails if the peer listeners in `listen` conflict with every peer URL that the member's data records for it.
+///
+/// The check passes if the data directory is unknown, or the data records no peer URL.
 fn check_stored_peer_scheme(
     context: &ConfigMergeContext<'_>,
     settings: &EtcdSettings,
@@ -555,6 +564,7 @@ fn loopback_peer_listener(
     let advertised = rendered_flag_value(context, "initial-advertise-peer-urls");
     let Url { scheme, host, port } = urls(advertised).next()?;
 
+    // Without the setting, etcd's default applies only if no script or container could be hiding another value.
     let is_only_on_loopback = match settings.get("listen-peer-urls") {
         Some(listen) => listen.is_literal() && urls(&listen.value).all(|url| is_loopback(url.host)),
         // etcd's default is http://localhost:2380.

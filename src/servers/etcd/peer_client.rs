@@ -98,6 +98,8 @@ impl EtcdPeerClient {
         let (cluster, members) = match self.members(url, limit).await {
             Ok(response) => response,
             Err(error) => {
+                // The other scheme is tried only if no member list has been recorded yet, and something answers on the
+                // port.
                 let was_scheme_guessed = self.urls.borrow().is_empty();
                 if !was_scheme_guessed || !error.fault.is_inconclusive() {
                     return Err(error);
@@ -166,6 +168,7 @@ impl EtcdPeerClient {
         self.versions.borrow().get(&member.member)?.version.clone()
     }
 
+    /// Asks `member` for its version and caches the answer, unless it has been asked within `max_age`.
     async fn refresh_version(&self, member: &ServerMember, max_age: Duration) {
         let is_fresh = self
             .versions

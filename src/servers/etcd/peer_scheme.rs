@@ -27,6 +27,8 @@ use crate::servers::{
 };
 
 impl StartingMember<'_> {
+    /// Decides whether the starting member's peer port stays plain. A member whose data has HTTPS peer URLs uses TLS.
+    /// One with plain URLs is switched if possible, and one without stored URLs follows the voters' member list.
     pub(super) async fn settle(&self) -> PeerSchemes {
         let Ok(Some((id, stored_urls))) = self.dirs.etcd_peer_urls() else {
             return self.join().await;
@@ -76,7 +78,8 @@ impl StartingMember<'_> {
             .find(|member| member.id == id)
             .ok_or(PlainPeerCause::NoQuorum)?;
 
-        // The member's data lacks a change that was made while it was stopped.
+        // The member list already has HTTPS URLs: they were changed while the member was stopped, so only its own data
+        // is out of date.
         if has_tls(&me.peer_urls) {
             return Ok(());
         }
@@ -113,7 +116,8 @@ impl StartingMember<'_> {
         Ok(())
     }
 
-    /// Returns the first voter that answers, and its member list. A plain answer could be forged to turn TLS off.
+    /// Returns a session with the first voter that answers, and that voter's member list. The voters are asked only
+    /// over TLS, because a plain answer could be forged to turn TLS off.
     async fn list(&self) -> Option<(Session, Vec<Member>)> {
         let mut requests = Vec::new();
         for voter in self.voters.iter() {
@@ -138,7 +142,8 @@ impl StartingMember<'_> {
         Ok((voter, list.members))
     }
 
-    /// A member that serves TLS to clients was started with a peer certificate too.
+    /// Returns true if `member` answers over TLS on its peer port or, if that is plain, on its client port. A member
+    /// that serves TLS to clients was started with a peer certificate too.
     async fn serves_tls(&self, member: &Member) -> bool {
         let probes = tls_probe_urls(member)
             .into_iter()
@@ -201,7 +206,8 @@ fn tls_probe_urls(member: &Member) -> Vec<Url> {
     let peer_url: Option<Url> = member.peer_urls.first().and_then(|url| url.parse().ok());
     let mut urls = Vec::new();
     for api_url in api_urls(member) {
-        // Only clients may be able to resolve the advertised names.
+        // The advertised host name may resolve only for clients, so the API's port is also tried on the host of the
+        // peer URL.
         if let Some(peer_url) = &peer_url {
             urls.push(Url {
                 port: api_url.port,

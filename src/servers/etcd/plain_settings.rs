@@ -66,13 +66,16 @@ impl PlainSettings {
             .map_err(|error| error.to_string())?
             .ok_or_else(no_member)?;
 
-        // This can fail under writes, but a running server has these settings.
+        // Reading the database can fail while etcd writes to it. The member's name and client URLs are then taken from
+        // the settings, which a running server has.
         let mut member = stored_member(&dirs, id).unwrap_or_default();
         member.peer_urls = peer_urls;
         settings.set_member(&member).ok_or_else(no_member)?;
         Ok(settings)
     }
 
+    /// Collects the `ETCD_` variables in `environment`, and then the flags in `arguments`, which override them. Fails
+    /// on an argument that is not a flag, and on a value that is still a template.
     fn parse(arguments: &[String], environment: &[String]) -> Result<Self, String> {
         let variables = environment
             .iter()
@@ -110,8 +113,12 @@ impl PlainSettings {
         Ok(settings)
     }
 
-    /// With data, etcd ignores the initial cluster. Without, `existing` keeps it from founding one, and a list without
-    /// peers keeps it from joining under its old id, which would forget its votes.
+    /// Sets the name and the URLs of `member`, and removes the settings that could start another cluster. Returns
+    /// `None` if neither `member` nor the settings have a name.
+    ///
+    /// The initial cluster is set to this member alone, in the state `existing`. etcd ignores both while it has data.
+    /// If the data is lost, `existing` keeps it from founding a cluster, and a list without peers keeps it from joining
+    /// under its old id, which would forget its votes.
     fn set_member(&mut self, member: &Member) -> Option<()> {
         let name = if member.name.is_empty() {
             self.get("name")?
@@ -175,6 +182,10 @@ impl PlainSettings {
     }
 
     /// Returns true if the member's certificates come from `exec`.
+    ///
+    /// If `is_running`, the settings are those of the running etcd, and name its certificate. Otherwise they lack the
+    /// flags that `exec` adds, so the answer is inferred: the user has configured no TLS, and either a certificate has
+    /// been issued or the peer URLs use HTTPS.
     fn uses_auto_tls(&self, is_running: bool) -> Result<bool, String> {
         let [_, issued_cert, _] = host::files(&self.data_dir()?);
         if is_running {

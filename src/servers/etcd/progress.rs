@@ -37,13 +37,15 @@ pub(super) enum SpaceFix {
     OperatorWithSpare,
 }
 
+/// Checks whether the cluster accepts writes, by committing an entry through the local member. An alarm that makes etcd
+/// reject writes is reported instead of the result, unless the commit has timed out.
 pub(super) async fn check_writes(local: &LocalEtcdMember, poll: &ServerPollResult) -> WriteCheck {
     if *local.is_leaderless.borrow() {
         return WriteCheck::TimedOut;
     }
 
     let result = commit(local, poll, COMMIT_TIMEOUT).await;
-    // An alarm cannot be disarmed without a quorum.
+    // A timeout takes precedence over an alarm, because the alarm cannot be disarmed without a quorum.
     if result == WriteCheck::TimedOut {
         return result;
     }
@@ -58,12 +60,15 @@ pub(super) async fn check_writes(local: &LocalEtcdMember, poll: &ServerPollResul
 
 /// Commits a Raft entry that changes neither a key nor the revision, by listing the alarms. Every member must store it,
 /// so a hung disk shows as lag even in an idle cluster.
+///
+/// If a member's version makes the alarm query unsafe, or the local version is unknown, a linearizable read of the
+/// member list is used instead.
 pub(super) async fn commit(
     local: &LocalEtcdMember,
     poll: &ServerPollResult,
     limit: Duration,
 ) -> WriteCheck {
-    // The probes keep these up to date.
+    // The probes keep the cached versions up to date, so a cached version of any age is accepted.
     let other_versions = local
         .peers
         .versions(&other_members(poll), Duration::MAX)
@@ -133,6 +138,9 @@ pub(super) fn alarm(troubles: &[String], fix: SpaceFix) -> Option<WriteCheck> {
 ///
 /// A member that cannot hear the leader still asks it for a vote, at most once per election timeout. So there are two
 /// rounds, which together are shorter than the default timeout, and a member that is heard in only one is omitted.
+///
+/// A member that is heard in neither round is reported as silent only if the second entry was committed. Returns `None`
+/// if the local member does not lead, or its metrics cannot be read.
 pub(super) async fn acknowledgements(
     local: &LocalEtcdMember,
     poll: &ServerPollResult,
@@ -159,7 +167,8 @@ pub(super) async fn acknowledgements(
         }
         // Without a commit, the silence may be the leader's own fault.
         if !heard_in_first && !heard_in_second && has_committed {
-            // The leader sends itself no messages.
+            // The leader sends itself no messages, so it is never heard, but the commit shows that it works. Any other
+            // member is silent.
             answers.insert(id.clone(), id == me);
         }
     }

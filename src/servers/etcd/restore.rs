@@ -39,6 +39,7 @@ use crate::{
 
 const SNAP_DIR: &str = "member/snap";
 
+/// Returns the committed index and the end of the log in a stopped member's data. Both are unknown without a log.
 pub(super) fn stored_position(dirs: &ServerDataDirs) -> io::Result<StoredPosition> {
     if identity(&wal_dir(dirs))?.is_none() {
         return Ok(StoredPosition::default());
@@ -54,7 +55,9 @@ pub(super) fn stored_position(dirs: &ServerDataDirs) -> io::Result<StoredPositio
     })
 }
 
-/// `--force-new-cluster` drops the entries after the stored commit index, which etcd does not flush by itself. They may be
+/// Marks all entries in a stopped member's log as committed, in preparation for `--force-new-cluster`.
+///
+/// That flag drops the entries after the stored commit index, which etcd does not flush by itself. They may be
 /// acknowledged, and even be in the database, so that members which join later would hold different data.
 pub(super) fn commit_log(dirs: &ServerDataDirs) -> io::Result<()> {
     if database::is_in_use(&dirs.dir.join(DATABASE)) {
@@ -105,6 +108,8 @@ pub(super) fn prepare(job: &RestoreJob, installed: &Installation) -> io::Result<
         format!("--initial-cluster-token={}", job.token),
     ];
 
+    // A certificate is no credential if this etcd takes no user name from it. `Some(&Login::None)` says that the agent
+    // has no credential, whereas `None` skips setting up the agent's user.
     let has_certificate_login = matches!(job.login, Some(Login::Certificate { .. }));
     let login = if has_certificate_login && merge_user_config::ignores_certificate_names(&launch) {
         Some(&Login::None)
@@ -143,7 +148,8 @@ fn restore_data(
 
     if let Some(login) = login {
         let result = agent_user::set_password(&restored.join(DATABASE), login);
-        // A survivor's data may be the only copy, so it is restored even without the agent's user.
+        // A failure to set the password stops the restore of a snapshot. Without a snapshot, the source is the stopped
+        // member's own data, which may be the only copy, so it is restored even without the agent's user.
         if job.snapshot.is_some() {
             result?;
         }
@@ -159,7 +165,8 @@ fn restore_data(
     Ok(restored)
 }
 
-/// Returns the file to restore for `snapshot`, once etcd has started on a copy.
+/// Checks that `snapshot` is complete, that there is room to restore it, and that etcd starts on a copy of it. Returns
+/// the file to restore: `snapshot` itself, or a copy to which the agent's user has been added.
 fn snapshot_source(
     tools: &RestoreTools<'_>,
     dirs: &ServerDataDirs,
@@ -183,8 +190,9 @@ fn snapshot_source(
         None => Vec::new(),
     };
 
+    // Adding the agent's user leaves a second copy of the database beside the restored one.
     let copies = if user_requests.is_empty() { 1 } else { 2 };
-    // A running etcd exits if it cannot allocate more of its log.
+    // A running etcd exits if it cannot allocate more of its log, so room is left for that log too.
     let is_etcd_running = database::is_in_use(&dirs.dir.join(DATABASE));
     let logs = if is_etcd_running { 2 } else { 1 };
     check_space(&dirs.dir, copies * bytes + logs * WAL_BYTES)?;
@@ -257,7 +265,8 @@ pub(super) fn install(dirs: &ServerDataDirs) -> io::Result<()> {
         }
     };
 
-    // The log is installed last, so a log without a staged database means that only the cleanup is left.
+    // The log is installed last. So if the data directory has a log and the staged database is gone, only the cleanup
+    // is left. If the staged database is still there, that log is the old member's.
     let log_dir = wal_dir(dirs);
     let has_log = identity(&log_dir)?.is_some();
     if !has_log {

@@ -27,7 +27,8 @@ pub(super) async fn has_lost_plain_grpc(url: &Url, files: &TlsFiles) -> Option<b
     if serves_grpc(&plain, files).await? {
         return Some(false);
     }
-    // The plain request may have failed only because the server has stopped serving altogether.
+    // The plain request may have failed only because the server has stopped serving altogether. So plain gRPC counts as
+    // lost only if gRPC over TLS still works.
     serves_grpc(&secure, files).await
 }
 

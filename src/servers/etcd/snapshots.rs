@@ -191,10 +191,13 @@ impl Snapshots for EtcdSnapshots {
 struct Download {
     response: grpc::Response,
     hash: Sha256,
+    /// True if the latest part was the checksum of all parts before it.
     is_verified: bool,
 }
 
 impl Download {
+    /// Returns the next part of the snapshot and the download's new state, or `None` at the end. Fails if etcd stalls,
+    /// or the last part is not the checksum of the others.
     async fn next(mut self) -> Result<Option<(Bytes, Self)>, Fault> {
         let Ok(result) = timeout(STALL_TIMEOUT, self.response.message()).await else {
             return Err(Fault::Silent(STALL_TIMEOUT));

@@ -26,6 +26,7 @@ pub(super) async fn read(client: &Client) -> Result<Database, ServerRequestError
     })
 }
 
+/// Extracts the state of the database from etcd's metrics; `None` if a required metric is missing.
 fn parse(text: &str) -> Option<Database> {
     let version: Vec<u32> = Metrics::parse(text)?
         .version
@@ -41,7 +42,7 @@ fn parse(text: &str) -> Option<Database> {
     Some(Database {
         file_bytes: number(text, "etcd_mvcc_db_total_size_in_bytes")?,
         used_bytes: number(text, "etcd_mvcc_db_total_size_in_use_in_bytes")?,
-        // A negative quota disables it.
+        // A negative quota disables the limit, and `number` returns `None` for it.
         quota_bytes: number(text, "etcd_server_quota_backend_bytes"),
         compacted: number(text, "etcd_debugging_mvcc_compact_revision").unwrap_or(0),
         is_leader: number(text, "etcd_server_is_leader")? == 1,

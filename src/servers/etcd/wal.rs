@@ -294,7 +294,8 @@ enum Field<'a> {
     Bytes(u64, &'a [u8]),
 }
 
-/// Iterates over the fields of a protobuf message, stopping at the first that cannot be decoded.
+/// Iterates over the fields of a protobuf message. It stops at the first field that is malformed, or is neither a
+/// varint nor length-delimited.
 fn fields(mut message: &[u8]) -> impl Iterator<Item = Field<'_>> {
     const VARINT: u64 = 0;
     const LENGTH_DELIMITED: u64 = 2;

@@ -65,6 +65,9 @@ impl EtcdYamlDocument {
 }
 
 /// Reads the next node; `None` at the end of a collection or of the input.
+///
+/// `anchors` collects the values that later aliases can refer to, by the parser's anchor id. `depth` is the number of
+/// collections around the node.
 fn parse_node<'a>(
     parser: &mut Parser<'a, StrInput<'a>>,
     anchors: &mut BTreeMap<usize, Value>,

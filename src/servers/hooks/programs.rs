@@ -170,7 +170,8 @@ impl Programs {
         let request = json!({"cluster_id": config.id(), "founders": founders});
 
         match self.run(INITIALIZE, request).await {
-            // The server has just answered, so it is not down.
+            // `Fault::Program` would count the server as down, although it has just answered. The hook's failure is
+            // therefore reported as inconclusive.
             Err(ServerRequestError {
                 fault: Fault::Program(why),
                 ..
@@ -194,7 +195,7 @@ impl Programs {
 
         let fault = match subprocess::run(command, &input, self.timeout, MAX_OUTPUT_BYTES).await {
             Ok(output) => return Ok(output),
-            // A slow hook says nothing about the server.
+            // A slow hook says nothing about the server, so its timeout is reported as inconclusive.
             Err(SubprocessError::Late(timeout)) => {
                 let timeout = humantime::format_duration(timeout);
                 Fault::NotUnderstood(format!("it ran longer than --server-timeout {timeout}"))

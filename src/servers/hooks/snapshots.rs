@@ -155,7 +155,8 @@ impl Snapshots for HookSnapshots {
 /// Moves the entries of `from` into `to`. Existing subdirectories stay, because they may hold generated configuration.
 fn merge(staging: &Staging, from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
-        // A hook that copies the old directory also copies the old server's id.
+        // The files of `exec` are skipped, because a hook that copies the old directory also copies the old server's
+        // id.
         let name = entry.file_name();
         if name.as_encoded_bytes().starts_with(b".chronik-") {
             continue;

@@ -43,7 +43,9 @@ pub(crate) struct StatusLink(watch::Sender<State>);
 
 #[derive(Debug, Default)]
 struct State {
+    /// The number of calls so far, which is also the number of the latest one.
     calls: u64,
+    /// The call that is waiting for an answer.
     held: Option<Call>,
     connection: Connection,
     removed_since: Option<Instant>,
@@ -97,7 +99,8 @@ impl StatusLink {
     ) -> Result<Option<ServerStep>, StatusRefused> {
         status.check().map_err(StatusRefused::Invalid)?;
 
-        // Such a server may demote itself, as Consul does after a move. Only the leader's agent could confirm that.
+        // A server that joins by itself may also demote itself, as Consul does after a move. Only the leader's agent
+        // could confirm that, so such a learner does not count as removed while it has a leader.
         let is_rejoining = status.joins_itself
             && status.leader.is_some()
             && status.find(&status.member).is_some_and(|me| !me.votes);
@@ -111,7 +114,8 @@ impl StatusLink {
 
         let step = match timeout(MAX_HOLD, answer).await {
             Ok(Ok(step)) => step,
-            // Two callers would displace each other in a busy loop.
+            // The call has timed out, or a newer call has displaced it. A displaced call also waits for the full time,
+            // because two callers would otherwise displace each other in a busy loop.
             Ok(Err(_)) | Err(_) => {
                 sleep_until(at + MAX_HOLD).await;
                 None
@@ -200,7 +204,7 @@ impl StatusLink {
         planned_for: &ServerStatus,
         within: Duration,
     ) -> Result<(), Fault> {
-        // After this, the call of a current report is held.
+        // Fetching the status makes sure that the held call, which the step will answer, has a current report.
         self.status().await?;
         let is_delivered = self.answer_if(
             |call| call.status.has_configuration_of(planned_for),
@@ -258,7 +262,7 @@ impl StatusLink {
             return Err(Fault::Silent(within));
         }
 
-        // Any other has only a short grace period.
+        // A call is now held, or the server is not connected. In the second case it has only a short grace period.
         let next_call = states.wait_for(|state| state.held.is_some());
         if let Ok(Ok(state)) = timeout(RECONNECT_GRACE, next_call).await
             && let Some(call) = &state.held

@@ -43,6 +43,8 @@ impl RenderedConfigFile {
             .map_err(map_file_error("cannot write", &self.path))
     }
 
+    /// Creates or truncates the file, writes the text, and syncs it if it is a regular file. A private file is created
+    /// with mode 0600, and loses its permissions for other users unless root owns it.
     fn write_in_place(&self) -> io::Result<()> {
         let dir = data_dir::parent_dir(&self.path);
         data_dir::create_dir_inheriting_owner(dir)?;
@@ -58,7 +60,8 @@ impl RenderedConfigFile {
 
         let metadata = file.metadata()?;
         if self.is_private && metadata.is_file() {
-            // Both steps are best effort: a failure must not leave the file truncated.
+            // Errors in changing the owner or the mode are ignored, because returning here would leave the file
+            // truncated.
             let is_owned_by_root = metadata.uid() == 0;
             if is_new && is_owned_by_root {
                 // Give the file to the directory's owner, so that a server that drops root privileges can still
@@ -67,8 +70,8 @@ impl RenderedConfigFile {
                     fchown(&file, Some(owner.uid()), Some(owner.gid())).ok();
                 }
             } else if !is_owned_by_root {
-                // An existing file owned by root keeps its mode, because the server may rely on it being
-                // world-readable.
+                // Only a file that root does not own is closed to other users. An existing file owned by root keeps its
+                // mode, because the server may rely on it being world-readable.
                 let without_others = fs::Permissions::from_mode(metadata.mode() & !0o007);
                 file.set_permissions(without_others).ok();
             }

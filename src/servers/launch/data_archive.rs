@@ -102,7 +102,8 @@ impl DataEntries {
 
     /// Checks the preconditions of [`Self::replace`], and changes nothing.
     pub(crate) fn check_replaceable(&self, needed: &[PathBuf]) -> io::Result<()> {
-        self.check_movable(needed, 0)
+        let space_percent = 0;
+        self.check_movable(needed, space_percent)
     }
 
     /// Checks the preconditions of [`Self::move_aside`], and changes nothing.
@@ -164,6 +165,9 @@ impl DataEntries {
     }
 
     /// Checks those preconditions of a move that do not need the server to be stopped.
+    ///
+    /// The data must not be marked as ejected, each entry must be movable by a rename within a writable directory, and
+    /// none of the `needed` paths, which must stay usable, may be inside an entry.
     pub(crate) fn check_paths(&self, needed: &[PathBuf]) -> io::Result<()> {
         let marker = self.dir.join(EJECTED_FILE);
         if exists(&marker) {
@@ -203,6 +207,8 @@ impl DataEntries {
     }
 
     /// Checks that each entry can be renamed, that nothing uses it, and that there is room for its replacement.
+    ///
+    /// `space_percent` is the free space required, in percent of the size of the entries.
     fn check_movable(&self, needed: &[PathBuf], space_percent: u64) -> io::Result<()> {
         self.check_paths(needed)?;
 
@@ -240,7 +246,8 @@ impl DataEntries {
 /// Fails if the move cannot be completed, in which case no server may start on `dir`.
 pub(crate) fn finish_move(dir: &Path) -> io::Result<bool> {
     if let Err(error) = fs::symlink_metadata(journal_path(dir)) {
-        // An archive that this user cannot read may hide a journal, so only a missing one counts as none.
+        // An archive that this user cannot read may hide a journal, so that is an error. There is no move to finish
+        // only if the journal is known to be missing, or no archive can be seen at all.
         let is_journal_missing = matches!(
             error.kind(),
             io::ErrorKind::NotFound | io::ErrorKind::NotADirectory

@@ -184,7 +184,8 @@ impl DataDir {
                     group: identity.map(|identity| identity.group),
                     configured_cluster: None,
                     starts: driver.last_entry(dirs)?,
-                    // This is safe, because the placeholder id changes as soon as anything is written.
+                    // A directory without data can always be reported as unwritten, because a server that has written
+                    // anything gets another placeholder id at its next start.
                     unwritten: !has_state,
                 })
             }
@@ -438,6 +439,7 @@ fn has_data_recursive(dir: &Path, generated: &[PathBuf]) -> io::Result<bool> {
             continue;
         }
 
+        // Any other entry is data, except a directory that leads to a generated file, which is searched in turn.
         let contains_generated = generated.iter().any(|file| file.starts_with(&path));
         if !contains_generated || has_data_recursive(&path, generated)? {
             return Ok(true);

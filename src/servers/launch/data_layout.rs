@@ -32,7 +32,8 @@ impl DataDir {
             moved.push((dir.clone(), entry));
         }
         if let Self::DriverInspected { driver, dirs, .. } = self {
-            // A server names the files that it derives from a configuration file after it.
+            // A driver knows where the data is, so of the entries above only those that the server derives from a
+            // generated configuration file are moved. The server names them after that file.
             moved.retain(|(_, entry)| generated.iter().any(|file| is_named_after(entry, file)));
             moved.extend(known_entries(&**driver, &dir, dirs.log_dir.as_deref())?);
         }
@@ -75,7 +76,9 @@ fn known_entries(
     entries.push(dir.join(data_subdir));
 
     if let Some(log_dir) = log_dir {
-        // etcd deletes and replaces its log directory, so no copy may be kept inside it.
+        // If the server writes directly into `log_dir`, as etcd does, it may delete and replace that directory, so no
+        // copy may be kept inside it and the directory itself is moved. Otherwise only the server's subdirectory of it
+        // is moved.
         let is_replaced_by_server = first_written_dir(Some(log_dir)) == log_dir;
         let log = if is_replaced_by_server {
             resolve_parent(log_dir)?

@@ -11,6 +11,9 @@ const AGENT_WORDS: [&str; 4] = ["founders", "voters", "members", "me.ordinal"];
 const MAX_DEPTH: u32 = 4;
 
 /// Returns true if `launch`, which is not rendered yet, runs the server of `template` without any cluster setting.
+///
+/// Returns false in case of doubt: if the command may not run the server, may name a configuration file inside a
+/// container, or seems to take the members from the agent.
 pub(crate) fn are_missing(launch: &ServerCommandLine, template: &BuiltInTemplate) -> bool {
     if !launch.runs_server() {
         return false;
@@ -55,7 +58,8 @@ fn command_text(launch: &ServerCommandLine) -> String {
 
 /// Appends a `NAME=VALUE` line for each environment variable that the server or `text` reads.
 fn append_variables(text: &mut String, launch: &ServerCommandLine, template: &BuiltInTemplate) {
-    // ZooKeeper's variables begin with ZOO.
+    // A server's variables are recognised by the first three letters of its name, because ZooKeeper's begin with only
+    // ZOO.
     let prefix: String = template.name.to_uppercase().chars().take(3).collect();
 
     for (name, value) in &launch.env {

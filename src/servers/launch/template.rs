@@ -149,6 +149,8 @@ impl TemplateRenderer {
             .map_err(|error| self.convert_error(place, text, &error))
     }
 
+    /// Converts the template engine's `error` about the template `text`, which comes from `place`, into a message for
+    /// the user. An undefined variable is named together with those that are defined.
     fn convert_error(&self, place: &str, text: &str, error: &Error) -> TemplateError {
         let place = place.to_owned();
         let line = error.line().unwrap_or(1);

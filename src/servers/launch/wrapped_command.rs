@@ -54,6 +54,9 @@ impl ServerCommandLine {
     }
 
     /// Returns true if the command runs the server, unlike `patroni --dcs etcd`, which only names it.
+    ///
+    /// It does if the server's executable is the first word, is in a `bin` directory or follows a known wrapper, or if
+    /// the command runs a script file that mentions the server.
     pub(crate) fn runs_server(&self) -> bool {
         let words = self.expanded_argv();
         let Some(server_index) = self.program_index(&words) else {
@@ -208,6 +211,8 @@ impl ServerCommandLine {
     }
 
     /// Returns the text of the shell script that runs the server, without comment lines.
+    ///
+    /// Returns `None` if the command runs no script, or the script does not mention the server's executable.
     pub(crate) fn script(&self) -> Option<String> {
         let text = match self.inline_script() {
             Some((_, text)) => text,
@@ -355,7 +360,8 @@ impl ServerCommandLine {
         // The word after the script is `$0`, which "$@" leaves out.
         let script_arguments = words.get(script_index + 2..).unwrap_or_default();
 
-        // A script that does not name the server is assumed to run its arguments.
+        // The server's command is the last one in the script that names its executable. A script without one is assumed
+        // to run its arguments.
         let script = script.replace("\\\n", " ");
         let server_command = script
             .split(['\n', ';', '&', '|'])

@@ -108,6 +108,8 @@ impl Dialer {
         self.upgrade(lines, info).await
     }
 
+    /// Opens a connection with the TLS handshake before `INFO`, and remembers that order if it works. With a plain URL
+    /// it never succeeds: once the server reacts to plain text, it returns an error that advises `tls://`.
     async fn try_tls_first(&self) -> Result<(LineConnection, ServerInfo), Fault> {
         let mut lines = LineConnection::open(&self.url).await?;
         if !self.url.is_secure {

@@ -42,8 +42,9 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     let has_own_cluster = user_config.get(&["server_name"]).is_some()
         && user_config.get(&["cluster.routes"]).is_some();
     if context.has_data && has_own_cluster {
-        // A member of a cluster that predates the agents. Without the comment, a later change to the generated file is
-        // still checked.
+        // This member of a cluster that predates the agents keeps running from its own file. `FILE_COMMENT` is removed
+        // from the generated file, because `check_adopted` takes it to mean that the server has run with that file, and
+        // would skip its checks at a later switch.
         context.text = context
             .text
             .split_inclusive('\n')
@@ -58,7 +59,8 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     let effective = NatsConfigOutline::parse(context, &[context.path, user_file])?;
     check(context, &effective, &generated)?;
 
-    // Includes, unlike a copy, keep `nats-server --signal reload` working.
+    // NATS is given a third file that includes both. Unlike a merged copy, that keeps `nats-server --signal reload`
+    // working.
     let merged = resolve(context.path).with_added_extension("merged");
     context.launch.replace_path(&config_flag.value, &merged)?;
     let text = include_line(&merged, context.path)? + &include_line(&merged, user_file)?;
@@ -70,7 +72,7 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
 
 /// Returns the line with which the file `including` includes `file`.
 fn include_line(including: &Path, file: &Path) -> Result<String, ExecError> {
-    // The link, not its target: a mounted file may be replaced by pointing the link elsewhere.
+    // Symbolic links are not resolved, because a mounted file may be replaced by pointing the link elsewhere.
     let absolute = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
     let absolute = absolute.display().to_string();
     if absolute.contains(['"', '\n']) {
@@ -250,7 +252,8 @@ fn check_ports(
 
     for (endpoint, listen) in [("nats-route", route), ("nats", client)] {
         let port = context.evaluate(&format!("port(endpoint(node, '{endpoint}'))"))?;
-        // A server with data has already worked with these ports, for example behind a port mapping.
+        // The ports are not checked on a server with data, which has already worked with them, for example behind a
+        // port mapping.
         if !context.has_data
             && let Some(listen) = listen
         {

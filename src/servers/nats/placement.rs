@@ -28,7 +28,7 @@ const CATCH_UP_TIME: Duration = Duration::from_millis(200);
 /// The state that is kept from one reading of the placement to the next.
 #[derive(Default)]
 pub(super) struct PlacementReader {
-    /// The connection that is subscribed to [`WATCHED`]. It is taken while in use, so a timeout discards it.
+    /// The connection that is subscribed to [`WATCHED`]. It is taken out while in use, so a timeout discards it.
     watch: Option<Connection>,
     known: KnownStreams,
 }
@@ -53,6 +53,7 @@ impl PlacementReader {
 
         let server = &mut Connection::open(dialer, user).await?;
         if poll.leader.is_none() {
+            // There is no placement without a leader. This only decides whether the known streams can still be trusted.
             self.check_contact(server).await?;
             return Err(Fault::Leaderless);
         }
@@ -131,7 +132,8 @@ impl PlacementReader {
         }
     }
 
-    /// Records the requests since the last call.
+    /// Records the requests to create, restore or delete a stream that have arrived since the last call. Subscribes to
+    /// them first if there is no working subscription.
     async fn read_requests(&mut self, dialer: &Dialer, user: Option<&User>) -> Result<(), Fault> {
         if let Some(mut watch) = self.watch.take()
             && let Ok(requests) = watch.flush().await
@@ -171,7 +173,8 @@ impl PlacementReader {
 
 /// Describes a stream that only the servers in `down` hold, so that none of its replicas is current.
 fn group_on_stopped_servers(stream: &AssetName, down: &BTreeSet<String>) -> ReplicaGroup {
-    // NATS does not say which of several stopped servers hold a stream.
+    // NATS does not say which of several stopped servers hold a stream, so the group is described as needing all of
+    // them. With only one stopped server, the stream has its single replica there.
     let redundancy = if down.len() == 1 {
         Redundancy::Movable
     } else {

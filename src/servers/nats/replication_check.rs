@@ -185,7 +185,8 @@ impl Inventory {
         earlier: &Self,
         members: &BTreeSet<String>,
     ) -> Option<String> {
-        // A stopped server affects most assets, and would otherwise hide a running one that is behind.
+        // The assets with a running replica that is behind are examined first. A stopped server affects most assets,
+        // and would otherwise hide them.
         let lagging = self
             .assets
             .iter()
@@ -254,7 +255,8 @@ impl Asset {
         self.peers
             .extend(group.replicas.iter().map(|peer| peer.id.clone()));
 
-        // A copy whose Raft node has not started yet also calls itself the leader, but lists no followers.
+        // Only the leader's own view is kept. A copy whose Raft node has not started yet also calls itself the leader,
+        // but lists no followers, so of several such views the one with the most followers wins.
         let lists_most_followers = self
             .group
             .as_ref()
@@ -320,6 +322,9 @@ impl Asset {
     }
 
     /// Returns the peer ids of the leader and of the followers that have caught up.
+    ///
+    /// A follower has caught up if it has reached the position that the leader had in the `earlier` inventory, is in
+    /// contact with the leader, and is not stalled. The result is empty without a leader.
     fn current(&self, name: &AssetName, earlier: &Inventory) -> BTreeSet<String> {
         let Some(group) = &self.group else {
             return BTreeSet::new();

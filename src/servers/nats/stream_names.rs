@@ -32,6 +32,9 @@ const CREATION_CHECKS: u8 = 5;
 const MAX_FAILURES: u8 = 12;
 
 /// Asks the meta leader for the streams of one account.
+///
+/// `system` is a connection in the system account. The names arrive in pages, and the call fails if a page adds nothing
+/// before the total is reached.
 pub(super) async fn list(
     system: &mut Connection,
     dialer: &Dialer,
@@ -80,6 +83,7 @@ pub(super) struct KnownStreams {
     pub(super) reporters: BTreeSet<String>,
     /// The number of members at that time.
     pub(super) members: usize,
+    /// The number of inventories that have begun since the last one that was recorded.
     failures: u8,
 }
 
@@ -118,7 +122,9 @@ impl KnownStreams {
         }
     }
 
-    /// Records the streams that `reporters` hold, out of this many members.
+    /// Records a successful inventory: the streams that are `visible` on the servers in `reporters`, in a cluster of
+    /// `members` servers. If all members have reported, these are all the streams. Otherwise they are added to those
+    /// already known.
     pub(super) fn record_inventory(
         &mut self,
         visible: &BTreeSet<AssetName>,

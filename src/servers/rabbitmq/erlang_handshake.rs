@@ -68,6 +68,7 @@ pub(super) async fn connect(
         let HandshakeStatus::Named { name, creation } = status else {
             return Err(Fault::not_understood(format!("{status:?}")));
         };
+        // `execute_rest` ignores its argument unless the status is `Alive`.
         let (_, peer) = handshake
             .execute_rest(true)
             .await
@@ -131,8 +132,9 @@ struct Relay<'a> {
 }
 
 impl Relay<'_> {
+    /// Relays the two rounds of the Erlang handshake, and classifies a failure by the round in which it occurs.
     async fn run(&mut self) -> Result<(), Fault> {
-        // Our name, answered by a status and a challenge.
+        // The agent sends its name, and the node sends two replies: a status and a challenge.
         self.exchange(2).await.map_err(|error| {
             // With TLS 1.3, a rejected client certificate shows only on the first read.
             if self.is_secure || error.kind() == io::ErrorKind::Unsupported {
@@ -144,7 +146,8 @@ impl Relay<'_> {
             }
         })?;
 
-        // Our proof of the cookie, answered by the node's. It closes the connection without a reply if ours is wrong.
+        // The agent sends its proof of the cookie, and the node replies with its own. If the agent's is wrong, the node
+        // closes the connection instead.
         self.exchange(1)
             .await
             .map_err(|_| Fault::Secret("the node rejected the Erlang cookie".to_owned()))
@@ -171,6 +174,8 @@ impl Relay<'_> {
         self.remote.flush().await
     }
 
+    /// Forwards one message from the node to `erl_dist`, with a two-byte length. Fails if the length shows that the
+    /// port is not a distribution port, or requires TLS.
     async fn forward_reply(&mut self) -> io::Result<()> {
         let length = if self.is_secure {
             self.remote.read_u32().await?

@@ -20,6 +20,8 @@ const CONFIG_FILE: &str = "RABBITMQ_CONFIG_FILE";
 /// Makes RabbitMQ read the generated file, with the user's main file merged into it.
 pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
     check_adopted(context)?;
+    // The files in a container cannot be read from here, so the generated file is only named, unless the environment
+    // already names one.
     if context.launch.is_in_container() {
         context
             .launch
@@ -175,6 +177,7 @@ fn check_identity(
     let Some(name) = variables.get("NODENAME") else {
         return Ok(());
     };
+    // A name that has yet to be expanded, or has no host part, cannot be compared.
     if !name.is_literal() || !name.value.contains('@') {
         return Ok(());
     }

@@ -65,7 +65,8 @@ impl Inventory {
     pub(super) fn target(&self, group: &Group) -> usize {
         let count = group.replicas.len();
         let default = match group.kind {
-            // A queue that was grown by hand has an even count only after losing a replica.
+            // A queue with more replicas than the default was grown by hand, and keeps its size. An even count is taken
+            // to mean that it has lost a replica.
             GroupKind::QuorumQueue if count > self.default_quorum_size => {
                 if count.is_multiple_of(2) {
                     count + 1

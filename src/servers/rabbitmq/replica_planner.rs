@@ -52,6 +52,10 @@ pub(super) fn restore(inventory: &Inventory) -> Plan<'_> {
 
 /// Plans the next stage of removing `node`, or explains why that is unsafe. Call it again with a new inventory after
 /// each stage.
+///
+/// The stages are: move the groups that would lose their majority; transfer the node's leaderships and stop it; delete
+/// its replicas; and forget it. `may_lose_data` allows the removal although the node has a classic queue, or is stopped
+/// and a group has no majority without it.
 pub(super) fn remove<'a>(
     inventory: &'a Inventory,
     node: &'a str,
@@ -141,6 +145,7 @@ fn evacuate<'a>(inventory: &'a Inventory, groups: &[&'a Group], node: &'a str) -
     let mut preparations = Vec::new();
     let mut deletions = Vec::new();
     for &group in groups {
+        // A group is changed only while all its replicas are in sync.
         if group.in_sync != group.replicas {
             continue;
         }

@@ -16,6 +16,8 @@ pub(super) const SERVER_SETTINGS: [&str; 5] = [
     "min-replicas-to-write",
 ];
 
+/// Reads the master's name, the timeouts and the use of a password from the local Sentinel, whose view is `view`, and
+/// the `SERVER_SETTINGS` from the local server.
 pub(super) async fn settings(
     server: &RedisClient,
     sentinel: &RedisClient,
@@ -23,7 +25,8 @@ pub(super) async fn settings(
 ) -> Result<RunningSettings, ServerRequestError> {
     let values = try_join_all(SERVER_SETTINGS.map(|name| server.setting(name))).await?;
 
-    // Sentinels without a password could not ask one that has a password for its vote.
+    // A new Sentinel must match the others in having a password, because those without one could not ask it for its
+    // vote. If this Sentinel rejects a request without credentials, it has one.
     let anonymous = RedisClient {
         tls: TlsFiles {
             secret: None,

@@ -233,6 +233,7 @@ impl RedisClient {
         Err(self.fault(fault))
     }
 
+    /// Opens a connection, with TLS if the URL asks for it, and logs in if the agent has a password.
     async fn connect(&self) -> Result<LineConnection, Fault> {
         let mut lines = LineConnection::open(&self.url).await?;
         if self.url.is_secure {
@@ -339,6 +340,7 @@ async fn read_reply(lines: &mut LineConnection) -> Result<Vec<String>, Fault> {
     Ok(values)
 }
 
+/// Classifies the text of a Redis error reply. A server that is still loading its data counts as leaderless.
 fn error_reply(text: &str) -> Fault {
     if text.starts_with("ERR unknown command") {
         // The rest repeats the arguments, which may include the password.

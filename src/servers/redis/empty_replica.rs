@@ -12,7 +12,8 @@ pub(super) fn is_held(info: &Info) -> bool {
     info.priority == Some(0) && info.is_hidden
 }
 
-/// Holds or releases `server`, whose state is `info`.
+/// Holds `server` if it is an empty replica with the default settings, and releases it once it has data. `info` is its
+/// current state.
 pub(super) async fn update(server: &RedisClient, info: &Info) -> Result<(), ServerRequestError> {
     let has_data = info.has_keys || info.has_synchronised;
     if has_data && is_held(info) {

@@ -126,7 +126,8 @@ fn merge(
     user_config
         .all
         .retain(|(key, setting)| !stock.contains(&(key.as_str(), setting.value.as_str())));
-    // Sentinel has written the master of that time into an adopted server's file.
+    // An adopted server's own file names the master that Sentinel last gave it, which is not a choice by the user and
+    // may be out of date.
     if context.renderer.is_adopted() {
         user_config.all.retain(|(key, _)| key != "replicaof");
     }
@@ -161,7 +162,7 @@ fn merge(
 
 /// Returns true if the user's `setting` for `key` takes precedence over a generated one that differs.
 fn keeps_user_value(context: &ConfigMergeContext<'_>, key: &str, setting: &Setting) -> bool {
-    // The user's value is the stricter one.
+    // The user's value is kept if it binds an address that other hosts can reach, or makes writes depend on replicas.
     let is_stricter = match key {
         "bind" => {
             let mut hosts = setting.value.split(' ');
@@ -204,7 +205,8 @@ fn check(
         }
     }
 
-    // The port and the passwords are checked only on a server without data.
+    // The port and the passwords are compared only on a server without data. The endpoint is evaluated first, so a
+    // missing one is an error for every server.
     let port = context.evaluate("port(endpoint(node, 'redis'))")?;
     if context.has_data {
         return Ok(());

@@ -23,14 +23,15 @@ pub(super) async fn remove(
         shut_down(&server).await?;
     }
 
-    // The repair of the Sentinels finds only those that an agent announces.
+    // If the server is down and an agent announces its host, its Sentinel is left to `sentinel_repair`. That repair
+    // cannot find a Sentinel without an agent, so such a one is retired here.
     let must_retire = is_running || !roster.hosts.contains_key(member);
     if must_retire && let Some(address) = roster.sentinel_of(member, monitor) {
         let sentinel = master.for_address(address)?;
         let state = unless_down(sentinel.sentinel_state().await)?;
         let is_monitoring = state.is_some_and(|state| state.view().is_some());
         if is_monitoring {
-            // Keeps it from voting if it is restarted.
+            // Removing the master from the Sentinel's configuration keeps it from voting if it is restarted.
             sentinel
                 .configure_sentinel(&[&["REMOVE", &monitor.master.name]])
                 .await?;

@@ -104,7 +104,8 @@ fn is_stopped(state: &Result<Info, Fault>) -> bool {
     matches!(state, Err(Fault::Unreachable(cause)) if cause.contains("refused"))
 }
 
-/// Returns `None` for a replica, and for a master that has its append-only file.
+/// Returns why the master that `command` starts on the data in `dir` has no append-only file. Returns `None` if it has
+/// one, is a replica, or has no configuration file yet.
 fn missing_log(dir: &Path, command: &[OsString]) -> Option<MissingLog> {
     let words: Vec<_> = command.iter().map(|word| word.to_string_lossy()).collect();
     let command_line = words.join(" ");

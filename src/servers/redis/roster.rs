@@ -107,6 +107,9 @@ impl Roster {
 
     /// Returns the members, given a Sentinel's view and the state of its master. A replica with neither an agent nor a
     /// Sentinel, such as one for backups, is not a member.
+    ///
+    /// The members are the recorded voters, the master and the replicas that have joined. If no voters are recorded
+    /// yet, or the master leads another cluster, the servers that the Sentinel knows take the place of the voters.
     pub(super) fn members(&self, view: &SentinelView, master: Option<&Info>) -> BTreeSet<String> {
         let is_other_cluster = master.is_some_and(|master| self.leads_other_cluster(master, view));
         let mut members: BTreeSet<String> = if self.voters.is_empty() || is_other_cluster {
@@ -129,7 +132,8 @@ impl Roster {
         members
     }
 
-    /// A master that is unaware of most running voters leads another cluster, which its list must reveal.
+    /// Returns true if most voters are running, but neither `master` nor the Sentinel's `view` knows them. That master
+    /// then leads another cluster, which the member list must reveal.
     fn leads_other_cluster(&self, master: &Info, view: &SentinelView) -> bool {
         let unknown_voters = self.voters.iter().filter(|voter| {
             let is_running = self.hosts.get(*voter).is_some_and(|host| host.is_running);

@@ -86,7 +86,9 @@ struct Repair<'a> {
 }
 
 impl Repair<'_> {
-    /// Points a member to the master if the Sentinels would, but do not know it: it has moved, or was down at a reset.
+    /// Repairs a member's Redis server. One that follows the master is held or released as an empty replica. Any other
+    /// is pointed to the master if the Sentinels agree on that master but do not know the member, because it has moved
+    /// or was down when they were reset.
     async fn server(&self, host: &SurveyedHost) -> Result<(), ServerRequestError> {
         let Ok(info) = &host.server else {
             return Ok(());
@@ -94,7 +96,7 @@ impl Repair<'_> {
         let server = self.client.for_address(&host.address)?;
         let master = &self.survey.view.master.address;
         if info.follows(master) {
-            // Its own agent may be down.
+            // The member's own agent normally does this, but it may be down.
             return empty_replica::update(&server, info).await;
         }
 

@@ -30,6 +30,7 @@ pub(super) struct SurveyedHost {
     pub(super) server: Result<Info, ServerRequestError>,
     pub(super) sentinel_address: String,
     pub(super) sentinel: Result<SentinelState, ServerRequestError>,
+    /// True if the host's agent reports that its server has no data.
     is_empty: bool,
 }
 
@@ -146,7 +147,8 @@ impl Survey {
             .unwrap_or(0);
         let votes = self.majority().max(most_known / 2 + 1);
 
-        // No number of Sentinels helps once the master and all that could succeed it have failed.
+        // A failover also needs a successor, so no more hosts may fail than there are promotable replicas, however many
+        // Sentinels remain.
         let successors = self
             .current_replicas()
             .filter(|(_, info)| info.priority != Some(0))
@@ -217,7 +219,8 @@ impl Survey {
         };
 
         if view.master.address != self.view.master.address {
-            // A Sentinel learns of a failover only from the Sentinels that it is in contact with.
+            // A Sentinel learns of a failover only from the Sentinels that it is in contact with. An isolated one would
+            // never switch by itself, so it must be assigned to the master again.
             if view.is_isolated() {
                 return Some(Defect::Unassigned);
             }
@@ -291,9 +294,11 @@ impl Survey {
         !is_member && is_unreachable && !self.master.has_replica(&replica.address)
     }
 
-    /// Returns the removed and spare hosts whose Sentinels must stop voting. One with a running server is joining.
+    /// Returns the removed and spare hosts whose Sentinels must stop voting. A host whose server is not known to be
+    /// down is left out, because it may be joining.
     pub(super) fn surplus(&self) -> impl Iterator<Item = &SurveyedHost> {
-        // One more than an even number does not raise the majority, so a host that is rebuilt in place keeps voting.
+        // With an even number of members, one extra Sentinel does not raise the majority. So a single outsider without
+        // data, such as a host that is being rebuilt in place, may keep voting.
         let has_room = self.members.len().is_multiple_of(2) && self.outsiders.len() == 1;
 
         self.outsiders.iter().filter(move |host| {
@@ -316,7 +321,8 @@ impl Survey {
         })
     }
 
-    /// Members that are down are ignored here; the quorum checks for membership changes account for them.
+    /// Describes why the replica on `host` is not up to date. Returns `None` for the master, and for a replica that is
+    /// down and no longer streaming, which the quorum checks for membership changes account for.
     fn replica_problem(&self, host: &SurveyedHost) -> Option<String> {
         let address = &host.address;
         if *address == self.view.master.address {

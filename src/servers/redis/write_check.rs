@@ -25,9 +25,12 @@ const REFUSALS: [(&str, &str, &str); 3] = [
     ),
 ];
 
+/// Tests whether the local server would accept a write, without making one. The result is `Unknown` if it is not the
+/// master, if the error is not one of `REFUSALS`, or if it accepts the write while `poll` names no leader.
 pub(super) async fn check(server: &RedisClient, poll: &ServerPollResult) -> WriteCheck {
     let own_address = &poll.identity.member;
-    // A master without replicas is not named as the leader.
+    // A poll names no leader while the master refuses writes for lack of replicas, so the server is then asked for its
+    // role.
     let is_master = match &poll.leader {
         Some(leader) => leader == own_address,
         None => server.info().await.is_ok_and(|info| info.is_master()),

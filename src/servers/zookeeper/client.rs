@@ -39,7 +39,8 @@ impl ZooKeeperClient {
         let reply = match tokio::time::timeout(within, self.run(word)).await {
             Ok(reply) => reply,
             Err(_) if self.url.is_secure => Err(Fault::Silent(within)),
-            // A TLS port keeps waiting, because four letters are shorter than a record header.
+            // A plain request may have timed out because the port uses TLS. Such a port keeps waiting, because four
+            // letters are shorter than a TLS record header.
             Err(_) => {
                 let url = Url {
                     schemes: SCHEMES,
@@ -51,6 +52,8 @@ impl ZooKeeperClient {
         reply.map_err(|fault| self.fault(word, fault))
     }
 
+    /// Sends `word` on a new connection and returns the whole reply, without an overall timeout. A reply that says that
+    /// the server is not serving, or that the command is not allowed, becomes an error.
     async fn run(&self, word: &str) -> Result<String, Fault> {
         let mut stream = self.connect().await?;
         let exchange = async {

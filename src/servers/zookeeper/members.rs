@@ -84,6 +84,7 @@ impl ZooKeeperMembership {
 
     /// Returns the address at which other hosts reach a member's plain or TLS client port.
     pub(super) fn client_address(&self, server: &Server, is_secure: bool) -> Option<(Host, u16)> {
+        // The defaults are the member's peer host and the local client port. The member's own line overrides them.
         let mut host = server.addresses.first()?.host.clone();
         let mut port = self.client_port;
 
@@ -102,7 +103,8 @@ impl ZooKeeperMembership {
             };
         }
 
-        // With port unification, the plain port also accepts TLS.
+        // A TLS client uses the TLS port if there is one. Otherwise it keeps the plain port, which also accepts TLS
+        // with port unification.
         if is_secure && self.secure_client_port.is_some() {
             port = self.secure_client_port;
         }
@@ -337,7 +339,7 @@ impl FromStr for ZooKeeperMembership {
             servers,
             staged,
             has_groups: staged.is_none() && reply.lines().any(|line| line.starts_with("group.")),
-            // A disabled port is reported as -1.
+            // A disabled port is reported as -1, which does not parse and so becomes `None`.
             client_port: number("clientPort"),
             secure_client_port: number("secureClientPort"),
         })

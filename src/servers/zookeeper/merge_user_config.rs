@@ -48,7 +48,8 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
         if !context.has_data || context.renderer.is_recovering() {
             return Err(members.overrides_membership());
         }
-        // With data, this is a member of a cluster that predates the agents.
+        // A server with data and its own member list belongs to a cluster that predates the agents. It keeps running
+        // from the user's file, and the generated one is not written.
         context.is_kept = true;
         return check_log_dir(context, &user_config);
     }
@@ -130,7 +131,7 @@ fn merge(
         match (key.as_str(), merged.get(&key)) {
             ("peerType", _) => return Err(setting.overrides_membership()),
             ("clientPort", _) if !merged.contains_key("secureClientPort") => {
-                // The member's `server.N` line holds the port.
+                // The member's `server.N` line holds the port, so the user's setting is only checked and not copied.
                 let port = context.evaluate("port(endpoint(node, 'client', 'zk-client'))")?;
                 setting.require_port("client", &port)?;
                 continue;

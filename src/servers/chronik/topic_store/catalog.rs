@@ -64,6 +64,8 @@ impl Catalog {
         self.topics == other.topics
     }
 
+    /// Updates the state of every topic that the catalog or one of the `lists` names. If the local server has answered,
+    /// also records which topics it lists.
     pub(super) fn update(&mut self, lists: &Lists) {
         let listed = lists.answers.values().flat_map(TopicList::keys);
         let names: BTreeSet<String> = listed.chain(self.topics.keys()).cloned().collect();
@@ -99,14 +101,17 @@ impl Catalog {
         });
     }
 
+    /// Returns the new state of a topic that was live with `layout` and `is_shared`. It counts as deleted if the local
+    /// server has stopped listing it, or if it was shared and all other voters answer without serving it.
     fn update_live(&self, name: &str, layout: Layout, is_shared: bool, lists: &Lists) -> Topic {
         let is_served_elsewhere = lists.serving(name).any(|id| id != lists.me);
 
-        // A running server drops a topic for no other reason.
+        // A running server stops listing a topic only if that topic has been deleted.
         let own = lists.answers.get(&lists.me);
         let is_dropped_here =
             self.served.contains(name) && own.is_some_and(|own| !own.contains_key(name));
-        // One voter may have lost the topic with its disk or in a restart, but not the one that created it.
+        // A single voter may have lost the topic with its disk or in a restart, but the voter that created it keeps it
+        // across a restart. So all other voters must have answered without serving it.
         let is_dropped_elsewhere = is_shared && lists.have_all_others() && !is_served_elsewhere;
 
         if is_dropped_here || is_dropped_elsewhere {
@@ -122,10 +127,11 @@ impl Catalog {
 /// Returns the new state of a deleted topic, whose deletion the `unaware` voters may have missed.
 fn update_deleted(name: &str, mut unaware: BTreeSet<u16>, lists: &Lists) -> Topic {
     let serving = BTreeSet::from_iter(lists.serving(name));
-    // A voter that has answered without the topic knows of its deletion.
+    // A voter that has answered without serving the topic knows of its deletion, so it is no longer unaware.
     unaware.retain(|id| !lists.answers.contains_key(id) || serving.contains(id));
 
-    // So if such a voter serves the topic, it is a new one.
+    // If a voter that knew of the deletion serves the topic, a new topic has been created with the same name. The
+    // unaware voters still list the old one, so their layouts are ignored.
     let is_created_again = !serving.is_subset(&unaware);
     if is_created_again {
         return Topic::Live {
@@ -134,7 +140,8 @@ fn update_deleted(name: &str, mut unaware: BTreeSet<u16>, lists: &Lists) -> Topi
         };
     }
 
-    // The deletion has failed, or the topic was created again between two lists. Either way it is in use.
+    // If a majority still serves the topic, its deletion has failed, or it was created again between two lists. Either
+    // way it is in use.
     if serving.len() > lists.voters.len() / 2 {
         return Topic::Live {
             layout: lists.merge(name, Layout::default(), &BTreeSet::new()),
@@ -170,8 +177,8 @@ impl Lists {
     fn merge(&self, name: &str, stored: Layout, ignored: &BTreeSet<u16>) -> Layout {
         let mut sources =
             Vec::from_iter(self.answers.iter().filter(|(id, _)| !ignored.contains(id)));
-        // The later ones take precedence, and the local server has put its messages where it says. It sorts last,
-        // because `false < true`.
+        // Later lists override earlier ones. The local server's list must win, because its messages are stored
+        // according to it. It sorts last, because `false < true`.
         sources.sort_by_key(|(id, _)| **id == self.me);
         let layouts = Vec::from_iter(sources.iter().filter_map(|(_, list)| list.get(name)));
 

@@ -161,12 +161,12 @@ impl MetadataLog {
         segment::encode(&events)
     }
 
-    /// Returns the events that give a topic this layout.
+    /// Returns the events that give the topic `name` this `layout` when Chronik replays them after its own segments.
     fn restore(&self, name: &str, layout: &Layout) -> Vec<Value> {
         let own = self.own.get(name);
         let mut payloads = Vec::new();
 
-        // A creation never lowers the number of partitions.
+        // Replaying a creation never lowers the number of partitions, so a topic that must shrink is deleted first.
         let must_shrink = own.is_some_and(|own| own.count > layout.count);
         if must_shrink {
             payloads.push(deletion(name));
@@ -201,7 +201,8 @@ impl MetadataLog {
             payloads.push(json!({"type": "PartitionAssigned", "assignment": assignment}));
         }
 
-        // A creation resets the offsets, and a deletion drops the consumers' offsets and the archived files too.
+        // Repeat the server's own events that the ones above undo. A creation resets the partitions' offsets, and a
+        // deletion also drops the consumers' offsets and the archived files.
         let mut progress = Vec::from_iter(own.iter().flat_map(|own| own.progress.values()));
         progress.sort_by_key(|(position, _)| *position);
         for (_, payload) in progress {
@@ -256,6 +257,9 @@ impl MetadataLog {
     }
 
     /// Applies the `changes` in the other segments to the `stored` catalog, unless it already reflects them.
+    ///
+    /// Also records in `absent_at` when the local server, node `me`, was without each deleted topic. All `voters` count
+    /// as unaware of a deletion that is found among the `changes`.
     fn build_catalog(
         &mut self,
         stored: &[Event],
@@ -305,7 +309,8 @@ impl MetadataLog {
                 self.absent_at.insert(name.to_owned(), changed_at);
             }
 
-            // Release 0.5.0 copied its topics from the other voters, one of which created it unless this one did.
+            // Release 0.5.0 of the agent wrote its events with node id 0, and copied their topics from the other
+            // voters. Such a topic is therefore shared, unless the local server created it itself.
             let is_from_agent = event.created_by_node == 0;
             let is_shared = is_from_agent && !self.creates(change.name());
             apply(&mut catalog, &event.payload, is_shared, voters);
@@ -315,6 +320,8 @@ impl MetadataLog {
 }
 
 /// Applies one event as Chronik's replay does.
+///
+/// `is_shared` is used only if the event creates a topic that is not live yet, and `unaware` only if it deletes one.
 fn apply(catalog: &mut Catalog, payload: &Value, is_shared: bool, unaware: &[u16]) {
     let Some(change) = TopicChange::of(payload) else {
         return;
@@ -356,6 +363,8 @@ fn event_time(event: &Event) -> Option<SystemTime> {
 }
 
 impl<'a> TopicChange<'a> {
+    /// Parses an event's payload. Returns `None` if the event does not change a topic, or lacks a field. An update
+    /// counts as a creation.
     fn of(payload: &'a Value) -> Option<Self> {
         let number = |value: &Value| u32::try_from(value.as_u64()?).ok();
 
@@ -398,7 +407,8 @@ fn deletion(name: &str) -> Value {
     json!({"type": "TopicDeleted", "name": name})
 }
 
-/// Chronik puts its node id into every event about a topic, and every segment of `exec` begins with such an event.
+/// Returns true if `exec` wrote this segment: it begins with an event about a topic, and no event has a node id.
+/// Chronik's own transactions have no node id either, but its events about topics always do.
 fn is_agent_segment(bytes: &[u8]) -> bool {
     let begins_with_topic = Events::new(bytes)
         .next()

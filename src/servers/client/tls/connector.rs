@@ -57,6 +57,8 @@ pub(in crate::servers) fn recording(
     Ok((connector, chain))
 }
 
+/// Builds a connector that checks the server with `verifier` and offers the application `protocols`. `identity` holds
+/// the paths of the client certificate and its key, if one is to be presented.
 fn build(
     verifier: Verifier,
     identity: Option<(&Path, &Path)>,
