@@ -16,6 +16,7 @@ mod peer_cache;
 mod pending_replies;
 mod per_source_cpu_limit;
 mod persist;
+mod provider_updates;
 mod publish_snapshots;
 mod quarantine;
 mod reload;
@@ -382,7 +383,7 @@ impl Agent {
             commands: command_rx,
             planner: planner_rx,
             requests: request_rx,
-            provider_updates: update_rx,
+            provider_updates: provider_updates::ProviderUpdates::new(update_rx),
             crash_watch,
             succession_store,
         };

@@ -30,6 +30,7 @@ use super::{
     pending_replies::PendingReplies,
     per_source_cpu_limit::{CpuLimiter, CpuStopwatch},
     persist::{CompletedWrite, StatePersister},
+    provider_updates::ProviderUpdates,
     publish_snapshots::Publisher,
     succession_store::{SuccessionStore, WrittenRecord},
     timerfd::DeadlineTimer,
@@ -90,7 +91,7 @@ pub(super) struct EventLoopInputs {
     pub(super) commands: mpsc::Receiver<Command>,
     pub(super) planner: mpsc::Receiver<PlannerMessage>,
     pub(super) requests: mpsc::Receiver<Request>,
-    pub(super) provider_updates: mpsc::Receiver<Update>,
+    pub(super) provider_updates: ProviderUpdates,
     /// `None` if a driver watches the server.
     pub(super) crash_watch: Option<CrashWatch>,
     pub(super) succession_store: SuccessionStore,
@@ -498,13 +499,19 @@ impl EventLoop {
     /// Stores the provider update `first`, and all that are queued behind it.
     fn handle_provider_updates(&mut self, first: Update, now: Instant) {
         let mut has_polled = self.publisher.update_provider(first);
-        while let Ok(update) = self.inputs.provider_updates.try_recv() {
+        while let Some(update) = self.inputs.provider_updates.try_recv(now) {
             has_polled |= self.publisher.update_provider(update);
         }
 
         // Applying results rescans all seeds and starts a round of dials, so do it once for all providers.
         if has_polled {
+            let before_rescan = now.elapsed();
             self.apply_provider_results(now);
+            let after_rescan = now.elapsed();
+
+            self.inputs
+                .provider_updates
+                .record_rescan(after_rescan - before_rescan, now + after_rescan);
         }
         self.publisher.refresh(now);
     }
@@ -609,7 +616,7 @@ impl EventLoop {
         for input in self.publisher.operator.queued_inputs() {
             self.handle_recovery_input(input, now);
         }
-        if let Ok(update) = self.inputs.provider_updates.try_recv() {
+        if let Some(update) = self.inputs.provider_updates.try_recv(now) {
             self.handle_provider_updates(update, now);
         }
 

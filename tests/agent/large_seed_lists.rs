@@ -51,8 +51,6 @@ fn finds_live_seed_among_ten_thousand() {
         &config,
     ];
     let b = AgentProcess::launch(dir, &flags);
-    // Addresses are dialled 56 at a time, and each batch makes the bootstrap decision rescan all of them. That takes
-    // half a minute on a busy machine.
     let (_, waited) = poll_until(Duration::from_secs(180), || {
         all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
     });
