@@ -87,6 +87,7 @@ fn missing_reason(voter: &Voter, membership: &Membership, is_silent: bool) -> St
     if is_silent && let Some(status) = status {
         return format!("voter {name} has not been heard from recently ({status})");
     }
+    // The voter's agent announces that it keeps the server from starting, because of a fault in its data.
     if let Some(held) = HeldBack::of_voter(voter, membership) {
         return format!(
             "voter {name} must be restored or replaced: its server {}",
@@ -326,6 +327,7 @@ impl Quorum {
             .map(Missing::of_member)
             .collect();
 
+        // Without --bootstrap-expect, no number of voters is known, so `voters` and `required` are 0.
         let voters = expect.map_or(0, |expect| usize::from(expect.get()));
         let reason = if expect.is_none() {
             "no cluster has been bootstrapped yet, and this agent will not bootstrap one: \

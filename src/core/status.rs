@@ -71,6 +71,8 @@ pub fn assess(facts: &Facts<'_>) -> Status {
     let situation = Situation::new(facts);
     let problems = situation.problems();
 
+    // Problems decide the health only of a cluster that works. `Unconfirmed` means that writes have just committed but
+    // the checks now fail, so that cluster still counts as available.
     let is_degraded = problems.iter().any(|problem| problem.degrades);
     let health = match situation.phase {
         Phase::Forming => Health::Forming,
@@ -145,6 +147,7 @@ impl Situation<'_> {
             Phase::Forming if knows_voters => {
                 "The cluster's initial members are agreed; waiting for their servers to start."
             }
+            // A fault means that the agent's own stored state is unusable, so a cluster may exist without its knowing.
             Phase::Forming if self.facts.bootstrap.fault.is_some() => {
                 "This agent knows no cluster, and cannot use its state."
             }
@@ -156,6 +159,7 @@ impl Situation<'_> {
             Phase::Quarantine => {
                 "This host is kept away from the cluster that its state came from."
             }
+            // The rivals are the hosts whose servers still have a leader in the replaced cluster.
             Phase::Conflict if !self.rivals.is_empty() => {
                 "Split brain: the cluster that a recovery has replaced still accepts writes."
             }
@@ -284,6 +288,8 @@ impl Situation<'_> {
             return Some("no agent has reported whether writes commit and the voters keep up");
         };
 
+        // The verdict is the planners' report on the servers. It may have passed over a voter, or say that writes
+        // commit although this agent counts no quorum.
         let contradicts_verdict = self.phase == Phase::NoQuorum && verdict.is_writable;
         let is_partial = verdict.assess(self.facts.membership).is_partial || contradicts_verdict;
         is_partial.then_some("not every voter could be checked")

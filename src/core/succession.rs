@@ -218,6 +218,7 @@ impl Succession {
         let (cluster_id, consensus) = self.current.as_ref()?;
         let state = consensus.state();
 
+        // The initial state need not be stored, because it follows from the cluster's initial members.
         let is_initial = state.list.index == 0 && state.promised.is_none();
         let is_stored = self.stored_state(*cluster_id) == Some(state);
         if is_initial || is_stored {
@@ -337,6 +338,7 @@ impl Succession {
     /// Learns the sender's list, passes the message to the consensus if this node may vote, and queues the replies.
     fn process(&mut self, from: NodeId, message: Message, view: &SuccessionView<'_>, now: Instant) {
         self.learn(from, &message.list, view);
+        // A `Learn` message carries nothing but the list.
         if !self.may_vote(view) || message.body == Body::Learn {
             return;
         }
@@ -348,6 +350,8 @@ impl Succession {
         let Some((_, consensus)) = &mut self.current else {
             return;
         };
+        // The policy decides whether this node consents to a proposed change. An acceptance that completes a majority
+        // makes the consensus adopt the new list.
         let replies = consensus.handle(from, message, |next| policy.agrees(from, next, now));
 
         if consensus.list().index != list.index {

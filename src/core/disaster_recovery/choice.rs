@@ -167,14 +167,17 @@ pub(super) fn needs_older_restorer(evidence: &Evidence, node: NodeId) -> bool {
     }
 }
 
-/// Returns the backup that `order` names, or else the copy of the latest generation with the highest index. If there are
-/// no indexes, a voter's data comes before a backup.
+/// Returns the copy to restore, and the host that restores it. That is the backup that the operator has chosen in
+/// `order`, or else the most advanced copy of the latest generation. If there are no indexes, a voter's data comes
+/// before a backup. An order to reinstate a cluster names only a placeholder, so it gets the most advanced copy,
+/// leaving out the generations after that cluster.
 ///
 /// # Errors
 /// Returns the reason why there is nothing to restore, or no host to restore it.
 pub(super) fn best_source<'a>(evidence: &'a Evidence, order: &Order) -> Result<Source<'a>, String> {
     // The copy is chosen without regard to encryption, so that a missing key cannot make an older one win.
     let source = best_copy(evidence, order)?;
+    // A host's own data, or an unencrypted backup, needs no key, so the host that was chosen for it stands.
     let Some(backup) = source.backup else {
         return Ok(source);
     };
@@ -290,6 +293,7 @@ fn is_abandoned(evidence: &Evidence, generation: Option<usize>, branch: Option<u
 }
 
 /// Returns true if a recovery that kept the cluster id has gone on without the host `node`, and has been backed up.
+/// Such a recovery starts a higher branch. Data of no recorded generation has no backups to compare with.
 ///
 /// A host that the record lists as a member is never left behind. Its branch may be lower only because its agent has lost
 /// its state, and counts the branches from zero again.

@@ -168,6 +168,8 @@ impl Controller {
         }
         self.poll_commands(view);
 
+        // This keeps the running cluster and its members in the store's record. Recoveries and backups, below, need a
+        // kind of server whose data can be backed up (`has_snapshots`).
         self.members.poll(&mut self.records, view, &mut self.out);
         if view.settings.has_snapshots {
             let launcher = self.host.launcher(view.now);
@@ -215,6 +217,8 @@ impl Controller {
             .commands
             .first()
             .is_some_and(|(_, command)| command.is_preparing());
+        // The first request is dropped only if it has given the hosts a job and has not begun to write its order. If
+        // the store has no order either, nothing is left to cancel, and the client gets its answer at once.
         if is_preparing {
             let why = "the restore was cancelled before it stopped any server";
             self.finish_command(Err(why.to_owned()), now);
@@ -241,6 +245,7 @@ impl Controller {
             return;
         };
 
+        // A restore that succeeds always has a plan; only a cancellation ends with `Ok(None)`.
         if command.is_cancellation() {
             self.out
                 .actions
@@ -260,6 +265,7 @@ impl Controller {
         }
         self.state.store_error = store_error;
         self.state.record = self.records.known().cloned();
+        // `conflict` covers an agent that knows a cluster of its own, and `other_deployment` one that knows none.
         self.state.conflict = self
             .records
             .conflict(view)
@@ -274,6 +280,8 @@ impl Controller {
         let encoding = encoding::for_upload(self.records.known(), view);
         let should_take_backups = view.settings.has_snapshots && self.state.conflict.is_none();
 
+        // A host that cannot encode a backup, as when it lacks the key, reports that in place of its last backup's
+        // error. It does not if it takes no backups anyway.
         if let Err(error) = &encoding
             && should_take_backups
         {
@@ -292,6 +300,7 @@ impl Controller {
     /// Updates whether a recovery is possible, what it waits for, and which hosts are in its way.
     fn describe_recovery(&mut self, view: &View<'_>) {
         let state = &mut self.state;
+        // A recovery in another cluster's store is no concern of this host.
         state.waiting = if state.conflict.is_some() {
             None
         } else {
@@ -327,6 +336,7 @@ impl Controller {
         let local = self
             .host
             .observe(&self.records, self.schedule.backups(), view);
+        // The duty says whether the server is held back, what the launcher must do, and whether to adopt a new cluster.
         let duty = local.duty(self.records.known());
 
         let mut report = local.report(self.records.known());
@@ -377,6 +387,8 @@ impl Controller {
         if report.error.is_none() {
             report.error = self.import.error().cloned();
         }
+        // The import waits for enough ready hosts or for the host that does it. If it is up to this host, any error of
+        // this host is shown.
         self.state.waiting = Import::obstacle(view).or(report.error.clone());
         self.state.hold.get_or_insert(Hold::Importing);
     }
@@ -444,10 +456,13 @@ impl Controller {
         let mut last_backup =
             self.final_backup
                 .poll(launcher, report, &self.records, &mut self.schedule, view);
+        // A recovery may also need an upload of the stopped server's data. What a shutdown demands comes first.
         if progress.wants_export {
             last_backup.get_or_insert(LastBackup::Export);
         }
 
+        // While a restore is being prepared or a record is new, the launcher reports more often and keeps what it has
+        // staged.
         let is_recovering = matches!(self.state.hold, Some(Hold::Recovering | Hold::Replaced));
         let has_new_order = is_recovering && self.records.age(view.now) < URGENT_PERIOD;
         if self.preparation.is_asked() || has_new_order {

@@ -125,6 +125,8 @@ impl LocalHost {
             duty.hold = Some(Hold::StoreUnread);
         }
 
+        // A server whose cluster gossip shows to be replaced is stopped even if no record says so, because its writes
+        // would be lost.
         if self.is_replaced_in_gossip && duty.task.is_none() {
             duty.task = self.stop_if_running();
         }

@@ -87,6 +87,7 @@ impl StoreHead {
         let record = self.description()?;
 
         let is_other = if own.is_empty() {
+            // A record that was copied from another store does not make this store that deployment's.
             let is_other_deployment = record.deployment.as_ref().is_some_and(|recorded| {
                 !recorded.shares_seeds(deployment) && !recorded.shares_key(deployment)
             });
@@ -142,6 +143,8 @@ impl Reader<'_> {
             Some((number, _)) => *number,
             None => head.number,
         };
+        // The agent has no record of this store to fall back on. If it doubts the stored one, it treats the store as
+        // another cluster's.
         let Some(remembered) = remembered else {
             if self.doubts(&stored) {
                 return Interpretation::Occupied(stored.cluster_id);
@@ -171,6 +174,8 @@ impl Reader<'_> {
         head: &StoreHead,
         contents: Option<ClusterRecord>,
     ) -> Interpretation {
+        // An agent without a cluster has nothing to put back. It goes by the contents, which keeps it from
+        // bootstrapping a new cluster beside those backups.
         let Some(own_cluster) = self.cluster_id else {
             return match contents {
                 Some(copy) => self.obey_copy(copy),
@@ -302,6 +307,8 @@ pub(super) fn check_own(evidence: &Evidence) -> Result<(), String> {
             return refuse("it had another gossip key");
         }
 
+        // No host has current data (see `has_member`), but data of a replaced generation also ties these hosts to the
+        // cluster.
         let holds_earlier_generation = evidence
             .peers
             .values()

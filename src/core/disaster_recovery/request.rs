@@ -108,6 +108,7 @@ impl Request {
         let order = self.order(evidence, reinstate, is_unrelated);
         let source = best_source(evidence, &order)?;
         let Peer { name, report, .. } = &peers[&source.node];
+        // A host that cannot prepare runs an earlier release, which does not understand an order to reinstate.
         if reinstate.is_some() && !report.can_prepare {
             return Err(format!(
                 "{name} has the best copy, but cannot reinstate it: upgrade its agent and `exec`"
@@ -126,6 +127,8 @@ impl Request {
 
         let mut closed = record.with_order(Some(order));
         if is_unrelated {
+            // The recorded members belong to a cluster that this order leaves alone, so the recovery must not wait for
+            // them.
             closed.members = Vec::new();
             closed.deployment = Some(evidence.deployment.clone());
         }
@@ -142,6 +145,7 @@ impl Request {
             return Ok(());
         }
 
+        // Only a server with a live agent can be stopped, so such hosts must hold the data of most voters.
         if !proof::is_majority_intact(evidence) {
             let why = "most voters run without an agent that could stop them: start their agents";
             return Err(why.to_owned());
@@ -402,6 +406,7 @@ fn warnings_about_source(evidence: &Evidence, source: &Source<'_>) -> Vec<String
         }
     }
 
+    // A server that may still receive writes reports no index, so a backup may yet turn out to be ahead of it.
     let is_uncompared = source.backup.is_none() && source.index.is_none();
     if is_uncompared && evidence.backups.iter().any(|backup| backup.index.is_some()) {
         let warning = "the copies are compared once the servers have stopped, and a newer one is \

@@ -99,7 +99,9 @@ impl Evidence {
         is_automatic && proof::is_majority_intact(&fresh)
     }
 
-    /// Returns this agent's next step. `staged` is what its launcher has staged.
+    /// Returns this agent's next step. `staged` is what its launcher has staged. A refuted order is cancelled.
+    /// Otherwise nothing proceeds while most voters run without agents (`unmanaged`), because they could not be
+    /// stopped.
     pub(super) fn next_step(&self, staged: Option<&Staged>) -> Step {
         if !self.may_need_recovery() {
             return Step::Idle;
@@ -174,6 +176,7 @@ impl Evidence {
         }
 
         let mut undo_backup = None;
+        // If the restore must be undoable, nothing more is staged or committed until the stopped cluster is backed up.
         if order.needs_undo() {
             match self.final_backup() {
                 FinalBackup::Unneeded => {}
@@ -213,8 +216,9 @@ impl Evidence {
         me.is_some_and(|me| me.report.can_export == Some(true))
     }
 
-    /// Returns the step while the host `node` has yet to back up the stopped cluster. If that is this host and it cannot,
-    /// the recovery is cancelled.
+    /// Returns the step while the host `node` has yet to back up the stopped cluster. Any other host gets a reason to
+    /// wait. If it is this host and it cannot take the backup, it cancels the recovery, or waits if that is not up to
+    /// these hosts.
     fn await_undo_backup(&self, node: NodeId) -> Result<Step, String> {
         let host = &self.peers[&node];
         if node != self.me {
@@ -259,7 +263,8 @@ impl Evidence {
         order.is_unrelated() || (stops_majority && has_all_holders)
     }
 
-    /// Checks that every live host has read the order and stopped its server, and that no promised copy is missing.
+    /// Checks that every live host has read the order and stopped its server, and that no promised copy is missing. A
+    /// server with data of an unrelated cluster may keep running.
     fn check_stopped(&self, order: &Order) -> Result<(), String> {
         self.check_acknowledged()?;
 
@@ -349,6 +354,7 @@ impl Evidence {
 
         let mut generations = self.record.generations.clone();
         if order.is_unrelated() {
+            // The new cluster replaces none, so the record must not list any cluster as replaced.
             generations.clear();
         } else if let Some(reinstated) =
             order.reinstated().and_then(|id| self.record.generation(id))

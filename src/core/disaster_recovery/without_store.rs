@@ -35,6 +35,7 @@ pub fn direct_launcher(
     by: &Author,
     now: Instant,
 ) -> Option<Task> {
+    // `founding()` is bootstrap's status. An agent that knows no cluster has no task for the launcher.
     let cluster = machine.founding().cluster.clone()?;
     let staged = launcher
         .staged
@@ -53,7 +54,9 @@ pub fn direct_launcher(
         return if is_adopted { None } else { Some(Task::Stop) };
     }
 
-    // Without a pending `voters recover`, the only task is to stop a server whose cluster has been replaced.
+    // Without a pending `voters recover` that gives the cluster a new id, the only task is to stop a server whose
+    // cluster has been replaced. `must_wait` is true if the agent's state has a fault, or if the request is held back
+    // after a restart of the agent.
     let Some((request_number, must_wait)) = machine.bootstrap().recovery_under_new_id() else {
         let must_stop = launcher.is_running && survivors::is_superseded(machine);
         return must_stop.then_some(Task::Stop);
@@ -70,11 +73,12 @@ pub fn direct_launcher(
         }));
     };
 
-    // The staged cluster is installed only once the server has stopped, and the request is saved and no longer held
-    // back after a restart of the agent. Until then, the launcher keeps its task.
+    // The staged cluster is installed only once the server has stopped and the request need not wait. Until then, the
+    // launcher keeps its task.
     if must_wait || launcher.is_running {
         return Some(Task::Stage(staged.restoration.clone()));
     }
+    // From here on, the recovery can no longer be cancelled.
     machine.bootstrap().note_recovery_begun();
     Some(Task::Install(staged.cluster_id))
 }
@@ -102,5 +106,6 @@ fn adopt(machine: &mut Machine, old: &Cluster, new: ClusterId, by: &Author, now:
     machine
         .bootstrap()
         .replace_clusters(&replaced, Some(new), by, now);
+    // This passes the change on to gossip, and refreshes the machine's cached status.
     machine.finish_input(now);
 }

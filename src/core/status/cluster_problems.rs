@@ -36,6 +36,7 @@ pub(super) fn cluster_problems(situation: &Situation<'_>, of_voters: &[Problem])
         Phase::Unconfirmed => Some(slow_servers()),
         Phase::NoQuorum => Some(lost_quorum(situation, of_voters)),
         Phase::Quorate => vacancy(situation),
+        // The verdict's findings, or bootstrap's reasons among the local problems, explain these phases.
         Phase::NotWritable | Phase::Recovering | Phase::Conflict | Phase::Quarantine => None,
     };
 
@@ -66,6 +67,7 @@ fn slow_servers() -> Problem {
 /// Returns the problem of a cluster in which this host sees no quorum, with the advice that applies.
 fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
     let quorum = situation.facts.quorum;
+    // If enough servers run without their agents, the cluster may well work, and only the agents need starting.
     if let Some(majority) = situation.facts.unmanaged_majority()
         && majority.running.len() >= quorum.required
     {
@@ -79,6 +81,7 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
         return Problem::new(Code::QuorumUnknown, None, message).with(Advice::merge(steps.iter()));
     }
 
+    // A stale view means that this agent was paused or hears too few peers, so it reports its own lack of contact.
     let problem = if quorum.stale {
         let message = "this agent has no contact with a majority of the voters";
         silent_seeds(situation, Code::NoContact)
@@ -194,6 +197,7 @@ fn harmless_advice(
     }
     advice.extend(Advice::merge(steps.into_iter()));
 
+    // This is advice only if too many voters have changed their addresses, and all of them are intact.
     advice.extend(situation.readdressing());
     if outage.shortfall > 0 && !outage.unseen.is_empty() {
         advice.push(Advice::BringBack(outage.shortfall, outage.unseen.clone()));
@@ -220,6 +224,8 @@ fn last_resort_advice(situation: &Situation<'_>, outage: Outage<'_>) -> Vec<Advi
         });
     }
 
+    // If every voter has lost its data, that may have been on purpose. Otherwise the operator must make sure that the
+    // unseen voters are shut down, which on EC2 can destroy their data.
     let is_all_data_lost = situation
         .voters
         .iter()
@@ -267,6 +273,8 @@ fn last_resort(situation: &Situation<'_>) -> Option<LastResort> {
         return None;
     }
 
+    // A restore through the backup store is preferred. A cluster that has no server and was never established has no
+    // data to recover, and is bootstrapped again.
     if facts.can_restore() {
         return Some(LastResort::Restore);
     }
@@ -317,13 +325,17 @@ fn recovery_from_survivor(situation: &Situation<'_>) -> Option<LastResort> {
             })
         }
         Ok(keep) => Some(LastResort::Recover(keep.name.to_string())),
+        // `voters recover` does not support this kind of server.
         Err(Refusal::Unsupported) => Some(LastResort::ServerProcedure),
+        // Another survivor still runs, and must stop first.
         Err(Refusal::Running { other, .. }) => {
             Some(LastResort::StopSurvivors(vec![other.name.to_string()]))
         }
+        // The agents cannot tell which copy to keep, so the operator must follow the runbook.
         Err(Refusal::NoData | Refusal::Uncompared(_) | Refusal::Unchecked(_)) => {
             Some(LastResort::Manual)
         }
+        // `voters recover` is not called for, as when the quorum is not lost or a recovery through the store has begun.
         Err(
             Refusal::Preempted
             | Refusal::Unmanaged(_)
@@ -346,6 +358,7 @@ fn stalled_bootstrap(situation: &Situation<'_>) -> Option<Problem> {
         .map(|voter| voter.name.clone())
         .collect();
 
+    // A stale view may be wrong about who is gone, so it gives no such advice.
     let can_still_form = voters.len() - gone.len() >= quorum.required;
     if gone.is_empty() || can_still_form || quorum.stale {
         return None;
@@ -499,6 +512,7 @@ fn finding_as_problem(
         return Some(problem);
     }
 
+    // A finding of too few voters is outdated if this agent already knows of more voters than the verdict.
     let has_grown_since_verdict = situation
         .facts
         .verdict
@@ -520,6 +534,7 @@ fn finding_as_problem(
         Code::ScaleDown | Code::ZoneImbalance | Code::SpareNotReady
     ) && let Some(node) = &finding.node
     {
+        // The planner may be about to correct this by itself, and its step is then shown with the problem.
         problem.next = situation.next_step_for(node);
     }
     Some(problem)

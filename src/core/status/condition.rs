@@ -66,7 +66,8 @@ impl Condition {
         self.is_obstacle() && self.code != Code::StartDelayed
     }
 
-    /// Describes the condition of the host `name`, on that host itself or on another.
+    /// Describes the condition of the host `name`, on that host itself or on another. A defragmentation is only a note
+    /// without advice, because it ends by itself.
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "the other codes have a detail that explains itself"

@@ -119,6 +119,7 @@ fn host_condition(
     listed: &[Problem],
 ) -> Option<Problem> {
     let name = agent.name.as_str();
+    // Data that may have writes which a recovery has missed outranks any other condition, and is always listed.
     if Position::of(agent) == Some(Position::Diverged) {
         let message =
             format!("the data of {name} may have writes that the recovered cluster lacks");
@@ -175,6 +176,7 @@ fn reason_problem(situation: &Situation<'_>, reason: &Reason) -> Option<Problem>
     if matches!(reason, Reason::RemovedVoter { .. }) && may_await_confirmation {
         return None;
     }
+    // An agent that has found no other is better served by the names of the seeds that do not respond.
     if *reason == Reason::Alone && !facts.silent_seeds.is_empty() {
         return silent_seeds(situation, code);
     }
@@ -199,6 +201,7 @@ fn advice_for_reason(
     cause: Option<WaitCause>,
 ) -> Option<Advice> {
     let has_driver = situation.facts.server.is_some();
+    // With a driver, lost data is left to the voter's problem, as are the reasons that concern another voter.
     let is_managed_data_loss = has_driver && matches!(reason, Reason::ServerStateLost { .. });
     let is_about_other_voter = matches!(
         reason,
@@ -245,10 +248,12 @@ fn server_problems(situation: &Situation<'_>, server: &LocalServer) -> Vec<Probl
     if let Some(detail) = &server.replication_pending {
         let message = format!("replication is not complete: {detail}");
         let mut problem = Problem::new(Code::ReplicationPending, None, message);
+        // On a non-voter, this is only a note.
         problem.degrades = situation.facts.is_voter();
         problems.push(problem);
     }
 
+    // The list of waiting servers is current only if the last poll succeeded.
     if server.responds {
         for (name, code, message) in &server.waits {
             if !is_wait_explained(situation, name, code) {
@@ -388,6 +393,7 @@ fn store_notes(store: &ControllerState) -> Vec<Problem> {
         notes.push(note);
     }
 
+    // If a recovery has replaced this host's cluster, the reason for that hold describes the conflict instead.
     if let Some(other) = store.conflict
         && store.hold != Some(Hold::Replaced)
     {

@@ -76,6 +76,7 @@ impl<'a> ReasonContext<'a> {
             Reason::ServerStateOld { .. } | Reason::ServerBehind { .. }
         );
         if is_outdated && self.affects_all_voters(reason) {
+            // If `exec` cannot read the data, it detects a rollback by counting the server's starts in that file.
             let step = if self.has_readable_data == Some(true) {
                 "run `chronik-agent voters recover` on the host with the newest data"
             } else {
@@ -146,6 +147,7 @@ impl<'a> ReasonContext<'a> {
             Reason::Unanswered { missing, .. } => {
                 return Some(self.check_silent_acceptors(&missing.0));
             }
+            // A recovery has created the known cluster, and none of its voters has a live agent.
             Reason::ClaimUnconfirmed { .. }
                 if survivors::lost_successor(self.membership, self.bootstrap).is_some() =>
             {
@@ -202,6 +204,7 @@ impl<'a> ReasonContext<'a> {
     /// `None` if there is nothing to say about such agents, so that the general remedy applies.
     fn enlist_running_agents(&self, missing: usize) -> Option<String> {
         let me = self.membership.members.get(&self.me)?;
+        // An agent without --bootstrap-expect has no settings that the others could be told to match.
         let expect = me.expect?;
         let flag = if me.founding.named.is_some() {
             "the same --founders".to_owned()

@@ -141,7 +141,8 @@ impl<'a> Situation<'a> {
         )))
     }
 
-    /// Returns the advice to wait while a recovered cluster grows back. Any other would disturb it.
+    /// Returns the advice to wait if the store records that this cluster was recovered within the last minute, in which
+    /// it grows back. Any other advice would disturb it.
     pub(super) fn regrowth_advice(&self) -> Option<Advice> {
         let backups = self.facts.backups.as_ref()?;
         let record = backups.state.record.as_ref()?;
@@ -282,6 +283,7 @@ fn phase(facts: &Facts<'_>, voters: &[VoterState], available: usize) -> Phase {
         do_writes_commit || facts.server_view().is_some_and(|server| server.has_leader);
     let has_quorum = available >= quorum.required && (quorum.has_quorum() || has_leader);
 
+    // An agent is in quarantine if its state may be a copy of another host's.
     if facts.bootstrap.quarantine().is_some() {
         return Phase::Quarantine;
     }
@@ -304,6 +306,7 @@ fn phase(facts: &Facts<'_>, voters: &[VoterState], available: usize) -> Phase {
     let awaits_first_start =
         !facts.is_established() && (facts.server.is_some() || have_only_agents_quorum);
     if quorum.status == QuorumStatus::Forming || awaits_first_start {
+        // These holds mean that the backup store records a cluster which this host has not joined.
         let exists_elsewhere = matches!(hold, Some(Hold::ClusterExists | Hold::Replaced));
         return if exists_elsewhere {
             Phase::Unreached

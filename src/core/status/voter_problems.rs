@@ -79,6 +79,8 @@ pub(super) fn is_about_voter(situation: &Situation<'_>, code: &Code, finding: &F
         return false;
     };
 
+    // `down_server` includes these findings in the problem of a voter that is down, and `agent_down` includes
+    // `LeaderAgentDown`. A symptom is never listed apart from its voter.
     if DATA_HOLDS.contains(code) {
         return is_down(voter);
     }
@@ -194,6 +196,7 @@ fn agent_down(situation: &Situation<'_>, voter: &VoterState) -> Option<Problem> 
     let state = agent_state(voter);
     let message = format!("the agent of {name} {state}, but its server is up");
     let mut problem = Problem::new(Code::AgentDown, Some(name), message);
+    // If this voter leads, the verdict's finding says what the lack of its agent means for the cluster.
     if let Some(finding) = finding(situation, voter, &[Code::LeaderAgentDown]) {
         problem.cause = Some(finding.code);
         problem.message = finding.message;
@@ -288,6 +291,7 @@ fn root_cause(situation: &Situation<'_>, voter: &VoterState) -> Problem {
         other => other,
     };
 
+    // `held` is a fault in the data, other than its loss, for which the voter's agent keeps the server from starting.
     if let Some(held) = voter.held {
         let message = format!("the server of {name} is held back: it {}", held.predicate);
         let mut problem = Problem::new(code, Some(name), message);
@@ -353,6 +357,7 @@ fn unresponsive_voter(situation: &Situation<'_>, voter: &VoterState, code: Code)
 
     if voter.has_condition(&[Code::ServerSlow]) {
         let message = format!("the server of {name} keeps timing out, but its agent is alive");
+        // If writes have only just committed, the server is probably overloaded, so no restart is suggested.
         let task = if situation.phase == Phase::Unconfirmed {
             Task::CheckLoad
         } else {
@@ -381,6 +386,7 @@ fn replacement_advice(situation: &Situation<'_>, voter: &VoterState) -> Option<A
         return None;
     }
 
+    // In a cluster without a server, the agents keep the list of voters themselves, and no planner replaces one.
     if facts.serverless_cluster().is_some() && !voter.is_in_contact {
         return Some(Advice::Text(format!(
             "if it is permanently gone and this cluster has no server, start a new host and run \
@@ -415,6 +421,8 @@ fn successor_advice(situation: &Situation<'_>, voter: &VoterState) -> Option<Adv
         return Some(Advice::AddHost(name.clone()));
     }
 
+    // No successor is needed if the planner already has a step for this voter, or if its host is in contact and its
+    // data seems sound.
     let is_planned = situation.next_step_for(name).is_some();
     let may_not_return = !voter.is_in_contact || voter.may_be_damaged();
     if is_planned || !may_not_return {

@@ -167,6 +167,7 @@ impl Facts<'_> {
     /// Returns the voter's recorded and announced peer address, if they differ. See [`VoterState::moved`].
     fn moved(&self, voter: &Voter) -> Option<(String, String)> {
         let server = self.server.as_ref()?;
+        // Only this kind of server, whose copies a recovery can rank, is treated as unable to adopt a new address.
         if server.recovery != Support::Ranked {
             return None;
         }
@@ -207,6 +208,8 @@ impl Facts<'_> {
         // A server of which nothing is known counts as alive unless the quorum lists its voter as missing.
         let is_presumed_up = server == ServerStatus::Unknown && missing.is_none();
         let is_alive = server == ServerStatus::Up || is_presumed_up;
+        // A fault for which the server is held back counts only for a missing voter, and only in a fresh view. Lost
+        // data is shown in `server` instead.
         let held = if missing.is_some() && !self.quorum.stale {
             HeldBack::of_voter(voter, self.membership).filter(|held| *held != HeldBack::DATA_LOST)
         } else {
@@ -298,6 +301,7 @@ impl Facts<'_> {
             return Some(is_up);
         }
 
+        // A server without an agent may still be seen to run. Not seeing it proves nothing.
         let unmanaged = &self.server.as_ref()?.unmanaged;
         unmanaged.is_running(voter, self.membership).then_some(true)
     }

@@ -78,7 +78,7 @@ pub(super) enum Body {
     Accept(#[n(0)] Vote),
     #[n(3)]
     Accepted(#[n(0)] Ballot),
-    /// The sender has promised this higher ballot.
+    /// The sender has already promised this ballot, which is at least as high.
     #[n(4)]
     Outbid(#[n(0)] Ballot),
     /// Only tells the recipient the list.
@@ -219,10 +219,12 @@ impl Consensus {
             Body::Accept(vote) if self.may_vote_on(&vote) => self.accept(from, vote),
             Body::Promise(ballot, accepted) => self.count_promise(from, ballot, accepted),
             Body::Accepted(ballot) => self.count_acceptance(from, ballot),
+            // This node's next ballot will have a higher round than the one that has outbid it.
             Body::Outbid(ballot) => {
                 self.round = self.round.max(ballot.round);
                 Vec::new()
             }
+            // A request on which this node may not vote, or to which it does not agree, gets no answer.
             Body::Prepare(_) | Body::Accept(_) | Body::Learn => Vec::new(),
         }
     }

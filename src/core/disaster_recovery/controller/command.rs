@@ -130,6 +130,7 @@ impl Command {
         view: &View<'_>,
         out: &mut Outbox,
     ) -> Result<Option<Phase>, String> {
+        // Every phase waits while a read or write of the record is wanted or under way, so that it sees the result.
         if !records.is_settled() {
             return Ok(None);
         }
@@ -156,6 +157,7 @@ impl Command {
                 if is_outdated {
                     return Ok(Some(Phase::Reading));
                 }
+                // Judging may write the record, so it waits out the pause after a failed write, or for a fresh read.
                 if !records.can_write(view) {
                     return Ok(None);
                 }
@@ -246,6 +248,7 @@ impl Command {
         let Some(request) = self.request.clone() else {
             return self.cancel_order(&evidence, records, view, out);
         };
+        // A majority that runs without agents could not be stopped, and would go on beside the new cluster.
         if let Some(majority) = view.unmanaged_majority(&evidence.record) {
             return Err(majority.to_string());
         }
@@ -287,6 +290,7 @@ impl Command {
             return Ok(Phase::Verifying(backup.id.clone(), None));
         }
 
+        // An unconfirmed request only asks for the plan.
         if !request.is_confirmed {
             return Ok(Phase::Done(Some(plan)));
         }
@@ -339,6 +343,7 @@ impl Command {
             return Err("the host that prepares the restore has failed: try again".to_owned());
         };
 
+        // Once the job is done, its result is noted, and the request is judged anew from a fresh survey.
         match &question.job {
             Job::Backup => {
                 self.undo_backup = taken_backup(question, worker)?;
@@ -407,8 +412,9 @@ fn taken_backup(question: &Question, worker: &Peer) -> Result<Option<String>, St
     }
 }
 
-/// Returns true once `worker` has staged the backup, and every serving host has confirmed that it could join. Fails if a
-/// host reports an obstacle, or if one other than `worker` takes too long.
+/// Returns true once `worker` has staged the backup, and every serving host has confirmed that it could join. Hosts of
+/// a release that answers no questions (`can_prepare` is false) are left out. Fails if a host reports an obstacle, or
+/// if one other than `worker` takes too long.
 fn are_hosts_ready(
     question: &Question,
     worker: &Peer,

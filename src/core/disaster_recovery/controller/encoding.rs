@@ -12,6 +12,7 @@ use crate::{
 /// Returns the encoding to record after `previous`, which is `None` for a new store. It never goes back to a weaker
 /// one.
 pub(super) fn next(previous: Option<&Encoding>, view: &View<'_>) -> Encoding {
+    // This kind of server is never backed up, so there is nothing to choose.
     if !view.settings.has_snapshots {
         return previous.cloned().unwrap_or_default();
     }
@@ -78,6 +79,7 @@ pub(super) fn for_upload(
     record: Option<&ClusterRecord>,
     view: &View<'_>,
 ) -> Result<Encoding, String> {
+    // A key file that cannot be read forbids any upload, because it may hold a key.
     let own_keys = view.settings.backup_keys.as_ref().map_err(String::clone)?;
     let encoding = match record {
         Some(record) => record.encoding.clone(),

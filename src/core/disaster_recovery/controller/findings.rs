@@ -83,7 +83,8 @@ pub(super) fn replaced_servers(record: &ClusterRecord, view: &View<'_>) -> Vec<S
     names
 }
 
-/// Returns the store's cluster if this agent has none, and belongs to another deployment.
+/// Returns the store's cluster if this agent has none, and belongs to another deployment: one that shares no seeds with
+/// the recorded one. A record that names no deployment, or was copied from another store, shows no such owner.
 pub(super) fn other_deployment(records: &Records, view: &View<'_>) -> Option<ClusterId> {
     let record = records.known()?;
     let shares_seeds = record
@@ -126,6 +127,7 @@ pub(super) fn explain(
 ) -> TypedReason {
     let store_error = state.store_error.as_ref();
     let waiting = state.waiting.as_ref();
+    // A conflict means that the store belongs to another cluster or deployment.
     let has_conflict = state.conflict.is_some();
     let recorded_cluster = match &state.record {
         Some(record) => record.cluster_id.to_string(),
@@ -137,6 +139,7 @@ pub(super) fn explain(
             let fix = "make sure that this host can read the --backup URL";
             WaitCause::STORE_UNREAD.typed_reason(&in_parentheses(store_error), fix)
         }
+        // `ClusterExists` means that the store records a cluster which this host has not joined.
         Hold::ClusterExists if !has_snapshots => {
             let fix = "bring its members back; to start again, use another --backup URL";
             WaitCause::CLUSTER_EXISTS.typed_reason(&recorded_cluster, fix)
@@ -166,6 +169,7 @@ pub(super) fn explain(
                        cannot finish\" in runbook.md";
             WaitCause::RECOVERING.typed_reason(&detail, fix)
         }
+        // `Replaced` means that a recovery has replaced the cluster of the local data.
         Hold::Replaced if has_conflict => {
             let fix = "the new cluster has another --retry-join or namespace; if it has replaced \
                        this one by mistake, run `chronik-agent backup reinstate`";

@@ -68,6 +68,7 @@ impl Host {
         now: Instant,
         out: &mut Outbox,
     ) {
+        // Only one update is applied at a time. A later poll offers this one again.
         if self.is_applying {
             return;
         }
@@ -113,12 +114,14 @@ impl Host {
         backups: &[StoredBackup],
         view: &View<'_>,
     ) -> LocalHost {
+        // The cluster is confirmed if a server has reported it as running, or if an operator has ordered its bootstrap.
         let is_cluster_confirmed = view.bootstrap.cluster.as_ref().is_some_and(|cluster| {
             let founding = cluster.founding.as_ref();
             let is_ordered = founding.is_some_and(|founding| founding.operator().is_some());
             cluster.established || is_ordered
         });
 
+        // Until the recorded cluster serves, and has a backup or has had time for one, replaced data stays in place.
         let is_current_cluster_settled = records.known().is_some_and(|record| {
             let is_backed_up = latest_backup(backups, record.cluster_id).is_some();
             let has_had_time = records.age(view.now) > FIRST_BACKUP_TIMEOUT;
@@ -194,6 +197,7 @@ impl Host {
             return None;
         }
 
+        // A server that responds although no launcher has ever reported was not started through `exec`.
         let has_never_reported =
             self.launcher.is_none() && view.now - self.started > 2 * REPORT_TTL;
         if has_never_reported && facts.responds {
@@ -271,6 +275,7 @@ impl Host {
             });
         }
 
+        // Without such a report, the host has data if a server has been started here and is not known to be blank.
         let me = view.membership.members.get(&view.me);
         let is_blank = me.is_some_and(|me| me.founding.attestation == Attestation::Blank);
         let server_id = view

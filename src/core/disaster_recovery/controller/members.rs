@@ -57,13 +57,15 @@ impl MemberRecorder {
             return;
         }
 
+        // Even an unchanged record is written again unless it is the store's latest and names this store.
         let is_recorded = records.known() == Some(&next) && records.is_on_top();
         if !is_recorded {
             records.write(next, out.token(), view, out);
         }
     }
 
-    /// Returns true if this agent is first in line, or if those before it have failed to record the cluster or a member.
+    /// Returns true if this agent is first in line, or if those before it have failed to record the cluster or a
+    /// member. An agent without a place in line (`rank`), such as a non-voter's, never has a turn.
     fn is_in_turn(
         &mut self,
         previous: Option<&ClusterRecord>,
@@ -86,8 +88,9 @@ impl MemberRecorder {
         view.now - outdated_since >= 2 * RECORD_POLL_INTERVAL * rank
     }
 
-    /// Fills in the members' volumes from a recent lookup, and returns true. Without such a lookup, it starts one and
-    /// returns false. The volumes of an instance that no provider describes stay as they are.
+    /// Fills in the members' volumes from a recent lookup, and returns true. If a member's instance lacks such a
+    /// lookup, this starts one unless one is running, and returns false. The volumes of an instance that no provider
+    /// describes stay as they are.
     pub(super) fn add_volumes(
         &mut self,
         members: &mut [RecordedMember],
@@ -147,11 +150,14 @@ fn describe_running_cluster(records: &Records, view: &View<'_>) -> Option<Cluste
     }
 
     let previous = records.known();
+    // Only a recovery needs the members, and there is none without snapshots.
     let members = if has_snapshots {
         list(view, previous)
     } else {
         Vec::new()
     };
+    // No record follows if this cluster is replaced or being recovered, or if the store records another one that no
+    // operator has given up.
     let ids = (cluster.id, view.derived_id());
     let mut next = ClusterRecord::of_running_cluster(previous, ids, &view.abandoned(), members)?;
 

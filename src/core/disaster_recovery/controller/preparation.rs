@@ -86,8 +86,10 @@ impl Preparation {
         }
     }
 
-    /// Answers whether this host is ready to restore a backup of `bytes`. The restorer must first stage it, so until its
-    /// launcher has done that, this returns what to stage.
+    /// Sets `self.answer` once it is known whether this host is ready for the restore of a backup of `bytes`. Every
+    /// host needs a launcher without an error and, if its server runs, enough free space. The restorer's launcher must
+    /// also stage the backup, and until it has, this returns what to stage. `None` means either that the answer is set,
+    /// or that a later poll must try again.
     fn stage(
         &mut self,
         restoration: &Restoration,
@@ -96,6 +98,7 @@ impl Preparation {
         launcher: Option<&Launcher>,
         now: Instant,
     ) -> Option<Restoration> {
+        // The launcher has no fresh report. That is an obstacle, unless it was recently staging, which can block it.
         let Some(launcher) = launcher else {
             let may_be_staging = self.staging_at.is_some_and(|at| now < at + MAX_SILENCE);
             if !may_be_staging {
@@ -104,7 +107,8 @@ impl Preparation {
             return None;
         };
 
-        // The launcher measures its free space only once it has been told that the matter is urgent.
+        // The launcher measures its free space only once it has been told that the matter is urgent, which the
+        // controller does while a question is open. Until the figure arrives, there is no answer.
         let free = launcher.free_bytes?;
 
         // The launcher's error is an obstacle, unless it is about the staging for another order.
@@ -141,6 +145,7 @@ impl Preparation {
             return Some(restoration.clone());
         }
 
+        // The host is ready. `None` says that it has taken no backup.
         self.answer = Some(Ok(None));
         None
     }

@@ -66,7 +66,8 @@ enum Operation {
     Rewrite,
 }
 
-/// What the agent knew when a read began. News about either is a reason to read again.
+/// What the agent knew when a read or write began: the tokens that the other agents gossiped, and its own cluster. News
+/// about either is a reason to read again.
 #[derive(Debug)]
 struct OperationStart {
     at: Instant,
@@ -245,10 +246,12 @@ impl Records {
     }
 
     /// Returns the cluster to which the store belongs, if this agent has another one and must not use the store.
-    /// Returns `None` also while that cannot be told, because the agent has no cluster or no current read.
+    /// Returns `None` also while that cannot be told: the agent has no cluster, its last operation began before it
+    /// learned of that cluster, or its latest read has failed or is overdue.
     pub(super) fn conflict(&self, view: &View<'_>) -> Option<ClusterId> {
         // Gossip can announce a recovered cluster before this agent has read its record. Only a read that began after
-        // the agent learned of its present cluster can therefore show a conflict.
+        // the agent learned of its present cluster can therefore show a conflict. `last` may be a write, which counts
+        // because every write ends by reading the store. `StoreAccess::Read` means that the latest read succeeded.
         let own = view.cluster_id()?;
         let has_read_since = self
             .last
@@ -262,7 +265,9 @@ impl Records {
             .occupant
             .or_else(|| self.unrelated_cluster(own, view))?;
 
-        // This agent's cluster may take the place of one that an operator has given up, or a recovery has replaced.
+        // There is no conflict if an operator has given up the other cluster in favour of this one. Nor is there if a
+        // recovery without the store has replaced it by this one, and the record does not say so yet
+        // (`lacks_recovery`). In both cases, this agent's cluster may write the next record.
         if view.abandoned().contains(&other) || self.lacks_recovery(view) {
             return None;
         }
@@ -279,7 +284,8 @@ impl Records {
         Some(record.cluster_id)
     }
 
-    /// Returns true if a recovery without the store has replaced the recorded cluster by this agent's.
+    /// Returns true if gossip shows that a recovery has replaced the recorded cluster, and the record does not list
+    /// this agent's cluster yet. That is so after a recovery without the store, until some host records it.
     pub(super) fn lacks_recovery(&self, view: &View<'_>) -> bool {
         if self.occupant.is_some() || self.is_from_other_store() {
             return false;
@@ -414,6 +420,7 @@ impl Records {
             return true;
         };
 
+        // An agent reads more often while its server is held back, its reads fail, or it knows no cluster.
         let is_urgent =
             state.hold.is_some() || self.access != StoreAccess::Read || view.cluster_id().is_none();
         let interval = if is_urgent {
@@ -489,13 +496,16 @@ impl Records {
         };
 
         match reader.interpret(&self.head) {
+            // No record counts in the store, and this agent has none to put back.
             Interpretation::Empty => self.accept(None, 0, None, view.now),
             Interpretation::Obey(number, record) => {
                 self.accept(Some(record), number, None, view.now)
             }
+            // The store is another cluster's, so the agent keeps the record that it knows.
             Interpretation::Occupied(other) => {
                 self.accept(self.known.clone(), 0, Some(other), view.now)
             }
+            // The store lacks the known record. It is written again, unless that has only just been tried.
             Interpretation::Rewrite if operation == Operation::Rewrite => {
                 let error = "the store has lost a record that was just written";
                 self.fail(error.to_owned(), view.now);
@@ -559,6 +569,7 @@ impl Records {
             ..ClusterRecord::new(imported_cluster())
         });
 
+        // Gossip's voters are those of this agent's cluster, and say nothing about any other.
         let is_own_cluster = view.cluster_id().is_some_and(|id| record.is_current(id));
         let voters = if is_own_cluster {
             view.voters()

@@ -102,10 +102,12 @@ impl Recovery {
             self.survey = None;
             return;
         }
+        // Any step may write the record, so none is taken while the store is busy or a write has just failed.
         if !records.can_write(view) {
             return;
         }
 
+        // A leader, or a majority that is intact or runs without agents, can refute the order. That needs no survey.
         if evidence.is_refuted() {
             tracing::warn!("cancelling the recovery, because a majority of the voters is back");
             records.write(evidence.record.with_order(None), out.token(), view, out);
@@ -225,7 +227,10 @@ fn take_step(
     let mut progress = Progress::default();
     let mut works_on_order = false;
 
-    // A step that is idle or writes a record returns at once. The others wait, and go on to the lease below.
+    // A step that is idle or writes a record returns at once. The others wait, and go on to the lease below. `Proxy`
+    // renews the order for a restorer of an earlier release, which does not do so itself. `Export` and `Stage` are work
+    // for the local launcher; after an error in staging, this host lets the order lapse. `Close` begins an automatic
+    // recovery, and `End` commits or cancels one.
     match step {
         Step::Idle => return StepOutcome::Taken(progress),
         Step::Wait(why) => progress.waiting = Some(why),

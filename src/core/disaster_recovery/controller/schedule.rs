@@ -177,7 +177,8 @@ impl Schedule {
         !view.is_serving() || self.turn(kind, view).is_some_and(|at| at <= view.now)
     }
 
-    /// Returns true if the last review is old, or if a backup has become due or the cluster has changed since.
+    /// Returns true if the last review is old, or if a backup has become due or the cluster has changed since. While
+    /// this host takes a backup, only a review that was asked for is due, because one follows the backup anyway.
     fn is_review_due(&self, state: &ControllerState, view: &View<'_>) -> bool {
         let Some(reviewed_at) = self.reviewed_at else {
             return true;
@@ -224,14 +225,15 @@ impl Schedule {
             self.busy.start = view.now;
         }
         self.busy.end = view.now;
-        // The running backup covers any that was due. The next review decides anew.
         self.was_own = self.running.is_some();
+        // The running backup covers any that was due. The next review decides anew.
         self.is_due = false;
     }
 
-    /// Returns the earliest time at which a backup of this kind overlaps no other; `None` while one is running.
+    /// Returns the earliest time at which a backup of this kind may begin; `None` while it must wait for a running one.
     ///
-    /// Requests go first. A host whose last backup failed goes last, because its attempts would otherwise keep out the others.
+    /// Requests go first. A host whose last backup failed goes last, because its attempts would otherwise keep out the
+    /// others. A final backup is the exception: it gets the present time, even if another backup is running.
     fn turn(&self, kind: BackupKind, view: &View<'_>) -> Option<Instant> {
         let is_retry = kind == BackupKind::Scheduled && self.error.is_some();
         let round = match kind {
@@ -257,7 +259,8 @@ impl Schedule {
         Some(self.busy.end + slot_length * slot)
     }
 
-    /// Starts the backup if the server and the store allow it. Otherwise a request is refused, or waits for a while.
+    /// Starts the backup if the server and the store allow it. Otherwise a request is refused, or waits for a while,
+    /// and a scheduled backup stays due.
     fn begin_backup(&mut self, records: &Records, view: &View<'_>, out: &mut Outbox) {
         let cluster_id = match self.served_cluster(view) {
             Ok(cluster_id) => cluster_id,
@@ -401,7 +404,8 @@ impl Schedule {
             && self.due_at(view).is_some_and(|due| due <= view.now);
     }
 
-    /// Takes the result of a backup: its id and any reason why old ones were not deleted, or else its error.
+    /// Takes the result of a backup: its id and any reason why old ones were not deleted, or else its error. Either
+    /// reason is kept as the error, and only the first in a row is logged. A review is then due at once.
     pub(super) fn handle_backup(&mut self, result: Result<(String, Option<String>), String>) {
         let error = match &result {
             Ok((_, expiry_error)) => expiry_error.clone(),

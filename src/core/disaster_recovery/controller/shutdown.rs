@@ -52,6 +52,7 @@ impl FinalBackup {
         };
         let since = *self.since.get_or_insert(view.now);
 
+        // Only data of the cluster that the store records as current gets a final backup.
         let record = records.known()?;
         if !report.has_current_data(record) {
             return None;
@@ -93,7 +94,9 @@ impl FinalBackup {
         is_agent_backing_up.then_some(LastBackup::Wait)
     }
 
-    /// Has the launcher upload the stopped server's data, if a fresh listing shows it to be ahead of every backup.
+    /// Has the launcher upload the stopped server's data, if a fresh listing shows it to be ahead of the cluster's most
+    /// advanced backup. Returns `Wait` until that listing has been tried, and `None` if there is nothing to upload.
+    /// Once given, the instruction to upload stands.
     fn direct_export(
         &mut self,
         launcher: &Launcher,

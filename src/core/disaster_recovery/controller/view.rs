@@ -207,6 +207,7 @@ impl View<'_> {
 
         let mut line = Vec::new();
         for member in self.membership.active() {
+            // Only voters stand in line, but any agent may be one while no voters are known.
             let may_be_voter = voters.is_empty()
                 || voters
                     .iter()
