@@ -176,6 +176,7 @@ async fn run_until_restart(
     agent
         .event_loop
         .set_service_manager(ServiceManager::of_this_process());
+    // This starts a thread that exits the process if the event loop's heartbeat stops.
     watchdog::watch(agent.event_loop.heartbeat(), log.clone())?;
 
     let (stop, mut stop_requested) = watch::channel(false);
@@ -215,7 +216,8 @@ async fn run_until_restart(
         std::future::pending::<()>().await;
     };
 
-    // The first signal starts a graceful leave.
+    // The first signal starts a graceful leave. Until then, `reloader` serves configuration changes. It never returns
+    // by itself.
     tokio::select! {
         ended = &mut running => return ended,
         () = signals.next() => stop.send_replace(true),
@@ -338,9 +340,12 @@ impl Agent {
             read_record: gossip::Record::read,
             seed: rng.next_u64(),
         };
+        // This is true if the address was chosen automatically, and no cluster's configuration can name this node yet.
+        // The agent may then move to an address to which the seeds point.
         let may_change_address = may_change_address(&config, &node);
 
-        // An agent in quarantine may be a copy of another node, so it does not manage the local server.
+        // `LocalServer` holds the driver, and is `None` without `--server`. An agent in quarantine may be a copy of
+        // another node, so it does not manage the local server.
         let mut server = LocalServer::new(&config, &settings);
         if quarantine.is_some() {
             server = None;
@@ -355,6 +360,7 @@ impl Agent {
         let machine_rng = StdRng::from_rng(&mut rng);
         let mut machine = Machine::new(gossip, bootstrap, node, machine_rng, started.instant);
 
+        // There is one poller for each `--retry-join` spec, and an invalid spec fails the start.
         let pollers = seed_polling::create_pollers(&config, bound, &mut rng)?;
         let about = Arc::new(log_startup(
             &config,
@@ -363,6 +369,9 @@ impl Agent {
             &advertised,
             started,
         ));
+        // Before its first input, the machine learns that no provider has answered, whether its state is unsaved or
+        // unusable, and the stored history of membership changes. It also gets back a stored `voters recover` request,
+        // if this kind of server recovers at its next start.
         prepare_machine(&mut machine, &config, &about, on_disk);
         restore_recovery(&mut machine, &state, driver, started);
 
@@ -376,6 +385,8 @@ impl Agent {
 
         // A driver polls its server. Without a driver, a crash is noticed by watching the server's ports.
         let crash_watch = driver.is_none().then(CrashWatch::default);
+        // This loads the voters that the agents have agreed on without a server, and starts that protocol in the
+        // machine.
         let succession_store =
             SuccessionStore::open(&config, &mut machine, rng.next_u64(), started.instant);
         let inputs = EventLoopInputs {
@@ -395,7 +406,7 @@ impl Agent {
         let reconciler_channels = (change_rx, PlannerLink(planner_tx));
         let is_quarantined = quarantine.is_some();
         // The operator holds the tasks that manage the server. `loop_hooks` is the part of it that runs inside the
-        // event loop.
+        // event loop. In quarantine, the operator gets no backup task, because the node may be a copy.
         let (operator, loop_hooks) = Operator::new(
             &config,
             &mut machine,
@@ -405,6 +416,8 @@ impl Agent {
         );
 
         let provider_reports = pollers.iter().map(ProviderPoller::report).collect();
+        // The publisher makes the first snapshot. The handle reads the snapshots, sends commands to the event loop, and
+        // carries the operator's state.
         let (publisher, snapshots) =
             Publisher::new(&machine, about.clone(), provider_reports, loop_hooks);
         let handle = operator.attach(create_handle(snapshots, command_tx, &publisher, &config));
@@ -444,6 +457,7 @@ impl Agent {
         let (api_stop_tx, mut api_stop_rx) = watch::channel(false);
         let mut tasks = JoinSet::new();
         let config = self.configuration.now().config.clone();
+        // After `stop`, the leave waits until none of the operator's features needs the event loop any more.
         let stop = self.operator.delay_stop(stop, self.handle.clone(), &config);
         let operator = self
             .operator
@@ -635,6 +649,8 @@ fn choose_address(
 
     let stored_node = state.node().ok().flatten();
     let is_configured = stored_node.is_some_and(|node| is_configured(&node));
+    // The previous address is kept if this host still has it. One that other hosts are unlikely to reach is kept only
+    // if a cluster's configuration may name it.
     let kept = advertise::keep_previous(previous, is_configured, bound, interfaces);
     Ok(kept.unwrap_or(default))
 }
@@ -689,6 +705,7 @@ fn prepare_machine(
     on_disk: StateOnDisk,
 ) {
     let now = about.started.instant;
+    // The change indexes differ from those of earlier runs, so a long poll from before a restart returns at once.
     machine.offset_indexes(about.index_base());
 
     // No provider has been polled yet, so every configured one is still unheard and in its first poll.
@@ -698,6 +715,7 @@ fn prepare_machine(
 
     let is_dual_stack = about.bound.ip() == IpAddr::V6(Ipv6Addr::UNSPECIFIED);
     if config.seed_gate == SeedGate::Strict && is_dual_stack {
+        // The strict gate needs a response from every reachable seed, and this socket reaches IPv4 and IPv6 ones.
         machine.await_both_families();
     }
 
@@ -706,6 +724,7 @@ fn prepare_machine(
         StateOnDisk::Unsaved => machine.note_unsaved_epoch(),
         StateOnDisk::Unused(fault) => machine.handle_fault(fault, now),
     }
+    // This loads the stored history of membership changes, unless it is another cluster's.
     history_store::restore(machine, &config.state_dir, now);
 }
 
@@ -806,6 +825,7 @@ fn load_startup_state(
     let previous_epoch = stored.as_ref().map(|node| node.epoch);
     let epoch = Epoch::next(previous_epoch, unix_ms);
     let founding = match stored {
+        // A copy gets a new key and id, unless a cluster may depend on the stored ones.
         Some(node) if is_copy => renew_copied_identity(node.founding, state, config)?,
         Some(node) => node.founding,
         None => BootstrapRecord::blank(new_key()),
@@ -819,6 +839,8 @@ fn load_startup_state(
         Err(_) if node.founding.has_started_server() => StateOnDisk::Unsaved,
         Err(error) => return Err(error),
     };
+    // These two records let a later start detect a copy: the directory's fingerprint, and the place in which the node
+    // runs. A failure to write either is only logged.
     state.record_location(state.locations());
     quarantine::store_location(location, &config.state_dir);
 

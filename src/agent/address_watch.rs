@@ -46,6 +46,7 @@ pub(super) async fn wait_for_address_change(config: &Config, current: SocketAddr
     loop {
         // Listing the interfaces worked at startup, so treat a failure as transient.
         let interfaces = advertise::interfaces().unwrap_or_default();
+        // `moved` returns the address to use instead of `current`, or `None` if there is no reason to change.
         match advertise::moved(config.advertise.as_ref(), config.bind, current, &interfaces) {
             Some(next) if candidate.as_ref() == Some(&next) => return next,
             next => candidate = next,

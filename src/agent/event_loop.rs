@@ -294,6 +294,8 @@ impl EventLoop {
                 .record_iteration(input_time + stopwatch.elapsed());
         }
 
+        // The leave has been announced or has timed out. Pending writes end before the clients that asked for it get
+        // their replies.
         self.finish_saving(now()).await;
         self.peer_cache.finish().await;
         // The agent may restart in this process, and must then read the latest record.
@@ -332,6 +334,7 @@ impl EventLoop {
             Some(Ok(dial)) = self.dials.in_flight.join_next() => WakeReason::DialCompleted(dial),
             Some(command) = self.inputs.commands.recv() => WakeReason::Command(command),
             Some(message) = self.inputs.planner.recv() => WakeReason::Planner(Box::new(message)),
+            // The operator yields an input of disaster recovery, or `None` to ask for a new snapshot.
             input = self.publisher.operator.next_input() => match input {
                 Some(input) => WakeReason::Recovery(input),
                 None => WakeReason::Refresh,
@@ -373,6 +376,7 @@ impl EventLoop {
             intake.since_timers = 0;
             self.machine.handle_timeout(now);
         }
+        // Without a driver, this marks the server as down if its ports have closed.
         if let Some(watch) = &mut self.inputs.crash_watch {
             watch.handle_timeout(&mut self.machine, now);
         }
@@ -462,6 +466,7 @@ impl EventLoop {
         let stopwatch = CpuStopwatch::start();
         let answer = self.machine.handle_request(from, frame.bytes(), now);
         self.cpu_limiter.charge(from.ip(), stopwatch, now);
+        // The request's share of the memory quota is released before the response reserves its own.
         drop(reservation);
 
         let Some(answer) = answer else {
@@ -470,6 +475,7 @@ impl EventLoop {
         let Some(mut response) = self.quotas.reserve_response(from.ip(), answer) else {
             return;
         };
+        // The connection stays open if the peer is expected to send another request on it.
         response.expects_follow_up = self.machine.gossip().expects_follow_up();
         // Like a datagram, the response may depend on state that must be persisted first.
         self.replies.reply_after_iteration(reply, response);
@@ -505,6 +511,7 @@ impl EventLoop {
 
         // Applying results rescans all seeds and starts a round of dials, so do it once for all providers.
         if has_polled {
+            // A long rescan pauses the queue of updates, so that the loop has time for its other work.
             let before_rescan = now.elapsed();
             self.apply_provider_results(now);
             let after_rescan = now.elapsed();
@@ -543,8 +550,10 @@ impl EventLoop {
         if is_silent {
             self.machine.server_is_silent(now);
         } else if !status.answers && self.publisher.operator.is_poll_inconclusive() {
+            // The poll could not tell whether the server is up, so it is announced as neither up nor down.
             self.machine.server_is_unknown(now);
         }
+        // The list is kept only in memory, to warn if it differs from the one that the agents have agreed on.
         self.machine.bootstrap().server_lists(voter_list, now);
 
         // The applied index counts only if the server has answered this poll.
@@ -556,6 +565,7 @@ impl EventLoop {
 
     /// Passes the providers' current seeds, zone and region to the state machine.
     fn apply_provider_results(&mut self, now: Instant) {
+        // A provider's zone, and the region derived from it, apply only if the node has no zone or datacenter yet.
         if let Some((provider, zone)) = self.publisher.own_zone() {
             self.machine.note_zone(&zone, now);
 
@@ -566,6 +576,8 @@ impl EventLoop {
                     .set_tag(ReservedTag::Datacenter, Some(&region), now);
             }
         }
+        // A gossip tag names the providers whose polling the agents share. The machine also learns whether the seeds
+        // may be incomplete: a provider has never answered, is in its first poll, or has returned a partial list.
         self.publisher.announce_providers(&mut self.machine, now);
 
         self.machine
@@ -683,7 +695,8 @@ impl EventLoop {
         }
     }
 
-    /// Waits for the current and queued writes, which are short. A failed write is not retried.
+    /// Waits for the current and queued writes, which are short, and then sends the pending replies. A failed write is
+    /// retried only if that is already due.
     async fn finish_saving(&mut self, now: Instant) {
         while self.persister.start_next_write(&mut self.machine, now) {
             if let Some(written) = self.persister.wait_for_write().await {
@@ -698,7 +711,8 @@ impl EventLoop {
             .flush(self.persister.outcome(&self.machine).as_ref());
     }
 
-    /// Publishes a snapshot if one is due, and with it updates the service manager and the cache of peers.
+    /// Publishes a snapshot if the members, the quorum or the bootstrap status have changed, or a refresh is due. With
+    /// it, this updates the service manager, the gossip tags and the cache of peers. Otherwise it does nothing.
     fn publish(&mut self, now: Instant) {
         if !self.publisher.is_due(&self.machine, now) {
             return;
@@ -714,19 +728,25 @@ impl EventLoop {
         };
         self.liveness.service_manager.tell(stage);
 
+        // `apply_results` passes the other tasks' latest results to the state machine: the gossip tags for a detach,
+        // for the endpoint checks and for the operator's features, and any request to replace a voter. A leaving node
+        // has already told gossip that it is going, and keeps the tags that it had. It still publishes snapshots, which
+        // show local clients that it is leaving.
         if !is_leaving {
             self.publisher.apply_results(&mut self.machine, now);
         }
+        // This updates the members' last contact and round-trip times, which change without a new membership index.
         self.machine.refresh_contact();
 
+        // The snapshot carries the use of the TCP and CPU limits, and the statistics of state writes, for the metrics.
         let mut quotas = self.quotas.use_now().to_vec();
         quotas.extend(self.cpu_limiter.usage(now));
         let writes = self.persister.writes;
         self.publisher
             .publish(&self.machine, quotas, writes, self.leaving.deadline, now);
 
-        // A node with a fault may run under a temporary identity, whose members must not replace the cached peers of
-        // the stored one.
+        // The cache holds the addresses that the next start contacts, and stays as it is during a leave. A node with a
+        // fault may run under a temporary identity, whose members must not replace the cached peers of the stored one.
         if !is_leaving && self.machine.fault().is_none() {
             self.peer_cache
                 .save_if_changed(self.machine.membership(), self.about.id, now);
@@ -740,6 +760,8 @@ impl EventLoop {
         while let Some(event) = self.machine.poll_event() {
             self.handle_event(event, now);
         }
+        // An unknown node has answered at a seed whose listing may be outdated, so the providers are asked to poll
+        // again.
         if self.machine.take_poll_request() {
             self.publisher
                 .channels
@@ -747,6 +769,7 @@ impl EventLoop {
                 .send_replace(Some(now));
         }
 
+        // The council carries the requests between agents, and the planners' shared verdict and history.
         let shared_state = self.machine.council().replica().state();
         self.publisher.update_shared(shared_state, now);
         while let Some(event) = self.machine.council().poll_event() {
@@ -758,6 +781,7 @@ impl EventLoop {
         self.publish(now);
         self.flush_replies();
 
+        // The loop ends at the deadline even if the leave has not been announced.
         if self
             .leaving
             .deadline
@@ -811,6 +835,8 @@ impl EventLoop {
             }
             Event::KeysAnswered(query, answers) => self.replies.keys_answered(query, answers),
             Event::ChangeKeys(change) => {
+                // The task that owns the key file applies the change. If its queue is full or closed, an error is
+                // recorded, and the current keys stay in use.
                 let queued = self.key_changes.try_send(change);
                 if queued.is_err() {
                     let error = "too many gossip key changes at once: try again".to_owned();
@@ -818,7 +844,8 @@ impl EventLoop {
                 }
             }
             Event::Left => self.leaving.is_done = true,
-            // Another process has used this node's key.
+            // Another process has used this node's key. `renew_key` restarts the agent under a new id, unless the
+            // bootstrap state depends on the current one.
             Event::ForeignLife(_) => self.renew_key(),
             Event::DuplicateId { addr, stopped } => {
                 tracing::error!(other = %addr, stopped, "{}", Reason::DuplicateId { addr });
@@ -829,6 +856,7 @@ impl EventLoop {
                 tracing::info!("the duplicate agent that was using this node's id is gone");
                 self.publisher.refresh(now);
             }
+            // The state machine handles these two itself.
             Event::SaveEpoch(_) | Event::Founding(..) => {}
         }
     }

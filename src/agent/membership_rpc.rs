@@ -48,6 +48,8 @@ impl MembershipRpcRouter {
         now: Instant,
     ) {
         match command {
+            // A survey asks other agents for their status reports. Its reply is sent when it ends, and replies whose
+            // clients have gone are dropped here.
             MembershipRpcCommand::Survey {
                 about,
                 among: asks_subjects,
@@ -92,6 +94,7 @@ impl MembershipRpcRouter {
                 let result = machine.bootstrap().recover(cluster_id, now);
                 replies.reply_after_write(reply, result);
             }
+            // The reconciler has a result for a change request that another agent has forwarded.
             MembershipRpcCommand::Grant {
                 to,
                 wish: request,
@@ -118,6 +121,7 @@ impl MembershipRpcRouter {
     /// Handles a membership RPC event from the state machine.
     pub(super) fn handle_event(&mut self, event: Event, machine: &mut Machine, now: Instant) {
         match event {
+            // A survey has ended. It went only to other agents, so this agent adds its own status report.
             Event::Surveyed(number, mut reports) => {
                 if let Some(reply) = self.surveys.remove(&number) {
                     reports.insert(machine.me().id, machine.account(now));
@@ -125,12 +129,14 @@ impl MembershipRpcRouter {
                     reply.send(reports).ok();
                 }
             }
+            // The leader's agent has answered a change request that this agent forwarded.
             Event::Outcome(number, outcome) => {
                 if let Some(reply) = self.forwarded_requests.remove(&number) {
                     // The client may have gone.
                     reply.send(outcome).ok();
                 }
             }
+            // Another agent has forwarded a change request. One without a ticket is a dry run.
             Event::Wished(from, request) => {
                 let queued = QueuedChangeRequest {
                     operation: request.verb,

@@ -37,7 +37,9 @@ impl PeerAddressCache {
     }
 
     /// Saves the addresses of the active members other than `me` if they have changed. Writes on a blocking thread,
-    /// because the disk may be slow. A node that is alone keeps its previously cached addresses.
+    /// because the disk may be slow. A node that is alone keeps its previously cached addresses. Nothing is saved
+    /// during another write or before `next_write_at`. A failed write is logged, and is not repeated until the members
+    /// change again.
     pub(super) fn save_if_changed(&mut self, membership: &Membership, me: NodeId, now: Instant) {
         self.remove_finished_writes();
         if now < self.next_write_at || !self.writes.is_empty() {

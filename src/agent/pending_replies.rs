@@ -53,7 +53,7 @@ impl PendingReplies {
     }
 
     /// Sends `answer` at the end of this loop iteration. By then the agent's published state shows the change, so the
-    /// client's next read sees it, and any state that the reply depends on is on disk.
+    /// client's next read sees it. Of the persistent state, only a new epoch is known to be on disk by then.
     pub(super) fn reply_after_iteration<T: Send + 'static>(
         &mut self,
         reply: oneshot::Sender<T>,

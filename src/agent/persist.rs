@@ -218,6 +218,7 @@ impl StatePersister {
 
         match result {
             Ok(()) => {
+                // This releases the votes and responses that were held back for this write.
                 machine.saved(*save, now);
                 if earlier_fault.is_some() && machine.fault().is_none() {
                     tracing::info!(

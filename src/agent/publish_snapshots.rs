@@ -263,6 +263,7 @@ impl Publisher {
         };
 
         // Log the new notices, and add them to the history.
+        // `assess` first updates the operator's verdict, status and usable servers for the new snapshot.
         let Assessment {
             status,
             notices: operator_notices,
@@ -284,6 +285,7 @@ impl Publisher {
             self.channels.versions.send_replace(versions(machine));
             log_changes(&last.membership, &next.membership);
         }
+        // These log the operator's findings, and each reason to wait that has lasted for a few seconds.
         self.operator.log_findings(&status, now);
         self.reasons.update(&next, now);
 
@@ -293,6 +295,7 @@ impl Publisher {
             *current = next;
             wakes_readers
         });
+        // The new status is announced only now that its snapshot can be read.
         self.operator.publish_status(&self.about);
     }
 }

@@ -104,6 +104,7 @@ impl Arrival {
             stored = Some(next);
         }
 
+        // An unreadable node counts as none here. The caller reports it when it loads the state.
         let node = state.node().ok().flatten();
         // Without a stored record, the home is inferred from the stored node. If that fails too, the state counts as
         // belonging here.
@@ -158,6 +159,7 @@ impl Arrival {
         // This key gives the search an id of its own, and serves to test whether the node could change its id.
         let temporary_key = NodeKey::new(&Zeroizing::new(rng.random()));
 
+        // The state belongs here, or there is no readable node, so there is no original to search for.
         let Some(node) = displaced else {
             return Ok(Clearance::Free {
                 record: record_if_free,
@@ -194,6 +196,7 @@ impl Arrival {
         };
         let verdict = search_at_startup(&mut search, &mut previous_record, config, is_quick).await;
 
+        // Such a node takes a new id only if its original is known to have run since the copy was made.
         if is_dispensable {
             return Ok(Clearance::Free {
                 record: record_if_free,
@@ -304,6 +307,7 @@ async fn search_at_startup(
 
     loop {
         let evidence = search.run(seeds.as_deref()).await;
+        // The verdict is `Moved` if neither this search nor the earlier findings show a sign of a copy.
         let (findings, verdict) = rule::judge(record.findings, evidence);
         record.findings = findings;
 
@@ -350,6 +354,7 @@ async fn complete_join_step(mut record: Box<LocationRecord>, handle: Handle, sta
         sleep(RETRY_INTERVAL).await;
     }
 
+    // The step was taken out of `record` above, so this write clears it.
     tokio::task::spawn_blocking(move || store_location(&record, &state_dir))
         .await
         .ok();

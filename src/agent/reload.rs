@@ -71,6 +71,7 @@ impl ConfigReloader {
 
     /// Applies each reload or override request to the agent behind `handle`.
     pub(super) async fn serve(&mut self, handle: &Handle) {
+        // While this loop waits, it also checks regularly whether the agent could start again from the files on disk.
         let mut file_check = Box::pin(next_start::watch(
             self.sources.clone(),
             self.start_error.clone(),
@@ -86,6 +87,7 @@ impl ConfigReloader {
             let is_reload = update.is_reload();
             let result = self.apply(update, handle).await;
             if is_reload {
+                // This records whether the files on disk were refused. A run-time override says nothing about them.
                 self.is_rejected.send_replace(result.is_err());
             }
 
@@ -140,6 +142,7 @@ impl ConfigReloader {
             config: Arc::new(config),
             token,
             waiting: awaiting_restart,
+            // A higher count restarts the pollers of the seed providers, so only a reload does that.
             readings: before.readings + u64::from(is_reload),
         }));
 
@@ -161,6 +164,8 @@ fn validate_change(
         .apply_to(sources)
         .map_err(|error| error.to_string())?;
     let requested = sources.config().map_err(|error| error.to_string())?;
+    // `follow` takes over the settings that can change at run time, and marks the other changes as waiting for a
+    // restart.
     let (config, changes) = current
         .follow(&requested)
         .map_err(|error| error.to_string())?;

@@ -75,7 +75,7 @@ struct MemberStatusChanges {
     failed: Vec<Subject>,
     updated: Vec<Subject>,
     removed: Vec<Subject>,
-    /// Time of the earliest of these status changes.
+    /// Time of the earliest change in `joined`, `left` and `failed`, or `None` if there was none.
     since: Option<Instant>,
 }
 
@@ -153,6 +153,7 @@ impl SnapshotDiffer {
 
         let mut notices = Vec::new();
         for voter in &status.voters {
+            // `held` is the reason why the voter's agent does not let its server start.
             let Some((id, fault)) = voter.id.zip(voter.held) else {
                 continue;
             };
@@ -166,6 +167,7 @@ impl SnapshotDiffer {
                 .missing
                 .iter()
                 .find(|missing| missing.id == Some(id));
+            // A voter that the quorum does not list as missing gets no notice, and still counts as reported.
             let Some(missing) = missing else {
                 continue;
             };
@@ -187,6 +189,7 @@ impl SnapshotDiffer {
     /// Compares the agent state `next` with its predecessor `last`, and returns the notices that are now due.
     pub(super) fn diff(&mut self, last: &Snapshot, next: &Snapshot, status: &Status) -> Vec<Event> {
         let now = next.taken;
+        // These come first, because they update the sets from which the notices about the quorum are chosen.
         let mut notices = self.data_loss_notices(next, status);
         notices.extend(self.held_back_notices(next, status));
 
@@ -209,6 +212,7 @@ impl SnapshotDiffer {
         let have_members_changed = last.membership.index != next.membership.index
             && !MemberStatusChanges::between(&last.membership, &next.membership, next.about.id)
                 .is_empty();
+        // This is the number of working voters if the servers have a quorum although too few of their agents are alive.
         let hidden = hidden_quorum(&next.quorum, status);
         let has_quorum_changed =
             hidden != self.hidden_quorum || quorum_differs(&last.quorum, &next.quorum);
@@ -247,6 +251,8 @@ impl SnapshotDiffer {
             && LostVoters::candidates(next)
                 .iter()
                 .any(|id| !self.data_lost.contains_key(id));
+        // The changes also wait while an outage or a recovery has reached only part of a datacenter, so that it gets
+        // one notice.
         !is_checking_data_loss && !self.outages.is_spreading(&self.members, &next.membership)
     }
 
@@ -337,6 +343,9 @@ impl SnapshotDiffer {
         self.quorum_lost_since = Some(since);
 
         let missing: Vec<&Missing> = self.missing.iter().collect();
+        // The first cause that applies chooses the wording: no voter is known to be missing, this node's view is
+        // outdated after a pause or an isolation, a voter's data is unusable, only servers are down, or a datacenter is
+        // cut off.
         let template = if missing.is_empty() {
             &notice::QUORUM_UNKNOWN
         } else if quorum.stale {
@@ -454,6 +463,7 @@ impl SnapshotDiffer {
 
             match (down_since, &report.error) {
                 (None, Some(error)) if report.failures >= PROVIDER_FAILURE_THRESHOLD => {
+                    // The outage is dated to the last successful poll, if there was one.
                     let since = report.answered.unwrap_or(self.started);
                     self.providers_down.insert(report.spec.clone(), since);
 
@@ -544,15 +554,20 @@ fn is_established(snapshot: &Snapshot) -> bool {
 }
 
 impl MemberStatusChanges {
-    /// Returns the members, other than `me`, that joined, restarted, left or failed. Becoming suspect does not count.
-    /// Also returns the members that were updated or removed.
+    /// Sorts the differences between two member lists into the groups for which notices are logged. `joined`, `left`
+    /// and `failed` never include the local node `me`, but `updated` may. A member can be in `updated` as well as in
+    /// one of those three.
     fn between(before: &Membership, after: &Membership, me: NodeId) -> Self {
         let mut changed = Self::default();
         for member in after.members.values().filter(|member| member.id != me) {
+            // A member has a new status if it is active and is new, back or restarted, or if it has newly failed or
+            // left. A change between alive and suspect does not count, and neither does a member that had already
+            // failed or left when it was first seen.
             if !has_new_status(before.members.get(&member.id), member) {
                 continue;
             }
 
+            // A restart is reported as a join. A suspect is still an active member.
             let list = match member.status {
                 MemberStatus::Alive | MemberStatus::Suspect => &mut changed.joined,
                 MemberStatus::Failed => &mut changed.failed,
@@ -560,11 +575,14 @@ impl MemberStatusChanges {
             };
             list.push(subject(member));
 
+            // `member.since` is the time of its last change of status. The notices are dated to the earliest one.
             if changed.since.is_none_or(|earliest| member.since < earliest) {
                 changed.since = Some(member.since);
             }
         }
 
+        // A member is updated if its endpoints, its visible tags or its endpoint checks have changed without a restart.
+        // It is removed if gossip no longer lists it at all. Neither sets `since`.
         for known in before.members.values() {
             match after.members.get(&known.id) {
                 Some(member) if is_updated(known, member) => changed.updated.push(subject(member)),

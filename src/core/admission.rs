@@ -271,7 +271,8 @@ impl Admission {
     }
 
     /// Returns the dead voters that may be removed along with `change`. For an automatic change, these are the voters
-    /// whose `--replace-failed` timeout has expired. For a removal requested by an operator, they are all dead voters.
+    /// whose `--replace-failed` timeout has expired. For a removal requested by an operator, no timeout applies. A
+    /// voter that is in maintenance or holds needed data is left out.
     ///
     /// Some servers cannot forget one dead member without forgetting all of them, so their drivers need this list.
     pub fn gone_beside(

@@ -82,6 +82,8 @@ pub fn choose<'a>(
     let Some(cluster) = cluster.filter(|cluster| cluster.established) else {
         return Err(Refusal::NoCluster);
     };
+    // Most voters are ejected or run without an agent. No agent could stop them, so a recovery would make a second
+    // cluster.
     if let Some(majority) = unmanaged.majority(&cluster.voters, membership) {
         return Err(Refusal::Unmanaged(majority));
     }
@@ -99,6 +101,8 @@ pub fn choose<'a>(
         return Err(Refusal::HasLeader);
     }
 
+    // An id that gossip does not know counts as none. `compare` refuses if the kept data is unusable, if another copy
+    // may be better, or if another voter's server may still run.
     let named = named.and_then(|id| membership.members.get(&id));
     compare(&live_voters, named, is_ranked)
 }
@@ -131,6 +135,7 @@ pub fn lost_successor<'a>(membership: &Membership, bootstrap: &'a Status) -> Opt
 pub(crate) fn is_superseded(machine: &Machine) -> bool {
     let membership = machine.membership();
     let status = machine.founding();
+    // The local data belongs to a cluster that a recovery has replaced with one under a new id.
     if status.replaced_data().is_some() {
         return true;
     }
@@ -215,9 +220,11 @@ fn check_keepable(keep: &Member, is_named: bool) -> Result<(), Refusal<'_>> {
     };
 
     match position {
+        // This server still has a leader, in a configuration that an earlier recovery has replaced.
         Position::SecondCluster => Err(Refusal::HasLeader),
         Position::NoData => Err(Refusal::NoData),
         Position::Unchecked => Err(Refusal::Unchecked(keep)),
+        // The data's volume is missing, so nothing is known about the copy.
         Position::Unmounted => Err(Refusal::Uncompared(keep)),
         Position::Committed(_) | Position::Unread | Position::Dropped | Position::Diverged => {
             Ok(())

@@ -52,6 +52,8 @@ impl StateDir {
             .mode(DIR_MODE)
             .create(path)
             .map_err(|error| io_error(path, "make the directory", error))?;
+        // This makes the agent's own directory and its state files private. It fails for one that is open to others and
+        // holds unrelated files.
         permissions::restrict_permissions(path)?;
 
         let mut lock = open_lock(path).map_err(|error| io_error(path, "open its lock", error))?;

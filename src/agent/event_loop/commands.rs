@@ -23,7 +23,9 @@ const TOO_MANY_JOINS: &str =
     "not contacted: too many join requests are in progress; retry in a few seconds";
 
 impl EventLoop {
-    /// Handles one command.
+    /// Handles one command from the API or another task. A reply is never sent at once: `reply_after_iteration` holds
+    /// it until this iteration has published its state, and `reply_after_write` until the change is on disk. The latter
+    /// sends an error instead if the write fails.
     pub(super) fn handle_command(&mut self, command: Command, now: Instant) {
         match command {
             Command::Leave { reply } => {
@@ -31,7 +33,8 @@ impl EventLoop {
                 self.leave(now);
             }
             Command::Move => {
-                // If the agent is already leaving, `is_moving` becomes false, so that it exits instead of restarting.
+                // A move is a leave that is followed by a restart in this process. If the agent is already leaving,
+                // even for an earlier move, `is_moving` becomes false, so that it exits instead of restarting.
                 self.leaving.is_moving = self.leaving.deadline.is_none();
                 self.leave(now);
             }
@@ -46,6 +49,7 @@ impl EventLoop {
                 None => self.replies.reply_after_iteration(reply, None),
             },
             Command::Join { addrs, reply } => self.join(addrs, reply, now),
+            // The local server reports its id, and whether it has data.
             Command::Attest { report, reply } => {
                 self.handle_server_report(report, now);
                 self.replies.reply_after_write(reply, Ok(()));
@@ -55,6 +59,7 @@ impl EventLoop {
                 let result = self.machine.bootstrap().established_by(&report, by, now);
                 self.replies.reply_after_write(reply, result);
             }
+            // `Ask` requests the bootstrap decision. `Begin` also records that the server is being started under it.
             Command::Ask { server_id, reply } => {
                 let decision = self.machine.server_asks(server_id.as_ref(), now);
                 self.reply_with_decision(reply, decision);
@@ -63,15 +68,18 @@ impl EventLoop {
                 let decision = self.machine.server_begins(report, now);
                 self.reply_with_decision(reply, decision);
             }
+            // This withdraws the cluster id and the voter list that this agent has published.
             Command::Retract { reply } => {
                 self.machine.bootstrap().retract(now);
                 self.replies.reply_after_write(reply, Ok(()));
             }
+            // The reconciler has polled the local server. No reply is expected.
             Command::See {
                 seen,
                 is_silent,
                 list,
             } => self.handle_poll(*seen, is_silent, list, now),
+            // An operator keeps one of several conflicting clusters, or abandons one.
             Command::Resolve {
                 cluster_id,
                 verdict,
@@ -89,6 +97,8 @@ impl EventLoop {
                 };
                 self.replies.reply_after_write(reply, resolved);
             }
+            // An operator declares a node or an address permanently gone, so that bootstrap no longer counts it. Here
+            // and below, `current_id` translates an id from before nodes had keys.
             Command::Vouch { gone, by, reply } => {
                 let by = self.author(by, now);
                 let gone = if let GoneTarget::Id(id) = gone {
@@ -127,6 +137,7 @@ impl EventLoop {
                 self.reset(data_loss, self.author(by, now), reply);
             }
             Command::Configure(command) => self.handle_configure_command(command, now),
+            // These are requests that involve other agents, such as surveys and an operator's membership changes.
             Command::Council(command) => {
                 self.rpc_router
                     .handle_command(command, &mut self.machine, &mut self.replies, now);

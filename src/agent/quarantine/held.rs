@@ -28,7 +28,7 @@ const READY: &str = "ready";
 const TICK: Duration = Duration::from_millis(250);
 /// The pause between searches grows with the wait, up to this limit.
 const MAX_SEARCH_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a detached copy stays, so that the others can learn of it.
+/// The longest time for which a detached copy stays, so that the others can learn of it.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// State that may be a copy.
@@ -105,6 +105,7 @@ impl Quarantine {
         let mut last_error = None;
 
         while !self.must_restart {
+            // This lets the API send `clone` requests here, and shows `exec` its task.
             handle.quarantine.send_replace(Some(QuarantineLink {
                 requests: request_sender.clone(),
                 task: self.task_for_exec(),
@@ -137,6 +138,7 @@ impl Quarantine {
                 continue;
             };
 
+            // A failed step is tried again later. Its error is logged unless it equals the last one that was logged.
             if let Err(error) = result
                 && last_error.as_ref() != Some(&error)
             {
@@ -145,6 +147,7 @@ impl Quarantine {
             }
         }
 
+        // This makes the event loop leave, after which the agent starts again in the same process.
         handle.leave_to_move().await;
     }
 
@@ -177,6 +180,7 @@ impl Quarantine {
     /// search gives a lasting verdict other than the one with which this run started, the agent restarts to report that
     /// one.
     async fn review_verdict(&mut self, snapshot: &Snapshot, config: &Config) -> Result<(), String> {
+        // The search also stores its findings, and fails if it cannot.
         let (_, verdict) = self.search_once(snapshot, config).await?;
 
         match verdict {
@@ -203,20 +207,28 @@ impl Quarantine {
         Ok(())
     }
 
-    /// Carries out a `clone` command after a new search, or returns the reason for refusing it.
+    /// Carries out a `clone` command after a new search, or returns the reason for refusing it. `rejoin` and `detach`
+    /// only store a step, which `exec` carries out later. `resume` records this place as the home of the state, and
+    /// requests a restart with the stored identity.
     async fn handle_request(
         &mut self,
         request: CloneRequest,
         snapshot: &Snapshot,
         config: &Config,
     ) -> Result<(), String> {
+        // The last search may be old, and none runs by itself once the verdict is `Copied`. `resume` needs to know
+        // whether the original runs now, and `detach` whether a seed leads to an existing cluster. `rejoin` uses
+        // neither. The search stores its findings even if the command is then refused, and a failed write fails every
+        // command.
         let (evidence, _) = self.search_once(snapshot, config).await?;
 
         match request.action {
-            // Unlike the other two actions, `rejoin` may replace a step that is already pending.
+            // Only `rejoin` may replace a pending step, because it gives up the data whatever `exec` has done to it.
+            // The other two actions need the data as it was copied, so `check_undecided` refuses them once `exec` has a
+            // step.
             CloneAction::Rejoin => self.set_step(Step::MoveAside, config).await,
             CloneAction::Detach => {
-                // A repeated `detach` succeeds without changing anything.
+                // A repeated `detach` succeeds, and keeps the pending step with the server id that it has recorded.
                 let is_detaching = matches!(self.record.step, Some(Step::Detach(_)));
                 if is_detaching {
                     return Ok(());
@@ -228,6 +240,8 @@ impl Quarantine {
             }
             CloneAction::Resume => {
                 self.check_undecided()?;
+                // This refuses while the original runs, and without `i_will_lose_data` if it has run since the copy was
+                // made.
                 self.check_resume(evidence, request.i_will_lose_data)?;
                 self.resume(config).await
             }
@@ -279,6 +293,7 @@ impl Quarantine {
             );
         }
 
+        // Only one copy may make the new cluster. It announces that in a gossip tag.
         let detaching =
             other_copies(snapshot).find(|copy| ReservedTag::Detach.of(&copy.tags).is_some());
         if let Some(other) = detaching {
@@ -287,6 +302,7 @@ impl Quarantine {
                 other.addr
             ));
         }
+        // This fails if the flags or the seeds could lead the new node into an existing cluster.
         self.check_separate(snapshot, config)?;
 
         match &snapshot.founding.server {
@@ -336,6 +352,7 @@ impl Quarantine {
     /// to move that data aside. If it has, this stores [`Step::Renew`] and requests a restart as a new node. Otherwise
     /// it returns `Ok`, and is called again at the next tick.
     async fn follow_exec(&mut self, handle: &Handle, config: &Config) -> Result<(), String> {
+        // `exec` shows its progress in its reports about the server, so nothing is known before the first one.
         let Some(server) = handle.snapshot().founding.server.clone() else {
             return Ok(());
         };
@@ -344,12 +361,13 @@ impl Quarantine {
         // `adopt` is the cluster that `exec` has made from the copied data, or `None` if the data was only moved aside.
         let adopt = if let Some(Step::Detach(copied_server)) = &self.record.step {
             let Some(new_cluster) = detached_cluster(&report, copied_server, config) else {
+                // This gossip tag makes the other copies refuse a `detach` of their own.
                 handle.channels.detach.send_replace(Some("preparing"));
                 return Ok(());
             };
 
             // Announce in a gossip tag that the new cluster exists. The other copies then restart to join it, so wait
-            // until they have all left this quarantine.
+            // until they have all left this quarantine, or for `FOLLOW_TIMEOUT`.
             handle.channels.detach.send_replace(Some(READY));
             let all_have_left = handle.wait_for(|snapshot| other_copies(snapshot).next().is_none());
             timeout(FOLLOW_TIMEOUT, all_have_left).await.ok();

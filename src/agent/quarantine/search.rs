@@ -65,6 +65,7 @@ impl Search {
         );
         let server_listens = server_ports_open.contains(&true);
 
+        // Peers may list a node that has stopped as alive for a while, so the verdict depends on how long that lasts.
         let is_listed_alive = self.entries_elsewhere().any(|(_, is_alive)| *is_alive);
         if !is_listed_alive {
             self.listed_alive_since = None;
@@ -75,6 +76,7 @@ impl Search {
         let mut evidence = Evidence {
             occupant: self.occupant(agent_listens, server_listens),
             cluster: self.locate_cluster(seeds),
+            // The epoch rises with each start, so a higher one shows a start that the stored state has not seen.
             has_run_since: self
                 .entries_elsewhere()
                 .any(|(peer, _)| peer.epoch() > self.node.epoch),
@@ -139,6 +141,7 @@ impl Search {
                 .map(Frame::bytes)
                 .map_err(|error| error.clone());
 
+            // There is no answer yet if the exchange continues with another request.
             if let Some((addr, answer)) = self.query.handle_reply(exchange, reply, now()) {
                 self.answers.insert(addr, answer);
             }

@@ -20,7 +20,8 @@ pub(crate) struct Candidate {
 pub(crate) enum Timeout {
     /// The change is due, and exempt from the rate limit.
     None,
-    /// The fault is clear-cut.
+    /// The fault is clear-cut, or the change is one of layout. An explicit `--replace-failed` replaces the wait for a
+    /// fault, unless that wait is zero.
     Short(Duration),
     /// The whole of `--replace-failed`, for the given reason.
     Long(&'static str),

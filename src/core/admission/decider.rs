@@ -194,10 +194,12 @@ impl Decider {
         observation: &ClusterObservation,
     ) -> Option<String> {
         let placement = &self.facts.placement;
+        // In a takeover, an empty server gets the ordinal of a member that is down.
         if let Some((displaced, ..)) = pinned::takeover(change, observation) {
             return placement.at_risk_in_takeover(displaced);
         }
-        // With a pinned placement, any other addition or removal reassigns all the data.
+        // With a pinned placement, any other addition or removal reassigns all the data. Every change but a takeover is
+        // counted as one of those here.
         if placement.is_pinned {
             return placement.all_data();
         }
@@ -232,6 +234,8 @@ impl Decider {
         self.timers.observe(&optimistic, now);
 
         let policy = self.policy(observation, now);
+        // With a pinned placement, a replacement waits if the server's version is unsupported, or if the voter may
+        // still run and use its ordinal.
         if let OperatorRequest::Replace(id) = request
             && let Some(hold) = pinned::replacement_hold(&policy, id)
         {

@@ -22,7 +22,8 @@ use crate::{
 pub(super) const WORSE_SPREAD: &str =
     "the change would put more voters on one host or in one zone or datacenter";
 
-/// Checks that the cluster has a quorum before and after `change`, and that the server can make it.
+/// Checks that the cluster has a quorum before and after `change`, and that the server can make it. The exception is
+/// the addition of a second voter without a learner stage, which suspends the quorum until that server starts.
 ///
 /// # Errors
 /// Returns the reason why the change must wait.
@@ -38,9 +39,11 @@ pub(super) fn check(
         // A takeover leaves the member list as it is.
         Change::AdmitVoter(_) if pinned::takeover(change, policy.observation).is_some() => Ok(()),
         Change::AdmitVoter(_) => check_new_voter(policy),
+        // A promotion waits while a voter is down and their number is odd, because it would then enlarge the quorum.
         Change::Promote(_) => check_growth(policy),
         Change::Remove(removed, why) => check_removal(policy, &removed.id, *why),
         Change::RemoveAndPromote { voter, .. } => {
+            // Enough remaining voters must have stored the highest ordinal, so that it is never assigned again.
             check_ordinal_persisted(policy, &voter.id)?;
             let is_up = members[&voter.id].is_up();
             let is_learner_up = true;
@@ -79,6 +82,8 @@ fn check_new_voter(policy: &PolicyEvaluator<'_>) -> Result<(), MembershipWaitRea
 /// Returns why `change` must wait for a reason other than the quorum: it needs an operator's consent, counts on the
 /// host that has the maintenance turn, adds or promotes an unfit server, or gives up a copy of the data that is needed.
 pub(super) fn hold(policy: &PolicyEvaluator<'_>, change: &Change) -> Option<Hold> {
+    // This applies if the server's version forbids changes, or if the change would lose the data of a pinned placement
+    // without consent.
     if let Some(hold) = pinned::hold(policy, change) {
         return Some(hold);
     }
@@ -217,11 +222,13 @@ pub(super) fn data_hold(policy: &PolicyEvaluator<'_>, id: &ServerId) -> Option<H
         return Some(Hold::DataDiffers);
     }
 
+    // `blocking` names the data that needs this member. Without any, there is no hold.
     let data = facts
         .placement
         .blocking(id, |holder| holder_state(policy, holder))?;
     let member = named_member(id, policy.observation.list.members.get(id)?);
     let state = holder_state(policy, id);
+    // The member's own copy is lost, but its empty successor could help to elect a replica that is behind.
     if state == Holder::Gone {
         return Some(Hold::ReplicasUnavailable { member, data });
     }

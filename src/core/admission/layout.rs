@@ -101,6 +101,7 @@ impl<'a> LayoutRules<'a> {
         let replacement = None;
         let (id, voter) = self.most_redundant_voter(excepted_voter)?;
         let mut candidate = removal(id, voter, RepairCause::ScaleDown, replacement);
+        // Fewer than three voters tolerate no failure, so this removal gets the long wait.
         if tally.voters <= 3 {
             candidate.wait = Timeout::Long("the cluster will then tolerate no failure");
         }
@@ -131,6 +132,7 @@ impl<'a> LayoutRules<'a> {
             if self.has(LayoutRule::PromoteFirst) {
                 candidate.change = Change::Promote(named_member(learner_id, learner));
             }
+            // A move that helps the zones may still concentrate the voters on a host or in a datacenter.
             if guard::worsens_spread(&self.policy, voter.node, learner.node) {
                 candidate.wait = Timeout::Long(guard::WORSE_SPREAD);
             }

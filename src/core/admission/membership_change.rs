@@ -66,13 +66,14 @@ pub enum Change {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Removal {
     /// The member is a newly added server that did not start within two minutes, or a learner that has been down for
-    /// that long.
+    /// that long. It may also be a slow or abandoned learner whose slot another server needs.
     NotUp,
-    /// The voter has been dead for at least `--replace-failed`.
+    /// The voter is down, and automatic repair removes it. The wait before that depends on the cause.
     Gone,
     /// The member's agent is leaving permanently (`leave --for-good`).
     Leaves,
-    /// An operator requested the removal.
+    /// An operator requested the removal. A layout change, and the removal of a learner whose address cannot be
+    /// updated, use this too.
     Asked,
 }
 

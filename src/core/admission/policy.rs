@@ -189,7 +189,8 @@ impl<'a> PolicyEvaluator<'a> {
         deadlines.into_iter().min()
     }
 
-    /// Returns a change for each member whose agent now advertises a different peer address.
+    /// Returns a change for each member whose live and proven agent now advertises a different peer address. Returns
+    /// none without a gossip key, because any host could then pose as a member.
     pub(super) fn address_updates(&self) -> Vec<Change> {
         if !self.observation.settings.has_group_key {
             return Vec::new();
@@ -271,7 +272,7 @@ impl<'a> PolicyEvaluator<'a> {
         }
     }
 
-    /// Returns promotions for the learners that have caught up.
+    /// Returns promotions for the learners that are ready, or none if the cluster has reached its voter limit.
     pub(super) fn promotions(&self) -> Vec<Change> {
         if !self.is_below_voter_limit() {
             return Vec::new();
@@ -355,6 +356,7 @@ impl<'a> PolicyEvaluator<'a> {
 
         let mut changes = Vec::new();
         for (node, agent) in self.joiners() {
+            // A server that needs an ordinal is skipped while none can be assigned.
             let Ok(joiner) = self.joining_server(node, agent) else {
                 continue;
             };
@@ -393,6 +395,8 @@ impl<'a> PolicyEvaluator<'a> {
     /// # Errors
     /// Returns the reason why the server must wait.
     pub(super) fn check_can_add_voter(&self) -> Result<(), MembershipWaitReason> {
+        // In order: the voter limit leaves room, every voter has started, no learner is about to promote itself, and no
+        // voter is down while their number is odd.
         self.check_room_for_voter()?;
         self.check_all_started()?;
         self.check_no_future_voter()?;
@@ -406,6 +410,7 @@ impl<'a> PolicyEvaluator<'a> {
         }
 
         let VoterTally { up, voters } = self.tally;
+        // A second voter always suspends the quorum until it starts, so only an operator may add it.
         if voters == 1 {
             return Err(MembershipWaitReason::SingleVoter);
         }

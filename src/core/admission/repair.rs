@@ -123,6 +123,7 @@ impl RepairRules<'_> {
         if voter.is_up() || !policy.has_quorum(policy.tally) || !policy.is_repair_enabled() {
             return None;
         }
+        // A live agent on the voter's host reports an empty server in its place.
         if guard::emptied_host(policy, voter).is_some() {
             return Some(RepairCause::DataLost);
         }
@@ -177,6 +178,7 @@ impl RepairRules<'_> {
                  partial network partition",
             );
         };
+        // No voter is removed while another has been added and has yet to start.
         if policy
             .first_not_started()
             .is_some_and(|(other, _)| other != id)

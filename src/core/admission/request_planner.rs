@@ -104,6 +104,7 @@ impl<'a> RequestPlanner<'a> {
             let is_new_voter_up = true;
             let mut notes = self.growth_notes(is_new_voter_up);
             notes.retain(|note| !matches!(note, Note::Spare { .. }));
+            // A voter that is down may block the later promotion. That does not refuse the learner, and is only noted.
             if let Err(reason) = guard::check_growth(policy) {
                 notes.push(Note::VoteAfter(reason));
             }

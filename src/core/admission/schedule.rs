@@ -23,6 +23,8 @@ const EXTENSION: u32 = 3;
 /// Minimum interval between two repairs, which gives the replacement time to join.
 const MIN_REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of repairs by one agent within [`RATE_WINDOW`]. Each one copies the whole data set to a new server.
+/// Neither this limit nor the minimum interval delays a change that has no wait, or one that a termination makes
+/// urgent.
 const MAX_REPAIRS: usize = 10;
 const RATE_WINDOW: Duration = Duration::from_secs(3600);
 

@@ -77,6 +77,8 @@ impl Assessment {
     /// itself. If none of these applies, as with a cause from a later release, the decision counts as an objection.
     pub fn of_wait(causes: &[&str], knows_cluster: bool) -> Self {
         let has_any = |codes: &[&str]| causes.iter().any(|cause| codes.contains(cause));
+        // Data that is rolled back or copied is unsafe even while it runs, because its peers would not notice the
+        // fault.
         if has_any(&["server_state_old", WaitCause::STATE_COPIED.code]) {
             Self::Unsafe
         } else if has_any(&EVIDENCE) {

@@ -121,6 +121,8 @@ impl Position {
         if let Some((kept, was_peer)) = dropped
             && !may_start
         {
+            // The result is `Diverged` if this server had a leader while `kept` was out of contact, or did not list it
+            // as a voter. Its data may then have writes that the kept server never saw.
             return Some(server.outlived.after_recovery(kept, was_peer));
         }
 
@@ -150,7 +152,8 @@ pub struct Outlived(BTreeSet<NodeId>);
 
 impl Outlived {
     /// Updates the set. Call this while the server of the agent `me` has a leader. A voter is added when its agent is
-    /// not active, and removed once that agent is active again and has the same replicated bootstrap state as `me`.
+    /// not active, and removed once that agent is active again and has the same replicated bootstrap state as `me`. In
+    /// a second cluster, all voters are added. Otherwise the set stays as it is unless `me` is a voter.
     pub fn observe(&mut self, me: &Member, cluster: &Cluster, membership: &Membership) {
         let voters = cluster.voters.iter().filter_map(|voter| voter.id);
         // A server in a second cluster can accept writes that none of the recovered cluster's voters sees.

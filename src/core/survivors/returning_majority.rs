@@ -31,6 +31,7 @@ impl MajorityWatch {
             .filter(|voter| is_intact(voter, machine))
             .count();
         let has_majority = intact > voters.len() / 2;
+        // A majority cancels the request only if it was missing at some time during that request.
         if !has_majority {
             self.lacked_majority = Some(request);
         }
