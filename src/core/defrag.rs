@@ -119,6 +119,7 @@ pub struct Defragmenter {
     busy_since: Option<Instant>,
     /// [`Database::compacted`] at the start of the last attempt, unless that has failed.
     compacted: u64,
+    /// The end of the last successful attempt, which delays the next routine one.
     succeeded_at: Option<Instant>,
     failure: Option<Failure>,
     disabled: Option<Safeguard>,
@@ -127,7 +128,7 @@ pub struct Defragmenter {
 /// The last attempt, if it has failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Failure {
-    /// The number of failures in a row.
+    /// The number of failures in a row, which stops rising at `MAX_DOUBLINGS + 1`.
     count: u32,
     retry_at: Instant,
     error: String,
@@ -165,6 +166,7 @@ impl Defragmenter {
     /// host has its maintenance turn. If only the turn is missing, [`Self::wants_turn`] becomes true.
     pub fn advance(&mut self, inputs: &Inputs<'_>) -> Option<Method> {
         self.record_inputs(inputs);
+        // An attempt is under way, and only `finish` ends it.
         if self.phase == Phase::Running {
             return None;
         }
@@ -179,6 +181,7 @@ impl Defragmenter {
         let verdict = inputs.verdict?;
         // From here on, every early return gives up the turn or the request for it, unless it sets another phase.
         self.phase = Phase::Idle;
+        // A server that is not a member is not defragmented. A learner refuses the online request.
         let member = verdict.member(inputs.me)?;
         let method = if member.is_voter {
             Method::Online
@@ -187,6 +190,7 @@ impl Defragmenter {
         };
 
         self.obstacle = self.find_obstacle(&database, method, inputs);
+        // A snapshot in transit only delays the attempt, so it is not reported as an obstacle.
         let awaits_snapshot =
             database.has_snapshot && self.disabled != Some(Safeguard::DefragConditions);
         if self.obstacle.is_some() || awaits_snapshot {
@@ -244,7 +248,7 @@ impl Defragmenter {
     }
 
     /// Ends the attempt that [`Self::advance`] has started. After a failure, the next attempt waits for a time that
-    /// doubles with each failure in a row.
+    /// doubles with each failure in a row, up to 64 minutes. A success resets that wait.
     pub fn finish(&mut self, result: Result<(), String>, now: Instant) {
         self.phase = Phase::Idle;
         let earlier_failure = self.failure.take();
@@ -279,6 +283,7 @@ impl Defragmenter {
             timeout: TIMEOUT,
             until: Until::Released,
         };
+        // If the quorum depends on this server (`is_server_needed`), a grant that has not been used yet is given back.
         turn.request(request, is_server_needed, now);
     }
 
@@ -327,6 +332,7 @@ impl Defragmenter {
 
         let message =
             format!("the database of {name} is at {percent}% of its quota; at 100%, writes stop");
+        // If --auto-defrag is on and yet idle, a defragmentation would free too little or is blocked.
         let fix = if !self.is_enabled {
             format!("compact and defragment it, {GUIDE}")
         } else if self.phase == Phase::Idle {
@@ -403,6 +409,7 @@ impl Defragmenter {
             return Some(Obstacle::TooFewVoters);
         }
 
+        // Only the launcher measures the free disk space, so even the online method needs it.
         let Some(launcher) = inputs.launcher else {
             return Some(Obstacle::Unsupervised);
         };
@@ -418,6 +425,7 @@ impl Defragmenter {
             return Some(Obstacle::NoDiskSpace);
         }
 
+        // An earlier failure is an obstacle only until its backoff has passed.
         let failure = self.failure.as_ref()?;
         if inputs.now < failure.retry_at {
             return Some(Obstacle::Failed(failure.error.clone()));

@@ -107,12 +107,12 @@ pub struct Planner {
     agents: BTreeMap<ServerId, NodeId>,
     /// The state of the local server as of the last round, which this agent reports to the others.
     own: LocalServer,
-    /// The members that failed their probe or had no index in the last round.
+    /// The other members that failed their probe or had no index in the last round with fresh evidence.
     in_doubt: Vec<ServerId>,
     defragmenting: space::Defragmenting,
     /// The time at which the evidence of this round expires.
     expires_at: Option<Instant>,
-    /// The time of the last request that this agent has acted on, other than a dry run, or else of its first round.
+    /// The time of the last request that this agent has evaluated, other than a dry run, or else of its first round.
     requested_at: Option<Instant>,
     /// True if this round reads the placement afresh. Between rounds, true if the next one must.
     checks_placement: bool,
@@ -236,6 +236,7 @@ impl Planner {
         let is_leaderless_voter = inputs.is_voter() && !inputs.has_leader();
         let has_trouble = !is_reported_calm(inputs) || is_leaderless_voter;
         let needs_survey = inputs.is_leader() || has_trouble || inputs.request.is_some();
+        // `survey` only chooses the agents and notes them as surveyed. The caller sends the requests.
         let survey = if needs_survey {
             Some(self.coordination.survey(inputs, &member_agents))
         } else {
@@ -261,6 +262,7 @@ impl Planner {
             about: member_agents,
         };
 
+        // The other agents get these two values at once. The rest of the report on the server needs the checks.
         self.own.applied = server.index;
         self.own.is_leader = inputs.is_leader();
         self.expires_at = Some(inputs.now + EVIDENCE_LIFETIME);
@@ -281,6 +283,7 @@ impl Planner {
             self.coordination.is_reporter = false;
         }
         let observation = Observer::new(with_agents, evidence, &self.progress).observation();
+        // A placement that only the local server knows is completed with the other agents' reports.
         let completed_evidence = self.complete_evidence(with_agents, evidence, &observation);
 
         // The rules read the history, so it must first show the changes that have taken effect.
@@ -318,6 +321,7 @@ impl Planner {
         // List the allowed changes. A difference in the members' data restricts them.
         self.decider.facts = self.facts(inputs, evidence, &observation);
         let (hashes, divergence) = self.compare(inputs, evidence, &observation);
+        // `schedule` also updates the failure timers. The change that is due first comes first.
         let mut schedule = self.decider.schedule(&observation, now);
         schedule.retain(|scheduled| is_supported(&scheduled.candidate.change, abilities));
         let next_removal = schedule
@@ -357,6 +361,7 @@ impl Planner {
             is_placement_fresh: self.checks_placement,
             disabled: self.disabled,
         });
+        // The new ledger reaches the replica and the other agents in the local host's report.
         if let Some(report) = &mut update.host.turn {
             report.ledger.merge(&ledger);
         }
@@ -379,6 +384,7 @@ impl Planner {
             };
             update.verdict = Some(self.versions.describe(findings.verdict()));
         }
+        // A changed verdict or history shortens the reporting agent's rounds until every agent has been sent it.
         self.coordination.note_news(shared_before, &update, now);
 
         // The agent that makes the changes also explains why the other servers must wait.
@@ -423,6 +429,8 @@ impl Planner {
         let mut changes = Vec::new();
         if let Some(planned) = &plan.step {
             changes.clone_from(&planned.records);
+            // In a takeover, a server gets a listed voter's ordinal. Its agent is remembered, so that it can be told to
+            // start although its server has lost its data.
             if let Some((.., joiner)) = takeover(&planned.step.change, &plan.observation) {
                 self.successor = Some(joiner.node);
             }
@@ -441,6 +449,7 @@ impl Planner {
             self.decider.record_repair(now);
         }
 
+        // The completed records are news, which the next surveys must deliver.
         self.coordination.news_at = Some(now);
         Update {
             host: plan.update.host.clone(),
@@ -453,8 +462,9 @@ impl Planner {
         }
     }
 
-    /// Returns the time between the start of this round and the next. It is short while other agents have yet to be
-    /// sent news, a maintenance turn is about to begin or end, hashes are awaited, or a change is imminent.
+    /// Returns the time between the start of this round and the next. It is short while a maintenance turn is about to
+    /// begin or end. For the reporting agent, it is also short while others have yet to be sent news or hashes are
+    /// awaited, and for the acting one, while a change is imminent.
     fn interval(
         &self,
         inputs: &Inputs<'_>,
@@ -523,6 +533,7 @@ impl Planner {
             return Cow::Borrowed(evidence);
         }
 
+        // The takeover is finished once the successor's server has started, or its agent is no longer known.
         if let Some(node) = self.successor {
             let is_up = observation
                 .member_of(node)
@@ -553,6 +564,7 @@ impl Planner {
             self.versions.observe(inputs, evidence);
         }
 
+        // While a member is in doubt, the next round asks the leader which members acknowledge it.
         let others = server.members.keys().filter(|id| **id != server.me);
         self.in_doubt = others
             .filter(|id| !evidence.answering.contains(id) || self.progress.index(id).is_none())
@@ -569,6 +581,7 @@ impl Planner {
         self.own.reaches_quorum = inputs.has_leader() && evidence.writes != WriteCheck::TimedOut;
 
         let placement = &evidence.placement;
+        // With a pinned placement, each server may know only some of the data, so the agents report what theirs knows.
         let has_unlisted_data = placement.is_pinned && !placement.unlisted.is_empty();
         self.own.data_groups = placement.known_groups();
         self.own.has_unlisted_data = has_unlisted_data.then_some(true);
@@ -584,6 +597,7 @@ impl Planner {
         evidence: &Evidence,
         observation: &'a ClusterObservation,
     ) -> (Option<HashRequest>, Option<Divergence<'a>>) {
+        // A newer result from another agent replaces this one's, unless the shared state is about another cluster.
         let is_same_cluster = inputs.shared.history.cluster_id == Some(inputs.cluster.id);
         if is_same_cluster {
             self.comparator.adopt(inputs.shared.comparison.as_ref());
@@ -597,6 +611,7 @@ impl Planner {
         }
         let request = self.comparator.advance(&round);
 
+        // While members differ, doubtful copies are neither promoted nor spread, and the right copy is not removed.
         let result = self.comparator.result.as_ref();
         let divergence = result.and_then(|result| Divergence::of(result, observation));
         if let Some(divergence) = &divergence {
@@ -619,6 +634,7 @@ impl Planner {
         }
 
         // Every voter's agent follows the list, but only the reporting one writes to the history.
+        // `previous_members` is `Some` only in the round in which a changed list has settled.
         let previous_members = self.list.observe(&observation.list.members, inputs.now);
         if !self.coordination.is_reporter {
             return Vec::new();
@@ -697,7 +713,8 @@ impl Planner {
             };
         }
 
-        // A requested change whose command has been interrupted comes before any automatic one.
+        // A requested change whose command has been interrupted comes before any automatic one. It is resumed only if
+        // the cluster has a gossip key, and no request has come for `RESUME_DELAY`.
         let has_command_stopped = inputs.now >= requested_at + intent::RESUME_DELAY;
         let resumed = if has_command_stopped && inputs.desired.has_gossip_key {
             requests::resume(&mut self.decider, inputs, observation)
@@ -733,9 +750,11 @@ impl Planner {
             return may_reuse_id && has_lost_data;
         }
 
+        // No other change waits here, not even a swap (`RemoveAndPromote`).
         let Change::Remove(removed, _) = change else {
             return false;
         };
+        // This round has not read the placement afresh. Because the removal waits, the next one does.
         if !self.checks_placement {
             return true;
         }
@@ -830,6 +849,7 @@ impl Planner {
         let observer = Observer::new(inputs, evidence, &self.progress);
         let mut facts = observer.facts(observation, self.defragmenting.agents());
         self.clear_disabled_facts(&mut facts);
+        // A server whose version the cluster does not accept is neither added nor promoted.
         facts.unfit.extend(self.versions.holds(observation));
         facts
     }
@@ -923,6 +943,7 @@ fn automatic(scheduled: &Scheduled) -> Intended {
         cause: candidate.cause().map_or(routine_cause, RepairCause::code),
         requester: None,
         replacement: candidate.replacement.clone(),
+        // This is the voter that the whole repair removes, even if this step only adds its successor.
         replaces: candidate
             .removes
             .as_ref()

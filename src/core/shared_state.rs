@@ -248,6 +248,7 @@ impl Replica {
             history,
             comparison,
         } = update;
+        // An update about another cluster first discards the old one's verdict, history and comparison.
         self.set_cluster(history.cluster_id);
 
         self.state.history.merge(history);
@@ -257,6 +258,7 @@ impl Replica {
         }
 
         self.host = host;
+        // The local planner's verdict is always the newest. An update without one leaves the known verdict in place.
         if let Some(verdict) = verdict {
             self.state.latest = Some((verdict, now));
         }
@@ -321,6 +323,7 @@ impl Replica {
         is_trusted: bool,
         now: Instant,
     ) {
+        // Forgetting the digests bounds the memory, and only causes the history to be sent again.
         if self.peer_digests.len() >= MAX_PEERS {
             self.peer_digests.clear();
         }
@@ -336,6 +339,7 @@ impl Replica {
             return;
         }
 
+        // A peer omits a history that this agent already has. Merging the empty default changes nothing.
         let history = sent.history.clone().unwrap_or_default();
         self.state.history.merge(history);
         self.state.merge_comparison(sent.comparison.as_ref());
@@ -349,6 +353,7 @@ impl Replica {
 
     /// Stores a peer's verdict unless the known one is newer. A relayed one must be newer by [`RELAY_MARGIN`].
     fn receive_verdict(&mut self, from: NodeId, verdict: &Verdict, age: Duration, now: Instant) {
+        // An age that the local clock cannot represent is too old to be of use.
         let Some(observed_at) = now.checked_sub(age) else {
             return;
         };

@@ -71,12 +71,12 @@ pub struct MemberHash {
     pub latest: u64,
 }
 
-/// What is known in one round of the reporting agent.
+/// What is known in one round.
 #[derive(Debug)]
 pub(super) struct Round<'a> {
     pub(super) me: &'a ServerId,
     pub(super) members: BTreeMap<&'a ServerId, Subject>,
-    /// True if the local server has applied an entry that was proposed in this round.
+    /// True if the local server has applied an entry that was proposed in this round, and this agent may start a pass.
     pub(super) commits: bool,
     /// False if members that agree are not compared again.
     pub(super) is_periodic: bool,
@@ -128,7 +128,7 @@ pub(super) struct Comparator {
     running: Option<BTreeSet<ServerId>>,
     /// The last pass, if it needs another to confirm it.
     unconfirmed: Option<UnconfirmedPass>,
-    /// The number of passes since the last complete result.
+    /// The number of passes since the last complete result, or since a member was added or changed its role.
     passes: u32,
     /// The time before which no pass starts, because the earlier ones gave no complete result.
     retry_at: Option<Instant>,
@@ -175,6 +175,7 @@ impl Comparator {
             .members
             .iter()
             .any(|(id, member)| self.listed.get(*id) != Some(&member.is_voter));
+        // A new or promoted member is compared at once, however the earlier passes ended.
         if has_new_member_or_role {
             self.reset_backoff();
         }
@@ -291,7 +292,8 @@ impl Comparator {
             .any(|(id, is_voter)| *is_voter && !was_compared(id))
     }
 
-    /// Returns true if the last result is missing, unconfirmed or old, or does not cover a member in its present role.
+    /// Returns true if there is no result, a pass awaits confirmation, or the result does not cover a ready member in
+    /// its present role. An old result is due too, but one without a difference only if comparisons are periodic.
     fn is_due(&self, round: &Round<'_>) -> bool {
         let Some(result) = &self.result else {
             return true;
@@ -300,6 +302,7 @@ impl Comparator {
             return true;
         }
 
+        // `among` drops the members that have been removed, whose data no longer matters.
         let differs = result.among(|id| round.members.contains_key(id)).len() > 1;
         let age = round.unix_ms.abs_diff(result.unix_ms);
         let is_outdated = if differs {
@@ -315,9 +318,10 @@ impl Comparator {
         is_outdated || has_new_member
     }
 
-    /// Takes the hashes of a pass that has ended. They become the result if they are conclusive, and are otherwise kept
-    /// for the next pass to confirm. `caught_up` holds the members that had applied the log entries which the previous
-    /// pass saw when this one started.
+    /// Takes the hashes of a pass that has ended. If they are conclusive, they become the result, unless they cover
+    /// fewer than two members or would hide a known difference. Otherwise, they are kept for the next pass to confirm.
+    /// `caught_up` holds the members that had applied the log entries which the previous pass saw when this one
+    /// started.
     fn evaluate(&mut self, hashes: &Hashes, caught_up: &BTreeSet<ServerId>, round: &Round<'_>) {
         let previous = self.unconfirmed.take();
         let is_repeat =
@@ -406,6 +410,7 @@ impl Comparator {
             return;
         }
 
+        // A result that leaves a member out is stored too, but the backoff then limits the retries.
         let is_complete = self.listed.keys().all(|id| result.covers(id));
         if is_complete {
             self.reset_backoff();

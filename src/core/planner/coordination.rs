@@ -176,7 +176,7 @@ impl Coordination {
         }
     }
 
-    /// Returns true if some agent has yet to be sent the latest change.
+    /// Returns true if this is the reporting agent, and some active agent has yet to be sent the latest change.
     pub(super) fn has_news(&self, inputs: &Inputs<'_>) -> bool {
         if !self.is_reporter {
             return false;
@@ -219,6 +219,7 @@ impl Coordination {
         // There are no reports if the round had no survey, which happens only while another agent reports that all is
         // well.
         let has_surveyed = !evidence.reports.is_empty();
+        // The leader's agent is left to report as long as its recent verdict says that writes work.
         let has_leaders_verdict = others_verdict(inputs)
             .is_some_and(|verdict| Some(verdict.author) == leaders_agent && verdict.is_writable);
         let is_reported_by_other = !has_surveyed || has_leaders_verdict;
@@ -287,6 +288,7 @@ impl Coordination {
             return false;
         };
 
+        // An attempt since this leader lost its agent has not moved the leadership so far.
         let has_tried_to_move = match (&self.unmanaged, self.moved_at) {
             (Some((_, since)), Some(moved_at)) => moved_at > *since,
             _ => false,

@@ -47,6 +47,7 @@ impl DataFindings<'_> {
     pub(super) fn findings(&self, by_voters: usize) -> Vec<Finding> {
         let mut findings = self.unavailable_data();
 
+        // The weakest groups are named only once replication is complete.
         match &self.placement.pending {
             Some(detail) => {
                 let message = format!("replication is not complete: {detail}");
@@ -66,6 +67,7 @@ impl DataFindings<'_> {
             findings.push(finding.into_remark());
         }
 
+        // The driver forbids all membership changes for this server version. A remark does not degrade the health.
         if let Some(reason) = &self.placement.unsupported {
             let hold = Hold::UnsupportedVersion(reason.clone());
             let problem = hold.problem();
@@ -101,6 +103,7 @@ impl DataFindings<'_> {
             ));
         }
 
+        // No holder of such a group is a member any more, so starting a server would not help.
         if let Some(data) = self.group_names(|group| self.is_orphaned(group)) {
             let message = format!("a removed member is still assigned {data}");
             let fix = "wait a minute for the server to reassign it; if this persists, see the \
@@ -127,7 +130,7 @@ impl DataFindings<'_> {
         Some(Finding::problem(&Code::FewerReplicas, None, message, None).into_remark())
     }
 
-    /// Names the unreplicated data that a member serves.
+    /// Names the unreplicated data that a member serves. There is no fix if the server cannot replicate at all.
     fn only_copies(&self, id: &ServerId, name: &str) -> Option<Finding> {
         let data =
             self.group_names(|group| group.quorum().is_none() && group.current.contains(id))?;

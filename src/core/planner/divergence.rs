@@ -32,7 +32,7 @@ pub(super) struct Divergence<'a> {
     majority: BTreeSet<ServerId>,
 }
 
-/// Returns the comparator's inputs.
+/// Returns the comparator's inputs. A member is ready to be hashed if it is current and is not defragmenting.
 pub(super) fn round(observer: Observer<'_>) -> Round<'_> {
     let Observer {
         inputs,
@@ -84,7 +84,8 @@ impl<'a> Divergence<'a> {
         })
     }
 
-    /// Returns true unless the member is known to have the majority's data, or only learners differ from it.
+    /// Returns true if the member is outside the majority, and either was compared or the voters differ among
+    /// themselves.
     pub(super) fn is_in_doubt(&self, id: &ServerId) -> bool {
         !self.majority.contains(id) && (self.splits_voters() || self.is_compared(id))
     }
@@ -152,6 +153,7 @@ impl<'a> Divergence<'a> {
                 let absent = self.names(majority_voters().filter(|id| !is_current(id)));
                 format!("first bring back {absent}, and keep {name} running until then; {MANUAL}")
             };
+            // A learner's different data does not degrade the cluster's health.
             findings.push(Finding {
                 degrades: member.is_voter,
                 ..Finding::problem(&Code::DataDiffers, Some(name), message, Some(&fix))

@@ -35,6 +35,7 @@ pub(super) struct Findings<'a> {
 
 /// Returns the note that a voter stays in the cluster because of its data.
 fn kept_for_data(voter: &str, hold: &Hold) -> Finding {
+    // This hold means that the voter can only be replaced, by a server that takes over its ordinal.
     let verb = if matches!(hold, Hold::Takeover { .. }) {
         "replaced"
     } else {
@@ -76,6 +77,7 @@ impl Findings<'_> {
             findings: Vec::new(),
             data_tolerance: None,
             replaceable: self.replaceable(),
+            // No step is announced if no agent could make it.
             next: if self.is_stuck {
                 None
             } else {
@@ -104,10 +106,12 @@ impl Findings<'_> {
 
         // The cluster's size and layout, and what keeps repair from acting.
         if inputs.has_leader() {
+            // Without a leader, the local server's member list may be incomplete.
             findings.extend(self.size());
         }
         findings.extend(self.layout());
         if is_writable {
+            // No comparison starts during an outage, so there is then no result to wait for.
             findings.extend(self.open_comparison());
         }
         findings.extend(self.shared_host(&verdict));
@@ -186,6 +190,7 @@ impl Findings<'_> {
         (age < TIMEOUT_GRACE).then(|| millis(age))
     }
 
+    /// Returns a finding that keeps the cluster from being reported as healthy until a new voter's data is compared.
     fn open_comparison(&self) -> Option<Finding> {
         if !self.is_comparing {
             return None;
@@ -361,7 +366,8 @@ impl Findings<'_> {
     }
 
     /// Returns a note on why a voter that is down or stalled is not being replaced. There is none if nothing blocks the
-    /// repair, or if the voter is in maintenance.
+    /// repair, or if the voter is in maintenance. Unless its data is the reason, there is also none if repair is
+    /// disabled, the quorum is lost, or the voter has yet to start.
     fn obstacle(&self, id: &ServerId, voter: &ClusterMemberEntry) -> Option<Finding> {
         let Observer {
             inputs, progress, ..
@@ -422,6 +428,7 @@ impl Findings<'_> {
         for (node, agent) in &self.observation.agents {
             let is_joining = match self.observation.member_of(*node) {
                 Some((_, member)) => !member.is_voter,
+                // `Waiting` is a server that was told to join, and `Lost` one that has lost its data.
                 None => matches!(
                     agent.server,
                     AgentServerState::Waiting | AgentServerState::Lost
@@ -454,7 +461,8 @@ impl Findings<'_> {
         ))
     }
 
-    /// Reports a cluster that has fewer voters than desired, or one voter although it has hosts for three.
+    /// Reports a cluster that has fewer voters than desired, or has `--voters 1` although it has hosts for three.
+    /// Returns `None` otherwise, and if the desired number is unknown.
     fn size(&self) -> Option<Finding> {
         let voters = self.observation.voters().count();
         let desired = self.desired_voters()?;
@@ -488,7 +496,7 @@ impl Findings<'_> {
         ))
     }
 
-    /// Returns `--voters`, or else the recorded number of voters, rounded down to an odd one.
+    /// Returns `--voters`. Without it, returns the recorded number of voters, rounded down to an odd one.
     fn desired_voters(&self) -> Option<usize> {
         let inputs = self.observer.inputs;
         if let Some(voters) = inputs.desired.voters {
@@ -507,6 +515,7 @@ impl Findings<'_> {
     /// Returns the fix for a cluster that lacks `missing` voters, which is at least one. Every host shows the same
     /// advice, so it must also make sense on the host that it names.
     fn growth_advice(&self, missing: usize) -> String {
+        // Without learners, a second voter is never added automatically, because writes pause until it runs.
         if let Some(name) = self.second_voter() {
             return format!(
                 "run `chronik-agent voters add {name}`; writes pause until its server has started"
@@ -517,6 +526,7 @@ impl Findings<'_> {
         let (_, holds) = self
             .decider
             .waits(no_step, self.observation, self.observer.inputs.now);
+        // A hold, such as a lack of disk space, keeps out a server that is ready to join, so it is the thing to fix.
         let held = holds
             .iter()
             .find_map(|(node, hold)| Some((&self.observation.agents.get(node)?.name, hold)));
@@ -563,6 +573,7 @@ impl Findings<'_> {
         }
 
         let (member, cause) = self.next?.candidate.removes.as_ref()?;
+        // A repair needs no note here, because the member's state and the next step describe it.
         if !cause.is_layout_change() {
             return None;
         }
@@ -582,6 +593,7 @@ impl Findings<'_> {
         let (member, cause) = candidate.removes.as_ref()?;
 
         let action = match &candidate.replacement {
+            // The member's own host is the replacement: its server joins again without its data.
             Some(replacement) if *replacement == member.name => {
                 format!("add {member} again as a new member")
             }

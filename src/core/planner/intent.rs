@@ -54,6 +54,7 @@ pub(super) fn failed_joins(inputs: &Inputs<'_>) -> BTreeMap<NodeId, FailedJoins>
         let Some(node) = record.node else {
             continue;
         };
+        // `NotReady` is the cause of the removal of a new member that did not start or catch up.
         if record.cause == RepairCause::NotReady.code() {
             let earlier = failures.get(&node).map_or(0, |(count, _)| *count);
             failures.insert(node, (earlier + 1, age(record, inputs)));
@@ -120,7 +121,8 @@ pub(super) fn handover(inputs: &Inputs<'_>) -> Option<Handover> {
     })
 }
 
-/// Returns each voter whose requested replacement has begun, with the latest record of that.
+/// Returns the recent records of requested replacements that have begun and not ended, newest first, each with the
+/// outgoing voter. A voter appears once for each such record.
 pub(super) fn unfinished<'a>(
     inputs: &'a Inputs<'_>,
 ) -> impl Iterator<Item = (ServerId, &'a ChangeRecord)> {

@@ -152,6 +152,7 @@ impl<'a> Observer<'a> {
             self.layout_inputs(zones.clone())
         };
 
+        // The rules allow a change only if it is safe whether these voters are up or down.
         let mut unknown = BTreeMap::new();
         for id in self.voters_in_states(observation, &[MemberState::Unknown]) {
             let error = self.probe_error(&id);
@@ -187,6 +188,7 @@ impl<'a> Observer<'a> {
             deadlines: self.deadlines(),
             failure_domains: [hosts, zones, datacenters],
             turn,
+            // This is a move between zones whose new voter has been promoted. It is not a transfer of the leadership.
             handover: intent::handover(inputs),
         }
     }
@@ -317,7 +319,8 @@ impl<'a> Observer<'a> {
                 continue;
             }
 
-            // If another server knows more groups than the local one, any member may hold those.
+            // If another server knows more groups than the local one, any member may hold those. That does not apply to
+            // a replicated placement, whose members share one list of the groups.
             if let Some(count) = self.complete_group_count(member) {
                 if count > placement.groups.len() && !placement.is_replicated {
                     placement.unlisted.extend(members.keys().cloned());
@@ -361,6 +364,7 @@ impl<'a> Observer<'a> {
     /// A holder that was removed because it lost its data must be able to join again, or its turn would never end.
     fn turn_holder(&self, observation: &ClusterObservation) -> Option<NodeId> {
         let holder = self.inputs.shared.turns.turn.as_ref()?.node;
+        // A host has released its turn if it reports neither a granted request (`active`) nor a waiting one.
         let report = self.host(holder).and_then(|host| host.turn.as_ref());
         let is_released =
             report.is_some_and(|report| report.active.is_none() && report.waiting.is_none());
@@ -432,6 +436,7 @@ impl<'a> Observer<'a> {
     /// repair.
     fn repair_inputs(&self) -> RepairInputs {
         let agents = self.inputs.agents;
+        // `Blank` is an agent's statement in gossip that its server has no data.
         let empty = agents
             .members
             .values()
@@ -474,6 +479,7 @@ impl<'a> Observer<'a> {
 
     /// Returns why the state of a member is unknown.
     fn probe_error(&self, id: &ServerId) -> String {
+        // A member that has only just stopped answering is still shown as unknown. The probe's error takes precedence.
         let is_silent = self.progress.state(id) == MemberState::Down;
         let otherwise = if is_silent {
             "it has not answered in time"
@@ -520,8 +526,9 @@ impl<'a> Observer<'a> {
         }
     }
 
-    /// Reduces a member's state to the three that the membership change rules know. A running voter is always
-    /// `CaughtUp`, because [`Facts::lagging`] carries its lag. A learner is `CaughtUp` only once it is stable.
+    /// Reduces a member's state to the three that the membership change rules know. A stalled member counts as down. A
+    /// voter that only lags is `CaughtUp`, because [`Facts::lagging`] carries its lag. A learner is `CaughtUp` only
+    /// once it is stable.
     fn health(&self, id: &ServerId, member: &ListedMember) -> ObservedHealth {
         match self.progress.state(id) {
             MemberState::Down | MemberState::Stalled => ObservedHealth::Down,
@@ -578,6 +585,7 @@ impl<'a> Observer<'a> {
             life: self.liveness(node),
             role: gossiped.map_or(Role::Server, |agent| agent.role),
             server,
+            // With a gossip key, a response to the survey proves that the agent belongs to this cluster.
             is_proven: inputs.desired.has_gossip_key && (is_me || report.is_some()),
             is_leaving,
             address: inputs.address_of(node).cloned(),

@@ -15,7 +15,7 @@ use crate::{
     shared_state::{TIMEOUT_GRACE, verdict::MemberState},
 };
 
-/// The lag of a current member. Its agent's report can be two slow polls old.
+/// The greatest lag of a current member. Its agent's report can be two slow polls old.
 const MAX_LAG: Duration = Duration::from_secs(5);
 /// Time without progress after which a member that is behind counts as stalled.
 const STALL_TIME: Duration = Duration::from_secs(8);
@@ -81,7 +81,7 @@ struct MemberProgress {
     unacknowledged_since: Option<Instant>,
     /// The time since which the member has known no leader although the cluster has one.
     leaderless_since: Option<Instant>,
-    /// The last time at which it was not down.
+    /// The last time at which it was judged to be anything but down, which includes unknown.
     heard_at: Option<Instant>,
 }
 
@@ -112,10 +112,12 @@ impl Progress {
 
         self.record_leadership(inputs, evidence);
         self.record_index(inputs, evidence);
+        // An index from before an outage does not show that a member works now, so the outage's end is needed later.
         if is_halted(inputs, evidence) {
             self.halted_at = Some(now);
         }
 
+        // Rebuilding the map forgets the members that have been removed.
         let members = inputs.server.members.iter();
         self.members = members
             .map(|(id, member)| {
@@ -166,6 +168,7 @@ impl Progress {
         let is_cut_off = is_leaderless && inputs.has_leader() && !is_local;
         run_timer(&mut progress.leaderless_since, is_cut_off, now);
 
+        // Progress in catching up restarts the timer after which a slow learner gives way to another server.
         let stored_bytes = report.and_then(|report| report.host()?.stored_bytes);
         let leader_index = self.indexes.back().map(|(index, _)| *index);
         progress.record_catch_up(stored_bytes, leader_index, now);
@@ -409,6 +412,7 @@ impl Progress {
 
         // Behind a one-way link, a member applies the log and yet does not count for the quorum.
         let is_heard = acknowledges.unwrap_or(answers != Some(false));
+        // A small lag proves nothing just after an outage, so the member must also have reached the baseline.
         let baseline = self.baseline(inputs, evidence);
         if is_heard && baseline.is_some_and(|baseline| applied.index >= baseline) {
             MemberState::Current
@@ -660,6 +664,7 @@ fn may_be_copying(member: &ListedMember, inputs: &Inputs<'_>, evidence: &Evidenc
         return false;
     };
 
+    // `server_up` is what the agent says in gossip about its own server.
     let is_announced_up = inputs
         .agent_of(member)
         .is_some_and(|agent| agent.founding.server_up == Some(true));
@@ -697,9 +702,10 @@ fn applied(report: &AgentStatusReport) -> Option<u64> {
 /// Returns whether a member responds, or `None` if that is unknown.
 ///
 /// The probe from this host decides, unless it was inconclusive or the server leaves the member's liveness to its
-/// agent. In those two cases, the member's live agent is consulted. If that agent says "up", the member responds. If it
-/// has no opinion, the result is `None`. If it says "down", the probe's result stands: `None` if it was inconclusive,
-/// and otherwise `Some(false)`.
+/// agent. In those two cases, the member's live agent is consulted. If that agent says "up", the member responds,
+/// unless the agent has missed this round's survey and the server does not leave liveness to it. If it has no opinion,
+/// the result is `None`. In every other case, the probe's result stands: `None` if it was inconclusive, and otherwise
+/// `Some(false)`.
 fn answers(
     id: &ServerId,
     member: &ListedMember,

@@ -151,7 +151,7 @@ impl Recorder<'_> {
         is_retry.then_some(earlier)
     }
 
-    /// Completes the records of changes that took effect without a reply from the server, and returns them.
+    /// Completes the recent records of changes that took effect without a reply from the server, and returns them.
     pub(super) fn confirm(&mut self) -> Vec<ChangeRecord> {
         let mut confirmed = Vec::new();
         for position in 0..self.history.changes.len() {
@@ -170,7 +170,7 @@ impl Recorder<'_> {
         confirmed
     }
 
-    /// Records the differences from the member list `before` that no agent has recorded.
+    /// Records the removals, additions and promotions since the member list `before` that no agent has recorded.
     pub(super) fn record_external(&mut self, before: &Members) {
         let members = &self.observation.list.members;
 
@@ -251,6 +251,7 @@ impl Recorder<'_> {
         };
 
         let has_changed = recorded.is_none_or(|size| size.voters != voters);
+        // A resize is recorded even if the number is the same, so that the new sequence marks it as handled.
         if is_resized || has_changed {
             self.history.size = Some(SizeRecord {
                 sequence: self.history.next_sequence(),
@@ -291,6 +292,7 @@ impl Recorder<'_> {
         let member =
             intent::server_id(&record.member).and_then(|id| observation.list.members.get(&id));
 
+        // A server that is being added has no id yet, so an addition is recognized by its agent.
         match record.action {
             ChangeAction::AddLearner | ChangeAction::AddVoter => record
                 .node

@@ -60,12 +60,14 @@ impl RemovalIntent {
         is_recorded: impl Fn() -> bool,
         now: Instant,
     ) -> Option<RecordChange> {
+        // The bootstrap decision has a group only if it allows the server to run.
         let is_in_service = facts.serves && facts.decision.group().is_some();
         if is_in_service && is_recorded() {
             self.back_since.get_or_insert(now);
         } else {
             self.back_since = None;
         }
+        // A scale-down or a move between zones removes a running server too, but must not be taken for a request.
         if is_layout_removal_planned(facts) {
             self.planned_at = Some(now);
         }
@@ -82,6 +84,8 @@ impl RemovalIntent {
             return is_back.then_some(RecordChange::Clear);
         }
 
+        // The server is out of service. The record changes only if the bootstrap decision gives a removal as the
+        // reason.
         let reasons = facts.decision.reasons();
         let is_removed = reasons
             .iter()
@@ -100,6 +104,7 @@ impl RemovalIntent {
 
         // The shared history decides if it records the intent of the removal (`Some`). Otherwise, the timing does.
         match facts.shared.history.keeps_out(facts.me) {
+            // `Some(true)` means that the server was removed on request while it was running.
             None if seems_requested => Some(RecordChange::Write),
             Some(true) if !is_recorded() => Some(RecordChange::Write),
             // The history says that the server may return, which corrects an earlier guess from the timing.

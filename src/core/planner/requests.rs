@@ -23,6 +23,7 @@ pub(super) fn answer(
     inputs: &Inputs<'_>,
     observation: &ClusterObservation,
 ) -> (Option<Intended>, ChangeResult) {
+    // A command repeats its request until that is fulfilled, so the member that it names may already be removed.
     let resolved = match after_removal(request, inputs, observation) {
         Some(resolved) => resolved,
         None => resolve_request(request.operation, &request.node, observation),
@@ -40,6 +41,7 @@ pub(super) fn answer(
         Ok(plan) => plan,
         Err(response) => return (None, response),
     };
+    // A takeover gives a listed voter's ordinal to an empty server in one step, and has its own response.
     if takeover(&plan.step.change, observation).is_some() {
         return answer_takeover(decider, plan, request, inputs, observation);
     }
@@ -89,6 +91,7 @@ pub(super) fn answer(
         cause: recorded_cause(frees_slot, is_departure),
         requester: requester_name(request, inputs),
         replacement,
+        // Removing the learner that holds the slot does not count as the start of the replacement.
         replaces: if frees_slot { None } else { outgoing_voter },
     };
     (Some(intended), response)
@@ -143,6 +146,8 @@ fn next_stage(
 ) -> (OperatorRequest, Option<ServerId>) {
     match request {
         OperatorRequest::Remove(id) if is_departure => {
+            // Members that could not be checked count as up. `successor` also times the wait, and ends it after a
+            // while.
             let optimistic = decider.facts.safeguards.assume_up(observation);
             let successor = decider.successor(&id, &optimistic, inputs.now);
             let next = match successor {
@@ -172,6 +177,7 @@ fn plan_request(
     inputs: &Inputs<'_>,
     observation: &ClusterObservation,
 ) -> Result<Plan, ChangeResult> {
+    // The outer error is a hold of the safeguards, and the inner one a refusal by the membership change rules.
     let (verdict, text) = match decider.request(request, observation, inputs.now) {
         Ok(Ok(RequestEvaluation::Does(plan))) => return Ok(plan),
         Ok(Ok(RequestEvaluation::Waits(wait))) => (ChangeResultKind::Waits, wait.sentence()),
@@ -255,6 +261,7 @@ fn answer_takeover(
 }
 
 /// Describes what it costs that the successor `new` does not have the `address` of the server that it replaces.
+/// `is_replicated` is true if the servers copy their data to each other.
 fn new_address_warning(address: &str, new: &str, is_replicated: bool) -> String {
     let cost = if is_replicated {
         format!(
@@ -319,6 +326,7 @@ fn resume_request(
         OperatorRequest::Replace(voter.clone())
     };
 
+    // A refusal, a wait and a request that is already fulfilled all leave nothing to do in this round.
     let evaluation = decider.request(&request, observation, inputs.now);
     let Ok(Ok(RequestEvaluation::Does(plan))) = evaluation else {
         return None;
@@ -484,6 +492,7 @@ fn resolve_request(
         }
     }
 
+    // The limit is `--voters`. Without it, only a server without learners has one: the number of founders.
     let has_all_voters = observation.voters().count() >= observation.max_voters();
     match (operation, members.as_slice(), live_agents.as_slice()) {
         (ChangeOperation::Remove, [member], _) => Ok(OperatorRequest::Remove(member.clone())),

@@ -40,6 +40,7 @@ impl NewVoter {
         let Change::AdmitVoter(joiner) = &planned.step.change else {
             return None;
         };
+        // A takeover records its own voter list. A server that joins by itself has only been allowed to start.
         if planned.is_takeover || abilities.joins_itself {
             return None;
         }
@@ -124,7 +125,8 @@ pub fn is_admitted(
     is_own_admission && was_only_voter && reports_both
 }
 
-/// Returns the observed voters with `joiner`, which displaces any voter that has its number.
+/// Returns the observed voters with `joiner`, which displaces any voter that has its number. A voter whose agent is
+/// unknown is left out. `config_index` is the version of the list, if it has one.
 pub fn voter_list_with(
     joiner: &JoiningServer,
     cluster_id: ClusterId,

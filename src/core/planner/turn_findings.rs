@@ -12,6 +12,7 @@ use crate::{
 pub(super) fn findings(guard: &TurnGuard<'_>, ledger: &Ledger) -> Vec<Finding> {
     let mut findings = Vec::new();
     for turn in &ledger.unfinished {
+        // A host that has a new turn or its offer is described by that one alone.
         if Some(turn.node) != ledger.holder() {
             findings.push(unfinished(guard, turn));
         }
@@ -23,6 +24,7 @@ pub(super) fn findings(guard: &TurnGuard<'_>, ledger: &Ledger) -> Vec<Finding> {
     }
 
     for (node, report) in guard.reports() {
+        // The holder's request still counts as waiting during the offer, which has been described above.
         if let Some((request, _)) = report.waiting
             && Some(node) != ledger.holder()
         {
@@ -34,11 +36,13 @@ pub(super) fn findings(guard: &TurnGuard<'_>, ledger: &Ledger) -> Vec<Finding> {
 
 /// Explains why a host that has asked for a turn does not get it. Returns `None` if nothing is in its way.
 fn waiting(guard: &TurnGuard<'_>, node: NodeId, purpose: Purpose) -> Option<Finding> {
+    // The voters confirm a turn only after its offer, so all of them count for now.
     let every_voter_counts = |_| true;
     let obstacle = guard.check(node, purpose, every_voter_counts).err()?;
     let name = guard.name(node);
     let work = work(purpose);
 
+    // Only a lack of redundancy cannot end by waiting. On this finding, the host cancels its request to restart.
     let finding = if obstacle == Obstacle::NoRedundancy {
         let message = format!("{name} cannot have a turn for {work}, because {obstacle}");
         let fix = "run three voters on separate hosts, or do the work without a turn and accept \
@@ -68,7 +72,7 @@ fn current(guard: &TurnGuard<'_>, turn: &Turn) -> Finding {
     Finding::problem(&Code::MaintenanceTurn, Some(name), message, None).into_remark()
 }
 
-/// Finds a server that the work in its turn has broken, without waiting for the timeout.
+/// Returns a note if the holder reports that its server has failed in this turn, without waiting for the timeout.
 fn failed(guard: &TurnGuard<'_>, turn: &Turn) -> Option<Finding> {
     let report = guard.report(turn.node)?;
     if report.failed != Some(turn.request.id) {
@@ -82,7 +86,7 @@ fn failed(guard: &TurnGuard<'_>, turn: &Turn) -> Option<Finding> {
     Some(Finding::problem(&Code::TurnFailed, Some(name), message, Some(&fix)).into_remark())
 }
 
-/// Describes a turn that has timed out, and so stops further restarts.
+/// Describes a turn that has timed out or given way to a new offer before it was over, and so stops further restarts.
 fn unfinished(guard: &TurnGuard<'_>, turn: &Turn) -> Finding {
     let Turn {
         node,
@@ -90,6 +94,8 @@ fn unfinished(guard: &TurnGuard<'_>, turn: &Turn) -> Finding {
         request,
         ..
     } = turn;
+    // `active` means that the host still holds a granted turn, not that its server runs. The operator then has to
+    // release the turn. Otherwise, the host has released it or does not report, and its server must be brought back.
     let is_in_use = guard
         .report(*node)
         .is_some_and(|report| report.active.is_some());

@@ -144,6 +144,7 @@ impl TurnGuard<'_> {
         }
 
         self.check_other_turns(node, purpose)?;
+        // Refused writes are no obstacle, so that a full database can be defragmented.
         if !inputs.has_leader() || evidence.writes == WriteCheck::TimedOut {
             return Err(Obstacle::NoQuorum);
         }
@@ -246,6 +247,7 @@ impl TurnGuard<'_> {
         Some(server.applied)
     }
 
+    /// Returns true if the member is current, and its agent reports that the server has answered its last poll.
     fn works(&self, id: &ServerId, member: &ClusterMemberEntry) -> bool {
         member.node.is_some_and(|node| self.applied(node).is_some())
             && self.observer.progress.state(id) == MemberState::Current
@@ -255,6 +257,7 @@ impl TurnGuard<'_> {
     fn check_other_turns(&self, node: NodeId, purpose: Purpose) -> Result<(), Obstacle> {
         let ledger = &self.observer.inputs.shared.turns;
 
+        // `active` means that a host holds a granted turn, by its own report. The ledger may not show that turn.
         for (other, report) in self.reports() {
             if other != node && report.active.is_some() {
                 return Err(Obstacle::Taken(self.name(other)));
@@ -311,6 +314,7 @@ impl TurnGuard<'_> {
 
         let mut endangered = Vec::new();
         for group in &placement.groups {
+            // A group without replicas has no quorum to keep.
             let Some(quorum) = group.quorum() else {
                 continue;
             };

@@ -76,6 +76,7 @@ impl Turns {
         }
 
         if !round.may_change_ledger {
+            // This agent does not follow the hosts' return meanwhile, so it times that afresh if it takes over.
             self.back_since.clear();
             return (ledger.clone(), None);
         }
@@ -90,6 +91,7 @@ impl Turns {
             }
         }
 
+        // No turn is current. One that a host is already using goes back into the ledger before any new offer.
         let Some(current) = self.current.clone() else {
             let turn = forgotten_turn(&round.guard).or_else(|| offer(round));
             return (ledger.next(turn, unfinished), None);
@@ -111,9 +113,9 @@ impl Turns {
         !turn.is_granted || self.back_since.contains_key(&turn.node)
     }
 
-    /// Returns the ledger's next turn after a granted one: the same turn while it lasts, a new offer if its host has
-    /// asked for another turn, or else `None`. A turn that is overdue or gives way to a new offer is moved to
-    /// `unfinished`, unless it is over.
+    /// Returns the ledger's next turn after a granted one: the same turn while it lasts, a new offer, or else `None`.
+    /// An offer is made here only if the holder has asked for another turn, but it may go to any waiting host. A turn
+    /// that is overdue or gives way to a new offer is moved to `unfinished`, unless it is over.
     fn pursue_granted(
         &mut self,
         current: CurrentTurn,
@@ -167,13 +169,15 @@ impl Turns {
         } = *guard.observer.inputs;
 
         let has_expired = now >= since + OFFER_TIMEOUT;
+        // A host that has missed this round's survey keeps its offer.
         let is_cancelled =
             guard.report(turn.node).is_some() && waiting(guard, turn.node) != Some(turn.request);
         if has_expired || is_cancelled {
             return (None, None);
         }
 
-        // The host must have confirmed the offer, and so must a quorum of other voters that still replicate.
+        // The host must have confirmed the offer, and so must a quorum of other voters that still replicate. The check
+        // of the replicas needs a placement from this round. Until all that holds, the offer stands.
         if !has_confirmed(guard, turn.node) || !round.is_placement_fresh {
             return (Some(turn), None);
         }
@@ -213,6 +217,7 @@ impl Turns {
         let guard = &round.guard;
         let inputs = guard.observer.inputs;
 
+        // The turn is not over while the host holds a granted turn (`active`), or has yet to learn of this grant.
         let is_active = guard
             .report(turn.node)
             .is_some_and(|report| report.active.is_some());
@@ -251,7 +256,8 @@ fn has_confirmed(guard: &TurnGuard<'_>, node: NodeId) -> bool {
 }
 
 /// Returns true if a host's server has answered its last poll and, where indexes can be compared, has applied an entry
-/// from after the offer. Being current is not enough, because a disk may have hung a moment ago.
+/// from after the offer, or all entries if there is none yet. Being current is not enough, because a disk may have hung
+/// a moment ago.
 fn has_replicated_since(guard: &TurnGuard<'_>, node: NodeId, index_at_offer: Option<u64>) -> bool {
     let server = guard.observer.inputs.server;
     let Some(applied) = guard.applied(node) else {
@@ -304,6 +310,7 @@ fn time_to_settle(turn: &Turn, guard: &TurnGuard<'_>) -> Option<Duration> {
         if !guard.has_caught_up(id, member) {
             return None;
         }
+        // A restarted server may be in a crash loop, so it must stay current for a while.
         return match turn.request.purpose {
             Purpose::Defragment => Some(Duration::ZERO),
             Purpose::Restart => Some(SETTLE_TIME),
@@ -331,6 +338,7 @@ fn forgotten_turn(guard: &TurnGuard<'_>) -> Option<Turn> {
     let ledger = &guard.observer.inputs.shared.turns;
     for (node, report) in guard.reports() {
         let is_in_ledger = ledger.turns().any(|turn| turn.node == node);
+        // `active` is the granted request that the host says it holds.
         if let Some(request) = report.active
             && !is_in_ledger
         {

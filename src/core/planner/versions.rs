@@ -54,6 +54,7 @@ impl Versions {
             self.servers.insert(*node, version);
         }
 
+        // The local server's version comes from this round's poll, so it is known even without a survey.
         if let Some(own) = inputs.server.software_version.as_deref().and_then(sanitize) {
             self.servers.insert(inputs.me, Version::Running(own));
         }

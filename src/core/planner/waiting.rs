@@ -30,7 +30,8 @@ pub struct WaitingServer {
 
 /// Builds the messages in which the acting agent tells other agents whether their server has been added to the cluster,
 /// or why it must wait. There is one for each surveyed agent whose server is listed or waiting, but is not yet a
-/// started voter. `successor` is the agent that has just been given a voter's ordinal in a takeover.
+/// started voter. `successor` is the agent that has just been given a voter's ordinal in a takeover. If its server has
+/// lost its data, it gets a readmission instead, even if it was not surveyed.
 pub(super) fn statuses(
     observer: Observer<'_>,
     observation: &ClusterObservation,
@@ -76,6 +77,7 @@ pub(super) fn statuses(
             cluster_id,
             is_listed,
             wait,
+            // Only a server that may start needs the member list.
             members: if is_listed {
                 members.clone()
             } else {
@@ -143,6 +145,7 @@ fn to_wire_reason(wait: &MembershipWaitReason) -> AdmissionDelay {
     } else if *wait == MembershipWaitReason::RemovedVoter {
         AdmissionDelay::Removed
     } else {
+        // Any other reason is sent as text. Its countdown is cleared, so that the text does not change every second.
         let wait = wait.clone().without_times();
         AdmissionDelay::Other(wait.sentence(), wait.remedy())
     }
@@ -166,6 +169,7 @@ pub(super) fn servers(
     };
 
     let mut servers = Vec::new();
+    // An agent is in only one of the two maps. The countdown is cleared, so that the message stays the same.
     for (id, wait) in &outcome.waits {
         let message = wait.clone().without_times().to_string();
         servers.push(waiting_server(*id, wait.code(), message));

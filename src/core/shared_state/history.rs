@@ -160,8 +160,9 @@ impl History {
         self.changes.iter().filter(|change| change.is_done)
     }
 
-    /// Returns whether the last removal of `node`'s server was meant to keep it out of the cluster, or `None` if no
-    /// agent has recorded the intent.
+    /// Returns whether `node`'s server is meant to stay out of the cluster, which it is if it was removed on request
+    /// while it was running. Returns `None` unless its last recorded change is a removal whose intent an agent has
+    /// recorded.
     pub fn keeps_out(&self, node: NodeId) -> Option<bool> {
         // The server can learn of its removal before the record is marked as done.
         let last = self
@@ -190,7 +191,7 @@ impl History {
             && self.changes.iter().all(|change| change.node != Some(node))
     }
 
-    /// Adds what `other` knows, if it is about the same cluster.
+    /// Adds what `other` knows, if it is about the same cluster, and then drops the oldest records beyond the limits.
     pub(crate) fn merge(&mut self, other: Self) {
         if other.cluster_id != self.cluster_id || self.cluster_id.is_none() {
             return;

@@ -265,6 +265,7 @@ impl Verdict {
 
     /// Returns the health and the failure tolerance, given the reader's view of the agents.
     pub fn assess(&self, agents: &Membership) -> Assessment {
+        // A voter that was current counts as unverified if gossip has since cast doubt on it.
         let states: Vec<_> = self.voters().map(|voter| voter.state_now(agents)).collect();
 
         // The evidence is partial unless a majority of the voters has an agent, and every voter's state is known.
@@ -352,6 +353,7 @@ impl Verdict {
     /// Returns how many hosts can fail before the voters or any replica group lose their quorum.
     fn failures_tolerated(&self, agents: &Membership) -> usize {
         let quorum = self.voters().count() / 2 + 1;
+        // A voter counts only if it is current, and no expired certificate would keep it from reconnecting.
         let dependable = self.voters().filter(|voter| voter.is_dependable(agents));
         let by_voters = hosts_to_spare(dependable.map(|voter| voter.host(agents)), quorum);
 

@@ -154,6 +154,7 @@ impl HostTurn {
         }
 
         let Some(claim) = &mut self.claim else {
+            // A new request gets a new id, so that the grant of an earlier one does not apply to it.
             self.last_id = self.last_id.wrapping_add(1);
             let stage = Stage::Waiting { offered_at: None };
             self.claim = Some(Claim::new(ask, self.last_id, stage, now));
@@ -215,7 +216,8 @@ impl HostTurn {
     }
 
     /// Merges the latest ledger, and advances this host's request: a waiting one notes its offer and then its grant,
-    /// and a granted one notes that the server has stopped. `is_server_up` is true if the server has answered its poll.
+    /// and a granted restart notes that the server has stopped. An expired request is dropped first. `is_server_up` is
+    /// true if the server has answered its poll.
     pub fn observe(&mut self, me: NodeId, ledger: &Ledger, is_server_up: bool, now: Instant) {
         self.ledger.merge(ledger);
         self.expire(now);
@@ -227,6 +229,7 @@ impl HostTurn {
                 let Some(own_turn) =
                     turn.filter(|turn| turn.node == me && turn.request.id == claim.id)
                 else {
+                    // The ledger has no offer for this request, so any earlier one has been withdrawn.
                     claim.stage = Stage::Waiting { offered_at: None };
                     return;
                 };
@@ -245,6 +248,7 @@ impl HostTurn {
             Stage::Running(Restarted::Nothing)
                 if !is_server_up && claim.ask.purpose == Purpose::Restart =>
             {
+                // The stop has happened, so clients need no longer avoid the server, and a release need not linger.
                 claim.stage = Stage::Running(Restarted::Server);
             }
             // The stop for which the released turn was kept has happened.
@@ -288,7 +292,8 @@ impl HostTurn {
         report
     }
 
-    /// Returns the state of an operator's open request.
+    /// Returns the state of an operator's open request, or `None` if there is no request or it is for a
+    /// defragmentation.
     pub fn request_state(&self) -> Option<State> {
         let claim = self.claim.as_ref()?;
         if claim.ask.purpose != Purpose::Restart {
@@ -296,6 +301,7 @@ impl HostTurn {
         }
 
         let state = match claim.stage {
+            // While clients drain, the owner has not been told of the grant, and must not stop the server yet.
             Stage::Waiting { .. } | Stage::Draining => State::Waiting,
             Stage::Running(_) => State::Granted,
             Stage::Lingering => State::Recovering,

@@ -17,6 +17,7 @@ pub struct RestartFacts {
     /// True if the quorum depends on the local server.
     pub is_server_needed: bool,
     pub is_server_down: bool,
+    /// True if the agent has no verdict on the cluster to go by.
     pub lacks_verdict: bool,
     /// True if the planner has found that this host cannot get a turn by waiting.
     pub is_refused: bool,
@@ -58,6 +59,8 @@ impl HostTurn {
             return self.cancel(ask, RestartRefusal::RisksData, now);
         }
 
+        // A host has one request at a time. `request` leaves another owner's in place, and `self.ask()` then returns
+        // it.
         self.request(ask.clone(), facts.is_server_needed, now);
         if self.ask().is_some_and(|open| open.owner != ask.owner) {
             return RestartResponse::OtherOwner;
