@@ -193,6 +193,7 @@ impl Gossip {
             return;
         }
 
+        // The signature covers the id of the recipient, so no other node accepts the message.
         let seal = self.parts.local_key.sign_message(to, &message);
         let dial = Action::Dial {
             to: peer.addr(),
@@ -392,6 +393,7 @@ impl Gossip {
 
     /// Checks whether the agents at seed addresses speak a compatible protocol version, and returns the results so far.
     /// Each entry of `due` is a seed and a time; the seed is dialled unless a dial of it has ended since that time.
+    /// While this node is alone, a seed that has never been dialled is left to the join rounds.
     pub(crate) fn check_protocols(
         &mut self,
         due: &[(SocketAddr, Instant)],
@@ -423,16 +425,19 @@ impl Gossip {
         let timing = &self.parts.timing;
 
         let silence = self.parts.members.silence(now);
+        // `silence` is the time since the last message from any node, or `None` if there has been none.
         let is_isolated = silence.is_none_or(|silence| silence > timing.isolation_timeout());
         if is_isolated && !self.parts.swim.is_alone() {
             return true;
         }
 
+        // A pause makes the view stale for twice the pause threshold, counted from its detection.
         let was_paused = self.parts.timers.has_stalled(timing.stall() * 2, now);
         if was_paused {
             return true;
         }
 
+        // The majority is in doubt if the active voters make one only together with those that have stopped answering.
         let context = gossip_context!(self.parts, now);
         self.parts.detector.sweeps().is_majority_in_doubt(&context)
     }

@@ -223,6 +223,7 @@ impl MembershipRpc {
         ticket: Option<u64>,
     ) -> u64 {
         let request_id = self.rng.random();
+        // The ids are random, so this forgets an arbitrary request. Its response is then ignored.
         if self.forwarded_requests.len() >= MOST {
             self.forwarded_requests.pop_first();
         }
@@ -316,6 +317,7 @@ impl MembershipRpc {
             }
             MembershipRpcMessage::ChangeResponse(response) => {
                 let request_id = response.request_id;
+                // Only the agent that was asked can answer a request, and only once.
                 let is_expected = self.forwarded_requests.get(&request_id) == Some(&from);
                 if is_expected {
                     self.forwarded_requests.remove(&request_id);
@@ -375,11 +377,14 @@ impl MembershipRpc {
         view: &RpcContext<'_>,
         now: Instant,
     ) {
+        // The shared state (the latest health verdict and the history) is merged only from a trusted agent of the same
+        // cluster. Every agent gets a report.
         let is_trusted = (view.may_wish)(from);
         self.replica
             .receive(from, request.attachment.as_deref(), is_trusted, now);
 
         let report = self.status_report(from, request, view, now);
+        // This lets `take_outdated_report` drop a permission to start that relies on data which has since been lost.
         self.record_reported_state(from, report.server);
 
         let response = SurveyResponse {
@@ -449,11 +454,13 @@ impl MembershipRpc {
         is_trusted: bool,
         now: Instant,
     ) {
+        // The survey has already ended, or was never started by this process.
         let Some(survey) = self.surveys.get_mut(&request_id) else {
             return;
         };
 
         let was_awaited = survey.missing.remove(&from);
+        // The report is kept from any agent that was asked, but its shared state is merged only if `is_trusted`.
         if was_awaited {
             self.replica
                 .receive(from, report.attachment.as_deref(), is_trusted, now);

@@ -105,7 +105,8 @@ impl Wire {
         keys
     }
 
-    /// Records which key the agent at `addr` has just used, so that packets to it use a key that it can decrypt.
+    /// Records which key the agent at `addr` has just used, so that packets to it use a key that it can decrypt. The
+    /// primary key needs no entry, and nothing is recorded while the table is full.
     pub(crate) fn record_key(&mut self, addr: SocketAddr, origin: Option<PacketOrigin>) {
         let Some(sealer) = &self.sealer else {
             return;
@@ -208,6 +209,7 @@ impl Wire {
             .and_then(|name| name.parse::<ClusterName>().ok());
         match name {
             Some(name) if name != self.cluster => Err(WireError::OtherCluster(name.into())),
+            // A refusal that names this same cluster, or none, is not a valid response.
             Some(_) | None => Err(WireError::Foreign),
         }
     }

@@ -25,6 +25,7 @@ pub(crate) fn choose(
     interfaces: &[InterfaceAddr],
     route_source: impl Fn(SocketAddr) -> Option<IpAddr>,
 ) -> Option<Advertised> {
+    // A provider lists the current address, so other agents already dial it.
     if seeds.iter().any(|seed| seed.addr.ip() == current.ip()) {
         return None;
     }
@@ -56,6 +57,7 @@ pub(crate) fn choose(
     // The route to a seed that has never answered proves nothing: the default route leads to any address.
     let members = seeds.iter().filter(|seed| seed.is_member).take(MAX_ROUTES);
     let sources: Vec<_> = members.filter_map(|seed| route_source(seed.addr)).collect();
+    // The current address already leads to a member.
     if sources.contains(&current.ip()) {
         return None;
     }

@@ -120,7 +120,7 @@ pub struct CompletedDial {
     pub answer: Result<Frame, DialError>,
     /// The frame's memory reservation, held until the frame is handled.
     pub(crate) reservation: Option<QuotaReservation>,
-    /// The connection, if there was a response.
+    /// The connection, if there was a response and the request was sent with `send_request`.
     pub(crate) stream: Option<TcpStream>,
 }
 
@@ -236,7 +236,7 @@ async fn answer(
         Ok(()) = evicted => None,
     };
     let Some(mut start) = first else {
-        // The peer only checked that the port is open, or was idle for too long.
+        // The peer only checked that the port is open, or was evicted to make room for another connection.
         return tracing::debug!(%from, "no frame");
     };
 
@@ -249,6 +249,7 @@ async fn answer(
             reply,
             reservation,
         };
+        // Sending fails once the event loop has ended. The loop drops `reply` if the request gets no response.
         if requests.send(request).await.is_err() {
             return;
         }
@@ -257,6 +258,7 @@ async fn answer(
         if let Err(error) = write_frame(&mut stream, &response.frame).await {
             return tracing::debug!(%from, %error, "answer not sent");
         }
+        // Only a challenge or an identity is followed by another request.
         if !response.expects_follow_up {
             return;
         }
@@ -376,6 +378,7 @@ async fn connect(to: SocketAddr, source: IpAddr) -> io::Result<TcpStream> {
         TcpSocket::new_v6()?
     };
     SockRef::from(&socket).set_tcp_mss(TCP_MSS)?;
+    // The kernel chooses the source if none is configured, or if it is of the other IP family.
     if !source.is_unspecified() && source.is_ipv4() == to.is_ipv4() {
         socket.bind(SocketAddr::new(source, 0))?;
     }

@@ -42,6 +42,7 @@ pub(crate) fn is_listening(addr: SocketAddr) -> io::Result<bool> {
     let [.., code_0, code_1, code_2, code_3] = reply;
     let errno = i32::from_ne_bytes([code_0, code_1, code_2, code_3]).saturating_neg();
 
+    // The kernel answers with the socket if there is one, and with `ENOENT` if there is none.
     if message_type == SOCK_DIAG_BY_FAMILY {
         Ok(true)
     } else if message_type == NLMSG_ERROR && errno == Errno::NOENT.raw_os_error() {

@@ -130,6 +130,8 @@ fn write_lines(
             Entry::Line(line) => {
                 queued_bytes.fetch_sub(line.len() + LINE_OVERHEAD, Ordering::Relaxed);
 
+                // Lines that were lost earlier are reported ahead of this one. If the write fails, the count is put
+                // back.
                 let dropped_before = dropped.swap(0, Ordering::Relaxed);
                 let warning = if dropped_before > 0 {
                     dropped_lines_warning(dropped_before)
@@ -186,6 +188,7 @@ impl Drop for Line {
     fn drop(&mut self) {
         let text = String::from_utf8_lossy(&self.bytes);
         let text = text.strip_suffix('\n').unwrap_or(&text);
+        // `shown` escapes every control character, which would break the colour codes of a terminal.
         let line = if self.log.0.has_colours {
             text.replace(['\n', '\r'], " ").into()
         } else {

@@ -14,7 +14,8 @@ use rustix::io::Errno;
 /// The number of symbolic links that Linux follows in one path.
 const MAX_LINKS: u32 = 40;
 
-/// Returns where `dir` is, or would be created. Returns `None` if there is no mount table.
+/// Returns where `dir` is, or would be created. Returns `None` if there is no mount table, or the path cannot be
+/// resolved.
 pub(crate) fn locate(dir: &Path) -> Option<DirLocation> {
     let table = fs::read("/proc/self/mountinfo").ok()?;
     let dir = resolve(&std::path::absolute(dir).ok()?, MAX_LINKS)?;

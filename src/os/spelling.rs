@@ -62,6 +62,7 @@ pub(crate) fn listener(text: &str, default: SocketAddr) -> Option<SocketAddr> {
         return Some(SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
     }
 
+    // What remains can only be a port on its own.
     let port = parse_port(bare).ok()?;
     Some(SocketAddr::new(default.ip(), port.get()))
 }

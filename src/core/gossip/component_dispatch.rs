@@ -148,6 +148,7 @@ impl GossipComponents {
                 continue;
             }
 
+            // A requested sync is a newly queued action, which must run before the deferred ones.
             let has_requested_sync = self.adapt_to_load();
             if has_requested_sync {
                 continue;
@@ -207,12 +208,14 @@ impl GossipComponents {
                 self.timers
                     .schedule_after(now, delay, TimerEvent::Reap(identity));
             }
+            // The detector adapts probe timers to the measured round-trip times and to local health.
             FocaOutput::Timer(timer, after) => {
                 let delay = self.detector.timer_delay(&timer, after, &self.timing);
                 self.timers
                     .schedule_after(now, delay, TimerEvent::Swim(timer));
             }
             FocaOutput::Send(message) => self.send_foca_message(message, now),
+            // No other member is active any more, so this node tries to join again.
             FocaOutput::Alone => {
                 let context = gossip_context!(self, now);
                 self.joining.schedule_round_now(&context, out);
@@ -228,6 +231,7 @@ impl GossipComponents {
                     other_side: vec![],
                 });
             }
+            // A member has appeared or restarted. If no metadata of it is stored, a fetch is scheduled.
             FocaOutput::NewGeneration(peer) => {
                 if self.members.record(&peer.id).is_none() {
                     self.anti_entropy.on_missing_record(&self.timing, out);
@@ -245,9 +249,11 @@ impl GossipComponents {
             return;
         }
 
+        // The detector tracks a ping as its current probe, and counts a refutation against local health.
         self.detector.record_sent(&message, &self.members, now);
 
         let to = message.to.addr();
+        // An ack may get this node's coordinate appended, unless the anti-amplification limits apply to the address.
         if self.link.is_unlimited(to) {
             self.coordinates.append_to(&mut message);
         }
@@ -258,6 +264,8 @@ impl GossipComponents {
     pub(super) fn propagate_changes(&mut self, refreshed: &RefreshResult, now: Instant) {
         for change in &refreshed.changes {
             let id = change.after.peer.id;
+            // The detector returns a time if the member is flapping. The timer clears the degraded flag after that
+            // time.
             if let Some(until) = self.detector.record_change(change, &self.timing, now) {
                 self.timers.schedule(until, TimerEvent::RefreshDegraded(id));
             }
@@ -281,6 +289,7 @@ impl GossipComponents {
                 .schedule_after(now, delay, TimerEvent::Swim(timer));
         }
 
+        // A sweep (fast probing during a mass failure) that this input has started needs the timer for its first round.
         let is_sweep_starting = self.detector.sweeps_mut().take_start();
         if is_sweep_starting {
             self.timers.schedule(now, TimerEvent::Sweep);
@@ -348,6 +357,7 @@ impl GossipComponents {
                 self.detector
                     .track_suspicion(&report, &context, self.timers.rng(), &mut out);
             }
+            // Partition recovery notes a declaration made while cut off, and discards it when contact returns.
             Action::DeclareFailed {
                 accused,
                 incarnation,
@@ -367,10 +377,13 @@ impl GossipComponents {
                     out.push(Action::HandleDeclarations { from, declarations });
                 }
             }
+            // A sender that is still suspect is reminded to refute. If this node has declared failures while it was cut
+            // off, contact with an active member makes it discard them and rejoin.
             Action::RecordContact(peer) => {
                 self.detector.remind(&peer, &context, &mut out);
                 self.partition.handle_contact(&peer, &context, &mut out);
             }
+            // The regular probe has been answered, so its timers move to the next period.
             Action::RecordRoundTrip(peer, round_trip) => {
                 probe_schedule::schedule_next_probe(&mut self.timers, round_trip, &context);
                 self.coordinates.measure(peer.id, round_trip);
@@ -398,6 +411,7 @@ impl GossipComponents {
             return;
         }
 
+        // The engine ignores an outdated suspicion. `TrackSuspicion` starts a timeout only if it has accepted this one.
         let update = MemberState::new(report.accused, report.incarnation, SwimStatus::Suspect);
         self.swim.apply(update, Dissemination::Gossiped);
         out.push(Action::TrackSuspicion(report));
@@ -418,6 +432,7 @@ impl GossipComponents {
     ) {
         let is_encoded_later = matches!(request, OutboundRequest::State | OutboundRequest::Digest);
         if is_encoded_later && self.link.is_pending(to, purpose) {
+            // A join round must count the skipped dial as ended, or it would stay outstanding.
             self.skip_dial(purpose);
             return;
         }
@@ -461,12 +476,15 @@ impl GossipComponents {
     pub(super) fn poll_dial(&mut self) -> Option<Dial> {
         let (queued, content) = self.link.next_dial()?;
         let payload = match content {
+            // `checked` tells the receiver that this node checks whom it dials, so it does not decline the state as
+            // misaddressed.
             DialContent::State => {
                 let state = self.state_to_send(queued.to).encode().checked();
                 cbor::write(&Request::Exchange(state))
             }
             DialContent::Digest => cbor::write(&Request::SyncDigest(self.members.digest())),
             DialContent::Payload(payload) => payload,
+            // A retry already holds its encoded request, and keeps the default connect timeout.
             DialContent::Retry(retries) => return Some(self.link.open_retry(&queued, retries)),
         };
         let mut dial = self.link.open_stream(&queued, payload);
@@ -494,6 +512,7 @@ impl GossipComponents {
     fn fail_unsent(&mut self, to: SocketAddr, purpose: DialPurpose, out: &mut Vec<Action>) {
         self.skip_dial(purpose);
 
+        // An operator's join and a keyring request report their results only once every dial has ended.
         if let DialPurpose::OperatorJoin(join_id) = purpose {
             let outcome = Err(NOT_RUNNING_ERROR.to_owned());
             self.joining.end_operator_dial(join_id, to, outcome, out);
@@ -515,6 +534,7 @@ impl GossipComponents {
 
     /// Processes a newly received rumour, and gossips it further if appropriate.
     pub(super) fn handle_rumour(&mut self, rumour: Rumour, now: Instant) {
+        // A rumour that names a start time implausibly far in the future is dropped.
         if !self.epoch_limit.allows(rumour.epoch(), now) {
             self.link.count_refused();
             return;
@@ -541,6 +561,7 @@ impl GossipComponents {
         match rumour {
             Rumour::Metadata(owner, record) => self.handle_metadata(&owner, record, &mut out),
             Rumour::Announced(owner, proof) => self.handle_announcement(&owner, &proof, &mut out),
+            // A leave message about this node, such as one of an earlier run, is not recorded.
             Rumour::Left(leave) => {
                 if leave.peer().id != context.me().id {
                     out.push(Action::RecordLeave(*leave));
@@ -550,6 +571,7 @@ impl GossipComponents {
                 self.detector
                     .handle_accusation(accusation, &context, &mut out);
             }
+            // Another node suspects a member, and asks this node to probe it too.
             Rumour::Check {
                 asker,
                 accused,
@@ -558,10 +580,13 @@ impl GossipComponents {
                 self.detector
                     .start_confirm_probe(asker, &accused, incarnation, &context, &mut out);
             }
+            // If this node also has `there` marked as failed, it schedules a state exchange with that side of the
+            // partition.
             Rumour::Healed { there, .. } => {
                 self.partition
                     .handle_healed(&there, &context, self.timers.rng(), &mut out);
             }
+            // A member that probed indirectly for this node got no answer from the target either.
             Rumour::Nack(number) => self.detector.record_nack(number),
             Rumour::Coordinate(peer, coordinate) => self.coordinates.set_peer(peer.id, coordinate),
         }
@@ -589,10 +614,13 @@ impl GossipComponents {
         proof: &GenerationProof,
         out: &mut Vec<Action>,
     ) {
+        // Another process has signed this with this node's key: an earlier run, or a copy.
         if self.local_key.is_from_other_process(&proof.claimed()) {
             out.push(Action::HandleForeignGeneration(*proof));
         }
 
+        // The proof vouches for the owner's start time and address until the metadata arrives, which `add_if_new`
+        // requires.
         self.members.store_proof(*proof);
         out.extend(self.add_if_new(owner));
 
@@ -605,7 +633,8 @@ impl GossipComponents {
     }
 
     /// Decides whether a received membership update is passed to the SWIM engine, dropped, or checked further. Updates
-    /// about the current run of this node are always passed on, so that the engine can refute them.
+    /// about the current run of this node are passed on, so that the engine can refute them; those about its other runs
+    /// are dropped. So are updates with an implausible start time, or about a node that an operator has removed.
     pub(super) fn classify_update(&self, update: &MemberState, now: Instant) -> UpdateDisposition {
         let peer = &update.peer;
         if !self.epoch_limit.allows(peer.epoch(), now) {
@@ -625,9 +654,13 @@ impl GossipComponents {
         if self.members.is_forgotten(peer) {
             return UpdateDisposition::Drop;
         }
+        // The member's own signature over this start time and address is missing. The caller drops the update, and asks
+        // the sender for the signed record.
         if !self.members.is_proven(peer) {
             return UpdateDisposition::Unproven;
         }
+        // The table drops an update that says nothing new, and returns `Declaration` if it marks an active member as
+        // down.
         self.members.classify_update(update)
     }
 
@@ -656,13 +689,17 @@ impl GossipComponents {
                     && !is_refuted
                     && !self.detector.is_redundant(accusation)
             }
+            // These are addressed to this node alone.
             Rumour::Check { .. } | Rumour::Nack(_) | Rumour::Coordinate(..) => false,
         }
     }
 
-    /// Returns true if a new record is relayed instead of gossiped. Restarts and changes in a server's health are always
-    /// gossiped, because the quorum depends on them.
+    /// Returns true if a new record is relayed instead of gossiped. That applies to a new member, and to a minor change
+    /// of an active one. A known member's restart and a change in a server's health are gossiped, because the quorum
+    /// depends on them.
     pub(super) fn should_relay(&self, owner: &Peer, record: &Record) -> bool {
+        // Relaying is less redundant than gossip. It needs a large cluster, no sign of packet loss or mass failure, and
+        // a record that fits in a datagram.
         let can_relay = self.swim.size() > MAX_UNRELAYED_SIZE
             && self.detector.is_delivery_reliable()
             && record.bytes().len() <= MAX_RUMOUR;
@@ -700,6 +737,8 @@ impl GossipComponents {
         let is_newcomer = self.add_if_new(&member.peer).is_some();
         if is_newcomer && self.members.has_room_for(&id) {
             self.swim.apply(member, Dissemination::LocalOnly);
+            // The member table must have the new entry, because the relay drops the records of nodes that are not
+            // members.
             self.drain_foca(now);
         }
 
@@ -770,6 +809,7 @@ impl GossipComponents {
         let before = self.own_metadata().clone();
         self.store_metadata(metadata.clone())?;
 
+        // The pacer returns a time if the change is minor and closely follows the last announcement.
         match self.anti_entropy.pacer().delay(&before, &metadata, now) {
             Some(due) => self.timers.schedule(due, TimerEvent::Announce),
             None => self.broadcast_metadata(self.swim.me()),
@@ -899,6 +939,7 @@ impl GossipComponents {
     /// Decodes the membership state received from a peer. Metadata records and leave messages that this node already
     /// has are skipped, which saves verifying their signatures.
     pub(super) fn decode_state(&self, state: EncodedState) -> Result<SharedState, FrameError> {
+        // A record that another process has signed with this node's key is kept too, because it may reveal a duplicate.
         let is_wanted_record = |proof: &UnverifiedProof| {
             self.local_key.is_from_other_process(proof)
                 || self.wants_record(proof.owner, proof.stamp)

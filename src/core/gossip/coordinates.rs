@@ -157,6 +157,7 @@ impl Coordinates {
             *axis = (*axis + along * force) * (1.0 - GRAVITY);
         }
 
+        // The height takes its share of the force, except if the separation is too small to divide by.
         if separation > MIN_HEIGHT {
             self.height = (self.height + force * heights / separation).max(MIN_HEIGHT);
         }
@@ -205,6 +206,8 @@ impl Coordinates {
 
         let rtt = known.median_rtt().unwrap_or_default();
         let threshold = RESEND_DISTANCE + rtt.mul_f64(RESEND_RTT_FRACTION);
+        // The copy is stale if none was sent, the peer has restarted or rejoined since, or the coordinate has moved
+        // enough.
         let is_stale = known.last_sent.is_none_or(|(recipient, sent)| {
             recipient != *peer || distance_moved(&sent, &own) > threshold.as_secs_f64()
         });

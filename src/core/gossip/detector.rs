@@ -120,6 +120,7 @@ impl Detector {
             return false;
         }
 
+        // From now on, only the timeout of this suspicion decides, and further declarations are ignored.
         if source == SuspicionSource::Declaration {
             suspicion.from_declaration = true;
         }
@@ -168,6 +169,7 @@ impl Detector {
             // The node that asked for the check has already asked other members too.
             SuspicionSource::Check => {}
         }
+        // This node's own probe was refused, which indicates a crash, so members are told without waiting for gossip.
         if is_announced {
             let suspect = MemberState::new(accused, incarnation, SwimStatus::Suspect);
             notify_members(&suspect, context, out);
@@ -176,7 +178,8 @@ impl Detector {
         self.schedule_review(&accused.id, context, out);
     }
 
-    /// Gossips that this node suspects a member, unless enough other members have already gossiped the same suspicion.
+    /// Gossips that this node suspects a member, unless the rumour queue is too long, or enough other members have
+    /// already gossiped the same suspicion.
     fn accuse(
         &self,
         accused: &Peer,
@@ -266,6 +269,8 @@ impl Detector {
         };
         // Every member can confirm, except this node and the suspect.
         let possible_confirmers = context.size().saturating_sub(2);
+        // `refused` applies after enough refused connections. Otherwise the wait is `confirmed` (or `unreachable`,
+        // after a connection timeout) with all confirmations, and up to four times `confirmed` without them.
         suspicion.deadline(&self.confirmers(suspicion), timeouts, possible_confirmers)
     }
 
@@ -412,7 +417,7 @@ impl Detector {
     }
 
     /// Restarts the timeout of every suspicion after this process was paused, since it could not receive refutations
-    /// during the pause.
+    /// during the pause. Extra probes and the sweep are abandoned, because their acks may have been missed.
     pub(super) fn restart_all_suspicions(&mut self, now: Instant) {
         self.extra_probes.abandon();
         self.sweeps.abandon();
@@ -436,6 +441,7 @@ impl Detector {
         out: &mut Vec<Action>,
     ) {
         let Some(known) = context.members.active_state(accused) else {
+            // Sweeps are disabled only in simulations of release 0.4.0.
             if self.sweeps.is_enabled() {
                 out.extend(confirm_recent_failure(asker, accused, context));
             }
@@ -451,10 +457,13 @@ impl Detector {
         // The request does not include the suspect's address, so use the locally known one.
         let accused = known.peer;
         let is_new_probe = self.confirm_probes.try_begin(accused, asker, context.now);
+        // Either a probe of this member is running and `asker` has been added to its requesters, or too many probes are
+        // running and the request is dropped.
         if !is_new_probe {
             return;
         }
 
+        // The UDP ping and the TCP ping both carry the suspicion, so that the ack carries the refutation.
         out.push(notify_suspect(&accused, incarnation));
         out.push(Action::Dial {
             to: accused.addr(),
@@ -483,6 +492,7 @@ impl Detector {
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
+        // The timeout also fires for a probe that has already ended.
         let Some(probe) = self.confirm_probes.end(id) else {
             return;
         };
@@ -491,6 +501,7 @@ impl Detector {
             since,
             requesters,
         } = probe;
+        // If the member has failed, left or restarted meanwhile, the requesters get no answer.
         let Some(known) = context.members.active_state(&accused) else {
             return;
         };
@@ -634,6 +645,8 @@ impl Detector {
             // limits; the sweep then probes the member later.
             let has_room = self.open_suspicions.len() < MAX_PENDING;
             let is_left_to_sweep = self.sweeps.try_defer(accused.id, has_room);
+            // `suspect_declared` does nothing unless the member is alive and has not refuted, nor just after this node
+            // has rejoined.
             if !is_left_to_sweep {
                 suspect_declared(&accused, incarnation, context, out);
             }
@@ -648,6 +661,7 @@ impl Detector {
             return;
         }
 
+        // One timer per member is enough, however many nodes repeat the claim.
         let needs_timer = self.pending_declarations.insert(accused.id);
         if needs_timer {
             let event = TimerEvent::ApplyDeclaration {
@@ -679,6 +693,7 @@ impl Detector {
 
         let liveness = context.members.liveness(accused);
         let is_still_suspect = liveness.suspect_since(incarnation).is_some();
+        // If this node has opened its own suspicion to verify the claim, that suspicion's timeout decides instead.
         if is_still_suspect && !self.is_verifying_declaration(accused) {
             let down = MemberState::new(*accused, incarnation, SwimStatus::Down);
             out.push(Action::Apply(vec![down], Dissemination::Gossiped));
@@ -720,7 +735,8 @@ impl Detector {
         self.probes.record_sent(sent, members, now);
     }
 
-    /// Records a received SWIM message. Returns the round-trip time if it is the first UDP ack for the current probe.
+    /// Records a received SWIM message, which may acknowledge the regular probe or an extra one. Returns the round-trip
+    /// time if it is the first UDP ack for the current probe.
     pub(super) fn record_received(
         &mut self,
         header: &SwimHeader,
@@ -733,6 +749,7 @@ impl Detector {
             self.record_extra_answer(answer, context, out);
         }
 
+        // If the message asks this node to probe indirectly, `relay` schedules the nack. The target's ack cancels it.
         let link_delay = |id: &NodeId| self.extra_probes.link_delay(id, context.members);
         self.probes.relay(header, context.timing, link_delay, out);
 
@@ -757,6 +774,7 @@ impl Detector {
         self.probes.record_path(target.id, reach, rtt);
         self.sweeps.record_answer(&target.id);
 
+        // An answer over TCP or through another member measures no round trip.
         let Some(rtt) = rtt else {
             return;
         };
@@ -795,7 +813,9 @@ impl Detector {
     }
 
     /// Ends the current probe, just before the next one starts. A target that did not respond is suspected, unless its
-    /// own messages still arrive (one-way connectivity). In that case its id is returned instead.
+    /// own messages still arrive (one-way connectivity). In that case its id is returned instead. Nor is it suspected
+    /// if it has refuted a suspicion since the ping, or is no longer active. The outcome also updates the local health
+    /// score.
     pub(super) fn end_probe(
         &mut self,
         context: &GossipContext<'_>,
@@ -878,6 +898,7 @@ impl Detector {
         let failure = self
             .extra_probes
             .advance(probe, self.health, context, rng, out);
+        // A failure is returned only if it suggests that more members have failed. It starts or extends a sweep.
         if let Some(failure) = failure {
             self.sweeps.record_failed_probe(failure.outage, context.now);
         }
@@ -894,6 +915,7 @@ impl Detector {
         let room = MAX_PENDING.saturating_sub(pending);
         let is_pending =
             |id: &NodeId| self.extra_probes.contains(id) || self.open_suspicions.contains_key(id);
+        // `None` means that the sweep has ended, so no further round is scheduled.
         let Some(targets) = self.sweeps.next_round(room, is_pending, context, rng) else {
             return;
         };
@@ -957,6 +979,7 @@ impl Detector {
     ) -> Option<Instant> {
         let before = change.before.status;
         let after = change.after.status;
+        // Several failures in a short time start or extend a sweep, and a refutation reduces its budget of probes.
         if before.is_active() && after == MemberStatus::Failed {
             self.sweeps.record_failure(timing, now);
         } else if before == MemberStatus::Suspect && after == MemberStatus::Alive {
@@ -999,7 +1022,8 @@ impl Detector {
         self.flapping.retain(known);
     }
 
-    /// Clears all suspicions, both this node's own and those reported by other nodes.
+    /// Clears all suspicions, both this node's own and those reported by other nodes. Also abandons the confirmation
+    /// probes, the extra probes and the sweep.
     pub(super) fn clear_suspicions(&mut self) {
         self.open_suspicions.clear();
         self.extra_probes.abandon();

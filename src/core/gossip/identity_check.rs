@@ -88,6 +88,7 @@ impl GossipComponents {
             _ => return Err(WireError::Foreign.to_string()),
         };
 
+        // The dial has reached this node itself. The address is remembered as its own.
         if peer == self.swim.me() {
             self.joining.mark_own(dial.to);
             return Err(OWN_ADDRESS_ERROR.to_owned());
@@ -105,6 +106,8 @@ impl GossipComponents {
         }
 
         let context = gossip_context!(self, now);
+        // `accept` requires a known node, or an introduction by an operator or a provider. Otherwise it records the
+        // unknown node, and requests a new provider poll if the address is a seed.
         let is_accepted = self.joining.accept(dial.to, peer.id, &context);
         if !is_accepted {
             return Err(UNKNOWN_NODE_ERROR.to_owned());

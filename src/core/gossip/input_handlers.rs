@@ -61,6 +61,7 @@ impl Gossip {
     pub fn handle_datagram(&mut self, from: SocketAddr, datagram: &[u8], now: Instant) {
         let bytes = datagram.len();
         if let Some(datagram) = self.parts.link.open_datagram(from, datagram, now) {
+            // Between `begin` and `end`, replies to an unvalidated address may not exceed the size of this datagram.
             self.parts.link.validator().begin(from, bytes);
             self.process_datagram(from, &datagram, now);
             self.parts.link.validator().end();
@@ -106,6 +107,7 @@ impl Gossip {
             self.parts.link.admit(origin);
         }
 
+        // Packets to this address then use the same key, in case the sender has missed a key rotation.
         self.parts.link.record_key(from, origin);
         true
     }
@@ -116,6 +118,7 @@ impl Gossip {
         let me = self.parts.swim.me();
         // `packet` is `None` or `Some(Err(_))` if the payload is malformed, and `Some(Ok(None))` if it is not addressed
         // to this node's current identity.
+        // On the wire, the destination is only a checksum. `restore` checks it and puts the full identity back.
         let message = restore(payload, &me);
         let packet = message.as_deref().map(SwimPacket::open);
 
@@ -173,15 +176,17 @@ impl Gossip {
             return;
         }
 
+        // The signed records in the message are stored first, because one of them may prove the sender.
         self.parts.process_records(packet, now);
         if !self.parts.members.is_proven(&sender) {
             // The sender's signed record for this generation is missing. Request it, and ignore the sender's messages
-            // until it arrives.
+            // until it arrives. The sender knows this node's id, so `record_caller` lets it take part in that exchange.
             self.parts.joining.introductions().record_caller(&sender);
             self.request_missing_proofs(sender.addr());
             self.parts.dispatch(now);
             return;
         }
+        // The message names a third node whose address is not proven, or is of a type that agents never send.
         if !self.parts.are_targets_proven(&packet.header) {
             self.parts.link.count_refused();
             return;
@@ -225,12 +230,15 @@ impl Gossip {
 
         let mut out = Vec::new();
         let context = gossip_context!(self.parts, now);
+        // There is a round-trip time only if this is the first UDP ack of the regular probe.
         let round_trip =
             self.parts
                 .detector
                 .record_received(&packet.header, transport, &context, &mut out);
         self.parts.actions.push_front(out);
 
+        // Redundant and unproven updates and known metadata are removed. Claims that an active member has failed are
+        // set aside as `declarations`, which the detector checks before it believes them.
         let (mut filtered, declarations) =
             packet.filter_updates(|update| self.parts.classify_update(update, now));
         packet.drop_items(&mut filtered, |item| self.parts.is_known_record(item));
@@ -238,6 +246,7 @@ impl Gossip {
             self.request_missing_proofs(sender.addr());
         }
 
+        // The engine would add the sender as a member, but the table is full.
         if !self.parts.members.has_room_for(&sender.id) {
             self.parts.link.count_refused();
             return;
@@ -251,6 +260,7 @@ impl Gossip {
                 declarations,
             }]);
         }
+        // This reminds a sender that is still suspect to refute, and lets this node rejoin if it was cut off.
         self.parts.actions.defer([Action::RecordContact(sender)]);
         if let Some(round_trip) = round_trip {
             // Deferred, because the message may also carry the sender's coordinate.
@@ -313,7 +323,9 @@ impl Gossip {
     ) -> Option<Bytes> {
         let (request, origin) = match self.parts.link.open_request(from, frame, now) {
             InboundRequest::Request(request, origin) => (request, origin),
+            // The link has dealt with the frame itself, for example as a possible replay or as unreadable.
             InboundRequest::Answered(answer) => return answer,
+            // The sender speaks an older protocol. That is recorded, because an incompatible agent blocks bootstrap.
             InboundRequest::Incompatible(addr, mismatch) => {
                 self.parts
                     .joining
@@ -349,6 +361,7 @@ impl Gossip {
         };
 
         match request {
+            // The reply is `Same` if the digests match, and otherwise lists the hash of each of this node's entries.
             Request::SyncDigest(digest) => {
                 let me = self.parts.swim.me().id;
                 Some(anti_entropy::answer_digest(digest, &self.parts.members, me))
@@ -363,6 +376,7 @@ impl Gossip {
                 let keyring = self.parts.link.keyring()?;
 
                 let mut out = Vec::new();
+                // A requested change is only emitted as an event, so the reply shows the keyring before the change.
                 let reply = self.parts.keyring_rpc.answer(&request, keyring, &mut out);
                 self.run_actions(out, now);
                 reply.map(Reply::Keys)
@@ -374,6 +388,7 @@ impl Gossip {
                 }
                 Some(self.answer_swim(&message, now))
             }
+            // Only a requester that holds this node's own key gets a proof.
             Request::Challenge(challenge) => {
                 self.parts.answer_challenge(&challenge).map(Reply::Proof)
             }
@@ -394,6 +409,7 @@ impl Gossip {
         let Some(offered) = self.decode_request_state(state, now).ok()? else {
             return Some(Reply::Declined);
         };
+        // A connection from the sender's advertised IP lifts the anti-amplification limits for that address.
         self.parts
             .link
             .validate_by_connection(from, offered.sender.addr());
@@ -416,6 +432,7 @@ impl Gossip {
         now: Instant,
     ) -> Option<Reply> {
         if state.intent() == StateIntent::IdentityQuery {
+            // The connection stays open for the real request.
             self.parts.link.expect_follow_up();
             let identity = SharedState::empty(self.parts.swim.me());
             return Some(Reply::State(identity.encode()));
@@ -425,6 +442,8 @@ impl Gossip {
             return Some(Reply::Declined);
         };
         let sender = state.sender;
+        // Later packets to the sender use its encryption key. If it has connected from its advertised IP, the
+        // anti-amplification limits for that address are lifted.
         self.parts.link.record_key(sender.addr(), origin);
         self.parts.link.validate_by_connection(from, sender.addr());
 
@@ -434,6 +453,7 @@ impl Gossip {
         self.parts.merge_state(state, Dissemination::Gossiped, now);
 
         let own_state = self.parts.state_for(previous_record, now);
+        // `limit_for` keeps only as many metadata records as the peer verifies per frame.
         Some(Reply::State(own_state.limit_for(sender.id).encode()))
     }
 
@@ -649,6 +669,7 @@ impl Gossip {
         let expected = match recipient {
             Recipient::Anyone => None,
             Recipient::Identified(id) => Some(id),
+            // The request was an identity query. If the node is accepted, the `held` request is queued.
             Recipient::Unidentified(held) => {
                 return self.parts.handle_identity(dial, *held, &response, now);
             }
@@ -660,8 +681,8 @@ impl Gossip {
     /// Processes the response to a request that was sent to `to`. Fails with a message if the response is malformed,
     /// declines the request, or comes from a node with which member lists may not be exchanged.
     ///
-    /// `expected` is the node that named itself at `to` before the request was sent, if any. A state from any other
-    /// node is merged only if that node is known or has been introduced (see `join::introduction`).
+    /// `expected` is the node that named itself at `to` before the request was sent, if any. If there is one, a state
+    /// from any other node is merged only if that node is known or has been introduced (see `join::introduction`).
     fn process_reply(
         &mut self,
         (to, purpose): (SocketAddr, DialPurpose),
@@ -698,6 +719,8 @@ impl Gossip {
                 let their_hashes = tcp_messages::get_hashes(&their_hashes);
                 let me = self.parts.swim.me().id;
                 let difference = anti_entropy::difference(&their_hashes, &self.parts.members, me);
+                // One request asks for one batch of the missing entries. `first_batch` saves the rest for later
+                // requests.
                 let wanted = self.parts.anti_entropy.first_batch(to, difference.wanted);
                 self.send_entries((to, sender), &difference.lacking, wanted, now);
                 Ok(())
@@ -799,6 +822,7 @@ impl Gossip {
         self.parts.dispatch(now);
 
         match sender_kind {
+            // Joining remembers that an agent has answered at `to`, and whether it advertises another address.
             StateSender::Peer => self.parts.joining.mark_answered(to, addr),
             StateSender::Myself => {
                 self.parts.joining.mark_own(to);
@@ -828,6 +852,7 @@ impl Gossip {
             None => {}
         }
 
+        // The new members hear of this node at once, and an early sync fetches what this state lacked.
         if is_joining {
             self.run_actions([Action::Gossip, Action::SyncSoon], now);
         }
@@ -872,6 +897,7 @@ impl Gossip {
         let stall_threshold = self.parts.timing.stall();
         match self.parts.timers.check_lateness(stall_threshold, now) {
             Lateness::OnTime => {}
+            // A late timer worsens the local health score, which lengthens this node's probe timeouts.
             Lateness::Slow => self.parts.detector.record_slow(),
             Lateness::Paused(late) => {
                 self.parts.detector.record_slow();
@@ -919,11 +945,13 @@ impl Gossip {
                 }
             }
             TimerEvent::Sweep => parts.detector.advance_sweep(&context, rng, &mut out),
+            // Waiting metadata records go to a few chosen members instead of being gossiped.
             TimerEvent::Relay => parts
                 .anti_entropy
                 .relay()
                 .run_round(&context, rng, &mut out),
             TimerEvent::Announce => parts.announce_waiting_change(now),
+            // The timer frees its place among the scheduled rounds. Once there are other members, the rounds stop.
             TimerEvent::JoinRound => {
                 parts.joining.on_round_timer();
                 if parts.swim.is_alone() {
@@ -960,11 +988,13 @@ impl Gossip {
             }
             TimerEvent::Reap(peer) => parts.reap(peer, &mut out, now),
             TimerEvent::NextJoinBatch => parts.joining.dial_next_batch(&context, &mut out),
+            // `heal` dials failed members, and seeds that are not members, in case a partition has ended.
             TimerEvent::Heal => {
                 let delay = TimerDelay::WideJitter(parts.timing.heal_period);
                 parts.timers.schedule_after(now, delay, TimerEvent::Heal);
                 parts.joining.heal(&context, parts.timers.rng(), &mut out);
             }
+            // The timer is obsolete if the sync schedule has been restarted since it was set.
             TimerEvent::Sync(schedule_id) => {
                 if parts.anti_entropy.is_current(schedule_id) {
                     self.start_sync(now);
@@ -1019,6 +1049,8 @@ impl Gossip {
                 let one_way_target = parts.detector.end_probe(&context, out);
                 parts.detector.start_remote_probe(&context, rng, out);
 
+                // The engine's next ping goes to the member that the probe schedule names, instead of its own random
+                // choice.
                 let next_target = probe_target(&context);
                 parts.swim.set_probe_target(next_target);
 
@@ -1027,6 +1059,7 @@ impl Gossip {
                     parts.members.set_degraded(id, is_degraded);
                 }
             }
+            // This is the gossip timer or an outdated probe timer.
             None => {}
         }
 
@@ -1054,11 +1087,13 @@ impl Gossip {
     /// Leaves the cluster gracefully: sends a leave message directly to members, then gossips it for a few rounds.
     /// `Event::Left` signals completion. From this call on, incoming messages no longer change the state.
     pub fn leave(&mut self, now: Instant) {
+        // A node that is already leaving, or has stopped as a duplicate, reports completion at once.
         if self.parts.phase != GossipPhase::Running {
             self.parts.events.push_back(Event::Left);
             return;
         }
 
+        // A delayed metadata change is gossiped now, because its timer is ignored while leaving.
         self.parts.announce_waiting_change(now);
         self.parts.phase = GossipPhase::Leaving;
 

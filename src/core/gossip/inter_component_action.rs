@@ -110,9 +110,10 @@ pub(super) enum Action {
         /// Members that the sender declares failed.
         declarations: Vec<MemberState>,
     },
-    /// Records direct contact with a node, after its message has been processed.
+    /// Reacts to a message from a node, after it has been processed: reminds a suspect to refute, and makes this node
+    /// rejoin if it has declared failures while it was cut off.
     RecordContact(Peer),
-    /// Records the round-trip time of a probe.
+    /// Reschedules the regular probe after its ack, and updates the network coordinate from the round-trip time.
     RecordRoundTrip(Peer, Duration),
     /// Updates the network coordinate from a round-trip time, without affecting the probe schedule.
     UpdateCoordinate(NodeId, Duration),

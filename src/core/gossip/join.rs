@@ -312,6 +312,7 @@ impl JoinState {
             return false;
         }
 
+        // `accept` logs a rate-limited warning if it declines the sender.
         let is_of_this_deployment = self.older_callers.accept(state, &self.seeds, context);
         !is_of_this_deployment
     }
@@ -372,6 +373,7 @@ impl JoinState {
             return;
         }
 
+        // Another cluster's agent must not block the bootstrap as incompatible.
         self.protocol_checks.clear(addr);
         if !self.seeds.contains(&addr) {
             return;
@@ -404,6 +406,7 @@ impl JoinState {
         if is_seed {
             self.protocol_checks.record_dial(addr, now);
         }
+        // The lack of a mismatch does not clear an earlier one, because the dial may simply have failed.
         if let Some(mismatch) = mismatch
             && addr != self.own
         {
@@ -443,7 +446,9 @@ impl JoinState {
         self.answered.contains(&addr) || self.is_own(addr) || self.other_cluster.contains(&addr)
     }
 
-    /// Starts a join round over all known addresses, including those of failed members, and schedules the next round.
+    /// Starts a join round over all known addresses, including those of failed members, or adds the new ones to a long
+    /// round that is still running. Schedules the next round after a backoff, unless `MAX_SCHEDULED_ROUNDS` are
+    /// scheduled.
     pub(super) fn begin_round(
         &mut self,
         context: &GossipContext<'_>,
@@ -615,9 +620,9 @@ impl JoinState {
         }
     }
 
-    /// Tries to heal a network partition by dialling at most one failed member, or one seed that is not a member. A
-    /// failed member may have recovered, and such a seed may belong to a part of the cluster that this node has not
-    /// met.
+    /// Tries to heal a network partition by dialling at most one failed member, or one seed that is not a member,
+    /// chosen at random. A failed member may have recovered, and such a seed may belong to a part of the cluster that
+    /// this node has not met. A few seeds that a provider has just listed are dialled in addition.
     pub(super) fn heal(
         &mut self,
         context: &GossipContext<'_>,
@@ -628,6 +633,8 @@ impl JoinState {
         // An address that an operator asked to join needs no further dial once a member has it.
         self.operator_addrs
             .retain(|addr, _| !context.swim.members().any(|peer| peer.addr() == *addr));
+        // Agents stop counting as incompatible once they are members or, unless they are seeds, have been silent for a
+        // minute.
         self.protocol_checks.expire(&self.seeds, context);
 
         let active = context.swim.members().map(|peer| peer.addr());
@@ -636,6 +643,7 @@ impl JoinState {
             .failed(context.me().id)
             .map(|peer| peer.addr());
         let chosen = self.choose_missing(active, failed, rng);
+        // An address is skipped for a while after a node without an introduction has answered there.
         if let Some(to) = chosen
             && !self.introductions.has_unknown_node_at(to, context)
         {

@@ -122,7 +122,7 @@ impl MemberQuery {
         Some((ended.to, answer))
     }
 
-    /// Decodes a reply that holds an agent's state. Returns `None` for any other reply.
+    /// Decodes a reply that holds an agent's state. Returns `None` for any other reply, or a malformed state.
     fn decode(&self, payload: &[u8]) -> Option<RemoteMembers> {
         let Reply::State(state) = cbor::read(payload).ok()? else {
             return None;

@@ -247,6 +247,8 @@ impl MemberTable {
             ..RefreshResult::default()
         };
         for snapshot in seen {
+            // `update` returns `None` if nothing differs, as for the entries just inserted. A change is not visible if
+            // only the incarnation has changed.
             let Some((change, is_visible)) = self.entries.update(snapshot) else {
                 continue;
             };

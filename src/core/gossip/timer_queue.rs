@@ -20,7 +20,7 @@ pub(super) enum TimerEvent {
     NextJoinBatch,
     /// Starts a new attempt to join the cluster, if this node has no other active members.
     JoinRound,
-    /// Dials one failed member, or one seed that is not a member.
+    /// Dials a few of the failed members and of the seeds that are not members, if any.
     Heal,
     /// Starts an anti-entropy sync with a random member, unless this schedule has been superseded.
     Sync(SyncScheduleId),

@@ -10,9 +10,9 @@ pub struct Timing {
     /// Interval between probes, each of one member. Cluster-wide detection takes half a period until the probe, another
     /// period until the suspicion starts, and then the suspicion timeout.
     pub probe_period: Duration,
-    /// Timeout for a direct ack, after which indirect probes are sent. It covers the p99 round-trip time plus at least
-    /// 60 ms of scheduling delay in virtual machines. It is at most a third of the probe period, so that indirect acks
-    /// arrive in time.
+    /// Timeout for a direct ack, until the failure detector has measured enough round trips to derive its own. It
+    /// covers the p99 round-trip time plus at least 60 ms of scheduling delay in virtual machines. It is at most a
+    /// third of the probe period, so that indirect acks arrive in time.
     pub probe_rtt: Duration,
     /// How long a suspected member has to refute before it is declared failed, once other members have confirmed the
     /// suspicion. This plus one probe period must exceed any pause that should not count as a failure.

@@ -95,6 +95,7 @@ impl PollView<'_> {
             return Duty::Searching;
         };
 
+        // `expect` is `--bootstrap-expect`, and `expect_met` is true if at least that many servers are alive.
         let expects_servers = me.role == Role::Server && self.quorum.expect.is_some();
         let awaits_servers = expects_servers && !(self.quorum.expect_met && self.has_cluster);
         if awaits_servers || self.is_cut_off(now) {

@@ -27,8 +27,9 @@ pub const MAX_PAYLOAD: usize = MAX_DATAGRAM - MAX_PLAIN_ENVELOPE;
 /// Maximum size of a TCP frame: enough for the full state of 10,000 members with 500 bytes of metadata each.
 pub const MAX_FRAME: usize = 8 << 20;
 
-/// Size threshold for encrypted TCP frames, in bytes. A longer frame must prove in its first bytes that the sender has
-/// the key, so no more than this is ever read from an unauthenticated peer. Nearly all frames are shorter.
+/// Size threshold for encrypted TCP frames, in bytes. A frame of at least this size must prove in its first bytes that
+/// the sender has the key, so no more than this is ever read from an unauthenticated peer. Nearly all frames are
+/// shorter.
 pub const LONG_FRAME: usize = 4 << 10;
 
 /// The kind of a packet.

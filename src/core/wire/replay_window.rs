@@ -106,7 +106,7 @@ impl ReplayWindows {
     }
 
     /// Starts tracking a sender from this packet on. If the table is full, evicts the least recently active sender and
-    /// returns its boot id.
+    /// returns its boot id. For a sender that is already tracked, only marks the packet as seen.
     pub(super) fn admit(&mut self, packet: PacketId) -> Option<BootId> {
         let freshness = self.check_and_mark(packet);
         if freshness != Freshness::UnknownSender {

@@ -123,6 +123,7 @@ where
     // At debug and trace level, the AWS SDK logs requests with session tokens and key ids. Always suppress those.
     let hide_aws_secrets =
         filter_fn(|event| !event.target().starts_with("aws_") || *event.level() <= Level::INFO);
+    // `translate` makes a filter that names former module paths apply to the current ones.
     let (level_filter, handle) = reload::Layer::new(former_targets::translate(levels));
     // These clients log every retry or credential lookup. The agent reports a failure once, with its fix.
     let hide_clients = filter_fn(|event| {

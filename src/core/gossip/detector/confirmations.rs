@@ -68,6 +68,7 @@ impl Confirmations {
             *known = accusation;
         }
 
+        // Above the limit, the weakest accusation is dropped, which may be the new one.
         if accusers.len() > MAX_ACCUSERS {
             let weakest = accusers.values().copied().min_by_key(weight);
             if let Some(weakest) = weakest {

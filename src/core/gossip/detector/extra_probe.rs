@@ -132,7 +132,8 @@ impl ExtraProbes {
             .map_or(Duration::ZERO, |datacenter| self.links.bound(datacenter))
     }
 
-    /// Pings a member, unless it is not active or is already being probed.
+    /// Pings a member, unless it is not active, is already being probed, or `MAX_PROBES` are in progress. A timer then
+    /// calls `advance` to retry the probe.
     pub(super) fn start(
         &mut self,
         target: Peer,
@@ -184,6 +185,7 @@ impl ExtraProbes {
             return None;
         }
 
+        // An ack over TCP or through another member includes the retry delay, so it does not measure the link.
         let rtt = if reach == Reach::Datagram {
             Some(context.now.duration_since(probe.sent))
         } else {
@@ -227,6 +229,7 @@ impl ExtraProbes {
     ) -> Option<WiderFailure> {
         let round_trip = self.link_delay(&id, context.members) + SCHEDULING_SLACK;
         let probe = self.running.get_mut(&id)?;
+        // This timer belongs to an earlier probe of the same member.
         if probe.number != number {
             return None;
         }
@@ -300,8 +303,9 @@ impl ExtraProbes {
         has_other_members.then_some(theirs)
     }
 
-    /// Returns the suspicion to raise if the probe of `target` has failed. There is none if the target has refuted an
-    /// earlier one, or has sent a message that cannot have been in flight when the probe started.
+    /// Returns the suspicion to raise if the probe of `target` has failed. There is none if no such probe is running,
+    /// it only makes contact, or the target is no longer active. Nor is there one if the target has refuted an earlier
+    /// suspicion, or has sent a message that cannot have been in flight when the probe started.
     pub(super) fn suspicion_of(
         &self,
         target: &Peer,

@@ -93,6 +93,7 @@ impl FlapDetector {
         let MemberTransition { before, after } = change;
         let id = after.peer.id;
         let has_restarted = before.peer.epoch() != after.peer.epoch();
+        // A restart is not flapping.
         if has_restarted {
             return None;
         }

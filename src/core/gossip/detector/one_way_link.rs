@@ -44,6 +44,7 @@ impl OneWayDetector {
             return None;
         }
 
+        // This clears the path (UDP, TCP or indirect) that is shown for the member.
         probes.mark_unreachable(target.id);
         let has_become_unreachable = self.record_miss(target.id);
         if has_become_unreachable {

@@ -209,6 +209,8 @@ impl Probes {
         let best = probe.answered.map_or(reach, |earlier| earlier.min(reach));
         let is_first_udp_ack = best == Reach::Datagram && probe.answered != Some(Reach::Datagram);
         probe.answered = Some(best);
+        // An ack over TCP or through another member includes the retry delay, and a repeated one adds nothing, so
+        // neither is a round-trip sample.
         if !is_first_udp_ack {
             self.record_path(target.id, best, None);
             return None;

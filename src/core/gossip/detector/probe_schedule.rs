@@ -36,11 +36,13 @@ pub(crate) fn probe_target(context: &GossipContext<'_>) -> Option<Peer> {
 /// datacenter is probed in every period.
 pub(super) fn remote_probe_target(context: &GossipContext<'_>, rng: &mut StdRng) -> Option<Peer> {
     let own = context.members.own_datacenter();
+    // A node without a datacenter treats every member as local, so the regular probes cover them all.
     if !own.is_named() {
         return None;
     }
 
     let target = scheduled_target(context, |_| true)?;
+    // A local target is left to the regular probes.
     let theirs = context.members.remote_datacenter(&target.id)?;
 
     // Send one in N of the scheduled probes, where N is the size of the smaller datacenter, up to
@@ -118,6 +120,7 @@ pub(crate) fn schedule_next_probe(
     if round_trip <= context.timing.probe_rtt {
         timers.bring_forward(is_probe, next_probe);
     }
+    // The ack timeout and the next probe get one deadline, no earlier than `next_probe`, which saves a wake-up.
     timers.postpone(is_probe, next_probe, spread);
 
     // While no member has failed, run the check for missing members now, to save it a separate wake-up.

@@ -16,6 +16,7 @@ pub(super) fn choose_members(
     rng: &mut StdRng,
 ) -> Vec<Peer> {
     let own_datacenter = context.members.own_datacenter();
+    // A node without a datacenter treats every member as local.
     if !own_datacenter.is_named() {
         let others = context.swim.members().filter(|peer| *peer != target);
         return sample(others.copied(), count, context, rng);

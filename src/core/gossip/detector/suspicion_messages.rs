@@ -95,8 +95,8 @@ pub(super) fn confirm_recent_failure(
 }
 
 /// Tells a limited number of local and remote members directly that a member is suspect or has failed. The recipients
-/// are always the members that follow this node in id order. Those told of the failure have therefore already been
-/// told of the suspicion, without which they would not trust the news.
+/// are the active members that follow this node in id order. Unless those have changed, the ones told of the failure
+/// have therefore already been told of the suspicion, without which they would not trust the news.
 pub(super) fn notify_members(
     state: &MemberState,
     context: &GossipContext<'_>,

@@ -155,7 +155,8 @@ impl Sweeps {
         self.extend(FANOUT, outage, now);
     }
 
-    /// Records that a member was declared failed, here or by another node.
+    /// Records that a member was declared failed, here or by another node. `MIN_FAILURES` within the isolation timeout
+    /// start or extend a sweep.
     pub(super) fn record_failure(&mut self, timing: &Timing, now: Instant) {
         self.failures.truncate(MIN_FAILURES - 1);
         self.failures.push_front(now);
@@ -225,6 +226,7 @@ impl Sweeps {
 
         let mut targets = sweep.due_voters(&self.voters, context);
 
+        // A survivor is a member that has been heard from recently, and since the sweep began.
         let needs_probe = |peer: &Peer| {
             peer.id != context.me().id
                 && context.members.liveness(peer).is_active()
@@ -405,6 +407,7 @@ impl Sweep {
             (Reverse(heard_in_sweep), is_preferred)
         });
 
+        // A budget beyond the number of candidates could never be spent, and would keep the sweep from ending.
         self.budget = self.budget.min(members.len());
         self.queue = members;
     }

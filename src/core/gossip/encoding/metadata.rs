@@ -208,6 +208,7 @@ pub(crate) fn decode_with_version(
         let name = name.try_into().map_err(invalid)?;
         metadata.endpoints.insert(name, addr);
     }
+    // If a key is in both maps, the value in `tags` wins.
     for (key, value) in extra_tags.into_iter().chain(encoded.tags) {
         check_tag_value(&value).map_err(invalid)?;
         let key = key.try_into().map_err(invalid)?;

@@ -71,7 +71,8 @@ pub(crate) enum Reply {
     /// The two nodes' membership digests are equal, so there is nothing to sync.
     #[n(1)]
     Same,
-    /// The responder is leaving, or has stopped because of a duplicate node id, and declines the request.
+    /// The responder declines the request: it is leaving, has stopped because of a duplicate node id, or takes the
+    /// request to be meant for a previous holder of its address.
     #[n(2)]
     Declined,
     /// An acknowledgement that a bootstrap message has arrived.
@@ -369,9 +370,9 @@ impl SharedState {
     /// syncs deliver the rest. `me` determines which record is read first, so that different nodes keep different
     /// records.
     ///
-    /// # Errors
-    /// Fails if the state is malformed, exceeds the size limits, or contains a leave message with an invalid signature.
-    /// Nodes verify leave messages before forwarding them, so such a frame is forged and is rejected entirely.
+    /// # Errors Fails if the state is malformed, exceeds the size limits, or if one of the leave messages that are
+    /// verified has an invalid signature. Nodes verify leave messages before forwarding them, so such a frame is forged
+    /// and is rejected entirely.
     pub(crate) fn decode(
         encoded: EncodedState,
         is_wanted: impl Fn(&UnverifiedProof) -> bool,

@@ -187,7 +187,8 @@ impl PendingChallenges {
     }
 
     /// Completes the check of whether the process at `to` holds this node's key. `proof` is that process's signed
-    /// response, if it sent one.
+    /// response, if it sent one. The outcome is `Unproven` if no challenge to `to` is pending or the proof is missing
+    /// or invalid.
     pub(crate) fn end(
         &mut self,
         to: SocketAddr,
@@ -202,6 +203,7 @@ impl PendingChallenges {
             return ChallengeOutcome::Unproven;
         };
 
+        // This process has received its own challenge, so the valid proof is its own.
         if arrived {
             ChallengeOutcome::Myself
         } else {

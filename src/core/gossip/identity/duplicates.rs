@@ -121,6 +121,7 @@ impl DuplicateTracker {
             }
         }
 
+        // The process is new here, or has not raised its epoch since this node last outbid it.
         self.superseded = Some(SupersededGeneration {
             instance,
             epoch,

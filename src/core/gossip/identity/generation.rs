@@ -65,9 +65,9 @@ pub(crate) enum StateSender {
 }
 
 impl GossipComponents {
-    /// Handles the entry that a peer's member list has for this node. If it shows this node as suspect or failed, the
-    /// SWIM engine refutes it. If it has a different address, that address is checked for another process that uses
-    /// this node's key.
+    /// Handles the entry that a peer's member list has for this node. If it shows this node's current generation as
+    /// suspect or failed, the SWIM engine refutes it. If it shows another run as active at a different address, that
+    /// address is checked for another process that uses this node's key.
     ///
     /// If the entry would take precedence over this node's identity, because it shows a later rejoin of this run or the
     /// same generation at another address, this node raises its start timestamp (epoch) above it.
@@ -120,6 +120,7 @@ impl GossipComponents {
             return;
         }
 
+        // This is true only once per process, and only for a run that is later than the previous one recorded on disk.
         let is_first_unrecorded_run = self.local_key.record_foreign(proof);
         if is_first_unrecorded_run {
             let is_known_to_run = false;
@@ -134,6 +135,7 @@ impl GossipComponents {
             let duplicates = &mut self.local_key.duplicates;
             match duplicates.resolve_conflict(instance, other.epoch(), quiet, now) {
                 EpochConflict::Supersede => self.advance_epoch_past(other.epoch()),
+                // The other process has outbid this node in turn. This node keeps its epoch, and reports that once.
                 EpochConflict::StillRunning(is_first_time) => {
                     if is_first_time {
                         let is_known_to_run = true;
@@ -192,6 +194,7 @@ impl GossipComponents {
         self.timers.cancel_foca_timers();
         self.swim.restart(me, other_side, &self.timing, rng);
         self.detector.clear_suspicions();
+        // This starts the settling period, in which other nodes' failure declarations raise no suspicion here.
         self.partition.record_renewal(now);
 
         out.extend([
@@ -259,11 +262,14 @@ impl GossipComponents {
     ) {
         let proof = response.and_then(decode_proof);
         let outcome = self.local_key.end_challenge(to, proof);
+        // The address leads back to this process, so joining stops treating it as another node.
         if outcome == ChallengeOutcome::Myself {
             self.joining.mark_own(to);
         }
 
         let mut out = Vec::new();
+        // A valid proof from another process gives `Found`. Only the third missing proof in a row at the address of the
+        // known duplicate gives `Gone`.
         match self.local_key.duplicates.record_outcome(to, outcome) {
             DuplicateChange::Found(duplicate, is_news) => {
                 self.handle_duplicate(to, &duplicate, is_news, &mut out, now);
@@ -437,6 +443,7 @@ impl GossipComponents {
     /// Removes a failed or departed member from the member table once it has been absent long enough. A voter is kept
     /// as long as it is a voter, so that it shows as missing.
     pub(crate) fn reap(&mut self, peer: Peer, out: &mut Vec<Action>, now: Instant) {
+        // The timer is obsolete if the member has been removed, has returned or is active.
         let retention = match self.members.liveness(&peer) {
             MemberLiveness::Failed => self.timing.reap_failed,
             MemberLiveness::Left => self.timing.reap_left,
@@ -509,6 +516,7 @@ impl GossipComponents {
     pub(crate) fn process_records(&mut self, packet: &SwimPacket<'_>, now: Instant) {
         let sender = packet.header.src;
         for item in packet.items() {
+            // Items other than metadata are left to the SWIM engine.
             let Some((owner, stamp)) = rumours::peek_proof(item) else {
                 continue;
             };
@@ -589,8 +597,9 @@ impl GossipComponents {
         StateSender::Duplicate
     }
 
-    /// Stores the records in another node's state, and queues the actions that merge its members. They are not merged
-    /// if the sender is outdated, forgotten or unproven, or was on the other side of a partition.
+    /// Stores the records in another node's state, and queues the actions that merge its members. Nothing is stored if
+    /// the sender is outdated or forgotten, or has an implausible start time. Only the records are stored if it is
+    /// unproven (its own signed record is missing), or was on the other side of a partition.
     fn merge_peer_state(&mut self, state: SharedState, dissemination: Dissemination, now: Instant) {
         let me = self.swim.me().id;
         let sender = state.sender;
@@ -622,6 +631,8 @@ impl GossipComponents {
 
         let mut out = Vec::new();
         let context = gossip_context!(self, now);
+        // If either node has the other marked as failed, `resolve` reports a partition. It then also adds the actions
+        // by which this node rejoins, if its side must yield.
         let check = self.partition.resolve(&state, &context, &mut out);
         if check == PartitionCheck::Partitioned {
             self.actions.push_front(out);

@@ -155,7 +155,7 @@ impl Introductions {
         std::mem::take(&mut self.needs_poll)
     }
 
-    /// Records that a node outside the member table has sent a message to this node's id.
+    /// Records that a node whose signed record is missing here has sent a message to this node's id.
     pub(crate) fn record_caller(&mut self, caller: &Peer) {
         let callers = &mut self.callers;
         if !callers.contains(&caller.id) {

@@ -17,7 +17,7 @@ pub(crate) struct LastContact {
 pub(crate) enum MemberLiveness {
     /// The node is not a member.
     Unknown,
-    /// The node is a member, but from a different start or rejoin, or at a different address.
+    /// The node is a member, but from a different start or rejoin.
     OtherGeneration,
     /// The member is alive, with no known suspicion against it.
     Alive {

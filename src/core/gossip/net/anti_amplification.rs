@@ -167,6 +167,7 @@ impl AddressValidator {
             return Some(whole);
         }
 
+        // There is a budget only while a received datagram is being answered.
         let mut fitted = match self.budget {
             Some(budget) => self.limit_reply(budget, to, message)?,
             None => self.limit_unsolicited(to, message),

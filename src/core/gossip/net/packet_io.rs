@@ -131,6 +131,7 @@ impl Link {
             }
         };
 
+        // A datagram from a process without a replay window passes as `UnknownSender`, and the caller decides on it.
         let freshness = self.wire.check_and_mark(opened.origin);
         if freshness == Freshness::Replayed {
             self.reject_replay(from);
@@ -155,9 +156,9 @@ impl Link {
         self.wire.record_key(from, origin);
     }
 
-    /// Decrypts and decodes a request received over TCP. Three cases are answered here instead of being returned to the
-    /// caller: a request that may be a replay, a query for the cluster name, and a request in an unsupported protocol
-    /// version.
+    /// Decrypts and decodes a request received over TCP. Some frames are dealt with here, with or without a response,
+    /// instead of being returned to the caller: one that is unreadable or is no request, a query for the cluster name,
+    /// a request that may be a replay, and a request of an unknown kind.
     pub(crate) fn open_request(
         &mut self,
         from: SocketAddr,
@@ -363,6 +364,8 @@ impl Link {
         let result = self.wire.open_reply(frame, request);
         match &result {
             Ok(opened) => {
+                // With encryption, this saves the peer's key, and the packet id that the next request quotes as proof
+                // of freshness.
                 self.wire.record_response(to, opened.origin);
                 self.validator.mark_validated(to);
             }
@@ -427,7 +430,7 @@ impl Link {
     }
 
     /// Sends a SWIM message without treating it as a reply, so that its size is not limited by the datagram being
-    /// answered. Used to tell a member that it is suspected, and for a few rare replies.
+    /// answered. Used for every datagram with a SWIM message that is built outside the engine.
     pub(crate) fn send_unsolicited(&mut self, to: SocketAddr, message: &[u8]) {
         let current = self.validator.pause();
         self.send_swim(to, message);
@@ -537,10 +540,12 @@ impl Link {
         let Some(likeliest_key) = keys.pop() else {
             // Encryption is off.
             let (frame, packet_id) = self.wire.seal_request(waiting.to, None, &payload);
+            // The only retry is a probe for an older protocol version, and only if the peer may be a seed.
             let retries = RequestRetries::plain(waiting.purpose);
             return self.build_dial(waiting, frame, packet_id, retries);
         };
 
+        // If the peer closes the connection without an answer, the remaining keys are tried in turn.
         let retries = RequestRetries::new(payload, likeliest_key, &keys, waiting.purpose);
         self.open_retry(waiting, retries)
     }
@@ -562,6 +567,7 @@ impl Link {
         let QueuedDial { exchange, to, .. } = *waiting;
         self.counters.exchanges_out += 1;
 
+        // The frame and the copy kept for retries both count towards the limit on bytes in flight.
         let kept = retries.as_ref().map_or(0, RequestRetries::kept_bytes);
         self.dials.set_frame_bytes(exchange, frame.len() + kept);
         if let Some(pending) = self.exchanges.get_mut(&exchange) {

@@ -149,6 +149,7 @@ impl FocaAdapter {
         timing: &Timing,
         rng: StdRng,
     ) {
+        // Suspects become alive, because the new engine has no timer that would resolve their suspicion.
         let mut members: Vec<_> = self.active_states().map(without_suspicion).collect();
         let mut down = Vec::new();
         for member in other_side {

@@ -70,6 +70,7 @@ pub(crate) fn merge_members(
         out.push(Action::SuspectDeclared(suspect));
     }
 
+    // These members are failed here but active on the peer. A direct state exchange settles which view is right.
     for addr in addrs_to_contact.into_iter().take(MAX_DIALS_PER_MERGE) {
         let delay = TimerDelay::UpTo(context.timing.gossip_period);
         out.push(Action::ScheduleAfter(delay, TimerEvent::Exchange(addr)));

@@ -47,7 +47,7 @@ pub(crate) struct PartitionHealer {
     last_renewal: Option<Instant>,
     /// True if this node has declared members failed while it was hearing from no peer.
     declared_while_isolated: bool,
-    /// Number of times that this node has rejoined the cluster because peers declared it failed.
+    /// Number of times that this node has restarted its SWIM engine to rejoin the cluster.
     renewals: u64,
 }
 
@@ -138,7 +138,7 @@ impl PartitionHealer {
         self.renewals += 1;
     }
 
-    /// Returns the number of times that this node has rejoined the cluster because peers declared it failed.
+    /// Returns the number of times that this node has restarted its SWIM engine to rejoin the cluster.
     pub(crate) fn renewals(&self) -> u64 {
         self.renewals
     }
@@ -319,6 +319,7 @@ impl PartitionHealer {
 /// Rejoins the other side of a partition: takes a new gossip identity, keeps the members of both sides, and prompts the
 /// rest of this side to do the same.
 fn yield_to_other_side(me: &Peer, theirs: &SharedState, out: &mut Vec<Action>) {
+    // There is no next generation once the rejoin count is exhausted.
     let Some(me) = me.next_generation() else {
         return;
     };

@@ -64,6 +64,7 @@ impl RecordRelay {
         context: &GossipContext<'_>,
         out: &mut Vec<Action>,
     ) {
+        // A round reads the latest record from the member table, so one entry per owner is enough.
         self.waiting.retain(|waiting| waiting.owner != owner);
         if self.waiting.len() < MAX_WAITING {
             self.waiting.push_back(WaitingRecord {

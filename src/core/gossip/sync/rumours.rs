@@ -136,6 +136,7 @@ impl Rumour {
                 put_generation(who, &mut out);
                 put_peer(there, &mut out);
             }
+            // The asker is not encoded, because the recipient takes it from the message header.
             Self::Check {
                 accused,
                 incarnation,
@@ -460,6 +461,7 @@ impl RumourHandler {
         bytes: &[u8],
         sender: Option<&Peer>,
     ) -> Result<Option<RumourKey>, RumourError> {
+        // Address validation items are no rumours, and have been handled before the engine got the message.
         if is_echo_or_cookie(bytes) {
             return Ok(None);
         }
