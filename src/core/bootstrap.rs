@@ -2,10 +2,10 @@
 //! the RNG are injected.
 //!
 //! The agents agree on the initial configuration (the set of founders) before any server is told to initialise. The
-//! Paxos rules are in `paxos::{acceptor, round, instance}`, and do not depend on time. Other modules hold the timers
-//! (`timers`), run a ballot (`paxos::proposer`), check its preconditions (`paxos::preconditions`), handle the local
-//! server's reports and operator commands (`input_handlers`, `operator`), and compute the decision from the persisted state
-//! (`decision`).
+//! Paxos rules are in `paxos::{acceptor, proposer_ballot_state, instance}`, and do not depend on time. Other modules
+//! hold the timers (`timers`), run a ballot (`paxos::proposer`), check its preconditions (`paxos::preconditions`),
+//! handle the local server's reports and operator commands (`input_handlers`, `operator`), and compute the decision
+//! from the persisted state (`decision`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -123,7 +123,7 @@ pub struct Bootstrap {
     ever_unanswered_seeds: BTreeSet<SocketAddr>,
     /// Reasons why the cluster has not been bootstrapped yet. Empty once a cluster is known.
     wait_reasons: Vec<Reason>,
-    /// A reason from the backup store to take part in no ballot, and not to start the server.
+    /// A reason from the backup store to start no ballot, to cast no vote in a peer's, and not to start the server.
     hold: Option<TypedReason>,
     /// The latest decision for the local server, with its cluster and warnings.
     outcome: DecisionOutcome,
@@ -134,6 +134,7 @@ impl Bootstrap {
     /// either the state saved by the previous run, or an empty state with a new node id.
     pub fn new(config: Config, record: BootstrapRecord, now: Instant, rng: StdRng) -> Self {
         let me = record.node_id();
+        // If the cluster name has changed, this shelves the state of the old name and restores that of the new one.
         let record = record.with_cluster_name(&config.cluster_name, config.words);
         let inputs = DecisionInputs::new(config, me);
 
@@ -169,6 +170,7 @@ impl Bootstrap {
         if message.cluster_name != self.inputs.config().cluster_name || from == self.paxos.me() {
             return;
         }
+        // Even a message that is ignored below can show that its sender responds, or postpone this node's ballot.
         self.timers.on_message(from, &message.body, now);
 
         let had_round = self.paxos.round().is_some();
@@ -185,6 +187,7 @@ impl Bootstrap {
 
     /// Returns true if a fault or a hold keeps this agent from acting on a message.
     fn must_ignore(&self, body: &Body) -> bool {
+        // A peer's state is not merged while the record is unusable, unless the agent carries on from memory.
         let carries_state = matches!(body, Body::Known(_) | Body::Answer(_));
         if carries_state {
             return self.inputs.blocking_fault().is_some();
@@ -199,8 +202,10 @@ impl Bootstrap {
     /// Passes a message to its handler, and queues any response.
     fn dispatch_message(&mut self, from: NodeId, body: &Body, now: Instant) {
         match body {
+            // `Known` is an unsolicited push of replicated state, and `Answer` is the response to this node's `Ask`.
             Body::Known(theirs) => self.handle_state_push(from, theirs),
             Body::Answer(response) => self.handle_state_response(from, response, now),
+            // A founder asks whether the local server is empty. `Blank` and `NotBlank` are the responses to that.
             Body::Look(probe) => self.handle_empty_data_request(from, *probe, now),
             // The flag says whether the sender's server has no data and is waiting to start.
             Body::Blank(probe) => self.handle_empty_data_response(from, *probe, true, now),
@@ -236,7 +241,7 @@ impl Bootstrap {
         self.inputs.set_seed_coverage(coverage);
     }
 
-    /// Sets or clears a reason to take part in no ballot, and not to start the local server.
+    /// Sets or clears a reason to start no ballot, to cast no vote in a peer's, and not to start the local server.
     #[doc(hidden)]
     pub fn set_hold(&mut self, hold: Option<TypedReason>, now: Instant) {
         if self.hold != hold {
@@ -315,6 +320,8 @@ impl Bootstrap {
                 });
             self.inputs.end_wait();
         } else if matches!(decision, Decision::Wait { .. }) {
+            // An empty server now counts as waiting for a few seconds. The replies to an operator override, and to a
+            // founder that asks whether the server is empty, depend on that.
             self.inputs.record_waiting(now);
         }
 
@@ -334,10 +341,13 @@ impl Bootstrap {
         let Some(group) = decision.group() else {
             return decision;
         };
+        // Once the server starts as the only member of a recovered cluster, the recovery can no longer be cancelled.
         if group.recovers {
             self.note_recovery_begun();
         }
 
+        // A cluster without a certificate may exist only in other nodes' reports. A server that joins it is recorded as
+        // started, but is not assumed to have data.
         let certificates = &self.paxos.replicated_state().foundings;
         let joins_uncertified_cluster =
             matches!(decision, Decision::Join(_)) && !certificates.contains_key(&group.cluster_id);
@@ -350,8 +360,8 @@ impl Bootstrap {
     /// Records that the local server's cluster is running, and stores the voter list that the server sent.
     ///
     /// # Errors
-    /// Fails if the list belongs to another cluster, names an unknown voter or names a voter twice. Nothing is then
-    /// stored.
+    /// Fails if the list belongs to another or an unknown cluster, if its entries do not resolve to distinct voters, or
+    /// if this node may not adopt it. The list is then not stored. The id of another cluster is kept for a warning.
     pub fn established(
         &mut self,
         report: &EstablishedReport,
@@ -446,7 +456,7 @@ impl Bootstrap {
     /// voted.
     ///
     /// # Errors
-    /// Fails if the node is alive or unknown.
+    /// Fails if the node is this one, is alive or is unknown.
     pub fn forget(
         &mut self,
         id: NodeId,
@@ -526,7 +536,8 @@ impl Bootstrap {
         saved.knowledge == latest.knowledge && saved.notes == latest.notes
     }
 
-    /// Returns the persistent bootstrap state to write to disk, if it has changed.
+    /// Returns the persistent bootstrap state to write to disk, if it has changed. Returns `None` while there is a
+    /// fault.
     pub fn poll_save(&mut self) -> Option<UnsavedRecord> {
         if self.inputs.fault().is_some() {
             None
@@ -573,7 +584,7 @@ impl Bootstrap {
     }
 
     /// Returns what the local server should do (such as wait, bootstrap or join), computed from the state saved on
-    /// disk.
+    /// disk, or from the unsaved state while the agent carries on after a failed write.
     pub fn decision(&self) -> &Decision {
         &self.outcome.decision
     }

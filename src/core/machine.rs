@@ -115,6 +115,7 @@ impl Machine {
             seed_timeout: founding.timing.patience,
             ..SeedWaitPolicy::default()
         };
+        // A node that was upgraded from the old state format advertises its former id in a reserved tag.
         let tags = OwnTags::new(gossip.own_metadata().tags.clone(), record.former_id());
 
         let rpc = MembershipRpc::new(StdRng::from_rng(&mut rng));
@@ -212,6 +213,7 @@ impl Machine {
         }
         if self.bootstrap.poll_timeout().is_some_and(|due| due <= now) {
             self.bootstrap.handle_timeout(now);
+            // The next `finish_input` then sends bootstrap's messages and recomputes the views.
             self.refresh_tracker.mark_outdated();
         }
         if self.rpc.poll_timeout().is_some_and(|due| due <= now) {
@@ -349,7 +351,7 @@ impl Machine {
     /// participant in the bootstrap vote, because it may already have voted.
     ///
     /// # Errors
-    /// Fails if the member is alive or unknown.
+    /// Fails if the member is this node, is alive or is unknown.
     pub fn forget(&mut self, id: NodeId, by: Author, now: Instant) -> Result<bool, ForgetRefused> {
         let last = self.gossip.peer(id);
         let last = last.map(|peer| LastNodeGeneration {
@@ -415,6 +417,8 @@ impl Machine {
             self.handle_gossip_event(event, now);
         }
         self.sync_membership();
+        // `send_founding` carries the signed messages of the membership RPC and the succession as well as bootstrap's.
+        // It drops those for members that are unknown or down.
         while let Some((to, message)) = self.rpc.poll_talk() {
             self.gossip.send_founding(to, message, now);
         }
@@ -426,6 +430,7 @@ impl Machine {
         if self.gossip.is_stale(now) != self.quorum.stale || self.observer_summary.is_due(now) {
             self.refresh_tracker.mark_outdated();
         }
+        // These voters have stopped answering but are not declared failed. A change in the set outdates the views.
         let silent_voters = self.gossip.silent_voters(now);
         self.refresh_tracker.record_silent_voters(silent_voters);
 
@@ -441,14 +446,17 @@ impl Machine {
         }
 
         self.apply_forget_directives(now);
+        // The decision shows whether the server's heartbeats come from a process that only waits, and so is not up.
         self.server.record_decision(&self.bootstrap);
         self.update_succession(now);
         self.publish_bootstrap_summary(now);
+        // This recomputes the bootstrap status and the quorum for API readers.
         self.refresh(now);
     }
 
     /// Passes the members and seeds to bootstrap again if they have changed, by an event or with time alone.
     fn update_peer_view_if_due(&mut self, now: Instant) {
+        // A finished check of a seed's protocol, or a first direct contact with a server, may unblock a ballot.
         let has_protocol_news = self.gossip.take_protocol_news();
         if has_protocol_news
             || self
@@ -463,6 +471,7 @@ impl Machine {
             .poll_refresh(self.membership.index, now);
         let is_due = match reason {
             RefreshReason::Changed => true,
+            // The membership is unchanged, but the check for silent members, which runs once a second, is due.
             RefreshReason::Aged => self.has_aged(now),
             RefreshReason::NotDue => false,
         };
@@ -481,6 +490,7 @@ impl Machine {
         for (id, last) in &forgotten {
             let is_applied = self.forgotten.get(id) == Some(last);
             if !is_applied {
+                // Gossip keeps the node if it has restarted or rejoined since the run that the operator forgot.
                 let peer = Peer::new(*id, last.addr, last.epoch, last.bump);
                 self.gossip.forget(peer, now);
             }
@@ -520,8 +530,11 @@ impl Machine {
             || self.peer_view_builder().has_aged(&self.bootstrap, now)
     }
 
+    /// Acts on one event from gossip. `SaveEpoch` and `Founding` are consumed here; every other event is also queued
+    /// for the caller.
     fn handle_gossip_event(&mut self, event: Event, now: Instant) {
         match event {
+            // Gossip has moved to a later epoch, which is marked as unsaved so that `poll_save` returns it.
             Event::SaveEpoch(epoch) => self.epoch_state.begin(epoch),
             Event::Founding(from, bytes) => self.handle_peer_message(from, &bytes, now),
             // Peers know of a run under this node's id that its record lacks. If that run is still going on, the record
@@ -532,9 +545,12 @@ impl Machine {
                 } else {
                     UntrustedRecord::RolledBack
                 };
+                // The node stops voting for good, unless it already knows a cluster's initial configuration.
                 self.bootstrap().doubt(distrust, now);
                 self.events.push_back(event);
             }
+            // Another agent runs under this node's id. Bootstrap reports a conflict until `DuplicateGone` clears the
+            // address, but the distrust of the record remains.
             Event::DuplicateId { addr, .. } => {
                 self.duplicate = Some(addr);
                 self.bootstrap().doubt(UntrustedRecord::Copied, now);

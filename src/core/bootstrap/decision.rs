@@ -75,6 +75,7 @@ impl DecisionOutcome {
 
         let selected = context.select_cluster();
         let cluster = selected.and_then(|id| active.cluster(id, &is_alive));
+        // This maps each server that has data of the selected cluster to its agent.
         let holders = selected
             .map(|id| active.holders(id, &is_alive))
             .unwrap_or_default();
@@ -130,6 +131,7 @@ impl DecisionContext<'_> {
         cluster: Option<&Cluster>,
         waiting: &[Reason],
     ) -> Decision {
+        // A quarantine fault means that the agent's state may be a copy of another node's.
         if let Some(fault) = self.inputs.fault()
             && fault.is_quarantine_fault()
         {
@@ -174,6 +176,7 @@ impl DecisionContext<'_> {
         if let Some(addr) = duplicate {
             reasons.push(Reason::DuplicateId { addr });
         }
+        // `doubt` is set if this node has stopped voting because its state was copied or rolled back.
         reasons.extend(self.saved.doubt.map(UntrustedRecord::reason));
         if !is_split_brain {
             return Some(Conflict {
@@ -183,6 +186,7 @@ impl DecisionContext<'_> {
             });
         }
 
+        // A cluster is disputed if one operator command keeps it and a concurrent one abandons it.
         let disputed = &self.active.directives.disputed_clusters;
         if !disputed.is_empty() {
             let clusters = DisplayList(disputed.iter().copied().collect());
@@ -285,6 +289,7 @@ impl DecisionContext<'_> {
         if let Some(reason) = self.unconfirmed_claim_reason(cluster.id) {
             return Some(reason);
         }
+        // Two live agents with the same pre-upgrade id stem from one state file, and must not both act as this voter.
         if group.me.voter
             && let Some(addr) = self.migrated_duplicate()
         {
@@ -326,7 +331,8 @@ impl DecisionContext<'_> {
         }
 
         // The server has not named another cluster. It may still have the data of the cluster in which it was last
-        // started, which blocks the start only if that cluster was given up.
+        // started, which blocks the start only if that cluster was given up. `proves` is true if the data itself
+        // (etcd's) shows that it belongs to `cluster`.
         let started = saved.started_cluster()?;
         let may_have_other_data =
             started != cluster.id && !data_identity::proves(inputs, cluster.id);
@@ -372,6 +378,8 @@ impl DecisionContext<'_> {
     fn outdated_data_reason(&self, cluster: &Cluster) -> Option<Reason> {
         let Self { saved, inputs, .. } = self;
         let server = inputs.server_with_data()?;
+        // `starts` is the progress counter: a start count or a log index. `known` is the highest value in the start
+        // history or in the agents' reports.
         let shows = server.starts?;
         let known = saved.highest_progress(&server.server_id, cluster.id)?;
         if shows >= known {
@@ -382,6 +390,7 @@ impl DecisionContext<'_> {
             return Some(reason);
         }
 
+        // `Free` means that the agents do not manage the cluster's membership.
         let has_driver = inputs.config().entry != ServerJoinMethod::Free;
         if has_driver {
             Some(Reason::ServerBehind { shows, known })
@@ -472,9 +481,11 @@ impl DecisionContext<'_> {
         let Some(history) = self.saved.start_history(cluster_id) else {
             return Some(EmptyServerClass::New);
         };
+        // The start was granted before, but the response was lost, so the server has not run.
         if self.inputs.is_repeated_start_request(history) {
             return Some(EmptyServerClass::New);
         }
+        // Data may be lost if a server has been started and may have written, or if another was told to initialise.
         Some(history.classify_empty_server(server))
     }
 
@@ -489,7 +500,8 @@ impl DecisionContext<'_> {
         let holds_data = inputs.server_holds_data();
 
         // If no voter list is known at all, the server's absence from it does not mean that it was removed, so it may
-        // resume with its data.
+        // resume with its data. If the cluster is known only from the servers' data, `group_from_data` also requires a
+        // live majority of them, and lists those as the voters.
         if holds_data && group.voters.is_empty() {
             return match data_identity::group_from_data(saved, inputs, active, cluster, group) {
                 Ok(group) => Decision::Resume(group),
@@ -497,13 +509,15 @@ impl DecisionContext<'_> {
             };
         }
 
+        // `newcomer` marks a server that was started to add itself and is not listed yet. It continues that join.
         let has_unfinished_join = holds_data && history.is_some_and(|history| history.newcomer);
         if has_unfinished_join {
             return Decision::Join(group);
         }
 
         // The leader's agent must confirm the membership in two cases: the server has data and was a voter, so it has
-        // presumably been removed; or it has no data and is of a kind that may not start without permission.
+        // presumably been removed; or it has no data and is of a kind that may not start without permission. `named` is
+        // true once a voter list has included this node.
         let was_voter = group.me.founder || history.is_some_and(|history| history.named);
         let needs_confirmation = if holds_data {
             was_voter
@@ -514,6 +528,7 @@ impl DecisionContext<'_> {
             return wait_for(reason);
         }
 
+        // If nothing links the data to this cluster, joining could discard it or merge two clusters.
         if self.holds_unidentified_data(cluster) {
             return wait_for(Reason::ServerHoldsData);
         }
@@ -535,8 +550,9 @@ impl DecisionContext<'_> {
             return Decision::Resume(group);
         }
 
-        // If the agent's state has a fault, consent is not checked. The server waits in any case, for one of the
-        // reasons below.
+        // This node consents if it accepted the configuration, has started under it, or has matching settings. If the
+        // agent's state has a fault, consent is not checked. The server waits in any case, for one of the reasons
+        // below.
         if inputs.fault().is_none() && !self.consents_to_be_founder(cluster) {
             return wait_for(Reason::NotAccepted { cluster_id });
         }
@@ -561,17 +577,20 @@ impl DecisionContext<'_> {
         if let Some(fault) = inputs.fault() {
             return wait_for(fault.clone());
         }
+        // Another initial member is checking that all are empty, and a start now would make that check fail.
         if is_empty && check.is_start_held {
             return wait_for(Reason::OthersLook);
         }
         if is_empty && let Some(reason) = self.founder_moved_reason(&group) {
             return wait_for(reason);
         }
+        // The cluster is new, or not reported as running yet. In the latter case a server with data gets this decision
+        // too.
         Decision::Bootstrap(group)
     }
 
-    /// Returns the reason to wait for an empty server at a voter's endpoint. If the agents manage the members, the
-    /// leader's agent decides, because it knows whether that voter has run.
+    /// Returns the reason to wait if the empty local server has the endpoint of another voter that may have run. If the
+    /// agents manage the members, the leader's agent decides, because it knows whether that voter has run.
     fn reused_endpoint_reason(&self, cluster: &Cluster, group: &Group) -> Option<Reason> {
         let reason = reused_endpoint::wait_reason(cluster, &group.voters, self.saved, self.inputs)?;
         match self.inputs.config().entry {
@@ -593,6 +612,7 @@ impl DecisionContext<'_> {
         cluster_id: ClusterId,
         needs_confirmation: bool,
     ) -> Option<Reason> {
+        // The status is `None` if the leader's agent has sent none in the last ten seconds.
         let status = self.inputs.admission_status(cluster_id);
         if status.is_some_and(|status| status.is_listed) {
             return None;
@@ -651,6 +671,7 @@ impl DecisionContext<'_> {
         for rival in active.clusters.keys().filter(|id| **id != cluster.id) {
             warnings.push(self.split_brain_reason(cluster.id, *rival));
         }
+        // The local server's last voter list was refused because it named this other cluster.
         if let Some(server) = inputs.misreported()
             && server != cluster.id
         {
@@ -660,6 +681,7 @@ impl DecisionContext<'_> {
             });
         }
 
+        // Two trusted nodes list different voters under the same version, or after concurrent operator commands.
         if let Some([one, other]) = active.differing_lists(cluster.id, &|id| inputs.is_alive(id)) {
             warnings.push(Reason::VotersDiffer {
                 one: DisplayList(one),
@@ -668,6 +690,7 @@ impl DecisionContext<'_> {
         }
         warnings.extend(self.members_differ_warning(cluster));
 
+        // The server has not said whether it has data, so a lost disk would go undetected.
         if matches!(decision, Decision::Bootstrap(_)) && inputs.server().is_none() {
             warnings.push(Reason::ServerUnknown);
         }
@@ -698,6 +721,7 @@ impl DecisionContext<'_> {
             return None;
         }
 
+        // The server names voters by id, number or endpoint. A list that cannot be matched to agents gives no warning.
         let agents = reused_endpoint::known_agents(cluster, self.saved, self.inputs);
         let server_voters = report.resolve(cluster, &agents).ok()?;
         let only_at_server = voters_only_in(&server_voters, &cluster.voters);
@@ -715,6 +739,7 @@ impl DecisionContext<'_> {
     /// Describes `cluster`, and the local server's role in it, for a decision that starts the server.
     fn group(&self, cluster: &Cluster) -> Group {
         let voters = self.voters_as_announced(cluster);
+        // The members, which include learners, are known only while the leader's agent lists the local server.
         let members = match self.inputs.admission_status(cluster.id) {
             Some(status) if status.is_listed => status.members.clone(),
             Some(_) | None => Vec::new(),
@@ -761,6 +786,7 @@ impl DecisionContext<'_> {
         let is_local = |server: &&Voter| server.is(me, &inputs.own_entry().endpoints);
         let as_voter = voters.iter().find(is_local);
         let as_member = members.iter().find(is_local);
+        // This is the node itself, or a dead initial member whose server it has taken over.
         let as_founder = active.represented_founder(cluster.id, me, &|id| inputs.is_alive(id));
 
         // The ordinal comes from the voter list, else from the leader's member list, else from the initial

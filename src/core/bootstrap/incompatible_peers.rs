@@ -59,7 +59,8 @@ impl ProtocolCheckResults {
             .any(|addr| electorate.silent.contains(addr))
     }
 
-    /// Returns the reason to wait that names the incompatible peers, if there are any.
+    /// Returns the reason to wait that names the incompatible peers, if there are any. Addresses that `electorate` does
+    /// not count, such as those that an operator has declared gone, are left out.
     pub(super) fn reason(&self, electorate: &Electorate) -> Option<Reason> {
         let peers: Vec<_> = self
             .incompatible

@@ -69,8 +69,9 @@ impl Bootstrap {
     /// to nodes whose server has no data and was never told to start. Other nodes see it as a rival cluster.
     ///
     /// # Errors
-    /// Fails if a cluster has already formed, the local server is a named initial member and has been started, or an
-    /// initial member is unknown.
+    /// Fails if this agent's state has a fault, an initial member is unknown, no named server may bootstrap, or too
+    /// many configurations are stored. If this node is named, it also fails if its state is distrusted. Unless `loss`
+    /// allows it, it fails too if a cluster has already formed, or the local server is named and has been started.
     pub fn override_founders(
         &mut self,
         founders: &BTreeSet<NodeId>,
@@ -81,6 +82,7 @@ impl Bootstrap {
         if self.inputs.fault().is_some() {
             return Err(OverrideRefused::Fault);
         }
+        // A join-only agent must not name only servers that may not bootstrap while a live one may.
         if cluster_selection::bypasses_founders(founders, &self.inputs, self.cluster()) {
             return Err(OverrideRefused::Nobody);
         }
@@ -98,6 +100,7 @@ impl Bootstrap {
         let is_founder = certificate.founder(self.paxos.me()).is_some();
 
         self.paxos.store_certificate(certificate);
+        // `build_override` has already run this node's checks, so its acceptance is published at once.
         if is_founder {
             self.paxos.update_report(|own| {
                 own.consents.insert(id, OverrideReply::Accepted);
@@ -120,6 +123,7 @@ impl Bootstrap {
             self.inputs.end_wait();
         }
 
+        // If a server that was told to join now has data, that data is attributed to the joined cluster.
         let report = data_progress::infer_cluster_id(report, &self.inputs, &self.outcome.decision);
         self.inputs.set_server(report);
         self.end_restore_confirmation();
@@ -134,6 +138,7 @@ impl Bootstrap {
             return;
         };
         let record = self.paxos.record();
+        // This is `None` unless a confirmation is open and the server's heartbeat shows that it has run since.
         let Some(group) =
             snapshot_restore::report_ending_confirmation(cluster, record, &self.inputs)
         else {
@@ -179,6 +184,7 @@ impl Bootstrap {
         now: Instant,
     ) -> Result<(), ReportRefused> {
         let kept = report.cluster_id;
+        // The replacement needs an operator (`adopt`), no `--cluster-id`, and local data that itself names `kept`.
         let adopts_local_data = report.adopt
             && self.inputs.pinned_cluster().is_none()
             && data_identity::derived_id(&self.inputs) == Some(kept)
@@ -275,6 +281,7 @@ impl Bootstrap {
 
         // A server that was told to initialise and now reports its cluster must have been started.
         if self.paxos.record().may_have_started_in(cluster_id) {
+            // With this flag false, the server is also assumed to have data from now on.
             let joins_claim = false;
             self.record_server_started(cluster_id, joins_claim);
         }
@@ -294,6 +301,7 @@ impl Bootstrap {
 
         let cluster = self.reported_cluster(report, &active)?;
         let agents = known_agents(&cluster, record, &self.inputs);
+        // Pre-upgrade ids are translated, and each entry (an id, number or endpoint) is matched to a known agent.
         let voters = id_replacement::rename_voters(report, record).resolve(&cluster, &agents)?;
 
         let previous = record
@@ -301,6 +309,7 @@ impl Bootstrap {
             .filter(|own| own.cluster_id == cluster_id);
         // An operator's list for a known cluster starts a new generation, which supersedes all earlier lists.
         let generation = if report.adopt && active.clusters.contains_key(&cluster_id) {
+            // Peers would ignore the list unless this node is trusted, as an initial member or a voter is.
             if !record.authority().may_report(cluster_id, &is_alive) {
                 return Err(ReportRefused::NotNamed(cluster_id));
             }
@@ -317,6 +326,8 @@ impl Bootstrap {
             own.unwrap_or_default().max(current.unwrap_or_default())
         };
 
+        // `heard` names the peer's list that this node was using, so that a list that was never committed can be
+        // refuted.
         let list_in_use = active.voter_list_source(cluster_id, &is_alive);
         let previous_highest = previous.and_then(|previous| previous.highest_number);
         let mut group = GroupReport {
@@ -338,6 +349,7 @@ impl Bootstrap {
             group.index = self.assign_list_index(&group, previous);
         }
 
+        // A node upgraded from the old state format keeps its previous voters if the new list is empty.
         Ok(id_replacement::keep_voters(group, record))
     }
 
@@ -403,7 +415,8 @@ impl Bootstrap {
     /// reports its voters.
     ///
     /// # Errors
-    /// Fails if this node is not trusted to report the cluster's voters, or if it belongs to a different cluster.
+    /// Fails if this node is not trusted to report the cluster's voters, or if it belongs to or is pinned to a
+    /// different cluster.
     pub fn recover(&mut self, cluster_id: ClusterId, now: Instant) -> Result<(), ReportRefused> {
         let report = EstablishedReport {
             cluster_id,
@@ -459,6 +472,7 @@ impl Bootstrap {
             self.become_only_voter(cluster_id);
         }
 
+        // The push may also go to observers that otherwise pull the state by themselves.
         self.push_state(self.inputs.peer_ids());
         self.finish_input(now);
     }
@@ -474,7 +488,8 @@ impl Bootstrap {
         }
     }
 
-    /// Publishes the local server as the only voter of the cluster whose data it has restored.
+    /// Publishes the local server as the only voter of the cluster whose data it has restored, and records it as
+    /// started. If the list is refused, only a warning is logged.
     fn become_only_voter(&mut self, cluster_id: ClusterId) {
         let local_server = VoterReport {
             voter: VoterRef::Id(self.paxos.me()),
@@ -589,6 +604,7 @@ impl Bootstrap {
                 cluster = %request.cluster_id,
                 "continuing the recovery from quorum loss that was requested before the restart"
             );
+            // The server is held back for a while, so that peers can report that a majority is running again.
             let held_until = Some(now + self.inputs.config().timing.patience);
             self.inputs.set_recovery(Some(PendingRecovery {
                 request,
@@ -676,7 +692,8 @@ impl Bootstrap {
         self.timers.clear_deadline();
         self.review_recovery(now);
 
-        // Bring the inputs up to date with the record.
+        // Without a gossip key, undo `forget` for nodes that are alive again. Then translate pre-upgrade ids in
+        // `--founders`, and fill in the cluster id of local data that names its cluster.
         departed_node_checks::remove_tombstones_of_live_nodes(&mut self.paxos, &self.inputs);
         id_replacement::rename_founders(&mut self.inputs, self.paxos.record());
         data_identity::identify(self.paxos.record(), &mut self.inputs);
@@ -693,6 +710,7 @@ impl Bootstrap {
             .adjust_electorate(&active.directives, &settled, &forgotten);
         let knows_cluster = !active.clusters.is_empty();
 
+        // An agent whose record is unusable ignores its peers' state, so it starts no exchange.
         if self.inputs.blocking_fault().is_none() {
             self.run_anti_entropy(now);
         }
@@ -708,6 +726,7 @@ impl Bootstrap {
         self.timers.wake_at(admission_expires_at);
         self.drive_empty_data_check(now);
 
+        // The messages queued for this input are held until the resulting record is on disk.
         self.outbox.commit(self.paxos.record());
         self.decide();
     }
@@ -719,9 +738,12 @@ impl Bootstrap {
 
         let record = self.paxos.record();
         let preconditions = BallotPreconditions::check(&self.inputs, &self.paxos, now);
+        // If `--founders` still has pre-upgrade ids, a reason that names them replaces those about mismatched lists.
         let mut preconditions =
             id_replacement::explain_unmigrated_founders(preconditions, &self.inputs, record);
+        // If most servers have data and no agent knows a cluster, this sets the local data's cluster id in `inputs`.
         data_identity::claim(record, &mut self.inputs, &preconditions.reasons);
+        // Like any other reason, the backup store's hold keeps a new ballot from starting.
         if let Some(hold) = &self.hold {
             preconditions.reasons.push(hold.reason.clone());
         }
@@ -775,6 +797,8 @@ impl Bootstrap {
         if !is_guarded {
             has_report_changed = id_replacement::update_report(&mut self.paxos, &self.inputs);
         }
+        // This updates the start history and the published claim about the server's data. It returns true if the claim
+        // has changed.
         has_report_changed |= data_progress::record_server_data(
             &mut self.paxos,
             &mut self.inputs,
@@ -817,6 +841,7 @@ impl Bootstrap {
             None => self.empty_data_check.reset(),
         }
 
+        // Requests are due at most every 300 ms in a round. `holds` asks the receivers to delay their servers' start.
         let requests = self.empty_data_check.poll_requests(now);
         if let Some(EmptyDataRequests { number, holds, to }) = requests
             && let Some(cluster) = &self.outcome.cluster
@@ -868,6 +893,7 @@ impl Bootstrap {
         }
 
         let server = self.inputs.server()?;
+        // Without a start history, no server has been started or told to initialise, so no data can have been lost.
         let history = record.start_history(cluster.id)?;
         match history.classify_empty_server(server) {
             EmptyServerClass::New => None,
@@ -886,6 +912,7 @@ impl Bootstrap {
         probe: EmptyDataProbe,
         now: Instant,
     ) {
+        // Without a cluster, no response is sent. The peer repeats its request.
         let Some(cluster) = &self.outcome.cluster else {
             return;
         };
@@ -937,9 +964,11 @@ impl Bootstrap {
     /// from other nodes' reports. If those reports were wrong, the empty servers that joined would otherwise vouch for
     /// the nonexistent cluster to each other.
     pub(super) fn record_server_started(&mut self, cluster_id: ClusterId, joins_claim: bool) {
+        // A server that has been started is no longer held back by the rollback check.
         self.rollback_guard.waive(cluster_id);
 
         let ordinal = self.decision().group().and_then(|group| group.me.ordinal);
+        // An empty server that adds itself is marked, so that an interrupted join is not mistaken for a removal.
         let is_newcomer = self.inputs.is_newcomer();
         self.paxos.update_start_history(cluster_id, |history| {
             history.record_started(ordinal, is_newcomer)
@@ -957,6 +986,7 @@ impl Bootstrap {
     /// Recomputes the decision. The rollback guard, a failed write, a held recovery and the backup store's hold can each then
     /// turn it into a wait.
     pub(super) fn decide(&mut self) {
+        // The agent stops acting from memory once the write fault is cleared and every change is on disk.
         if self.inputs.is_in_memory() && self.is_durable() {
             self.inputs.mark_durable();
         }
@@ -978,6 +1008,7 @@ impl Bootstrap {
         };
         self.outcome = DecisionOutcome::decide(record, &self.inputs, waiting);
 
+        // If the voter list lacks this node, note whether its server is empty. That later identifies a readmission.
         let me = self.inputs.own_entry().id;
         if self.cluster().is_some_and(|cluster| !cluster.has_voter(me)) {
             self.inputs.record_unlisted();
@@ -990,6 +1021,7 @@ impl Bootstrap {
         self.rollback_guard
             .restrict(&mut self.outcome, record, &self.inputs);
 
+        // While writes fail, the server may only resume a cluster in which its start has already been saved.
         let starts_server = self.decision().group().is_some();
         if is_in_memory && starts_server && !self.needs_no_write(self.decision()) {
             self.outcome.replace_with_wait(vec![unsaved_reason]);
@@ -1054,9 +1086,11 @@ impl Bootstrap {
         let own_digest = self.paxos.replicated_state().digest(scope);
         let actions = StateSyncAction::for_peers(own_digest, peers);
 
+        // Observers start after a random delay, so that they do not all contact the servers at once.
         if role == Role::Observer && !actions.is_empty() {
             self.timers.stagger_sync(peers.len(), now);
         }
+        // This picks a few peers per round, records them as contacted, and schedules the next wake-up.
         let due_peers = self
             .timers
             .select_sync_peers(actions.keys().copied(), role, now);

@@ -146,6 +146,7 @@ fn evaluate_trusted_override(
     let Some(operator) = initial_config.operator() else {
         return OverrideReply::Accepted;
     };
+    // This node's state was copied or rolled back, so it may have made commitments that it does not remember.
     if record.doubt.is_some() {
         return OverrideReply::Doubted;
     }
@@ -207,8 +208,9 @@ fn may_be_running(
 /// one is returned instead. `known` holds the nodes known to gossip, and `seen` is the highest ballot round seen.
 ///
 /// # Errors
-/// Fails if an initial member is unknown, a cluster has already formed, or the local server is a named initial member
-/// and has been started.
+/// Fails if the record has no cluster name, `founders` is empty or too long, one of them is unknown, too many
+/// configurations are stored, or this node is named and its state is distrusted. Unless `loss` allows it, it also fails
+/// if a cluster has already formed, or the local server is named and has been started.
 pub(super) fn build_override(
     record: &BootstrapRecord,
     founders: &BTreeSet<NodeId>,
@@ -246,8 +248,9 @@ pub(super) fn build_override(
     let ballot = next_ballot(record, seen);
     let initial_config = InitialConfig::new(cluster_name, ballot, entries, Some(operator));
 
-    // A running cluster always refuses the override. The state of this node and of its server matters only if this node
-    // is one of the new initial members. Each of the others gives its own reply later.
+    // Unless the override is forced, a running cluster refuses it whether or not this node is named. The state of this
+    // node and of its server matters only if this node is one of the new initial members. Each of the others gives its
+    // own reply later.
     match reply_to_override(record, &initial_config, server) {
         OverrideReply::Established(id) => Err(OverrideRefused::Established(id)),
         OverrideReply::Begun if is_founder => {
@@ -319,7 +322,7 @@ fn next_ballot(record: &BootstrapRecord, seen: u64) -> Ballot {
 /// Signs an override with this node's key and returns its certificate.
 ///
 /// # Errors
-/// Fails if the override names no initial member.
+/// Fails if the override names no initial member, or more than the 64 that are allowed.
 fn certify_override(
     record: &BootstrapRecord,
     name: &ClusterName,

@@ -56,6 +56,7 @@ impl PeerView {
         let Electorate { ids, silent } = electorate;
 
         for tombstone in forgotten.values().filter(|tombstone| tombstone.counts) {
+            // A node that gossip never knew has no address under which it could be counted.
             let Some(last) = tombstone.last else {
                 continue;
             };
@@ -72,6 +73,7 @@ impl PeerView {
             if *id == me {
                 return true;
             }
+            // An operator's declaration does not apply to a node that is alive after all.
             let is_declared_gone =
                 effects.gone_nodes.contains(id) || effects.gone_addrs.contains(addr);
             let is_gone =

@@ -303,7 +303,7 @@ impl VoterReport {
     /// without an id, which is known only by its endpoint.
     ///
     /// # Errors
-    /// Fails if the first group that is not empty has more than one candidate.
+    /// Fails if the first group that is not empty has more than one candidate, unless it is the last group.
     fn resolve_endpoint(
         &self,
         name: &EndpointName,

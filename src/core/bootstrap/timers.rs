@@ -156,6 +156,7 @@ impl BootstrapTimers {
             self.postpone(now);
         }
 
+        // A refusal names the sender's highest promise, which this node's next ballot must exceed.
         if let Body::Nack(nack) = body
             && let Some(promised) = &nack.promised
             && self.is_next_highest(promised)
@@ -215,8 +216,8 @@ impl BootstrapTimers {
     }
 
     /// Schedules this node's next Paxos ballot after a random backoff, so that competing proposers rarely collide. The
-    /// maximum backoff grows with the number of eligible servers that have a lower node id, and doubles with each
-    /// failed ballot.
+    /// maximum backoff grows with the number of eligible servers that have a lower node id, and doubles with each of
+    /// the first eight failed ballots, up to `wait_max`. Returns the scheduled time.
     fn postpone(&mut self, now: Instant) -> Instant {
         let BallotTiming {
             wait_min, wait_max, ..
@@ -329,7 +330,7 @@ impl BootstrapTimers {
         is_asked
     }
 
-    /// Records that these peers have just been sent the replicated state, which delays the next sync with them.
+    /// Treats these peers as just synchronised, which delays the next sync with them.
     pub(super) fn record_synced(&mut self, ids: &[NodeId], now: Instant) {
         for id in ids {
             self.sync.last_synced.insert(*id, now);
@@ -349,7 +350,6 @@ impl BootstrapTimers {
             .round
             .is_none_or(|(ended_at, _)| ended_at + 4 * self.timing.retry < now);
         if was_quiet {
-            // No peer is contacted until the end of a round that has used up its quota.
             let delay = self.rng.random_range(Duration::ZERO..=spread);
             // The delay takes the form of a round whose quota is already used up (`usize::MAX` peers contacted), so
             // that no peer is contacted until it ends.
@@ -357,9 +357,10 @@ impl BootstrapTimers {
         }
     }
 
-    /// Selects the peers among `ids` to synchronise with now. Each round lasts two `retry` intervals and contacts a few
-    /// peers, starting with those that have waited longest. No peer is contacted again until a round's length has
-    /// passed.
+    /// Selects the peers among `ids` to synchronise with now. Each round lasts two `retry` intervals, or an observer's
+    /// `spread` if that is longer, and contacts a few peers, starting with those that have waited longest. No peer is
+    /// contacted again until a round's length has passed. The selected peers are recorded as contacted, and the next
+    /// wake-up is scheduled.
     pub(super) fn select_sync_peers(
         &mut self,
         ids: impl Iterator<Item = NodeId>,

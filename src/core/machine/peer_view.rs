@@ -148,6 +148,7 @@ impl PeerViewBuilder<'_> {
             .collect();
 
         let unanswered_seeds = self.unresponsive_seeds();
+        // Servers that are down still count, because they may have voted. So do silent seeds, which may be servers.
         let counted = Electorate {
             ids: others
                 .filter(|member| may_vote(member) && !self.is_replaced(member))
@@ -204,6 +205,7 @@ impl PeerViewBuilder<'_> {
         let members = &self.membership.members;
         let waits_to_bootstrap =
             self.gossip.own_metadata().expect.is_some() && bootstrap.cluster().is_none();
+        // A large cluster leaves this to the periodic check, because this function runs after every batch of input.
         if !waits_to_bootstrap || members.len() > MAX_EAGERLY_CHECKED_MEMBERS {
             return false;
         }
@@ -232,6 +234,7 @@ impl PeerViewBuilder<'_> {
         }
     }
 
+    /// Converts a gossip member, with the bootstrap summary that it advertises, into an entry of bootstrap's view.
     fn describe_peer(&self, member: &Member, now: Instant) -> PeerViewEntry {
         let summary = member.founding;
         PeerViewEntry {

@@ -24,7 +24,7 @@ pub(super) struct RefreshTracker {
 /// The reason, if any, to re-evaluate the membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RefreshReason {
-    /// The membership has changed, or a re-evaluation was requested.
+    /// The membership has changed, a deferred change is due, or a re-evaluation was requested.
     Changed,
     /// The membership is unchanged, but it is time for the periodic check of how long each member has been silent.
     Aged,

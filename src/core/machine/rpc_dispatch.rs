@@ -93,6 +93,7 @@ pub(super) fn handle_rpc_message(
     // Without a gossip key any host could send a request, so only voters may ask for membership changes.
     let may_request_change = |id| has_key || cluster.is_some_and(|cluster| cluster.has_voter(id));
 
+    // `way` gives the probed path to a live peer, and `may_wish` says who may request a membership change.
     let context = RpcContext {
         server: own_status.server,
         number: own_status.number,

@@ -113,6 +113,7 @@ impl LocalServerTracker {
         report: ServerReport,
         now: Instant,
     ) -> (Option<ServerReport>, ServerReport) {
+        // A one-off report comes from a launcher, and does not show that the server responds.
         if !report.once {
             self.is_unresponsive = false;
         }
@@ -176,8 +177,8 @@ impl LocalServerTracker {
         }
     }
 
-    /// Returns whether the server counts as running. Returns `None` if that is unknown, because it has neither sent
-    /// heartbeats nor failed to answer a poll.
+    /// Returns whether the server counts as running. It does not if it has failed to answer polls, only waits to start,
+    /// or has let its heartbeat expire. Otherwise returns `None` if it sends no repeated heartbeats.
     pub(super) fn is_up(&self, now: Instant) -> Option<bool> {
         if self.is_unresponsive || self.is_held_back {
             return Some(false);

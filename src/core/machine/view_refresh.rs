@@ -44,6 +44,7 @@ impl Machine {
             self.prepare_ballot(&peer_view, now);
         }
 
+        // Bootstrap lengthens its timeouts to fit the round trip to the farthest datacenter with a server.
         let longest_delay = self
             .membership
             .active_servers()
@@ -64,6 +65,8 @@ impl Machine {
             .silent
             .extend(protocols.incompatible.keys());
 
+        // The rollback guard needs to know whether any voter's server runs. The three setters only store their values;
+        // `handle_sightings` acts on them.
         let running = self
             .membership
             .active_servers()
@@ -116,6 +119,8 @@ impl Machine {
         };
 
         let own = self.gossip.own_metadata();
+        // An observer that only follows the servers withholds its changes, because every member would have to verify
+        // and forward each one.
         if own.role == Role::Observer {
             summary = self
                 .observer_summary
@@ -249,6 +254,7 @@ impl Machine {
         message: SuccessionMessage,
         now: Instant,
     ) {
+        // While another agent uses this node's id, the view forbids changes to the voters.
         let is_duplicate = self.duplicate.is_some();
         if let Some(view) = voter_succession::view(
             &self.bootstrap,
@@ -272,6 +278,8 @@ impl Machine {
             &self.succession,
             is_duplicate,
         );
+        // This adopts later voter lists that members announce, and starts a ballot if one is due. Without a cluster
+        // there is no view, and it only cancels the scheduled ballot.
         self.succession.update(view.as_ref(), now);
 
         let announcement = self.succession.announcement();
@@ -288,6 +296,7 @@ impl Machine {
     pub(super) fn refresh(&mut self, now: Instant) {
         let server = self.server.status(now);
         let certificate = self.shared_certificate();
+        // API readers see the voters that the succession has chosen, unless a server has reported its own.
         let cluster =
             voter_succession::cluster(&self.bootstrap, &self.succession, &self.membership);
         self.founding.update(Status {
@@ -295,6 +304,7 @@ impl Machine {
             ..Self::status(&self.bootstrap, server, certificate)
         });
 
+        // The view is stale if this node was recently paused or cut off. The `silent` members count as missing.
         let is_stale = self.gossip.is_stale(now);
         let silent = self.silent_members(is_stale, now);
         let expect = super::expected_servers(self.bootstrap.config());
@@ -305,6 +315,7 @@ impl Machine {
             (&silent, is_stale),
             self.duplicate,
         );
+        // This adds a note if the quorum rests on the agents alone, because no server reports to its agent.
         quorum.note_unreported_servers(&self.membership);
 
         self.pass_voters_to_gossip(&quorum);
@@ -352,6 +363,8 @@ impl Machine {
             self.gossip.watch_voters(voters.iter().copied());
         }
 
+        // After a partition, gossip uses these voters to decide which side rejoins the other. A side without a quorum
+        // passes none.
         let quorate_voters = if quorum.has_quorum() {
             voters
         } else {

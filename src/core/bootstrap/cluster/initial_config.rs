@@ -291,8 +291,8 @@ impl InitialConfig {
         self.founders.iter().map(|founder| founder.id)
     }
 
-    /// Hashes the configuration. Each field is length-prefixed, so different configurations never produce the same
-    /// input.
+    /// Hashes the configuration. Each field is length-prefixed, so that the boundaries between fields are unambiguous.
+    /// The id is left out, because it is derived from this hash.
     fn hash(&self, name: &ClusterName) -> Sha256 {
         let Self {
             ballot,
@@ -334,6 +334,7 @@ impl InitialConfig {
             for overridden in &operator.overrides {
                 field(overridden.0.as_bytes());
             }
+            // Old versions recorded no author, and the ids of their configurations must still match.
             if !self.is_legacy() {
                 field(operator.by.to_string().as_bytes());
                 field(&operator.by.at_ms.to_be_bytes());

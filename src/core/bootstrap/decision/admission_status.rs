@@ -142,7 +142,8 @@ impl AdmissionStatusCache {
         });
     }
 
-    /// Returns the agent that sent the cached admission status, or `None` if there is no status or it has expired.
+    /// Returns the agent that sent the cached admission status, or `None` if there is none or `expire` has discarded
+    /// it.
     pub(crate) fn sender(&self) -> Option<NodeId> {
         self.0.as_ref().map(|received| received.from)
     }

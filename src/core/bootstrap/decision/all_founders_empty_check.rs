@@ -70,6 +70,7 @@ impl EmptyDataCheck {
             peer_check_at: self.peer_check_at,
             ..Self::default()
         };
+        // If there is no other initial member to ask, this makes the check pass at once.
         self.end_round();
     }
 
@@ -127,8 +128,8 @@ impl EmptyDataCheck {
         [resend_at, hold_ends_at].into_iter().flatten().min()
     }
 
-    /// Records an initial cluster member's answer to whether its server has no data. If `is_empty` is false, all
-    /// earlier answers are discarded and the check starts over.
+    /// Records an initial cluster member's answer to whether its server has no data. The last confirmation ends the
+    /// round. If `is_empty` is false, all earlier answers are discarded and the check starts over.
     ///
     /// The answer is ignored if it belongs to another round, if the sender was not asked, or if the check has already
     /// passed.

@@ -59,8 +59,8 @@ pub(crate) fn bypasses_founders(
 impl DecisionContext<'_> {
     /// Selects the cluster that this node belongs to. With `--cluster-id`, only that cluster qualifies. Otherwise the
     /// first choice is the cluster that the local server is already part of, and the second is the only active cluster.
-    /// The last choice is a cluster with this node as an initial member, if the competing clusters were never started
-    /// and consist only of join-only servers.
+    /// The last choice is a cluster with this node as an initial member, if the competing clusters are overrides that
+    /// no server reports and that consist only of join-only servers.
     pub(crate) fn select_cluster(&self) -> Option<ClusterId> {
         let clusters = &self.active.clusters;
         if let Some(pinned) = self.inputs.pinned_cluster() {
@@ -125,6 +125,8 @@ impl DecisionContext<'_> {
             return false;
         }
 
+        // The data is linked to the cluster if the leader's agent lists the server, or if it was started in the
+        // cluster.
         let admission = inputs.admission_status(cluster.id);
         let is_admitted = admission.is_some_and(|status| status.is_listed);
         if is_admitted || saved.may_have_started_in(cluster.id) {
@@ -148,7 +150,7 @@ impl DecisionContext<'_> {
     /// 2. A cluster that the local server holds data of, was told to bootstrap, or says that it belongs to.
     /// 3. A running cluster that has this node as an initial member.
     ///
-    /// If none matches, the result is the cluster that the local server says that it belongs to.
+    /// If none matches, the result is the cluster of the voter list that this node has published, if it is active.
     fn local_server_cluster(&self) -> Option<ClusterId> {
         let Self {
             saved,

@@ -51,6 +51,7 @@ pub(crate) fn identify(record: &BootstrapRecord, inputs: &mut DecisionInputs) {
     }
 
     let active = record.active_clusters();
+    // `aliases` maps derived ids to the ids of the bootstrapped clusters that the same data was published under.
     if let Some(original) = record.aliases(&active).remove(&derived) {
         let has_resumed_under_alias = record.start_history(derived).is_some();
         if has_resumed_under_alias {
@@ -96,7 +97,9 @@ fn uses_derived_ids(
 }
 
 /// Attributes the local server's data to its derived cluster id if no agent within reach can know a cluster, and the
-/// servers without data are too few to bootstrap one. `obstacles` are the unmet preconditions of a ballot.
+/// servers without data are too few to bootstrap one. This needs a gossip key, a known number of initial members, and
+/// data on a majority of that number of servers. Only the server report in `inputs` is changed. `obstacles` are the
+/// unmet preconditions of a ballot.
 pub(crate) fn claim(record: &BootstrapRecord, inputs: &mut DecisionInputs, obstacles: &[Reason]) {
     let Some(derived) = derived_id(inputs) else {
         return;
@@ -113,6 +116,7 @@ pub(crate) fn claim(record: &BootstrapRecord, inputs: &mut DecisionInputs, obsta
         return;
     }
 
+    // Any other obstacle, such as a silent seed, may hide an agent that still knows the cluster's original id.
     let has_asked_all_agents =
         obstacles.iter().all(allows_claim) && !inputs.peer_view().unheard_providers;
     if !has_asked_all_agents {
@@ -169,8 +173,8 @@ fn set_cluster(inputs: &mut DecisionInputs, id: ClusterId) {
 /// resumed from its data, the servers that hold that data stand in for the voters.
 ///
 /// # Errors
-/// Returns the reason to wait unless the live ones among those servers are a majority of the expected number, and
-/// include the local server.
+/// For a cluster that is resumed from its data, returns the reason to wait unless the live ones among those servers are
+/// a majority of the expected number, and include the local server. For any other, `group` is returned unchanged.
 pub(super) fn group_from_data(
     saved: &BootstrapRecord,
     inputs: &DecisionInputs,

@@ -112,6 +112,7 @@ impl DecisionInputs {
             recovery: None,
             storage: StorageHealth::default(),
         };
+        // This adds the node itself to the electorate.
         inputs.set_peer_view(PeerView::default());
         inputs
     }
@@ -440,7 +441,8 @@ impl DecisionInputs {
         };
     }
 
-    /// Records a write failure, unless the more serious fault of an unreadable record is already set.
+    /// Records a write failure, unless the more serious fault of an unreadable record is already set. `is_in_memory` is
+    /// true if the agent is to carry on from its unsaved record.
     pub(crate) fn set_save_failed(&mut self, why: String, is_in_memory: bool) {
         let is_unreadable = matches!(
             self.storage.fault,
@@ -482,17 +484,20 @@ impl DecisionInputs {
 
     /// Returns the reason why this node refuses every ballot at the moment, if it does.
     fn refusal(&self) -> Option<Refusal> {
+        // A vote is unsafe if it cannot be saved, or if another agent could vote under the same id (`duplicate`).
         if self.storage.fault.is_some() || self.peer_view.duplicate.is_some() {
             Some(Refusal::Fault)
         } else if self.config.role == Role::Observer
             || self.config.admission != BootstrapPolicy::Found
         {
+            // Observers, and agents with `--join-only` or `--cluster-id`, never bootstrap.
             Some(Refusal::NotTakingPart)
         } else if self.server_holds_data() {
             Some(Refusal::ServerHoldsData)
         } else if self.exceeded_server_limit().is_some() {
             Some(Refusal::TooManyServers)
         } else if self.protocols.forbid_voting(&self.electorate) {
+            // A seed with an incompatible or unchecked protocol may belong to a running cluster.
             Some(Refusal::NotTakingPart)
         } else {
             None
@@ -540,8 +545,8 @@ impl DecisionInputs {
         self.config.terms.as_ref()?.server_limit()
     }
 
-    /// Returns the limit on servers in the bootstrap vote if it is exceeded, and `None` otherwise. Above that limit,
-    /// two disjoint quorums could each bootstrap a cluster.
+    /// Returns the limit on servers in the bootstrap vote if it is exceeded, and `None` otherwise. The limit is 128, or
+    /// 2N - 1 if that is more, and bounds the traffic of a ballot.
     pub(crate) fn exceeded_server_limit(&self) -> Option<usize> {
         self.server_limit()
             .filter(|max| self.electorate.len() > *max)

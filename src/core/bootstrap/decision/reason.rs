@@ -62,7 +62,7 @@ reasons! {
 
     /// Fewer servers than required are alive and in direct contact.
     TooFewServers {
-        /// Number of eligible servers, including this one.
+        /// Number of eligible servers, including this one unless `--founders` omits it.
         have: usize,
         /// Number of servers required.
         need: usize,

@@ -108,6 +108,7 @@ pub(crate) fn dropped_by(
         return None;
     }
 
+    // A recovery either starts a new generation of the same cluster's voter list, or replaces the cluster.
     let kept = if own.cluster_id == cluster.id {
         kept_under_same_id(record, own)?
     } else {

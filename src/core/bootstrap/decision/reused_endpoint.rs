@@ -25,6 +25,7 @@ pub(super) fn wait_reason(
     record: &BootstrapRecord,
     inputs: &DecisionInputs,
 ) -> Option<Reason> {
+    // If this node is a voter, the endpoint is its own, and the start history shows whether data was lost.
     if cluster.has_voter(inputs.own_entry().id) {
         return None;
     }
@@ -85,6 +86,7 @@ pub(super) fn needs_current_voters(
     record: &BootstrapRecord,
     inputs: &DecisionInputs,
 ) -> bool {
+    // With any other method, the leader's agent decides whether the server may start.
     let starts_without_admission = inputs.config().entry == ServerJoinMethod::Free;
     let has_endpoints = !inputs.own_entry().endpoints.is_empty();
     let is_founder_or_voter = cluster.has_say(record.node_id());

@@ -137,7 +137,8 @@ impl RollbackGuard {
         self.retry_at
     }
 
-    /// Completes the rollback check if enough agents have answered. Otherwise returns the agents to ask now.
+    /// Advances the rollback check of `cluster`, and returns the agents to ask now. The result is empty if there is no
+    /// cluster, if the check is idle, has finished or only searches, or during the backoff between requests.
     pub(crate) fn advance(
         &mut self,
         cluster: Option<&Cluster>,
@@ -211,6 +212,8 @@ impl RollbackGuard {
             return NextStep::Finish;
         }
 
+        // A voter's agent asks even if the guard does not hold its server back at present. With a blocking fault it
+        // does not, because it would ignore the answers.
         let needs_answers = is_voter || guard_applies(cluster, record, inputs);
         let agents_to_ask: Vec<NodeId> = unanswered
             .voters
@@ -260,6 +263,7 @@ impl RollbackGuard {
         if self.open.contains(&cluster.id) || !guard_applies(cluster, saved, inputs) {
             return None;
         }
+        // With such a fault the agent asks no peer, so the fault is the real obstacle.
         if let Some(fault) = inputs.blocking_fault() {
             return Some(fault.clone());
         }
@@ -283,6 +287,7 @@ impl RollbackGuard {
             return Some(WaitCause::RECOVERY_CHECK.reason(&details, &remedy));
         }
 
+        // An empty newcomer waits for an up-to-date voter list, which shows whether a voter has its endpoints.
         let cause = if needs_current_voters(cluster, saved, inputs) {
             WaitCause::VOTER_LIST_CHECK
         } else {
@@ -312,6 +317,7 @@ impl RollbackGuard {
         let mut silent = Vec::new();
         let mut silent_but_alive = Vec::new();
         for voter in &cluster.voters {
+            // Voters without an agent, and agents that were reset or forgotten, cannot answer and are not counted.
             let Some(agent) = agent_of(voter, cluster, inputs) else {
                 continue;
             };

@@ -67,6 +67,7 @@ pub(crate) fn report_ending_confirmation(
         return None;
     }
 
+    // The server has run if its data belongs to this cluster and its log has grown beyond a fresh restore.
     let has_run =
         data_identity::proves(inputs, cluster.id) && !is_freshly_restored(cluster, inputs);
     if !has_run || inputs.recovery().is_some() || inputs.fault().is_some() {
@@ -83,6 +84,7 @@ pub(crate) fn report_ending_confirmation(
         },
         ..own.clone()
     };
+    // If the cluster's voters differ from this agent's own list, nothing is published here.
     report.has_same_voters(own).then_some(report)
 }
 

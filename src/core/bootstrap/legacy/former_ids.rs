@@ -122,7 +122,8 @@ impl<'a> FormerIds<'a> {
 
     /// Returns the initial configurations that nodes carried over from an old agent version, with the initial members'
     /// ids translated to current ones. They have no certificate, because old versions did not sign votes. Each stays in
-    /// effect even after the node that published it is gone.
+    /// effect even after the node that published it is gone. At most `MAX_INITIAL_CONFIGS` candidates are examined,
+    /// whether they prove valid or not.
     pub(crate) fn uncertified_configs(self) -> BTreeMap<ClusterId, InitialConfig> {
         let reports = &self.state.reports;
         let mut found = BTreeMap::new();

@@ -37,7 +37,7 @@ pub(in crate::bootstrap) fn rename_founders(inputs: &mut DecisionInputs, record:
 
 /// Adds a reason to wait that names the `--founders` entries whose agents have not been upgraded to key-based node ids
 /// yet. It replaces the reasons about mismatched lists of initial cluster members, because such a mismatch is expected
-/// during the upgrade.
+/// during the upgrade. Nothing changes unless this node was itself upgraded and `--founders` has such entries.
 pub(in crate::bootstrap) fn explain_unmigrated_founders(
     mut preconditions: BallotPreconditions,
     inputs: &DecisionInputs,
@@ -103,8 +103,8 @@ pub(in crate::bootstrap) fn keep_voters(
     group
 }
 
-/// Updates the voter list that this node gossips, as peers are upgraded to key-based node ids. Returns true if that
-/// list has changed.
+/// Updates the voter list that this node gossips, as peers are upgraded to key-based node ids. Returns true if it has
+/// stored a new report. Does nothing while the agent's state has a fault.
 ///
 /// Old ids in the list are replaced with new ones, for agents that cannot translate them. An upgraded observer keeps
 /// its list locally, where no peer can correct it, so it drops that list once another node has published one.

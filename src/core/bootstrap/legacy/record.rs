@@ -132,6 +132,8 @@ impl LegacyRecord {
         } else {
             cluster.map(|cluster| cluster.id)
         };
+        // An observer that is no member keeps its report local, because the replicated state may lack room for all
+        // observers.
         let origin = MigrationOrigin {
             former_id,
             cluster_id,

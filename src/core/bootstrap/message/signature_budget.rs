@@ -26,7 +26,8 @@ use crate::{
 /// Maximum number of signed entries to verify in an unsolicited state push. One new entry is enough to trigger a
 /// request to the sender.
 const MAX_VERIFIED_PER_PUSH: usize = 4;
-/// Maximum number of signed entries to verify in the response to a state request.
+/// Maximum number of signed entries to verify in the response to a state request. One further check is reserved for a
+/// report of this node that its record has lost.
 const MAX_VERIFIED_PER_RESPONSE: usize = 128;
 
 // The keys of the four lists in the encoding of `ReplicatedState`.
@@ -87,13 +88,15 @@ struct RawCertificate<'b> {
 
 impl Message {
     /// Decodes a peer's message. If it carries replicated state, only the entries that are missing from the local
-    /// `record` are verified and kept, because signature checks are expensive.
+    /// `record` are verified and kept, because signature checks are expensive. At most 4 entries of a push are
+    /// verified, and 128 of a response. A response gets one further check, reserved for this node's own report.
     ///
     /// The state is dropped unread in two cases: it was pushed by a sender that this node cannot send requests to
     /// (`can_ask` is false), or it answers a request number that `is_awaited` does not recognise.
     ///
     /// # Errors
-    /// Fails if the bytes are not a valid message.
+    /// Fails if the bytes are not a valid message. One bad signature among the entries that are verified fails the
+    /// whole message. A bad signature on a skipped entry goes unnoticed.
     pub(crate) fn decode_and_verify(
         bytes: &[u8],
         record: &BootstrapRecord,
@@ -126,7 +129,9 @@ impl Message {
     }
 }
 
-/// Verifies and returns up to `max` entries of a peer's replicated state that are new to this node.
+/// Verifies and returns up to `max` entries of a peer's replicated state that are new to this node, and for a response
+/// possibly this node's own report as well. Fails as a whole if an entry is malformed, or if one that is verified has a
+/// bad signature.
 fn verify_new_entries(
     state: &RawCborItem<'_>,
     record: &BootstrapRecord,
@@ -175,14 +180,16 @@ fn verify_new_entries(
                     .map(|directive| (directive.id(), directive))
                     .collect();
             }
+            // Directives that are not accepted are skipped, and so are lists that only a newer version knows.
             _ => {}
         }
     }
     Ok(new)
 }
 
-/// Verifies and returns the certificates in the CBOR array `list` that `record` lacks. Each uses up one of the checks that
-/// are `left`.
+/// Verifies and returns the certificates in the CBOR array `list` that `record` lacks. Each uses up one of the checks
+/// that are `left`, however many signatures it has. The rest are skipped, as are those with too many signatures and
+/// those for which `record` has no room. An invalid certificate among the verified ones is an error.
 fn verify_certificates(
     list: &[u8],
     record: &BootstrapRecord,
@@ -197,6 +204,7 @@ fn verify_certificates(
 
         if record.wants_initial_config(raw.founding.id()) && is_within_limit && *left > 0 {
             *left -= 1;
+            // Decoding a `Certificate` verifies its signatures and its quorum.
             verified.push(minicbor::decode(bytes)?);
         }
     }
@@ -226,7 +234,8 @@ fn verify_reports(
 
 /// Decodes the signed statements in the CBOR array `list`, and returns those that `wanted` selects, with their
 /// signatures verified. `left` is the number of signature checks still allowed. Each check decrements it, and once it
-/// is zero the remaining statements are skipped.
+/// is zero the remaining statements are skipped. A malformed statement, or a bad signature on one that is checked,
+/// fails the whole list.
 fn verify_statements<T: Statement>(
     list: &[u8],
     left: &mut usize,
@@ -238,6 +247,7 @@ fn verify_statements<T: Statement>(
         let (from, content) = signing::decode_unverified(bytes)?;
         if *left > 0 && wanted(from, &content) {
             *left -= 1;
+            // Decoding a `Signed` verifies its signature.
             verified.push(minicbor::decode(bytes)?);
         }
     }

@@ -51,6 +51,7 @@ pub(crate) fn build_tombstone(
     record: &BootstrapRecord,
     inputs: &DecisionInputs,
 ) -> Result<NodeTombstone, ForgetRefused> {
+    // A pre-upgrade id is translated to the node's current one.
     let ids = record.authority().former_ids();
     let id = ids.successor(id);
     if id == record.node_id() {
@@ -60,6 +61,8 @@ pub(crate) fn build_tombstone(
         return Err(ForgetRefused::Alive(inputs.name_of(id)));
     }
 
+    // A node is known if gossip has seen it (`last`), if the replicated state mentions it, or if it is an initial
+    // member in a configuration from before the upgrade.
     let is_legacy_founder = ids
         .uncertified_configs()
         .values()

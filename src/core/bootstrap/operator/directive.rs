@@ -253,6 +253,7 @@ impl DirectiveEffects {
                 DirectiveAction::GoneAddr(addr) => {
                     effects.gone_addrs.insert(*addr);
                 }
+                // Tombstones are evaluated separately, by `ReplicatedState::tombstones_by_node`.
                 DirectiveAction::Forgotten(_) => {}
             }
         }

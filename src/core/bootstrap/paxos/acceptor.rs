@@ -36,6 +36,7 @@ impl BootstrapRecord {
     /// A repeated `Prepare` for the promised ballot is promised again, because the first response may have been lost.
     /// This is safe: the new promise includes anything accepted since.
     pub(crate) fn handle_prepare(&mut self, prepare: &Prepare, part: &Participation<'_>) -> Body {
+        // A cluster already exists, so the proposer is sent the replicated state instead of a vote.
         if self.knows_cluster() {
             return Body::state_push(&self.knowledge);
         }
@@ -64,6 +65,7 @@ impl BootstrapRecord {
 
     /// Handles an `Accept` (Paxos phase 2) and returns the response.
     pub(crate) fn handle_accept(&mut self, accept: &Accept, part: &Participation<'_>) -> Body {
+        // A cluster already exists, so the proposer is sent the replicated state instead of a vote.
         if self.knows_cluster() {
             return Body::state_push(&self.knowledge);
         }
@@ -135,8 +137,9 @@ impl BootstrapRecord {
     }
 
     /// Checks whether this acceptor may vote in a ballot, in either Paxos phase. This node must be taking part, have
-    /// the same bootstrap settings as the proposer, and not have promised a higher ballot. The servers known to the two
-    /// nodes together must also be few enough that any two quorums overlap.
+    /// the same bootstrap settings as the proposer, and not have promised a higher ballot. With `--bootstrap-expect`,
+    /// the servers known to the two nodes together must also be within the server limit, and the proposer must count
+    /// them all.
     fn check_ballot(
         &self,
         ballot: Ballot,
@@ -144,6 +147,7 @@ impl BootstrapRecord {
         electorate: &Electorate,
         part: &Participation<'_>,
     ) -> Result<(), Refusal> {
+        // `terms` is an error while this node refuses all ballots, for example because its server has data.
         let own_expectation = part.terms?;
 
         // Another record with this key may have voted, so this one must not vote, even after a restart.
@@ -161,6 +165,7 @@ impl BootstrapRecord {
         if own_expectation != expectation || has_accepted_under_other_terms {
             return Err(Refusal::OtherTerms);
         }
+        // With `--founders`, only the named servers vote.
         if !own_expectation.counts(self.node_id()) {
             return Err(Refusal::NotTakingPart);
         }
@@ -168,6 +173,7 @@ impl BootstrapRecord {
         if self.promised.is_some_and(|promised| promised > ballot) {
             return Err(Refusal::Promised);
         }
+        // A round far above the last promise could exhaust the round numbers.
         if !ballot.is_within_round_limit(self.promised) {
             return Err(Refusal::TooFar);
         }
@@ -204,6 +210,8 @@ impl BootstrapRecord {
 /// Checks that a proposed configuration is valid for its ballot and, if it is new, lists this server correctly.
 fn check_proposed_config(accept: &Accept, part: &Participation<'_>) -> Result<(), Refusal> {
     let initial_config: &InitialConfig = &accept.founding;
+    // The id must match the content. An operator override is never chosen by Paxos, and a configuration cannot stem
+    // from a later ballot.
     let genuine = initial_config.is_genuine(part.cluster_name)
         && initial_config.operator().is_none()
         && initial_config.ballot() <= accept.ballot

@@ -46,8 +46,8 @@ use crate::{
 pub(crate) struct PaxosInstance {
     record: BootstrapRecord,
     round: Option<PaxosRound>,
-    /// Set if this node's last ballot was abandoned because so many servers could vote that two quorums might not
-    /// overlap. Holds those servers.
+    /// Set if this node's last ballot was abandoned because it counted more servers than the server limit allows. Holds
+    /// those servers.
     oversized_electorate: Option<Electorate>,
 }
 
@@ -81,8 +81,8 @@ impl PaxosInstance {
         &self.record.knowledge
     }
 
-    /// Returns the servers that could have voted in this node's last ballot, if it was abandoned because there were so
-    /// many that two quorums might not overlap.
+    /// Returns the servers that could have voted in this node's last ballot, if it was abandoned because they exceeded
+    /// the server limit.
     pub(crate) fn oversized_electorate(&self) -> Option<&Electorate> {
         self.oversized_electorate.as_ref()
     }
@@ -177,9 +177,9 @@ impl PaxosInstance {
 
     /// Handles a refusal of this node's ballot. The ballot ends if the acceptor has promised a higher one.
     ///
-    /// If the refusal lists the servers known to the acceptor, they are added to this ballot's possible participants. If
-    /// there are now too many for quorums to overlap, the ballot is abandoned. Otherwise the request is retried with the
-    /// larger set.
+    /// If the refusal lists the servers known to the acceptor, they are added to this ballot's possible participants.
+    /// If they now exceed the server limit, or need a larger quorum than the one that selected the configuration, the
+    /// ballot is abandoned. Otherwise the request is retried with the larger set.
     fn handle_nack(&mut self, nack: &Nack, part: &Participation<'_>) {
         let is_current_ballot = self
             .round()
@@ -246,7 +246,8 @@ impl PaxosInstance {
             || self.replicated_state().would_merge(theirs, name, me, scope)
     }
 
-    /// Merges a peer's replicated state, and returns true if it contained anything new.
+    /// Merges a peer's replicated state, and returns true if it contained anything new. This may also republish this
+    /// node's own report, and ends its ballot if a cluster is now known.
     pub(crate) fn learn(
         &mut self,
         theirs: &ReplicatedState,
@@ -379,7 +380,8 @@ impl PaxosInstance {
         has_changed
     }
 
-    /// Signs and stores an operator's command, such as `forget`, issued at this node.
+    /// Signs, logs and stores an operator's command, such as `forget`, issued at this node. The command causally
+    /// follows all stored ones. Does nothing if the record has no cluster name yet.
     pub(crate) fn issue_directive(&mut self, action: DirectiveAction, by: Author) {
         let Some(name) = &self.record.cluster_name else {
             return;
@@ -466,6 +468,7 @@ impl PaxosInstance {
 
         paxos_round.add_promise(self.me(), *promise, expectation);
         self.round = Some(paxos_round);
+        // This also sets the larger quorum that a ballot with more than 2N - 1 servers needs.
         self.extend_electorate_from_local(part);
         Some(ballot)
     }
@@ -477,6 +480,7 @@ impl PaxosInstance {
         part: &Participation<'_>,
         choose: impl FnOnce(&Promises) -> Option<Vec<Founder>>,
     ) -> bool {
+        // Newly discovered servers may raise the quorum or end the ballot.
         self.extend_electorate_from_local(part);
 
         let Some(round) = &mut self.round else {
@@ -514,6 +518,7 @@ impl PaxosInstance {
         let Some(accept) = round.accept(expectation) else {
             return;
         };
+        // The acceptor stores its vote in the record. If it refuses, the ballot goes on without that vote.
         let response = self.record.handle_accept(&accept, part);
         if let Body::Accepted(acceptance) = response {
             round.add_accepted(*acceptance, part.cluster_name, expectation);

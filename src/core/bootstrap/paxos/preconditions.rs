@@ -27,7 +27,8 @@ pub(crate) struct BallotPreconditions {
     /// The reasons why this node may not start a Paxos ballot yet. It may start one once this list has stayed empty for
     /// a short time (`BallotTiming::settle`).
     pub(crate) reasons: Vec<Reason>,
-    /// The servers that are currently eligible as initial cluster members, including this one.
+    /// The servers that are currently eligible as initial cluster members, including this one unless `--founders` omits
+    /// it. Empty if this agent is not configured to bootstrap.
     pub(crate) eligible: BTreeSet<NodeId>,
     /// The next time at which bootstrap stops waiting for one of the unresponsive seeds, so that the preconditions must
     /// be checked again. `None` if no such timeout is running.
@@ -35,15 +36,18 @@ pub(crate) struct BallotPreconditions {
 }
 
 impl BallotPreconditions {
-    /// Checks all preconditions at the time `now`.
+    /// Checks all preconditions at the time `now`. An agent that is an observer, only joins or has no bootstrap
+    /// settings gets a reason that says so, and its servers and seeds are not checked.
     pub(crate) fn check(inputs: &DecisionInputs, paxos: &PaxosInstance, now: Instant) -> Self {
         let record = paxos.record();
         let config = inputs.config();
         let mut reasons = local_obstacles(inputs, record);
 
+        // A peer advertises a cluster, so this node must fetch its details instead of bootstrapping another.
         if let Some(cluster_id) = unknown_advertised_cluster(inputs, record) {
             reasons.push(Reason::Learning { cluster_id });
         }
+        // An agent with an incompatible protocol may belong to a running cluster that this one cannot learn about.
         let incompatible = inputs.protocols().reason(inputs.electorate());
         let has_incompatible_peer = incompatible.is_some();
         reasons.extend(incompatible);
@@ -125,7 +129,9 @@ fn isolation_reason(inputs: &DecisionInputs) -> Option<Reason> {
     }
 }
 
-/// Returns the servers that could become initial members now, including this one.
+/// Returns the servers that could become initial members now: this one, and the live peers that are in contact, have
+/// the same settings, and announce neither a cluster nor data. With `--founders`, only the named servers are kept, so
+/// this one may be left out too.
 fn eligible_servers(
     inputs: &DecisionInputs,
     expectation: &FounderExpectation,
@@ -163,6 +169,7 @@ fn check_servers(
     reasons: &mut Vec<Reason>,
 ) {
     let record = paxos.record();
+    // This is the node's last Paxos accept, unless it has become void, for example because its cluster was abandoned.
     let accepted = record.binding_accept();
     let expect = expectation.expect();
 
@@ -206,6 +213,7 @@ fn check_peer_settings(
         .alive_servers()
         .filter(|node| node.cluster_id.is_none())
     {
+        // A server that advertises no count has no bootstrap settings, and so cannot disagree.
         let Some(their_count) = node.expect else {
             continue;
         };
@@ -240,6 +248,7 @@ fn check_server_limit(
     now: Instant,
     reasons: &mut Vec<Reason>,
 ) {
+    // Both limits are `None` with `--founders`, where the number of other servers does not matter.
     let Some(limit) = expectation.server_limit() else {
         return;
     };
@@ -282,7 +291,8 @@ fn describe_unanswered_seed(inputs: &DecisionInputs, addr: SocketAddr, now: Inst
     SilentAddr { addr, listed }
 }
 
-/// Builds the `too_many_servers` reason, listing every counted server and unanswered address.
+/// Builds the `too_many_servers` reason, listing every counted server and unanswered address. `max` is the number of
+/// servers that the reason presents as the limit.
 pub(super) fn too_many_servers_reason(
     inputs: &DecisionInputs,
     electorate: &Electorate,
@@ -336,6 +346,7 @@ fn check_seeds(
         let remedy = "wait until it ends; the provider's warning in the log has details";
         reasons.push(WaitCause::PARTIAL_SEEDS.reason("", remedy));
     }
+    // A provider's first poll is always awaited. Only the strict gate goes on waiting if that poll has failed.
     let awaits_provider = is_strict && inputs.peer_view().unheard_providers;
     if coverage.is_first_poll_running || awaits_provider {
         reasons.push(Reason::UnheardProviders);

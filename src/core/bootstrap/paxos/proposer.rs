@@ -41,11 +41,13 @@ pub(crate) struct Proposer<'a> {
 }
 
 impl Proposer<'_> {
-    /// Starts or advances a ballot. Returns the reasons why no initial configuration has been chosen yet.
+    /// Starts or advances a ballot. Returns the reasons to wait, which apply until a chosen configuration has been
+    /// saved.
     pub(crate) fn drive(mut self, preconditions: BallotPreconditions) -> Vec<Reason> {
         let mut reasons = preconditions.reasons;
         self.track_absent_founders();
 
+        // `terms` is an error while this node refuses all ballots, for example because its server has data.
         let takes_part = self.inputs.participation().terms.is_ok();
         let do_settings_differ = reasons.iter().any(|reason| {
             matches!(
@@ -53,8 +55,8 @@ impl Proposer<'_> {
                 Reason::ExpectMismatch { .. } | Reason::FoundersDiffer { .. }
             )
         });
-        // Only these two conditions end a ballot that is already running. Other unmet preconditions just keep a new one
-        // from starting.
+        // Of the preconditions, only these two end a ballot that is already running. Other unmet preconditions just
+        // keep a new one from starting.
         let must_abandon = !takes_part || do_settings_differ;
         if must_abandon && self.paxos.round().is_some() {
             self.paxos.abandon_round();
@@ -168,6 +170,7 @@ impl Proposer<'_> {
             self.try_propose();
         }
 
+        // If enough servers have accepted, `conclude` stores the certificate and ends the ballot.
         match self.paxos.conclude(&self.inputs.participation()) {
             Some(state) => {
                 let push = Body::state_push(state);
@@ -180,7 +183,7 @@ impl Proposer<'_> {
     /// Enters phase 2 once a quorum has promised and the other servers have either responded or timed out.
     ///
     /// The wait for the other servers lasts one `retry` interval, or `MISSING_ZONE_RETRIES` more if a whole zone has
-    /// not promised.
+    /// not promised. A strict ballot stays in phase 1 even then, until every proposed initial member has promised.
     fn try_propose(&mut self) {
         let Some(expectation) = &self.inputs.config().terms else {
             return;

@@ -65,7 +65,8 @@ impl PaxosRound {
     }
 
     /// Adds servers to the set of possible participants in this ballot, and returns the merged set. Later requests
-    /// include the set, so that acceptors can check that it is small enough for quorums to overlap.
+    /// include the set, so that acceptors can check that it is within the server limit and has every server that they
+    /// count.
     pub(crate) fn extend_electorate(&mut self, electorate: &Electorate) -> &Electorate {
         self.electorate.merge(electorate);
         &self.electorate
@@ -184,8 +185,9 @@ impl PaxosRound {
         }
     }
 
-    /// Returns the servers whose response to the current phase is outstanding: the eligible ones among `alive`, and all
-    /// required initial cluster members, alive or not.
+    /// Returns the servers whose response to the current phase is outstanding: the eligible ones among `alive` that
+    /// this phase asks, and all required initial cluster members, alive or not. The proposer is left out, because it
+    /// votes without a message.
     pub(crate) fn pending_acceptors(
         &self,
         expectation: &FounderExpectation,
@@ -274,6 +276,8 @@ impl PaxosRound {
             return false;
         };
 
+        // A strict ballot needs the promise of every proposed initial member. In any ballot, those members must fit the
+        // current settings.
         let have_all_founders_promised = initial_config.ids().all(|id| promises.contains_key(&id));
         let has_enough_promises = self.is_relaxed || have_all_founders_promised;
         if !has_enough_promises || !initial_config.matches_expectation(expectation) {

@@ -140,9 +140,9 @@ impl ReplicatedState {
 }
 
 impl<'a> ActiveClusters<'a> {
-    /// Computes which clusters currently exist, leaving out those that were abandoned or replaced by an operator
-    /// override. `held` is the cluster that the local server belongs to. No override removes that one here; the caller
-    /// passes `None` once this node has accepted its replacement.
+    /// Computes which clusters currently exist, leaving out those that were abandoned, were replaced by an operator
+    /// override, or have only voters that were reset or forgotten. `held` is the cluster that the local server belongs
+    /// to. No override removes that one here; the caller passes `None` once this node has accepted its replacement.
     pub(crate) fn compute(authority: ReportAuthority<'a>, held: Option<ClusterId>) -> Self {
         let directives = DirectiveEffects::compute(&authority.state.words);
         let mut clusters = collect_evidence(authority);
@@ -204,6 +204,7 @@ impl<'a> ActiveClusters<'a> {
     pub(crate) fn cluster(&self, id: ClusterId, is_alive: IsAlive<'_>) -> Option<Cluster> {
         let selection = self.select_voter_list(id, is_alive)?;
         let initial_config = self.initial_config(id);
+        // Until a server has published a list, the initial members are the voters.
         let mut voters = match (selection.list, initial_config) {
             (Some(list), _) => list.group.voters.clone(),
             (None, Some(initial_config)) => Cluster::founded(initial_config.clone()).voters,
@@ -227,7 +228,8 @@ impl<'a> ActiveClusters<'a> {
         })
     }
 
-    /// Returns two conflicting voter lists if servers have reported different lists with the same version.
+    /// Returns two conflicting voter lists if servers have reported different lists with the same version, or lists
+    /// that stem from concurrent operator commands.
     pub(crate) fn differing_lists(
         &self,
         id: ClusterId,
@@ -322,7 +324,9 @@ impl<'a> ActiveClusters<'a> {
     }
 }
 
-/// Returns every cluster that an initial configuration or a report names, whether it is still active or not.
+/// Returns every cluster that an initial configuration or a report names, whether it is still active or not. An
+/// override's configuration counts only once all its initial members have accepted it, and the reports of reset or
+/// forgotten nodes are ignored.
 fn collect_evidence(authority: ReportAuthority<'_>) -> BTreeMap<ClusterId, ClusterEvidence<'_>> {
     let state = authority.state;
     let ids = authority.former_ids();
@@ -334,6 +338,7 @@ fn collect_evidence(authority: ReportAuthority<'_>) -> BTreeMap<ClusterId, Clust
             evidence.initial_config = Some(ids.with_current_ids(certificate));
         }
     }
+    // Upgraded nodes carry configurations from the old state format in their reports, without a certificate.
     for (id, initial_config) in ids.uncertified_configs() {
         clusters.entry(id).or_default().initial_config = Some(Cow::Owned(initial_config));
     }
@@ -354,7 +359,8 @@ fn collect_evidence(authority: ReportAuthority<'_>) -> BTreeMap<ClusterId, Clust
 }
 
 /// Returns true if every voter in the cluster's latest voter list has been reset or removed with `forget`, which means
-/// that the cluster no longer exists. The latest list is used even if the node that reported it is itself gone.
+/// that the cluster no longer exists. The latest list is used even if the node that reported it is itself gone. Without
+/// a list, the initial members are the voters. A voter without a known agent never counts as gone.
 fn are_all_voters_gone(authority: ReportAuthority<'_>, initial_config: &InitialConfig) -> bool {
     let reports =
         authority.authoritative_reports(initial_config.id(), Some(initial_config), &|_| true);

@@ -47,7 +47,7 @@ pub(crate) struct AuthoritativeReport<'a> {
 pub(crate) struct VoterListSelection<'a> {
     /// The voter list in effect, if any server has published one.
     pub(crate) list: Option<AuthoritativeReport<'a>>,
-    /// A conflicting voter list with the same version, if any.
+    /// A list with other voters that has the same version or stems from a concurrent operator command, if any.
     pub(crate) conflicting: Option<AuthoritativeReport<'a>>,
     /// True once a server has reported that the cluster is running.
     pub(crate) established: bool,
@@ -175,7 +175,7 @@ impl<'a> ReportAuthority<'a> {
         }
     }
 
-    /// Returns the voter lists published by the nodes in `named`, or of all nodes if it is `None`.
+    /// Returns the reports of the nodes in `named`, or of all nodes if it is `None`.
     fn reports_by(
         self,
         named: Option<BTreeSet<NodeId>>,
@@ -297,6 +297,7 @@ impl<'a> ReportAuthority<'a> {
     }
 
     /// Returns the latest voter list that one of `trusted`, or a voter that they list, has published for the cluster.
+    /// Listed voters are followed transitively, and empty lists are ignored.
     pub(crate) fn latest_list_by(
         self,
         id: ClusterId,

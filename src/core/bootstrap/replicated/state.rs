@@ -23,13 +23,15 @@ use crate::{
     signing::{Domain, Signed, Statement},
 };
 
-/// Maximum number of initial configurations stored. Normally there is only one.
+/// Maximum number of initial configurations stored, apart from the one that this node voted for. Normally there is only
+/// one.
 pub(crate) const MAX_INITIAL_CONFIGS: usize = 16;
-/// Maximum number of agents whose gossiped server status is stored, far above the number of voters in a cluster.
+/// Maximum number of agents whose gossiped server status is stored, far above the number of voters in a cluster. Those
+/// of initial members and of the voters that they list are stored even beyond it.
 const MAX_REPORTS: usize = 256;
-/// Maximum number of retired node ids stored.
+/// Maximum number of retired node ids taken from peers, apart from initial members and the voters that they list.
 const MAX_RETIRED: usize = 1_024;
-/// Maximum number of operator commands (such as `forget`) stored.
+/// Number of stored operator commands (such as `forget`) at which no more are taken from peers.
 const MAX_DIRECTIVES: usize = 1_024;
 
 /// The replicated state about all clusters with one name.
@@ -74,8 +76,9 @@ pub enum DirectiveScope {
 }
 
 impl ReplicatedState {
-    /// Merges a peer's replicated state into this one, and returns true if anything changed. This node's (`me`) own
-    /// server status, and the record that it gave up its id, are never taken from a peer.
+    /// Merges a peer's replicated state into this one, logs the new retirements and operator commands, and returns true
+    /// if anything changed. This node's (`me`) own server status, and the record that it gave up its id, are never
+    /// taken from a peer.
     pub(crate) fn merge(
         &mut self,
         theirs: &Self,
@@ -223,6 +226,7 @@ impl ReplicatedState {
         for id in self.foundings.keys() {
             add(0, id.as_bytes());
         }
+        // A report is represented by its author and sequence number. One that this node keeps local is left out.
         for (reporter, report) in self.replicated_reports() {
             add(1, reporter.as_bytes());
             add(2, &report.number.to_be_bytes());

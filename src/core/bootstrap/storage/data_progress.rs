@@ -45,6 +45,8 @@ pub(crate) fn record_server_data(
         return false;
     }
 
+    // `record_listed_as_voter` notes in the start history that a voter list has named this node, so that a later
+    // removal can be recognised. That is done even if the server has not reported.
     let me = record.node_id();
     let votes_in = cluster.filter(|cluster| cluster.has_voter(me));
     let Some(server) = inputs.server().cloned() else {

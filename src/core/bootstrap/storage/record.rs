@@ -78,8 +78,8 @@ pub struct PerClusterNameState {
 }
 
 impl PerClusterNameState {
-    /// Returns true if the node `me` has not voted, has let no server start, has gossiped no server status, and is
-    /// not listed as an initial cluster member or voter.
+    /// Returns true if the node `me` has not voted, has no start history, has reported no data, cluster or override
+    /// reply, and is not listed as an initial cluster member or voter.
     fn has_no_trace_of(&self, me: NodeId) -> bool {
         let Self {
             promised,
@@ -141,9 +141,10 @@ impl BootstrapRecord {
         }
     }
 
-    /// Returns the persistent state after `bootstrap reset`: a new node identity with no votes. If `by` names an
-    /// operator, the state includes a signed statement that the old node id is permanently retired. Callers pass `None`
-    /// if another process is using the old id, which must then stay valid.
+    /// Returns the persistent state after `bootstrap reset`: a new node identity with no votes, which keeps only the
+    /// cluster name, the retired ids and the operator commands. If `by` names an operator, the state includes a signed
+    /// statement that the old node id is permanently retired. Callers pass `None` if another process is using the old
+    /// id, which must then stay valid.
     pub(crate) fn after_reset(&self, key: NodeKey, by: Option<Author>) -> Self {
         let mut next = Self::blank(key);
         next.cluster_name.clone_from(&self.cluster_name);
@@ -182,6 +183,7 @@ impl BootstrapRecord {
             doubt: None,
             ..self.clone()
         };
+        // Any report under the old id says nothing of substance, and is dropped with that id.
         next.knowledge.reports.remove(&me);
         for shelf in next.shelved.values_mut() {
             shelf.knowledge.reports.remove(&me);
@@ -483,6 +485,7 @@ impl BootstrapRecord {
     /// counters, so that a second rollback to the same snapshot is detected too.
     pub(crate) fn restore_progress(&mut self, remembered: &ServerDataClaim) -> ServerDataClaim {
         let history = self.start_history_mut(remembered.cluster_id);
+        // The agent once published data of this cluster, so its server must have been started.
         history.begun = true;
 
         if let Some(progress) = remembered.starts {
