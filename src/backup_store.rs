@@ -203,6 +203,7 @@ impl BackupStore {
         };
 
         let latest = parse_record(number, &body)?;
+        // A record counts here unless it says that it was written for another store.
         let counts_here = latest.counts_in(&names);
         let mut head = StoreHead {
             names,

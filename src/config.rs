@@ -119,11 +119,14 @@ impl Config {
         auto_tls::check(&flags)?;
         if flags.tls.ca_file.is_some() {
             let dir = state_dir(&flags, host)?;
+            // For etcd or a server with a TLS URL, this points the TLS files at the agent's own certificate. It also
+            // switches etcd's URL to TLS, unless `--tls-allow-plain` is set.
             auto_tls::use_certificates(&mut flags, &dir);
         }
 
         validate::check(&flags)?;
         let flags = with_default_endpoints(flags);
+        // If etcd requires TLS, this also announces its client port as `etcd-client-ssl`.
         let flags = auto_tls::with_tls_endpoint(flags);
         validate::check_endpoint_checks(&flags)?;
 

@@ -20,7 +20,7 @@ use crate::{
     os::accept_loop::{AcceptFailures, EvictionQueue},
 };
 
-/// Number of TCP connections above which a new one evicts the oldest. Clients need TCP only for a truncated answer.
+/// Number of TCP connections at which a new one evicts the oldest. Clients need TCP only for a truncated answer.
 const MAX_CONNECTIONS: usize = 32;
 /// Time allowed for one query and its answer over TCP. RFC 7766, 6.2.3, recommends an idle timeout of seconds.
 const TCP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -93,6 +93,7 @@ async fn serve_udp(socket: &UdpSocket, zone: &Zone) -> Infallible {
     }
 }
 
+/// Answers queries over TCP, with one task per connection. A connection ends on an error, a timeout or its eviction.
 async fn serve_tcp(listener: &TcpListener, zone: &Zone) -> Infallible {
     let mut connections = JoinSet::new();
     let mut clients = EvictionQueue::default();
@@ -102,6 +103,7 @@ async fn serve_tcp(listener: &TcpListener, zone: &Zone) -> Infallible {
         let mut stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
+                // This may log a warning, and delays the next attempt so that a lasting error does not spin the loop.
                 failures.pause("a DNS connection", &error).await;
                 continue;
             }

@@ -399,6 +399,8 @@ impl Handle {
             reason = "the handle is outside the sans-IO core"
         )]
         let now = Instant::now();
+        // The operator's state gets the result directly. The event loop then marks the server as down if `is_silent` is
+        // set, and passes `list`, the voters that the server reports, to the bootstrap state machine.
         self.operator.handle_poll(&seen, now);
 
         let command = Command::See {

@@ -190,7 +190,9 @@ impl ProviderPoller {
         });
     }
 
+    /// Stores and logs the result of a successful poll, and clears the failures.
     fn record_seeds(&mut self, mut seeds: Seeds, now: Instant) -> PollOutcome {
+        // An outage hides some of the provider's addresses, so the earlier ones are kept too.
         if ProviderReport::is_partial(&seeds.warnings) {
             seeds.extend(self.report.addrs.iter().copied());
         }

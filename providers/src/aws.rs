@@ -191,6 +191,7 @@ impl Provider {
         self.spec.port.map_or(self.default_port, u16::from)
     }
 
+    /// Lists the matching EC2 instances or ECS tasks as seeds. Opens a session first if there is no usable one.
     async fn poll(&self) -> Result<Seeds, AwsPollError> {
         let Session {
             client,
@@ -285,12 +286,14 @@ impl Discover for Provider {
             Ok(seeds) => return Ok(seeds),
             Err(error) => error,
         };
+        // An outage means that the service was reached, but failed or did not answer in time.
         if !error.is_outage || !self.can_poll_by_zone() {
             return into_discover_result(Err(error));
         }
 
         // While a zone is disrupted, EC2 may fail to list the region but still describe the instances in other zones.
         let result = match self.run(Box::pin(self.poll_by_zone())).await {
+            // The fallback sees only some instances, so an empty result does not show that there are no seeds.
             Ok(seeds) if seeds.addrs.is_empty() => Err(error),
             Ok(seeds) => Ok(seeds),
             Err(fallback_error) => {
@@ -337,6 +340,7 @@ impl Discover for Provider {
             .collect())
     }
 
+    /// Returns references to each instance in `ids` and to its EBS volumes. The result is empty for ECS.
     async fn volumes(
         &self,
         ids: &[String],
@@ -355,6 +359,7 @@ impl Discover for Provider {
         into_discover_result(self.run(request).await)
     }
 
+    /// Says what is left of an instance and its recorded `volumes`, or returns `None` if all are provably gone.
     async fn remains(&self, id: &str, volumes: &[String]) -> Result<Option<String>, DiscoverError> {
         let request = Box::pin(async {
             let Session {
@@ -372,6 +377,7 @@ impl Discover for Provider {
         into_discover_result(self.run(request).await)
     }
 
+    /// Lists the matching EC2 instances in every state but `terminated`. For ECS, this is an ordinary poll.
     async fn inventory(&self) -> Result<Seeds, DiscoverError> {
         let request = Box::pin(async {
             let Session {

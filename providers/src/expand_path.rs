@@ -18,6 +18,8 @@ pub fn expand_path(path: impl AsRef<Path>) -> Result<PathBuf, String> {
     )
 }
 
+/// Removes stray whitespace and quotes from `path`, and replaces a leading `~` or `$HOME` with `home`. A path that
+/// exists as written, or is not UTF-8, is returned unchanged.
 fn expand(path: &Path, home: Option<&Path>) -> Result<PathBuf, String> {
     let Some(written) = path.to_str() else {
         return Ok(path.to_owned());

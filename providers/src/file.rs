@@ -87,6 +87,8 @@ struct Provider {
 }
 
 impl Provider {
+    /// Reads the file, and resolves the addresses in it. Only one read runs at a time, so that a hung disk blocks only
+    /// one thread.
     async fn poll(&self) -> Result<Seeds, String> {
         let path = self.spec.path.clone();
         let Ok(permit) = Arc::clone(&self.read_permit).try_acquire_owned() else {

@@ -97,6 +97,7 @@ impl Browser {
         }
     }
 
+    /// Queries all service types at once. Returns loopback addresses only if no others were found.
     async fn browse(&self) -> mdns_sd::Result<Seeds> {
         let daemon = Daemon(ServiceDaemon::new()?);
         let queries = self

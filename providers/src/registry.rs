@@ -168,6 +168,7 @@ impl Spec {
         Self::parse_with(&[], text)
     }
 
+    /// Parses and validates a spec. Text without `=` is taken as the address list of the `static` provider.
     fn parse_with(custom: &[CustomProvider], text: &str) -> Result<Self, SpecError> {
         if text.trim().is_empty() {
             return Err(SpecError::Empty);

@@ -173,6 +173,7 @@ impl Backend for Bucket {
         Ok((bytes, chunks.boxed()))
     }
 
+    /// Opens the URL's own path as one object. Every error response and an empty object count as `Failure::Missing`.
     async fn open_root(&self) -> Result<(Entry, Chunks<'static>), Failure> {
         let key = self.address.prefix.as_str();
         if key.is_empty() || key.ends_with('/') {
@@ -194,6 +195,8 @@ impl Backend for Bucket {
         Ok((entry, chunks.boxed()))
     }
 
+    /// Writes an object, or returns false if its name is taken. In a store without conditional writes, a backup's
+    /// object is written regardless.
     async fn create(&self, folder: Folder, name: &str, body: Bytes) -> Result<bool, Failure> {
         if folder == Folder::Records {
             // Before a record is written, a probe checks that the store refuses to create an object twice. Some
@@ -319,6 +322,7 @@ impl MultipartWriter {
 
 #[async_trait]
 impl Writer for MultipartWriter {
+    /// Starts uploading `part` in the background, once there is room. A later call reports a failure of that upload.
     async fn write(&mut self, part: Bytes) -> Result<(), Failure> {
         let id = self.begin().await?;
 

@@ -171,6 +171,7 @@ impl Backend for Directory {
         }
     }
 
+    /// Creates a file atomically and durably. Returns false, and leaves the existing file, if the name is taken.
     async fn create(&self, folder: Folder, name: &str, body: Bytes) -> Result<bool, Failure> {
         let dir = self.path(folder);
         let name = name.to_owned();

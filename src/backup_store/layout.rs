@@ -90,6 +90,7 @@ impl BackupKey {
         format!("{}.{}.{}", self.cluster_id, self.id, kind.extension())
     }
 
+    /// Splits an object's name into its backup and its kind. Returns `None` for any name that is not a backup's.
     fn parse(name: &str) -> Option<(Self, Kind)> {
         let mut parts = name.split('.');
         let cluster_id = parts.next()?.parse().ok()?;

@@ -181,6 +181,7 @@ impl RestoreSource {
         })
     }
 
+    /// Streams the decoded snapshot file. The stream fails if the file's size or time no longer matches `entry`.
     fn read_single(&self, entry: &Entry, format: Format, keys: KeyFile) -> Chunks<'static> {
         let backend = self.store("").backend;
         let expected_bytes = entry.bytes;

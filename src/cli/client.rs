@@ -393,6 +393,7 @@ impl Client {
     ) -> Result<RawApiResponse, ClientError> {
         let within = wait.saturating_add(RESPONSE_TIMEOUT);
         let response = async {
+            // Only a `PUT` request reuses an idle connection, and only if this client keeps one.
             let keep_alive = if method == Method::PUT {
                 self.keep_alive.as_ref()
             } else {
@@ -502,6 +503,7 @@ impl Client {
 
         let is_local = matches!(self.addr, HttpAddr::Tcp(addr) if addr.ip().is_loopback());
         let lacks_token = status == StatusCode::UNAUTHORIZED && is_local && self.token.is_none();
+        // If the installation's token file could not be used, the reason for that replaces the agent's message.
         let detail = if lacks_token {
             explain_system_token().unwrap_or(problem.detail)
         } else {
@@ -526,6 +528,7 @@ impl Client {
             .uri(path)
             .header(HOST, host);
 
+        // The `From` header tells the agent which person has asked for the change.
         if is_change && let Some(person) = operator_name() {
             request = request.header(FROM, person.as_str().as_bytes());
         }

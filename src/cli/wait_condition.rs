@@ -123,6 +123,7 @@ impl Condition {
         query
     }
 
+    /// Checks the condition against a response from its path. An unmet condition carries the reason to show.
     fn evaluate(
         self,
         client: &Client,
@@ -206,6 +207,8 @@ impl Condition {
         }
     }
 
+    /// Long-polls the agent until the condition is met or there is a conflict, and prints the reason for waiting
+    /// meanwhile. Temporary errors are retried as far as `waiting` allows.
     async fn poll_until_met(
         self,
         client: &Client,

@@ -711,6 +711,7 @@ fn list_mistake(text: &str, next: Option<&String>) -> Option<&'static str> {
     None
 }
 
+/// Parses `--founders`, and rejects a repeated id or an invalid count. An empty list leaves the setting unchanged.
 fn set_founders(flags: &mut ParsedFlags, given: &RawFlagValues) -> Result<(), ConfigError> {
     let mut founders = BTreeSet::new();
     for id in given.parse_all(|id| parse_value::parse_validated::<NodeId>(id.trim()))? {

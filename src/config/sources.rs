@@ -78,6 +78,7 @@ impl Sources {
         let mut host = host;
         host.variables
             .retain(|name| !secret_sources::is_named(name, &merged));
+        // Only a likely typo of a safety-critical setting is an error. Other unknown variables get warnings.
         unknown_variables::check(&host.variables, &merged)?;
 
         Ok(Self {
@@ -114,7 +115,7 @@ impl Sources {
         warnings
     }
 
-    /// Reloads the config file.
+    /// Returns a copy with the config file read again, and logs its warnings. A pipe is not read again.
     ///
     /// # Errors
     /// Fails if the file cannot be read or is invalid.
@@ -170,6 +171,7 @@ impl Sources {
     /// # Errors
     /// Returns the first invalid setting, with its flag, value and a suggested fix.
     pub fn config(&self) -> Result<Config, ConfigError> {
+        // This rejects a secret that is given in place of its file, and an `env:NAME` that is unset or empty.
         secret_sources::check(&self.merged)?;
 
         let mut flags = ParsedFlags::default();

@@ -146,6 +146,7 @@ pub(super) fn check_endpoint_checks(flags: &ParsedFlags) -> Result<(), ConfigErr
     Ok(())
 }
 
+/// Rejects `--replace-voters` together with `--server`, on an observer, or with `--bootstrap-expect` below 3.
 fn check_replace_voters(flags: &ParsedFlags) -> Result<(), ConfigError> {
     if !flags.replace_voters {
         return Ok(());

@@ -124,6 +124,7 @@ impl Zone {
             Some(member_name) => self.member_records(member_name, &snapshot),
             None => self.other_records(name, serial, &snapshot),
         };
+        // The answer is not known yet. Unlike a negative answer, SERVFAIL does not claim that the name has no records.
         let Some(records) = records else {
             return ResponseCode::ServFail;
         };
@@ -152,6 +153,7 @@ impl Zone {
 
     /// Returns the records of the members that `name` selects, or `None` if the members are not known yet.
     fn member_records(&self, name: &MemberName, snapshot: &Snapshot) -> Option<Vec<Record>> {
+        // This agent has met no other yet, although its providers list some or have not answered.
         if snapshot.is_searching() {
             return None;
         }
@@ -180,6 +182,7 @@ impl Zone {
             .map(|list| self.server_records(list))
             .unwrap_or_default();
 
+        // The target of an SRV record may belong to any live member, so it resolves even if the servers are unknown.
         if self.targets.zone_of(name) && !snapshot.is_searching() {
             let members = snapshot.membership.active();
             for endpoint in members.flat_map(|member| member.endpoints.values()) {

@@ -47,6 +47,7 @@ impl ApiMiddleware {
         request: Request<Body>,
         info: ApiConnectionInfo,
     ) -> Response {
+        // A long poll is counted without its latency, which is mostly deliberate waiting.
         let is_long_poll = request
             .uri()
             .query()
@@ -58,6 +59,8 @@ impl ApiMiddleware {
         } else if let Some(refusal) = self.check_access(&request, info) {
             refusal
         } else if let Some(problem) = clone::refusal(&self.api, &request) {
+            // The agent's state may be a copy. Until that is settled, paths below `/v1/bootstrap/` and `/v1/voters/`
+            // get 409.
             problem.into_response()
         } else {
             self.route(request).await
@@ -87,6 +90,7 @@ impl ApiMiddleware {
                     return Ok(self.route(request).await);
                 }
 
+                // These long polls have a limit of their own, so that unauthenticated clients cannot take every permit.
                 let Ok(_permit) = self.public_polls.try_acquire() else {
                     return Err(unavailable("too many requests are waiting for a change"));
                 };

@@ -32,8 +32,8 @@ use super::{
 };
 use crate::os::accept_loop::{AcceptFailures, EvictionQueue};
 
-/// Accepts connections until shutdown, then lets in-flight responses finish. Each connection holds one permit from
-/// `permits`.
+/// Accepts connections until shutdown, then gives in-flight responses `DRAIN_TIMEOUT` to finish. Each connection holds
+/// one permit from `permits`.
 ///
 /// Once many connections are open, each new one evicts the oldest. An evicted connection closes immediately if it is
 /// idle, and otherwise after its current response.
@@ -125,6 +125,8 @@ async fn serve_client(
         .as_mut()
         .set_write_timeout_pinned(Some(WRITE_TIMEOUT));
 
+    // hyper panics if the system clock is out of range, so one request is served without it. This path does not watch
+    // for the shutdown.
     if clock_panic_workaround::is_needed() {
         let evicted = async {
             eviction.await.ok();

@@ -99,6 +99,8 @@ impl Api {
         })
     }
 
+    /// Waits until the index, `joined` or `leaving` changes, and returns the new state. On a timeout or at shutdown, it
+    /// returns the current state. Fails with 503 if too many requests are waiting.
     async fn wait_for_change(
         &self,
         now: &Snapshot,

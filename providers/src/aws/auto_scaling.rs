@@ -56,6 +56,7 @@ pub(super) struct AutoScaling {
 }
 
 impl AutoScaling {
+    /// Resolves the region and credentials, and builds a client. The spec's own endpoint is not used here.
     pub(super) async fn open(
         credentials: &Credentials,
         region: Option<&str>,
@@ -160,6 +161,7 @@ impl AutoScaling {
             .map_err(|e| AwsPollError::from_sdk_error(&e, &self.endpoint))
     }
 
+    /// Completes the lifecycle action of `hook`, so that Auto Scaling goes on launching or terminating `instance`.
     pub(super) async fn complete_hook(
         &self,
         group: &str,

@@ -106,6 +106,8 @@ fn profile_error(name: &str, reason: &str) -> AwsPollError {
 impl CredentialSources<'_> {
     /// Tries each source in the standard order, and returns the first credentials found.
     async fn first_available(&self) -> Result<Credentials, AwsPollError> {
+        // A source without credentials is skipped, and a partly set key is only noted. If any other source is
+        // configured but fails, its error ends the search.
         let partial_key = match read_env_credentials() {
             Ok(credentials) => return Ok(credentials),
             Err(problem) => problem,

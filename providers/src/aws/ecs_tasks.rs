@@ -111,6 +111,7 @@ impl EcsTaskPoll<'_> {
         Ok(clusters)
     }
 
+    /// Lists the tasks in `cluster` that ECS intends to run, including those that are still starting.
     async fn list_task_arns(&mut self, cluster: &str) -> Result<Vec<String>, AwsPollError> {
         let mut arns = BTreeSet::new();
         let request = self
@@ -177,6 +178,7 @@ impl EcsTaskListing {
         }
     }
 
+    /// Returns the recorded addresses as seeds, with warnings about the matching tasks that gave no usable address.
     fn into_seeds(self) -> Seeds {
         let Self {
             instances,

@@ -295,6 +295,8 @@ impl AwsErrorClass {
     }
 }
 
+/// Maps an AWS error code to a kind of failure and a message. Errors about credentials, permissions or the clock also
+/// discard the session, so that the next poll resolves the credentials again.
 fn classify_error_code(code: &str, status: u16, message: &str, service: Service) -> AwsErrorClass {
     use FailureKind::{Rejected, Throttled, Unavailable};
     const WRONG_CLOCK: &str = "this host's clock is wrong: set it with NTP";

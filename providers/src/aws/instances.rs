@@ -113,6 +113,7 @@ pub(crate) async fn list_by_zone(
     let results = join_all(requests).await;
 
     let mut listing = Ec2InstanceListing::default();
+    // The `PARTIAL` prefix makes the agent keep its earlier seeds in addition to these.
     listing.warnings.push(format!(
         "{}: EC2 cannot list the whole region, so only instances in Auto Scaling groups are found",
         Seeds::PARTIAL

@@ -58,7 +58,8 @@ pub(crate) fn is_aws_endpoint(url: &str) -> bool {
     domains.any(|domain| url.contains(&format!(".{domain}")))
 }
 
-/// Tries each source of the region in turn. An invalid value gives an error that names its source.
+/// Tries each source of the region in turn. An invalid value in the environment or the profile gives an error that
+/// names its source. A region from ECS or instance metadata is not validated.
 pub(crate) async fn find(
     settings: &Settings,
     metadata: &MetadataClient,
@@ -73,6 +74,7 @@ pub(crate) async fn find(
         return check(&origin, value.to_owned());
     }
 
+    // Outside ECS, this sends no request. On ECS, a failure logs a warning, and instance metadata is tried next.
     if let Some(region) = fetch_from_ecs().await {
         return Ok(region);
     }
@@ -81,7 +83,8 @@ pub(crate) async fn find(
         Err(reason) => reason,
     };
 
-    // Configuration files that cannot be parsed may hold the region, so they are reported first.
+    // Configuration files that cannot be parsed may hold the region, so they are reported instead.
+    // Otherwise the failure of instance metadata is quoted, with a hint about its hop limit only if it is a timeout.
     let reason = match &settings.profiles {
         Ok(_) => add_hop_limit_hint(&reason),
         Err(broken) => format!("the AWS configuration files cannot be parsed: {broken}"),

@@ -58,6 +58,7 @@ impl S3Access {
             Some(region) => Region::new(region.to_owned()),
             // The region of this instance says nothing about a server outside AWS.
             None if !is_amazon => {
+                // This disables only EC2 instance metadata. The environment, the profile and ECS are still consulted.
                 let no_metadata = Err(String::new());
                 let found = region::find(&settings, &no_metadata).await;
                 found.unwrap_or(Region::from_static(COMPATIBLE_REGION))

@@ -73,6 +73,7 @@ pub(super) async fn remains(
             "EC2 lists no matching instance, so this may not be the account {recorded_scope}"
         )));
     };
+    // In another account or region, the instance would look deleted even if it exists.
     if current_scope != recorded_scope {
         return Ok(Some(format!(
             "its instance {id} was in {recorded_scope}, but this agent sees {current_scope}"

@@ -184,6 +184,7 @@ impl Api {
 
     /// Returns the body of a successful response. Retries after a transient failure.
     pub(super) async fn get(&self, url: Url) -> Result<Vec<u8>, ApiError> {
+        // While a delay that the server has asked for is still running, no request is sent to this path.
         if let Some(cause) = self.pauses.cause(url.path()) {
             return Err(ApiError::new(FailureKind::Throttled, cause));
         }
@@ -194,6 +195,7 @@ impl Api {
                 Ok(body) => return Ok(body),
                 Err(error) => error,
             };
+            // An error without a delay is not retried within this poll.
             let Some(min_delay) = error.retry_after else {
                 return Err(error);
             };
@@ -210,6 +212,7 @@ impl Api {
         }
     }
 
+    /// Sends one request with the token, and returns the body if the status is 200 and the size is within the limit.
     async fn get_once(&self, url: Url) -> Result<Vec<u8>, ApiError> {
         let mut request = self.client.get(url);
         if let Some(token) = &self.token {
@@ -264,6 +267,7 @@ impl Api {
         let origin = self.base.origin().ascii_serialization();
         let message = format!("{name} at {origin} cannot be reached ({cause}): {fix}");
 
+        // `None` rules out a retry within this poll. Zero allows one after the usual backoff.
         let retry_after = if is_timeout || is_certificate_error {
             None
         } else {

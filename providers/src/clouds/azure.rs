@@ -228,6 +228,7 @@ fn join(
     let mut listing = Listing::default();
     let machines = match machines {
         Ok(machines) => machines,
+        // Rejected credentials fail the poll. After any other error, the addresses are still usable as seeds.
         Err(error) if error.status == Some(StatusCode::UNAUTHORIZED) => return Err(error),
         Err(error) => {
             let warning = format!("the machines' ids and zones are unknown: {}", error.message);
@@ -344,6 +345,7 @@ impl Cloud for Azure {
         Ok(Presence::Gone)
     }
 
+    /// Returns true if the machine at the id's path is running, and is not a new machine of the same name.
     async fn is_running(&self, api: &Api, id: &str) -> Result<bool, ApiError> {
         let Some(MachineLocation { scope, path, vm_id }) = locate(api, id) else {
             return Ok(false);

@@ -141,6 +141,7 @@ impl Gce {
             return None;
         }
 
+        // The `PARTIAL` prefix makes the agent keep its earlier seeds in addition to the listed ones.
         let names = Vec::from_iter(unreachable).join(", ");
         Some(format!(
             "{}: GCE cannot reach {names}; if no server runs there, set zone_pattern",

@@ -102,6 +102,7 @@ impl Cloud for Hetzner {
         Ok(Arc::new(self.token.clone()))
     }
 
+    /// Lists the matching servers' addresses of the selected type. Those that are not running are only counted.
     async fn list(&self, api: &Api) -> Result<Listing, ApiError> {
         let mut parameters = vec![("per_page", "50")];
         if let Some(selector) = self.selector.as_deref() {

@@ -147,6 +147,7 @@ impl Cloud for Linode {
         Ok(Arc::new(self.token.clone()))
     }
 
+    /// Lists the matching Linodes' addresses of the selected type. Those that are not running are only counted.
     async fn list(&self, api: &Api) -> Result<Listing, ApiError> {
         let filtered_api = Api {
             header: Some(("X-Filter", self.filter.clone())),

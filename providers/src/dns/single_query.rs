@@ -78,6 +78,7 @@ pub(crate) struct SocketDnsNetwork;
 
 #[async_trait]
 impl Network for SocketDnsNetwork {
+    /// Sends `request` to one name server. Over UDP, hickory repeats it over TCP if the response is truncated.
     async fn exchange(
         &self,
         server: SocketAddr,

@@ -59,6 +59,7 @@ impl RuntimeProvider for Sockets {
         self.tokio.connect_tcp(self.server, local, timeout)
     }
 
+    /// Binds a socket and connects it to the name server, so that the kernel reports a closed port as an error.
     fn bind_udp(
         &self,
         local: SocketAddr,

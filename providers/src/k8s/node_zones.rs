@@ -47,6 +47,7 @@ impl NodeZones {
                     );
                     None
                 });
+                // A failure is cached too, as "no zone", so this value never asks for the same node twice.
                 self.known.insert(node.clone(), zone);
             }
             pod.instance.zone = self.known.get(node).cloned().flatten();

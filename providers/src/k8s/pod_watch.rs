@@ -143,7 +143,8 @@ async fn run(query: PodQuery, latest: watch::Sender<Option<PodList>>) -> Infalli
     }
 }
 
-/// Lists the pods and follows their changes. Returns `Ok` if the watch has expired, so that they must be listed again.
+/// Lists the pods and follows their changes. Returns `Ok` if the watch reports an error event, such as its expiry, or
+/// outlasts its deadline. The pods must then be listed again.
 async fn list_and_watch(
     query: &PodQuery,
     latest: &watch::Sender<Option<PodList>>,

@@ -36,6 +36,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ReadAfterClose<S> {
             )
         });
 
+        // The agent may have responded and closed the connection early. The write stays pending, so that the response
+        // is read instead of being hidden by this error.
         if is_closed {
             Poll::Pending
         } else {

@@ -207,6 +207,8 @@ fn show_decision(
     Ok(Outcome::Done)
 }
 
+/// Runs `bootstrap complete`, which tells the agent that the cluster has formed. Fails if no cluster id is given or
+/// known, or if the agent has recorded the report but still shows other voters.
 async fn complete(args: CompleteArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let known = client.peek_bootstrap().await?.cluster_id;
@@ -270,7 +272,8 @@ fn voter_label(voter: &Voter) -> String {
     }
 }
 
-/// Returns false if the agent's status shows other voters than the `requested` ones. An earlier release has no status.
+/// Returns false if the agent's status shows other voters than the `requested` ones. Returns true if none were
+/// requested, or if the agent cannot be queried: an earlier release has no status.
 async fn are_voters_in_effect(client: &Client, requested: &[VoterRequest]) -> bool {
     if requested.is_empty() {
         return true;
@@ -283,6 +286,7 @@ async fn are_voters_in_effect(client: &Client, requested: &[VoterRequest]) -> bo
     };
 
     let is_voter = |id: NodeId| {
+        // The request may name a node by an id that it had earlier.
         let current_id = former_id::resolve(&members, id);
         status
             .voters
@@ -295,6 +299,7 @@ async fn are_voters_in_effect(client: &Client, requested: &[VoterRequest]) -> bo
     status.voters.len() == requested.len() && ids.all(is_voter)
 }
 
+/// Runs `bootstrap reset`. After confirmation, it abandons the named cluster, or else gives this agent a new id.
 async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let known = client.peek_bootstrap().await?;
@@ -326,6 +331,7 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
     }
 
     let ResetResponse { forgotten, answer } = client.post("/v1/bootstrap/reset", &request).await?;
+    // The agent returns a new id only if it has reset itself.
     if let Some(id) = answer.new_id {
         writeln!(output.out, "the agent was reset; its new node id is {id}")?;
     } else if let Some(id) = args.cluster {
@@ -351,6 +357,7 @@ async fn retract(args: RetractArgs, output: &mut Output<'_>) -> Result<Outcome, 
     Ok(Outcome::Done)
 }
 
+/// Runs `bootstrap resolve`, which ends a split brain by keeping one cluster. It fails unless the user confirms.
 async fn resolve(args: ResolveArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     writeln!(

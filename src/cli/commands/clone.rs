@@ -63,6 +63,8 @@ struct ActionFlags {
     timeout: Duration,
 }
 
+/// Runs `clone`, which decides what becomes of an agent that is quarantined because its state may be a copy. Every
+/// subcommand but `wait` asks for confirmation and sends the choice. All then wait for the quarantine to end.
 pub(crate) async fn run(args: &CloneArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let (action, flags, effect) = match &args.act {
         CloneSubcommand::Wait(at) => {

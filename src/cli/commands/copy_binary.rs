@@ -28,6 +28,7 @@ pub(crate) struct CopyBinaryArgs {
     path: PathBuf,
 }
 
+/// Copies this program to the given file or directory, through a temporary file that is removed on failure.
 pub(crate) fn run(args: &CopyBinaryArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let target = if args.path.is_dir() {
         args.path.join("chronik-agent")

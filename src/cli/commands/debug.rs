@@ -57,6 +57,7 @@ enum DebugSubcommand {
     },
 }
 
+/// Runs `debug bundle`, which collects the agent's responses in one JSON document for a bug report.
 pub(crate) async fn run(args: DebugArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let DebugSubcommand::Bundle { at, output: file } = args.act;
     let client = at.client()?;

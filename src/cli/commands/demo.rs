@@ -47,6 +47,8 @@ pub struct DemoArgs {
     keep: bool,
 }
 
+/// Runs a demo cluster of local processes until the user quits. Then stops them and, without `--keep`, deletes their
+/// files.
 pub(crate) async fn run(
     args: &DemoArgs,
     output: &mut Output<'_>,

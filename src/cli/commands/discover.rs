@@ -73,8 +73,10 @@ impl DiscoverJsonOutput {
     }
 }
 
+/// Polls one provider once, without an agent, and prints the addresses or the failure.
 pub(crate) async fn run(args: &DiscoverArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let spec = Spec::parse(&args.spec)?;
+    // These are values that are valid, but probably not what was meant.
     for doubt in spec.doubts() {
         writeln!(output.err, "warning: {doubt}")?;
     }

@@ -28,6 +28,7 @@ pub struct ForgetArgs {
     yes: bool,
 }
 
+/// Runs `forget`, which removes the failed or left members with the given name or id, after confirmation.
 pub(crate) async fn run(args: ForgetArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let found = match find(&client, &args.node).await? {
@@ -88,6 +89,7 @@ async fn find(
 ) -> Result<Result<Vec<(NodeId, String)>, String>, CliError> {
     let members: api::Members = client.get_json("/v1/members").await?;
     let given_id = node.parse::<NodeId>().ok();
+    // The given id may be one that a member had earlier.
     let current_id = given_id.map(|id| api::former_id::resolve(&members, id));
     let matching: Vec<&api::Member> = members
         .members

@@ -35,6 +35,7 @@ pub struct JoinArgs {
     addrs: Vec<String>,
 }
 
+/// Asks the agent to contact the given addresses, and prints each result. Succeeds if at least one was joined.
 pub(crate) async fn join(args: JoinArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let request = api::JoinRequest { addrs: args.addrs };
@@ -81,6 +82,9 @@ pub struct LeaveArgs {
     timeout: Duration,
 }
 
+/// Runs `leave`, which stops the agent gracefully. With `--for-good`, the server is first removed from its cluster.
+/// `--if-scaled-down` only removes the server, and only if its pod is being scaled down.
+///
 /// `remove_server` removes the local server from its cluster, and returns false on a timeout.
 pub(crate) async fn leave(
     args: LeaveArgs,
@@ -95,6 +99,7 @@ pub(crate) async fn leave(
     let client = args.at.client()?;
     let myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
 
+    // A pod also stops for a restart or an update, and its server must then stay a member.
     if args.if_scaled_down {
         let statefulset: StatefulSetStatus = client.get_json("/v1/statefulset").await?;
         if !statefulset.scaled_down {
@@ -134,6 +139,7 @@ pub(crate) async fn leave(
             return Ok(Outcome::Done);
         }
 
+        // A server that reports through the API is told to stop by its agent, which must therefore still be running.
         if driver.server == ServerFlag::API {
             match tokio::time::timeout(STOP_TIMEOUT, wait_for_stop(&client)).await {
                 Ok(stopped) => stopped?,
@@ -169,6 +175,7 @@ pub struct HealthArgs {
     what: Option<HealthCheck>,
 }
 
+/// Runs `health`. Without a condition, it checks only that the agent responds; with one, it checks the local server.
 pub(crate) async fn health(args: HealthArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let Some(what) = args.what else {
@@ -189,6 +196,7 @@ pub(crate) async fn health(args: HealthArgs, output: &mut Output<'_>) -> Result<
     }
 }
 
+/// Collects from the agent what the health conditions are judged on. `caught-up` fails without `/v1/status`.
 async fn fetch_evidence(client: &Client, what: HealthCheck) -> Result<HealthEvidence, ClientError> {
     let known = client.peek_bootstrap().await?;
     let info: api::Info = client.get_json("/v1/info").await?;
@@ -209,6 +217,7 @@ async fn fetch_evidence(client: &Client, what: HealthCheck) -> Result<HealthEvid
     let reason_codes = known.reasons.iter().map(|reason| reason.code.as_str());
     Ok(HealthEvidence {
         id: myself.id,
+        // A surplus server is one that must wait because the cluster has enough voters.
         is_surplus: HealthEvidence::is_surplus(known.decision, reason_codes),
         is_voter: known.established && known.me.is_some_and(|me| me.voter),
         report: myself.server,

@@ -73,6 +73,8 @@ enum KeysSubcommand {
     },
 }
 
+/// Lists or changes the gossip keys of all members, and prints each member's keyring. The outcome is `Failed` unless
+/// the agent reports the operation as done.
 pub(crate) async fn run(args: KeysArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let (at, path, body) = match args.what {
         KeysSubcommand::List { at } => (at, "/v1/keys", None),

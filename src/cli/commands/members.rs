@@ -69,6 +69,7 @@ pub(super) fn enum_parser<T: StringEnum + Send + Sync>() -> impl TypedValueParse
         .map(|word| T::named(&word).expect("clap accepts only the listed values"))
 }
 
+/// Prints the members that match the filters, which the agent applies. With `--watch`, it repeats after each change.
 pub(crate) async fn run(args: MembersArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let statuses = args
         .status

@@ -30,6 +30,7 @@ pub struct MonitorArgs {
     since: Option<Duration>,
 }
 
+/// Prints the agent's events as they occur, and returns only on an error. Past events are shown only with `--since`.
 pub(crate) async fn run(args: &MonitorArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let mut response = client.get(PATH, Duration::ZERO).await?;
@@ -56,6 +57,8 @@ pub(crate) async fn run(args: &MonitorArgs, output: &mut Output<'_>) -> Result<O
         max_age = None;
 
         output.out.flush()?;
+        // This waits for a change, and retries while the agent is unavailable. On a terminal it also returns every
+        // second.
         response = watch::next_response(&client, PATH, &response, output).await?;
     }
 }

@@ -27,6 +27,7 @@ pub struct ReachabilityArgs {
     format: Format,
 }
 
+/// Prints how the agents reach each other. The outcome is `Failed` if there is any problem, in either format.
 pub(crate) async fn run(
     args: &ReachabilityArgs,
     output: &mut Output<'_>,

@@ -39,6 +39,8 @@ enum RttFormat {
     Text,
 }
 
+/// Prints the round-trip time between two members, or from this agent to one. The outcome is `NothingMatched` if a
+/// member is unknown, which the agent answers with 404, or if the time is not known yet.
 pub(crate) async fn run(args: RttArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let pairs = match args.other {

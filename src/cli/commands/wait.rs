@@ -54,6 +54,8 @@ pub struct WaitArgs {
     format: Option<Format>,
 }
 
+/// Runs `wait`, and prints the response that met the condition. It asks on the server's behalf, so the agent may record
+/// that the server has been given its bootstrap decision.
 pub(crate) async fn run(args: &WaitArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let mut waiting = WaitProgress::new(Some(args.timeout), output);
@@ -74,6 +76,7 @@ pub(crate) async fn run(args: &WaitArgs, output: &mut Output<'_>) -> Result<Outc
             return Ok(Outcome::Failed);
         }
         Ok(ConditionWaitResult::TimedOut) => return Ok(waiting.report_timeout()?),
+        // A temporary error is retried, so it gets here only once the time has run out.
         Err(error) if error.is_transient() => return Ok(waiting.report_timeout()?),
         Err(error) => return Err(error.into()),
     };

@@ -111,7 +111,7 @@ impl<'a, 'b> WaitProgress<'a, 'b> {
     /// Retries a request until the agent responds, since it may be starting or restarting.
     ///
     /// # Errors
-    /// Fails if the error is not temporary or the timeout expires.
+    /// Fails if the error is not temporary, the timeout has expired, or `fails_fast` is set.
     pub(crate) async fn retry<T>(
         &mut self,
         mut request: impl AsyncFnMut() -> Result<T, ClientError>,

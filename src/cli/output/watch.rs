@@ -46,6 +46,7 @@ impl WatchFlags {
     ) -> Result<Outcome, CliError> {
         let client = self.at.client()?;
         let mut response = match client.get(path, Duration::ZERO).await {
+            // The agent cannot serve this yet, so a watch retries. Any other failure of the first request ends it.
             Err(ClientError::Refused { status: 503, .. }) if self.watch => {
                 let nothing = RawApiResponse {
                     index: None,

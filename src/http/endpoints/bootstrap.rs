@@ -83,6 +83,7 @@ fn check_replaceable(snapshot: &Snapshot, report: &EstablishedReport) -> Result<
 
     for member in snapshot.membership.active() {
         let is_other_voter = member.id != snapshot.about.id && known.has_voter(member.id);
+        // The voter's server is up, and its agent does not belong to the cluster that is being adopted.
         if is_other_voter && member.founding.runs_server_outside(report.cluster_id) {
             return Err(Problem::conflict(&format!(
                 "the server of {} still runs in cluster {}: stop it before adopting cluster {}",
@@ -296,6 +297,8 @@ fn current_decision_response(api: &Api) -> Response {
     ))
 }
 
+/// Converts the bootstrap state to its API form. The local role, founders and voters are set only if the server may
+/// start, and `clusters` only in a conflict. `snapshot` is used to word the reasons.
 pub(crate) fn to_api_bootstrap(
     bootstrap: &Status,
     snapshot: &Snapshot,

@@ -25,6 +25,7 @@ use crate::{
 
 const SET_BODY_HINT: &str = r#"send {"tags":{"zone":"a"},"log_level":"debug"}, or one of them"#;
 
+/// Handles `GET /v1/config`: each setting with its value, its origin, and any value that waits for a restart.
 pub(crate) async fn get(
     State(api): State<Api>,
     uri: Uri,
@@ -38,6 +39,7 @@ pub(crate) async fn get(
         ..
     } = &*api.shared.configuration.now();
     let settings = FLAGS.iter().map(|flag| {
+        // These two have defaults that depend on the host, so the values in effect are shown.
         let values = match flag.name {
             "node-name" => vec![config.node_name.to_string()],
             "state-dir" => vec![config.state_dir.display().to_string()],
@@ -83,6 +85,7 @@ pub(crate) async fn set(
     apply_config_update(&api, update).await
 }
 
+/// Has the agent apply `wanted`, and returns the settings that differ. Any failure gives 409.
 async fn apply_config_update(api: &Api, wanted: ConfigUpdate) -> Result<Response, Problem> {
     let changes = api
         .shared

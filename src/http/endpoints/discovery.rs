@@ -16,6 +16,7 @@ use crate::{
     snapshot::{ProviderReport, Snapshot},
 };
 
+/// Handles `GET /v1/discovery`: each provider's latest result. A long poll first waits for a change.
 pub(crate) async fn get(
     State(api): State<Api>,
     uri: Uri,

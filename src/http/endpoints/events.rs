@@ -34,6 +34,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The interval between keep-alive comments on an idle stream, so that both ends detect a dead connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
+/// Handles `GET /v1/events`, a stream of changes. The stream holds a long-poll permit, and gets 503 if none is free.
 pub(crate) async fn get(
     State(api): State<Api>,
     uri: Uri,
@@ -47,6 +48,7 @@ pub(crate) async fn get(
     let permit = api.acquire_long_poll_permit()?;
 
     let mut cursor = SseCursor::from_last_event_id(&headers, &api.handle.snapshot());
+    // The event id has no place for the verdict, so only its changes from now on are sent.
     cursor.verdict = api.handle.verdict_index();
     let subscriber = SseSubscriber {
         api,
@@ -211,6 +213,7 @@ impl SseCursor {
         }
         self.notice = now.notices.last();
 
+        // The verdict is the planners' assessment of the cluster. Its event carries the whole status, and has no id.
         let verdict = api.handle.verdict_index();
         if self.verdict != verdict {
             self.verdict = verdict;

@@ -33,6 +33,7 @@ fn index(snapshot: &Snapshot) -> u64 {
     snapshot.membership.index
 }
 
+/// Handles `GET /v1/self`, which describes this agent and its server. A long poll first waits for a change.
 pub(crate) async fn get_self(
     State(api): State<Api>,
     uri: Uri,
@@ -106,6 +107,7 @@ fn self_etag_suffix(snapshot: &Snapshot, is_server_up: bool) -> String {
     format!("{joined}-{leaving}-{bootstrap_index}-{poll_index}-{applied}-{up}")
 }
 
+/// Handles `GET /v1/info`: the version, settings, limits and counters. A long poll first waits for a change.
 pub(crate) async fn info(
     State(api): State<Api>,
     uri: Uri,
@@ -205,6 +207,7 @@ fn display_key_file(path: &Path) -> String {
     path.display().to_string()
 }
 
+/// Describes the gossip encryption by key ids, never by the keys themselves. The first key is used for sending.
 fn encryption(snapshot: &Snapshot) -> api::keys::Encryption {
     let keys: Vec<String> = snapshot
         .encryption

@@ -28,6 +28,7 @@ use crate::{
 
 const JOIN_BODY_HINT: &str = r#"send {"addrs":["10.0.0.1:7946"]}"#;
 
+/// Handles `POST /v1/join`. The status is 200 even if no address responds; the body has the result for each.
 pub(crate) async fn join(
     State(api): State<Api>,
     headers: HeaderMap,
@@ -63,6 +64,8 @@ pub(crate) async fn forget(
     })?;
 
     let snapshot = api.handle.snapshot();
+    // This finds a cluster that a recovery has made and that has no live voter. Only its voters' reports show that it
+    // exists.
     if let Some(cluster) = survivors::lost_successor(&snapshot.membership, &snapshot.founding)
         && cluster.has_voter(forgotten)
     {
@@ -81,6 +84,7 @@ pub(crate) async fn forget(
         )));
     }
 
+    // `counts` is true if the node may have voted in the bootstrap, and so still counts for it.
     match api.handle.forget(forgotten, by).await {
         Ok(counts) => Ok(ok_response(json(&api::ForgetResponse {
             forgotten,

@@ -86,6 +86,7 @@ async fn read_id(headers: &HeaderMap, body: Body) -> Result<KeyId, Problem> {
 async fn apply_key_change(api: &Api, change: KeyChange) -> Result<Response, Problem> {
     let config = api.shared.configuration.now().config.clone();
     let key_path = config.encrypt_key_file.as_deref();
+    // Keys that come from an environment variable have no file to which a change could be written.
     if let Some(name) = key_path.and_then(private_file::variable) {
         let message = format!("--encrypt-key-file env:{name}: {}", key_file::IN_VARIABLE);
         return Err(Problem::new(StatusCode::CONFLICT, message));
@@ -139,6 +140,8 @@ fn build_response(api: &Api, members: Vec<MemberKeys>, change: Option<&KeyChange
     KeysResponse { done, members }
 }
 
+/// Converts a member's reply to its API form. A member that has not applied `change` gets a timeout error, unless it
+/// has another error already.
 fn to_member_keyring(
     snapshot: &Snapshot,
     member: MemberKeys,

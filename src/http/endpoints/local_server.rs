@@ -39,7 +39,7 @@ fn index(snapshot: &Snapshot) -> u64 {
 ///
 /// The agent normally assumes that the local server is asking, and records that it has been given the decision. Nothing
 /// is recorded if the request has `look=true`, or if it has no server id and the server is started by a launcher such
-/// as `exec`.
+/// as `exec`. Only a decision to bootstrap or to wait is ever recorded.
 pub(crate) async fn get(
     State(api): State<Api>,
     uri: Uri,
@@ -133,6 +133,7 @@ pub(crate) async fn handle_report(
     api.shared
         .last_report
         .set(&report, is_launcher, configured_cluster);
+    // `begun` announces that the server is about to start, which the agent records before it responds.
     let decision = if request.begun {
         api.handle.begin(report).await?
     } else {

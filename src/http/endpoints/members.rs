@@ -24,6 +24,7 @@ use crate::{
     snapshot::{MemberVersions, Snapshot},
 };
 
+/// Handles `GET /v1/members`. A long poll first waits for a change. Only the unfiltered list is cached.
 pub(crate) async fn get(
     State(api): State<Api>,
     uri: Uri,
@@ -169,6 +170,7 @@ fn members(
     }
 }
 
+/// Converts a member to its API form. `sources` names the discovery provider that lists each address.
 fn to_api_member(
     snapshot: &Snapshot,
     member: &Member,

@@ -358,6 +358,7 @@ fn write_health_metrics(page: &mut MetricsPageWriter<'_>, status: &ClusterStatus
     page.gauge("health_partial", help, [(NO_LABELS, partial)])?;
 
     let help = "Further hosts that can fail without the loss of quorum; absent without a cluster.";
+    // An unavailable cluster tolerates no failure, so it gets 0 instead of no sample.
     let mut tolerated = status.failures_tolerated;
     if tolerated.is_none() && status.health == Unavailable {
         tolerated = Some(0);

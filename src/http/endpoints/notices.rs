@@ -16,6 +16,7 @@ use crate::{
     snapshot::Snapshot,
 };
 
+/// Handles `GET /v1/notices`, which lists the recent events. A long poll first waits for a new one.
 pub(crate) async fn get(
     State(api): State<Api>,
     uri: Uri,

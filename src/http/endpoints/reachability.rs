@@ -48,6 +48,8 @@ pub(crate) async fn get(
     shown.truncate(MOST);
 
     let shown_ids = shown.iter().map(|member| member.id).collect();
+    // This asks those agents over the network how they reach each other. One without a report is shown as not
+    // answering.
     let reports = api.handle.survey_ways(shown_ids).await?;
     let others: Vec<&Member> = shown.into_iter().filter(|member| member.id != me).collect();
 

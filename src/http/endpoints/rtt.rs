@@ -93,6 +93,7 @@ fn rtt(snapshot: &Snapshot, from: Option<&str>, to: Option<&str>) -> Result<Rtt,
 /// Finds the single member whose id or name is `text`. `key` names the query parameter in error messages.
 fn find<'a>(snapshot: &'a Snapshot, key: &str, text: &str) -> Result<&'a Member, Problem> {
     let members = &snapshot.membership.members;
+    // An id that a member had earlier also finds it.
     if let Ok(id) = text.parse()
         && let Some(member) = members.get(&former_id::resolve(&snapshot.membership, id))
     {

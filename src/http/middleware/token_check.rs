@@ -70,6 +70,7 @@ fn has_token(request: &Request, token: Option<&Token>, exposure: ListenerExposur
     // A FleetLock client takes only a URL, which can have a password.
     headers.any(|header| {
         let converted = basic_to_bearer(header.as_bytes());
+        // This accepts the token itself, or the password that `maintenance token` derives from it.
         token.allows_turns(converted.as_deref().unwrap_or(header.as_bytes()))
     })
 }

@@ -45,9 +45,11 @@ pub(crate) struct AdoptArgs {
     yes: bool,
 }
 
+/// Runs `bootstrap adopt`, which registers existing servers as the voters of a cluster, after confirmation.
 pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let members: api::Members = client.get_json("/v1/members").await?;
+    // A node's former id is replaced with its current one.
     for id in &mut args.voter {
         *id = api::former_id::resolve(&members, *id);
     }
@@ -64,6 +66,8 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
 
     let decision = client.peek_bootstrap().await?;
     let mut myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
+    // The cluster id is derived from the server's name for its cluster. If the driver has not read that name, the one
+    // that the selected servers announce is used.
     if let Some(driver) = &mut myself.driver
         && driver.group.is_none()
     {

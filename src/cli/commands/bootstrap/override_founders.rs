@@ -36,6 +36,7 @@ pub(crate) struct OverrideArgs {
     yes: bool,
 }
 
+/// Runs `bootstrap override`, which forces a new cluster with the given founders, after confirmation.
 pub(crate) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let members: api::Members = client.get_json("/v1/members").await?;
@@ -75,6 +76,7 @@ pub(crate) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
          including their data, and bootstraps a new cluster{}.",
         describe_replaced_clusters(&client.peek_bootstrap().await?, &reported)
     )?;
+    // `--yes` was given before these clusters were shown, so it does not cover them.
     if args.yes {
         writeln!(output.err, "to confirm, run the same command again")?;
         return Ok(Outcome::Failed);
@@ -141,6 +143,8 @@ fn print_missing_founders(
     Ok(())
 }
 
+/// Prints the state of an override. The outcome is `Done` if all founders have accepted it or only need the command
+/// repeated on their nodes. Otherwise it is `Failed` if any has replied without accepting, or else `TimedOut`.
 fn report_override_result(
     response: &OverrideResponse,
     output: &mut Output<'_>,
@@ -156,6 +160,7 @@ fn report_override_result(
 
     print_missing_founders(response, output)?;
     let id = response.cluster_id;
+    // `unsaid` means that the founder, which has no gossip key, trusts only an override given to its own agent.
     let only_needs_repeating = response.missing.iter().all(|missing| missing.unsaid);
     if only_needs_repeating {
         writeln!(
