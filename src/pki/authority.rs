@@ -61,6 +61,8 @@ impl Authority {
         Self::create(now, Some(self))
     }
 
+    /// Generates a key and a self-signed CA. With a `previous` CA, the result also trusts all of that one's
+    /// certificates.
     fn create(now: SystemTime, previous: Option<&Self>) -> Result<Self, String> {
         let key = x509::generate_key()?;
         let request = Request {
@@ -104,6 +106,8 @@ impl Authority {
             .map_err(|error| format!("{}: {error}", path.display()))
     }
 
+    /// Parses a CA file. It must hold exactly one private key, and for that key a CA certificate without name
+    /// constraints, which becomes the signer. All certificates in the file are trusted.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let blocks = pem::blocks(text)?;
         let certificates = parse_certificates(text)?;
@@ -243,6 +247,8 @@ impl Authority {
         })
     }
 
+    /// Returns the validity of a certificate that is issued at `now`. Without a `lifetime`, it lasts as long as the CA.
+    /// Fails if the CA is not valid at that time.
     pub(super) fn validity(
         &self,
         now: SystemTime,

@@ -33,6 +33,7 @@ impl TlsExport {
         peer_hosts: &[&str],
         now: SystemTime,
     ) -> Result<Self, String> {
+        // These are the files that `exec` wrote for etcd: the CAs that it trusts, and its certificate.
         let [ca_file, cert_file, _] = host::files(data_dir);
         let loaded_cas = read_certificates(&ca_file);
         let Some(current) = read_certificates(&cert_file).into_iter().next() else {
@@ -50,6 +51,7 @@ impl TlsExport {
 
         let mut names = current.names;
         names.extend(peer_hosts.iter().filter_map(|host| parse_name(host).ok()));
+        // `HOST_NAME` is the fixed CommonName that all hosts share, and the only one that etcd accepts from a peer.
         let server = authority.issue(&Request {
             common_name: HOST_NAME,
             usage: Usage::Host,
@@ -57,6 +59,7 @@ impl TlsExport {
             validity: authority.validity(now, None)?,
             key: &x509::generate_key()?,
         })?;
+        // etcd takes the CommonName of a client certificate as the user, so this one logs in as root.
         let root = authority.issue_client("root", now, None)?;
 
         let mut retired_cas = loaded_cas;

@@ -163,6 +163,9 @@ impl Finding {
 }
 
 impl TlsState {
+    /// Turns the `certificates` that are near or past their expiry, and the `findings`, into the problems of `host`.
+    /// `now` is in Unix seconds. `is_automatic` is true with automatic TLS, and only selects the advice about an
+    /// expiry.
     pub(crate) fn assess(
         host: &str,
         certificates: Vec<Watched>,

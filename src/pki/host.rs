@@ -118,8 +118,9 @@ impl HostCertificate {
             .is_some_and(|certificate| certificate.validity.contains(unix_seconds(now)))
     }
 
-    /// Renews the certificate if that is due, and returns whether it did. If the CA file is unusable, or the running
-    /// server does not accept it, the previous CA goes on signing.
+    /// Renews the certificate if that is due, and returns whether it did. If the CA file is unusable, the running
+    /// server does not accept it, or signing with it fails, the previous CA goes on signing, if there is one. The
+    /// second result then says what is wrong.
     pub(crate) fn refresh(
         &mut self,
         is_accepted: impl Fn(&Authority) -> bool,
@@ -163,6 +164,7 @@ impl HostCertificate {
             None => x509::generate_key()?,
         };
         let validity = authority.validity(now, self.lifetime)?;
+        // `HOST_NAME` is a fixed CommonName that all hosts share. This host's own names go into `names`.
         let credential = authority.issue(&Request {
             common_name: HOST_NAME,
             usage: Usage::Host,
@@ -171,6 +173,7 @@ impl HostCertificate {
             key: &key,
         })?;
 
+        // The `kept` CAs stay in the trusted file, even if the CA file has dropped them.
         let bundle = authority.bundle() + &encode(self.retired_by(&authority));
         self.write([&bundle, &credential.cert, &credential.key])
             .map_err(|error| format!("cannot write to {}: {error}", self.dir.display()))?;
@@ -207,7 +210,9 @@ impl HostCertificate {
         !is_due
     }
 
-    /// Includes every interface, because etcd compares a peer's certificate with the connection's source address.
+    /// Returns the configured names, the host name, the loopback names and every interface address that is not
+    /// link-local. The addresses are needed because etcd compares a peer's certificate with the connection's source
+    /// address.
     fn current_names(&self) -> BTreeSet<String> {
         let mut names = self.names.clone();
         for interface in if_addrs::get_if_addrs().unwrap_or_default() {

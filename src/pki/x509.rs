@@ -28,6 +28,8 @@ fn name_as_text(name: &GeneralName<'_>) -> Option<String> {
     Some(IpAddr::from(v6).to_string())
 }
 
+/// Extracts the fields that the agent uses from a DER certificate. No signature is verified: `is_self_signed` only
+/// compares the subject with the issuer.
 pub(crate) fn parse(der: &[u8]) -> Result<Certificate, String> {
     let (_, parsed) = parse_x509_certificate(der)
         .map_err(|error| format!("a certificate is invalid ({error})"))?;

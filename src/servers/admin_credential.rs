@@ -23,7 +23,8 @@ pub(super) fn read(path: &Path) -> Result<String, Fault> {
     Ok(secret)
 }
 
-/// Reads a credential that may have several lines, without surrounding whitespace.
+/// Reads a credential that may have several lines, without surrounding whitespace. Fails if the file is not private, or
+/// the credential is empty or longer than `MAX_LENGTH`.
 pub(super) fn read_lines(path: &Path) -> Result<String, Fault> {
     let fault = |problem: String| Fault::Secret(format!("{}: {problem}", path.display()));
     let bytes = private_file::read(path, AllowedOwner::Shared)

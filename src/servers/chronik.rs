@@ -108,8 +108,8 @@ impl Chronik {
     /// Polls the local server for its voters, its version and the Raft leader, and records them in `member_views` and
     /// `lists`.
     ///
-    /// Fails if the server does not answer, rejects the agent, is not one of its own voters, or is stalled: it knows no
-    /// leader although a majority follows one.
+    /// Fails if the server does not report its health or its version, rejects the agent, is not one of its own voters,
+    /// or is stalled: it knows no leader although a majority follows one.
     async fn read_state(&self) -> Result<ServerPollResult, ServerRequestError> {
         let began = now();
         let view = self.api.health(REQUEST_TIMEOUT).await?;
@@ -117,6 +117,9 @@ impl Chronik {
 
         let me = view.node_id;
         let version = self.api.version(REQUEST_TIMEOUT).await?;
+        // `record_version` keeps the version for `rules`. `refresh` requests the list only if one is due, so the list
+        // may be from an earlier poll. `review` forgets the servers that are no longer voters, and marks the stalled
+        // ones.
         self.lists.record_version(me, &version);
         self.lists
             .refresh(vec![(me, Source::Local(self.api.clone()))], REQUEST_TIMEOUT)
@@ -141,6 +144,7 @@ impl Chronik {
             views.is_replicated = is_replicated;
             views.handle_local(view.clone());
         });
+        // The troubles start with the members' disagreements about the leader or the voters.
         let mut troubles = self.member_views.borrow().problems();
         let leader = self.leader(&view, &list, began, &mut troubles);
 
@@ -237,7 +241,7 @@ impl Chronik {
         };
 
         // The server is unreachable, so its next reply is taken to come from a new process, to which the recorded views
-        // and lists do not apply.
+        // and lists do not apply. The recorded versions are kept.
         self.member_views
             .send_replace(ChronikMemberViews::default());
         self.lists.discard();
@@ -322,6 +326,8 @@ impl Chronik {
 
         let error = match peer.health(PROBE_TIMEOUT).await {
             Ok(view) => {
+                // A server counts as down if it is another node, has no voters yet, or is stalled: it follows no leader
+                // although a majority does. None of these contributes to the quorum as this member.
                 let is_this_member = view.node_id == id && !view.voters.is_empty();
                 if !is_this_member || self.lists.get().is_stalled(id) {
                     return ChronikPeerProbe::Down;
@@ -330,6 +336,8 @@ impl Chronik {
             }
             Err(error) => error,
         };
+        // Something listens, but the agent cannot authenticate to it or understand it, which shows neither health nor
+        // failure.
         if error.fault.is_inconclusive() {
             return ChronikPeerProbe::Unknown(error.to_string());
         }
@@ -367,6 +375,7 @@ impl Chronik {
         let rules = self.rules();
         let servers = self.lists.get();
         for id in poll.members.iter().filter_map(|member| member.number) {
+            // A stalled server follows no Raft leader although a majority does, so its list is not trusted.
             let list = if servers.is_stalled(id) {
                 List::Absent
             } else {
@@ -377,6 +386,8 @@ impl Chronik {
         }
 
         let me = poll.identity.member.parse().unwrap_or_default();
+        // With replication, each partition's leader reports the copies. Without it, a partition's only copy is on its
+        // leader, which the local list names.
         let placement = if rules.is_replicated {
             partitions::replicated(me, &lists)
         } else {
@@ -394,6 +405,7 @@ impl Chronik {
     /// Returns the means to change the members, once the version of each one that runs is known.
     fn member_changes(&self) -> Result<MemberChanges<'_>, ServerRequestError> {
         let servers = self.lists.get();
+        // The procedure for a change depends on the version of every server.
         let peer_without_version = self
             .member_views
             .borrow()
@@ -499,6 +511,8 @@ impl Driver for Chronik {
         Box::pin(std::future::ready(Ok(settings)))
     }
 
+    /// Fails if nothing accepts connections at the Raft address that the agent advertises. Passes if it advertises
+    /// none.
     fn check_adoption<'a>(
         &'a self,
         _: &'a ServerPollResult,
@@ -561,6 +575,8 @@ impl Driver for Chronik {
     ) -> ServerChangeFuture<'a> {
         Box::pin(async move {
             let changes = self.member_changes()?;
+            // The replacement is empty. Removing its node id and adding it again makes the leader forget that node's
+            // Raft log. Without replication, it just starts under the old node id.
             if changes.is_replicated {
                 changes.add_again(number, endpoints).await
             } else {

@@ -32,6 +32,8 @@ impl ClusterMatch {
         let Some(cluster) = cluster else {
             return Self::Open;
         };
+        // `adopted` is the id that the server's cluster would get in an adoption. Only an adopted cluster has no
+        // `founding`. A mismatch with such a cluster proves nothing, so it is left open.
         let adopted = adopted(driver, name, identity);
 
         let Some(initial_config) = &cluster.founding else {
@@ -48,6 +50,8 @@ impl ClusterMatch {
             };
         };
 
+        // These are the identifiers that a server bootstrapped from that configuration could report. There are none if
+        // the driver cannot compute them.
         let expected_groups = driver.founded_as(initial_config);
         if expected_groups.is_empty() {
             return Self::Open;

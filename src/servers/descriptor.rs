@@ -94,7 +94,7 @@ pub(crate) struct Properties {
 }
 
 impl Properties {
-    /// Creates the properties of a server that has no templates and no demo, and accepts any secret.
+    /// Creates the properties of a server that has no templates and no demo, and accepts any one-line secret.
     pub(super) const fn new(
         name: &'static str,
         description: &'static str,

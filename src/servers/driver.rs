@@ -140,7 +140,8 @@ pub trait Driver: fmt::Debug + Send + Sync {
     /// Receives the recorded voters and the agents before each poll, for servers that keep no member list themselves.
     fn observe_agents(&self, _: Option<&Cluster>, _: &Membership) {}
 
-    /// Polls the local server for its state. Returns within four seconds, and limits the size of the response.
+    /// Polls the local server for its state, and limits the size of the response. Returns within four seconds, except
+    /// for hooks and `--server api`.
     fn ask(&self) -> ServerPollFuture<'_>;
 
     /// Polls the local server like [`Self::ask`]. If the server cannot report its cluster id, the driver may infer it
@@ -343,7 +344,8 @@ pub trait Driver: fmt::Debug + Send + Sync {
 
     /// Applies one membership change through the local server, which must be the leader unless
     /// [`Self::forwards_changes`] is true. If `on_version` is set, the change is applied only if the cluster
-    /// configuration still has that version. Returns within six seconds.
+    /// configuration still has that version. Returns within six seconds, except that a replicating Chronik may take
+    /// about 36, and that hooks and `--server api` follow `--server-timeout`.
     fn change<'a>(
         &'a self,
         change: &'a MemberChange,

@@ -151,6 +151,7 @@ impl Etcd {
             }
             MemberChange::Swap { .. } => Err(self.refusal("etcd cannot make two changes at once")),
             MemberChange::Move { member, address } => {
+                // Some etcd versions drop the learner flag when they update a member's address.
                 let is_learner = poll
                     .members
                     .iter()
@@ -324,6 +325,7 @@ impl Driver for Etcd {
         }
 
         // The cluster id depends on the scheme of the peer URLs, which the initial configuration does not include.
+        // The template passes the agents' cluster id to etcd as its cluster token.
         let token = initial_config.id().to_string();
         let mut cluster_ids = Vec::new();
         for scheme in ["http", "https"] {
@@ -335,6 +337,8 @@ impl Driver for Etcd {
         cluster_ids
     }
 
+    /// Returns the settings that an adopted cluster keeps: this member's name, and the peer URL scheme, which all
+    /// members share. Each is empty if the member list does not give it.
     fn running_settings<'a>(&'a self, poll: &'a ServerPollResult) -> SettingsFuture<'a> {
         let me = own_entry(poll);
         let name = me.map_or("", |me| &me.name);

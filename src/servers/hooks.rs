@@ -111,8 +111,8 @@ impl Hooks {
         Ok(poll)
     }
 
-    /// Marks the voter that this agent has just added as not yet started. Forgets that voter once it is running or no
-    /// longer listed, or once the local server stops leading.
+    /// Sets `has_run` to false in `poll` for the voter that this agent has just added, which has not started yet.
+    /// Forgets that voter once it is running or no longer listed, or once the local server stops leading.
     fn mark_added_voter(&self, poll: &mut ServerPollResult, status: &ServerStatus) {
         let Some(address) = self.added.send_replace(None) else {
             return;
@@ -284,6 +284,8 @@ impl Driver for Hooks {
         vec![initial_config.id().to_string(), String::new()]
     }
 
+    /// Stores the founders while the cluster is forming, for the `initialize` hook, and the endpoints of the servers
+    /// that their agents report as up.
     fn observe_agents(&self, cluster: Option<&Cluster>, agents: &Membership) {
         let forming = cluster
             .filter(|cluster| !cluster.established)
@@ -310,6 +312,8 @@ impl Driver for Hooks {
         self.status.borrow().applied.is_some()
     }
 
+    /// Returns the handover to the member `successor`, or `None` if the server has no such step. The handover fails if
+    /// the last report does not list that member.
     fn hand_over<'a>(
         &'a self,
         _: &'a ServerPollResult,
@@ -351,6 +355,7 @@ impl Driver for Hooks {
             || self.status.borrow().supports.contains(&StepAction::Promote);
         let has_learners = self.supports(StepAction::Promote) && is_progress_checked;
 
+        // A server that adds itself when it starts needs no `add` step.
         let can_grow = self.supports(StepAction::Add) || self.joins_itself();
         if !can_grow || !self.supports(StepAction::Remove) {
             return None;

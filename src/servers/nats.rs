@@ -123,6 +123,7 @@ impl Nats {
         let local: Reply<JetStream> = server
             .request(&subject, &json!({}), REQUEST_TIMEOUT)
             .await?;
+        // The meta group is the Raft group of JetStream's metadata, whose peers are the cluster's members.
         let Some(local_view) = local.data.meta_cluster else {
             return Ok(local_only_result(&server.info, Some(DISABLED)));
         };
@@ -177,7 +178,8 @@ impl Nats {
     /// Removes `member` from the meta group. Fails, so that the caller retries, while a preparatory step is under way.
     ///
     /// The streams whose only replica is on a running member are first moved elsewhere. A member that has stopped since
-    /// the placement was last read is refused until the placement has been read again.
+    /// the placement was last read is refused until the placement has been read again, because that placement still
+    /// counts its replicas as running.
     async fn remove(&self, member: &str) -> Result<(), Fault> {
         let mut server = self.connect().await?;
         let meta = meta_group(&mut server).await?.ok_or(Fault::Leaderless)?;
@@ -201,6 +203,8 @@ impl Nats {
             ));
         }
 
+        // `member_id` is NATS's peer id, a hash of the name. It also identifies a member whose name the leader does not
+        // know.
         let request = json!({"peer": "", "peer_id": member_id(member)});
         command(&mut server, REMOVE, &request).await
     }
@@ -349,6 +353,8 @@ impl Driver for Nats {
         self.with_timeout(SERVER_POLL_TIMEOUT, self.read_state())
     }
 
+    /// Reads the identity from the `INFO` line, which needs no login. Returns `None` if the server does not answer, or
+    /// its cluster name is not a cluster id.
     fn announced_identity(&self) -> BoxFuture<'_, Option<Identity>> {
         Box::pin(async {
             let (_, info) = self.dialer.dial(REQUEST_TIMEOUT).await.ok()?;

@@ -110,6 +110,8 @@ impl RabbitMq {
         let own_name = node.name;
 
         let problem = status.problem(&own_name);
+        // RabbitMQ has no cluster-wide leader. The agents use the running node whose name sorts first, if a majority
+        // runs.
         let leader = match problem {
             None => status.leader().cloned(),
             Some(_) => None,
@@ -249,12 +251,14 @@ impl RabbitMq {
     }
 
     /// Removes the node `leaving` from the RabbitMQ cluster, in several stages that also deal with its queue and stream
-    /// replicas. Each stage is planned from the cluster's current state, so calling this again resumes an interrupted
+    /// replicas. `may_lose_data` allows the removal although the node may hold the only current copy of a queue or
+    /// stream. Each stage is planned from the cluster's current state, so calling this again resumes an interrupted
     /// removal.
     async fn remove(&self, leaving: &str, may_lose_data: bool) -> Result<(), Fault> {
         let mut node = self.connect().await?;
         loop {
             let status = Status::read(&mut node).await?;
+            // `leader` is `None` unless a majority of the members is running.
             if status.leader().is_none() {
                 return Err(Fault::Leaderless);
             }

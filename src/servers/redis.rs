@@ -145,7 +145,8 @@ impl Redis {
     }
 
     /// Polls the local server and its Sentinel. Lists only the local server if no Sentinel names a master, or if the
-    /// server is not a member.
+    /// server is not a member. The poll also repairs the local server's priority, its write pause and the master that
+    /// it follows.
     async fn read_state(&self) -> Result<ServerPollResult, ServerRequestError> {
         let (own_address, sentinel) = self.own()?;
         let (local, sentinel_state) = tokio::join!(self.server.info(), sentinel.sentinel_state());
@@ -153,6 +154,7 @@ impl Redis {
         let roster = self.roster.borrow().clone();
 
         // The roster has voters once the cluster has formed. From then on, an empty replica must not be promoted.
+        // `update` gives such a replica priority 0, and undoes that once it has data.
         if !roster.voters.is_empty()
             && let Err(error) = empty_replica::update(&self.server, &local).await
         {
@@ -168,7 +170,7 @@ impl Redis {
             .as_ref()
             .is_some_and(|view| view.has_stable_master(own_address));
         if self.failover.is_pending() && is_still_master {
-            // Sentinel has aborted the failover.
+            // Sentinel has aborted the planned failover, so the writes that were paused for it may resume.
             self.failover.unpause(&self.server).await?;
         }
 
@@ -315,6 +317,8 @@ impl Redis {
         if elected == own_address {
             return Ok(local.is_master().then(|| local.clone()));
         }
+        // Sentinel names another master, so the planned failover has succeeded. `finish` makes the local server a
+        // replica, and ends its write pause. `local` is out of date after that.
         if self.failover.is_pending() {
             self.failover.finish(&self.server, split(elected)).await?;
             return Ok(None);
@@ -360,6 +364,7 @@ impl Redis {
         let name = self.sentinel_view().await?.master.name;
         let local = self.server.info().await?;
 
+        // A held replica has priority 0, so Sentinel would never promote it.
         if empty_replica::is_held(&local) {
             empty_replica::release(&self.server).await?;
         }
@@ -416,6 +421,8 @@ impl Redis {
             );
         }
 
+        // This shuts down the member's server if it runs, and disconnects it. The roster then stops listing it as a
+        // voter.
         removal::remove(&self.server, &roster, &view, member).await?;
         self.roster.send_modify(|roster| roster.remove(member));
         Ok(())

@@ -269,6 +269,7 @@ fn complete_url(text: &str, default: &str) -> Option<String> {
         .strip_prefix(':')
         .filter(|port| !port.contains(':'))
         .unwrap_or(text);
+    // If the text is not a form of socket address, as with a host name, it only gets the default's scheme.
     match crate::os::spelling::listener(text, default_address.parse().ok()?) {
         Some(addr) => Some(format!("{scheme_prefix}{addr}")),
         None => Some(format!("{scheme_prefix}{text}")),

@@ -1,5 +1,5 @@
-//! Runs a user-supplied program to completion, with limits on its run time and output. Any processes that it started
-//! are killed afterwards.
+//! Runs a user-supplied program to completion, with limits on its run time and output. The processes that remain in its
+//! process group are killed afterwards.
 
 use std::{
     io,

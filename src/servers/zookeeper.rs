@@ -178,6 +178,7 @@ impl ZooKeeper {
 
         let mut members = Vec::new();
         for server in &membership.servers {
+            // After an inconclusive error, such as a TLS failure, the member is neither up nor down.
             let is_up = match statuses.get(&server.id) {
                 Some(Ok(_)) => Some(true),
                 Some(Err(error)) if !error.fault.is_inconclusive() => Some(false),
@@ -306,6 +307,8 @@ impl ZooKeeper {
 
         let ListChange { joining, leaving } =
             ListChange::new(change, &membership).map_err(refused)?;
+        // A single voter cannot promote a learner in one step. `staged_promotion` returns a configuration only in that
+        // case.
         if matches!(change, MemberChange::Promote { .. })
             && let Some(learner) = &joining
             && let Some(staged) = membership.staged_promotion(learner)
@@ -313,6 +316,8 @@ impl ZooKeeper {
             return self.promote_in_stages(learner, staged, version).await;
         }
 
+        // `members` is set only if ZooKeeper would reject an incremental change, and then overrides `joining` and
+        // `leaving`.
         let request = Reconfiguration {
             joining: joining.as_ref().map(ToString::to_string),
             leaving: leaving.map(|id| id.to_string()),
@@ -461,6 +466,8 @@ impl Driver for ZooKeeper {
         })
     }
 
+    /// Checks that the ensemble has no hierarchical quorum, that the agent announces the server's ports, and that
+    /// `reconfig` is enabled and permitted. Changes nothing.
     fn check_adoption<'a>(
         &'a self,
         _: &'a ServerPollResult,

@@ -19,7 +19,7 @@ pub(super) const RAFT: DefaultEndpoint = DefaultEndpoint {
     names: &["raft"],
     port: 5001,
 };
-/// Timeout for each of the three requests of a poll.
+/// How long a poll waits for each of its three requests. The request for the list continues after that.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_200);
 
 pub(super) const HEALTH: &str = "/admin/health";
@@ -33,7 +33,8 @@ const KEY_HEADER: &str = "x-api-key";
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(120);
 /// Each partition takes up to two hundred bytes.
 const MAX_STATUS_BYTES: usize = 64 << 20;
-/// How many times as long as a list took the next one waits, so that one reader uses a twentieth of a core.
+/// The pause after an expensive list, as a multiple of the time that it took. One reader then uses about a twentieth of
+/// a core.
 const PAUSE_FACTOR: u32 = 20;
 const MAX_CHEAP_PARTITIONS: usize = 100;
 const MAX_PAUSE: Duration = Duration::from_secs(600);
@@ -212,6 +213,7 @@ impl Partition {
 pub(super) fn pause_after(took: Duration, result: &Result<Status, ServerRequestError>) -> Duration {
     let is_expensive = match result {
         Ok(status) => status.partitions.len() > MAX_CHEAP_PARTITIONS,
+        // Only a request that has timed out counts as expensive.
         Err(error) => matches!(error.fault, Fault::Silent(_)),
     };
     if is_expensive {

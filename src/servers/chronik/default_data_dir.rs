@@ -13,6 +13,9 @@ const DEFAULT_DATA_DIR: &str = "./data";
 ///
 /// In the first release `--attest` did not change the template's default. A server that was set up that way keeps its
 /// data in `./data`, and must not be restarted on the `--attest` directory, where it would find none.
+///
+/// `file` is the template's output from the previous start, and `outputs` are all generated files, which are not data.
+/// The second result is a note for the user, which is set only if `./data` overrides the named directory.
 pub(super) fn choose(
     named: Option<PathBuf>,
     file: &Path,

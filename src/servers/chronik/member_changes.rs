@@ -178,6 +178,8 @@ impl MemberChanges<'_> {
             return Err(self.api.fault(path, Fault::Silent(limit)));
         }
 
+        // Chronik has accepted the change, but has not applied it. While the local server is a trusted leader, the
+        // polls report this as a problem until the voters change.
         self.views
             .send_modify(ChronikMemberViews::handle_uncommitted_change);
         Err(self.refusal(path, &self.views.borrow().uncommitted_change()))

@@ -11,7 +11,8 @@ use crate::servers::launch::{
     setting_origin::{Setting, config_error},
 };
 
-/// Makes Chronik read the generated file, with the user's configuration file merged into it.
+/// Makes Chronik read the generated file, with the user's configuration file merged into it. The exception is an
+/// existing member without a driver, which keeps its own `--config` file if that lists peers.
 ///
 /// The user's file is the one that `--config` or `CHRONIK_CONFIG` names. It is not merged if its path has yet to be
 /// expanded, is inside a container, or is that of the generated file.
@@ -52,6 +53,7 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
 
     check_data_dir(context, context.path, &merged)?;
     check_overrides(context, &merged)?;
+    // `pass_file` appends `--config` and the generated file's path. An existing flag is not repeated.
     if !has_flag {
         context.pass_file(Some("--config"))?;
     }
@@ -82,6 +84,8 @@ fn check_overrides(context: &ConfigMergeContext<'_>, merged: &Table) -> Result<(
         node_id.require(&expected.value)?;
     }
 
+    // `api_key` is defined only if a driver has a key, and `api_port` only if there is a driver. Otherwise there is
+    // nothing to compare.
     if let Some(key) = context.launch.variable("CHRONIK_ADMIN_API_KEY")
         && let Ok(expected) = context.evaluate("api_key")
     {

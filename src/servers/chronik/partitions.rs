@@ -32,6 +32,7 @@ struct Groups {
 /// `list` is the local server's list. If it is missing, or a partition has no known leader, any of the `members` may
 /// hold data that the placement does not show.
 pub(super) fn single_copy(list: &List, members: BTreeSet<String>) -> Placement {
+    // `pinned` says that Chronik finds data by node id, and reassigns all of it when the number of members changes.
     let List::Finished { status, .. } = list else {
         return Placement::default().pinned().unfinished(members);
     };
@@ -72,6 +73,8 @@ pub(super) fn replicated(me: u16, lists: &BTreeMap<u16, List>) -> Placement {
             .unfinished(members());
     };
 
+    // A partition whose in-sync replicas are unknown gets no group. The placement's pending reason names such a
+    // partition, or else the first one that has a replica out of sync.
     let mut groups = Groups::default();
     let mut lag_reason = None;
     let mut unknown_reason = None;

@@ -23,7 +23,8 @@ pub(super) enum ChronikPeerProbe {
     Up(ChronikMemberView),
     /// The member's host refuses connections, so the process has exited.
     Stopped,
-    /// The member's host is unreachable, or runs another member now.
+    /// The member is unreachable, has no voters or is stalled, or its host runs another member now. A stopped member
+    /// whose version keeps its Raft log is also recorded as this.
     Down,
     /// The probe was inconclusive, with this error.
     Unknown(String),
@@ -211,7 +212,9 @@ impl ChronikMemberViews {
     }
 
     /// Describes disagreements between the Chronik members about the leader or the voters, each with its fix. A
-    /// difference seen in only one probe is left out, because followers apply changes slightly after the leader.
+    /// difference seen in only one probe is left out, because followers apply changes slightly after the leader. It
+    /// also reports an uncommitted change and members whose address has changed. A local leader whose voters the
+    /// majority disputes is reported at once, as the only problem.
     pub(super) fn problems(&self) -> Vec<String> {
         if self.is_disputed_leader() && !self.is_in_majority() {
             let node_id = self.local.node_id;

@@ -295,7 +295,8 @@ impl Source {
 }
 
 impl Reply {
-    /// Returns the result for a peer that has not reported its id or version.
+    /// Returns the result for a peer that has not reported its id or version. After an inconclusive error, such as a
+    /// reply that is not understood, the peer may be running, so it is not marked as absent.
     fn failed(error: ServerRequestError) -> Self {
         let list = if error.fault.is_inconclusive() {
             List::Failed(error)

@@ -90,7 +90,8 @@ impl ChronikStartGuard {
         let origin = data_origin(&dir, start.set)?;
 
         // A member with data from a replicating version stores its own topics, so it can restart without the other
-        // voters' lists of partitions. Every other server asks for those lists.
+        // voters' lists of partitions. Every other server asks for those lists, except at the first start of a new
+        // cluster (`is_first`), which has no topics.
         let needs_lists = start.is_joining || origin != DataOrigin::Replicated;
         let others = self.other_voters(start);
         let peers = if start.is_first {
@@ -118,6 +119,7 @@ impl ChronikStartGuard {
         if start.is_joining || forgets_topics {
             require_list(&peers, start.is_joining).map_err(|why| Delayed.because(why))?;
         }
+        // No topics need storing. Only a joining server may still have to wait, until it leads no partition.
         if !forgets_topics {
             self.await_failover(start, &peers)?;
             return Ok(None);
@@ -132,6 +134,7 @@ impl ChronikStartGuard {
             )));
         }
 
+        // `open` writes nothing. It refuses the start if the server would delete the messages of an unknown topic.
         let lists = peers.into_iter().filter_map(Peer::into_list).collect();
         let store = TopicStore::open(self.api.clone(), others, dir, start.me, lists)?;
         Ok(Some(Box::new(StoreTopics {
@@ -149,7 +152,8 @@ impl ChronikStartGuard {
             .collect()
     }
 
-    /// Holds back an empty server that could become the leader of a partition.
+    /// Holds back an empty server that could become the leader of a partition, whose followers would then truncate
+    /// their logs. A server that is not joining, or has no peers, is never held back.
     fn await_failover(&self, start: &ServerStart<'_>, peers: &[Peer]) -> Result<(), Obstacle> {
         if !start.is_joining || peers.is_empty() {
             return Ok(());
@@ -166,10 +170,13 @@ impl ChronikStartGuard {
         let mut wait = previous_wait.unwrap_or_else(|| JoinWait::new(now()));
         let reason = match lists_with_leader.values().next() {
             Some(status) => {
+                // Any list from a server with a Raft leader names the partitions. `obstacle` waits for Chronik to
+                // reassign them, and for those that this server leads to fail over.
                 let partitions = with_leaders_in_sync(status, &lists_with_leader);
                 wait.obstacle(start.me, &partitions, are_all_running, now())
             }
             None => {
+                // Nothing fails over without a Raft leader, so the timeout for the failover starts again.
                 wait.interrupt();
                 Some("the other servers have no leader: start a majority of them".to_owned())
             }
@@ -234,6 +241,8 @@ impl StartStep for StoreTopics {
         }
 
         // Before a first start, only the file that has just been rendered shows a directory that the user has chosen.
+        // `prepare_start` writes the topics into Chronik's metadata log. The returned future keeps them up to date
+        // while the server runs.
         store.prepare_start(data_dir(&dir, &outputs, &[]), notes)?;
         Ok(Box::pin(store.follow_server()))
     }
@@ -277,6 +286,7 @@ async fn query_peer(id: u16, peer: Option<&AdminApi>, needs_list: bool) -> Peer 
     let Some(peer) = peer else {
         return absent(format!("node {id} has no address"));
     };
+    // `identify` checks the peer's node id, and only then returns an API that sends the key, which the list needs.
     let api = match peer.identify(id).await {
         Ok(api) => api,
         Err(error) => return absent(error.to_string()),

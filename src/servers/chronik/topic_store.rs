@@ -79,8 +79,8 @@ pub(super) fn exists(dir: &Path) -> bool {
 impl TopicStore {
     /// Reads the stored topics, and updates them from the `lists` of the running voters. It writes nothing.
     ///
-    /// # Errors
-    /// Fails if the server would delete the messages of a topic that is not known to have been deleted.
+    /// # Errors Fails if the data cannot be read, or if the server would delete the messages of a topic that is not
+    /// known to have been deleted.
     pub(super) fn open(
         local: AdminApi,
         peers: BTreeMap<u16, Option<AdminApi>>,
@@ -123,6 +123,8 @@ impl TopicStore {
             return Err(unknown_topics(&dir, &unknown));
         }
 
+        // If all other voters have answered, a deletion is forgotten once no list, no segment of the server and no
+        // message log has the topic.
         catalog.prune(&lists, |name| {
             log.creates(name) || stored.contains_key(name)
         });
@@ -137,7 +139,8 @@ impl TopicStore {
         })
     }
 
-    /// Makes the topics the last segment in `dir`, so that they override what the server has logged itself.
+    /// Makes the topics the last segment in `dir`, so that they override what the server has logged itself. First moves
+    /// the logs of deleted topics to the archive, and adds a note about each to `notes`.
     pub(super) fn prepare_start(
         &mut self,
         dir: PathBuf,
@@ -149,6 +152,8 @@ impl TopicStore {
         notes.extend(moved_topic_notes);
 
         let bytes = self.log.encode(&self.catalog, wall_time());
+        // An empty catalog needs no segment yet. Topics that appear later are written to `first_segment`, a name that
+        // Chronik never uses.
         if !bytes.is_empty() {
             self.segment = metadata_log::next_segment(&self.dir)?;
             write_segment(&self.segment, &bytes)?;
@@ -163,7 +168,9 @@ impl TopicStore {
         Ok(())
     }
 
-    /// Keeps the segment up to date while the server runs. Returns only if that server stores its topics itself.
+    /// Keeps the segment up to date while the server runs. Returns only if that server's version is not known to forget
+    /// its topics. A failure is printed as a warning, unless it repeats the previous one, and is retried in the next
+    /// round.
     pub(super) async fn follow_server(mut self) {
         let version = self.wait_for_version().await;
         let forgets_topics =
@@ -230,7 +237,8 @@ impl TopicStore {
     }
 
     /// Updates the catalog from the lists of the local server and of the peers that answer. Fails only if the local
-    /// server cannot be listed. The second result is the pause before the next comparison, also after a failure.
+    /// server has another node id or cannot be listed. The second result is the pause before the next comparison, also
+    /// after a failure.
     async fn compare(&mut self) -> (Result<(), String>, Duration) {
         let local = match self.local.identify(self.me).await {
             Ok(local) => local,

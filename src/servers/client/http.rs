@@ -212,7 +212,7 @@ impl Client {
     }
 
     /// Sends a request with the method and the body in `content`, and waits for up to `within`. A failure other than
-    /// that timeout is checked for a TLS mismatch.
+    /// that timeout may be checked for a TLS mismatch, on one more connection.
     async fn send_with_timeout(
         &self,
         path: &str,

@@ -108,6 +108,7 @@ pub(crate) async fn diagnose(url: &Url, files: &TlsFiles, fault: Fault) -> Fault
 /// Tests for the TLS mismatch that could have caused `fault`, and describes it if there is one.
 async fn find_mismatch(url: &Url, files: &TlsFiles, fault: &Fault) -> Option<String> {
     match (fault, url.is_secure) {
+        // A TLS port closes, garbles or stalls a plain request, but it answers a TLS greeting.
         (Fault::Broken(_) | Fault::NotUnderstood(_) | Fault::Silent(_), false) => {
             let port_uses_tls = replies_with_tls(url, &client_hello()).await?;
             if !port_uses_tls {

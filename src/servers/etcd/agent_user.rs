@@ -54,6 +54,7 @@ impl LoginReader {
             return certificate_login(client);
         };
 
+        // The password's bcrypt hash is slow to compute and salted, so the login is reused until the secret changes.
         let digest: [u8; 32] = Sha256::digest(&secret).into();
         let cached = self.0.borrow().clone();
         if let Some((cached_digest, login)) = cached
@@ -100,8 +101,9 @@ fn certificate_login(client: &Client) -> io::Result<Login> {
 
 /// Returns the requests after which the database at `path` has the agent's user, ready for [`set_password`].
 ///
-/// There are none if authentication is disabled, or if the user already has the root role and can be kept. A user whose
-/// password cannot be overwritten is deleted and created again, with its roles and a placeholder password.
+/// There are none if authentication is disabled, or if the user already has the root role and can be kept. A user who
+/// is missing is created. One whose password cannot be overwritten is deleted and created again, with its roles and a
+/// placeholder password.
 pub(super) fn requests(path: &Path, login: &Login) -> io::Result<Vec<Vec<u8>>> {
     if !is_enabled(path)? {
         return Ok(Vec::new());
@@ -149,9 +151,10 @@ pub(super) fn requests(path: &Path, login: &Login) -> io::Result<Vec<Vec<u8>>> {
     Ok(requests)
 }
 
-/// Stores the agent's password in the restored database at `path`.
+/// Stores the agent's password in the restored database at `path`. Writes nothing if the login has no password or
+/// authentication is disabled. Fails if the database lacks the agent's user.
 pub(super) fn set_password(path: &Path, login: &Login) -> io::Result<()> {
-    // The caller has had etcd apply these requests. If any are still needed, they have not taken effect.
+    // The caller has tried to have etcd apply these requests. If any are still needed, they have not taken effect.
     if !requests(path, login)?.is_empty() {
         return Err(io::Error::other(
             "etcd did not create the agent's user: check --server-secret-file",

@@ -23,6 +23,10 @@ pub(super) const CONFLICTS: [&str; 9] = [
 ];
 
 /// Returns the flags that override the user's settings, which `get` reads. `tls` is the template variable `auto_tls`.
+///
+/// `tls` holds the paths of the certificate files, and `allow_plain`, with which the client port serves both schemes.
+/// `peer_scheme` is separate, because a peer port speaks only one scheme, which must be the one in etcd's member list.
+/// It stays `http` until this member's entry there has been switched.
 pub(super) fn flags(
     get: impl Fn(&str) -> Option<Setting>,
     tls: &Value,
@@ -58,9 +62,12 @@ pub(super) fn flags(
         ),
     ];
 
+    // `HOST_NAME` is not this host's name. It is a fixed CommonName that all hosts' certificates share and no client
+    // certificate gets, so a client of the same CA cannot connect as a peer.
     let mut flags = vec![format!("--peer-cert-allowed-cn={HOST_NAME}")];
     for (key, default, schemes) in url_settings {
         let setting = get(key);
+        // A value that a shell or a template has yet to expand cannot be rewritten.
         if let Some(setting) = &setting
             && !setting.is_literal()
         {
@@ -96,6 +103,7 @@ fn check_conflicts(
     get: impl Fn(&str) -> Option<Setting>,
     allows_plain: bool,
 ) -> Result<(), ExecError> {
+    // These settings bring other certificates, or a configuration file, with which etcd ignores all flags.
     for key in CONFLICTS {
         if let Some(setting) = get(key)
             && setting.value != "false"

@@ -57,6 +57,7 @@ impl Defrag for EtcdDefrag {
     /// Clears the NOSPACE alarm of every member that has one. Returns true if there was any.
     fn clear_alarm(&self) -> BoxFuture<'_, Result<bool, ServerRequestError>> {
         Box::pin(async {
+            // The default action only lists the alarms.
             let query = AlarmRequest {
                 alarm: NO_SPACE,
                 ..AlarmRequest::default()

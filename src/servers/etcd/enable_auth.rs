@@ -20,7 +20,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The user and the role without which etcd does not enable authentication.
 const ROOT: &str = "root";
 
-/// Returns once the etcd at `url` requires authentication. Every step can be repeated, also by several agents at once.
+/// Returns once the etcd at `url` requires authentication. A failure is logged once until it changes, and is retried.
+/// Every step can be repeated, also by several agents at once.
 pub(crate) async fn enable_auth(url: Url, files: TlsFiles) {
     let session = Session::new(Client::new(url, files));
     let mut reported = None;

@@ -39,10 +39,12 @@ pub(super) fn export(
         )));
     }
 
+    // `source` is the most advanced database in the data, and `tail` holds the log entries that it lacks.
     let (source, tail) = stored_data(dirs)?;
     let requests = tail.requests();
     let owner = fs::metadata(&own_database)?;
 
+    // The working directory is deleted afterwards. The returned file stays readable because it is open.
     Staging::for_export(&dirs.dir)?.with_work_dir(|work| {
         if requests.is_empty() {
             let copy = copy_database(&source, work)?;
@@ -56,6 +58,7 @@ pub(super) fn export(
             .sum();
         check_space(work, fs::metadata(&source)?.len() + added_bytes + WAL_BYTES)?;
 
+        // A temporary etcd applies the requests to a copy, so the member's own data is not changed.
         let launch = command_line(command);
         let tools = RestoreTools::new(&launch, installed, work, &owner)?;
         let replayed = tools.replay(&source, requests)?;
@@ -74,7 +77,8 @@ fn copy_database(source: &Path, work: &Path) -> io::Result<PathBuf> {
     Ok(copy)
 }
 
-/// Makes a snapshot of the database `copy`, in place.
+/// Makes a snapshot of the database `copy`, in place: cuts off the preallocated space and appends the SHA-256. Fails if
+/// the database has a CORRUPT alarm, because this member's data may be the damaged one.
 fn seal(copy: &Path) -> io::Result<File> {
     let is_corrupt = database::alarms(copy)?
         .iter()

@@ -116,7 +116,8 @@ pub(super) async fn call(
         return open(client, path, metadata, message).await?.single().await;
     }
 
-    // A read runs through `client.reads`, which needs a future that owns its arguments.
+    // A read is a call of a poll that changes nothing, so it may be repeated and may reuse a connection. It runs
+    // through `client.reads`, which needs a future that owns its arguments.
     let owned_client = client.clone();
     let path = path.to_owned();
     let message = message.to_vec();

@@ -91,6 +91,7 @@ impl EtcdHashes {
             }
         }
 
+        // The response's header has the latest revision. If that is the hashed one, no key has changed since.
         let keys: Count = self
             .session
             .call(RANGE, &CountRequest::all(own.revision), self.timeout)
@@ -218,7 +219,7 @@ impl EtcdHashes {
     }
 }
 
-/// Returns true if the member's other URLs are not tried after this result.
+/// Returns true if the member's other URLs are not tried after this result: a hash, a missing revision or a timeout.
 fn is_final(result: &Result<Hash, ServerRequestError>) -> bool {
     match result {
         Ok(_) => true,

@@ -24,7 +24,7 @@ pub(super) const MAX_OUTPUT_BYTES: usize = 1 << 20;
 /// A major and a minor version.
 type Version = (u32, u32);
 
-/// The versions of etcd's programs. Each is run only once, until its file changes.
+/// The versions of etcd's programs. Each is run again only if its file changes, or to retry a failure.
 #[derive(Debug, Default)]
 pub(super) struct Installation(watch::Sender<BTreeMap<PathBuf, CachedVersion>>);
 
@@ -55,7 +55,8 @@ impl Installation {
         self.server_version(launch)
     }
 
-    /// Returns the first tool that can restore for the server. One of another version writes another format.
+    /// Returns the first tool that can restore for the server. One of another version writes another format. If the
+    /// server's version is unknown, the versions are not compared. The error names the first tool that was rejected.
     pub(super) fn restore_tool(&self, launch: &ServerCommandLine) -> io::Result<PathBuf> {
         let etcd = server(launch);
         let server_version = self.server_version(launch);
@@ -153,7 +154,7 @@ impl Installation {
     }
 }
 
-/// Returns the path of etcd; `None` if a wrapper hides it.
+/// Returns the path of the etcd that the command names, or else of the one in `PATH`; `None` if there is neither.
 pub(super) fn server(launch: &ServerCommandLine) -> Option<PathBuf> {
     let etcd = launch
         .executable()

@@ -98,6 +98,7 @@ impl LocalEtcdMember {
         }
         self.served_at.send_replace(None);
 
+        // A learner or a member without a leader cannot process a login, but `/metrics` needs none.
         let cannot_process_login = error.path == LOGIN.grpc
             && matches!(error.fault, Fault::Refused(_) | Fault::Leaderless);
         if cannot_process_login {
@@ -122,7 +123,7 @@ impl LocalEtcdMember {
     }
 
     /// Reads the local etcd member's state through the v3 API. The applied index is read before the member list, so the
-    /// list is at least as recent as that index.
+    /// list is at least as recent as that index. Also updates `data_version`, `database_bytes` and `is_leaderless`.
     pub(super) async fn read_from_api(&self) -> Result<ServerPollResult, ServerRequestError> {
         let status: Status = self
             .session
@@ -134,6 +135,7 @@ impl LocalEtcdMember {
         self.database_bytes
             .send_replace(Some(status.database_bytes));
 
+        // A learner does not serve `MemberList`.
         let members = if status.is_learner {
             let from_peer_port = self.peer_list().await;
             self.learner_members(&identity, from_peer_port).await?
@@ -243,6 +245,7 @@ impl LocalEtcdMember {
             Err(error) if error.fault.is_inconclusive() => return Err(leaderless()),
             Err(_) => return Err(unserved),
         };
+        // A running member that does not serve its client port is taken to be waiting for its first leader.
         self.is_leaderless.send_replace(true);
 
         // A joining member is missing from its own list until it has replayed the entry that added it.
@@ -297,8 +300,8 @@ impl LocalEtcdMember {
     }
 
     /// Returns the member list when the local etcd member is a learner. `listed` is the result of querying its peer
-    /// port. If that port rejected the agent, returns a list of only the learner itself. That is safe, because a list
-    /// without voters is never reported to other agents.
+    /// port. If that port rejected the agent and the learner is on the advertised host, returns a list of only the
+    /// learner itself. That is safe, because a list without voters is never reported to other agents.
     async fn learner_members(
         &self,
         identity: &Identity,

@@ -91,7 +91,7 @@ impl LogTail {
         Some(LogEnd::new(term, self.last_index()))
     }
 
-    /// Returns the clients' requests.
+    /// Returns the v3 requests to replay. Membership changes and `SKIPPED_REQUESTS` are left out.
     ///
     /// This includes those after the commit index, as Raft would if the member were elected. etcd does not flush a
     /// change of that index alone, so they may have been applied and acknowledged.
@@ -268,6 +268,7 @@ pub(super) fn commit_all(dir: &Path, tail: &LogTail) -> io::Result<()> {
         return Ok(());
     }
 
+    // Without a state record in this file, the term and the vote for a new one are unknown.
     let Some(state) = last_state else {
         return Ok(());
     };

@@ -185,6 +185,7 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     check_wrapper(context, &settings)?;
     check_membership(context, &settings)?;
     check_peer_scheme(context, &settings)?;
+    // `status` shows this warning if the server then does not respond.
     *context.warning = loopback_peer_listener(context, &settings);
 
     let mut flags: Vec<String> = context.text.lines().map(str::to_owned).collect();
@@ -208,6 +209,8 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
         return merge(context, &named, document, &flags);
     }
 
+    // etcd rejects the discovery settings together with `initial-cluster`. Only a member with data can still have them
+    // here.
     for key in DISCOVERY_KEYS {
         context.launch.unset(&env_variable_name(key));
         context.launch.remove_flag(key);
@@ -248,6 +251,7 @@ fn apply_auto_tls(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError>
             "give them to the command that `exec` runs, as flags or variables",
         ));
     }
+    // This fails for a script that would drop the appended flags, unless it sets the named flag itself.
     context.launch.require_forwarding("peer-cert-allowed-cn")?;
 
     let peer_scheme = context.evaluate("scheme")?;
@@ -288,6 +292,7 @@ fn merge(
         document.set(key, value);
     }
 
+    // With a configuration file, etcd ignores all other flags, so the user gets a note about each.
     for word in context.launch.arguments() {
         let (key, _) = split_flag(&word);
         if word.starts_with('-') && key != "config-file" {
@@ -297,6 +302,7 @@ fn merge(
         }
     }
 
+    // An appended flag takes precedence over `ETCD_CONFIG_FILE`. The copy is only queued here, and is written later.
     if is_from_flag(named) {
         context.launch.replace_path(&named.value, &path)?;
     } else {
@@ -314,7 +320,8 @@ fn is_from_flag(setting: &Setting) -> bool {
     setting.origin.starts_with('-')
 }
 
-/// Returns true if etcd is given a configuration file that `exec` cannot read or replace.
+/// Returns true if etcd is given a configuration file that `exec` cannot read or replace, because a script or a
+/// container's command line names it.
 fn has_inaccessible_config_file(launch: &ServerCommandLine) -> bool {
     let names_file =
         |text: &str| text.contains("-config-file") || text.contains("ETCD_CONFIG_FILE=");
@@ -383,6 +390,7 @@ fn check_membership(
             "remove the setting; if the majority is lost, use `chronik-agent voters recover`",
         ));
     }
+    // In proxy mode, etcd does not run as a member.
     if let Some(proxy) = settings.enabled("proxy") {
         return Err(proxy.overrides_membership());
     }
@@ -460,6 +468,7 @@ fn check_peer_scheme(
         ));
     }
 
+    // No other member connects to the peer port of a one-member cluster.
     if !has_other_members(context) {
         return Ok(());
     }

@@ -82,8 +82,8 @@ impl EtcdPeerClient {
         format!("{scheme}://{address}")
     }
 
-    /// Fetches the cluster id and member list from the local peer port. Its scheme may not be known yet, so both are
-    /// tried.
+    /// Fetches the cluster id and member list from the local peer port. Its scheme may not be known yet, so the other
+    /// one may be tried too. The list's schemes are remembered for later requests.
     pub(super) async fn local(
         &self,
         address: &str,
@@ -114,7 +114,9 @@ impl EtcdPeerClient {
     }
 
     /// Checks concurrently which of `members` are up, by querying their peer ports. A member counts as up only if the
-    /// etcd at its address reports the cluster id `cluster`.
+    /// etcd at its address reports the cluster id `cluster`. Otherwise it is of unknown health if a port listens but
+    /// rejects the agent or is not understood, and else down, which puts it in neither set. Also refreshes the cached
+    /// versions.
     pub(super) async fn probe(&self, cluster: &str, members: &[&ServerMember]) -> MemberHealth {
         let probes = members.iter().map(|member| {
             let addresses = member.addresses.iter();

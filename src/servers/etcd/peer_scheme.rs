@@ -60,6 +60,8 @@ impl StartingMember<'_> {
         let own_scheme = PEER
             .of(self.endpoints)
             .and_then(|(_, address)| listed.get(address));
+        // A listed member must use its listed scheme, which is reported as `NoQuorum` if it is plain. One that is not
+        // listed, or that gets no list, follows `--tls-allow-plain`.
         let is_plain = match own_scheme {
             Some(scheme) => scheme == "http",
             None => self.allows_plain,
@@ -92,6 +94,8 @@ impl StartingMember<'_> {
             .filter(|member| member.id != id)
             .map(async |member| (member.name.clone(), self.serves_tls(member).await));
         let others = join_all(probes).await;
+        // This refuses if another member serves no TLS, because it could no longer connect, and for a learner, which
+        // most etcd versions would mark as a voter.
         check_peer_switch(me.is_learner, &others)?;
 
         let peer_urls = me
@@ -177,7 +181,8 @@ pub(super) async fn members_at(
     Box::pin(peers.local(address, READ_TIMEOUT)).await.ok()
 }
 
-/// Returns true if the peer port of `voter` fails a request for another reason than being down or slow.
+/// Returns true if a request to the peer port of `voter`, with the certificate in `files`, ends in a TLS error or a
+/// broken connection.
 pub(super) async fn rejects_certificate(voter: &Endpoints, files: &TlsFiles) -> bool {
     let Some((_, address)) = PEER.of(voter) else {
         return false;

@@ -153,7 +153,8 @@ impl PlainSettings {
         Self::forbidden_keys().map(env_variable_name).collect()
     }
 
-    /// Replaces the files of automatic TLS. Returns false if the member has its own certificates, or none.
+    /// Replaces the files of automatic TLS. Returns false if the member has its own certificates, or none. `is_running`
+    /// is true if the settings are those of a running etcd. Fails if the member still has plain URLs.
     pub(crate) fn replace_auto_tls(
         &mut self,
         [ca, cert, key]: [String; 3],

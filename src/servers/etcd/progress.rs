@@ -40,6 +40,7 @@ pub(super) enum SpaceFix {
 /// Checks whether the cluster accepts writes, by committing an entry through the local member. An alarm that makes etcd
 /// reject writes is reported instead of the result, unless the commit has timed out.
 pub(super) async fn check_writes(local: &LocalEtcdMember, poll: &ServerPollResult) -> WriteCheck {
+    // Nothing commits without a leader, so no request is sent.
     if *local.is_leaderless.borrow() {
         return WriteCheck::TimedOut;
     }
@@ -50,6 +51,7 @@ pub(super) async fn check_writes(local: &LocalEtcdMember, poll: &ServerPollResul
         return result;
     }
 
+    // The advice for a NOSPACE alarm differs if there is a learner, which `etcdctl defrag --cluster` cannot handle.
     let fix = if poll.members.iter().all(|member| member.votes) {
         SpaceFix::Operator
     } else {

@@ -117,8 +117,10 @@ pub(super) fn prepare(job: &RestoreJob, installed: &Installation) -> io::Result<
         job.login.as_ref()
     };
 
+    // `install` prefers data in the legacy staging directories, so any leftovers there must go first.
     remove_legacy_staging(&job.dirs)?;
     let staging = Staging::of(&job.dirs.dir)?;
+    // `build` discards any earlier attempt, and renames the finished directory to `staging.ready()`.
     staging.build(|work| {
         let owner =
             fs::metadata(job.dirs.dir.join(DATABASE)).or_else(|_| fs::metadata(&job.dirs.dir))?;
@@ -135,11 +137,13 @@ fn restore_data(
     login: Option<&Login>,
     mut flags: Vec<String>,
 ) -> io::Result<PathBuf> {
+    // `share` makes the snapshot readable by the user that the tools run as.
     let source = match &job.snapshot {
         Some(snapshot) => snapshot_source(tools, &job.dirs, &tools.share(snapshot)?, login)?,
         None => survivor_source(tools, &job.dirs, login)?,
     };
 
+    // Clients may have seen later revisions than the source has, so the revision is advanced if the tool can do that.
     if job.revision_bump > 0 && tools.can_bump_revision()? {
         flags.push(format!("--bump-revision={}", job.revision_bump));
         flags.push("--mark-compacted".to_owned());
@@ -155,6 +159,7 @@ fn restore_data(
         }
     }
 
+    // A restored NOSPACE alarm would block writes. The new cluster clears it when it first applies its log.
     let disarm_requests: Vec<_> = database::alarms(&restored.join(DATABASE))?
         .iter()
         .filter_map(|alarm| log_tail::disarm_request(alarm))

@@ -120,7 +120,7 @@ impl<'a> RestoreTools<'a> {
         Ok(self.work.join(name))
     }
 
-    /// Checks that etcd starts on a copy of `snapshot`, unless a wrapper hides etcd.
+    /// Checks that etcd starts on a copy of `snapshot`, unless etcd's executable cannot be found.
     pub(super) fn try_start(&self, snapshot: &Path) -> io::Result<()> {
         if self.etcd.is_none() {
             return Ok(());
@@ -168,6 +168,7 @@ impl<'a> RestoreTools<'a> {
         let etcd = self.etcd.as_deref().unwrap_or(Path::new("etcd"));
         let mut command = self.command(etcd);
         command.args(REPLAY_FLAGS);
+        // `run_while` kills etcd if the applied index stands still for that long. Leaving the `select!` kills it too.
         let stall_limit = (STALL_TIMEOUT, applied_index);
         let run_etcd = subprocess::run_while(command, &[], stall_limit, MAX_OUTPUT_BYTES);
         let wait_until_applied = async {

@@ -103,6 +103,8 @@ impl Snapshots for EtcdSnapshots {
         })
     }
 
+    /// Starts to download a snapshot, whose checksum is verified at the end of the stream. Refuses while etcd has a
+    /// CORRUPT alarm, because this member's data may be the damaged one.
     fn stream(&self) -> BoxFuture<'_, Result<SnapshotStream, String>> {
         Box::pin(async {
             let status = self.status().await?;

@@ -29,12 +29,14 @@ pub(super) async fn request(
     let leader = poll.leader.as_ref().and_then(find).ok_or_else(leaderless)?;
     let me = find(&poll.identity.member).ok_or_else(leaderless)?;
 
-    // The leader drops all writes while it waits for its successor to catch up.
+    // The leader drops all writes while it waits for its successor to catch up. So the local member must first show
+    // that it keeps up, by committing an entry that changes no key.
     if commit(local, poll, COMMIT_TIMEOUT).await != WriteCheck::Committed {
         let problem = "this member cannot lead, because it does not keep up with the log";
         return Err(local.error("", Fault::refused(problem)));
     }
 
+    // The leader's URLs are tried in turn. If all fail, the first error is reported.
     let request = MoveLeaderRequest { target: me.id };
     let mut first_error = None;
     for url in api_urls(leader) {

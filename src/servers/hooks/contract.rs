@@ -132,7 +132,8 @@ impl ServerStatus {
         }
     }
 
-    /// Rejects a list from which the planner would count the wrong number of voters.
+    /// Rejects a list from which the planner would count the wrong number of voters: one with a repeated id, or with an
+    /// id from which no server id can be made. The local server's id is checked too.
     pub(super) fn check(&self) -> Result<(), String> {
         let mut ids = BTreeSet::new();
         for listed in &self.members {

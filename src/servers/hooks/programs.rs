@@ -152,6 +152,8 @@ impl Programs {
             return Ok(());
         };
 
+        // The founders take turns in their order, `INITIALIZE_DELAY` apart, counted from this server's first wait. A
+        // later one steps in if the cluster is still not initialised.
         let since = self.uninitialized_since.borrow().unwrap_or_else(now);
         self.uninitialized_since.send_replace(Some(since));
         let is_own_turn = since.elapsed() >= INITIALIZE_DELAY * (own_ordinal - 1);

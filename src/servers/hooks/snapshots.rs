@@ -112,6 +112,7 @@ impl Snapshots for HookSnapshots {
         })
     }
 
+    /// Runs the `stored-index` hook on the stopped server's data. Without that hook, the position is unknown.
     fn stored_position(&self, dirs: &ServerDataDirs) -> io::Result<StoredPosition> {
         let hook = self.programs.dir.join(STORED_INDEX);
         if !hook.exists() {
@@ -140,6 +141,8 @@ impl Snapshots for HookSnapshots {
     fn install(&self, dirs: &ServerDataDirs) -> io::Result<()> {
         let staging = Staging::of(&dirs.dir)?;
         let ready = staging.ready();
+        // If nothing is staged but the directory has data, an earlier attempt has installed it, and only the cleanup is
+        // left.
         if ready.try_exists()? {
             merge(&staging, &ready, &dirs.dir)?;
         } else if !has_data(&dirs.dir, &[])? {
@@ -166,6 +169,7 @@ fn merge(staging: &Staging, from: &Path, to: &Path) -> io::Result<()> {
         if entry.file_type()?.is_dir() && target.is_dir() {
             merge(staging, &entry.path(), &target)?;
         } else {
+            // `place` first moves anything that is already at `target` to the archive.
             staging.place(&entry.path(), &target)?;
         }
     }

@@ -122,6 +122,7 @@ impl StatusLink {
             }
         };
 
+        // A server that has counted as removed for `STOP_DELAY` is told to stop, unless the driver has a step for it.
         let removed_since = self.0.borrow().removed_since;
         let is_stop_due = removed_since.is_some_and(|since| at >= since + STOP_DELAY);
         if step.is_none() && is_stop_due {
@@ -167,12 +168,14 @@ impl StatusLink {
         ServerStep::stop(status)
     }
 
-    /// Returns true if the server has exited.
+    /// Returns true if the server has abandoned its last call, or was told to stop.
     pub(crate) fn is_closed(&self) -> bool {
         self.0.borrow().connection == Connection::Closed
     }
 
-    /// Returns the server's present state.
+    /// Returns the server's present state, after asking for a new report if the held one is stale. A newly started
+    /// agent first waits up to `FIRST_CALL_GRACE` for the server to find it. A server that does not call in time is
+    /// marked as silent, so that later polls fail quickly.
     pub(super) async fn status(&self) -> Result<ServerStatus, Fault> {
         let mut states = self.0.subscribe();
         let first_call = states.wait_for(|state| state.connection != Connection::Expected);

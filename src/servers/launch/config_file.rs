@@ -44,7 +44,7 @@ impl RenderedConfigFile {
     }
 
     /// Creates or truncates the file, writes the text, and syncs it if it is a regular file. A private file is created
-    /// with mode 0600, and loses its permissions for other users unless root owns it.
+    /// with mode 0600, and an existing one loses its permissions for other users unless root owns it.
     fn write_in_place(&self) -> io::Result<()> {
         let dir = data_dir::parent_dir(&self.path);
         data_dir::create_dir_inheriting_owner(dir)?;

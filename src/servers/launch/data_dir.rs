@@ -114,6 +114,8 @@ impl DataDir {
         dirs: ServerDataDirs,
         agent: NodeId,
     ) -> Self {
+        // `first_filled` is the fixed directory that the server writes to first. If that is not empty or cannot be
+        // read, a random stamp makes the id new.
         let stamp = empty_dir_stamp(&driver.first_filled(&dirs)).unwrap_or_else(|_| new_id());
         let placeholder_id = format!("{}:blank/{agent}-{stamp}", driver.kind().word());
         Self::DriverInspected {
@@ -142,7 +144,8 @@ impl DataDir {
         })
     }
 
-    /// Inspects the directory and returns the server's id and data state.
+    /// Inspects the directory and returns the server's id and data state. A generic directory and its id file are
+    /// created if they are missing.
     pub(crate) fn inspect(&self) -> Result<DataDirInspection, ExecError> {
         match self {
             Self::Generic {
@@ -155,6 +158,8 @@ impl DataDir {
                 let mut inspection =
                     inspect_dir(dir, generated, name).map_err(|error| cannot_use(dir, error))?;
 
+                // Without data, the result says whether the last start wrote nothing. With data, the driver may find
+                // the cluster id in the previously generated files.
                 if !inspection.has_state {
                     inspection.unwritten = *unwritten;
                 } else if let Some(driver) = driver {
@@ -167,6 +172,7 @@ impl DataDir {
                 dirs,
                 placeholder_id,
             } => {
+                // `look` reads the cluster and member ids from the data, and returns `None` if there is no data.
                 let identity = driver.look(dirs)?;
                 let has_state = identity.is_some();
 

@@ -38,6 +38,7 @@ impl DataDir {
             moved.extend(known_entries(&**driver, &dir, dirs.log_dir.as_deref())?);
         }
 
+        // The generated files stay, but the archive gets a copy of each, because the next start rewrites them.
         let copied = generated
             .into_iter()
             .filter(|file| file.is_file())
@@ -59,7 +60,8 @@ fn known_entries(
         })
     };
 
-    // The data is in the subdirectory that leads to the first directory that the server writes.
+    // `first_filled` names the fixed directory that the server writes first, such as etcd's `member/wal`. The data is
+    // in the subdirectory of `dir` that leads to it.
     let first_written = first_written_dir(None);
     let data_subdir = first_written
         .strip_prefix(dir)
@@ -68,6 +70,7 @@ fn known_entries(
         .ok_or_else(|| io::Error::other("the layout of this server's data is unknown"))?;
 
     let mut entries = Vec::new();
+    // The files that `exec` writes only for a server without data, such as ZooKeeper's `myid`, belong to that data.
     for template in driver.kind().properties().templates {
         for (name, _) in template.initial_files {
             entries.push(dir.join(name));

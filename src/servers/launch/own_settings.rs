@@ -34,6 +34,7 @@ pub(crate) fn are_missing(launch: &ServerCommandLine, template: &BuiltInTemplate
         return false;
     }
 
+    // The server reads these files without being told to, so a cluster setting in one of them counts too.
     for file in template.cluster_settings.default_files {
         let path = executable_dir.join(file).display().to_string();
         if names_setting(template, &path, Path::new(""), MAX_DEPTH) {

@@ -70,6 +70,7 @@ impl RestoreJournal {
         }
 
         // The second removal is attempted even if the first one fails.
+        // Both staging directories are inside the archive.
         let staged_removal = Staging::of(dir)?.remove();
         let exported_removal = Staging::for_export(dir)?.remove();
         staged_removal.and(exported_removal)

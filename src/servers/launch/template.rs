@@ -336,7 +336,8 @@ fn split_host_port(address: &str) -> Result<(&str, &str), Error> {
         .ok_or_else(|| invalid_operation(format!("{address:?} is not a valid HOST:PORT")))
 }
 
-/// Returns the host on which `node` listens to be reachable at `address`. A name has the family of the node's own address.
+/// Returns the wildcard host, IPv4 or IPv6, on which `node` listens to be reachable at `address`. A name has the family
+/// of the node's own address.
 fn wildcard(node: Value, address: String) -> Result<&'static str, Error> {
     let (host, _) = split_host_port(&address)?;
     let is_node_ipv6 = node
@@ -399,8 +400,9 @@ pub(crate) fn sanitize_name(name: &str) -> String {
     name.chars().map(keep).collect()
 }
 
-/// Returns the servers with sanitised, unique names. If any names collide, every name gets its server's position as a
-/// suffix. All nodes have the same list, so they get the same result.
+/// Returns the servers with sanitised, unique names, and with only their ids and endpoints besides. If any names
+/// collide, every name gets its server's position as a suffix. All nodes have the same list, so they get the same
+/// result.
 fn unique_names(servers: Vec<Value>) -> Result<Vec<Value>, Error> {
     let mut names = Vec::new();
     for server in &servers {

@@ -55,8 +55,9 @@ impl ServerCommandLine {
 
     /// Returns true if the command runs the server, unlike `patroni --dcs etcd`, which only names it.
     ///
-    /// It does if the server's executable is the first word, is in a `bin` directory or follows a known wrapper, or if
-    /// the command runs a script file that mentions the server.
+    /// It does if the server's executable is the first word, is in a `bin` directory or the command begins with a known
+    /// wrapper, a shell, a container tool or an entrypoint, or if the command runs a script file that mentions the
+    /// server.
     pub(crate) fn runs_server(&self) -> bool {
         let words = self.expanded_argv();
         let Some(server_index) = self.program_index(&words) else {
@@ -185,7 +186,8 @@ impl ServerCommandLine {
         self.argv.push(word.into());
     }
 
-    /// Replaces the path `old` with `new` in the argument that contains it.
+    /// Replaces the path `old` with `new` in the last argument that is `old` or `--FLAG=old`. Fails if there is none,
+    /// as when the path is inside a shell script.
     pub(crate) fn replace_path(&mut self, old: &str, new: &Path) -> Result<(), ExecError> {
         for word in self.argv.iter_mut().rev() {
             let Some(prefix) = word.to_str().and_then(|word| word.strip_suffix(old)) else {

@@ -90,6 +90,7 @@ impl NatsConfigOutline {
                 Some(variable) => unquote(&variable.value),
                 None => unquote(value),
             };
+            // As in NATS, a repeated key replaces the whole earlier block.
             self.remove_block(&key);
             self.settings
                 .insert(key.clone(), Setting::in_file(file, &key, text));

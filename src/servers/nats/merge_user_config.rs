@@ -29,12 +29,14 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
         check(context, &generated, &generated)?;
         return context.pass_file(Some("--config"));
     };
+    // The user's file cannot be read from here, so the command is left as it is.
     if !config_flag.is_literal() || context.launch.is_in_container() {
         return Ok(());
     }
 
     let user_file = Path::new(&config_flag.value);
     let user_config = NatsConfigOutline::parse(context, &[user_file])?;
+    // The user's file already includes the generated one, so it is only checked.
     if user_config.includes_generated {
         return check(context, &user_config, &generated);
     }
@@ -132,6 +134,7 @@ fn check_adopted(
 /// Fails if a server of an adopted cluster has run, or may have run, under a name other than `name`.
 fn check_name_is_kept(context: &ConfigMergeContext<'_>, name: &str) -> Result<(), ExecError> {
     let Some(former_name) = context.renderer.running(SERVER_NAME) else {
+        // The name is unknown for a server that has data but has never had a generated file.
         if context.has_data && !context.path.exists() {
             let cause =
                 "the agent has not seen this NATS server running, so its `server_name` is unknown";
@@ -190,6 +193,8 @@ fn check(
     config: &NatsConfigOutline,
     generated: &NatsConfigOutline,
 ) -> Result<(), ExecError> {
+    // The generated file sets the store directory, the routes and the cluster name, so one is missing only if a user's
+    // block has replaced the generated block.
     let Some(store_dir) = store_dir_setting(context, config) else {
         return Err(replaced_block_error(config, "jetstream", "store_dir"));
     };

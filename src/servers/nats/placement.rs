@@ -46,6 +46,9 @@ impl PlacementReader {
         user: Option<&User>,
         poll: &ServerPollResult,
     ) -> Result<Placement, Fault> {
+        // `known` tracks which streams exist, for accounts whose streams cannot be listed while a server is down. This
+        // reading counts as failed until it is recorded. `invalidate` forgets the streams if a request may have been
+        // missed.
         self.known.begin_inventory();
         if self.read_requests(dialer, user).await.is_err() {
             self.known.invalidate();
@@ -75,6 +78,7 @@ impl PlacementReader {
         } else {
             &first
         };
+        // The inventory names servers by peer id, which `map` turns into member names.
         let groups = latest.groups(&first, ids.len());
         let problem = latest.first_problem(&first, &ids);
         let mut placement = Placement::new(groups, problem).map(|id| names_by_id.get(id).cloned());

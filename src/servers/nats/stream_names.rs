@@ -105,7 +105,8 @@ impl KnownStreams {
         }
     }
 
-    /// Records a request on one of the [`WATCHED`] subjects.
+    /// Records a request on one of the [`WATCHED`] subjects. A deletion forgets the stream, and any other request marks
+    /// it as requested. A request whose stream cannot be determined counts as missed.
     pub(super) fn record_request(&mut self, request: &Message) {
         let Some(name) = requested_stream(request) else {
             self.invalidate();
@@ -142,6 +143,7 @@ impl KnownStreams {
             }
         }
 
+        // A request is forgotten once its stream is visible, or after `CREATION_CHECKS` inventories without it.
         for checks in self.requested.values_mut() {
             *checks += 1;
         }

@@ -42,6 +42,7 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     }
 
     let is_classic = is_classic_format(&main_file);
+    // The user has set `RABBITMQ_CONFIG_FILE`. Nothing needs to change if RabbitMQ reads the generated file anyway.
     if let Some(setting) = variables.exact(CONFIG_FILE) {
         if reads_generated_file(context, &main_file, &extra_files) {
             return Ok(());
@@ -121,6 +122,7 @@ fn check_adopted(context: &ConfigMergeContext<'_>) -> Result<(), ExecError> {
     if context.has_data {
         return Ok(());
     }
+    // `running` returns a setting of the adopted cluster, and `None` if there is no such cluster or setting.
     let Some(names) = context.renderer.running("node_names") else {
         return Ok(());
     };

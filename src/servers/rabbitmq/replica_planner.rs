@@ -40,6 +40,7 @@ pub(super) fn restore(inventory: &Inventory) -> Plan<'_> {
     let mut steps = Vec::new();
     for group in &inventory.groups {
         if let Some(removed_node) = group.replicas.difference(&inventory.members).next() {
+            // The deletion needs a majority of the replicas to be in sync without that node.
             if group.tolerates_loss_of(removed_node) {
                 steps.push(Step::new(Action::Delete, removed_node, Some(group)));
             }

@@ -27,7 +27,7 @@ pub(super) async fn read(mut node: Node, port: u16) -> Result<RunningSettings, F
         .shared("scheme", if plain.is_empty() { "amqps" } else { "amqp" }))
 }
 
-/// Checks that the agent announces one of the node's client ports.
+/// Checks that the agent announces one of the node's client ports. Passes if the node has none.
 pub(super) async fn check(node: Result<Node, Fault>, own: &Endpoints) -> Result<(), String> {
     let describe = |fault: Fault| format!("RabbitMQ {fault}");
     let mut node = node.map_err(describe)?;

@@ -39,6 +39,7 @@ pub(super) fn detect_own_file(
 /// started with.
 pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
     update_announced_host(context);
+    // The command is left as it is if Redis's own arguments or files cannot be read, or if it starts a Sentinel.
     if !context.launch.names_server() || context.launch.is_in_container() {
         return Ok(());
     }
@@ -79,6 +80,7 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
         return check(context, &user_config, &generated);
     }
 
+    // `is_kept` means that Redis already maintains the generated file, so the user's file is not merged again.
     if !context.is_kept {
         merge(context, Path::new(user_file), &generated)?;
     }
@@ -99,6 +101,7 @@ fn update_announced_host(context: &mut ConfigMergeContext<'_>) {
         return;
     };
     let old_host = old_line.trim_start_matches(KEY).trim().trim_matches('"');
+    // A file that is not kept has just been rendered with the current address.
     if !context.is_kept || old_host == host {
         return;
     }

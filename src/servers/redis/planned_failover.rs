@@ -30,7 +30,7 @@ pub(super) struct PlannedRedisFailover {
 impl PlannedRedisFailover {
     /// Transfers the master role from `server` to a replica: pauses writes, asks `sentinel` for a failover, and waits
     /// for the new master. `monitor` is that Sentinel's view, and must name `server` as the master. The future may be
-    /// cancelled safely.
+    /// cancelled safely, because `is_pending` stays set and a later poll completes the failover or ends the pause.
     pub(super) async fn run(
         &self,
         server: &RedisClient,

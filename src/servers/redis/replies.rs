@@ -1,4 +1,5 @@
-//! Parsers for the replies of Redis, Valkey and Sentinel. A missing or invalid field is an error, never a default.
+//! Parsers for the replies of Redis, Valkey and Sentinel. A field that is invalid, or is required and missing, is an
+//! error and never a default.
 
 use std::{collections::BTreeMap, str::FromStr};
 

@@ -25,7 +25,8 @@ enum MissingLog {
     Lost,
 }
 
-/// Returns the reason why the server that `command` starts on the data in `dir` must wait.
+/// Returns the reason why the server that `command` starts on the data in `dir` must wait. Returns `None` if it is not
+/// a master without an append-only file, has no other voter, or endangers no member's data.
 pub(super) async fn blocker(
     client: &RedisClient,
     dir: &Path,

@@ -25,7 +25,8 @@ const FAST_INFO_PERIOD: &str = "1000";
 /// One fast interval, and time to reconnect.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// Repairs what `survey` found. One host's error does not stop the repair of the others.
+/// Repairs what `survey` found. A failed command on one host does not stop the repair of the others. Does nothing while
+/// the master is disputed, because the repairs would impose that master.
 pub(super) async fn run(
     client: &RedisClient,
     mut survey: Survey,
@@ -64,7 +65,8 @@ pub(super) async fn run(
     results.into_iter().collect()
 }
 
-/// Returns true if a majority of the members follows the master, and no Sentinel knows of a later failover.
+/// Returns true if the master and the replicas that stream from it are a majority of the members, and no member's
+/// Sentinel knows of a later failover or one in progress.
 fn is_master_undisputed(survey: &Survey) -> bool {
     let followers = survey
         .members
@@ -160,6 +162,7 @@ impl Repair<'_> {
             set_command.extend([*key, value]);
         }
 
+        // The Sentinel monitors a master under another name, or an outdated one, which must go first.
         if let Some(old) = host.view() {
             sentinel
                 .configure_sentinel(&[&["REMOVE", &old.master.name]])
@@ -200,6 +203,7 @@ impl Repair<'_> {
             if !is_working {
                 continue;
             }
+            // A ghost is a listed Sentinel or replica that is not a member, and that a reset would not discover again.
             let Some(ghost) = host.view().and_then(|view| survey.ghost(view)) else {
                 continue;
             };

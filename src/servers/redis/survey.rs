@@ -71,7 +71,8 @@ impl SurveyedHost {
 }
 
 impl Survey {
-    /// Queries the members in `poll`. Fails only if the master in `view` does not respond as one.
+    /// Queries the members in `poll`. Also queries the other hosts whose Sentinels `view` still lists. Fails only if
+    /// the master in `view` does not respond as one.
     pub(super) async fn take(
         client: &RedisClient,
         roster: &Roster,
@@ -392,6 +393,7 @@ async fn query(
         };
         client.for_address(sentinel_address)?.sentinel_state().await
     };
+    // `catch_up` gives a linked replica a short time to reach the master's offset, and returns its last state.
     let (server, sentinel) = tokio::join!(catch_up(client, address, master), query_sentinel);
 
     SurveyedHost {

@@ -31,6 +31,7 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
         }
         return context.pass_file(None);
     };
+    // The command is left as it is if it already names the generated file, or names one that cannot be read from here.
     let has_unexpanded_variable = argument.contains('$');
     if context.is_generated(&user_file)
         || has_unexpanded_variable
@@ -54,6 +55,8 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
         return check_log_dir(context, &user_config);
     }
 
+    // `is_kept` means that ZooKeeper already maintains the generated file, so the user's file is not merged again.
+    // `use_copy_of` replaces the user's file in the command with the generated one.
     if !context.is_kept {
         context.text = merge(context, generated, user_config)?;
     }
@@ -67,7 +70,8 @@ fn is_membership_key(key: &str) -> bool {
 }
 
 /// Refuses to start a ZooKeeper server that has snapshots but no transaction log in its `dataLogDir`. It would take
-/// part in elections while missing writes that it has acknowledged.
+/// part in elections while missing writes that it has acknowledged. The check is skipped in a recovery, and in a
+/// container, whose paths differ.
 fn check_log_dir(
     context: &ConfigMergeContext<'_>,
     properties: &Properties,

@@ -102,7 +102,8 @@ impl Catalog {
     }
 
     /// Returns the new state of a topic that was live with `layout` and `is_shared`. It counts as deleted if the local
-    /// server has stopped listing it, or if it was shared and all other voters answer without serving it.
+    /// server has stopped listing it, or if it was shared and all other voters answer without serving it. Even then,
+    /// `update_deleted` keeps it live if a majority serves it.
     fn update_live(&self, name: &str, layout: Layout, is_shared: bool, lists: &Lists) -> Topic {
         let is_served_elsewhere = lists.serving(name).any(|id| id != lists.me);
 

@@ -117,7 +117,9 @@ impl MetadataLog {
             .is_some_and(|absent_at| written_at > *absent_at)
     }
 
-    /// Returns the segment that turns the result of the server's own segments into `catalog`, as of the time `listed_at`.
+    /// Returns the segment that turns the result of the server's own segments into `catalog`, as of the time
+    /// `listed_at`. Only creations and deletions carry the agent's fields, from which `read` rebuilds the catalog. Node
+    /// id 0 marks the events as the agent's.
     pub(super) fn encode(&self, catalog: &Catalog, listed_at: SystemTime) -> Vec<u8> {
         let timestamp = humantime::format_rfc3339_nanos(listed_at).to_string();
         let mut events = Vec::new();

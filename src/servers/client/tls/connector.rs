@@ -170,6 +170,8 @@ fn algorithms() -> WebPkiSupportedAlgorithms {
 }
 
 impl ServerCertVerifier for Verifier {
+    /// Accepts and records any certificate if this is `Recording`. Otherwise verifies it as usual, but accepts a pinned
+    /// certificate that has the wrong name or is marked as a CA.
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
