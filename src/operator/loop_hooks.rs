@@ -106,6 +106,8 @@ impl LoopHooks {
     ) {
         match input {
             RecoveryInput::Query(RecoveryQuery::Launcher { launcher, reply }) => {
+                // This gives `exec` its next task in a recovery without the store, and records the new cluster in place
+                // of the old one once `exec` has installed it.
                 let instruction = direct_launcher(machine, &launcher, by, now);
                 reply.send(instruction).ok();
             }
@@ -148,6 +150,8 @@ impl LoopHooks {
         now: Instant,
     ) {
         let state = &*self.state;
+        // These two merge the maintenance window from gossip, and follow the voters whose agents are missing. The
+        // second may cancel a pending recovery, if those voters turn out to be running.
         self.maintenance.sync(machine, &state.turns, now);
         state
             .repair
@@ -162,6 +166,8 @@ impl LoopHooks {
 
         let health = &state.repair.get().server_health;
         let terminations = &state.cloud.get().terminations;
+        // `held` tells the others why the local server is held back, `claim` whether it leads or clients should avoid
+        // it, and `position` how far its data has got, for a recovery.
         let held = HeldBack::of_reasons(machine.founding().decision.reasons())
             .map(|held| held.code.to_owned());
         let claim = server.and_then(|seen| own_claim(machine, seen, state, now));
@@ -198,6 +204,8 @@ impl LoopHooks {
             .status
             .set_unreachable(machine.gossip().unreachable_members());
 
+        // A member whose instance the cloud confirms as terminated is dropped from the member list without waiting for
+        // `--reap-failed`. `reap` keeps a voter, and a member that may have voted in an unfinished bootstrap.
         let terminated: Vec<_> = terminations
             .current(machine.membership())
             .map(|member| member.id)

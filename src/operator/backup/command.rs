@@ -305,6 +305,7 @@ async fn recover(
     if let Some(source) = &source {
         plan.summary = format!("{}, which replaces all of its data", describe(source));
     }
+    // An older agent takes no backup of the data that the restore replaces, so nothing could undo it.
     if !stages_before_stopping && request.backup.is_some() {
         plan.warnings.push(
             "this agent is too old to back up the present data: use `backup now` first".to_owned(),

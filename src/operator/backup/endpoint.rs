@@ -117,6 +117,7 @@ pub(crate) async fn plan(api: &Api, request: Request) -> Result<RecoveryPlan, Pr
         return Err(Problem::conflict(&format_args!("a recovery {obstacle}")));
     }
 
+    // Voters without an agent may still be running, which forbids a recovery, so their ports are checked afresh.
     Box::pin(port_watch::refresh(&api.handle)).await;
     let plan = ask(api, |reply| BackupCommand::Restore(request, reply)).await?;
     Ok(plan.into())
@@ -177,6 +178,7 @@ pub(crate) async fn export(
     body: Body,
 ) -> Result<Response, Problem> {
     let link = link(&api)?;
+    // The controller sets this while it wants a last backup from this host, and it describes that data.
     let export = link.state.borrow().export;
     let export = export.ok_or_else(|| Problem::conflict(&"this host's data needs no backup"))?;
 
@@ -299,6 +301,7 @@ pub(crate) async fn login(
     body: Body,
 ) -> Result<Response, Problem> {
     ordered_restoration(&api, &headers, body).await?;
+    // `link` fails without snapshots, so the login always comes from the driver.
     let login = match &link(&api)?.snapshots {
         Some(snapshots) => snapshots
             .login()

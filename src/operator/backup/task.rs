@@ -211,6 +211,8 @@ impl BackupTask {
                 .map(Event::Record)
                 .boxed(),
             Action::SaveRecord(record) => jobs.save_record(record).map(Event::Saved).boxed(),
+            // The event loop applies the update. It also gets the latest backup to announce, and an event for any
+            // recovery that has not been reported.
             Action::Apply(update) => {
                 let state = self.controller.state();
                 let event = self.events.next(state, snapshot);
@@ -225,10 +227,12 @@ impl BackupTask {
             Action::FindVolumes(instances) => {
                 async move { Event::Volumes(jobs.providers.volumes(&instances).await) }.boxed()
             }
+            // This asks the providers what is left of the absent members, and lists the backups.
             Action::Survey(id, absent) => jobs
                 .survey(absent, snapshot.clone())
                 .map(move |result| Event::Surveyed(id, result))
                 .boxed(),
+            // This lists the backups, and may ask the server for its data version.
             Action::Review { with_version } => jobs.review(with_version).boxed(),
             Action::BackUp(cluster_id, kind) => {
                 // Only a requested backup answers the waiting clients. They keep waiting during any other kind.

@@ -31,13 +31,15 @@ use crate::{
 const RECOVER_BODY_HINT: &str =
     r#"send {"keep":"…","i_will_lose_data":true} to the agent of the server to keep"#;
 
-/// Starts recovery from quorum loss, which makes the local server the cluster's only voter.
+/// Starts recovery from quorum loss, and responds with the current voters without waiting for it. With a usable backup
+/// store, the cluster is rebuilt from the most advanced copy. Otherwise, the local server becomes its only voter.
 pub(crate) async fn post(
     State(api): State<Api>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
     let request: RecoverRequest = read_json(&headers, body, RECOVER_BODY_HINT).await?;
+    // Voters without an agent may still be running, which forbids a recovery, so their ports are checked afresh.
     Box::pin(port_watch::refresh(&api.handle)).await;
     let snapshot = api.handle.snapshot();
     let cluster_id =
@@ -131,6 +133,7 @@ fn check_recoverable(
         &*snapshot.quorum,
     );
     let repair = api.handle.operator.repair.get();
+    // This fails unless the quorum is lost and the local copy may be kept. `describe_refusal` lists the reasons.
     survivors::choose(
         view,
         &repair.absent.unmanaged,
@@ -228,6 +231,7 @@ fn check_not_learner(
     }
 
     let driver = api.shared.driver.as_deref();
+    // A kind without manual steps for a learner is not refused here.
     let Some(restore) = driver.and_then(|driver| driver.kind().properties().learner_restore) else {
         return Ok(());
     };

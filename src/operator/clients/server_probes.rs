@@ -25,7 +25,8 @@ pub(crate) struct ServerProbes {
 }
 
 impl ServerProbes {
-    /// Probes the servers of exactly these agents.
+    /// Probes the servers of these agents, and stops all other probes. An agent without a usable endpoint is skipped,
+    /// and a probe that has failed is not started again while its agent stays in the list.
     pub(crate) fn watch<'a>(&mut self, agents: impl Iterator<Item = &'a Member>) {
         let mut before = std::mem::take(&mut self.by_agent);
         for agent in agents {

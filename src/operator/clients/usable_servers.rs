@@ -64,6 +64,7 @@ pub(crate) fn own_claim(
         .leader
         .as_ref()
         .is_some_and(|leader| leader.id == Some(me));
+    // Clients are sent away before this host's maintenance turn, but not from a server that still leads.
     if state.turns.turn().is_draining(now) && !leads {
         return Some(ServerClaim::Unusable);
     }
@@ -324,6 +325,7 @@ impl UsableServers {
         let usable = Evidence::UsableAt(sources.snapshot.taken);
 
         let quorum = &sources.snapshot.quorum;
+        // A suspect agent counts as gone only if an up-to-date quorum status lists its voter as missing.
         let is_unresponsive = agent.status == MemberStatus::Suspect
             && !quorum.stale
             && quorum

@@ -199,6 +199,8 @@ fn find_data_dir(args: &ExecArgs, output: &mut Output<'_>) -> Result<Option<Path
         Some(dir) => Some(dir.clone()),
         None => configuration.data_dir(&args.command)?,
     };
+    // Only a command that waits for `bootstrap` or `established` starts the server. Any other gets no directory from a
+    // template, and may do without one.
     if !args.what.decides() {
         return Ok(named);
     }
@@ -231,8 +233,12 @@ async fn start_without_data_dir(
              initialised again; name it with --attest DIR",
         );
         conditions = args.what.then_bootstrap().collect();
+        // No later request announces the start, so this asks as the server itself. The agent then records a `bootstrap`
+        // decision as it gives it.
         requester = DecisionRequester::Server;
     } else {
+        // This command is not the server. It first waits until an agent that may be a copy has left its quarantine, and
+        // it asks as a launcher, so that the agent records no start.
         if let Outcome::TimedOut = clone::wait(client, None, waiting).await? {
             return Ok(End::Exit(Outcome::TimedOut));
         }
@@ -254,6 +260,8 @@ async fn start_without_data_dir(
         }
     }
 
+    // If the last wait was for the decision, its response is used. Otherwise, the decision is read without side
+    // effects, only to fill the templates.
     let decision: Decision = match last_response {
         Some(response) if args.what.decides() => client.parse(args.what.path(), &response)?,
         _ => {

@@ -135,6 +135,7 @@ async fn collect_evidence(
     let peer_ids: BTreeSet<NodeId> = peers.iter().map(|peer| peer.id).collect();
 
     let leader = tokio::time::timeout(LEADER_TIMEOUT, ask_leader(api, &peer_ids, me)).await;
+    // This asks each of those agents for the state of its server. One that gives no report is left out.
     let reports = api.handle.survey_ways(peer_ids).await?;
 
     let mut responses = Vec::new();

@@ -71,6 +71,8 @@ fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
     let server = snapshot.founding.server.as_ref();
 
     let has_data = report.has_data || server.is_some_and(|server| server.report.has_state);
+    // A damaged record is ignored for a server that has data and does not rejoin by starting. For any other, a record
+    // that cannot be read holds the start back, as a missing volume does.
     let is_safe_without_record = has_data && !rejoins_on_start;
     let (record, record_obstacle) = match volume_record::read(&state_dir, is_safe_without_record) {
         Ok(record) => (record, None),
@@ -86,6 +88,7 @@ fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
     }
 
     let mut resume_refusal = None;
+    // Such a server could rejoin on outdated data, as after an empty server has been started in its place.
     if let Some(guarded) = &guarded_server
         && guarded.has_data
     {
@@ -123,6 +126,7 @@ fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
         installed_version: report.installed_version,
         cluster_version: cluster_version(api).or(report.stored_version),
     };
+    // The history may keep a refusal that has only just ended in force.
     let (disk, has_start_failed) = update_host_history(api, host_report, disk);
 
     if report.stage.is_starting() && disk.allows_start() {

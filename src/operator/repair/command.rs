@@ -126,6 +126,7 @@ async fn execute_change(
     let until = now() + args.timeout;
     let elected_by = now() + ELECTION_TIMEOUT;
 
+    // A node id may be from before a migration of that agent's state, so it is translated to the current one.
     let node = match args.node.parse() {
         Ok(id) => api::former_id::resolve(&client.get_json("/v1/members").await?, id).to_string(),
         Err(_) => args.node,
@@ -264,6 +265,7 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
     )?;
 
     let before = status(&client).await;
+    // This problem means that an earlier recovery has left the local data behind.
     let is_given_up = before
         .iter()
         .flat_map(|status| &status.problems)
@@ -296,6 +298,7 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
              through `chronik-agent exec` now",
             args.keep
         )?,
+        // The request may have taken effect in the agent although it has failed, so the message warns of that.
         Err(ClientError::Refused {
             status: 503,
             detail,
@@ -314,7 +317,7 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
     wait_for_recovery(&client, old, args.timeout, output).await
 }
 
-/// Returns `None` from an agent of an earlier release, which has no status.
+/// Returns `None` if the request fails, as it does with an agent of an earlier release, which has no status.
 async fn status(client: &Client) -> Option<ClusterStatus> {
     client.get_json("/v1/status").await.ok()
 }
@@ -480,8 +483,8 @@ fn is_transient_error(error: &ClientError) -> bool {
 }
 
 /// Returns true if the CLI should ask the agent again for the plan of a membership change, after a request failed with
-/// `error`. `has_begun` is true once a step of the change has been made. Until then, a missing leader is waited for
-/// only until `elected_by`.
+/// `error`. `has_begun` is true once the user has confirmed the plan. Until then, a missing leader is waited for only
+/// until `elected_by`.
 fn should_retry_plan(error: &ClientError, has_begun: bool, elected_by: Instant) -> bool {
     match error {
         // The leader may have just failed while the other servers still report it as leader.

@@ -57,12 +57,14 @@ pub(crate) async fn watch(handle: Handle, state_dir: PathBuf) -> Infallible {
     }
 }
 
-/// If `eject` is stopping this agent, waits until the other agents have stored that, and records those that have not.
+/// If `eject` is stopping this agent, waits for up to `ANNOUNCEMENT_TIMEOUT` until the other agents have stored that,
+/// and records those that have not.
 pub(crate) async fn announce(handle: Handle, state_dir: PathBuf) {
     if !Path::new(EJECTING).exists() {
         return;
     }
     let repair = &handle.operator.repair;
+    // The event loop announces this flag in gossip.
     repair.state.update(|state| state.absent.is_ejecting = true);
     systemd::ask_for_time(
         "telling the other agents of the ejection",

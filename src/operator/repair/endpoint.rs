@@ -127,6 +127,7 @@ async fn forward_change_request(
     }
 
     let seen = require_server_status(&snapshot)?;
+    // This translates a node id from before a migration to the current one, and leaves any other text as it is.
     let node = former_id::resolve_text(&snapshot.membership, &request.node);
     let target = ChangeTarget {
         node: &node,

@@ -34,7 +34,7 @@ pub(crate) fn restore(machine: &mut Machine, state_dir: &Path, now: Instant) {
     machine.council().replica().update(update, now);
 }
 
-/// Saves the history whenever it changes.
+/// Saves the history whenever it changes, once it has an intended cluster size. Returns when the agent stops.
 pub(crate) async fn watch(handle: Handle, state_dir: PathBuf) {
     let repair = &handle.operator.repair;
     let mut saved = History::default();

@@ -112,7 +112,8 @@ pub(crate) struct Reconciler {
     handle: Handle,
     status: PolledServerStatus,
     error_log: ServerErrorLog,
-    /// Number of consecutive failed polls.
+    /// Number of consecutive failed polls. A poll that leaves the state unknown for another reason than a timeout, such
+    /// as a refused login, resets it to zero.
     failures: u32,
     /// The time of the server's last answer. A poll that fails for any reason but a timeout clears it.
     answered_at: Option<Instant>,
@@ -200,6 +201,7 @@ impl Reconciler {
     /// Polls the server and handles membership change requests until the agent stops.
     pub(crate) async fn run(mut self) {
         let is_unresponsive = false;
+        // The status from before the first poll is published first. That fails only if the agent has stopped.
         let published = self
             .handle
             .see(self.status.clone(), is_unresponsive, None)
@@ -210,11 +212,13 @@ impl Reconciler {
         while self.run_round().await.is_ok() {}
     }
 
-    /// Polls the server, then waits for the next poll or answers one request.
+    /// Polls the server, then waits until the next poll is due or the server's port has closed or reopened. A request
+    /// that arrives first is answered, and ends the round too.
     async fn run_round(&mut self) -> Result<(), Stopped> {
         let started = now();
         self.poll_server().await?;
         self.applier.notify_second_voter().await?;
+        // This finds the voters that have lost their data, for the status.
         data_loss::check(&self.handle).await?;
 
         let pause = self
@@ -275,6 +279,8 @@ impl Reconciler {
     /// Polls the server through its driver, and adds what the agents know about its members.
     async fn query_server(&self) -> Result<ServerPollResult, ServerRequestError> {
         let before = self.handle.snapshot();
+        // Some servers keep no member list, so their drivers get the recorded voters and the agents first. A driver may
+        // also infer the cluster id from `known_ids`, the server ids that the agents have reported.
         self.driver
             .observe_agents(before.founding.cluster.as_ref(), &before.membership);
         let known_ids: Vec<_> = before.founding.holders.keys().cloned().collect();
@@ -287,6 +293,8 @@ impl Reconciler {
         let mut response = result?;
 
         let snapshot = self.handle.snapshot();
+        // `recognise` replaces internal ids with the members' usual names. `locate` and `with_addresses` fill in the
+        // addresses that the server does not report, from those that the agents announce.
         self.driver
             .recognise(&mut response, &mut snapshot.founding.holders.keys());
         adoption::locate(&*self.driver, &mut response, &self.own_endpoints, &snapshot);
@@ -404,9 +412,11 @@ impl Reconciler {
     /// Reports a running server as having data, although the agent cannot log in to it. This keeps agents that have lost
     /// their state, and with it their login, from bootstrapping a new cluster over the running one.
     async fn report_locked_out_server(&mut self, snapshot: &Snapshot) -> Result<(), Stopped> {
+        // The report is needed only while the agent knows neither a cluster nor its server.
         if snapshot.founding.cluster.is_some() || snapshot.founding.server.is_some() {
             return Ok(());
         }
+        // Some servers show before the login that `exec` started them in a cluster. Without that, nothing is reported.
         let Some(identity) = self.driver.announced_identity().await else {
             return Ok(());
         };
@@ -456,8 +466,10 @@ impl Reconciler {
         };
         self.mismatches = 0;
 
+        // The planner cannot run without a poll, so the other agents are told that this server gives no view.
         self.applier.skip_round(health.is_slow()).await?;
         self.error_log.record(&problem, should_warn, now());
+        // A server that runs but cannot be managed may be an obstacle to its adoption, which is then announced.
         let obstacle = is_rejected.then_some(&*problem);
         self.settings
             .handle_failure(obstacle, &self.handle.snapshot());
@@ -478,6 +490,7 @@ impl Reconciler {
         mut health: ServerHealth,
         mismatch: Option<EstablishedReport>,
     ) -> Result<(), Stopped> {
+        // These are the running settings of an adopted server, which the event loop announces in gossip.
         health.settings = self.settings.tag(&self.handle.snapshot());
         let repair = &self.handle.operator.repair;
         let has_health_changed = repair
@@ -494,6 +507,7 @@ impl Reconciler {
         let keeps_failing = self.failures >= UNRESPONSIVE_THRESHOLD && !health.is_slow();
         let is_unresponsive =
             has_stopped || keeps_failing || health.state == LocalServerState::WrongCluster;
+        // `see` hands the status to the event loop, which publishes it, and counts an unresponsive server as down.
         self.handle
             .see(self.status.clone(), is_unresponsive, mismatch)
             .await
@@ -532,6 +546,8 @@ impl Reconciler {
             cluster,
         );
         let is_own_cluster = matches!(cluster_match, ClusterMatch::Same(_));
+        // This reads the settings of a server that the agents did not bootstrap and, while no cluster is known, checks
+        // that it can be adopted. The settings of another cluster's server are not taken.
         if cluster.is_none() || is_own_cluster {
             let poll = Poll {
                 driver: &*self.driver,
@@ -549,6 +565,8 @@ impl Reconciler {
         let mut mismatch = None;
         let mut reconciled = ReconcileStatus::default();
         if is_own_cluster && let Some(cluster) = cluster {
+            // Any requested recovery comes first. The voters are reported only if the list can be trusted and is news
+            // to the agent. The planner then runs one round, in which it may make one membership change.
             problems.extend(self.recover_if_requested(snapshot).await);
             if let Some(report) = self.trusted_report(&list, cluster, &response, snapshot)
                 && self.should_report_voters(&list, cluster)
@@ -744,6 +762,7 @@ impl Reconciler {
         let refused = ChangeResult::of(ChangeResultKind::Refused);
 
         let kind = self.driver.kind().word();
+        // A driver without any ability can only observe the members.
         if self.driver.ability().is_none() {
             return Err(refused(format!(
                 "cannot change the members of {kind}: add `admit` and `remove` hooks next to the \

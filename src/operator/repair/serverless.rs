@@ -40,7 +40,8 @@ pub(super) fn cluster(snapshot: &Snapshot) -> Option<&Cluster> {
     is_serverless.then_some(cluster)
 }
 
-/// Returns the plan for a request, or carries it out if the request has the plan's ticket.
+/// Returns the plan for a request, or carries it out if the request has the plan's ticket. Adding a node that is
+/// already a voter gives `Done`. A removal, a lack of quorum and an outdated ticket give a conflict.
 pub(super) async fn change(
     handle: &Handle,
     (snapshot, cluster): (&Snapshot, &Cluster),
@@ -111,6 +112,7 @@ async fn execute(handle: &Handle, plan: Plan) -> Result<VoterChangeResponse, Pro
         predecessor,
         until: now() + AGREEMENT_TIMEOUT,
     };
+    // The event loop proposes the change to the voters until the request expires.
     handle
         .channels
         .succession_request

@@ -92,10 +92,13 @@ impl Repair {
         now: Instant,
     ) {
         let last = self.get();
+        // This cancels a pending recovery if most voters run without an agent, or if a majority that was missing is
+        // back.
         watch.review(machine, &last.absent.unmanaged, now);
 
         let addresses =
             survivors::addresses_to_check(&machine.voters_before_recovery(), machine.membership());
+        // The set of ejected members follows gossip, and loses those that an operator has declared gone with `forget`.
         let mut ejected = last.absent.unmanaged.ejected.clone();
         ejected.observe(machine.me().id, machine.membership(), machine.founding());
         ejected.drop_forgotten(machine);

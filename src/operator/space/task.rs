@@ -109,6 +109,7 @@ impl DatabaseWatch {
         let reading = self.server.read().await;
         let launcher = self.handle.operator.space.launcher().launcher(now());
 
+        // `turn` was copied before the reading, so a reading that counts for the turn is never older than its grant.
         let has_turn = reading.is_ok() && turn.is_granted(defrag::OWNER);
         let database = match reading {
             // A compaction that waits for a defragmentation blocks the metrics too.
@@ -147,6 +148,7 @@ impl DatabaseWatch {
                 .defragment()
                 .await
                 .map_err(|error| error.to_string()),
+            // An offline defragmentation needs the server stopped, which only `exec` can do.
             Method::Offline => self.order_launcher().await,
         };
 

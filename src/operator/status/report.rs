@@ -458,8 +458,8 @@ fn local_server(seen: &PolledServerStatus, repair: &RepairState) -> LocalServer 
     }
 }
 
-/// Describes a failing seed provider. That degrades the cluster if the provider has never answered or has failed
-/// [`PROVIDER_FAILURES`] times in a row, and is only a note otherwise.
+/// Describes a failing seed provider, or returns `None` if its last poll had no error. That degrades the cluster if the
+/// provider has never answered or has failed [`PROVIDER_FAILURES`] times in a row, and is only a note otherwise.
 fn provider_problem(report: &ProviderReport) -> Option<Problem> {
     let message = format!(
         "provider {} is failing: {}",

@@ -182,6 +182,8 @@ impl CertificateWatch {
             let report = self.recent_report();
             self.publish_ids(authority_ids, report.as_ref(), served.is_some());
 
+            // An empty chain means that the port has answered without TLS. Without a report of `exec`, automatic TLS is
+            // then not in use.
             let serves_plain_text = served.is_some_and(|chain| chain.is_empty());
             if let Some(report) = report {
                 findings.extend(report.findings);
@@ -230,6 +232,7 @@ impl CertificateWatch {
         let may_be_running =
             is_serving || snapshot.server.as_ref().is_none_or(|server| server.answers);
 
+        // Without a usable report of `exec`, a server that may be running has unknown CAs, and a stopped one has none.
         let loaded = match report.and_then(|report| loaded_ids(report, &own)) {
             Some(ids) => ids,
             None if may_be_running => vec![UNKNOWN.to_owned()],

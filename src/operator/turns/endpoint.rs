@@ -133,6 +133,7 @@ fn request_restart(api: &Api, ask: &Ask, i_will_lose_data: bool) -> Result<TurnS
     let snapshot = api.handle.snapshot();
     let me = snapshot.about.id;
 
+    // Another host's failed or overdue restart stops a rollout, so that a bad update does not reach every host.
     let failed_turn = repair.shared.failed_turn(me, turns.turn().ledger());
     let planner_refusal = finding(api, &Code::TurnRefused);
     let cost = restart_cost(api);

@@ -123,6 +123,7 @@ async fn open(args: &VerifyArgs) -> Result<(OpenedSource, ServerFlag, Endpoints)
         }
         None => args.keys.or_agents(&agent),
     };
+    // A saved secrets file must also have the key of the next backups, which may be newer than that of the latest.
     if args.secrets.is_some() {
         Box::pin(source.check_keys(&agent.cluster, &keys)).await?;
     }
@@ -131,6 +132,7 @@ async fn open(args: &VerifyArgs) -> Result<(OpenedSource, ServerFlag, Endpoints)
         .await?;
 
     let server = agent.server.and_then(|server| server.parse().ok());
+    // The `restore` hook is given the local server's real endpoints.
     if let Some(hooks @ ServerFlag::Hooks(_)) = server {
         let node: Node = client.get_json("/v1/self").await?;
         return Ok((source, hooks, node.endpoints));

@@ -39,6 +39,8 @@ impl PendingUpdate {
             announces_backup,
         } = self.update;
 
+        // A hold keeps the local server from starting. The `replaced` clusters are abandoned, and with `adopt`, the
+        // local server is declared the only voter of the cluster that it has restored.
         machine.bootstrap().set_hold(hold, now);
         machine
             .bootstrap()

@@ -28,8 +28,9 @@ pub(super) struct Jobs {
 }
 
 impl Jobs {
-    /// Writes the `new` record under its number, if there is one, and then reads the store's head. The result of the
-    /// write is not used: a request whose response was lost is repeated, so only the read shows whose record has won.
+    /// Writes the `new` record under its number, if there is one, and then reads the store's head. An error of the
+    /// write is returned, but whether it created the record is ignored: a request whose response was lost is repeated,
+    /// so only the read shows whose record has won.
     pub(super) async fn access_record(
         self,
         new: Option<(u64, ClusterRecord)>,
@@ -125,7 +126,8 @@ impl Jobs {
         Ok(backup.id)
     }
 
-    /// Takes a backup, and deletes the expired ones. Returns its id, and any error of that cleanup.
+    /// Takes a backup, and deletes the expired ones. The `clients` get the result of the upload at once, before the
+    /// backup is verified. Returns its id, and any error of that cleanup.
     pub(super) async fn back_up(
         self,
         cluster_id: ClusterId,

@@ -209,6 +209,7 @@ impl GroupHealth<'_> {
                 node,
                 "reported a broken server as unhealthy to its group"
             );
+            // If the server is still broken at the next check, its timer starts again.
             self.broken_since.remove(server);
         }
         Ok(objection)

@@ -58,6 +58,8 @@ pub(super) async fn advance(
                 Err(join_error) => Err(io::Error::from(join_error)),
             }
         }
+        // Nothing is left to do: a rejoin finds no data, the data is no longer the copy, or this kind of server has no
+        // tool to detach it.
         _ => return Ok(TaskOutcome::Unchanged),
     };
 

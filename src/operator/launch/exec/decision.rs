@@ -228,6 +228,8 @@ impl Decision {
         let has_peers =
             self.response.decision == DecisionName::Join || self.voter_endpoints().len() > 1;
         let has_data = data.is_some() || self.response.decision == DecisionName::Resume;
+        // A server with peers must not start as a cluster of its own. A command without cluster settings is an error,
+        // or only a warning if the server may still find its peers.
         if has_peers
             && let Some(warning) = configuration.require_cluster_settings(words, has_data)?
         {
@@ -245,6 +247,7 @@ impl Decision {
         } else {
             None
         };
+        // These are the settings with which an adopted cluster already runs. They are empty for any other cluster.
         let running =
             running_settings::collect(client, &self.response, previous_files, waiting).await?;
 
@@ -276,6 +279,7 @@ impl Decision {
         let (command, warning) =
             configuration.apply(&renderer, words, data.is_some(), waiting.output)?;
 
+        // Some servers keep the members' addresses in files of their own. Those that are outdated are rewritten.
         if let Some(data) = data {
             let endpoints = self.endpoints_by_ordinal(&settings.node);
             for (path, text) in data.updated_peer_configs(configuration.outputs(), &endpoints)? {
@@ -289,6 +293,7 @@ impl Decision {
         }
 
         let decision = self.response.decision;
+        // This tells systemd of the start and extends its start timeout, with a separate limit for a server that joins.
         waiting.notify_starting(decision.as_str(), decision == DecisionName::Join);
         Ok(Prepared {
             command: command.into(),

@@ -173,6 +173,7 @@ impl Launcher<'_, '_, '_> {
                 Box::pin(self.check(check, opened, round)).await
             }
             (Instruction::AwaitDecision, Some(opened)) => self.await_decision(opened, round).await,
+            // The data could not be inspected, and `exec` exits with that error.
             (Instruction::Fail, opened) => fail_with_inspection_error(opened.take()),
             (Instruction::MoveAside(evidence), Some(opened)) => {
                 Ok(self.move_aside(&evidence, opened, round))
@@ -188,6 +189,7 @@ impl Launcher<'_, '_, '_> {
         directory: &mut Option<Opened>,
         round: &Round,
     ) -> Result<Next, CliError> {
+        // The agent gives no decision, and `obstacle` says why the server cannot start from its resume record either.
         if round.facts.is_agent_unusable {
             return self.wait_for_agent(obstacle, round).await;
         }
@@ -258,12 +260,14 @@ impl Launcher<'_, '_, '_> {
             return Ok(Next::Check);
         }
 
+        // An interrupted move of old data is completed first, so that a part of the data is not taken for all of it.
         old_data::finish_move(self.dir, self.waiting)?;
         round.recorded = RecordedServer::open(self.dir, self.command, self.configuration)?;
         let Some(recorded) = &round.recorded else {
             findings.is_other_data = true;
             return Ok(Next::Check);
         };
+        // This server may not restart without its agent, so its record is deleted, and it waits.
         if !self.agent_timeout.applies_to(&recorded.server)? {
             ResumeRecord::revoke(self.dir);
             return Ok(Next::Check);
@@ -273,6 +277,7 @@ impl Launcher<'_, '_, '_> {
             .waiting
             .report_during(Box::pin(recorded.examine()))
             .await;
+        // `complete` adds whether the timeout is over. It postpones that while no majority of the hosts responds.
         *findings = self.countdown.complete(examined, self.waiting.elapsed());
 
         // `examine` deletes the record if the other voters show a removal or a newer cluster.
@@ -305,6 +310,7 @@ impl Launcher<'_, '_, '_> {
             "warning: restarting the server without the agent's decision: {why}"
         ));
         let (prepared, mut supervised) = recorded.prepare(self.waiting).await?;
+        // This runs the driver's last step before the start, if any, and returns the work that runs beside the server.
         supervised.companion = preconditions::finish(&supervised.server, step, self.waiting)?;
         Ok(Next::End(End::Start(prepared.command, Some(supervised))))
     }
@@ -313,6 +319,8 @@ impl Launcher<'_, '_, '_> {
     async fn request_decision(&mut self, found: &DataDirInspection) -> Result<Decision, CliError> {
         let begun = false;
         let decision = Decision::request(self.client, found, begun, self.waiting).await?;
+        // Without a record to fall back on, failed requests are retried again. `Pending` means that the agent will
+        // decide shortly, so it gets the whole `--agent-timeout` anew.
         if decision.assessment().revokes_record() || self.agent_timeout == AgentTimeout::Never {
             ResumeRecord::revoke(self.dir);
             self.waiting.fails_fast = false;
@@ -347,6 +355,7 @@ impl Launcher<'_, '_, '_> {
         let server = Arc::new(self.locate().await?.open(self.command)?);
         // Fail early if this server does not allow the given `--agent-timeout`.
         self.agent_timeout.applies_to(&server)?;
+        // An adopted server whose id is its name keeps the name under which it ran. This stores that name as its id.
         running_settings::keep_name(self.client, &server.data, self.waiting).await?;
 
         let found = server.data.inspect();
@@ -417,10 +426,13 @@ impl Launcher<'_, '_, '_> {
         mut opened: Option<&mut Opened>,
         round: &mut Round,
     ) -> Result<Next, CliError> {
+        // `check_agent` ends this check early if the agent's `--server` contradicts the record, or has changed.
         if let Some(next) = self.check_agent(opened.as_deref(), round).await? {
             return Ok(next);
         }
 
+        // An open directory has a report that the last round has prepared. Otherwise, the directories are only located,
+        // without writing there, because their volumes may be missing.
         let (dirs, report) = match &mut opened {
             Some(opened) => (opened.server.dirs.clone(), mem::take(&mut opened.report)),
             None => {
@@ -448,6 +460,7 @@ impl Launcher<'_, '_, '_> {
         if let Some(opened) = opened
             && let Some(restorer) = &mut opened.restorer
         {
+            // `can_recover` means that the agent has a backup store from which this server can be restored.
             restorer.has_store = round.verdict.can_recover;
         }
         Ok(Next::Check)
@@ -469,6 +482,8 @@ impl Launcher<'_, '_, '_> {
             (Check::Tasks, _, _) => return self.check_tasks(opened, round).await,
             (Check::Permission, Some(found), _) => {
                 let decision = self.request_decision(found).await?;
+                // An agent that cannot judge the data is treated as missing, if there is a resume record to fall back
+                // on.
                 facts.is_agent_unusable =
                     self.waiting.fails_fast && decision.assessment() == Assessment::Unknown;
                 round.agent_problem = decision.response.why();
@@ -480,10 +495,12 @@ impl Launcher<'_, '_, '_> {
 
                 let has_old_data =
                     found.has_state && facts.permission == Some(Permission::DataIsOld);
+                // The checks for moving old data aside start afresh if the data is found to be old again.
                 if !has_old_data {
                     opened.old_data = OldDataCheck::default();
                 }
             }
+            // This asks the agent whether the cluster can do without the data, so that it may be moved aside.
             (Check::OldData, found, _) => {
                 facts.old_data = Some(
                     opened
@@ -492,19 +509,25 @@ impl Launcher<'_, '_, '_> {
                         .await,
                 );
             }
+            // This holds the start back for a few seconds if the agent has just started and may have stale knowledge.
             (Check::Sync, _, Some(decision)) => {
                 facts.sync =
                     Some(preconditions::sync(client, server, decision, self.waiting).await?);
             }
+            // This has the founders agree again if they were chosen without the endpoint that the server needs.
             (Check::Founders, _, Some(decision)) => {
                 facts.founders = Some(preconditions::founders(client, server, decision).await);
             }
+            // This refuses to create an empty cluster beside the data of a server that a distribution's package
+            // started.
             (Check::PackageData, Some(found), Some(decision)) => {
                 let result = preconditions::package_data(server, found, decision, self.waiting);
                 // An agent of an earlier release shows only `start_refusal`, and not the report's `obstacle`.
                 opened.report.start_refusal = result.clone().err().map(|obstacle| obstacle.detail);
                 facts.package_data = Some(result);
             }
+            // This asks whether the other servers are ready for this one, and keeps any step to run just before the
+            // start.
             (Check::Peers, Some(found), Some(decision)) => {
                 match preconditions::peers(Some(client), server, found, decision).await {
                     Ok(step) => {
@@ -539,6 +562,8 @@ impl Launcher<'_, '_, '_> {
             return Ok(Next::Reopen);
         }
 
+        // With automatic TLS, the later checks need a certificate to connect to other servers. This issues one if
+        // needed.
         tls::ensure_certificate(server);
         opened.report.committed_index = server.committed_index();
         facts.data = Some(symptoms::classify(&opened.found));
@@ -581,6 +606,8 @@ impl Launcher<'_, '_, '_> {
         round: &Round,
     ) -> Result<Next, CliError> {
         let is_unreadable = matches!(round.facts.data, Some(Data::Unreadable(_)));
+        // Unreadable data can be rebuilt from the other members only if it can be moved aside, so the agent is told
+        // that.
         if is_unreadable {
             opened.report.stage = LaunchStage::Unreadable;
             match opened.server.check_movable() {
@@ -594,6 +621,7 @@ impl Launcher<'_, '_, '_> {
             opened.report.obstacle = Some(obstacle.clone());
         }
 
+        // With old data, the wait is a request for the decision instead of a pause, so that a new decision ends it.
         if round.facts.permission == Some(Permission::DataIsOld) {
             return self.await_decision(opened, round).await;
         }
@@ -625,10 +653,12 @@ impl Launcher<'_, '_, '_> {
         opened: &mut Opened,
         round: &Round,
     ) -> Result<Next, CliError> {
+        // Unreadable data has no server id for which to ask.
         let Ok(found) = &opened.found else {
             return Ok(Next::Round);
         };
         let requester = DecisionRequester::Launcher(Some(found.server_id.clone()));
+        // With a backup store, reports are more frequent around a recovery, each step of which waits for one.
         let interval = match &opened.restorer {
             Some(restorer) if round.verdict.can_recover => restorer.report_interval(),
             _ => REPORT_INTERVAL,
@@ -694,6 +724,7 @@ impl Launcher<'_, '_, '_> {
             return Ok(Next::Reopen);
         }
 
+        // This inspects the data one last time, and increments any start counter in the directory.
         let starting = server.data.record_start()?;
         let begun = true;
         let last_decision = Decision::request(client, &starting, begun, self.waiting).await?;
@@ -709,6 +740,10 @@ impl Launcher<'_, '_, '_> {
 
         let companion = preconditions::finish(server, round.start_step.take(), self.waiting)?;
         if let Some(restorer) = &opened.restorer {
+            // With `recover`, the server makes itself the only voter as it starts. Its whole log is first marked as
+            // committed, so that none of it is dropped. With or without `recover`, the journal and the copies of a
+            // recovery are removed: always with a backup store, and without one only if the server has data and no
+            // backup has begun to replace it.
             if last_decision.response.recover {
                 restorer.prepare_in_place(self.waiting)?;
             }
@@ -728,6 +763,8 @@ impl Launcher<'_, '_, '_> {
             companion,
             ..self.supervision(server, verdict, &last_decision)?
         };
+        // The server runs as a child only if something runs beside it, or if it may be stopped for a defragmentation.
+        // Otherwise, it replaces this process.
         let must_supervise = supervised.has_work() || verdict.can_defragment;
         Ok(Next::End(End::Start(
             prepared.command,

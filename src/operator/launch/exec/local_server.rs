@@ -100,6 +100,7 @@ impl Location {
             use_local_tls_paths(&mut info, &mut settings, dir, &configuration);
         }
 
+        // A secret may be given as an environment variable. Such variables must not be rendered as templates.
         configuration.secret_variables = secret_sources(&info, &settings)
             .filter_map(|path| private_file::variable(path).map(OsString::from))
             .collect();
@@ -125,9 +126,13 @@ impl Location {
         }
 
         let has_templates = kind.is_some_and(|kind| !kind.properties().templates.is_empty());
+        // A driver without templates, or one that only a newer agent knows, is assumed to form the cluster in another
+        // way, so the command is not required to have cluster settings.
         configuration.is_managed_otherwise = info.config.server.is_some() && !has_templates;
 
         let log_settings = kind.and_then(|kind| kind.facts().data);
+        // This fails if the server's own settings put its data elsewhere. If a driver reads the data, `dir` must be
+        // exactly that directory, and otherwise it may be a parent.
         configuration.set_reported_data_dir(command, dir, log_settings.is_some())?;
         let log_dir = match log_settings {
             Some(names) => configuration.log_dir(command, names)?,
@@ -244,7 +249,8 @@ impl LocalServer {
         self.entries()?.check(&self.needed_paths(&self.info), now())
     }
 
-    /// Returns the agent's own files and the files named in the server's command, none of which may be moved.
+    /// Returns the paths that must not be moved aside with the data: the agent's secrets and state directory, and each
+    /// existing file that the server's command or `--set` names by an absolute path.
     pub(super) fn needed_paths(&self, info: &api::Info) -> Vec<PathBuf> {
         let mut needed: Vec<PathBuf> = secret_sources(info, &self.settings)
             .map(PathBuf::from)

@@ -82,8 +82,8 @@ pub(super) async fn watch(
     }
 }
 
-/// Asks the other voters once, and records the result beside the data. Returns the name of a voter that serves a newer
-/// cluster.
+/// Asks the other voters once. If one serves a newer cluster, or if the agent is absent, updates the files beside the
+/// data that guard the next start. Returns the name of a voter that serves a newer cluster.
 async fn check_voters(
     server: &LocalServer,
     me: &Identity,
@@ -92,6 +92,8 @@ async fn check_voters(
 ) -> Option<String> {
     let mut answers = voter_check::ask(server, Some(me), &view.voters).await;
     disregard_former_members(server, &view.voters, &mut answers);
+    // While the agent supervises the server, this ignores a voter that was already seen in this cluster, because the
+    // agent would hear of its recovery through gossip.
     let successor = lookout.observe(&answers, view.is_supervised);
 
     let dir = server.dirs.dir.clone();
@@ -99,7 +101,8 @@ async fn check_voters(
     if successor.is_some() {
         let cluster = me.group.clone();
         write(move || {
-            // Both writes are attempted, even if the first fails.
+            // `remember` stores the successor and deletes the resume record. If the data may have writes that the newer
+            // cluster lacks, the marker keeps it from being moved aside, and is written even if `remember` has failed.
             let remembered = voter_check::remember(&dir, &cluster, &answers, &BTreeSet::new());
             if must_keep {
                 keep_data(&dir, true)?;

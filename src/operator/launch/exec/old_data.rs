@@ -72,7 +72,8 @@ impl OldDataCheck {
         Err(self.keep(kind, &verdict.message, server, waiting))
     }
 
-    /// Returns `None` if the request times out or fails, as it does with an earlier agent that has no such route.
+    /// Returns `None` if the request times out or fails, as it does with an earlier agent that has no such route. It
+    /// also stores the agent's current settings in `info`.
     async fn request_verdict(
         &mut self,
         client: &Client,

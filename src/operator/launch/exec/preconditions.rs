@@ -201,6 +201,7 @@ pub(super) async fn peers(
         response.decision == DecisionName::Bootstrap && response.established;
     let may_have_run = found.has_state || is_established_founder;
 
+    // An empty server may have to wait for the servers that start before it, if its driver says so.
     if !found.has_state
         && let Some(why) = server
             .data
@@ -213,6 +214,7 @@ pub(super) async fn peers(
         check_restart(client, server, decision).await?;
     }
 
+    // Only some kinds of server have a further check of their own. The others may start, without a last step.
     let Some(guard) = &server.start_guard else {
         return Ok(None);
     };
@@ -277,6 +279,7 @@ async fn check_successors(
     server: &LocalServer,
     decision: &Decision,
 ) -> Result<(), Obstacle> {
+    // Without an identity in the data, or a way to ask the other servers, there are no clusters to compare.
     let Some(me) = server.data.identity() else {
         return Ok(());
     };
@@ -288,6 +291,8 @@ async fn check_successors(
 
     let voters = voter_check::other_voters(server, decision);
     let answers = voter_check::ask(server, Some(&me), &voters).await;
+    // Stored evidence is dropped if the agent of such a voter is in contact, because that agent would have reported a
+    // recovery. The agents are listed only if there is a file with evidence.
     let agreeing = match client {
         Some(client) if file.exists() => settled_agents(client).await,
         Some(_) | None => BTreeSet::new(),

@@ -100,6 +100,7 @@ impl Recorder {
             .filter(|decision| decision.allows_start() && decision.response.config_index > 0)
             .map(|decision| other_voters(&self.server, decision));
 
+        // An agent that has been silent for less than `AGENT_GRACE` may only be restarting, so the view stays as it is.
         self.agent.send_modify(|view| {
             if can_decide {
                 view.is_supervised = true;
@@ -214,6 +215,7 @@ impl Recorder {
         };
         match written {
             Ok(()) => self.stored = Some((decision, config)),
+            // A failed write is not retried at once, but only after the next response about the decision.
             Err(error) => self.warn_once(&error),
         }
         Some(())

@@ -49,7 +49,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const URGENT_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause after a failure. An attempt may copy the whole database.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// The time after which a new attempt to stage counts as progress, and the number of such attempts that may fail.
+/// The time after which a new attempt to stage counts as progress, and the number of attempts for which that holds.
 const LONG_ATTEMPT: Duration = Duration::from_secs(20);
 const MAX_LONG_ATTEMPTS: u32 = 3;
 /// The number of failures after which a recovery without the store, which nothing would cancel, is made in place.
@@ -163,9 +163,11 @@ impl Restorer {
         }
 
         let report = self.describe_stopped();
+        // An agent that does not respond counts as having no task.
         let instruction = send(client, &report).await.unwrap_or_default();
         self.is_urgent = Some(instruction.is_urgent);
 
+        // The agent wants a backup of the stopped server's data. That is tried once, and changes no data.
         if instruction.last_backup == Some(LastBackup::Export) && !self.has_exported {
             self.has_exported = true;
             let message = waiting.report_during(self.export(client, &report)).await;
@@ -279,6 +281,7 @@ impl Restorer {
             }
             Task::Install(cluster_id) => {
                 let journal = journal?;
+                // Only the staged cluster that the agent names is installed, and only once.
                 if journal.staged.cluster_id != cluster_id || journal.is_moved {
                     return None;
                 }
@@ -292,6 +295,7 @@ impl Restorer {
                 let result = self.move_aside(&report);
                 Some(result.map(|moved| format!("a recovery has replaced the cluster{moved}")))
             }
+            // The server is not running.
             Task::Stop => None,
         }
     }
@@ -350,6 +354,8 @@ impl Restorer {
         };
         self.is_urgent = Some(instruction.is_urgent);
 
+        // Without a task, no recovery is in progress. With a store, whatever an earlier one has staged is removed once
+        // the agent's instruction is no longer urgent.
         let Some(task) = instruction.task else {
             self.is_in_place = false;
             if self.has_store && !instruction.is_urgent {
@@ -366,11 +372,13 @@ impl Restorer {
                 self.stage_beside_server(client, wanted, report).await;
                 false
             }
+            // These need a stopped server, which the agent asks for with `Stop`.
             Task::Install(_) | Task::MoveAside => false,
         }
     }
 
-    /// Stages a backup while the server runs. An order that has failed is not tried again.
+    /// Stages a backup while the server runs. Does nothing if the backup is already staged, or if `report` says that
+    /// this order has failed.
     async fn stage_beside_server(
         &mut self,
         client: &Client,
@@ -405,6 +413,7 @@ impl Restorer {
 
     /// Reports a step of a shutdown until the agent has nothing more to do in it. Returns a message about any export.
     pub(super) async fn report_shutdown(&self, client: &Client, step: Shutdown) -> Option<String> {
+        // Only the data of a server that has exited can be exported, and only by some drivers.
         let can_export_now = step == Shutdown::Exited && self.snapshots.can_export();
         let described = if can_export_now {
             self.describe_stopped()
@@ -566,6 +575,7 @@ impl Restorer {
         };
 
         let mut position = StoredPosition::default();
+        // The position in the log lets the agents compare the copies, which they do here only with a store.
         if server_id.is_some() && self.has_store {
             match self.snapshots.stored_position(&self.server.dirs) {
                 Ok(stored) => position = stored,
@@ -628,6 +638,7 @@ impl Restorer {
     /// Builds the new cluster's data from a backup or from the server's own data, and records it in the journal.
     async fn prepare(&self, client: &Client, restoration: Restoration) -> io::Result<String> {
         let dir = &self.server.dirs.dir;
+        // This removes the journal and the copies of any earlier attempt.
         RestoreJournal::clear(dir)?;
         let download = restore_journal::download_path(dir)?;
 
@@ -697,7 +708,8 @@ impl Restorer {
         ))
     }
 
-    /// Moves any data aside, and returns the end of a sentence that says where it went.
+    /// Moves any data aside, and returns the end of a sentence that says where it went. The text is empty if there was
+    /// no data.
     fn move_aside(&self, report: &LauncherReport) -> io::Result<String> {
         let entries = self.server.entries()?;
         // Without a driver that reads the data, a missing server id means that the directory holds no data.

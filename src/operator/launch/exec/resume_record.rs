@@ -49,15 +49,20 @@ pub(super) struct HostIdentity {
 }
 
 impl DataIdentity {
-    /// Returns `None` unless the server has readable data.
+    /// Identifies the server's present data, so that a resume record is not applied to other data or to a copy. Returns
+    /// `None` unless the server has readable data.
     pub(super) fn of(server: &LocalServer) -> Option<Self> {
         let (server_id, dir) = match &server.data {
-            // Unlike an inspection, this does not read the log that a running server is writing.
+            // `look` reads only the server's identity, which etcd has at the start of its oldest log file. Unlike an
+            // inspection, it does not scan the entries that a running server is writing.
             DataDir::DriverInspected { driver, dirs, .. } => {
                 let identity = driver.look(dirs).ok().flatten()?;
                 let server_id = identity.server_id(driver.kind())?;
+                // `first_filled` does not search. It is a fixed directory for each driver, which the server fills when
+                // it first takes part in a cluster, such as etcd's write-ahead log directory.
                 (server_id.to_string(), driver.first_filled(dirs))
             }
+            // No driver can read this kind of data, so the id is the one that `exec` keeps in the directory.
             DataDir::Generic { dir, .. } => {
                 let found = server.data.inspect().ok()?;
                 if !found.has_state {

@@ -41,8 +41,8 @@ fn adopted_voters(
     }
 }
 
-/// Returns the template variable `running`. `previous` lists the generated files of a server that has data, and is
-/// `None` for an empty one.
+/// Returns the template variable `running`: the settings with which an adopted cluster runs, or none for any other
+/// cluster. `previous` lists the generated files of a server that has data, and is `None` for an empty one.
 pub(super) fn of(
     servers: &[api::Member],
     decision: &api::bootstrap::BootstrapResponse,

@@ -271,6 +271,7 @@ impl ServerConfigArgs {
         words: &[OsString],
         has_data: bool,
     ) -> Result<Option<String>, ExecError> {
+        // Nothing is missing if a template or the driver supplies the settings, or if the user has waived the check.
         let is_waived = self
             .set
             .iter()
@@ -442,6 +443,8 @@ impl ServerConfigArgs {
             notes,
             warning,
         };
+        // This is the server's own part: it passes the rendered settings to the command, and may merge the user's
+        // configuration into `start.text`.
         (rules.configure)(&mut start)?;
         if template.generates_file() && !start.is_kept {
             // A merged file may hold the user's secrets.
@@ -453,6 +456,7 @@ impl ServerConfigArgs {
             });
         }
 
+        // Some servers need further files in an empty data directory. These are not written again once it has data.
         if !has_data {
             for (file_name, text) in rules.initial_files {
                 let dir =
@@ -466,6 +470,7 @@ impl ServerConfigArgs {
             }
         }
 
+        // A joining server that has not been added to the cluster yet gets the template's instructions as a note.
         if let Some(instructions) = rules.join_instructions
             && renderer.needs_admission()
         {

@@ -53,7 +53,8 @@ const STOPPING: [Signal; 2] = [Signal::TERM, Signal::INT];
 /// How long a last backup may keep a server running, so that it can still stop within a pod's default grace period.
 const LIVE_BACKUP_TIMEOUT: Duration = Duration::from_secs(20);
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a spare may take to stop for a defragmentation. It has no clients, and survives a kill.
+/// How long a server may take to stop before it is killed, except for a recovery. It suits a spare that stops for a
+/// defragmentation, which has no clients and survives a kill.
 const SPARE_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The variable that counts the restarts of an etcd that has started badly.
 const BAD_STARTS: &str = "CHRONIK_EXEC_BAD_STARTS";
@@ -125,6 +126,7 @@ pub(super) async fn run(
             .filter_map(|(name, value)| Some((name, value?))),
     );
 
+    // Under systemd, the child's readiness and watchdog messages are passed on, because it is not the main process.
     let relay = relay_notifications(notification_socket(&mut command)?);
     let server = Server {
         child: tokio::process::Command::from(command).spawn()?,
@@ -194,6 +196,7 @@ impl Server {
         match outcome {
             Ok(cause) => self.restart(cause, bad_starts, api, output).await,
             Err(Interruption::Exited(status)) => status,
+            // A last backup needs a store. Without one, the signal is only passed on.
             Err(Interruption::Stop(signal)) => match &restorer {
                 Some(restorer) if restorer.has_store => {
                     Box::pin(self.shut_down(signal, restorer, api, output)).await
@@ -225,6 +228,8 @@ impl Server {
             RestartCause::Objection(stop_timeout) => stop_timeout,
             RestartCause::BadStart | RestartCause::Defragmentation(_) => SPARE_STOP_TIMEOUT,
         };
+        // The wait ends early if the server exits or `exec` is told to stop. The kill has no effect on a server that is
+        // gone.
         send_signal(&self.child, Signal::TERM);
         let interruption = self.during(sleep(stop_timeout)).await;
         send_signal(&self.child, Signal::KILL);
@@ -300,6 +305,7 @@ impl Server {
             }
         }
 
+        // This tells the agent that `exec` is exiting, so that an agent which is stopping too need not wait any longer.
         timeout(FAREWELL_TIMEOUT, report(Shutdown::Finished))
             .await
             .ok();
@@ -369,6 +375,7 @@ async fn await_objection(
         time = recording => time,
     };
 
+    // The resume record is deleted, so that the server cannot start again without its agent's decision.
     let dir = server.dirs.dir.clone();
     let revoking = tokio::task::spawn_blocking(move || ResumeRecord::revoke(&dir));
     // A hung disk must not keep the server running.

@@ -23,6 +23,8 @@ use crate::{
 /// etcd and ZooKeeper allocate their logs in files of about this size.
 const MIN_FREE_MIB: u64 = 64;
 
+/// Classifies the result of an inspection. `Unreadable` means damaged data or a faulty disk. `Inaccessible` means
+/// missing permissions, or an error that is not about the data.
 pub(super) fn classify(found: &Result<DataDirInspection, ExecError>) -> Data {
     match found {
         Ok(found) if found.has_state => Data::Present,

@@ -125,7 +125,8 @@ pub(super) async fn has_started_badly(server: &LocalServer) -> bool {
 }
 
 impl ServerTls {
-    /// Issues a certificate with a new key. If that fails, one that is still valid will do.
+    /// Issues a certificate with a new key. If that fails, one that is still valid will do. Returns `None` without
+    /// automatic TLS.
     pub(super) async fn prepare(
         server: &LocalServer,
         endpoints: &Endpoints,
@@ -147,6 +148,7 @@ impl ServerTls {
             let (_, cause, fix) = finding.explain(server.info.config.node_name.as_str());
             return Err(config_error(cause, &fix));
         }
+        // The server is about to load these CAs, and trusts them until its next start, whatever happens to the CA file.
         certificate.kept = stored_cas(&certificate);
 
         let allows_plain = server.settings.tls.allows_plain;
@@ -175,6 +177,7 @@ impl ServerTls {
 
         let allows_plain = server.settings.tls.allows_plain;
         let is_new_cluster = decision.response.decision == DecisionName::Bootstrap;
+        // With a `bootstrap` decision, the driver gets no voters to ask for their schemes.
         let voters = if is_new_cluster {
             Vec::new()
         } else {
@@ -289,6 +292,7 @@ async fn still_needed(
     decision: &Decision,
 ) -> Vec<Certificate> {
     let next = configured_cas(server);
+    // If the CA file has dropped none of them, no voter needs to be asked.
     if last.iter().all(|ca| next.contains(ca)) {
         return Vec::new();
     }
@@ -341,6 +345,7 @@ pub(super) async fn serves_under_newer_ca(
     };
 
     let own_name = server.info.config.node_name.as_str();
+    // If this host's own certificate lacks its name, the voter's cannot be expected to have one either.
     let is_named_after_host = read_certificates(&cert)
         .first()
         .is_some_and(|leaf| leaf.has_name(own_name));

@@ -195,7 +195,9 @@ pub(super) fn load(dir: &Path, cluster: &str) -> io::Result<Successors> {
     })
 }
 
-/// Adds `answers` to the stored successors, and returns the result. Any successor revokes the resume record.
+/// Updates the stored successors from `answers`, and returns the result. The set is cleared if one of its voters turns
+/// out to be in `cluster`, or no longer shows a newer cluster and is among `agreeing`, the voters whose agents are in
+/// contact. Any successor revokes the resume record.
 pub(super) fn remember(
     dir: &Path,
     cluster: &str,

@@ -152,6 +152,7 @@ impl RecordedServer {
             configuration.clone(),
             uses_defaults,
         )?;
+        // Opening may write to the directory, so data that a driver can read is looked for first.
         if location.is_inspected() && !location.has_data() {
             return Ok(None);
         }
@@ -178,6 +179,7 @@ impl RecordedServer {
             };
         }
 
+        // With automatic TLS, asking the other voters needs a certificate. This issues one if needed.
         tls::ensure_certificate(&self.server);
         let me = self.server.data.identity();
         let voters = voter_check::other_voters(&self.server, &self.decision);
@@ -185,6 +187,7 @@ impl RecordedServer {
             port_check::check(self.node.endpoints.values()),
             voter_check::ask(&self.server, me.as_ref(), &voters)
         );
+        // If something listens on the server's own ports, the server counts as already running.
         let mut findings = Findings {
             is_running: own_port.is_listening(),
             ..Findings::of_voters(&answers)
@@ -194,6 +197,7 @@ impl RecordedServer {
         if findings.revokes_record() {
             ResumeRecord::revoke(dir);
         }
+        // `remember` also returns the voters that were seen in a newer cluster earlier, and that may be down now.
         if let Some(me) = me {
             let successors = voter_check::remember(dir, &me.group, &answers, &BTreeSet::new());
             findings.is_replaced |= successors.is_ok_and(|successors| successors.first().is_some());
@@ -237,6 +241,7 @@ impl RecordedServer {
         let restorer = record
             .has_store
             .and_then(|has_store| Restorer::new(server.clone(), has_store));
+        // Until the agent agrees with this start, the recorder stops the server if the agent finds it unsafe.
         let is_confirmed = false;
         let recorder = Recorder::new(server.clone(), &decision, record.has_store, is_confirmed);
         let supervised = Supervised {

@@ -151,8 +151,8 @@ impl ChangeApplier {
 
     /// Runs one round on the latest poll of the local server, and makes at most one membership change.
     ///
-    /// The round ends early, without [`Self::finish_round`], if the planned change has expired, has been made, or has
-    /// met a refusal that is not reported yet.
+    /// The round ends early, without [`Self::finish_round`], if the local server has no valid id, or if the planned
+    /// change has expired, has been made, or has met a refusal that is not reported yet.
     pub(super) async fn reconcile(
         &mut self,
         reported: &ServerPollResult,
@@ -185,6 +185,7 @@ impl ChangeApplier {
 
         if let Some(planned) = &plan.step {
             let change = &planned.step.change;
+            // The evidence for the change is too old, as after a pause of this process, so the change is not made.
             if now() >= planned.expires_at {
                 let why =
                     format!("{change}: the agent was paused, and must check the cluster again");
@@ -197,6 +198,8 @@ impl ChangeApplier {
                 .await
             {
                 Ok(()) => {
+                    // An automatic removal is logged, and the other agents learn that the change is done. The next poll
+                    // follows without the usual interval.
                     repair_log::record(&planned.records, Some(planned.waited), &self.handle);
                     self.link.share(self.planner.applied(&plan, now())).await?;
                     self.interval = Duration::ZERO;
@@ -258,6 +261,7 @@ impl ChangeApplier {
     ) -> Result<(), Stopped> {
         move_leadership(&plan, poll).await;
 
+        // Only one agent makes changes. Any other forgets its refusals, because it no longer repeats those attempts.
         if !plan.is_acting {
             self.refusals.clear();
         } else if request.is_none() {
@@ -278,6 +282,7 @@ impl ChangeApplier {
         cluster: &Cluster,
         request: Option<&Request>,
     ) -> Result<Evidence, Stopped> {
+        // This is the result of a comparison of the members' data that an earlier round has started, if it has ended.
         let hashes = self.hashing.take_result();
         let (checks, update) = self.with_inputs(view, cluster, request, Planner::checks);
 
@@ -295,6 +300,7 @@ impl ChangeApplier {
         if checks.survey.is_none() {
             reports.clear();
         }
+        // With `--auto-defrag`, the advice for refused writes leaves out the steps that the agents take themselves.
         let writes =
             space_alarm::explain(evidence.writes, reported, &self.configuration.now().config);
         Ok(Evidence {
@@ -309,16 +315,19 @@ impl ChangeApplier {
     /// Carries out the parts of `plan` that come before its membership change, such as announcing that change.
     async fn begin_plan(&mut self, plan: &Plan, poll: Poll<'_>) -> Result<(), Stopped> {
         self.interval = plan.interval;
+        // This starts a comparison of the members' data in the background. A later round takes its result.
         if let Some(request) = plan.hashes.clone() {
             self.hashing
                 .start(request, poll, &self.configuration.now().config);
         }
+        // These changes have turned out to be complete, although the server never confirmed them.
         repair_log::record(&plan.confirmed, None, &self.handle);
 
         let announce_to = match &plan.step {
             Some(planned) => planned.announce_to.clone(),
             None => BTreeSet::new(),
         };
+        // The survey serves to share the plan's update with the agents in `announce_to`. Their reports are not used.
         self.link
             .survey(plan.update.clone(), announce_to, BTreeSet::new())
             .await?;
@@ -379,6 +388,8 @@ impl ChangeApplier {
         let server = self.driver.kind().word();
         let change = &planned.step.change;
         let started = now();
+        // A stuck change whose last attempt got no usable reply is skipped for a while, and that error is returned
+        // again.
         self.refusals.check_backoff(change, started)?;
 
         let Err(error) = self.apply(planned, observation, poll).await else {
@@ -448,6 +459,8 @@ impl ChangeApplier {
             }
         }
 
+        // `data_given_up` names data that may have no other current copy, and whose loss has been accepted.
+        // `on_version` makes the server reject the change if its configuration has changed since the poll.
         let Some(data) = &planned.data_given_up else {
             return self.driver.change(&change, planned.step.on_version).await;
         };
@@ -470,6 +483,8 @@ impl ChangeApplier {
         };
         let id = self.cluster_id.ok_or_else(no_successor)?;
 
+        // The successor displaces the voter that has its number. A shorter list would also drop a member without an
+        // agent.
         let report = voter_list_with(joiner, id, None, observation);
         if report.voters.len() != observation.list.members.len() {
             return Err(self.refusal(&"another member has no agent: start one on its host"));
@@ -516,6 +531,8 @@ impl ChangeApplier {
         index: Option<u64>,
         cluster: &Cluster,
     ) -> Result<(), Stopped> {
+        // There is a list to record only for a second voter, or for a server that reports no log index, whose own list
+        // may not show which node has the new number.
         let Some(report) = self
             .new_voter
             .applied(plan, &view.abilities, index, cluster.id)
@@ -536,6 +553,7 @@ impl ChangeApplier {
         problem: String,
         cluster: &Cluster,
     ) -> Result<(), Stopped> {
+        // Only an admission has a waiting server to notify.
         let (Change::AdmitLearner(joiner) | Change::AdmitVoter(joiner)) = change else {
             return Ok(());
         };

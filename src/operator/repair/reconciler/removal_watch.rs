@@ -43,6 +43,7 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         let config = &*active.config;
         let now = now();
 
+        // The outlived voters matter only for a kind of server that supports `voters recover`.
         if kind.facts().recovery.is_some() {
             record_outlived(&handle, &config.state_dir, &mut stored).await;
         }
@@ -59,6 +60,7 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
             serves,
             replace_failed: config.replace_failed.0,
         };
+        // `observe` says whether to write or clear the record that keeps a removed server from rejoining.
         if let Some(change) = intent.observe(facts, || removal_record::exists(config), now) {
             unsaved = Some(change);
         }
@@ -85,6 +87,7 @@ async fn record_outlived(handle: &Handle, state_dir: &Path, stored: &mut Outlive
         .server
         .as_ref()
         .is_some_and(|server| server.leader.is_some());
+    // The set changes only while the local server has a leader, because only then can its cluster accept writes.
     if has_leader
         && let Some(me) = snapshot.myself()
         && let Some(cluster) = &snapshot.founding.cluster

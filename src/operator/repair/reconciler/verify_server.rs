@@ -54,6 +54,7 @@ impl Verifier<'_> {
         let is_removed = reasons
             .iter()
             .any(|reason| matches!(reason, Reason::RemovedVoter { .. }));
+        // Only with pinned data does a replacement get the number of the member that it replaces.
         if !self.driver.kind().properties().has_pinned_data || !is_removed {
             return None;
         }
@@ -206,6 +207,8 @@ impl Verifier<'_> {
                 .iter()
                 .any(|address| address.starts_with("localhost:"));
 
+        // The server is not this agent's. If no other agent claims it either, it may be a package's standalone server
+        // or belong to another cluster. In any other case, the local server's state is unknown.
         if other_owner.is_none() && is_standalone {
             let state = if is_foreign {
                 LocalServerState::WrongCluster

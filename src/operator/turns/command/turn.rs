@@ -157,6 +157,7 @@ pub(super) async fn run(
 
     let executed = tokio::select! {
         code = execute(args, interrupt.as_mut()) => code,
+        // Repeating the request tells the agent that the command still runs.
         never = renew(&client, &request) => match never {},
     };
     let code = match executed {
