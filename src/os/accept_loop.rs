@@ -24,6 +24,8 @@ impl EvictionQueue {
     /// Registers a connection and returns the receiver for its eviction signal. Dropping the receiver exempts it from
     /// eviction.
     pub(crate) fn register(&mut self) -> oneshot::Receiver<()> {
+        self.drop_exempt();
+
         let (sender, evicted) = oneshot::channel();
         self.0.push_back(sender);
         evicted
@@ -31,8 +33,14 @@ impl EvictionQueue {
 
     /// Returns the number of connections that can still be evicted.
     pub(crate) fn count(&mut self) -> usize {
-        self.0.retain(|sender| !sender.is_closed());
+        self.drop_exempt();
         self.0.len()
+    }
+
+    /// Drops the entries of connections that have ended or are exempt, so that the queue does not grow with every
+    /// connection that was ever accepted.
+    fn drop_exempt(&mut self) {
+        self.0.retain(|sender| !sender.is_closed());
     }
 
     /// Evicts the oldest connection that is still registered.
@@ -86,6 +94,16 @@ impl AcceptFailures {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ended_connections_do_not_accumulate() {
+        let mut queue = EvictionQueue::default();
+        let _open = queue.register();
+        for _ in 0..1_000 {
+            drop(queue.register());
+        }
+        assert_eq!(queue.0.len(), 2);
+    }
 
     #[test]
     fn evicts_oldest_open_connection_first() {
