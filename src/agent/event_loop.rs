@@ -116,6 +116,15 @@ struct LeaveProgress {
     is_moving: bool,
 }
 
+impl LeaveProgress {
+    /// Makes the leave that is about to begin end in a restart. A leave that has already begun keeps its outcome.
+    fn request_restart(&mut self) {
+        if self.deadline.is_none() {
+            self.is_moving = true;
+        }
+    }
+}
+
 /// The state of the event loop.
 pub(super) struct EventLoop {
     machine: Machine,
@@ -891,4 +900,30 @@ impl EventLoop {
 
 fn canonical(from: SocketAddr) -> SocketAddr {
     SocketAddr::new(from.ip().to_canonical(), from.port())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn second_move_does_not_turn_the_restart_into_an_exit() {
+        let mut leaving = LeaveProgress::default();
+        leaving.request_restart();
+        leaving.deadline = Some(now());
+
+        leaving.request_restart();
+        assert!(leaving.is_moving);
+    }
+
+    #[test]
+    fn move_does_not_restart_an_agent_that_is_stopping() {
+        let mut leaving = LeaveProgress {
+            deadline: Some(now()),
+            ..LeaveProgress::default()
+        };
+
+        leaving.request_restart();
+        assert!(!leaving.is_moving);
+    }
 }

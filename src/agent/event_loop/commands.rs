@@ -33,9 +33,7 @@ impl EventLoop {
                 self.leave(now);
             }
             Command::Move => {
-                // A move is a leave that is followed by a restart in this process. If the agent is already leaving,
-                // even for an earlier move, `is_moving` becomes false, so that it exits instead of restarting.
-                self.leaving.is_moving = self.leaving.deadline.is_none();
+                self.leaving.request_restart();
                 self.leave(now);
             }
             Command::SetKeyring { keyring, reply } => {
