@@ -33,8 +33,9 @@ pub(crate) fn problems(document: &[u8]) -> Vec<String> {
     }
 }
 
-/// Parses an address list from a file or command and resolves the names in it. If `port` is set, it overrides the port
-/// of every address.
+/// Parses an address list from a file, a command or an HTTP endpoint, and resolves the names in it. If `port` is set,
+/// it overrides the port of every address. An invalid entry or unresolvable name is only a warning, unless no address
+/// is left.
 ///
 /// # Errors
 /// Returns a message that completes "the document ".
@@ -48,6 +49,7 @@ pub(crate) async fn seeds(
         mut warnings,
         ..
     } = ParsedAddressList::read(document)?;
+    // Only a JSON list without entries gets here empty. It is valid, but `look_up` would fail for lack of addresses.
     if addrs.is_empty() {
         return Ok(Seeds::default());
     }
@@ -151,6 +153,7 @@ impl ParsedAddressList {
             | [_, "has", "IPv6", "address", ip] => {
                 self.add_entry(ip, Some(number));
             }
+            // `dig` prints these records along with the answer. They hold no seed, and deserve no warning.
             [_, _, "IN", "CNAME" | "NS", _] => {}
             // The dashes are those of a YAML list.
             _ => {

@@ -221,7 +221,8 @@ impl Provider {
         uses_standard_endpoint || has_variable(Service::AutoScaling)
     }
 
-    /// Lists the matching instances among those that Auto Scaling knows.
+    /// Lists the matching instances among those that Auto Scaling knows, as a fallback when EC2 cannot list the region.
+    /// Auto Scaling supplies the ids, so that EC2 can be asked about each zone separately.
     async fn poll_by_zone(&self) -> Result<Seeds, AwsPollError> {
         let Session {
             client: Client::Ec2(client, filter),
@@ -229,6 +230,7 @@ impl Provider {
             ..
         } = self.session().await?
         else {
+            // This is not reached, because `can_poll_by_zone` rules out ECS.
             return Ok(Seeds::default());
         };
 
@@ -286,7 +288,8 @@ impl Discover for Provider {
             Ok(seeds) => return Ok(seeds),
             Err(error) => error,
         };
-        // An outage means that the service was reached, but failed or did not answer in time.
+        // An outage is a server error with an AWS error code, or a request that the SDK timed out. A failure to connect
+        // and the timeout of the whole poll do not count.
         if !error.is_outage || !self.can_poll_by_zone() {
             return into_discover_result(Err(error));
         }

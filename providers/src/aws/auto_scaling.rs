@@ -56,7 +56,8 @@ pub(super) struct AutoScaling {
 }
 
 impl AutoScaling {
-    /// Resolves the region and credentials, and builds a client. The spec's own endpoint is not used here.
+    /// Resolves the region and credentials, and builds a client. A spec's `endpoint` is for EC2, so it is not used
+    /// here.
     pub(super) async fn open(
         credentials: &Credentials,
         region: Option<&str>,
@@ -106,7 +107,8 @@ impl AutoScaling {
         Err(AwsPollError::new(FailureKind::Unavailable, &message))
     }
 
-    /// Returns how `group` would treat a report that `instance` is unhealthy.
+    /// Returns how `group` would treat a report that `instance` is unhealthy. The operator makes such a report only if
+    /// the result is `Settled`. A group that is not found counts as `Changing`.
     pub(super) async fn state(
         &self,
         group: &str,

@@ -281,6 +281,7 @@ impl CredentialSources<'_> {
 
     /// Loads the credentials of an ECS task or an EKS pod.
     async fn container(&self) -> Result<Option<Credentials>, AwsPollError> {
+        // The SDK reads these variables itself. `url` serves only to choose the HTTP client and to name the source.
         let url = if let Some(path) = env_var("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") {
             format!("http://169.254.170.2{path}")
         } else if let Some(url) = env_var("AWS_CONTAINER_CREDENTIALS_FULL_URI") {
@@ -314,7 +315,8 @@ impl CredentialSources<'_> {
     }
 }
 
-/// Reads the access key from the environment. If it is only partly set, the error names the missing variable.
+/// Reads the access key from the environment. The error is `None` if no part of it is set, and otherwise names what is
+/// missing.
 fn read_env_credentials() -> Result<Credentials, Option<String>> {
     let id = env_var("AWS_ACCESS_KEY_ID");
     let secret = env_var("AWS_SECRET_ACCESS_KEY").or_else(|| env_var("SECRET_ACCESS_KEY"));

@@ -93,6 +93,7 @@ impl EcsTaskPoll<'_> {
         Err(AwsPollError::new(FailureKind::Unavailable, &message))
     }
 
+    /// Lists the ARNs of all ECS clusters in the region, for a spec that names none.
     async fn clusters(&mut self) -> Result<Vec<String>, AwsPollError> {
         let mut clusters = Vec::new();
         // A repeated token runs into the limit, instead of ending the list early.
@@ -211,7 +212,8 @@ impl EcsTaskListing {
     }
 }
 
-/// Returns the addresses of a task's own network interface.
+/// Returns the addresses of a task's own network interface, which it has only in the network mode `awsvpc`. An IPv6
+/// address is read from both the attachment and the containers, so it may be returned more than once.
 fn addrs(task: &Task) -> Vec<IpAddr> {
     let mut texts = Vec::new();
     for attachment in task.attachments() {

@@ -175,7 +175,8 @@ impl Settings {
     }
 
     /// Follows the profile's `source_profile` chain, and returns the credential source if it is one that the SDK
-    /// handles badly or not at all.
+    /// handles badly or not at all. `None` leaves the profile to the SDK, also if a profile is missing or the chain is
+    /// circular or too long.
     pub(crate) fn credential_source(&self) -> Option<ProfileCredentialSource> {
         let mut roles = Vec::new();
         let mut name = self.profile.as_str();
@@ -196,7 +197,8 @@ impl Settings {
                 continue;
             }
 
-            // The chain ends here. The SDK handles every source but a login and a command.
+            // The chain ends here. These two sources are left to the SDK, and take precedence over a login and a
+            // command.
             let has_key = |key: &str| profile.get(key).is_some();
             if has_key("web_identity_token_file") || has_key("credential_source") {
                 return None;

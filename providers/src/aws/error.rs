@@ -116,6 +116,7 @@ impl AwsPollError {
         };
 
         Self {
+            // After an outage, callers ask again by zone or by instance, which cannot help if no connection is made.
             is_outage: matches!(error, SdkError::TimeoutError(_)),
             ..Self::new(kind, &format!("{message} ({details})"))
         }
@@ -251,6 +252,7 @@ fn from_error_response<E: ProvideErrorMetadata + Error + 'static>(
     let text = format!("{summary} ({code}: {message}, HTTP {status}{request})");
     AwsPollError {
         session: class.session,
+        // Only a 5xx status with an otherwise unclassified code is `Unavailable` here.
         is_outage: class.kind == FailureKind::Unavailable,
         ..AwsPollError::new(class.kind, &text)
     }

@@ -70,7 +70,8 @@ pub(crate) async fn list(
             }
         }
 
-        // The paginator stops silently at a repeated token, and does not notice a longer cycle.
+        // The paginator stops silently at a repeated token, and does not notice a longer cycle. Unlike a failed page,
+        // either case returns the instances read so far, with a warning.
         if let Some(token) = page.next_token.filter(|token| !token.is_empty()) {
             let is_new = seen_tokens.insert(token);
             if !is_new {
@@ -173,7 +174,8 @@ fn instances_of(reservations: Option<Vec<Reservation>>) -> Vec<Instance> {
         .collect()
 }
 
-/// Returns the state of each instance in `ids` that EC2 knows.
+/// Returns the state of each instance in `ids` that EC2 knows. During an outage, it also omits those that cannot be
+/// described, and fails if none can.
 pub(crate) async fn states(
     client: &Client,
     ids: &[String],
@@ -257,6 +259,7 @@ impl Ec2InstanceListing {
                 self.warn(format!("{id} has the address `{text}`, which is invalid"));
                 continue;
             };
+            // Both IPv6 types get all IPv6 addresses from `addrs`, but `private_v6` accepts only unique local ones.
             if addr_type.matches(ip) {
                 has_address = true;
                 self.insert(ip, describe_instance(instance));

@@ -15,6 +15,7 @@ pub(super) fn client(settings: &Settings) -> MetadataClient {
         settings.setting("AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE"),
     )?;
 
+    // A proxy could see the role's keys, or reply with its own.
     let direct = ProviderConfig::without_region().with_http_client(proxy::client_without_proxy());
     let builder = imds::Client::builder()
         .configure(&direct)

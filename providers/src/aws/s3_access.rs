@@ -41,7 +41,8 @@ impl S3Access {
     /// Queries the standard credential chain. A missing `region` or `endpoint` is detected.
     ///
     /// # Errors
-    /// Returns one line with the cause and its fix, if there is no region or there are no credentials.
+    /// Returns one line with the cause and its fix, if the CA bundle is unusable, there are no credentials, or Amazon
+    /// S3 is used and there is no valid region. For another server, a missing or invalid region becomes `us-east-1`.
     pub async fn resolve(region: Option<&str>, endpoint: Option<&str>) -> Result<Self, String> {
         let service = Service::S3;
         let settings = Settings::read(None).await;

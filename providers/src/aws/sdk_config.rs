@@ -65,6 +65,7 @@ pub(super) async fn resolve(
     let endpoint = endpoint
         .map(str::to_owned)
         .or_else(|| Settings::endpoint_variable(service.name()));
+    // Dual-stack and FIPS are turned off for a custom endpoint, because the SDK rejects that combination.
     let variant = settings.endpoint_variant(endpoint.is_some());
     let loader = aws_config::defaults(BehaviorVersion::latest())
         .region(region.clone())

@@ -319,6 +319,7 @@ fn reject_keys(keys: &mut Keys, others: [&'static str; 2], service: &str) -> Res
 fn tags(keys: &mut Keys) -> Result<BTreeMap<String, String>, SpecError> {
     let mut tags = keys.take_prefixed("tag.");
 
+    // An empty `tag_key` counts as missing, but an empty `tag_value` is a value, because a tag may have one.
     match (keys.take_optional("tag_key"), keys.take("tag_value")) {
         (Some(key), Some(value)) => {
             if tags.contains_key(&key) {

@@ -22,7 +22,8 @@ use crate::{discover::FailureKind, sanitize::one_line_excerpt};
 /// Maximum number of values in a filter.
 const MAX_FILTER_VALUES: usize = 200;
 
-/// Returns the references of each instance. The first is to the instance itself, which may have no EBS volume.
+/// Returns the references of each instance. The first is to the instance itself, which may have no EBS volume. An
+/// instance is omitted if its account or its full set of volumes is unknown, as while it starts or terminates.
 pub(super) async fn list(
     client: &Client,
     ids: &[String],
@@ -49,7 +50,8 @@ pub(super) async fn list(
     Ok(found)
 }
 
-/// Says what is left of an instance, or returns `None` if it and all its volumes are gone.
+/// Returns `None` only if the instance and all volumes in `references`, which `list` returned earlier, are provably
+/// gone. Otherwise says what is left, or why there is no proof.
 pub(super) async fn remains(
     client: &Client,
     spec: &Ec2InstanceFilter,
@@ -80,6 +82,8 @@ pub(super) async fn remains(
         )));
     }
 
+    // `by_id` returns nothing for an instance that EC2 has forgotten, which in the recorded scope means that it is
+    // gone.
     for instance in instances::by_id(client, vec![id.to_owned()], None, endpoint).await? {
         let state = instance.state().and_then(|state| state.name());
         if state != Some(&InstanceStateName::Terminated) {
@@ -126,6 +130,7 @@ fn references(scope: &str, instance: &Instance) -> Option<(String, Vec<String>)>
 
     let id = instance.instance_id()?;
     let devices = instance.block_device_mappings();
+    // An instance that boots from EBS and lists no device has not had its volumes attached yet, or has lost them.
     let has_root =
         !devices.is_empty() || instance.root_device_type() == Some(&DeviceType::InstanceStore);
     let keeps_volumes_attached = matches!(instance.state()?.name()?, Running | Stopping | Stopped);

@@ -147,7 +147,8 @@ impl Api {
         Err(ApiError::new(FailureKind::Unavailable, message))
     }
 
-    /// Reads the page at `url`, and then each page that the previous one links to.
+    /// Reads the page at `url`, and then each page that the previous one links to. A cycle of links fails in the same
+    /// way as too many pages.
     async fn follow_pages<T: Page>(&self, mut url: Url) -> Result<Vec<T>, ApiError> {
         let mut pages = Vec::new();
         let mut visited = BTreeSet::new();

@@ -150,6 +150,7 @@ impl Scope<'_> {
         if self.find(&[resource_type, set_name]).await?.is_some() {
             return Ok(false);
         }
+        // The scale set has left this group. One of the same name anywhere in the subscription may be the moved one.
         let sets = subscription
             .list(&["Microsoft.Compute", resource_type], COMPUTE_VERSION)
             .await?;
@@ -219,8 +220,8 @@ fn reports_missing_resource(error: &ApiError) -> bool {
     error.status == Some(StatusCode::NOT_FOUND) && MISSING.iter().any(|missing| code == missing)
 }
 
-/// Lists the addresses of `interfaces`, each with its machine if the machines could be read. A role made for go-discover
-/// does not allow that, and another service provides them.
+/// Lists the addresses of `interfaces`, each with its machine if the machines could be read. That can fail on its own:
+/// a role made for go-discover may read only interfaces, and machines come from a separate Azure service.
 fn join(
     interfaces: &[Resource],
     machines: Result<Vec<Resource>, ApiError>,
@@ -228,7 +229,8 @@ fn join(
     let mut listing = Listing::default();
     let machines = match machines {
         Ok(machines) => machines,
-        // Rejected credentials fail the poll. After any other error, the addresses are still usable as seeds.
+        // A 401 for the first page fails the poll, so that the credentials are renewed. After any other error,
+        // including a 403, the addresses are still usable as seeds.
         Err(error) if error.status == Some(StatusCode::UNAUTHORIZED) => return Err(error),
         Err(error) => {
             let warning = format!("the machines' ids and zones are unknown: {}", error.message);
@@ -300,6 +302,7 @@ impl Cloud for Azure {
             .token_source(if is_national { &origin } else { Self::ENDPOINT })
     }
 
+    /// Lists the private addresses of the selected network interfaces, whether or not their machines are running.
     async fn list(&self, api: &Api) -> Result<Listing, ApiError> {
         let scope = Scope {
             api,
@@ -339,6 +342,7 @@ impl Cloud for Azure {
             }
         }
 
+        // The machine is not at its path any more, but it is gone only if it has not moved to another resource group.
         if scope.may_have_moved(&path, vm_id).await? {
             return Ok(Presence::Unknown);
         }

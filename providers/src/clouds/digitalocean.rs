@@ -111,7 +111,8 @@ impl Cloud for DigitalOcean {
         Ok(Arc::new(self.token.clone()))
     }
 
-    /// Lists the private IPv4 addresses of the matching droplets. Those that are not active are only counted.
+    /// Lists the private IPv4 addresses of the matching droplets. Those that are not active are only counted, so that
+    /// an inventory of all hosts can tell that it is incomplete.
     async fn list(&self, api: &Api) -> Result<Listing, ApiError> {
         let mut parameters = vec![("per_page", "200")];
         if let Some(tag) = self.tag.as_deref() {

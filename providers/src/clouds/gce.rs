@@ -149,7 +149,8 @@ impl Gce {
         ))
     }
 
-    /// Adds a machine to `listing`, if it has the network tag and is in a selected zone.
+    /// Adds a machine to `listing`, if it has the network tag and is in a selected zone. If it is not running, it is
+    /// only counted, so that an inventory of all hosts can tell that it is incomplete.
     fn add_if_selected(&self, listing: &mut Listing, project: &str, zone: &str, machine: &Machine) {
         let has_tag = self
             .network_tag
@@ -281,7 +282,8 @@ impl Cloud for Gce {
         )?))
     }
 
-    /// Makes one request for all zones. The API's filters on network tags are unreliable, so those are compared here.
+    /// Reads one paged list for all zones. The API's filters on network tags are unreliable, so those are compared
+    /// here.
     async fn list(&self, api: &Api) -> Result<Listing, ApiError> {
         let project = match &self.project {
             Some(project) => project.clone(),
@@ -324,7 +326,8 @@ impl Cloud for Gce {
         Ok(listing)
     }
 
-    /// Any state counts as existing, because GCE calls a stopped instance `TERMINATED`.
+    /// Looks up the instance `PROJECT/ZONE/NUMBER`; an id of another form is `Unknown`. Any state counts as existing,
+    /// because GCE calls a stopped instance `TERMINATED`.
     async fn presence(&self, api: &Api, id: &str) -> Result<Presence, ApiError> {
         let [project, zone, number] = id_segments(id)[..] else {
             return Ok(Presence::Unknown);

@@ -102,7 +102,8 @@ impl Cloud for Hetzner {
         Ok(Arc::new(self.token.clone()))
     }
 
-    /// Lists the matching servers' addresses of the selected type. Those that are not running are only counted.
+    /// Lists the matching servers' addresses of the selected type. Those that are not running are only counted, so that
+    /// an inventory of all hosts can tell that it is incomplete.
     async fn list(&self, api: &Api) -> Result<Listing, ApiError> {
         let mut parameters = vec![("per_page", "50")];
         if let Some(selector) = self.selector.as_deref() {

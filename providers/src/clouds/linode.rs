@@ -147,7 +147,8 @@ impl Cloud for Linode {
         Ok(Arc::new(self.token.clone()))
     }
 
-    /// Lists the matching Linodes' addresses of the selected type. Those that are not running are only counted.
+    /// Lists the matching Linodes' addresses of the selected type. Those that are not running are only counted, so that
+    /// an inventory of all hosts can tell that it is incomplete.
     async fn list(&self, api: &Api) -> Result<Listing, ApiError> {
         let filtered_api = Api {
             header: Some(("X-Filter", self.filter.clone())),
@@ -166,6 +167,7 @@ impl Cloud for Linode {
         for batch in running.chunks(CONCURRENT_REQUESTS) {
             let networks = try_join_all(batch.iter().map(|machine| network(api, machine))).await?;
             for (machine, network) in batch.iter().zip(&networks) {
+                // A Linode has no networking information if it was deleted after it was listed.
                 let Some(network) = network else { continue };
                 let address = network
                     .pointer(self.address_pointer)

@@ -52,6 +52,8 @@ impl Listing {
         }
     }
 
+    /// Returns the addresses as seeds on `port`, sorted and without duplicates. If machines share an address, the seed
+    /// is attributed to the last described one.
     pub(super) fn into_seeds(mut self, port: u16) -> Seeds {
         if self.without_address > 0 {
             self.warnings.push(format!(

@@ -138,7 +138,8 @@ struct Provider<C> {
 }
 
 impl<C: Cloud> Provider<C> {
-    /// Returns the API with a current token. The client and credentials are kept once they have produced one.
+    /// Returns the API with a current token. The client and credentials are kept once they have produced one. Every
+    /// failure here counts as a rejection, even a timeout, so that `fail` discards them and the next poll looks again.
     async fn open(&self) -> Result<Api, ApiError> {
         let CloudSpec {
             cloud, endpoint, ..
@@ -187,7 +188,8 @@ impl<C: Cloud> Provider<C> {
         self.spec.port.map_or(self.default_port, NonZeroU16::get)
     }
 
-    /// Pairs each id with the result of its lookup.
+    /// Pairs each id with the result of its lookup, and omits those whose lookup failed. If all failed, returns the
+    /// last error, and discards the cached credentials if that is a rejection.
     fn by_id<T>(
         &self,
         ids: &[String],

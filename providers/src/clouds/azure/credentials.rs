@@ -34,7 +34,9 @@ pub(super) struct AzureIdentity {
 }
 
 impl AzureIdentity {
-    /// Takes each value from the spec, or else from go-discover's variable, or else from the Azure SDK's.
+    /// Takes each value from the spec, or else from go-discover's variable, or else from the Azure SDK's. A secret
+    /// needs both a tenant and a client: without them, one in the spec is an error, and one in the environment is
+    /// ignored.
     pub(super) fn take(keys: &mut Keys) -> Result<Self, SpecError> {
         let tenant = keys
             .take_optional("tenant_id")
