@@ -163,7 +163,8 @@ impl Defragmenter {
     }
 
     /// Returns the method by which to start a defragmentation now, if one is worthwhile, nothing prevents it, and this
-    /// host has its maintenance turn. If only the turn is missing, [`Self::wants_turn`] becomes true.
+    /// host has its maintenance turn, the planner's permission for one host at a time to pause its server. If only the
+    /// turn is missing, [`Self::wants_turn`] becomes true. `disabled` is set only by mutation tests.
     pub fn advance(&mut self, inputs: &Inputs<'_>) -> Option<Method> {
         self.record_inputs(inputs);
         // An attempt is under way, and only `finish` ends it.
@@ -177,7 +178,8 @@ impl Defragmenter {
             return None;
         };
 
-        // A change of leader can leave a gap between verdicts, during which the phase is kept.
+        // The verdict is the planner's latest assessment of the cluster. A change of leader can leave a gap between
+        // verdicts, during which the phase is kept.
         let verdict = inputs.verdict?;
         // From here on, every early return gives up the turn or the request for it, unless it sets another phase.
         self.phase = Phase::Idle;
@@ -451,6 +453,7 @@ impl Obstacle {
                 "restart the server through `exec`, which is needed once after setting \
                  --auto-defrag",
             ),
+            // A spare is a learner, which refuses the online request. The launcher's error serves as the fix.
             Self::NoTool(why) => ("a spare needs etcd's offline tool", why),
             Self::NoDiskSpace => (
                 "its data volume has no room for a copy of the database",

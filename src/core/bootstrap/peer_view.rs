@@ -80,6 +80,7 @@ impl PeerView {
                 is_declared_gone && !self.nodes.get(id).is_some_and(PeerViewEntry::is_alive);
             !is_gone && !settled.contains(id)
         });
+        // `silent` holds the seed addresses that have never answered, which count as servers until declared gone.
         silent.retain(|addr| !effects.gone_addrs.contains(addr));
     }
 }

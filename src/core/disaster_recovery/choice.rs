@@ -147,7 +147,9 @@ fn restorer(evidence: &Evidence, encoding: &Encoding) -> Option<NodeId> {
     Some(node)
 }
 
-/// Returns true if the data of `node` should be restored by another host, which has an older server.
+/// Returns true if the data of `node` should be restored by another host, which has an older server, because older
+/// servers could not join the cluster that a newer one creates. The data reaches that host as a backup. Returns false
+/// if any host's version is unknown.
 pub(super) fn needs_older_restorer(evidence: &Evidence, node: NodeId) -> bool {
     let are_versions_known = evidence
         .peers
@@ -354,7 +356,8 @@ fn best_host_copy<'a>(evidence: &Evidence, newest: usize) -> Option<HostCopy<'a>
     Some(chosen)
 }
 
-/// Returns the copy on a host, unless it is unreadable, empty, superseded or later than the generation `newest`.
+/// Returns the copy on a host, unless it is unreadable, empty, superseded by a later branch, of no recorded generation,
+/// or later than the generation `newest`. A host whose server's state is unknown has no usable copy either.
 fn usable_copy<'a>(
     evidence: &Evidence,
     node: NodeId,

@@ -155,6 +155,7 @@ impl Controller {
             Event::BackupRequested => self.schedule.request(BackupKind::Requested, view.now),
             Event::RestoreRequested(client, request) => self.enqueue(Some(client), Some(request)),
             Event::CancelRequested(client) => self.cancel(client, view.now),
+            // The client has gone. Its requests are dropped, but an order that is already in the store stays there.
             Event::Withdrawn(client) => self.commands.retain(|(owner, _)| *owner != Some(client)),
         }
     }
@@ -211,7 +212,8 @@ impl Controller {
         self.commands.push((client, command));
     }
 
-    /// Drops a restore that this agent is still preparing, and queues the cancellation of one that the store records.
+    /// Drops a restore that this agent is still preparing, and queues the cancellation of one that the store records
+    /// (its order). Any other request, even one that is still being judged, runs to its end before that cancellation.
     fn cancel(&mut self, client: u64, now: Instant) {
         let is_preparing = self
             .commands
@@ -453,6 +455,7 @@ impl Controller {
             None => None,
         };
 
+        // During a shutdown, this may tell the launcher to wait for a final backup, or to upload the data itself.
         let mut last_backup =
             self.final_backup
                 .poll(launcher, report, &self.records, &mut self.schedule, view);
@@ -461,8 +464,8 @@ impl Controller {
             last_backup.get_or_insert(LastBackup::Export);
         }
 
-        // While a restore is being prepared or a record is new, the launcher reports more often and keeps what it has
-        // staged.
+        // While a restore is being prepared, or a new record holds the server back for a recovery, and for
+        // `URGENT_PERIOD` after that, the launcher reports more often and keeps what it has staged.
         let is_recovering = matches!(self.state.hold, Some(Hold::Recovering | Hold::Replaced));
         let has_new_order = is_recovering && self.records.age(view.now) < URGENT_PERIOD;
         if self.preparation.is_asked() || has_new_order {

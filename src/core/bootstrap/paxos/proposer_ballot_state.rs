@@ -334,8 +334,8 @@ impl PaxosRound {
 
         let mut acceptances: Vec<_> = accepted.values().cloned().collect();
         if self.large_quorum.is_some() {
-            // Every agent stores, forwards and verifies the certificate, which is valid with N acceptances. Those of the
-            // founders sort first, and so are kept.
+            // Every agent stores, forwards and verifies the certificate, so it is cut to an ordinary quorum, which is
+            // enough to make it valid. The founders' acceptances sort first, and so are kept.
             acceptances
                 .sort_by_key(|acceptance| initial_config.founder(acceptance.signer()).is_none());
             acceptances.truncate(expectation.quorum());

@@ -368,6 +368,7 @@ fn are_all_voters_gone(authority: ReportAuthority<'_>, initial_config: &InitialC
         .iter()
         .map(|report| report.group)
         .filter(|group| !group.voters.is_empty())
+        // The generation rises when an operator sets the voters by hand, and so outranks the version (`index`).
         .max_by_key(|group| (group.generation, group.index));
 
     let ids = authority.former_ids();

@@ -123,6 +123,8 @@ impl<'a> ReportAuthority<'a> {
         if self.scope == DirectiveScope::Everywhere {
             return None;
         }
+        // Without a key, any report could be forged, so this node's own server is the best source. The initial members
+        // come second, because all of them may have been replaced before they had keys.
         if !self.voters_listed_by(self.me, id).is_empty() {
             return Some(BTreeSet::from([self.me]));
         }
@@ -132,8 +134,8 @@ impl<'a> ReportAuthority<'a> {
         is_founder.then(|| initial_config.ids().collect())
     }
 
-    /// Adds the voters that the `trusted` nodes list, until there are no more. With `includes_takeovers`, also adds the agents
-    /// that have taken over a trusted node's server.
+    /// Adds the voters that the `trusted` nodes list, until there are no more. With `includes_takeovers`, also adds the
+    /// agents that have taken over a trusted node's server: those that claim its server id, or its former node id.
     fn spread_trust(self, trusted: &mut BTreeSet<NodeId>, id: ClusterId, includes_takeovers: bool) {
         let ids = self.former_ids();
         loop {
@@ -188,7 +190,7 @@ impl<'a> ReportAuthority<'a> {
     }
 
     /// Returns the voter lists that trusted nodes, such as the cluster's initial members and voters, have published for
-    /// it.
+    /// it. They include empty and superseded lists, and those of nodes that were reset or forgotten.
     pub(crate) fn authoritative_reports(
         self,
         id: ClusterId,
@@ -270,6 +272,7 @@ impl<'a> ReportAuthority<'a> {
         is_alive: IsAlive<'_>,
     ) -> VoterListSelection<'a> {
         let ids = self.former_ids();
+        // This leaves out the lists of reset or forgotten nodes, and those from before an operator last set the voters.
         let reports = self.valid_reports(id, initial_config, is_alive);
         // A cluster without an initial configuration is known only from its servers, so it counts as running.
         let established = initial_config.is_none() || !reports.is_empty();
@@ -297,7 +300,8 @@ impl<'a> ReportAuthority<'a> {
     }
 
     /// Returns the latest voter list that one of `trusted`, or a voter that they list, has published for the cluster.
-    /// Listed voters are followed transitively, and empty lists are ignored.
+    /// Listed voters are followed transitively, and empty lists are ignored. The caller uses this if
+    /// `select_voter_list` finds no list, so the usual rules of trust do not apply.
     pub(crate) fn latest_list_by(
         self,
         id: ClusterId,

@@ -262,6 +262,7 @@ impl<C> Encode<C> for ReplicatedState {
             certificate.encode(e, context)?;
         }
 
+        // A report that is marked as local, as an upgraded observer's is, is never sent.
         e.u8(1)?.array(self.replicated_reports().count() as u64)?;
         for (_, report) in self.replicated_reports() {
             report.encode(e, context)?;
@@ -288,6 +289,8 @@ impl<'b, C> Decode<'b, C> for ReplicatedState {
         let indefinite =
             || minicbor::decode::Error::message("indefinite-length lists are not supported");
 
+        // The lists hold no keys: each is derived from its entry. Decoding an entry verifies its signatures, so a
+        // single forged one fails the whole state. The size limits are applied later, by `merge`.
         let mut state = Self::default();
         for _ in 0..d.map()?.ok_or_else(indefinite)? {
             match d.u8()? {
@@ -315,6 +318,7 @@ impl<'b, C> Decode<'b, C> for ReplicatedState {
                         state.words.insert(directive.id(), directive);
                     }
                 }
+                // An unknown field may come from a newer release.
                 _ => d.skip()?,
             }
         }

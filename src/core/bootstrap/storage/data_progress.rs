@@ -129,6 +129,7 @@ fn record_start(
         let me = paxos.me();
         let own_entry = cluster.voters.iter().find(|voter| voter.id == Some(me));
         let ordinal = own_entry.and_then(|voter| voter.ordinal);
+        // A newcomer is a server that adds itself to the cluster as it starts. False leaves an earlier mark in place.
         let is_newcomer = false;
         paxos.update_start_history(id, |history| history.record_started(ordinal, is_newcomer));
     }
@@ -139,7 +140,8 @@ fn record_start(
     let highest = paxos.record().highest_progress(&server.server_id, id);
     let is_outdated = highest.is_some_and(|highest| progress < highest);
 
-    // Restored data is published only if an operator has chosen to continue with it.
+    // Restored data is published only if an operator has chosen to continue with it: by having this server recover the
+    // cluster as its only voter, or by naming it as a voter. The recorded counter then goes back to match.
     if is_outdated {
         let is_recovering = inputs.recovering_cluster() == Some(id);
         let is_confirmed_restore = cluster
@@ -182,7 +184,8 @@ fn publish_data_claim(
 
     // The published claim stays as it is in three cases. While writes fail, it is not withdrawn, because the peers may
     // have the only record of the latest progress. While the rollback guard waits, it is not changed, because the
-    // peers' copies are the evidence of a rollback. With a blocking fault, nothing is published.
+    // peers' copies are the evidence of a rollback. With a blocking fault (the agent's state cannot be read, trusted or
+    // written, and the agent may not carry on from memory), nothing is published.
     let would_erase_only_record = inputs.is_in_memory() && claim.is_none();
     let would_overwrite_evidence = is_guarded && published.is_some();
     if would_erase_only_record || would_overwrite_evidence || inputs.blocking_fault().is_some() {

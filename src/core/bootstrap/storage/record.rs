@@ -163,7 +163,8 @@ impl BootstrapRecord {
 
     /// Returns a copy of this state with a new key, and therefore a new node id, keeping what was learned from peers.
     /// Returns `None` if the old id cannot be dropped safely: the node has voted, has reported something, or is listed
-    /// as an initial cluster member or voter.
+    /// as an initial cluster member or voter. This is for a state directory that was copied or restored. The `doubt`
+    /// concerns only the old key, and is cleared.
     pub fn afresh(&self, key: NodeKey) -> Option<Self> {
         let me = self.node_id();
         let current = PerClusterNameState {
@@ -310,7 +311,8 @@ impl BootstrapRecord {
 
     /// Returns a pair `(derived id, cluster id)` for each server that is known to have data of an active cluster, from
     /// the agents' reports and from the local start history. The first id is derived from the server's id, and the
-    /// second is the one under which its data was reported. Servers whose ids name no cluster are left out.
+    /// second is the one under which its data was reported. Servers whose ids name no cluster are left out. The pairs
+    /// show whether a cluster goes by the id that its servers' data gives it, or by another.
     pub(crate) fn published_ids(&self, active: &ActiveClusters<'_>) -> Vec<(ClusterId, ClusterId)> {
         let Some(name) = &self.cluster_name else {
             return Vec::new();

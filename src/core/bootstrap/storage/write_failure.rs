@@ -40,7 +40,8 @@ pub(crate) fn shareable_state(
     let me = latest.node_id();
     let mut reports = latest.knowledge.reports.clone();
 
-    // A commitment must not be seen before it is saved, so this node's last saved report is shown instead.
+    // A commitment (a reply to an operator's override, or a voter list that an operator has set here) must not be seen
+    // before it is saved, because a restart would forget it. This node's last saved report, if any, is shown instead.
     if has_unsaved_commitment(saved, latest) {
         reports.remove(&me);
         if let Some(saved_report) = saved.knowledge.reports.get(&me) {
@@ -66,7 +67,8 @@ pub(crate) fn poll_message(outbox: &mut Outbox, latest: &BootstrapRecord) -> Opt
     Some(outgoing)
 }
 
-/// Returns true if this node has yet to save a consent, or a voter list that an operator has set here.
+/// Returns true if this node has yet to save a consent (its reply to an operator's override of the initial members), or
+/// a voter list that an operator has set here. Each such list starts a new generation.
 fn has_unsaved_commitment(saved: &BootstrapRecord, latest: &BootstrapRecord) -> bool {
     let Some(own) = latest.own_report() else {
         return false;

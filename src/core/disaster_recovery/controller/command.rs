@@ -207,8 +207,8 @@ impl Command {
             return Err(RECORD_CHANGED.to_owned());
         }
 
-        // If two agents prepare a restore at once, the hosts answer only the one with the lower id, so the other gives
-        // up.
+        // The hosts answer only the asking agent with the lowest id, so the request fails if that is another agent. An
+        // order that is already in the record can be cancelled or replaced regardless.
         let has_order = evidence.record.order.is_some();
         let first_to_ask = view
             .peers
@@ -237,7 +237,9 @@ impl Command {
         Ok(Some(Phase::Surveying(Box::new(survey))))
     }
 
-    /// Decides the request on fresh evidence. Begins the next preparatory step or, if none is left, closes the cluster.
+    /// Decides the request on fresh evidence. Begins the next preparatory step or, if none is left, closes the cluster:
+    /// it writes the record `closed`, which orders the recovery. The hosts then stop their servers, except for a
+    /// serving voter that the order does not overrule. A cancellation removes the order.
     fn judge(
         &mut self,
         mut evidence: Evidence,
@@ -254,6 +256,8 @@ impl Command {
         }
 
         request.anticipate_import(&mut evidence);
+        // A refusal may rest on the last report of a host that has just failed. If any peer is unresponsive,
+        // `lost_contact` therefore replaces the reason with the advice to try again.
         let decision = request.decide(&evidence);
         let Accepted {
             closed,
@@ -336,6 +340,7 @@ impl Command {
         records: &Records,
         view: &View<'_>,
     ) -> Result<Option<Phase>, String> {
+        // `ask` always sets the question before this phase begins, so the `else` branch is only a fallback.
         let Some(question) = &self.question else {
             return Ok(Some(Phase::Reading));
         };

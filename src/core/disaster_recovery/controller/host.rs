@@ -115,6 +115,7 @@ impl Host {
         view: &View<'_>,
     ) -> LocalHost {
         // The cluster is confirmed if a server has reported it as running, or if an operator has ordered its bootstrap.
+        // A blank host in an unconfirmed cluster is held back if the store records another one.
         let is_cluster_confirmed = view.bootstrap.cluster.as_ref().is_some_and(|cluster| {
             let founding = cluster.founding.as_ref();
             let is_ordered = founding.is_some_and(|founding| founding.operator().is_some());

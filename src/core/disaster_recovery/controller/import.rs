@@ -47,6 +47,7 @@ impl Import {
             })
             .collect();
         let count = ready.len();
+        // The import takes the place of a bootstrap, and so waits for as many hosts as a bootstrap would.
         let needed = view.settings.import_quorum.unwrap_or(1);
         if count == 0 || count < needed {
             return Some(format!(

@@ -31,7 +31,8 @@ pub(super) struct MemberRecorder {
 }
 
 impl MemberRecorder {
-    /// Writes a new record if the stored one no longer describes the running cluster, and it is this agent's turn.
+    /// Writes a new record if the stored one no longer describes the running cluster, and it is this agent's turn. The
+    /// voters' agents take turns, the leader's first, so that they do not all write at once.
     pub(super) fn poll(&mut self, records: &mut Records, view: &View<'_>, out: &mut Outbox) {
         // A recovery that was made without the store is recorded by any host, without waiting for its turn. The
         // replaced voters may reach nothing but the store, and learn only from this record that they must stop.

@@ -39,9 +39,9 @@ impl Preparation {
         self.question.zip(self.answer.clone())
     }
 
-    /// Works on the question that an agent gossips, until this host has an answer. A backup is taken only by the host
-    /// that the question names, but every host answers a question about staging. Returns what the launcher should
-    /// stage.
+    /// Works on the question that an agent gossips before a restore, until this host has an answer. A backup is taken
+    /// only by the host that the question names, but every host answers a question about staging (restoring a backup
+    /// beside the present data). Without a gossip key, questions are ignored. Returns what the launcher should stage.
     pub(super) fn poll(
         &mut self,
         launcher: Option<&Launcher>,
