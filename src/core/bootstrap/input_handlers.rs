@@ -69,9 +69,10 @@ impl Bootstrap {
     /// to nodes whose server has no data and was never told to start. Other nodes see it as a rival cluster.
     ///
     /// # Errors
-    /// Fails if this agent's state has a fault, an initial member is unknown, no named server may bootstrap, or too
-    /// many configurations are stored. If this node is named, it also fails if its state is distrusted. Unless `loss`
-    /// allows it, it fails too if a cluster has already formed, or the local server is named and has been started.
+    /// Fails if this agent's state has a fault, `founders` is empty or too long, one of them is unknown, or too many
+    /// configurations are stored. If this node is named, it also fails if its state is distrusted. Unless `loss` allows
+    /// it, it fails too if the local server is named and has been started, or if a cluster has already formed and this
+    /// node's state is trusted. A join-only agent can also refuse the choice of servers, as described below.
     pub fn override_founders(
         &mut self,
         founders: &BTreeSet<NodeId>,
@@ -82,7 +83,8 @@ impl Bootstrap {
         if self.inputs.fault().is_some() {
             return Err(OverrideRefused::Fault);
         }
-        // A join-only agent must not name only servers that may not bootstrap while a live one may.
+        // A join-only agent refuses a list in which no server may bootstrap or is a voter, if there is such a server
+        // among its live peers. That list would create a second cluster.
         if cluster_selection::bypasses_founders(founders, &self.inputs, self.cluster()) {
             return Err(OverrideRefused::Nobody);
         }
@@ -132,7 +134,8 @@ impl Bootstrap {
 
     /// Uses up an operator's confirmation of restored data (`bootstrap adopt`) once the local server runs with that
     /// data, so that the confirmation does not also cover a later restore. It does so by publishing the server's voter
-    /// list, but not while the rollback guard is waiting for peers.
+    /// list, but not while the rollback guard is waiting for peers, because a new report could overwrite their evidence
+    /// that the data was rolled back.
     fn end_restore_confirmation(&mut self) {
         let Some(cluster) = &self.outcome.cluster else {
             return;
@@ -176,7 +179,8 @@ impl Bootstrap {
     /// author of the replacement.
     ///
     /// # Errors
-    /// Fails for the same reasons as [`Self::established`], and then replaces nothing.
+    /// Fails for the same reasons as [`Self::established`]. An invalid voter list replaces nothing. If this agent
+    /// selects a third cluster after the replacement, the report is refused but the replacement stays.
     pub fn established_by(
         &mut self,
         report: &EstablishedReport,
@@ -505,6 +509,7 @@ impl Bootstrap {
 
         match self.apply_established_report(&report) {
             Ok(()) => {
+                // With this flag false, the server is also assumed to have data from now on.
                 let joins_claim = false;
                 self.record_server_started(cluster_id, joins_claim);
             }
@@ -726,7 +731,8 @@ impl Bootstrap {
         self.timers.wake_at(admission_expires_at);
         self.drive_empty_data_check(now);
 
-        // The messages queued for this input are held until the resulting record is on disk.
+        // The messages queued for this input are held until the resulting record is on disk. Only state exchanges are
+        // let through earlier, while the agent carries on from memory after a failed write.
         self.outbox.commit(self.paxos.record());
         self.decide();
     }
@@ -1077,7 +1083,9 @@ impl Bootstrap {
             .push_to_all(others, &Body::state_push(self.paxos.replicated_state()));
     }
 
-    /// Runs anti-entropy: pushes to and pulls from peers whose state digest differs from this node's.
+    /// Runs anti-entropy: exchanges the replicated state with live peers whose digest of it differs from this node's.
+    /// This node pushes unless its own state is empty, and pulls unless the peer's is. Observers that announce no state
+    /// are left out, because they pull by themselves.
     fn run_anti_entropy(&mut self, now: Instant) {
         let Config {
             role, words: scope, ..

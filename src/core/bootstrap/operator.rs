@@ -204,13 +204,14 @@ fn may_be_running(
 /// Builds and signs an operator override: a new cluster with exactly these initial members, which replaces the clusters
 /// known to this node. The new cluster id is a hash that includes the ids of the replaced clusters.
 ///
-/// If the operator already issued an identical override at another initial member, and this node can accept it, that
-/// one is returned instead. `known` holds the nodes known to gossip, and `seen` is the highest ballot round seen.
+/// If this node is named, and an identical override is stored that it has yet to accept and can, that one is returned
+/// instead. `known` holds the nodes known to gossip, and `seen` is the highest ballot round seen.
 ///
 /// # Errors
 /// Fails if the record has no cluster name, `founders` is empty or too long, one of them is unknown, too many
 /// configurations are stored, or this node is named and its state is distrusted. Unless `loss` allows it, it also fails
-/// if a cluster has already formed, or the local server is named and has been started.
+/// if the local server is named and has been started, or if a cluster has already formed and this node's state is
+/// trusted.
 pub(super) fn build_override(
     record: &BootstrapRecord,
     founders: &BTreeSet<NodeId>,
@@ -248,9 +249,10 @@ pub(super) fn build_override(
     let ballot = next_ballot(record, seen);
     let initial_config = InitialConfig::new(cluster_name, ballot, entries, Some(operator));
 
-    // Unless the override is forced, a running cluster refuses it whether or not this node is named. The state of this
-    // node and of its server matters only if this node is one of the new initial members. Each of the others gives its
-    // own reply later.
+    // Unless the override is forced, a running cluster refuses it whether or not this node is named. A distrusted node
+    // replies `Doubted` before it looks for such a cluster. `Doubted` and `Begun` matter only if this node is one of
+    // the new initial members, each of which gives its own reply later. `Unsaid` and `Unnamed` cannot occur, because
+    // the override is issued here and names every known cluster.
     match reply_to_override(record, &initial_config, server) {
         OverrideReply::Established(id) => Err(OverrideRefused::Established(id)),
         OverrideReply::Begun if is_founder => {

@@ -92,6 +92,7 @@ impl AdmissionStatus {
             return false;
         }
 
+        // These characters separate the entries of a member list such as etcd's `--initial-cluster`.
         self.members
             .iter()
             .flat_map(|member| member.endpoints.values())

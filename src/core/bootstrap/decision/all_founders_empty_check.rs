@@ -62,7 +62,8 @@ impl EmptyDataCheck {
             return;
         }
 
-        // Each round adds one to the request number. The shift leaves the low 31 bits free for that.
+        // Each round adds one to the request number. The shift leaves the low 31 bits free for that. `peer_check_at` is
+        // kept, because it delays the local server for the sake of another member's check.
         let number = u64::from(draw()) << 31;
         *self = Self {
             target,

@@ -87,6 +87,7 @@ pub(crate) struct EmptyDataCheckStatus {
 }
 
 impl DecisionInputs {
+    /// Creates the inputs of the node `id` at startup: no peers or seeds, no report from its server, and no fault.
     pub(crate) fn new(config: Config, id: NodeId) -> Self {
         let founder = Founder {
             id,

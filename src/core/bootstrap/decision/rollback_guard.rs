@@ -204,7 +204,9 @@ impl RollbackGuard {
         let is_voter = cluster.has_voter(record.node_id());
         let unanswered = self.unanswered_voters(cluster, record, inputs);
         if unanswered.need == 0 {
-            // After an outage, the cluster may have been recovered on a voter that has not answered.
+            // After an outage, an operator may have recovered the cluster from a voter that has not answered. The
+            // search sends nothing: it waits for gossip to show such a voter's agent as alive, which makes its answer
+            // needed.
             let returns_from_outage = self.is_cluster_down && cluster.established && is_voter;
             if returns_from_outage && !unanswered.silent.is_empty() && may_search {
                 return NextStep::Search;
@@ -404,6 +406,7 @@ fn guard_applies(cluster: &Cluster, record: &BootstrapRecord, inputs: &DecisionI
         .start_history(cluster.id)
         .is_some_and(|history| inputs.is_repeated_start_request(history));
     let is_unchecked_voter = cluster.has_voter(record.node_id()) && !is_retry;
+    // An empty newcomer is checked if only an up-to-date voter list can show that no old voter had its endpoints.
     is_unchecked_voter || needs_current_voters(cluster, record, inputs)
 }
 

@@ -70,6 +70,7 @@ pub(crate) fn report_ending_confirmation(
     // The server has run if its data belongs to this cluster and its log has grown beyond a fresh restore.
     let has_run =
         data_identity::proves(inputs, cluster.id) && !is_freshly_restored(cluster, inputs);
+    // A pending recovery is bound to the list that it published, and would be dropped if that list were replaced.
     if !has_run || inputs.recovery().is_some() || inputs.fault().is_some() {
         return None;
     }
@@ -98,6 +99,8 @@ fn open_confirmation<'a>(
     let own = record
         .own_group()
         .filter(|own| own.cluster_id == cluster.id)?;
+    // The generation advances each time an operator sets the voters. `generation` returns `None` if the list in use
+    // lacks this node.
     let current = record
         .active_clusters()
         .generation(cluster.id, record.node_id(), &|id| inputs.is_alive(id))?;

@@ -73,6 +73,7 @@ pub(crate) fn build_tombstone(
     }
 
     // The tombstone records whether the node may have voted, so that it still counts in later ballots.
+    // It also records the node's last report number, so that a newer report shows that the node is back.
     let counts = inputs.electorate().ids.contains_key(&id);
     Ok(NodeTombstone {
         id,

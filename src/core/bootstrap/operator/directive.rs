@@ -233,6 +233,8 @@ impl DirectiveEffects {
         let mut kept = BTreeSet::new();
 
         for (id, directive) in directives {
+            // A `Keep` or `Over` is overruled by any other one whose issuer had seen it, even one about another
+            // cluster.
             if directive.said.is_about_clusters() && is_overruled(id, directives) {
                 continue;
             }

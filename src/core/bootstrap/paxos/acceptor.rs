@@ -159,6 +159,8 @@ impl BootstrapRecord {
             return Err(Refusal::NotTakingPart);
         }
 
+        // Quorums under different settings need not overlap. An earlier accept therefore ties this node to the settings
+        // that it had then, until that accept is void, for example because its cluster was abandoned.
         let has_accepted_under_other_terms = self
             .binding_accept()
             .is_some_and(|accepted| accepted.terms != *own_expectation);

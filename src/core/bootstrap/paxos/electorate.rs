@@ -85,6 +85,8 @@ fn checked_length(length: Option<u64>) -> Result<u64, minicbor::decode::Error> {
 }
 
 impl<'b, C> Decode<'b, C> for Electorate {
+    /// Reads a map from id to address, and then a list of unanswered seed addresses. Fails if either has no stated
+    /// length or more than `MAX_ENTRIES` entries.
     fn decode(
         d: &mut minicbor::Decoder<'b>,
         context: &mut C,

@@ -214,7 +214,8 @@ impl PaxosInstance {
         }
 
         let Ok(expectation) = part.terms else { return };
-        // `None` means that the ballot is not large, so that the ordinary quorum applies.
+        // With `--bootstrap-expect N`, two quorums of N need not overlap among more than 2N - 1 servers. Such a large
+        // ballot needs all but N - 1 of them. `None` means that the ordinary quorum applies.
         let quorum = if part.server_limit.is_some() {
             expectation.large_quorum(all.len())
         } else {
@@ -300,6 +301,7 @@ impl PaxosInstance {
         }
 
         // The remembered progress is restored, unless a copy of this agent published it for another voter's server.
+        // Restoring it also marks the local server as started in the start history, and records the progress there.
         if let Some(claim) = &remembered.holds
             && !self.record.is_claim_of_copy(claim)
         {
@@ -507,6 +509,8 @@ impl PaxosInstance {
     }
 
     /// Passes the ballot's phase 2 request to this node's own acceptor, if that vote is wanted and still outstanding.
+    /// It is wanted from a proposed initial member, and from any server if the ballot has been relaxed to a quorum or
+    /// counts more than 2N - 1 servers.
     fn cast_own_accept(&mut self, part: &Participation<'_>) {
         let me = self.me();
         let Some(round) = &mut self.round else { return };

@@ -159,8 +159,8 @@ fn eligible_servers(
     eligible
 }
 
-/// Checks that this node may vote under `expectation`, that the `have` eligible servers are enough, and that no live server
-/// has other settings.
+/// Checks that this node may vote under `expectation`, that the `have` eligible servers are enough, and that no live
+/// server that waits to bootstrap has other settings. Each failed check adds to `reasons`.
 fn check_servers(
     inputs: &DecisionInputs,
     paxos: &PaxosInstance,
@@ -362,6 +362,7 @@ fn check_seeds(
 
         let times_out_at = listing.since + config.timing.patience;
         let has_timed_out = times_out_at <= now;
+        // A seed whose protocol check has not finished may be an incompatible agent of a running cluster.
         if is_strict || !has_timed_out || inputs.protocols().unchecked.contains(addr) {
             awaited.push(describe_unanswered_seed(inputs, *addr, now));
         }

@@ -101,6 +101,7 @@ impl Proposer<'_> {
             reasons.extend(self.too_few_promises_reason());
         }
 
+        // `promised` is the highest ballot that this node has promised, which may be a peer's or one that has ended.
         reasons.push(match self.paxos.record().promised {
             None => Reason::AboutToAgree,
             Some(ballot) if missing.is_empty() => Reason::Agreeing { ballot },
@@ -195,6 +196,8 @@ impl Proposer<'_> {
             return;
         }
 
+        // With `--bootstrap-expect`, new initial members are picked from the servers that have promised, so waiting for
+        // more than a quorum lets them be spread across zones.
         let have_all_answered = self.pending_acceptors(round).is_empty();
         let extra_retries = if self.lacks_a_zone(round) {
             MISSING_ZONE_RETRIES
