@@ -144,6 +144,7 @@ impl Config {
             ignored_variables: unknown_variables::unknown_variables(&host.variables)
                 .map(str::to_owned)
                 .collect(),
+            // These two are not among the parsed flags. A caller that has the raw options fills them in.
             origins: BTreeMap::new(),
             skips_store: false,
             node_name,
@@ -164,7 +165,8 @@ impl Config {
     }
 }
 
-/// Adds the default endpoints for the kind of server, except those that the builder already sets.
+/// Adds the default endpoints for the kind of `--server`, except those that `--endpoint` already sets. They have no
+/// host, which stands for the advertised address.
 fn with_default_endpoints(mut flags: ParsedFlags) -> ParsedFlags {
     let Some(kind) = flags.server.as_ref().map(ServerFlag::kind) else {
         return flags;
@@ -306,6 +308,7 @@ fn check_recovery(flags: &ParsedFlags) -> Result<(), ConfigError> {
         }
     }
 
+    // With `--backup-record-only`, the store only remembers that the cluster exists, and holds no backups.
     if backup.is_record_only && flags.has_snapshots() {
         let message = "--backup-record-only is for a server that cannot be backed up, \
                        but this one can: leave it out";
@@ -317,6 +320,7 @@ fn check_recovery(flags: &ParsedFlags) -> Result<(), ConfigError> {
         ));
     }
 
+    // `--restore-from` creates a cluster only if the `--backup` store is empty, so that store cannot be the source.
     if let Some(source) = &backup.restore_from
         && let Some(url) = &backup.url
         && source.is_store(url)

@@ -58,7 +58,8 @@ pub(super) fn normalized(words: impl IntoIterator<Item = OsString>) -> Vec<OsStr
     with_joined_specs(words)
 }
 
-/// Joins the `KEY=VALUE` words of an unquoted provider spec. No other argument of that form may follow a spec.
+/// Joins the `KEY=VALUE` words of an unquoted provider spec, after `--retry-join` or `discover`, into one argument.
+/// Every word of that form that directly follows is taken to be part of the spec.
 fn with_joined_specs(words: Vec<OsString>) -> Vec<OsString> {
     let is_pair = |word: &str| !word.starts_with('-') && word.contains('=');
     let is_discover = words.get(1).is_some_and(|word| word == "discover");
@@ -169,6 +170,7 @@ fn advice_for_unknown(word: &str, is_agent: bool) -> Option<String> {
     }
 
     let is_agent_flag = is_agent && word.starts_with('-');
+    // `guess` knows names that people try for the agent's flags, and returns the real flag with an example value.
     if is_agent_flag && let Some(usage) = other_names::guess(word) {
         return Some(format!("use '{usage}'"));
     }
@@ -202,6 +204,7 @@ pub(super) fn with_advice(mut error: clap::Error, words: &[OsString]) -> clap::E
         error.kind(),
         ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand
     );
+    // Clap reports a `--server` without a value this way. In Consul, that flag is a switch.
     let lacks_server_kind =
         error.kind() == ErrorKind::InvalidValue && word.starts_with("--server <");
 

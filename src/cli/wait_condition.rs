@@ -215,6 +215,8 @@ impl Condition {
         requester: &DecisionRequester,
         waiting: &mut WaitProgress<'_, '_>,
     ) -> Result<ConditionWaitResult, ClientError> {
+        // Given the index of its last response, the agent answers only after a change, or once `wait` has passed. While
+        // it responds, this loop has no deadline: `Self::wait` imposes the timeout.
         let mut index: Option<u64> = None;
         loop {
             let mut query = self.requester_query(requester);
@@ -228,7 +230,7 @@ impl Condition {
                 .report_during(client.get(&path, LONG_POLL_DURATION))
                 .await;
             let response = match polled {
-                // Retry without the index, because a restarted agent numbers its changes from the beginning.
+                // Retry without the index, to get the current state at once: the agent may have restarted.
                 Err(error) if error.is_transient() => {
                     waiting.set_reason(error.to_string());
                     let path = with_query(self.path(), self.requester_query(requester));

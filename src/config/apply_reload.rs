@@ -20,6 +20,8 @@ impl Config {
         let mut origins = self.origins.clone();
         let mut changes = Vec::new();
         for flag in FLAGS {
+            // These are the old value, the one in effect after the reload, and the requested one. Secrets are masked in
+            // them, so `differs_including_secrets` also compares the flags that can hold any.
             let was = flag.show_parsed(&self.flags);
             let applied = flag.show_parsed(&flags);
             let now = flag.show_parsed(&next.flags);

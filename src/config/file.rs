@@ -162,6 +162,8 @@ fn is_bare_string(line: &str) -> bool {
 /// Returns the error for a key that is not a setting, with the most helpful hint.
 fn unknown_key_error(path: &Path, key: &str, value: &DeValue<'_>) -> ConfigError {
     let key = abridged(key, MAX_DISPLAYED_KEY_LEN).into_owned();
+    // `similar` is the setting that the key may be a misspelling or another name of. A table that resembles `tag` or
+    // `endpoint` gets that suggestion, because those two may be tables.
     let similar = other_names::setting(&key);
 
     let remedy = if matches!(key.as_str(), "config" | "check" | "skip-store") {
@@ -229,6 +231,8 @@ impl Parser<'_> {
             .iter()
             .flat_map(|value| split_commas(value))
             .collect();
+        // A value that is blank or only commas is left for the flag's parser to judge, and does not become an empty
+        // list.
         if split.is_empty() {
             return Ok(values);
         }
@@ -302,6 +306,7 @@ impl Parser<'_> {
             )
         };
 
+        // `None` stands for a list, which no entry of a table may be.
         let Some(value) = value else {
             return Err(message());
         };
@@ -310,6 +315,7 @@ impl Parser<'_> {
         }
 
         let items: Vec<_> = split_commas(value).collect();
+        // A name of one word, such as `role`, is suspect only if the value would also be valid for that setting.
         let looks_like_setting = setting.name.contains('-') || setting.accepts(&items);
         if looks_like_setting && self.warnings.len() < MAX_WARNINGS {
             self.warnings

@@ -52,6 +52,7 @@ pub(super) fn find(given: &Options, flags: &ParsedFlags) -> Vec<String> {
     for spec in &flags.retry_join {
         warnings.extend(spec_warnings("retry-join", spec, gossip_port));
     }
+    // This treats the `--join` addresses as a static provider. Invalid ones are an error that `Config` reports.
     if let Ok(spec) = Spec::of_addrs(&flags.join) {
         warnings.extend(spec_warnings("join", &spec, gossip_port));
     }
@@ -71,6 +72,7 @@ fn flag_problems(flag: &Flag, raw: &RawFlagValues, flags: &ParsedFlags) -> Vec<S
         problems.push("has no effect, and no backups are taken: add --backup URL".to_owned());
     }
 
+    // The parser reads `M` as months and `m` as minutes, which are easily confused.
     let is_duration = flag.value_name().starts_with("DURATION");
     if is_duration && raw.values.iter().any(|text| text.trim().ends_with('M')) {
         problems.push(format!(

@@ -232,6 +232,8 @@ pub(super) fn endpoint(text: &str) -> Result<EndpointFlag, String> {
         .parse()
         .map_err(|error| format!("is not NAME=[HOST]:PORT: {error}"))?;
 
+    // This strips quotes, a trailing slash and a plain scheme such as `http://`. An empty host stands for the
+    // advertised address.
     let addr = authority(addr);
     let (host, port) = addr.rsplit_once(':').unwrap_or(("", addr));
     let port = parse_port(port).map_err(|_| invalid_port(port))?.get();

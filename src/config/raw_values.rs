@@ -155,6 +155,7 @@ fn arg(flag: &Flag) -> Arg {
         .help(flag.help());
 
     match flag.arity {
+        // A switch takes a value only as `--flag=false`, so that it does not consume the next word.
         FlagArity::Switch => arg
             .num_args(0..=1)
             .require_equals(true)
@@ -164,6 +165,7 @@ fn arg(flag: &Flag) -> Arg {
         | FlagArity::Pairs(_, FlagValueSeparator::Comma) => {
             arg.action(ArgAction::Append).value_delimiter(',')
         }
+        // These values may contain commas, so the flag is repeated. Only its variable is split, by `split_variable`.
         FlagArity::Many(_, FlagValueSeparator::InVariable(_))
         | FlagArity::Pairs(_, FlagValueSeparator::InVariable(_)) => arg.action(ArgAction::Append),
     }
@@ -233,7 +235,8 @@ fn clean_arguments(flag: &Flag, mut values: Vec<String>) -> Vec<String> {
         values = unquoted(&joined).split(',').map(str::to_owned).collect();
     }
 
-    // A script that builds a list often leaves a trailing comma.
+    // A script that builds a list often leaves a trailing comma. If all items are blank, they stay for the flag's
+    // parser to judge.
     if values.iter().any(|value| !value.trim().is_empty()) {
         values.retain(|value| !value.trim().is_empty());
     }
@@ -250,7 +253,7 @@ fn split_variable(flag: &Flag, content: &str) -> Vec<String> {
         }
         FlagArity::Many(_, FlagValueSeparator::Comma)
         | FlagArity::Pairs(_, FlagValueSeparator::Comma) => split_commas(text).collect(),
-        // A path keeps its quotes until it is known that no such file exists.
+        // A path keeps its quotes here. `expand_path` removes them later, unless a file of exactly that name exists.
         FlagArity::One("FILE" | "DIR") if !text.is_empty() => vec![content.to_owned()],
         FlagArity::Switch | FlagArity::One(_) => vec![text.to_owned()],
     };

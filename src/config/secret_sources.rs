@@ -10,8 +10,8 @@ use super::{
 };
 use crate::os::private_file;
 
-/// Rejects a secret in place of its source, and a variable that is unset or empty. Unlike a file, that cannot appear
-/// later.
+/// Rejects a secret in place of its source, and an `env:NAME` whose variable is unset or empty. A missing file passes,
+/// because unlike a variable it can appear later.
 pub(super) fn check(options: &Options) -> Result<(), ConfigError> {
     for (given, path) in sources(options) {
         let invalid = |value: String, problem: String| ConfigError::Value {

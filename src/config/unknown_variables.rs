@@ -17,7 +17,8 @@ const DISTINCTIVE: [&str; 2] = ["RETRY_JOIN", "BOOTSTRAP_EXPECT"];
 /// Maximum edit distance that still counts as a typo.
 const MAX_TYPO_DISTANCE: usize = 2;
 
-/// Rejects an unknown variable that looks like a typo of a safety-critical setting.
+/// Rejects an unknown variable that looks like a typo of a safety-critical setting. A setting counts as such only if it
+/// is unset in `options`, and the agent could then run unprotected, lose its state or bootstrap a second cluster.
 pub(super) fn check(variables: &[String], options: &Options) -> Result<(), ConfigError> {
     let flags = FLAGS.iter().map(|flag| flag.name).chain(["config"]);
     let critical: Vec<_> = flags

@@ -99,6 +99,8 @@ pub(crate) async fn run(args: &DiscoverArgs, output: &mut Output<'_>) -> Result<
     }
 }
 
+/// Prints the addresses as JSON, as a table or, by default in a pipe, as tab-separated lines. Except with JSON, the
+/// warnings and a summary go to standard error. The outcome is `NothingMatched` if there is no address.
 fn show(
     spec: &Spec,
     seeds: Seeds,

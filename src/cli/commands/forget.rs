@@ -57,7 +57,9 @@ pub(crate) async fn run(args: ForgetArgs, output: &mut Output<'_>) -> Result<Out
 
     for (id, name) in found {
         let path = format!("/v1/members/{id}");
+        // The agent may refuse, for example if the node is alive or unknown. That ends the command with an error.
         let response: api::ForgetResponse = client.delete(&path).await?;
+        // Without gossip encryption, this takes effect on this agent only, and the scope lists where to repeat it.
         writeln!(
             output.out,
             "{name} is forgotten{}",
@@ -111,6 +113,7 @@ async fn find(
     }
 
     let label = |member: &api::Member| format!("{} ({})", member.name, member.id);
+    // A single match is returned even if it is alive. The agent then refuses to forget it, and says why.
     if let [member] = matching[..] {
         return Ok(Ok(vec![(member.id, label(member))]));
     }

@@ -113,6 +113,8 @@ pub(crate) async fn leave(
 
     let removes_server = args.for_good || args.if_scaled_down;
     if removes_server {
+        // The driver is the part of the agent that polls the server and changes its membership. It is absent without
+        // `--server`, and until its first poll has ended.
         let Some(driver) = &myself.driver else {
             writeln!(
                 output.err,
@@ -175,10 +177,12 @@ pub struct HealthArgs {
     what: Option<HealthCheck>,
 }
 
-/// Runs `health`. Without a condition, it checks only that the agent responds; with one, it checks the local server.
+/// Runs `health`. Without a condition, it checks only that the agent responds; with one, it checks the local server. A
+/// failed check (`Failed`) and a failed request (an error) both exit with 1.
 pub(crate) async fn health(args: HealthArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let Some(what) = args.what else {
+        // The duration is the extra time allowed for a long poll, which this is not. The usual timeout applies.
         let response = client.get("/livez", Duration::ZERO).await?;
         output.out.write_all(&response.body)?;
         return Ok(Outcome::Done);
@@ -198,10 +202,12 @@ pub(crate) async fn health(args: HealthArgs, output: &mut Output<'_>) -> Result<
 
 /// Collects from the agent what the health conditions are judged on. `caught-up` fails without `/v1/status`.
 async fn fetch_evidence(client: &Client, what: HealthCheck) -> Result<HealthEvidence, ClientError> {
+    // A peek does not make the agent record that the server has been given its bootstrap decision.
     let known = client.peek_bootstrap().await?;
     let info: api::Info = client.get_json("/v1/info").await?;
     let myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
 
+    // A driver polls the server of `--server`. `myself.driver` alone would miss one that has not polled yet.
     let has_driver = info.config.server.is_some() || myself.driver.is_some();
     let voters = if has_driver {
         Some(client.get_json("/v1/voters").await?)

@@ -74,7 +74,7 @@ enum KeysSubcommand {
 }
 
 /// Lists or changes the gossip keys of all members, and prints each member's keyring. The outcome is `Failed` unless
-/// the agent reports the operation as done.
+/// every member has responded and applied the change, if there is one.
 pub(crate) async fn run(args: KeysArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let (at, path, body) = match args.what {
         KeysSubcommand::List { at } => (at, "/v1/keys", None),
@@ -110,6 +110,7 @@ pub(crate) async fn run(args: KeysArgs, output: &mut Output<'_>) -> Result<Outco
     })
 }
 
+/// Prints one row per member. `sends` is the id of the key that it encrypts with, and is absent if it did not respond.
 fn show(response: &KeysResponse, output: &mut Output<'_>) -> io::Result<()> {
     let head = ["NAME", "ADDRESS", "PRIMARY", "INSTALLED", "PROBLEM"]
         .map(str::to_owned)
@@ -140,7 +141,8 @@ fn json<T: serde::Serialize>(request: &T) -> Zeroizing<Vec<u8>> {
     Zeroizing::new(serde_json::to_vec(request).expect("requests contain only strings"))
 }
 
-/// Reads the only key in `file`.
+/// Reads the only key in `file`, which may also be `-` for standard input or `env:NAME` for a variable. Fails if there
+/// are several keys, because `keys install` installs one.
 fn read_single_key(file: &Path) -> Result<Zeroizing<String>, KeyInstallInputError> {
     let bytes = if file == Path::new("-") {
         private_file::read_from(io::stdin().lock(), SECRET_LIMIT)?

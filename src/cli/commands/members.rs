@@ -83,6 +83,7 @@ pub(crate) async fn run(args: MembersArgs, output: &mut Output<'_>) -> Result<Ou
         statuses.chain(roles).chain(tags).chain(datacenters),
     );
 
+    // The view prints JSON itself. `Table` stands for every other format, which it leaves to `show`.
     let format = if args.format == Some(MembersFormat::Json) {
         Format::Json
     } else {
@@ -103,6 +104,7 @@ fn print_members(
     template: &str,
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
+    // Internal tags are those that the agents set for each other, and that mean nothing to an operator.
     let hides_internal_tags = matches!(format, None | Some(MembersFormat::Table));
     if hides_internal_tags {
         for VersionedMember { member, .. } in &mut members {
@@ -134,7 +136,8 @@ fn print_members(
     })
 }
 
-/// Prints the member table to fit 80 columns, or with all columns if the terminal is wide enough.
+/// Prints a summary and the member table. The endpoints, tags and ids are left out, unless the output is a terminal
+/// that is wide enough for all columns.
 fn print_fitted_table(members: &[VersionedMember], output: &mut Output<'_>) -> io::Result<()> {
     if members.is_empty() {
         return writeln!(output.out, "No member matches.");
@@ -185,6 +188,8 @@ pub(crate) fn render_per_member(
 /// The columns that a narrow terminal omits: endpoints, tags and id.
 const WIDE_ONLY_COLUMNS: Range<usize> = 7..10;
 
+/// Returns the heading and one row per member, with all columns. `*` marks this agent, and `FOR` is the time for which
+/// the member has had its status.
 fn wide_rows(members: &[VersionedMember]) -> Vec<Vec<String>> {
     let heading = [
         "",
@@ -229,9 +234,11 @@ fn wide_rows(members: &[VersionedMember]) -> Vec<Vec<String>> {
 /// Formats a member's status followed by any problems, such as `alive, degraded`.
 fn format_status(member: &api::Member) -> String {
     let mut status = member.status.to_string();
+    // A degraded member is flapping: it is repeatedly suspected or declared failed.
     if member.degraded {
         status += ", degraded";
     }
+    // For a member that has failed or left, what is known about its server and its path is out of date.
     if !member.status.is_active() {
         return status;
     }

@@ -58,6 +58,7 @@ pub(crate) async fn run(
     for problem in problems {
         writeln!(output.out, "{problem}")?;
     }
+    // The agent queries a limited number of live agents, servers first. The rest do not affect the outcome.
     if left_out > 0 {
         writeln!(output.out, "{left_out} more agents were not queried.")?;
     }
@@ -83,7 +84,8 @@ fn matrix(agents: &[Origin]) -> Vec<Vec<String>> {
     rows
 }
 
-/// Describes how `from` reaches `to`.
+/// Describes how `from` reaches `to`. It is `?` if `from` did not answer the query, and `unreachable` if `from` does
+/// not list `to` as a live member.
 fn cell(from: &Origin, to: &Origin) -> String {
     if from.id == to.id {
         return ".".to_owned();
@@ -121,7 +123,8 @@ fn describe_problems(agents: &[Origin]) -> Vec<String> {
     problems
 }
 
-/// Returns one sentence for each problem on the path from one agent to another.
+/// Returns one sentence for each problem on the path from one agent to another. `from.to` lists only the members that
+/// `from` takes to be alive. A path that has not been probed yet (`by` is `None`) is no problem.
 fn describe_path_problems(from: &Origin, to: &Origin) -> Vec<String> {
     let name = &from.name;
     let other = &to.name;
@@ -141,6 +144,7 @@ fn describe_path_problems(from: &Origin, to: &Origin) -> Vec<String> {
         Some(Transport::Udp) | None => {}
     }
 
+    // The size comes from the kernel's path MTU, and is known only for paths from the agent that this command asks.
     if let Some(bytes) = target.datagram_bytes
         && usize::try_from(bytes).is_ok_and(|bytes| bytes < MAX_DATAGRAM)
     {

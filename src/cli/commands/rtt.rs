@@ -87,6 +87,8 @@ pub(crate) async fn run(args: RttArgs, output: &mut Output<'_>) -> Result<Outcom
         match basis {
             RttBasis::Measured => writeln!(output.out, "{from} <-> {to}: {ms:.3} ms, measured")?,
             RttBasis::Estimated => {
+                // An estimate comes from network coordinates. Its error is a fraction of the time, and 100 % if not
+                // given.
                 let error = rtt.relative_error.unwrap_or(1.0) * 100.0;
                 writeln!(
                     output.out,

@@ -11,7 +11,7 @@ use crate::{
     os::kubernetes,
 };
 
-/// Summarises the quorum status, with the fix if quorum is lost.
+/// Summarises the quorum status. If quorum is lost through missing voters or a stale view, it adds the fix.
 pub(crate) fn quorum(quorum: &Quorum) -> String {
     let count = describe_voter_count(quorum);
     let gone = describe_missing_voters(&quorum.missing);
@@ -20,6 +20,8 @@ pub(crate) fn quorum(quorum: &Quorum) -> String {
     match quorum.status {
         QuorumStatus::Quorate => format!("There is a quorum: {count}.{gone}"),
         QuorumStatus::Lost => {
+            // A stale agent was paused or hears from too few members, so the others may still have a quorum. If no
+            // voter is missing, the voters are unknown or the servers' lists of them differ.
             if quorum.stale {
                 format!(
                     "NO QUORUM VISIBLE FROM THIS HOST: {reasons}. \
@@ -32,6 +34,8 @@ pub(crate) fn quorum(quorum: &Quorum) -> String {
                 format!("NO QUORUM: {count}.{gone} {remedy}")
             }
         }
+        // After the bootstrap, `missing` includes the voters whose servers are still starting. Before it, `missing` is
+        // empty unless a server's agent is gone or silent, which also leads to the second message.
         QuorumStatus::Forming => {
             if quorum.missing.is_empty() {
                 "There is no cluster yet, and no quorum: \

@@ -37,6 +37,7 @@ pub(crate) fn natural_width(rows: &[Vec<String>]) -> usize {
         .unwrap_or(0)
 }
 
+/// Lays out `rows` without borders, and with control characters escaped. With a `width`, long cells wrap to fit it.
 fn format_aligned(rows: &[Vec<String>], width: Option<u16>) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING);

@@ -136,6 +136,7 @@ impl<'a, 'b> WaitProgress<'a, 'b> {
 
     /// Prints the reason for waiting if it has changed, and keeps extending systemd's start timeout.
     fn report_progress(&mut self) {
+        // This keeps a short wait silent, and limits how often a changing reason is printed.
         if self.printed_at.elapsed() < PROGRESS_INTERVAL {
             return;
         }

@@ -68,6 +68,7 @@ impl DemoHostAddrs {
         let is_free =
             |at: &SocketAddr| TcpListener::bind(at).is_ok() && UdpSocket::bind(at).is_ok();
 
+        // Each host has four ports: gossip, the API, and its server's client and peer ports.
         let usual: Vec<_> = (0..count)
             .map(|host| [0, 1, 2, 3].map(|port| local(DEFAULT_GOSSIP_PORT + 10 * host + port)))
             .collect();
@@ -218,6 +219,7 @@ impl DemoHost {
         fs::create_dir_all(&dir).map_err(failed)?;
 
         let agent = Self::start_agent(&flags, &dir)?;
+        // The server runs under `exec`, which waits for the agent's bootstrap decision, so both can start at once.
         let server_process = server
             .map(|server| Self::start_server(server, &addrs, &dir))
             .transpose()?;
