@@ -121,7 +121,8 @@ fn check_endpoints(flags: &ConfigBuilder) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Checks that each `--endpoint-check` names one of the endpoints. Call it once those of `--server` have been added.
+/// Checks that each `--endpoint-check` names one of the endpoints, and that no endpoint has two checks. Call it once
+/// the endpoints of `--server` have been added.
 pub(super) fn check_endpoint_checks(flags: &ParsedFlags) -> Result<(), ConfigError> {
     for (index, check) in flags.endpoint_checks.iter().enumerate() {
         let name = &check.endpoint;
@@ -236,7 +237,8 @@ fn check_ports(flags: &ConfigBuilder) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Rejects `--metrics` or `--dns` on the port of another listener. Across address families, that depends on the host.
+/// Rejects `--metrics` or `--dns` on the port of another listener. Port 0 means any free port, so it never collides.
+/// An IPv4 and an IPv6 listener on the same port are accepted, because whether they collide depends on the host.
 fn check_optional_ports(flags: &ParsedFlags) -> Result<(), ConfigError> {
     let mut listeners = Vec::new();
     for http in &flags.http {

@@ -150,6 +150,7 @@ impl Bootstrap {
             hold: None,
             inputs,
         };
+        // This runs the work that follows every input, which arms the timers and completes the first decision.
         bootstrap.finish_input(now);
         bootstrap
     }
@@ -174,6 +175,8 @@ impl Bootstrap {
         self.timers.on_message(from, &message.body, now);
 
         let had_round = self.paxos.round().is_some();
+        // A peer's state is ignored while the record is unusable. A request for a vote is ignored while the backup
+        // store holds this agent back and no cluster is known.
         if !self.must_ignore(&message.body) {
             self.dispatch_message(from, &message.body, now);
         }
@@ -203,6 +206,7 @@ impl Bootstrap {
     fn dispatch_message(&mut self, from: NodeId, body: &Body, now: Instant) {
         match body {
             // `Known` is an unsolicited push of replicated state, and `Answer` is the response to this node's `Ask`.
+            // Only a response is trusted, so a push with new entries merely makes this node ask.
             Body::Known(theirs) => self.handle_state_push(from, theirs),
             Body::Answer(response) => self.handle_state_response(from, response, now),
             // A founder asks whether the local server is empty. `Blank` and `NotBlank` are the responses to that.
@@ -216,6 +220,7 @@ impl Bootstrap {
             | Body::Accepted(_)
             | Body::Nack(_)
             | Body::Ask(_) => {
+                // Besides the Paxos messages, `receive` answers a peer's `Ask` with this node's replicated state.
                 let response = self.paxos.receive(from, body, &self.inputs.participation());
                 if let Some(response) = response {
                     self.outbox.push(from, response);
@@ -303,9 +308,9 @@ impl Bootstrap {
     /// Answers the local server's question of what to do, such as wait, bootstrap or join. Without `server_id`, the id
     /// that the server last sent is used.
     ///
-    /// If a server without data is told to bootstrap, that fact is added to the persistent state, and the caller must
-    /// not deliver the answer until the state is saved. Such an answer also uses up any confirmation that all initial
-    /// members have no data, so a later request needs a new confirmation.
+    /// If a server that has not reported any data is told to bootstrap, that fact is added to the persistent state, and
+    /// the caller must not deliver the answer until the state is saved. Such an answer also uses up any confirmation
+    /// that all initial members have no data, so a later request needs a new confirmation.
     pub fn server_asks(&mut self, server_id: Option<&ServerId>, now: Instant) -> Decision {
         let last_reported_id = self.inputs.server().map(|server| &server.server_id);
         let server_id = server_id.or(last_reported_id).cloned();
@@ -330,7 +335,7 @@ impl Bootstrap {
     }
 
     /// Records that the local server is about to be started, and returns the decision to start it with. The caller must
-    /// start the server only after the record is saved, and not at all if the decision is to wait.
+    /// start the server only after the record is saved, and not at all if the decision is a wait or a conflict.
     pub fn server_begins(&mut self, report: ServerReport, now: Instant) -> Decision {
         // While this flag is set, a retry of a start that was already granted is not mistaken for a loss of data.
         self.inputs.set_starting(true);
@@ -338,6 +343,7 @@ impl Bootstrap {
         self.inputs.set_starting(false);
 
         let decision = self.outcome.decision.clone();
+        // A wait or a conflict has no group. It starts no server, so no start is recorded.
         let Some(group) = decision.group() else {
             return decision;
         };

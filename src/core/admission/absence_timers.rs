@@ -1,5 +1,4 @@
-//! Tracks how long each voter has been dead, and how long each added member has failed to start. These timers are the
-//! only state that the membership change rules keep.
+//! Tracks how long each voter has been dead, and how long each added member has failed to start.
 
 use std::{
     collections::BTreeMap,
@@ -32,7 +31,8 @@ pub(super) struct AbsenceTimers {
 
 impl AbsenceTimers {
     /// Updates the timers from a new observation of the cluster. A member's timer keeps running while that member is
-    /// still dead or has still not started, and is cleared otherwise.
+    /// still dead or has still not started, and is cleared otherwise. A learner that is seen down again within
+    /// `STABILISATION_TIME` gets its old timer back, so that a crash loop counts as one outage.
     pub(super) fn observe(&mut self, observation: &ClusterObservation, now: Instant) {
         let is_continuous = self
             .last_observed

@@ -1,4 +1,8 @@
 //! Chooses the next membership change among those that the rules propose, or evaluates an operator's request.
+//!
+//! With a *pinned placement*, data is found by its member's ordinal, so any addition or removal reassigns it. A voter
+//! that is down is then replaced by a *takeover*, in which an empty server gets its ordinal. A server is *unfit* if it
+//! must not be added now, for example because of its version or a lack of disk space.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,7 +48,8 @@ impl Decider {
         observation: &ClusterObservation,
         now: Instant,
     ) -> Vec<Scheduled> {
-        // No failure timer runs for a member that may be up.
+        // `observation` lists the members whose health could not be checked as down, and `optimistic` lists them as up.
+        // The timers follow the latter, so that no failure timer runs for a member that may be up.
         let optimistic = self.facts.safeguards.assume_up(observation);
         self.timers.observe(&optimistic, now);
         let optimistic_policy =
@@ -269,6 +274,8 @@ impl Decider {
     /// Returns the dead voters that may be removed along with `change`: those that have been dead for
     /// `--replace-failed` or, if `change` is a requested removal, all of them. A voter that is in maintenance or holds
     /// needed data is left out.
+    ///
+    /// Some servers cannot forget one dead member without forgetting all of them, so their drivers need this list.
     pub(crate) fn gone_beside(
         &self,
         change: &Change,
@@ -276,6 +283,8 @@ impl Decider {
         now: Instant,
     ) -> BTreeSet<ServerId> {
         let policy = self.policy(observation, now);
+        // `Asked` also marks two automatic removals: that of a layout change, and that of a learner whose address
+        // cannot be updated.
         let is_requested = matches!(change, Change::Remove(_, Removal::Asked));
 
         let mut gone = BTreeSet::new();

@@ -1,4 +1,7 @@
 //! The guard that every membership change passes, whether a rule proposes it or an operator requests it.
+//!
+//! A *takeover* gives the ordinal of a voter that is down to an empty server. It is used with a *pinned placement*, in
+//! which data is found by its member's ordinal. `rules.has` is always true outside mutation tests.
 
 use super::{
     candidate::{Candidate, RepairCause},
@@ -163,7 +166,7 @@ fn removal_hold(policy: &PolicyEvaluator<'_>, removed: &ServerId, promoted: usiz
 
 /// Holds back a change that counts on the holder of the maintenance turn, whose host may stop at any moment. A change
 /// counts on the holder if it gives the holder a vote or, while the holder is a running voter, if it adds a voter that
-/// has yet to start or removes another running voter.
+/// has yet to start or removes another running voter without promoting a learner in the same change.
 fn turn_hold(policy: &PolicyEvaluator<'_>, change: &Change) -> Option<Hold> {
     let observation = policy.observation;
     let holder = policy.facts.turn?;
@@ -262,6 +265,7 @@ pub(super) fn emptied_host<'a>(
 ) -> Option<&'a Agent> {
     let observation = policy.observation;
     for (node, agent) in &observation.agents {
+        // An agent is proven if it has shown that it holds the gossip key, so without a key none counts.
         let is_credible = agent.is_alive() && agent.is_proven && agent.role == Role::Server;
         if !is_credible {
             continue;
@@ -358,6 +362,7 @@ fn check_can_spare_voter(
         return Err(MembershipWaitReason::LastVoter);
     }
 
+    // A voter that was added but has yet to start already counts for the quorum, so no other voter goes until it runs.
     if let Some((starting_id, starting)) = policy.first_not_started()
         && starting_id != id
     {

@@ -2,6 +2,8 @@
 //!
 //! Unlike repair, these changes remove a running member, so they are made only while every voter is up. A voter is
 //! moved to another zone in two steps, promotion first, so the cluster never has fewer voters than its target.
+//!
+//! `has` is always true outside mutation tests, which disable one rule at a time.
 
 use std::time::Duration;
 
@@ -78,7 +80,8 @@ impl<'a> LayoutRules<'a> {
         self.policy.rules.disabled_layout != Some(rule)
     }
 
-    /// Proposes the removal of a surplus voter, once the agents of all voters ask for fewer.
+    /// Proposes the removal of a surplus voter, once the agents of all voters ask for fewer. One agent's `--voters` is
+    /// not enough, because it may be an old value during a rollout.
     fn shrink(&self) -> Option<Candidate> {
         let PolicyEvaluator {
             observation,
@@ -157,6 +160,7 @@ impl<'a> LayoutRules<'a> {
             return None;
         }
 
+        // Only the server that would be added next is considered, and only if it has not recently failed to start.
         let (node, joiner) = self.policy.reliable_joiner()?;
         if !improves_spread(node) {
             return None;
@@ -197,6 +201,7 @@ impl<'a> LayoutRules<'a> {
             && observation
                 .voters()
                 .all(|(_, voter)| voter.node.is_some_and(has_zone));
+        // A move begins with the promotion of a learner, so a server without learners makes none.
         if !are_zones_known || !observation.list.kind.has_learners() {
             return None;
         }

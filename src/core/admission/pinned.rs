@@ -187,6 +187,7 @@ pub(super) fn reassignment(
         return None;
     }
 
+    // A cluster that is known to have no data can lose none, so it needs no consent.
     let data = placement.all_data()?;
     Some(Hold::Reassignment {
         name: name.to_owned(),

@@ -25,6 +25,7 @@ pub(super) struct PolicyEvaluator<'a> {
     pub(super) observation: &'a ClusterObservation,
     pub(super) timers: &'a AbsenceTimers,
     pub(super) now: Instant,
+    /// The rules in force. `rules.has` is always true outside mutation tests, which disable one rule at a time.
     pub(super) rules: Rules,
     pub(super) tally: VoterTally,
     pub(super) facts: &'a Facts,
@@ -363,6 +364,7 @@ impl<'a> PolicyEvaluator<'a> {
             if joins_as_voter && self.check_can_add_voter().is_ok() {
                 changes.push(Change::AdmitVoter(joiner.clone()));
             }
+            // The guard checks later whether the server accepts another learner.
             if has_learners {
                 changes.push(Change::AdmitLearner(joiner));
             }

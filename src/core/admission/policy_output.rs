@@ -168,7 +168,8 @@ impl PolicyEvaluator<'_> {
     }
 }
 
-/// Returns the reason why a check has failed. A change that passes its checks waits only for another that comes first.
+/// Returns the reason why a check has failed. If it has passed, the change is said to wait for another that comes
+/// first. The checks ignore holds, so it may really be waiting for one of those.
 fn reason_or_in_line(check: Result<(), MembershipWaitReason>) -> MembershipWaitReason {
     check.err().unwrap_or(MembershipWaitReason::InLine)
 }

@@ -1,4 +1,7 @@
 //! Proposes the removal of members that do not work or that leave. The rules for growth then add the replacement.
+//!
+//! A *spare* is a learner that is ready for promotion. A voter is *dead* if it is down and the agents of all live
+//! voters see its agent as absent. `rules.has` is always true outside mutation tests, which disable one rule at a time.
 
 use std::time::Duration;
 
@@ -40,7 +43,7 @@ pub(super) struct RepairRules<'a> {
 }
 
 impl RepairRules<'_> {
-    /// Returns the proposed removals: newcomers that failed, voters that are down, longest dead first, and leavers.
+    /// Returns the proposed removals: newcomers that failed, then voters that are down, then members that are leaving.
     pub(super) fn candidates(&self) -> Vec<Candidate> {
         let observation = self.policy.observation;
         let mut candidates = Vec::new();
@@ -55,13 +58,14 @@ impl RepairRules<'_> {
             }
         }
 
-        // Voters that are down but not confirmed dead have no time, and `None` sorts first.
+        // Voters that are not confirmed dead have no time, and `None` sorts first. The dead follow, longest dead first.
         let mut down: Vec<_> = observation
             .voters()
             .filter(|(_, voter)| !voter.is_up())
             .collect();
         down.sort_by_key(|(id, _)| self.policy.timers.dead_since(id));
         for (id, voter) in down {
+            // An error only says why the voter must stay for now.
             if let Ok(repair) = self.repair(id, voter) {
                 candidates.push(repair);
             }
@@ -117,7 +121,8 @@ impl RepairRules<'_> {
         policy.now >= down_since + timeout && policy.rules.has(Rule::RemoveNeverStarted)
     }
 
-    /// Returns why a voter needs repair, or `None` if it does not or the evidence is incomplete.
+    /// Returns why a voter needs repair, or `None` if it is up or the evidence is incomplete. The result is also `None`
+    /// without a quorum, and if repair is disabled by `--replace-failed never` or by the lack of a gossip key.
     pub(super) fn cause(&self, id: &ServerId, voter: &ClusterMemberEntry) -> Option<RepairCause> {
         let policy = &self.policy;
         if voter.is_up() || !policy.has_quorum(policy.tally) || !policy.is_repair_enabled() {
@@ -133,7 +138,8 @@ impl RepairRules<'_> {
         }
 
         // An agent that is alive in gossip but has not answered the challenge may be cut off from the leader's host
-        // alone. Its voter is therefore repaired only if a spare is ready.
+        // alone. Its voter is therefore repaired only if a spare is ready. A voter without a known agent is left to an
+        // operator.
         let agent = policy.observation.agent_of(voter)?;
         let is_alive_but_unresponsive = agent.is_alive() && !agent.is_proven;
         if is_alive_but_unresponsive && policy.promotable_learners().next().is_none() {
@@ -152,7 +158,8 @@ impl RepairRules<'_> {
             AgentLiveness::AwayForAll(_) => RepairCause::HostStopped,
         };
 
-        // These two causes take precedence over the fault that the agent's liveness shows.
+        // These two causes take precedence over the fault that the agent's liveness shows. A stalled server answers,
+        // but counts as down because it does not replicate.
         if policy.is_above_target() {
             Some(RepairCause::AboveTarget)
         } else if policy.facts.stalled.contains(id) {
@@ -207,8 +214,9 @@ impl RepairRules<'_> {
             self.adjust_wait(usual_wait, id, voter, cause, replacement.is_some())
         };
 
-        // The cluster shrinks if the voter is surplus, or if it is overdue and the number of voters is even. Otherwise
-        // a ready spare is promoted in the same change, if the server can do that.
+        // The cluster shrinks if the voter is surplus, or if it is overdue and the number of voters is even, in which
+        // case its removal makes the quorum smaller. Otherwise a ready spare is promoted in the same change, if the
+        // server can do that.
         let shrinks = is_surplus || (is_overdue && is_even);
         let swap = if !shrinks && policy.rules.has(Rule::LearnerBeforeRemoval) {
             policy.swap(id, voter)
@@ -234,7 +242,7 @@ impl RepairRules<'_> {
 
     /// Returns `wait`, with two adjustments. A short wait is lengthened if the voter has lost data that may have no
     /// other copy. For any other voter, a long wait is shortened if a replacement exists and the voter's Auto Scaling
-    /// group is replacing its instance anyway.
+    /// group is replacing its instance anyway, unless something suggests a wider outage.
     fn adjust_wait(
         &self,
         wait: Timeout,
@@ -343,6 +351,7 @@ impl RepairRules<'_> {
             tally,
             ..
         } = self.policy;
+        // A voter that has lost its data cannot come back, so it gets the short wait if a server can join in its place.
         if let Some(agent) = self.successor_of_emptied(voter) {
             return Ok((Some(agent.name.clone()), Timeout::Short(DATA_LOST_TIMEOUT)));
         }
@@ -402,6 +411,7 @@ impl RepairRules<'_> {
             return None;
         }
 
+        // An unfit server must not be added now, for example because of its version or a lack of disk space.
         let mut unfit = policy.facts.unfit.keys();
         let is_unfit = unfit.any(|node| observation.agents.get(node) == Some(emptied));
         if is_unfit {
@@ -448,6 +458,7 @@ impl RepairRules<'_> {
             if !is_fit || agent.address != voter.address {
                 continue;
             }
+            // This error means that the server passes the other checks, and only a dead voter's address keeps it out.
             if let Err(MembershipWaitReason::VoterToReplace { .. }) = policy.check_can_join(agent) {
                 return Some(agent);
             }

@@ -110,6 +110,7 @@ impl<'a> RequestPlanner<'a> {
             }
 
             let then = vec![PlannedStep::Starts(name.clone()), PlannedStep::Votes(name)];
+            // If an abandoned learner holds the slot, the plan's first step removes that learner instead.
             return self.admit_learner(joiner, then, notes);
         }
 
@@ -160,8 +161,8 @@ impl<'a> RequestPlanner<'a> {
         }
         policy.check_quorum().map_err(OperatorRequestRefused::For)?;
 
-        // With a pinned placement, a removal would reassign all data, so an empty server takes this voter's ordinal
-        // instead.
+        // With a pinned placement, data is found by its member's ordinal and a removal would reassign all of it, so an
+        // empty server takes this voter's ordinal instead.
         if policy.facts.placement.is_pinned && !voter.is_up() {
             return self.take_over(id, voter);
         }
@@ -189,6 +190,7 @@ impl<'a> RequestPlanner<'a> {
         if policy.observation.list.kind.has_learners() {
             return self.replace_with_learner(id, voter);
         }
+        // Without learners, the voter is removed first. Its successor must be one that is then added automatically.
         let Some((_, agent)) = policy.joiners().next() else {
             return Err(self.no_replacement_error(id, voter));
         };

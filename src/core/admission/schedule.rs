@@ -168,8 +168,9 @@ impl Schedule {
             due = due.max(rate_limited_until);
         }
 
-        // If a running voter is about to be terminated, the change is due `DEADLINE_MARGIN` before that, whatever the
-        // timeout and the rate limit say. The deadline does not cut the wait below `MIN_WAIT`.
+        // If a running voter is about to be terminated and another will remain, the change is due `DEADLINE_MARGIN`
+        // before that at the latest, whatever the timeout and the rate limit say. The deadline does not cut the wait
+        // below `MIN_WAIT`.
         if let Some(deadline) = policy.deadline() {
             let with_margin = deadline.checked_sub(DEADLINE_MARGIN).unwrap_or(since);
             let latest = with_margin.max(since + MIN_WAIT);

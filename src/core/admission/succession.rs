@@ -12,7 +12,7 @@ use crate::{bootstrap::ServerId, node::NodeId};
 
 /// Returns the agent whose server must become a voter before the running voter `leaver` is removed. In order of
 /// preference, that is a learner that is ready, one that is catching up, or a waiting host. Returns `None` if the
-/// removal need not wait for one.
+/// removal need not wait for one, or if there is none.
 pub(super) fn successor(policy: &PolicyEvaluator<'_>, leaver: &ServerId) -> Option<NodeId> {
     let PolicyEvaluator {
         observation,

@@ -196,6 +196,7 @@ impl MembershipWaitReason {
     /// Describes what an operator can do to unblock the membership change.
     pub fn remedy(&self) -> String {
         match self {
+            // Zero means that the timeout has expired, or that `without_times` has cleared the countdown.
             Self::VoterToReplace {
                 voter,
                 left: Some(left),

@@ -59,7 +59,7 @@ pub(super) struct DecisionContext<'a> {
 
 impl DecisionOutcome {
     /// Computes the local server's decision and warnings from the `saved` persistent state. `waiting` holds the reasons
-    /// to report if no cluster is active.
+    /// to report if no cluster is selected.
     pub(super) fn decide(
         saved: &BootstrapRecord,
         inputs: &DecisionInputs,
@@ -138,7 +138,9 @@ impl DecisionContext<'_> {
             return wait_for(fault.clone());
         }
 
-        // A pending override is reported instead of a split brain, but not instead of a duplicate node id.
+        // An override is a list of initial members that an operator has set. It is pending if this node has accepted it
+        // and another of those members has not. It is reported instead of a split brain, but not instead of a duplicate
+        // node id.
         let has_pending_override = self.saved.pending_override().is_some();
         if let Some(conflict) = self.conflict(selected)
             && (conflict.duplicate.is_some() || !has_pending_override)
@@ -286,6 +288,7 @@ impl DecisionContext<'_> {
         if let Some(reason) = self.other_cluster_reason(cluster) {
             return Some(reason);
         }
+        // This applies if the cluster is known only from the reports of nodes that are not alive.
         if let Some(reason) = self.unconfirmed_claim_reason(cluster.id) {
             return Some(reason);
         }
@@ -299,6 +302,8 @@ impl DecisionContext<'_> {
             return Some(reason);
         }
 
+        // If another live agent's server has the same id, the data was probably copied. This node gives way unless it
+        // is an initial member or a voter.
         let server = self.inputs.server_with_data()?;
         let other_agent = self.other_holder(cluster, &server.server_id, group)?;
         Some(Reason::ServerIdTaken {
@@ -373,8 +378,8 @@ impl DecisionContext<'_> {
     /// Returns the reason to wait if the local server's progress counter is lower than one that was recorded for it.
     ///
     /// The data is then an old copy. A fresh restore from a snapshot has its own reason, because an operator may
-    /// confirm it. The other two reasons differ in their remedy: with a driver, the agents replace the server
-    /// themselves.
+    /// confirm it. The other two reasons differ in their remedy: if the agents manage the cluster's membership, they
+    /// replace the server themselves.
     fn outdated_data_reason(&self, cluster: &Cluster) -> Option<Reason> {
         let Self { saved, inputs, .. } = self;
         let server = inputs.server_with_data()?;
@@ -602,8 +607,8 @@ impl DecisionContext<'_> {
         }
     }
 
-    /// Returns the reason why the local server, which is not a voter, must not start yet. Returns `None` once the
-    /// leader's agent confirms that the server is a cluster member.
+    /// Returns the reason why the local server must not start yet, or `None` once the leader's agent confirms that the
+    /// server is a cluster member. The server is either not a voter, or is empty and has another voter's endpoint.
     ///
     /// If `needs_confirmation` is true, the server needs that confirmation to start. If it is false, the server waits only if
     /// it has data and the leader's agent reports that it was removed.
@@ -638,6 +643,7 @@ impl DecisionContext<'_> {
     /// expect.
     fn founder_moved_reason(&self, group: &Group) -> Option<Reason> {
         let me = self.inputs.own_entry();
+        // A node that stands in for a dead initial member has no entry of its own to compare with.
         let agreed = group.founders.iter().find(|founder| founder.id == me.id)?;
 
         let mut changed = Vec::new();
@@ -752,6 +758,7 @@ impl DecisionContext<'_> {
             established: cluster.established,
             me: role,
             founders: founders.unwrap_or_default().to_vec(),
+            // This is true if the server must recover the cluster as its only voter.
             recovers: role.voter && self.inputs.recovering_cluster() == Some(cluster.id),
             members,
             voters,
@@ -786,7 +793,7 @@ impl DecisionContext<'_> {
         let is_local = |server: &&Voter| server.is(me, &inputs.own_entry().endpoints);
         let as_voter = voters.iter().find(is_local);
         let as_member = members.iter().find(is_local);
-        // This is the node itself, or a dead initial member whose server it has taken over.
+        // This is the node itself, or a dead initial member whose server's data this node now has.
         let as_founder = active.represented_founder(cluster.id, me, &|id| inputs.is_alive(id));
 
         // The ordinal comes from the voter list, else from the leader's member list, else from the initial
