@@ -106,6 +106,7 @@ fn s3(
         .with_credentials(Arc::new(credentials))
         // Signing would hash each part a second time, on a thread of the runtime.
         .with_unsigned_payload(true)
+        // Not every compatible server implements bulk deletion.
         .with_disable_bulk_delete(true)
         .with_client_options(options)
         .with_retry(retries())
@@ -120,6 +121,7 @@ fn gcs(address: &BucketAddress) -> Result<Arc<dyn Client>, Failure> {
     if let Some(endpoint) = &address.endpoint {
         builder = builder.with_base_url(endpoint.trim_end_matches('/'));
     }
+    // Not every compatible server implements bulk deletion.
     let builder = builder.with_disable_bulk_delete(true).with_retry(retries());
 
     // The metadata server speaks plain HTTP.

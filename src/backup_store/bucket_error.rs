@@ -60,6 +60,7 @@ pub(super) fn explain(error: &Error, service: Service, operation: Operation) -> 
     if is_not_found && needs_object {
         return Failure::Missing;
     }
+    // A retention policy or a hold of GCS or Azure forbids changing the object.
     if matches!(code, "RetentionPolicyNotMet" | "ObjectUnderActiveHold")
         || code.starts_with("BlobImmutable")
     {
@@ -185,6 +186,8 @@ fn denial(cause: &str, code: &str, permission: &str) -> String {
     }
 }
 
+/// Returns the cause and the fix of a refusal that the agent could not work around. `Bucket` has by then retried a
+/// throttled request for as long as it may, and has sent a SHA-256 checksum to a store that asked for a checksum.
 fn describe_refusal(refusal: Refusal, operation: Operation) -> &'static str {
     match (refusal, operation) {
         (Refusal::Throttled, _) => {

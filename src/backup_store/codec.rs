@@ -53,7 +53,7 @@ fn compress_and_encrypt(input: Input, output: Output, key: Option<Identity>) -> 
 }
 
 /// Decrypts `input` with whichever of `keys` fits, and decompresses it into `output`. An invalid header, or one that no
-/// key fits, counts as corruption.
+/// key fits, counts as corruption: for a backup, the caller has already found the key that its manifest names.
 fn decrypt_and_decompress(
     mut input: Input,
     output: Output,

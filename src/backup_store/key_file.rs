@@ -109,6 +109,7 @@ impl KeyFile {
         };
 
         let path = path.display();
+        // Only a command accepts a file of any owner, and `text` is set only for the secrets file of `--secrets`.
         let is_commands_key_file = self.text.is_none() && *owner == AllowedOwner::Any;
         if is_commands_key_file {
             format!(

@@ -42,6 +42,7 @@ pub(crate) fn ids(text: &str) -> Vec<String> {
 
 pub(super) fn read(path: &Path, owner: AllowedOwner) -> Result<Vec<Identity>, String> {
     let bytes = private_file::read(path, owner).map_err(|error| match error {
+        // A path of the form `env:NAME` names an environment variable, so advice about a file would not fit.
         PrivateFileError::Io(error) if private_file::variable(path).is_some() => error.to_string(),
         PrivateFileError::Io(error) => format!("{error}: name a key file that this user can read"),
         PrivateFileError::TooPermissive { mode } => {

@@ -101,6 +101,7 @@ impl Backup {
     /// Returns `None` if the manifest is damaged or has an unknown version.
     pub(super) fn from_manifest(key: &BackupKey, json: &[u8]) -> Option<Self> {
         let manifest: Manifest = serde_json::from_slice(json).ok()?;
+        // The version must be the one that goes with the encoding: 1 for a plain backup, and 2 for any other.
         let has_known_version = manifest.version == layout::version(&manifest.encoding);
         if !has_known_version || manifest.bytes == 0 || manifest.sha256.is_empty() {
             return None;
@@ -129,7 +130,8 @@ impl Backup {
         })
     }
 
-    /// Describes a backup with an invalid manifest from the listing alone.
+    /// Describes a backup with an invalid manifest from the listing alone. It counts as corrupt, and its empty hash
+    /// makes `has_manifest` false, so it is neither downloaded nor deleted as expired.
     pub(super) fn without_manifest(key: &BackupKey, objects: &BackupObjects) -> Self {
         let unix_ms = objects
             .get(&Kind::Manifest)
@@ -166,6 +168,7 @@ impl Backup {
         !self.sha256.is_empty()
     }
 
+    /// Returns the JSON that is stored beside the snapshot. A plain backup omits `stored_bytes`, which equals `bytes`.
     pub(super) fn to_manifest(&self) -> Bytes {
         let origin = &self.origin;
         let is_encoded = !self.encoding.is_plain();

@@ -17,7 +17,8 @@ const KEEP_NEWEST: usize = 12;
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// Returns the backups to delete, given all of them in the order of their numbers.
+/// Returns the backups of `cluster_id` to delete, given all backups in the order of their numbers. A final backup is
+/// one that was taken from a stopping server, and a requested one was asked for by an operator.
 ///
 /// The rule counts the hours and days that have a backup, and never reads the current time. A clock jump or an outage
 /// of any length therefore uses up one hour and one day.

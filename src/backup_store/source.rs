@@ -46,7 +46,8 @@ enum Contents {
 }
 
 impl RestoreSource {
-    /// Opens the backup `id`, or else the latest one of the cluster that the source's record names.
+    /// Opens the backup `id`, or else the one that a recovery would choose: the most advanced intact backup of the
+    /// newest recorded generation of the cluster that has one. A source that is a single snapshot accepts no `id`.
     pub(crate) async fn open(
         &self,
         cluster: &ClusterName,

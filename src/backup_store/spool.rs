@@ -172,6 +172,7 @@ impl Filler {
             }
         }
 
+        // The remainder, which may be empty, stays in memory, because the file holds only full blocks.
         filled.send(Block::Memory(block.into())).await.ok();
         Ok(())
     }

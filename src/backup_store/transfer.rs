@@ -84,6 +84,8 @@ pub(super) async fn upload(
 }
 
 /// Reads a snapshot, up to the size in its manifest. The last chunk is withheld unless the hash matches.
+/// `Failure::Corrupt` and `Failure::Missing` make the caller mark the backup as corrupt. An unreadable manifest gives
+/// neither, because it may belong to a good backup of a later version.
 pub(super) async fn download(
     backend: &dyn Backend,
     backup: &Backup,

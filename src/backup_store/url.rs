@@ -84,8 +84,9 @@ impl StoreUrl {
 }
 
 impl Location {
-    /// Returns the name of `folder` in this location, which is the same for every spelling of the URL. The endpoint is
-    /// left out, because hosts may reach one bucket through different endpoints.
+    /// Returns the name of `folder` in this location, for comparing stores. It ignores `file://` and trailing slashes,
+    /// but resolves neither `..` nor symbolic links. The endpoint is left out, because hosts may reach one bucket
+    /// through different endpoints. An Azure name includes the account, because each account has its own containers.
     pub(super) fn name(&self, folder: &str) -> String {
         match self {
             Self::Directory(root) => {

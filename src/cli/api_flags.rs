@@ -67,6 +67,7 @@ impl ApiFlags {
             path: file.into(),
             problem,
         })?;
+        // A value that looks like the token itself, or a malformed `env:NAME`, is refused and masked in the error.
         if let Some((shown, problem)) = secret_sources::find_exposed(&path) {
             return Err(TokenError {
                 path: shown.into(),

@@ -110,7 +110,8 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// Explains a 404 from a route that older agents do not have, and suggests `fix`. Other errors are unchanged.
+    /// Rewords any 404 to say that the agent is too old, and suggests `fix`. It suits only a route that older agents do
+    /// not have, and that gives no 404 of its own. Other errors are unchanged.
     pub(crate) fn explain_missing_route(self, fix: &str) -> Self {
         let Self::Refused {
             status: 404,
@@ -280,7 +281,8 @@ impl Client {
         self.parse(path, &self.while_responsive(sent).await??)
     }
 
-    /// Sends a `POST` request, and streams the response into `file`.
+    /// Sends a `POST` request, and streams the response into `file`. There is no time limit while the agent responds to
+    /// liveness probes. After a failure, `file` may hold a part of the response.
     pub(crate) async fn download(
         &self,
         path: &str,
@@ -562,7 +564,9 @@ fn explain_broken(at: &HttpAddr, error: &hyper::Error) -> String {
     }
 }
 
-/// Returns the reason why the token that the installation created was not sent, and the fix.
+/// Returns the reason why the token that the installation created was not sent, and the fix. Returns `None` if
+/// the file can be opened, or if it fails for another reason than permissions and the host's configuration does not
+/// name it.
 fn explain_system_token() -> Option<String> {
     let Err(error) = File::open(SYSTEM_FILE) else {
         return None;

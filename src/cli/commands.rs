@@ -231,9 +231,11 @@ impl Invocation {
     /// # Errors
     /// Fails on invalid usage. clap also returns the output of `--help` and `--version` as errors.
     pub fn read() -> Result<Self, clap::Error> {
+        // Other spellings, such as Consul's `agent` command and long flags with one dash, are rewritten for clap.
         let words = flag_compat::normalized(std::env::args_os());
 
         // Parse the agent's flags without building the subcommands, which would permanently fragment the agent's heap.
+        // If that fails, as it does for `--help`, the full parser below produces the message.
         let is_agent = words
             .get(1)
             .is_none_or(|first| first.as_encoded_bytes().starts_with(b"-"));

@@ -273,7 +273,8 @@ fn voter_label(voter: &Voter) -> String {
 }
 
 /// Returns false if the agent's status shows other voters than the `requested` ones. Returns true if none were
-/// requested, or if the agent cannot be queried: an earlier release has no status.
+/// requested, or if the agent cannot be queried: an earlier release has no status. A voter that is requested by ordinal
+/// or endpoint is only counted, not compared.
 async fn are_voters_in_effect(client: &Client, requested: &[VoterRequest]) -> bool {
     if requested.is_empty() {
         return true;
@@ -331,7 +332,8 @@ async fn reset(args: ResetArgs, output: &mut Output<'_>) -> Result<Outcome, CliE
     }
 
     let ResetResponse { forgotten, answer } = client.post("/v1/bootstrap/reset", &request).await?;
-    // The agent returns a new id only if it has reset itself.
+    // The agent returns a new id only if it has reset itself. The last two cases are for an agent of the first release,
+    // which returns no id, and reports whether it has forgotten only a rival cluster or all of its state.
     if let Some(id) = answer.new_id {
         writeln!(output.out, "the agent was reset; its new node id is {id}")?;
     } else if let Some(id) = args.cluster {

@@ -88,6 +88,7 @@ fn join_or_none(items: impl Iterator<Item = impl ToString>) -> String {
 fn describe_backup(config: &Config) -> Option<String> {
     let backup = &config.flags.backup;
     let url = backup.url.as_ref()?;
+    // Without a server that the agent can take snapshots of, the store holds only the cluster's record.
     if !config.flags.has_snapshots() {
         return Some(format!(
             "{url}, which only remembers the cluster; no backups are taken"
@@ -101,6 +102,7 @@ fn describe_backup(config: &Config) -> Option<String> {
     } else {
         ""
     };
+    // If the settings rule out a recovery, the obstacle is shown in place of this phrase.
     let recovery = if backup.auto_recover {
         "is automatic"
     } else {
@@ -146,6 +148,7 @@ fn encryption(config: &Config) -> String {
 /// Describes when, and with which servers, this agent would bootstrap a cluster.
 fn describe_bootstrap(config: &Config) -> String {
     let gate = match config.seed_gate {
+        // A silent seed only delays the bootstrap until a timeout, so it is no condition.
         SeedGate::Patient => "",
         SeedGate::Strict => ", and every seed has answered",
     };

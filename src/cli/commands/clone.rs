@@ -127,7 +127,9 @@ pub(crate) async fn run(args: &CloneArgs, output: &mut Output<'_>) -> Result<Out
     Ok(outcome)
 }
 
-/// Waits until the agent is out of quarantine. Prints `progress` meanwhile, or else the agent's reason.
+/// Waits until the agent is out of quarantine, in which it starts no server because its state may be a copy. Prints
+/// `progress` meanwhile, or else the agent's reason. An unreachable agent is retried. When the timeout of `waiting`
+/// expires, the result is `TimedOut`, or the request's error if the agent is still unreachable.
 pub(crate) async fn wait(
     client: &Client,
     progress: Option<&str>,

@@ -152,9 +152,11 @@ fn print_changes(
     Ok(Outcome::Done)
 }
 
+/// Prints each setting with its origin and any value that awaits a restart, or the agent's response unchanged for JSON.
 async fn show(at: &ApiFlags, format: Format, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = at.client()?;
     let path = "/v1/config";
+    // This is no long poll, so the timeout needs no extra time.
     let response = client.get(path, Duration::ZERO).await?;
     if format == Format::Json {
         output.out.write_all(&response.body)?;

@@ -64,6 +64,7 @@ pub(crate) async fn run(args: DebugArgs, output: &mut Output<'_>) -> Result<Outc
 
     let mut bundle = Map::new();
     for path in BUNDLE_PATHS {
+        // No request is a long poll, so the timeout needs no extra time. `/metrics` is not JSON, and is kept as text.
         let part = match client.get(path, Duration::ZERO).await {
             Ok(response) => serde_json::from_slice(&response.body).unwrap_or_else(|_| {
                 Value::String(String::from_utf8_lossy(&response.body).into_owned())

@@ -66,8 +66,8 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
 
     let decision = client.peek_bootstrap().await?;
     let mut myself: api::LocalAgentInfo = client.get_json("/v1/self").await?;
-    // The cluster id is derived from the server's name for its cluster. If the driver has not read that name, the one
-    // that the selected servers announce is used.
+    // If neither the agent nor the server's data gives a cluster id, it is derived from `group`, the server's own name
+    // for its cluster. If the driver has not read that name, the one that the selected servers announce is used.
     if let Some(driver) = &mut myself.driver
         && driver.group.is_none()
     {
@@ -127,7 +127,8 @@ fn select_voters<'a>(members: &'a api::Members, requested: &[NodeId]) -> Vec<&'a
     members.members.iter().filter(is_selected).collect()
 }
 
-/// Describes what the adoption does, for the confirmation prompt.
+/// Describes what the adoption does, for the confirmation prompt. `known` is the agent's present cluster, if any.
+/// `is_restored` is true if the local server's data belongs to another cluster, as after a restore from a snapshot.
 fn describe_effect(
     selected: &[&api::Member],
     known: Option<ClusterId>,
@@ -171,8 +172,11 @@ fn voter(id: NodeId, selected: &[&api::Member]) -> VoterRequest {
     }
 }
 
-/// Lists what must be fixed before the adoption, each problem on a new line.
+/// Lists what must be fixed before the adoption, each problem on a new line, or returns `None` if nothing must. Each
+/// agent announces in a gossip tag its server's settings, and any reason why that server cannot be adopted. The
+/// `shared` settings must be equal on all servers.
 fn find_problems(selected: &[&api::Member]) -> Option<String> {
+    // Chronik lists its members by number alone, so if one server announces a number, all must.
     let is_numbered = selected.iter().any(|member| node_id(member).is_some());
     let mut problems = Vec::new();
     // The first server that announces shared settings, with which the others are compared.
@@ -191,6 +195,7 @@ fn find_problems(selected: &[&api::Member]) -> Option<String> {
             ));
             continue;
         }
+        // There is nothing to compare, as with an agent of an earlier release.
         if settings.shared.is_empty() {
             continue;
         }

@@ -7,7 +7,7 @@ use crate::{
 
 /// Returns a phrase that says on which nodes an operator's manual intervention in bootstrap applies. Without a gossip
 /// encryption key, an attacker could forge such commands, so each must be repeated on every other node; the phrase then
-/// lists those nodes.
+/// lists those that are alive or suspect.
 pub(crate) async fn describe_directive_scope(client: &Client) -> Result<String, CliError> {
     let info: api::Info = client.get_json("/v1/info").await?;
     if info.encryption.enabled {

@@ -85,6 +85,7 @@ pub(crate) async fn run(args: OverrideArgs, output: &mut Output<'_>) -> Result<O
         return Ok(Outcome::Failed);
     }
 
+    // The request is the same, but the agent makes a new override, which replaces every cluster that it knows by now.
     let response = send_override(&client, &args).await?;
     report_override_result(&response, output)
 }
@@ -112,6 +113,7 @@ fn describe_replaced_clusters(known: &BootstrapResponse, reported: &[ClusterId])
     if let Some(conflicting) = &known.clusters {
         all.extend(conflicting);
     }
+    // The clusters of earlier overrides are replaced too, whether or not their founders have accepted them.
     for directive in &known.words.overrides {
         all.insert(directive.cluster_id);
     }

@@ -113,7 +113,8 @@ fn parse_ids(text: &str) -> Result<BTreeSet<NodeId>, VerifyInputError> {
 }
 
 /// Prints the contents of a verified bootstrap certificate, which proves that the agents agreed on the cluster's
-/// initial members. Returns how many of its initial members and signers are missing from the trusted node ids in `ids`.
+/// initial members. Returns how many of its initial members and signers are missing from the trusted node ids in `ids`,
+/// or 0 without `ids`. The signatures were checked when the certificate was parsed.
 fn print_verification(
     certificate: &Certificate,
     ids: Option<&BTreeSet<NodeId>>,

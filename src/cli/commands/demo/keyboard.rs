@@ -13,7 +13,8 @@ pub(crate) struct KeyPressReader {
 }
 
 impl KeyPressReader {
-    /// Starts reading key presses from standard input. Returns `None` if it is not a terminal.
+    /// Starts reading key presses from standard input. Returns `None` if it is not a terminal, or if its settings
+    /// cannot be changed.
     pub(crate) fn listen() -> Option<Self> {
         let stdin = io::stdin();
         if !stdin.is_terminal() {
