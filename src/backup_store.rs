@@ -348,7 +348,8 @@ impl BackupStore {
         let uploaded = match transfer::upload(data, encode, writer).await {
             Ok(uploaded) => uploaded,
             Err(failure) => {
-                // If this fails too, a later upload removes the leftover.
+                // Deleting the partial object aborts the unfinished upload. If that fails too, a later upload removes
+                // the leftover.
                 self.delete(&key, Kind::Partial(format)).await.ok();
                 return Err(self.error("write a backup", &failure));
             }
@@ -441,7 +442,8 @@ impl BackupStore {
                 break;
             }
 
-            // The manifest goes first, so that no listed backup lacks its snapshot.
+            // The manifest goes first, so that no listed backup lacks its snapshot. `false` means that a retention
+            // policy or a hold protects the manifest, so the whole backup stays.
             let is_deleted = self.delete(&backup.key(), Kind::Manifest).await?;
             if is_deleted {
                 self.delete(&backup.key(), backup.snapshot_kind()).await?;
@@ -530,6 +532,8 @@ impl BackupStore {
         }
 
         let name = key.name(Kind::Manifest);
+        // `Corrupt` here means that the object is too large to be a manifest. Any other failure says nothing about its
+        // content.
         let parsed = match hedged(|| self.backend.read(Folder::Backups, &name)).await {
             Ok(manifest) => Backup::from_manifest(key, &manifest),
             Err(Failure::Corrupt(_)) => None,
@@ -647,7 +651,8 @@ fn parse_record(number: u64, body: &[u8]) -> Result<ClusterRecord, StoreError> {
         )));
     }
 
-    // This undoes the version that `format_record` has set.
+    // `format_record` stores version 2 if backups are compressed or encrypted, to stop an older release that cannot
+    // read them. That version applies only in the store, so it is undone here.
     let mut record: ClusterRecord = serde_json::from_value(value).map_err(damaged)?;
     record.version = ClusterRecord::VERSION;
     Ok(record)

@@ -43,6 +43,7 @@ pub(super) fn load_at_startup(
     };
 
     let keyring = key_file::read(path)?;
+    // The boot id prefixes every nonce, so it must be new at each start.
     let mut boot = [0; 16];
     rng.fill_bytes(&mut boot);
 
@@ -109,6 +110,7 @@ pub(super) async fn watch_key_file(
                 tracing::error!(%error, "cannot update the gossip keys; keeping the current ones")
             }
         }
+        // A load error is sent too, so that the key status shows it. The call fails only if the agent has stopped.
         if handle.set_keyring(keyring).await.is_err() {
             return;
         }

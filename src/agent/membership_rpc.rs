@@ -61,11 +61,14 @@ impl MembershipRpcRouter {
                 self.surveys.retain(|_, reply| !reply.is_closed());
                 self.surveys.insert(number, reply);
             }
+            // Each of these agents is told that its server has been added to the cluster, or why it must wait.
             MembershipRpcCommand::Tell(statuses) => {
                 for (to, status) in statuses {
                     machine.council().tell(to, status);
                 }
             }
+            // An operator asks to add, remove or replace a member. The ticket is the one-time number from an earlier
+            // dry run, and confirms its plan.
             MembershipRpcCommand::Wish {
                 leader,
                 verb: operation,
@@ -90,6 +93,7 @@ impl MembershipRpcRouter {
                     self.forwarded_requests.insert(number, reply);
                 }
             }
+            // An operator recovers from a lost quorum by making the local server the cluster's only voter.
             MembershipRpcCommand::Recover { cluster_id, reply } => {
                 let result = machine.bootstrap().recover(cluster_id, now);
                 replies.reply_after_write(reply, result);

@@ -12,7 +12,8 @@ use crate::{
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Keeps `error` up to date, and logs each new one.
+/// Checks every `INTERVAL` whether the agent could start again, and stores the obstacle in `error` for the status, or
+/// `None` if there is none. Only a new error is logged. A check that panics counts as passed.
 pub(super) async fn watch(sources: Sources, error: watch::Sender<Option<String>>) -> Infallible {
     let sources = Arc::new(sources);
     loop {

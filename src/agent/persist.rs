@@ -180,7 +180,8 @@ impl StatePersister {
         Some(StateWrite::Save(Box::new(save)))
     }
 
-    /// Starts `write` on a blocking thread, and stores the pending `voters recover` request with it.
+    /// Starts `write` on a blocking thread, and stores the pending `voters recover` request with it. If `request` is
+    /// `None`, any stored request is removed. A reset also removes the old node's succession record.
     fn spawn_write(&mut self, write: StateWrite, request: Option<RecoveryRequest>) {
         let state = self.state.clone();
         self.in_flight.spawn(async move {
@@ -207,6 +208,8 @@ impl StatePersister {
         });
     }
 
+    /// Tells `machine` whether `save` is on disk. A failure sets the machine's fault, which keeps this node from voting
+    /// in bootstrap until a retry succeeds.
     fn handle_save_result(
         &mut self,
         save: Box<Save>,

@@ -66,6 +66,7 @@ impl Publisher {
         operator: LoopHooks,
     ) -> (Self, watch::Receiver<Arc<Snapshot>>) {
         let now = about.started.instant;
+        // Each run counts its indexes from another base, so that a long poll from before a restart returns at once.
         let discovery = Arc::new(Discovery {
             index: about.index_base() + 1,
             providers: reports,
@@ -326,7 +327,8 @@ fn server_index(snapshot: &Snapshot) -> Option<u64> {
     snapshot.server.as_ref().map(|server| server.index)
 }
 
-/// Builds a read-only view of the agent's current state.
+/// Builds a read-only view of the agent's current state. The quotas, the write statistics and the notices are left
+/// empty for the caller to fill in.
 fn snapshot(
     machine: &Machine,
     about: &Arc<AgentStartupInfo>,

@@ -116,6 +116,8 @@ impl Arrival {
             }
         };
 
+        // The state belongs here if the directory or the host is the same, the Kubernetes workload is not another one,
+        // and no earlier quarantine has left a finding or a step for `exec`.
         let displaced = if record.belongs_at(&here) { None } else { node };
         Ok(Self {
             record,
@@ -331,13 +333,16 @@ fn write_error(state_dir: &Path, error: io::Error) -> StateError {
 }
 
 /// Carries out a pending [`Step::Join`]: waits until the former copy has a cluster, and then clears the step on disk.
+/// That step follows a quarantine which has turned a copy into a new node, and keeps it from bootstrapping an empty
+/// cluster. On an ordinary start there is no such step, and nothing happens.
 async fn complete_join_step(mut record: Box<LocationRecord>, handle: Handle, state_dir: PathBuf) {
     let Some(Step::Join { adopt }) = record.step.take() else {
         return;
     };
 
     while handle.snapshot().founding.cluster.is_none() {
-        // A detached copy adopts the cluster that was made from its data, with itself as the only voter.
+        // A detached copy adopts the cluster that was made from its data, with itself as the only voter. Any other copy
+        // just waits to learn of a cluster through gossip.
         if let Some(cluster_id) = adopt {
             let voters = vec![VoterRef::Id(handle.snapshot().about.id).into()];
             let report = EstablishedReport {

@@ -133,6 +133,7 @@ impl ConfigReloader {
         self.levels.set(&config.log_level);
         self.sources = sources;
 
+        // A change that `waits` is not in effect: `config` keeps the old value until the agent restarts.
         let awaiting_restart = changes
             .iter()
             .filter(|change| change.waits)
@@ -165,7 +166,7 @@ fn validate_change(
         .map_err(|error| error.to_string())?;
     let requested = sources.config().map_err(|error| error.to_string())?;
     // `follow` takes over the settings that can change at run time, and marks the other changes as waiting for a
-    // restart.
+    // restart. It fails if the new values conflict with those that must wait.
     let (config, changes) = current
         .follow(&requested)
         .map_err(|error| error.to_string())?;

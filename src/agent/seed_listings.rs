@@ -16,7 +16,9 @@ pub(super) struct SeedListingTracker {
 }
 
 impl SeedListingTracker {
-    /// Takes in the providers' latest reports, and returns how current each of their seeds is.
+    /// Takes in the providers' latest reports, and returns how current each of their seeds is. Gossip uses those times
+    /// to tell whether a listing is about the node that is at an address now, or about an earlier one. A provider that
+    /// has never answered contributes no seeds.
     pub(super) fn update(&mut self, reports: &[ProviderReport]) -> SeedListings {
         let before = std::mem::take(&mut self.listed_at);
         for report in reports {

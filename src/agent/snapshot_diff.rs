@@ -129,6 +129,8 @@ impl SnapshotDiffer {
             let Some(problem) = problem else {
                 continue;
             };
+            // The notice waits only if the planner has given no plan yet, and either repair is off or the cluster is
+            // unavailable. An automatic repair could otherwise end before the loss is logged.
             if now < deadline && awaits_advice(problem, next, status) {
                 continue;
             }
@@ -167,7 +169,8 @@ impl SnapshotDiffer {
                 .missing
                 .iter()
                 .find(|missing| missing.id == Some(id));
-            // A voter that the quorum does not list as missing gets no notice, and still counts as reported.
+            // The status sets `held` only for a missing voter, so this lookup is expected to succeed. A voter that is
+            // not found gets no notice, and still counts as reported.
             let Some(missing) = missing else {
                 continue;
             };
@@ -246,7 +249,7 @@ impl SnapshotDiffer {
         }
 
         // While a voter may still turn out to have lost its data, the changes wait. The log would otherwise first
-        // advise starting that server.
+        // advise starting that server. The candidates are the voters whose servers have no data according to gossip.
         let is_checking_data_loss = next.quorum.has_quorum()
             && LostVoters::candidates(next)
                 .iter()
@@ -337,7 +340,7 @@ impl SnapshotDiffer {
         first_change: Instant,
     ) -> Event {
         let quorum = &next.quorum;
-        // The quorum was lost when the last of the missing voters failed.
+        // The loss is dated to the latest failure among the missing voters, or to `first_change` if none has been seen.
         let last_failure = self.missing.iter().filter_map(|voter| voter.since).max();
         let since = last_failure.unwrap_or(first_change);
         self.quorum_lost_since = Some(since);
@@ -376,7 +379,8 @@ impl SnapshotDiffer {
         for voter in &self.missing {
             let is_new = !missing_before.iter().any(|known| known.name == voter.name);
             let has_left = voter.status == Some(MemberStatus::Left);
-            // Data loss has its own notice, and restarting the server would not help.
+            // A voter that has left has not failed, and gets the ordinary notice about leaving. Lost or held-back data
+            // has its own notice, and restarting the server would not help.
             if is_new && !has_left && !self.has_unusable_data(voter) {
                 failed.push(voter);
             }
@@ -385,6 +389,8 @@ impl SnapshotDiffer {
             return None;
         }
 
+        // The template chooses the fix: start the servers if all their agents run, none if all are in an unreachable
+        // datacenter, whose own notice has one, and otherwise start the agents.
         let template = if failed
             .iter()
             .all(|voter| has_live_agent(voter, &next.quorum))
@@ -424,6 +430,7 @@ impl SnapshotDiffer {
 
         let names: Vec<&str> = voters.iter().map(|voter| voter.name.as_str()).collect();
         let mut placeholders = placeholders.to_vec();
+        // There is a fix only if the status has advice for every one of these voters.
         if let Some(fix) = kubernetes::platform().describe(&status.first_steps(&names)) {
             placeholders.push(("fix", fix));
         }
@@ -637,6 +644,9 @@ fn subject(member: &Member) -> Subject {
     }
 }
 
+/// Describes a missing voter for a notice. The remark follows its name in the text, and is empty if its agent has
+/// simply failed. A missing voter with a live agent has an unresponsive server, unless the view is `stale`: this node
+/// was then paused or cut off, and cannot tell.
 fn missing_voter_subject(missing: &Missing, quorum: &Quorum, membership: &Membership) -> Subject {
     let member = missing.id.and_then(|id| membership.members.get(&id));
     let remark = match missing.status {

@@ -36,7 +36,8 @@ impl DeadlineTimer {
     }
 
     /// Waits until `at`; may return early. Cancel-safe: after the future is dropped, it may be called with any other
-    /// deadline.
+    /// deadline. An early return comes from the expiry of an earlier, cancelled wait. A Tokio timer is used if there is
+    /// no timerfd, or if it cannot be set.
     pub(super) async fn wait(&mut self, at: Instant, now: Instant) {
         let remaining = at.saturating_duration_since(now);
         let Some(timer) = &self.timer else {

@@ -132,6 +132,7 @@ impl From<&Backup> for BackupEntry {
             is_corrupt,
             ..
         } = backup.clone();
+        // A plain snapshot is neither compressed nor encrypted, so it has no separate size in the store.
         let compressed_bytes = if backup.encoding.is_plain() {
             None
         } else {

@@ -85,6 +85,8 @@ impl HealthEvidence {
 
     /// Returns a sentence if the condition holds, and otherwise the reasons why it does not.
     pub(crate) fn check(&self, what: HealthCheck) -> Result<&'static str, Vec<String>> {
+        // A surplus server waits outside the cluster because there are enough voters. It can pass only `caught-up`, for
+        // which the cluster's health is judged in place of its membership.
         let is_surplus = what == HealthCheck::CaughtUp && self.is_surplus;
         let mut problems = if is_surplus {
             self.surplus_problems()
@@ -125,7 +127,8 @@ impl HealthEvidence {
             problems.push(problem.to_owned());
         }
 
-        // Every pod would become unready at once, and cut off the clients that can log in.
+        // In a pod, `vote` skips the server's own check while a server refuses the agent's login. Otherwise every pod
+        // would become unready at once, and cut off the clients that can log in.
         let is_excused =
             what == HealthCheck::Vote && kubernetes::is_in_pod() && self.is_login_refused();
         if !is_excused
@@ -208,6 +211,7 @@ impl HealthEvidence {
             return None;
         }
 
+        // Without a report, or without heartbeats to judge (`up` is `None`), nothing is known against the server.
         let report = self.report.as_ref()?;
         let is_up = report.up?;
         if !is_up {
@@ -259,6 +263,8 @@ fn progress_problems(status: &ClusterStatus, what: HealthCheck) -> Vec<String> {
     if status.writable == Some(false) {
         problems.push("the cluster does not accept writes".to_owned());
     }
+    // `HealthUnconfirmed` means that no fault is known, but nothing confirms yet that writes commit or that the voters
+    // hold the same data.
     for problem in &status.problems {
         if problem.code == Code::HealthUnconfirmed.as_str() {
             problems.push(shown(&problem.message).into_owned());
@@ -284,6 +290,7 @@ fn server_problem(
     is_learner: bool,
 ) -> Option<String> {
     let voters = &response.voters;
+    // The server does not answer the agent, or runs in another cluster. `troubles` has the agent's explanations.
     if !voters.answers || response.state == Some(LocalServerState::WrongCluster) {
         let cause = response.troubles.join("; ");
         if cause.is_empty() {
@@ -295,12 +302,14 @@ fn server_problem(
     // An etcd learner that requires a login cannot name the leader, but it reports a problem if there is none.
     let is_healthy_learner = is_learner && response.troubles.is_empty();
     let has_leader = voters.leader.is_some() || is_healthy_learner;
+    // A kind of server that need not report a status may name no leader although it has one.
     if !has_leader && !is_leader_optional(&voters.server) {
         return Some(
             "the server has no leader: check that it can reach a majority of the voters".to_owned(),
         );
     }
 
+    // `vote` and `leader` are readiness probes, which a missing or lagging replica does not fail.
     if what.is_readiness() {
         return None;
     }

@@ -173,7 +173,8 @@ impl Backend for Bucket {
         Ok((bytes, chunks.boxed()))
     }
 
-    /// Opens the URL's own path as one object. Every error response and an empty object count as `Failure::Missing`.
+    /// Opens the URL's own path as one object, for a restore whose URL names a single snapshot. A path that names a
+    /// folder, a failed request and an empty object all count as `Failure::Missing`.
     async fn open_root(&self) -> Result<(Entry, Chunks<'static>), Failure> {
         let key = self.address.prefix.as_str();
         if key.is_empty() || key.ends_with('/') {
@@ -281,7 +282,8 @@ struct MultipartWriter {
 }
 
 impl MultipartWriter {
-    /// Returns the upload's id. The first call begins the upload, and writes its marker.
+    /// Returns the upload's id. The first call begins the upload, and writes its marker: the object `partial`, which
+    /// holds that id so that any agent can abort an interrupted upload.
     async fn begin(&mut self) -> Result<String, Failure> {
         if let Some(id) = &self.upload_id {
             return Ok(id.clone());
@@ -357,6 +359,7 @@ impl Writer for MultipartWriter {
         Ok(())
     }
 
+    /// Uploads the `last` part, which may be empty, waits for all parts, and makes the object visible.
     async fn finish(&mut self, last: Bytes) -> Result<(), Failure> {
         // A snapshot that is smaller than one part needs no multipart upload.
         let Some(id) = self.upload_id.clone() else {

@@ -23,25 +23,31 @@ const TOO_MANY_JOINS: &str =
     "not contacted: too many join requests are in progress; retry in a few seconds";
 
 impl EventLoop {
-    /// Handles one command from the API or another task. A reply is never sent at once: `reply_after_iteration` holds
-    /// it until this iteration has published its state, and `reply_after_write` until the change is on disk. The latter
-    /// sends an error instead if the write fails.
+    /// Handles one command from the API or another task. `reply_after_iteration` holds a reply until this iteration has
+    /// published its state, and `reply_after_write` until the change is on disk. The latter sends an error instead if
+    /// the write fails.
     pub(super) fn handle_command(&mut self, command: Command, now: Instant) {
         match command {
             Command::Leave { reply } => {
                 self.replies.reply_after_leave(reply);
                 self.leave(now);
             }
+            // The agent leaves and then restarts in this process, to change its address or to act on a quarantine's
+            // result. A leave that has already begun is not turned into a restart.
             Command::Move => {
                 self.leaving.request_restart();
                 self.leave(now);
             }
+            // `keyring` may be a load error, which is only reported while the current keys stay in use. The gate checks
+            // that a large incoming frame is encrypted with a known key, so it must follow the keyring.
             Command::SetKeyring { keyring, reply } => {
                 self.machine.set_keyring(keyring);
                 self.quotas.set_gate(self.machine.gossip().gate());
                 self.publisher.refresh(now);
                 self.replies.reply_after_iteration(reply, ());
             }
+            // Every member is asked to apply `change`, if any, and to report its keys. `None` means that gossip is not
+            // encrypted.
             Command::Keys { change, reply } => match self.machine.ask_keys(change, now) {
                 Some(query) => self.replies.reply_after_keys(query, reply),
                 None => self.replies.reply_after_iteration(reply, None),
@@ -52,6 +58,7 @@ impl EventLoop {
                 self.handle_server_report(report, now);
                 self.replies.reply_after_write(reply, Ok(()));
             }
+            // This records that the local server's cluster is running, and stores its voter list.
             Command::Establish { report, reply } => {
                 let by = self.author(None, now);
                 let result = self.machine.bootstrap().established_by(&report, by, now);
@@ -107,12 +114,15 @@ impl EventLoop {
                 let vouched = self.machine.bootstrap().vouch(gone, by, now);
                 self.replies.reply_after_write(reply, vouched);
             }
+            // An operator removes a failed or departed member. The reply is true if that node may have voted in
+            // bootstrap, and so still counts there.
             Command::Forget { id, by, reply } => {
                 let id = self.current_id(id);
                 let by = self.author(by, now);
                 let forgotten = self.machine.forget(id, by, now);
                 self.replies.reply_after_write(reply, forgotten);
             }
+            // An operator forces the bootstrap of a new cluster from `founders`. The reply is that cluster's id.
             Command::Override {
                 founders,
                 data_loss,
@@ -193,6 +203,9 @@ impl EventLoop {
         }
     }
 
+    /// Applies a configuration change. `Announce` replaces the endpoints and tags that this node gossips, or replies
+    /// with an error if they are too large. `Providers` replaces the seed providers' reports, and passes their seeds
+    /// and zone to the state machine.
     fn handle_configure_command(&mut self, command: ConfigureCommand, now: Instant) {
         match command {
             ConfigureCommand::Announce {
@@ -211,7 +224,8 @@ impl EventLoop {
         }
     }
 
-    /// Queues the write that makes this a new node, or replies with the reason why it may not be reset.
+    /// Queues the write that makes this a new node. The reply follows that write, and the agent then restarts. The
+    /// reset is refused if the cluster has been reported as running and `data_loss` does not allow losing it.
     fn reset(&mut self, data_loss: DataLoss, by: Author, reply: Reply<NodeId, ResetRefused>) {
         let key = (self.new_key)();
 

@@ -261,6 +261,8 @@ impl Quarantine {
     fn check_resume(&self, evidence: Evidence, accepts_data_loss: bool) -> Result<(), String> {
         let home = &self.record.home;
 
+        // The original counts as running if an agent has answered with its id, or if peers list it as alive at another
+        // address.
         let is_original_running =
             evidence.occupant == Occupant::Original || evidence.listed_alive_for.is_some();
         if is_original_running {
@@ -318,6 +320,7 @@ impl Quarantine {
 
     /// Checks that a new node with this configuration would stay out of the original cluster.
     fn check_separate(&self, snapshot: &Snapshot, config: &Config) -> Result<(), String> {
+        // With `--cluster-id`, the new node would accept only that cluster, and never the one made from the copy.
         if let BootstrapPolicy::Only(id) = config.admission {
             return Err(format!(
                 "a new cluster is not possible while the agent has --cluster-id {id}"
@@ -326,6 +329,8 @@ impl Quarantine {
 
         // Agents with different cluster names never merge, so they may share seeds.
         let seeds = seeds(snapshot).ok_or("no provider has listed a seed yet")?;
+        // `shared_seed` finds a seed that has answered under the stored cluster name and this gossip key, or one that
+        // has not answered but is a known address of the original cluster.
         let has_same_name =
             self.search.node.founding.cluster_name.as_ref() == Some(&config.cluster);
         if has_same_name && let Some(seed) = self.search.shared_seed(&seeds) {
