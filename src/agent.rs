@@ -287,9 +287,10 @@ impl Agent {
     }
 
     /// Builds an agent that is ready to run: locks the state directory, binds the sockets, loads the node's identity,
-    /// and creates the state machine and the event loop. No task is started yet. If the stored state may be a copy, the
-    /// agent is built for quarantine, with a temporary id, a derived cluster name and no server. `preferred` is the
-    /// address that an earlier run in this process has chosen to advertise instead of the default, if any.
+    /// and creates the state machine and the event loop. No task is started yet. If the stored state may be a copy of a
+    /// node on which a cluster may depend, the agent is built for quarantine, with a temporary id, a derived cluster
+    /// name and no server. `preferred` is the address that an earlier run in this process has chosen to advertise
+    /// instead of the default, if any.
     async fn bind_with(
         configuration: LiveConfig,
         preferred: Option<Advertised>,
@@ -446,7 +447,8 @@ impl Agent {
         self.handle.clone()
     }
 
-    /// Runs until `stop` completes or a client asks the agent to leave, then leaves the cluster gracefully.
+    /// Runs until `stop` completes or a client asks the agent to leave, then leaves the cluster gracefully. A reset of
+    /// the node's state and a move end the run in the same way, and the result then tells the caller to bind again.
     ///
     /// # Errors
     /// Fails if a task exits unexpectedly or panics.
@@ -497,7 +499,8 @@ impl Agent {
             endpoint_checks::run_checks(config.flags.endpoint_checks.clone(), self.handle.clone());
         tasks.spawn(checks.map(|never| match never {}));
 
-        // The hooks of a copy would act on the original's behalf.
+        // An agent in quarantine may run on a copy of another node's state, and its hooks would act on the original's
+        // behalf.
         if self.clearance.quarantine().is_none() {
             let hooks = event_hooks::run_hooks(config.flags.hooks(), self.handle.clone());
             tasks.spawn(hooks.map(|()| FinishedTask::Other("reactions")));
@@ -519,6 +522,7 @@ impl Agent {
 
         tasks.spawn(operator.reconciler.map(|()| FinishedTask::Other("server")));
 
+        // This task reloads the gossip key file, and applies the key changes that the event loop passes on.
         if let Some(path) = config.encrypt_key_file.clone()
             && let Some(keyring) = keyring
         {
@@ -601,8 +605,9 @@ async fn bind_gossip(
         clock().unix_ms(),
     )?;
 
-    // The sockets are closed during a search for the original. Another displaced node, which had this address before,
-    // may be searching too, and would take the open port for its own original.
+    // The node is displaced if its stored state belongs in another place. `decide` then searches for the original, the
+    // node from which the state may have been copied, and the sockets are closed meanwhile. Another displaced node,
+    // which had this address before, may be searching too, and would take the open port for its own original.
     let open_sockets = if arrival.is_displaced() {
         drop(sockets);
         None
@@ -790,8 +795,9 @@ enum StateOnDisk {
     Unused(Reason),
 }
 
-/// Saves this run's start timestamp to disk, before any other node can learn of it. If the stored state is unreadable or
-/// may be a copy, it is left untouched and the node runs under a temporary id.
+/// Saves this run's start timestamp to disk, before any other node can learn of it. If the stored state is unreadable,
+/// or is held in quarantine as a possible copy, it is left untouched and the node runs under a temporary id. A copy
+/// that is not held (`is_copy`) is loaded and saved like any other state.
 fn load_startup_state(
     state: &StateDir,
     config: &Config,

@@ -60,6 +60,8 @@ async fn wait_for_output(
     }
 }
 
+/// Reads a stream to its end, or fails as soon as it exceeds `max_bytes`. The command is then killed, because `run`
+/// drops its process group.
 async fn read(output: Option<impl AsyncRead + Unpin>, max_bytes: usize) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     if let Some(output) = output {

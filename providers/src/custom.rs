@@ -49,7 +49,8 @@ pub(crate) struct CustomProvider {
 }
 
 impl CustomProvider {
-    /// Validates the values of a spec.
+    /// Takes the values of a spec. Only the port and the form of each secret are validated here. The secrets are read,
+    /// and the registered provider checks the values, when the source connects.
     pub(crate) fn read(&self, mut keys: Keys) -> Result<Arc<dyn Source>, SpecError> {
         let port = keys.take_port()?;
 

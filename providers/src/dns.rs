@@ -94,7 +94,8 @@ impl Provider {
         self.look_up_each(&servers, conf.as_ref()).await
     }
 
-    /// Looks up each candidate name from the search list until one has records.
+    /// Looks up each candidate name from the search list until one lookup succeeds, and moves on after any error.
+    /// `conf` is `None` if the spec names its own name server and uses no search list.
     async fn look_up_each(
         &self,
         servers: &NameServerPool,

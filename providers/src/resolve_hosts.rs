@@ -108,6 +108,7 @@ impl HostNameResolver {
 
         let receive_more = async {
             let mut has_address = answers.iter().any(|(_, result)| result.is_ok());
+            // After a slow poll, wait for every name. One that is always slow would otherwise never be resolved.
             while was_slow || !has_address {
                 let Some((index, result)) = lookups.next().await else {
                     break;

@@ -60,6 +60,7 @@ impl StaticSourceSpec {
 
         let mut addrs = Vec::new();
         for entry in address::split_list(address::without_brackets(&list)) {
+            // A URL is accepted too, and only its host and port are used.
             let text = address::authority(entry);
             let addr: Address = text.parse().map_err(|fault| match other_meaning(text) {
                 Some(remedy) => keys.bad_value(ADDRS, text, remedy),

@@ -219,6 +219,7 @@ fn check(seeds: Seeds, reach: Reach) -> Result<Seeds, String> {
         );
     }
 
+    // An instance is kept if its address was listed, even if that address was then dropped as a seed.
     let instances = instances
         .into_iter()
         .map(|(addr, instance)| (to_canonical_addr(addr), instance))

@@ -44,7 +44,7 @@ pub(super) async fn wait_for_address_change(config: &Config, current: SocketAddr
     let mut candidate = None;
 
     loop {
-        // Listing the interfaces worked at startup, so treat a failure as transient.
+        // Listing the interfaces worked at startup, so treat a failure as transient. An empty list has no replacement.
         let interfaces = advertise::interfaces().unwrap_or_default();
         // `moved` returns the address to use instead of `current`, or `None` if there is no reason to change.
         match advertise::moved(config.advertise.as_ref(), config.bind, current, &interfaces) {
@@ -109,6 +109,7 @@ pub(super) async fn wait_for_seed_address(handle: &Handle) -> Advertised {
         let snapshot = snapshots.borrow_and_update().clone();
         let seeds = describe_seeds(&snapshot);
         let current = snapshot.about.advertised;
+        // If a provider lists the current address, other agents already dial it.
         let is_confirmed = seeds.iter().any(|seed| seed.addr.ip() == current.ip());
         if may_be_configured(&snapshot) || is_confirmed {
             break;
@@ -137,6 +138,8 @@ pub(super) async fn wait_for_seed_address(handle: &Handle) -> Advertised {
     std::future::pending().await
 }
 
+/// Lists every provider's seeds. Each is marked with whether its provider reports a machine at that address, unlike a
+/// hand-written list, and whether an active member has that address.
 fn describe_seeds(snapshot: &Snapshot) -> Vec<Seed> {
     let members: BTreeSet<_> = snapshot
         .membership

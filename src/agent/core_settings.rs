@@ -37,6 +37,7 @@ pub(super) fn metadata(config: &Config, advertised: SocketAddr) -> Metadata {
         tag.write(&mut tags, value.as_deref().or(tag.of(&config.tags)));
     }
 
+    // This is `--bootstrap-expect` or the number of `--founders`, and `None` for an agent that has neither.
     let expected_servers = config
         .terms()
         .and_then(|expectation| u16::try_from(expectation.expect()).ok())
@@ -57,13 +58,17 @@ pub(super) fn bootstrap_config(
     settings: &Settings,
     driver: Option<&dyn Driver>,
 ) -> bootstrap::Config {
+    // This is how a new server enters an existing cluster. Some kinds add themselves once they may start. If the driver
+    // can change the membership (`ability`), the leader's agent adds the server before it starts. Otherwise the server
+    // starts at once, and the agents do not arrange its membership.
     let join_method = match driver {
         Some(driver) if driver.kind().facts().takes_place_itself => ServerJoinMethod::ByItself,
         Some(driver) if driver.ability().is_some() => ServerJoinMethod::Admitted,
         Some(_) | None => ServerJoinMethod::Free,
     };
 
-    // Without a gossip key, anyone could join and issue an operator's directive.
+    // Without a gossip key, anyone could join and issue an operator's directive, such as `forget`, so a directive then
+    // applies only at the agent where it was issued.
     let directive_scope = if settings.encryption.is_some() {
         DirectiveScope::Everywhere
     } else {

@@ -37,9 +37,10 @@ impl DatacenterOutages {
                 .any(|lost| is_partly_back(lost, current))
     }
 
-    /// Returns one notice for each datacenter that has become unreachable or has recovered, and remembers the current
-    /// outages. The members that such a notice names are taken out of `failed` or `joined`, so that they are not
-    /// reported twice. `times` are the time of the notices and the time at which the change began.
+    /// Returns a notice for each unreachable datacenter that has members in `failed`, and for each recovered one that
+    /// has members in `joined`, and remembers the current outages. The members that such a notice names are taken out
+    /// of `failed` or `joined`, so that they are not reported twice. `times` are the time of the notices and the time
+    /// at which the change began.
     pub(super) fn update(
         &mut self,
         membership: &Membership,
@@ -47,6 +48,7 @@ impl DatacenterOutages {
         failed: &mut Vec<Subject>,
         times: (Instant, Instant),
     ) -> Vec<Event> {
+        // These have no live member, and lost at least two members at about the same time.
         let unreachable = datacenter::unreachable(membership);
 
         let mut notices = Vec::new();

@@ -40,7 +40,8 @@ pub(super) async fn run_checks(checks: Vec<EndpointCheck>, handle: Handle) -> In
     std::future::pending().await
 }
 
-/// Checks one endpoint for ever, and publishes whether it is passing or failing.
+/// Checks one endpoint for ever, and publishes whether it is passing or failing. It starts as failing (see
+/// `initial_results`), and failures below the threshold leave its state as it is.
 async fn run_check(check: &EndpointCheck, handle: &Handle) {
     let endpoint = &check.endpoint;
     let mut failures: u32 = 0;

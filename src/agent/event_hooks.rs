@@ -26,7 +26,8 @@ pub(crate) async fn run_hooks(hooks: Vec<AnyEventHook>, handle: Handle) {
 }
 
 /// Runs one hook command on each matching event, one run at a time, until the agent stops. Events that occur during a
-/// run are passed together, in order, to the next run.
+/// run are passed together, in order, to the next run, unless the bounded history has dropped them by then. A failed
+/// run is logged and not repeated.
 async fn run_hook(hook: AnyEventHook, handle: Handle) {
     let is_match = |event: &Event| event.kind == hook.event;
     let mut last_handled = 0;

@@ -265,6 +265,7 @@ impl EventLoop {
         tokio::pin!(stop);
         let mut has_stop_fired = false;
         let mut intake = DatagramIntake {
+            // One byte more lets gossip recognise an oversized datagram.
             buffer: vec![0; MAX_DATAGRAM + 1],
             time_limit: DATAGRAM_TIME_PER_ITERATION.0,
             since_timers: 0,
@@ -311,6 +312,7 @@ impl EventLoop {
         self.inputs.succession_store.wait_for_write().await;
         self.replies.leave_announced();
 
+        // A reset has stored a new identity. It leads to a restart even if `stop` has fired.
         if self.persister.is_reset() {
             AgentExit::StartOver
         } else if self.leaving.is_moving {
@@ -390,6 +392,7 @@ impl EventLoop {
             watch.handle_timeout(&mut self.machine, now);
         }
 
+        // This passes events between gossip and bootstrap, queues their messages, and refreshes the cached views.
         self.machine.finish_input(now);
     }
 
@@ -427,6 +430,7 @@ impl EventLoop {
             }
             WakeReason::Refresh => self.publisher.refresh(now),
             WakeReason::Command(command) => self.handle_command(command, now),
+            // The planner of membership changes updates the planners' shared state, and starts a survey of the agents.
             WakeReason::Planner(message) => {
                 self.rpc_router
                     .handle_planner_message(*message, &mut self.machine, now)
@@ -436,12 +440,13 @@ impl EventLoop {
             WakeReason::DialCompleted(dial) => self.handle_completed_dial(dial, now),
             WakeReason::Update(update) => self.handle_provider_updates(update, now),
             WakeReason::WriteCompleted(written) => self.handle_write_result(*written, now),
+            // A write of the voters that the agents agree on without a server has ended. A failed one is retried.
             WakeReason::SuccessionWritten(written) => {
                 self.inputs
                     .succession_store
                     .handle_result(written, &mut self.machine, now);
             }
-            // The caller reads the datagrams and runs the timers in every iteration, whatever woke the loop.
+            // Whatever woke the loop, the caller reads the datagrams next, and then decides whether the timers run.
             WakeReason::Datagrams | WakeReason::Timer => {}
         }
     }
@@ -513,6 +518,7 @@ impl EventLoop {
 
     /// Stores the provider update `first`, and all that are queued behind it.
     fn handle_provider_updates(&mut self, first: Update, now: Instant) {
+        // `update_provider` returns true if the update carries a new poll, and not just another change of status.
         let mut has_polled = self.publisher.update_provider(first);
         while let Some(update) = self.inputs.provider_updates.try_recv(now) {
             has_polled |= self.publisher.update_provider(update);
@@ -565,7 +571,7 @@ impl EventLoop {
         // The list is kept only in memory, to warn if it differs from the one that the agents have agreed on.
         self.machine.bootstrap().server_lists(voter_list, now);
 
-        // The applied index counts only if the server has answered this poll.
+        // The server's applied log index is reported in the planners' surveys, but only if it has answered this poll.
         let applied = if status.answers { status.applied } else { None };
         self.machine.council().note_applied(applied);
 
@@ -856,6 +862,8 @@ impl EventLoop {
             // Another process has used this node's key. `renew_key` restarts the agent under a new id, unless the
             // bootstrap state depends on the current one.
             Event::ForeignLife(_) => self.renew_key(),
+            // A running agent has this node's id. The one that started later stops gossiping, and `stopped` is true if
+            // that is this one.
             Event::DuplicateId { addr, stopped } => {
                 tracing::error!(other = %addr, stopped, "{}", Reason::DuplicateId { addr });
                 self.renew_key();

@@ -121,11 +121,13 @@ impl NameServerPool {
         if let Ok(Some(answer)) = result {
             return Ok(answer);
         }
+        // No server has returned records. A negative answer counts even if the others failed or time ran out.
         if let Some((_, absence)) = first_negative(&outcomes) {
             return Ok(ConclusiveDnsAnswer::Negative(absence));
         }
 
-        // Empty responses count as a negative answer only if every server gave one.
+        // An empty response does not prove that there are no records, so it counts as a negative answer only if every
+        // server gave one.
         let are_all_empty = outcomes
             .iter()
             .all(|outcome| matches!(outcome, Some(Ok(DnsResponseClass::Empty))));
@@ -217,6 +219,7 @@ impl NameServerPool {
                     return outcome;
                 }
             }
+            // If the retry finishes first, its outcome counts even if it is a failure.
             outcome = delayed_retry => return outcome,
         }
         retry.await

@@ -109,6 +109,7 @@ pub(crate) async fn service(
 
     resolve_targets(servers, targets, &mut found).await;
 
+    // If every target is `.`, there are no warnings either, and the empty result is a success.
     if found.addrs.is_empty() && !found.warnings.is_empty() {
         let problems = found.warnings.join("; ");
         let message = format!("no target of {name} has an address: {problems}");
@@ -200,6 +201,8 @@ async fn addresses(servers: &NameServerPool, name: &Name) -> Addresses {
         }
     }
 
+    // A failed query is reported even if the other one found addresses, because some may be missing. Of two negative
+    // answers, the one for AAAA decides whether the name is reported as nonexistent.
     let problem = if failure.is_some() {
         failure
     } else if !found.is_empty() {

@@ -78,6 +78,7 @@ impl ResolvConf {
             .filter_map(server)
             .take(MAX_SERVERS)
             .collect();
+        // Like the C library, fall back to a name server on this host.
         if servers.is_empty() {
             servers.push(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), DNS_PORT));
         }

@@ -139,7 +139,8 @@ pub(crate) fn normalize(mut response: Vec<u8>, query: &[u8], limit: usize) -> Ve
     let is_oversized = response.len() > limit;
     match response.as_mut_slice() {
         [_, _, flags, _, ..] if is_oversized => *flags |= TRUNCATED,
-        // No question, and an error code.
+        // No question, and an error code. NOERROR and NXDOMAIN are left for hickory to discard, because they would
+        // count as an answer about a name that the response does not mention.
         [_, _, _, flags, 0, 0, ..] if !matches!(*flags & CODE, NOERROR | NXDOMAIN) => {}
         _ => return response,
     }

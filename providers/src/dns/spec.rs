@@ -97,6 +97,7 @@ impl DnsSourceSpec {
 
         let name = parse_name(&keys, "name", &text)?;
         let port = keys.take_port()?;
+        // SRV records carry their own ports, so `port` selects A and AAAA records even for a name in the SRV form.
         let query = if port.is_none() && is_service(&text) {
             Query::Service(name)
         } else {

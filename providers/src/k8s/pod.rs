@@ -37,6 +37,7 @@ impl From<&DynamicObject> for Pod {
         Self {
             ip: status("podIP").and_then(|ip| ip.parse().ok()),
             host_ip: status("hostIP").and_then(|ip| ip.parse().ok()),
+            // The name goes into the URL path of the request for the node's zone, so an unsafe one is dropped.
             node: node.filter(|name| is_object_name(name)).map(str::to_owned),
             instance: Instance {
                 id: one_line_excerpt(pod.metadata.uid.as_deref().unwrap_or_default()),

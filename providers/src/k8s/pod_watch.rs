@@ -129,6 +129,8 @@ async fn run(query: PodQuery, latest: watch::Sender<Option<PodList>>) -> Infalli
     loop {
         let result = Box::pin(list_and_watch(&query, &latest)).await;
 
+        // An error is published only below, so pods in `latest` mean that no attempt has failed since a watch was last
+        // opened. The delay grows only while attempts fail before that point.
         let was_working = matches!(*latest.borrow(), Some(Ok(_)));
         delay = if was_working {
             MIN_RETRY_DELAY

@@ -69,6 +69,7 @@ impl StatefulSet {
             .request(api.get(&self.name))
             .await?;
 
+        // The pod is kept if this cannot be told, as with the update strategy `OnDelete`.
         let is_outdated = is_outdated(&set, &pod, ordinal) == Some(true);
         if is_outdated {
             // The pod may have been replaced since it was read.
@@ -82,6 +83,7 @@ impl StatefulSet {
                 .await?;
         }
 
+        // `connect` took the stored client, so after a failed request the next call creates a new one.
         self.client = Some(client);
         Ok(is_outdated)
     }

@@ -114,6 +114,7 @@ pub(crate) fn parse(text: &str) -> Result<Vec<Pair>, SpecSyntaxError> {
 /// Parses a whole spec. It may be inside the quotes that a shell would have removed, which a Compose list, a JSON
 /// array or an environment file passes on.
 pub(crate) fn parse_spec(text: &str) -> Result<Vec<Pair>, SpecSyntaxError> {
+    // Quoted text may parse as written and still be no spec, so that reading is trusted only if it has `provider`.
     let as_written = parse(text);
     if let Ok(pairs) = &as_written
         && pairs.iter().any(|pair| pair.key == "provider")
