@@ -228,21 +228,43 @@ impl Settings {
 
 /// Returns the shared configuration files named in the environment, or else the default ones.
 fn files() -> EnvConfigFiles {
-    // The SDK's "default" file is the one that the variable names, if it is set. A blank variable counts as unset here,
-    // so the file in `~/.aws` is then added by its path.
-    let mut files = EnvConfigFiles::builder();
+    let config = SharedFile::find("AWS_CONFIG_FILE", "config");
+    let credentials = SharedFile::find("AWS_SHARED_CREDENTIALS_FILE", "credentials");
+    file_set(config, credentials)
+}
 
-    if !is_blank("AWS_CONFIG_FILE") {
-        files = files.include_default_config_file(true);
-    } else if let Some(path) = existing_home_file("config") {
-        files = files.with_file(EnvConfigFileKind::Config, path);
-    }
+/// Where one of the two shared configuration files is.
+enum SharedFile {
+    /// The SDK finds it: through the variable if that is set, and otherwise in `~/.aws`.
+    Default,
+    /// In `~/.aws`. A blank variable counts as unset here but not for the SDK, which therefore needs the path.
+    At(PathBuf),
+    /// The variable is blank, and `~/.aws` has no such file.
+    Missing,
+}
 
-    if !is_blank("AWS_SHARED_CREDENTIALS_FILE") {
-        files = files.include_default_credentials_file(true);
-    } else if let Some(path) = existing_home_file("credentials") {
-        files = files.with_file(EnvConfigFileKind::Credentials, path);
+impl SharedFile {
+    fn find(variable: &str, name: &str) -> Self {
+        if !is_blank(variable) {
+            return Self::Default;
+        }
+        existing_home_file(name).map_or(Self::Missing, Self::At)
     }
+}
+
+fn file_set(config: SharedFile, credentials: SharedFile) -> EnvConfigFiles {
+    let files = EnvConfigFiles::builder();
+    let files = match config {
+        SharedFile::Default => files.include_default_config_file(true),
+        SharedFile::At(path) => files.with_file(EnvConfigFileKind::Config, path),
+        // The SDK panics if the set has no file at all.
+        SharedFile::Missing => files.with_contents(EnvConfigFileKind::Config, ""),
+    };
+    let files = match credentials {
+        SharedFile::Default => files.include_default_credentials_file(true),
+        SharedFile::At(path) => files.with_file(EnvConfigFileKind::Credentials, path),
+        SharedFile::Missing => files,
+    };
 
     files.build()
 }
@@ -256,6 +278,17 @@ fn existing_home_file(name: &str) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn two_missing_files_give_no_profile() {
+        let files = file_set(SharedFile::Missing, SharedFile::Missing);
+        let env = Env::from_slice(&[]);
+        let fs = Fs::from_slice(&[]);
+
+        let loaded = futures_util::FutureExt::now_or_never(source::load(&env, &fs, &files));
+        let profiles = EnvConfigSections::parse(loaded.unwrap().unwrap()).unwrap();
+        assert!(profiles.is_empty());
+    }
 
     fn settings(config: &str, profile: &str) -> Settings {
         let files = EnvConfigFiles::builder()
