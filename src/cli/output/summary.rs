@@ -1,6 +1,9 @@
 //! Builds the summary line that commands print above their tables: the state of the cluster and any action needed.
 
-use chronik_core::{membership::MemberStatus, quorum::QuorumStatus};
+use chronik_core::{
+    membership::MemberStatus,
+    quorum::{Basis, QuorumStatus},
+};
 
 use super::relative_time::{age, ago};
 use crate::{
@@ -34,10 +37,9 @@ pub(crate) fn quorum(quorum: &Quorum) -> String {
                 format!("NO QUORUM: {count}.{gone} {remedy}")
             }
         }
-        // After the bootstrap, `missing` includes the voters whose servers are still starting. Before it, `missing` is
-        // empty unless a server's agent is gone or silent, which also leads to the second message.
         QuorumStatus::Forming => {
-            if quorum.missing.is_empty() {
+            // After the bootstrap, `missing` has the voters whose servers are still starting.
+            if quorum.basis == Basis::Expect || quorum.missing.is_empty() {
                 "There is no cluster yet, and no quorum: \
                  `chronik-agent bootstrap` shows what it is waiting for."
                     .to_owned()
@@ -193,7 +195,6 @@ pub(crate) fn bootstrap(response: &BootstrapResponse) -> String {
 mod tests {
     use super::*;
     use crate::api::Time;
-    use chronik_core::quorum::Basis;
 
     #[test]
     fn quorum_summary_ends_with_suggested_fix() {
@@ -252,6 +253,14 @@ mod tests {
             quorum(&conflict),
             "NO QUORUM: the agent at 10.0.0.2:7946 has this node's id."
         );
+        let before_bootstrap = Quorum {
+            status: QuorumStatus::Forming,
+            basis: Basis::Expect,
+            missing: vec![missing("n2")],
+            reasons: vec![],
+            ..lost
+        };
+        assert!(quorum(&before_bootstrap).starts_with("There is no cluster yet"));
         let back = Quorum {
             status: QuorumStatus::Quorate,
             voters_alive: 3,
