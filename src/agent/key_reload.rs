@@ -85,8 +85,9 @@ pub(super) async fn watch_key_file(
         // Disk I/O may be slow, so it runs on a blocking thread.
         let file = path.clone();
         let reload = tokio::task::spawn_blocking(move || {
-            let keyring = reload_keyring(&file, change.as_ref());
-            (key_file::version(&file), keyring)
+            // The version is read first, so that a file which is replaced meanwhile is loaded at the next poll.
+            let version = key_file::version(&file);
+            (version, reload_keyring(&file, change.as_ref()))
         });
         let Ok((version, keyring)) = reload.await else {
             continue;
