@@ -225,9 +225,9 @@ async fn run_until_restart(
         () = reloader.serve(&handle) => return Err(AgentError::TaskEnded("configuration")),
     };
 
-    // A second one aborts it.
+    // A second one aborts it. After a signal, the process exits even if a reset has asked for a restart.
     tokio::select! {
-        ended = running => ended,
+        ended = running => ended.map(|_| AgentExit::Left),
         () = signals.next_stop() => Err(AgentError::Aborted),
     }
 }
