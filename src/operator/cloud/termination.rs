@@ -127,7 +127,8 @@ struct PendingCheck {
 }
 
 impl InstanceChecks {
-    /// Returns the instances that the agent `me` should ask the cloud about now.
+    /// Updates the confirmations and the schedule from `members`, and returns the instances that the agent `me` should
+    /// ask the cloud about now, the most overdue first. Returns none during the pause after the last request.
     pub(crate) fn due(&mut self, members: &[CloudMember], me: NodeId, now: Instant) -> Vec<String> {
         self.expire_confirmations(members, now);
         self.update_schedule(members, me, now);

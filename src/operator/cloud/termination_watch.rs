@@ -185,6 +185,7 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
             snapshot.discovery.index != discovery_index
                 || snapshot.membership.members.values().any(is_in_doubt)
         };
+        // The wait fails only once the agent has stopped, which leaves nothing to do.
         if checks.is_idle() && handle.wait_for(has_work).await.is_err() {
             return std::future::pending().await;
         }

@@ -206,6 +206,7 @@ fn find_data_dir(args: &ExecArgs, output: &mut Output<'_>) -> Result<Option<Path
     }
 
     let dir = configuration.choose_data_dir(named, output)?;
+    // A built-in template means a supported server, whose data must be checked before it starts.
     if dir.is_none() && configuration.has_built_in_template() {
         return Err(NO_DATA_DIR.into());
     }
@@ -237,8 +238,8 @@ async fn start_without_data_dir(
         // decision as it gives it.
         requester = DecisionRequester::Server;
     } else {
-        // This command is not the server. It first waits until an agent that may be a copy has left its quarantine, and
-        // it asks as a launcher, so that the agent records no start.
+        // This command is not the server. It first waits out any quarantine, in which an agent holds back because its
+        // state may be a copy from another host. It then asks as a launcher, so that the agent records no start.
         if let Outcome::TimedOut = clone::wait(client, None, waiting).await? {
             return Ok(End::Exit(Outcome::TimedOut));
         }

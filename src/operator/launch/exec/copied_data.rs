@@ -19,7 +19,8 @@ use crate::{
 /// The pause after a failure. An attempt may copy the whole database.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Does the next part of `task`, if any is left.
+/// Does the next part of `task`, if any is left, on data that was copied from another host. A rejoin discards the copy
+/// by moving it aside, and a detach turns it into a separate cluster. A failure returns `Blocked` after a pause.
 ///
 /// `task.detach` is `None` for a rejoin. For a detach, it is the server id in the copied data.
 pub(super) async fn advance(

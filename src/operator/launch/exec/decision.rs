@@ -79,13 +79,16 @@ impl Decision {
             has_state: found.has_state,
             cluster_id: None,
             group: found.group.clone(),
+            // No heartbeats follow, so the agent must not take their absence for a server that is down.
             once: true,
             begun,
             starts: found.starts,
             unwritten: found.unwritten,
         };
 
+        // A launcher announces each start itself, so the agent does not take a mere read of the decision for one.
         let mut path = "/v1/server?launcher=true".to_owned();
+        // This is the cluster id in the server's previous configuration. It only guides `bootstrap adopt`.
         if let Some(id) = found.configured_cluster {
             path += &format!("&configured_cluster={id}");
         }
@@ -105,8 +108,9 @@ impl Decision {
         }
     }
 
-    /// Returns what this decision means for the resume record. Only a plain `resume` in an established cluster confirms
-    /// the record. A `wait` is judged by its causes, and any other decision rejects the record.
+    /// Returns what this decision means for the resume record, the file from which a voter can restart without its
+    /// agent. Only a `resume` in an established cluster confirms the record, and not with `recover`, which makes the
+    /// server the only voter. A `wait` is judged by its causes, and any other decision rejects the record.
     pub(super) fn assessment(&self) -> Assessment {
         let BootstrapResponse {
             decision,
@@ -215,7 +219,8 @@ impl Decision {
     }
 
     /// Renders the server's command, and writes its configuration files. Pass `data` if the server already has data.
-    /// Files that the server itself maintains are then not overwritten; only the peer addresses in them are updated.
+    /// Files that the server itself maintains are then kept, unless `--rewrite` or a recovery replaces them, and only
+    /// the peer addresses in them are updated.
     pub(super) async fn prepare(
         &self,
         client: &Client,

@@ -263,6 +263,7 @@ impl Launcher<'_, '_, '_> {
         // An interrupted move of old data is completed first, so that a part of the data is not taken for all of it.
         old_data::finish_move(self.dir, self.waiting)?;
         round.recorded = RecordedServer::open(self.dir, self.command, self.configuration)?;
+        // The record is gone or unusable, or the directory does not hold the very data that it describes.
         let Some(recorded) = &round.recorded else {
             findings.is_other_data = true;
             return Ok(Next::Check);
@@ -330,12 +331,14 @@ impl Launcher<'_, '_, '_> {
         Ok(decision)
     }
 
+    /// Asks the agent for its settings, and derives the server's driver and directories without writing there.
     async fn locate(&mut self) -> Result<Location, CliError> {
         let client = self.client;
         let response = self
             .waiting
             .retry(async || client.get("/v1/info", Duration::ZERO).await)
             .await?;
+        // The response is parsed twice, because the public type of `info` lacks the newer settings.
         let newer: NewerInfo = client.parse("/v1/info", &response)?;
         let info = client.parse("/v1/info", &response)?;
 
@@ -359,6 +362,8 @@ impl Launcher<'_, '_, '_> {
         running_settings::keep_name(self.client, &server.data, self.waiting).await?;
 
         let found = server.data.inspect();
+        // The request reports the data, and deletes the resume record if the agent objects. The decision is asked for
+        // again later. An inspection error is kept in `found`, because a rebuild may replace unreadable data.
         if let Ok(found) = &found {
             self.request_decision(found).await?;
         }
@@ -447,6 +452,7 @@ impl Launcher<'_, '_, '_> {
                 (location.dirs.clone(), report)
             }
         };
+        // The agent is told the version of the installed server, and the cluster version in its data.
         if let Some(installation) = &self.installation {
             round.installed_version = installation.exact_version(self.command);
             round.stored_version = installation.stored_version(&dirs);
@@ -488,6 +494,8 @@ impl Launcher<'_, '_, '_> {
                     self.waiting.fails_fast && decision.assessment() == Assessment::Unknown;
                 round.agent_problem = decision.response.why();
 
+                // If a recovery has replaced the data's cluster, a withheld start counts as old data. A start is also
+                // withheld until the condition of `--for` is met.
                 let is_replaced = round.verdict.is_replaced && found.has_state;
                 facts.permission =
                     Some(permission(&decision, opened.is_condition_met, is_replaced));
@@ -554,6 +562,7 @@ impl Launcher<'_, '_, '_> {
         }
 
         let server = &*opened.server;
+        // An adopted server whose id is its name keeps the name under which it ran, once its agent announces that.
         running_settings::keep_name(self.client, &server.data, self.waiting).await?;
 
         let was_readable = opened.found.is_ok();
@@ -647,7 +656,8 @@ impl Launcher<'_, '_, '_> {
         Ok(next)
     }
 
-    /// Waits for the condition of `--for` and then for the decision, until the next report is due.
+    /// Waits for the condition of `--for` and then for the decision, until the next report is due. Ends `exec` on a
+    /// `conflict` or once `--timeout` has expired. Otherwise, notes whether both were met, and begins a new round.
     async fn await_decision(
         &mut self,
         opened: &mut Opened,
@@ -754,7 +764,8 @@ impl Launcher<'_, '_, '_> {
             }
         }
 
-        // The agent has accepted this data, and watches it from here on.
+        // The agent has accepted this data, and watches it from here on. That ends the need for the marker of a run
+        // without an agent, and for the list of voters that were seen in a newer cluster.
         std::fs::remove_file(server.dirs.dir.join(EJECTED_FILE)).ok();
         std::fs::remove_file(server.dirs.dir.join(SUCCESSORS_FILE)).ok();
 
@@ -797,7 +808,8 @@ impl Launcher<'_, '_, '_> {
             .await
     }
 
-    /// Sets up the restorer and the recorder that must run beside the server, if any.
+    /// Sets up what must run beside the server, if anything: the restorer, which does this host's part in a recovery,
+    /// and the recorder, which keeps the resume record of a server that may restart without its agent.
     fn supervision(
         &self,
         server: &Arc<LocalServer>,
@@ -855,12 +867,15 @@ fn starting_report(
     } else {
         LaunchStage::StartingEmpty
     };
+    // A server that keeps failing is rebuilt from the other members only if its data can be moved aside. That check
+    // lists every file, so it is made only after a failed start.
     let may_need_rebuild = round.verdict.has_start_failed && round.verdict.allows_rebuild;
 
     round.with_versions(DiskReport {
         stage,
         can_move_data: may_need_rebuild && server.check_movable().is_ok(),
         committed_index: opened.report.committed_index,
+        // This is a likely cause of failure, such as a full disk. It is shown only if the server then fails.
         obstacle: symptoms::observe(server, prepared),
         old_copies: Some(space::old_copies(&server.dirs)),
         ..DiskReport::default()

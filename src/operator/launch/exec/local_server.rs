@@ -83,6 +83,7 @@ fn use_local_tls_paths(
 
 impl Location {
     /// Selects the driver by the agent's `--server` and, if `uses_defaults`, the templates that the user has not given.
+    /// `uses_defaults` is false for a command that does not start the server, such as one with `--for joined`.
     pub(super) fn new(
         mut info: api::Info,
         mut settings: NewerSettings,

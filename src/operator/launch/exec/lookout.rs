@@ -55,6 +55,7 @@ pub(super) async fn watch(
     let mut lookout = Lookout::default();
     let mut identity = None;
     loop {
+        // The voters are asked while the agent is absent, and until each has been seen in this server's cluster.
         let is_due = |view: &AgentView| {
             let names = view.voters.iter().map(|voter| &*voter.name);
             lookout.is_due(names, view.is_supervised)
@@ -113,8 +114,9 @@ async fn check_voters(
         return successor;
     }
 
-    // Without an agent, the marker is set while the server may have writes that the others lack. It is removed only
-    // once every voter lists this server again, even if it is from an earlier run.
+    // Without an agent, the marker is set while the server may have writes that the others lack. This removes it only
+    // once every voter lists this server again, even if it is from an earlier run. An agent that returns and confirms
+    // the server has it removed too.
     let has_all_voters = answers
         .iter()
         .all(|voter| voter.answer == Answer::ListsServer);

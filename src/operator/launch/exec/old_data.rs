@@ -33,8 +33,8 @@ pub(super) struct OldDataCheck {
 impl OldDataCheck {
     /// Returns the agent's evidence for a move, or the reason why the data stays. `found` is `None` for unreadable data.
     ///
-    /// The agent is asked at most once per [`CHECK_INTERVAL`]. In between, and if it gives no verdict on this very
-    /// data, the last reason is repeated.
+    /// The agent is asked one [`CHECK_INTERVAL`] after the first call, and then at most once per interval. In between,
+    /// and if it gives no verdict on this very data, the last reason is repeated.
     pub(super) async fn ask(
         &mut self,
         client: &Client,
@@ -123,6 +123,7 @@ impl OldDataCheck {
                 Ok(())
             }
             Err(why) => {
+                // `WouldBlock` means that data was moved aside recently, and the back-off after that has not ended.
                 let kind = if why.kind() == std::io::ErrorKind::WouldBlock {
                     ObstacleKind::Delayed
                 } else {

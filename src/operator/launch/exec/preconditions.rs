@@ -37,8 +37,9 @@ use crate::{
 /// changes made while it was down. Learning them takes two seconds on a busy host.
 const STARTUP_SYNC_WINDOW: Duration = Duration::from_secs(5);
 
-/// Waits for an agent that started only seconds ago. It may not know yet that this server was removed, or that peer
-/// addresses have changed. The delay is bounded even if the wall clock jumps.
+/// Returns an obstacle while the agent has started only seconds ago. It may not know yet that this server was removed,
+/// or that peer addresses have changed. The delay is bounded even if the wall clock jumps. The outer error is a failure
+/// of the check itself.
 pub(super) async fn sync(
     client: &Client,
     server: &LocalServer,
@@ -71,7 +72,9 @@ pub(super) async fn sync(
 }
 
 /// Has the founders agree again if they were chosen before their agents had `--server`, and so without the endpoint
-/// that every start needs. The override is not forced, so a founder whose server has started refuses it.
+/// that every start needs. It sends an override, a request to replace the agreed founders, that names the same ones,
+/// and returns an obstacle until the decision has their endpoints. The override is not forced, so a founder whose
+/// server has started refuses it.
 pub(super) async fn founders(
     client: &Client,
     server: &LocalServer,
@@ -152,6 +155,7 @@ pub(super) fn package_data(
     decision: &Decision,
     waiting: &mut WaitProgress<'_, '_>,
 ) -> Result<(), Obstacle> {
+    // The check needs a driver that can read the data, and knows the subdirectory that the package's service uses.
     let DataDir::DriverInspected { driver, dirs, .. } = &server.data else {
         return Ok(());
     };
@@ -318,6 +322,7 @@ async fn check_successors(
 }
 
 /// Returns the names of the servers' agents that have been in contact for long enough to have reported a recovery.
+/// Returns none if the request fails, so that no evidence of a recovery is dropped.
 async fn settled_agents(client: &Client) -> BTreeSet<String> {
     let Ok(servers) = client
         .get_json::<api::Members>(running_settings::SERVERS_PATH)
@@ -328,6 +333,7 @@ async fn settled_agents(client: &Client) -> BTreeSet<String> {
 
     let mut names = BTreeSet::new();
     for member in servers.members {
+        // `since` is the last change of status. `last_heard_s` is absent for a member known only through others.
         let since_ms = u64::try_from(member.since.0.as_millisecond()).unwrap_or_default();
         let age = Duration::from_millis(data_dir::unix_ms().saturating_sub(since_ms));
         if member.status == MemberStatus::Alive

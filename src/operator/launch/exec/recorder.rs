@@ -131,11 +131,12 @@ impl Recorder {
             {
                 index = Some(decision.response.index);
                 let assessment = decision.assessment();
+                // The agent objects to a restart on this data. The deletion makes that hold even if the agent dies.
                 if assessment.revokes_record() {
                     self.revoke().await;
                 }
-                // Only a server that has started from the record, and that the agent has not confirmed since, is
-                // stopped here.
+                // `Unsafe` means data that is rolled back or copied, which the peers would not notice. Only a server
+                // that has started from the record, and that the agent has not confirmed since, is stopped here.
                 if assessment == Assessment::Unsafe && !self.is_confirmed {
                     return decision.response.why();
                 }

@@ -183,8 +183,9 @@ impl Restorer {
             .await)
     }
 
-    /// Attempts `task`, unless a failure is too recent, and records the result. A recovery without the store holds the
-    /// server back for as long as it makes no progress.
+    /// Attempts `task`, unless a failure is too recent, and records the result. Returns `Changed` on success.
+    /// Otherwise, a recovery without the backup store returns `Blocked`, unless it falls back to a recovery in place.
+    /// One with the store returns `Unchanged`, and leaves it to the agent's decision to hold the server back.
     async fn attempt_task(
         &mut self,
         client: &Client,
@@ -257,7 +258,8 @@ impl Restorer {
     }
 
     /// Carries out `task` on the stopped server's data, and returns a message about it. Returns `None` if the task is
-    /// already done, or does not apply.
+    /// already done, or does not apply. To stage is to build a new cluster's data beside the present data, and to
+    /// install is to put it in that data's place.
     async fn carry_out(
         &mut self,
         client: &Client,
@@ -366,7 +368,8 @@ impl Restorer {
 
         match task {
             Task::Stop => true,
-            // The server's own data can be staged only once it has stopped.
+            // A recovery without the store uses the server's own data, which can be staged only once it has stopped.
+            // The server keeps running if it is already recovering in place, or if staging is not possible.
             Task::Stage(wanted) if wanted.is_local() => !self.is_in_place && self.can_stage(),
             Task::Stage(wanted) => {
                 self.stage_beside_server(client, wanted, report).await;
@@ -377,8 +380,8 @@ impl Restorer {
         }
     }
 
-    /// Stages a backup while the server runs. Does nothing if the backup is already staged, or if `report` says that
-    /// this order has failed.
+    /// Stages a backup while the server runs. Does nothing if it is already staged, if `report` says that this order
+    /// has failed, or if `wanted` names no backup: the server's own data can be staged only once it has stopped.
     async fn stage_beside_server(
         &mut self,
         client: &Client,
@@ -420,13 +423,15 @@ impl Restorer {
         } else {
             self.describe()
         };
+        // `is_running` says that this launcher has started the server, so it stays true after the exit.
         let report = LauncherReport {
             is_running: true,
             shutdown: Some(step),
             ..described
         };
 
-        // Without a response, or without a part in a last backup, there is nothing more to do.
+        // Without a response, or without a part in a last backup, there is nothing more to do. `Wait` means that the
+        // agent is deciding, or taking the backup itself. The only other instruction asks for an export.
         loop {
             let instruction = send(client, &report).await?;
             if instruction.last_backup? != LastBackup::Wait {
@@ -552,6 +557,7 @@ impl Restorer {
             error,
             failed_order,
             version: self.snapshots.version(&self.server.command).map(Into::into),
+            // This tells the agent that this release of `exec` can stage a backup while the server runs.
             can_prepare: true,
             can_export: self.snapshots.can_export() && !self.has_exported,
             free_bytes: is_urgent.then(|| self.bytes_for_staging()),
@@ -618,6 +624,7 @@ impl Restorer {
     ) -> io::Result<String> {
         self.check_movable(report.is_running)?;
 
+        // `prepare` begins by removing whatever was staged before.
         report.staged = None;
         let mut work = Box::pin(self.prepare(client, restoration));
         if let Ok(result) = timeout(LONG_ATTEMPT, keep_reporting(client, &report, &mut work)).await

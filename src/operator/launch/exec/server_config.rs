@@ -264,8 +264,9 @@ impl ServerConfigArgs {
         }
     }
 
-    /// Fails if `words` would start a known server as a cluster of its own. Returns a warning instead if the server
-    /// `has_data` and has always run without a generated file, because that data may name its members.
+    /// Fails if `words` would start a known server as a cluster of its own. Returns a warning instead if the server has
+    /// always run without a generated file, and either `has_data`, which may name its members, or is of a kind that can
+    /// be joined later.
     pub(crate) fn require_cluster_settings(
         &self,
         words: &[OsString],
@@ -351,6 +352,7 @@ impl ServerConfigArgs {
 
         for (template, path) in self.templates_with_outputs() {
             let rules = template.rules();
+            // Each template gets its own copy of the variables, with defaults from the server's own configuration.
             plan.launch.programs = rules.programs;
             let mut renderer = renderer.clone();
             (rules.set_defaults)(&plan.launch, &plan.files, &mut renderer)?;

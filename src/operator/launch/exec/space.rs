@@ -86,7 +86,8 @@ pub(super) async fn watch(server: &LocalServer, api: &ApiFlags) -> Defragmentati
     }
 }
 
-/// Measures the volumes, and prepares a defragmentation if `tool` can make one. Blocks.
+/// Measures the volumes, and prepares a defragmentation if `tool` can make one. With `lists_files`, also measures the
+/// data, and on a nearly full volume the copies that were moved aside, whose deletion would free space. Blocks.
 fn inspect(
     tool: Option<&dyn Defrag>,
     command: &[OsString],
@@ -102,6 +103,7 @@ fn inspect(
         }
     }
 
+    // The agent takes the first volume for the data's, so the list ends at one that cannot be measured.
     report.volumes = all(dirs).map_while(|dir| VolumeSpace::of(dir)).collect();
     if lists_files {
         if report.volumes.iter().any(VolumeSpace::is_nearly_full) {

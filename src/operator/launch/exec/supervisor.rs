@@ -103,7 +103,7 @@ enum RestartCause {
     Defragmentation(space::Defragmentation),
 }
 
-/// Runs `server`, and exits with its status. If the agent has it stopped, starts `exec` again instead.
+/// Runs `server`, and exits with its status. If it must be stopped for a `RestartCause`, starts `exec` again instead.
 pub(super) async fn run(
     server: &Command,
     mut supervised: Supervised,
@@ -281,7 +281,8 @@ impl Server {
         let report = async |step| restorer.report_shutdown(&api.client().ok()?, step).await;
         let can_export = restorer.snapshots().can_export();
 
-        // A server whose data cannot be exported after it has stopped is backed up while it still runs.
+        // A server whose data cannot be exported after it has stopped is backed up while it still runs. The report
+        // returns once the agent is done. The timeout, a second stop signal or the server's exit ends the wait early.
         if !can_export {
             self.during(timeout(LIVE_BACKUP_TIMEOUT, report(Shutdown::Begun)))
                 .await
@@ -331,7 +332,8 @@ impl Server {
     }
 }
 
-/// Waits until a recovery or the agent's decision requires the server to stop, and returns the time that it has for that.
+/// Waits until the server must stop, and returns the time that it has for that. The restorer stops it for a recovery.
+/// The recorder stops it if another voter serves a newer cluster, or if the agent finds a start without it unsafe.
 async fn await_objection(
     server: &LocalServer,
     restorer: Option<&mut Restorer>,

@@ -99,6 +99,7 @@ fn address_in_use(server: &LocalServer, prepared: &Prepared) -> Option<SocketAdd
             continue;
         }
 
+        // An endpoint with a host name instead of an IP address is not checked.
         if let Some((_, address)) = endpoint.of(&prepared.endpoints)
             && let Ok(addr) = address.parse()
             && is_in_use(addr)
@@ -109,12 +110,14 @@ fn address_in_use(server: &LocalServer, prepared: &Prepared) -> Option<SocketAdd
     None
 }
 
-/// Returns the obstacle if `dir` is not writable, or its volume is full.
+/// Returns the obstacle if `dir` is not writable, or its volume is full. An error that proves no fault of the volume,
+/// such as a missing directory, gives none.
 fn of_volume(dir: &Path) -> Option<Obstacle> {
     let name = dir.display();
     if let Err(error) = access(dir, Access::WRITE_OK).map_err(io::Error::from) {
         let detail = format!("cannot write to {name}: {error}");
         if error.kind() == ErrorKind::PermissionDenied {
+            // The server may run as another user, so this is only a possible cause if it keeps exiting.
             return Some(exits_and(&format!("`exec` {detail}")));
         }
         return mounts::disk_fault(&error).map(|kind| kind.because(detail));

@@ -45,7 +45,8 @@ pub(super) struct ServerTls {
     pub(super) template_variables: Vec<(&'static str, Value)>,
 }
 
-/// Returns `None` without automatic TLS.
+/// Describes the server's certificate, with its names and lifetime, and issues nothing. Returns `None` without
+/// automatic TLS.
 fn host_certificate(server: &LocalServer, endpoints: &Endpoints) -> Option<HostCertificate> {
     let settings = &server.settings.tls;
     let config = &server.info.config;
@@ -61,7 +62,7 @@ fn host_certificate(server: &LocalServer, endpoints: &Endpoints) -> Option<HostC
     }
     names.push(config.node_name.to_string());
 
-    // Any other server would go on presenting its first certificate.
+    // A server that cannot load a renewed certificate gets no lifetime, so its certificate lasts as long as the CA.
     let is_reloaded = server.managed_tls().is_some() || server.configuration.tls_reload.is_some();
     let lifetime = is_reloaded.then_some(settings.lifetime.0);
     let dir = std::path::absolute(&server.dirs.dir).unwrap_or_else(|_| server.dirs.dir.clone());
@@ -190,6 +191,7 @@ impl ServerTls {
             files: &server.tls_files(),
             allows_plain,
         };
+        // The driver first moves a member with a plain peer port to TLS, if that is safe.
         let schemes = managed.settle_schemes(&member).await;
 
         let own_scheme = if schemes.plain.is_some() {
@@ -200,6 +202,7 @@ impl ServerTls {
         self.template_variables.extend([
             ("scheme", json!(own_scheme)),
             ("peer_schemes", json!(schemes.listed)),
+            // This skips the check against the peer scheme in the data, which that move may have made outdated.
             ("peer_url_updated", json!("true")),
         ]);
         self.plain = if allows_plain {
@@ -251,6 +254,7 @@ impl ServerTls {
     /// Renews the certificate if that is due, and adds any problem to `findings`. Returns true if it was renewed.
     async fn refresh(&mut self, findings: &mut Vec<Finding>) -> bool {
         let mut certificate = self.certificate.clone();
+        // `kept` holds the CAs that the running server has loaded. A new CA is used only if those trust it.
         let trusted = self.certificate.kept.clone();
         // A hung disk must not keep signals from reaching the server.
         let refreshing = spawn_blocking(move || {
@@ -262,6 +266,7 @@ impl ServerTls {
         };
         self.certificate = certificate;
 
+        // A retired CA is one that the CA file has dropped, but that the server trusts until it restarts.
         let trusts_retired_ca = self.certificate.trusts_retired_ca();
         if let Some(finding) = finding {
             findings.push(finding);
@@ -299,6 +304,7 @@ async fn still_needed(
 
     let voters = decision.voter_endpoints();
     let files = server.tls_files();
+    // NATS sends a line before the TLS handshake. A voter that presents no chain, as when it is down, keeps no CA.
     let has_greeting = server.flag().is_some_and(|flag| flag.kind() == Kind::Nats);
     let handshakes = voters
         .iter()
@@ -367,7 +373,8 @@ pub(super) async fn serves_under_newer_ca(
         return false;
     };
 
-    // A rotated CA is always in the chain, signed by its predecessor.
+    // `HOST_NAME` is the CommonName of every host's certificate. A rotated CA is always in the chain, signed by its
+    // predecessor.
     let is_newer = leaf.subject.contains(HOST_NAME)
         && issuers
             .iter()
