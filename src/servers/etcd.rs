@@ -118,8 +118,9 @@ impl Etcd {
         }
     }
 
-    /// Submits one membership change to etcd. If the member to remove is the local one, this transfers the leadership
-    /// instead and then fails, so that the new leader's agent removes it.
+    /// Submits one membership change to etcd. The agent calls this only while its member leads. So if the member to
+    /// remove is the local one, this transfers the leadership instead and then fails, and the new leader's agent
+    /// removes it.
     async fn change_members(&self, change: &MemberChange) -> Result<(), ServerRequestError> {
         let poll = self.local.read_from_api().await?;
 
@@ -233,7 +234,7 @@ impl Etcd {
 }
 
 /// Chooses the voter to transfer leadership to: the next running voter after the local member, in id order. Repeated
-/// transfers therefore reach every voter.
+/// transfers therefore reach every running voter.
 ///
 /// If no other voter is known to be up, one whose health is unknown is chosen. That is safe, because Raft abandons a
 /// transfer to a member that does not catch up.
@@ -251,6 +252,7 @@ fn successor<'a>(poll: &'a ServerPollResult, health: &MemberHealth) -> Option<&'
     let first_up = other_voters
         .iter()
         .find(|voter| health.up.contains(&voter.member));
+    // A voter's health is unknown if its peer port listens, but rejects the agent or is not understood.
     let first_unknown = other_voters
         .iter()
         .find(|voter| health.unknown.contains_key(&voter.member));

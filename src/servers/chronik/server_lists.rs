@@ -50,7 +50,7 @@ struct Server {
 /// The result of the latest request for a server's partitions.
 #[derive(Debug, Clone, Default)]
 pub(super) enum List {
-    /// No request has finished.
+    /// No request has finished, or the server is a peer whose version does not replicate, so its list is not read.
     #[default]
     Unknown,
     /// The server does not answer at its address.
@@ -179,7 +179,8 @@ impl Servers {
     }
 
     /// Forgets the servers that are not among `voters`. Marks a server as stalled if it has named no Raft leader for
-    /// `STALL_TIMEOUT`, although a majority of the voters has named the same one in that time.
+    /// `STALL_TIMEOUT`, although a majority of the voters has named the same one in that time. The driver treats a
+    /// stalled server as down, and ignores its list.
     fn review(&mut self, voters: &[u16]) {
         self.0.retain(|id, _| voters.contains(id));
 
@@ -240,6 +241,8 @@ impl Server {
         let List::Finished { began, status } = &mut self.list else {
             return;
         };
+        // This edits the stored list. In each partition that this server leads, a follower stays among the in-sync
+        // replicas only once it has shown no lag, or has been listed for a grace period.
         self.in_sync
             .confirm(id, &mut Arc::make_mut(status).partitions, *began);
 
@@ -315,6 +318,7 @@ impl Reply {
 async fn read_list(api: &AdminApi) -> Reply {
     let began = now();
     let result = api.status(STATUS_TIMEOUT).await;
+    // The pause is zero, unless the list was long or the request timed out. Then it grows with the time taken.
     let pause = pause_after(now() - began, &result);
 
     let list = match result {

@@ -62,7 +62,7 @@ enum PeerList {
     Listed(Status),
     /// The voter is running, but the request failed, for example because it has another API key.
     Withheld(String),
-    /// The voter does not answer at its address.
+    /// The voter has no address, or nothing at its address has identified itself as that voter.
     Absent(String),
     /// The start does not depend on it.
     NotAsked,
@@ -80,7 +80,8 @@ impl ChronikStartGuard {
     /// Decides whether the server may start, without using the cached obstacle.
     ///
     /// Returns `Ok(None)` if it can start as it is, and a step that stores its topics if its version may forget them.
-    /// An obstacle means that its version does not fit the data or the other servers, or that it must wait.
+    /// An obstacle means that its version does not fit the data or the other servers, that it would delete messages, or
+    /// that it must wait. A joining server is one without data, in a cluster that it did not found.
     async fn check_now(
         &self,
         start: &ServerStart<'_>,
@@ -170,8 +171,9 @@ impl ChronikStartGuard {
         let mut wait = previous_wait.unwrap_or_else(|| JoinWait::new(now()));
         let reason = match lists_with_leader.values().next() {
             Some(status) => {
-                // Any list from a server with a Raft leader names the partitions. `obstacle` waits for Chronik to
-                // reassign them, and for those that this server leads to fail over.
+                // Any list from a server with a Raft leader names the partitions, but only a partition's leader knows
+                // its in-sync replicas. `obstacle` waits for Chronik to reassign the partitions, and for those that
+                // this server leads to fail over. It gives up on the failover once all others have run for a timeout.
                 let partitions = with_leaders_in_sync(status, &lists_with_leader);
                 wait.obstacle(start.me, &partitions, are_all_running, now())
             }
@@ -371,7 +373,8 @@ fn data_dir(attested: &Path, outputs: &[PathBuf], set: &[(String, String)]) -> P
     given.or(configured).unwrap_or_else(|| attested.to_owned())
 }
 
-/// Infers from the files in `dir`, or from `--set data_version`, which version wrote the data.
+/// Infers from the files in `dir` which version wrote the data. `--set data_version` counts only if there is data and
+/// it lacks the marks of a replicating version.
 fn data_origin(dir: &Path, set: &[(String, String)]) -> Result<DataOrigin, Obstacle> {
     let has = |name: &str| dir.join(name).exists();
     // Only replicating versions create these two entries.
@@ -398,7 +401,8 @@ fn data_origin(dir: &Path, set: &[(String, String)]) -> Result<DataOrigin, Obsta
     })
 }
 
-/// Runs `chronik-server --version`. Returns `None` if a container or a script hides the program.
+/// Runs `chronik-server --version`. Returns `None` if a container or a script hides the program, or if it fails or
+/// prints no version.
 ///
 /// `given` holds the variables from `--env`.
 async fn installed_version(command: &[OsString], given: &[(String, String)]) -> Option<Version> {

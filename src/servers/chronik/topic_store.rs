@@ -53,7 +53,7 @@ const DELETED_TOPICS: &str = "deleted-topics";
 const SEGMENT_MODE: u32 = 0o644;
 /// The shortest pause between two comparisons with the running servers.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A peer's list may take this long, and three times as long as the local one.
+/// A peer's list may take this long, plus three times as long as the local one took.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The most topics that one message names.
 const MAX_NAMES: usize = 5;
@@ -79,8 +79,9 @@ pub(super) fn exists(dir: &Path) -> bool {
 impl TopicStore {
     /// Reads the stored topics, and updates them from the `lists` of the running voters. It writes nothing.
     ///
-    /// # Errors Fails if the data cannot be read, or if the server would delete the messages of a topic that is not
-    /// known to have been deleted.
+    /// # Errors
+    /// Fails if the data cannot be read, or if the server would delete the messages of a topic that is not known to
+    /// have been deleted.
     pub(super) fn open(
         local: AdminApi,
         peers: BTreeMap<u16, Option<AdminApi>>,
@@ -182,6 +183,8 @@ impl TopicStore {
         let mut saved = self.catalog.clone();
         let mut last_problem = None;
         loop {
+            // The segment is dated before the lists are read. The next start then applies every change that the server
+            // has logged since, including one that the lists just missed.
             let listed_at = wall_time();
             let (mut result, pause) = self.compare().await;
             if result.is_ok() && !self.catalog.has_same_topics(&saved) {

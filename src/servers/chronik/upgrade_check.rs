@@ -32,6 +32,7 @@ impl DataOrigin {
 
 /// Returns why the `installed` version must not start, given the versions of the other voters that answer.
 pub(super) fn refusal(installed: Version, data: DataOrigin, peers: &[Version]) -> Option<String> {
+    // Versions are compatible if both are older than 2.12, or neither is. Here, 2.12 and later count as replicating.
     let installed_kind = DataOrigin::of(installed);
     let is_replicating = installed_kind == DataOrigin::Replicated;
     let is_compatible = |peer: &Version| DataOrigin::of(*peer) == installed_kind;

@@ -60,6 +60,8 @@ async fn handshake(stream: TcpStream, address: &str, files: &TlsFiles) -> Option
             false
         }
         Err(error) => {
+            // A plain port closes the connection or replies with something that is not TLS. Any other failure, such as
+            // a TLS alert, does not show a plain port.
             let is_closed = matches!(error.kind(), UnexpectedEof | ConnectionReset);
             let tls_error = error.get_ref().and_then(|cause| cause.downcast_ref());
             is_closed || matches!(tls_error, Some(Error::InvalidMessage(_)))

@@ -286,6 +286,8 @@ impl Client {
         let Self { url, tls, idle, .. } = self;
         let is_read = request.method() == Method::GET;
 
+        // The server may have closed an idle connection, so after any failure on it the request is sent again on a new
+        // one. Only a `GET` request is safe to repeat.
         if is_read
             && let Some(mut connection) = idle.take(url, now())
             && connection.sender.ready().await.is_ok()
@@ -295,7 +297,7 @@ impl Client {
             return Ok(reply);
         }
 
-        // This also resolves a host name, within the same timeout.
+        // This also resolves a host name. The only timeout is the caller's.
         let stream = TcpStream::connect(url.authority())
             .await
             .map_err(|error| unreachable(&error))?;

@@ -119,6 +119,7 @@ async fn find_mismatch(url: &Url, files: &TlsFiles, fault: &Fault) -> Option<Str
                 url.schemes.secure
             ))
         }
+        // With TLS 1.3, a server rejects the client certificate only after the handshake, which breaks the request.
         (Fault::Broken(_), true) => detect_certificate_rejection(url, files).await,
         // A plain, line-based server takes the TLS handshake for an unfinished command, and keeps waiting. It does
         // reply to a complete line.

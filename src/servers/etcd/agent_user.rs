@@ -45,7 +45,8 @@ struct User {
 pub(super) struct LoginReader(watch::Sender<Option<([u8; 32], Login)>>);
 
 impl LoginReader {
-    /// Returns the agent's credential: its password if it has one, or else the user in its client certificate.
+    /// Returns the agent's credential: its user and the hash of its password if it has one, or else the user in the
+    /// client certificate that it presents. With neither, returns `Login::None`.
     pub(super) async fn read(&self, client: &Client) -> io::Result<Login> {
         let secret = client
             .secret()
@@ -101,9 +102,9 @@ fn certificate_login(client: &Client) -> io::Result<Login> {
 
 /// Returns the requests after which the database at `path` has the agent's user, ready for [`set_password`].
 ///
-/// There are none if authentication is disabled, or if the user already has the root role and can be kept. A user who
-/// is missing is created. One whose password cannot be overwritten is deleted and created again, with its roles and a
-/// placeholder password.
+/// There are none if authentication is disabled, or if the user already has the root role and can be kept. A kept user
+/// without that role is granted it. A user who is missing is created. One whose password cannot be overwritten is
+/// deleted and created again, with its roles and a placeholder password.
 pub(super) fn requests(path: &Path, login: &Login) -> io::Result<Vec<Vec<u8>>> {
     if !is_enabled(path)? {
         return Ok(Vec::new());

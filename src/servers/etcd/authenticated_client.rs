@@ -232,6 +232,7 @@ impl Session {
             metadata.insert("hasleader", HeaderValue::from_static("true"));
         }
 
+        // The gRPC call has no timeout of its own. The caller applies `limit` to this whole function.
         let encoded = request.encode_to_vec();
         match grpc::call(&self.client, method.grpc, metadata, &encoded).await {
             Ok(response) => return R::decode(response).map_err(Fault::not_understood),
@@ -260,6 +261,9 @@ pub(super) fn is_refusal(error: &ServerRequestError, text: &str) -> bool {
 
 /// Turns etcd's generic refusal into a more specific error, based on its message: authentication failed, the member has
 /// no leader, or the member is stopping. Other errors are returned unchanged.
+///
+/// An authentication error makes the session discard its token, and `call` then logs in. A missing leader or a stop,
+/// unlike a refusal, counts against the member's health.
 fn classify(fault: Fault) -> Fault {
     let Fault::Refused(message) = &fault else {
         return fault;

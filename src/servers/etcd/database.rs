@@ -69,6 +69,7 @@ pub(super) fn get(path: &Path, bucket: &[u8], key: &[u8]) -> io::Result<Option<V
 }
 
 /// Replaces the part `old` of a value by `new`, which is as long. Pages have no checksum, so nothing else changes.
+/// Fails as for an invalid database if the key is missing, its value lacks `old`, or `new` is empty.
 pub(super) fn overwrite(
     path: &Path,
     bucket: &[u8],
@@ -138,7 +139,7 @@ struct Reader {
 }
 
 impl Reader {
-    /// Returns the keys and values of a bucket. A missing bucket is empty.
+    /// Returns the keys and values of a bucket, or `None` if the file is invalid. A missing bucket is empty.
     fn bucket(&mut self, name: &[u8]) -> Option<Pairs> {
         let header = self.latest_header()?;
         let root = self.page(header.root_page)?;
@@ -188,7 +189,8 @@ impl Reader {
         })
     }
 
-    /// Returns all keys and values of the tree at `root`, in no particular order.
+    /// Returns all keys and values of the tree at `root`, in no particular order, or `None` if it is damaged. Each page
+    /// that is read uses up some of `budget`, so a cycle of pages ends in `None` too.
     fn pairs(&mut self, root: Extent) -> Option<Pairs> {
         let mut pairs = Vec::new();
         let mut pending = vec![root];

@@ -38,7 +38,7 @@ pub(crate) async fn enable_auth(url: Url, files: TlsFiles) {
 }
 
 /// Creates the root user with the agent's password, grants it the root role and enables authentication. Does nothing if
-/// authentication is already enabled.
+/// authentication is already enabled, even if etcd rejects that password.
 async fn attempt(session: &Session) -> Result<(), ServerRequestError> {
     let secret = session.secret()?;
     let Some((ROOT, password)) = secret.as_deref().and_then(|secret| secret.split_once(':')) else {
@@ -103,6 +103,8 @@ async fn check_versions(session: &Session) -> Result<(), ServerRequestError> {
     let peers = EtcdPeerClient::new(session.client.clone());
     let members = peers.record(list.members);
     let members: Vec<_> = members.iter().collect();
+    // Every member is asked afresh at its peer port. One that does not answer is left out, so only the cluster version
+    // can reveal that it runs 3.4.
     let max_age = Duration::ZERO;
     let mut versions = peers.versions(&members, max_age).await;
     if let Some(reported) = read_versions(&session.client).await {

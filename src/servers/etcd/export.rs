@@ -25,7 +25,8 @@ pub(super) const CORRUPT_ALARM: &str =
     "etcd has a CORRUPT alarm: replace the damaged member, then disarm the alarm";
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// Returns an open snapshot of the stopped member's data, including the requests that are only in its log.
+/// Returns an open snapshot of the stopped member's data, including the requests that are only in its log, even those
+/// not known to be committed. Fails if etcd still runs, or if the data has a CORRUPT alarm.
 pub(super) fn export(
     dirs: &ServerDataDirs,
     command: &[OsString],

@@ -51,6 +51,7 @@ impl Response {
         }
 
         check_status(&self.trailers().await?)?;
+        // Leftover bytes are a message that is cut off or compressed.
         if !self.received.is_empty() {
             return Err(invalid_framing());
         }
@@ -150,7 +151,7 @@ async fn read(
     Ok(reply)
 }
 
-/// Like [`call`], but returns as soon as the response's body begins.
+/// Like [`call`], but always on a new connection, and returns as soon as the response's body begins.
 pub(super) async fn open(
     client: &Client,
     path: &str,
@@ -217,6 +218,7 @@ async fn exchange(
         .headers
         .get(CONTENT_TYPE)
         .is_some_and(|kind| kind.as_bytes().starts_with(GRPC.as_bytes()));
+    // The port does not speak gRPC. `Broken` is the fault after which a session tries the JSON gateway.
     if head.status != StatusCode::OK || !is_grpc {
         return Err(Fault::Broken(format!(
             "HTTP {} instead of a gRPC response",

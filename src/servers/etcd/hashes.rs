@@ -139,7 +139,8 @@ impl EtcdHashes {
 
     /// Requests the hash of `member`. The local member is asked through its API. Any other is asked at its peer port,
     /// which needs no login and also serves a learner, and then at each of its API URLs, until a result is final. If
-    /// none is, the peer port's error is returned.
+    /// none is, the peer port's error is returned. A hash, a timeout, and the reply that the member lacks the revision
+    /// are final.
     async fn request_hash(
         &self,
         member: &Member,

@@ -62,6 +62,7 @@ impl Installation {
         let server_version = self.server_version(launch);
 
         let mut first_problem = None;
+        // etcd 3.4 has no `etcdutl`, and `etcdctl` cannot restore since 3.6, so `check_tool` rejects it from then on.
         for name in ["etcdutl", "etcdctl"] {
             let beside_etcd = etcd
                 .as_ref()

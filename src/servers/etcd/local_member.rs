@@ -169,9 +169,10 @@ impl LocalEtcdMember {
 
     /// Reads the member's state from `/metrics` after a login failed with `login_error`.
     ///
-    /// This works only for a learner or a member without a leader, which cannot process logins. For any other member it
-    /// returns `login_error`. The metrics lack the cluster id, which comes from the peer port or else from the `known`
-    /// server ids.
+    /// This works only for a learner or a member without a leader, which cannot process logins. If the metrics show any
+    /// other member, it returns `login_error`. They lack the cluster id, which comes from the peer port or else from
+    /// the `known` server ids. They do not name the leader either, so the result never has one. A voter whose peer port
+    /// cannot be read gets an empty member list.
     async fn read_from_metrics(
         &self,
         login_error: ServerRequestError,
@@ -241,7 +242,8 @@ impl LocalEtcdMember {
         let leaderless = || self.error("", Fault::Leaderless);
         let (group, members) = match self.peer_list().await {
             Ok(listed) => listed,
-            // Something answers on the peer port, so the member is running, but its list cannot be read.
+            // Something answers on the peer port, so the member is running, but its list cannot be read. An agent that
+            // advertises no peer address also ends up here.
             Err(error) if error.fault.is_inconclusive() => return Err(leaderless()),
             Err(_) => return Err(unserved),
         };
@@ -316,6 +318,7 @@ impl LocalEtcdMember {
                 Ok(members)
             }
             Err(error) => {
+                // A fault is inconclusive if the port listens, but rejects the agent or is not understood.
                 if !error.fault.is_inconclusive() || !self.is_on_advertised_host().await {
                     return Err(error);
                 }

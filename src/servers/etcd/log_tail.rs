@@ -147,6 +147,7 @@ impl LogTail {
         };
 
         if index <= self.applied {
+            // The database already has this entry. Its term is the one that `end` reports if no entry follows.
             if index == self.applied && is_intact() {
                 self.applied_term = number(entry, ENTRY_TERM);
             }
@@ -157,6 +158,7 @@ impl LogTail {
             return;
         }
 
+        // An entry after a missing or damaged one is ignored, because it cannot be replayed without that one.
         let preceding_entries = index - self.applied - 1;
         let leaves_gap = preceding_entries > self.entries.len() as u64;
         if !leaves_gap && is_intact() {
@@ -165,7 +167,8 @@ impl LogTail {
         }
     }
 
-    /// Applies a snapshot, which replaces the entries that an earlier leader wrote after its index.
+    /// Applies a snapshot record. It drops all collected entries if the first one follows the snapshot's index but is
+    /// from an earlier term, because a deposed leader wrote them. Otherwise they all stay.
     fn add_snapshot(&mut self, snapshot: &[u8], is_intact: &dyn Fn() -> bool) {
         if !is_intact() {
             return;
@@ -234,8 +237,9 @@ pub(super) fn append(dir: &Path, requests: &[Vec<u8>]) -> io::Result<u64> {
     Ok(index)
 }
 
-/// Records that all of `tail`, which was read from the log in `dir`, is committed. A torn end is cut off as etcd would do
-/// it, after the file has been copied.
+/// Records that all of `tail`, which was read from the log in `dir`, is committed, so that `--force-new-cluster` drops
+/// none of it. Before that is written, a torn end is cut off as etcd would do it, after the file has been copied.
+/// Succeeds without a change if the tail is already committed, or if the newest file does not allow the record.
 pub(super) fn commit_all(dir: &Path, tail: &LogTail) -> io::Result<()> {
     let newest_file = files(dir).map_err(io::Error::other)?.into_iter().max();
     let Some(path) = newest_file else {
@@ -367,6 +371,7 @@ struct RecordWriter {
 }
 
 impl RecordWriter {
+    /// Appends a record of this type to `log`, in etcd's framing. Its checksum continues that of the previous record.
     fn push(&mut self, kind: u64, data: Vec<u8>) {
         self.checksum = crc32c(self.checksum, &data);
         let record = message(

@@ -105,6 +105,7 @@ impl Catalog {
     /// server has stopped listing it, or if it was shared and all other voters answer without serving it. Even then,
     /// `update_deleted` keeps it live if a majority serves it.
     fn update_live(&self, name: &str, layout: Layout, is_shared: bool, lists: &Lists) -> Topic {
+        // A voter serves a topic if it lists that topic with a leader. Without one, it has only heard the name.
         let is_served_elsewhere = lists.serving(name).any(|id| id != lists.me);
 
         // A running server stops listing a topic only if that topic has been deleted.
@@ -126,6 +127,7 @@ impl Catalog {
 }
 
 /// Returns the new state of a deleted topic, whose deletion the `unaware` voters may have missed.
+/// A voter serves a topic if it lists that topic with a leader. Without one, it has only heard the name.
 fn update_deleted(name: &str, mut unaware: BTreeSet<u16>, lists: &Lists) -> Topic {
     let serving = BTreeSet::from_iter(lists.serving(name));
     // A voter that has answered without serving the topic knows of its deletion, so it is no longer unaware.

@@ -45,7 +45,8 @@ impl<'a> Events<'a> {
         Self { rest: segment }
     }
 
-    /// Returns the next record's event, and moves past that record.
+    /// Returns the next record's event, and moves past that record. Returns `None` at the end, and at a record that is
+    /// cut off or has another format. The checksum is not verified.
     fn next_record(&mut self) -> Option<&'a [u8]> {
         let read_u32 = |at: usize| {
             let bytes = self.rest.get(at..at + 4)?.try_into().ok()?;
