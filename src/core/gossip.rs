@@ -183,8 +183,8 @@ impl Gossip {
         Ok(())
     }
 
-    /// Signs a bootstrap message and sends it to another member. Does nothing if that member is unknown, has failed or
-    /// has left.
+    /// Signs a bootstrap message and sends it to another member. Does nothing if that member is this node, is unknown,
+    /// has failed or has left.
     pub fn send_founding(&mut self, to: NodeId, message: Vec<u8>, now: Instant) {
         let Some(peer) = self.parts.members.peer(&to) else {
             return;

@@ -282,9 +282,9 @@ pub(super) fn has_member(evidence: &Evidence) -> bool {
 
 /// Checks that the recorded cluster is that of the live hosts, so that they may replace it.
 ///
-/// Contact with a member, or data of the cluster, shows that. Equal seeds and gossip keys do not, because an identical
-/// deployment on another network has them too. Equal seeds suffice only if all members are proven to be gone, so that
-/// none could be stopped by mistake. The key may then differ, because it may have been lost with them.
+/// Contact with a member, or data of the current generation, shows that. Equal seeds and gossip keys do not, because an
+/// identical deployment on another network has them too. Equal seeds suffice only if all members are proven to be gone,
+/// so that none could be stopped by mistake. The key may then differ, because it may have been lost with them.
 pub(super) fn check_own(evidence: &Evidence) -> Result<(), String> {
     if has_member(evidence) {
         return Ok(());
@@ -308,7 +308,7 @@ pub(super) fn check_own(evidence: &Evidence) -> Result<(), String> {
         }
 
         // No host has current data (see `has_member`), but data of a replaced generation also ties these hosts to the
-        // cluster.
+        // cluster, now that the seeds and the key have been checked.
         let holds_earlier_generation = evidence
             .peers
             .values()
@@ -317,7 +317,8 @@ pub(super) fn check_own(evidence: &Evidence) -> Result<(), String> {
             return Ok(());
         }
     } else {
-        // Release 0.3.0 lets a second cluster back up into the store, and these hosts may be that one's.
+        // Release 0.3.0 records no deployment, so there are no seeds to compare. It also lets a second cluster back up
+        // into the store, and these hosts may be that one's.
         let newest = newest_taken_backup(&evidence.backups);
         if newest.is_some_and(|backup| record.generation(backup.cluster_id).is_none()) {
             return refuse("the newest backup belongs to another cluster");

@@ -80,7 +80,8 @@ pub(super) fn check_all_copies_known(evidence: &Evidence) -> Result<(), String> 
         }
     }
 
-    // No provider may list a host that could have joined unrecorded.
+    // No provider may list a host that could have joined unrecorded. `silent` has the listed hosts without a live
+    // agent, or is an error if there is no complete list.
     let silent_hosts = census.silent.clone()?;
     if let Some(host) = silent_hosts.first() {
         return Err(format!(

@@ -225,6 +225,7 @@ impl ClusterRecord {
             }
         }
 
+        // There is no previous record, or its cluster was abandoned, so the history starts afresh.
         Some(Self {
             generations: vec![ids],
             members,

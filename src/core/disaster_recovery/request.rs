@@ -103,6 +103,7 @@ impl Request {
             self.check_authority(evidence)?;
         }
         self.check_can_stop_cluster(evidence)?;
+        // Every live agent must have read the current record, which shows that the order will reach it.
         evidence.check_acknowledged()?;
 
         let order = self.order(evidence, reinstate, is_unrelated);
@@ -184,7 +185,8 @@ impl Request {
         });
         let stops_majority = holders.is_served() && proof::is_majority_intact(&holders);
 
-        // An order that replaces another inherits its need for an undo backup, and its being unrelated.
+        // An order that replaces another inherits its being unrelated, and its need for an undo backup, which is a
+        // backup of the stopped cluster. A request for the most advanced copy, or with --skip-backup, never needs one.
         let previous = record.order.as_ref();
         let can_undo_now = evidence.is_served()
             && peers
@@ -315,6 +317,7 @@ fn plan(evidence: &Evidence, source: &Source<'_>, warnings: Vec<String>) -> Plan
         index: source.index,
         copies,
         warnings,
+        // `controller::command` fills this in once that backup has been taken.
         undo_backup: None,
     }
 }
@@ -364,7 +367,8 @@ fn warnings_about_old_cluster(evidence: &Evidence, order: &Order) -> Vec<String>
         .collect()
 }
 
-/// Returns what is wrong with one host. Fails if that host is serving, and is not ready for a recovery.
+/// Returns what is wrong with one host. Fails if that host is serving, and is not ready for a recovery, because a
+/// working cluster must not be stopped for a recovery that cannot finish.
 fn warnings_about_host(peer: &Peer, record: &ClusterRecord) -> Result<Vec<String>, String> {
     let Peer { name, report, .. } = peer;
     let mut warnings = Vec::new();
@@ -396,6 +400,7 @@ fn warnings_about_source(evidence: &Evidence, source: &Source<'_>) -> Vec<String
 
     if let Some(backup) = source.backup {
         let cluster_id = backup.cluster_id;
+        // Generation 0 means that the record does not list the cluster, which is expected of an imported snapshot.
         if source.generation == 0 && cluster_id != imported_cluster() {
             warnings.push(format!("the backup is from another cluster, {cluster_id}"));
         }
@@ -414,6 +419,7 @@ fn warnings_about_source(evidence: &Evidence, source: &Source<'_>) -> Vec<String
         warnings.push(warning.to_owned());
     }
 
+    // A copy is disputed if it is a host's own data, and was found to differ from the majority's.
     if let Err(dispute) = source.check_undisputed(evidence) {
         warnings.push(dispute);
     }

@@ -66,15 +66,16 @@ impl Evidence {
     /// Returns true if the recovery that has begun is refuted by a leader, by a majority that runs without agents or, if
     /// it is automatic, by an intact majority.
     ///
-    /// Only agents that have shown a sign of life since then count, because a lone survivor lists failed ones as alive for
-    /// half a minute. The others still block the commit.
+    /// A leader or an intact majority counts only on agents that have shown a sign of life since this agent read the
+    /// order, because a lone survivor lists failed ones as alive for half a minute. The others still block the commit.
     pub(super) fn is_refuted(&self) -> bool {
         let Some(order) = &self.record.order else {
             return false;
         };
 
         // A majority that runs without agents refutes the order, but only a host that takes part in it may conclude
-        // that. One that gossip does not reach would mistake servers that are about to stop for such a majority.
+        // that. One that gossip does not reach would mistake servers that are about to stop for such a majority. Every
+        // host takes part in an order without a `request`, which is automatic or from release 0.3.0.
         let is_involved = order.holders.contains_key(&self.me)
             || order.request.is_none_or(|request| request.node == self.me);
         if self.unmanaged.is_some() && is_involved {
@@ -87,6 +88,7 @@ impl Evidence {
             *node == self.me || self.heard.contains(node) || has_read_record
         });
 
+        // An order overrules a leader that the operator meant to stop, to go back to a backup or reinstate a cluster.
         let has_unexpected_leader = fresh
             .peers
             .iter()
@@ -99,9 +101,9 @@ impl Evidence {
         is_automatic && proof::is_majority_intact(&fresh)
     }
 
-    /// Returns this agent's next step. `staged` is what its launcher has staged. A refuted order is cancelled.
-    /// Otherwise nothing proceeds while most voters run without agents (`unmanaged`), because they could not be
-    /// stopped.
+    /// Returns this agent's next step. `staged` is what its launcher has staged. The step is `Idle` if there is no
+    /// order, and the cluster has a leader or an intact majority. A refuted order is cancelled. Otherwise nothing
+    /// proceeds while most voters run without agents (`unmanaged`), because they could not be stopped.
     pub(super) fn next_step(&self, staged: Option<&Staged>) -> Step {
         if !self.may_need_recovery() {
             return Step::Idle;
@@ -169,6 +171,7 @@ impl Evidence {
         if is_automatic {
             proof.clone()?;
         }
+        // These hosts may finish the order only if it was requested on one of them, or the cluster is theirs.
         ownership::check_own_order(self, order)?;
         let source = best_source(self, order)?;
         if is_automatic {
@@ -200,6 +203,8 @@ impl Evidence {
         };
 
         // Unless another majority is ruled out, the commit waits, so that one behind a partition can cancel the order.
+        // The proof is too weak for that if it takes a new agent's word for a member's host, without a cloud instance
+        // to check: a pod that was deleted by force may still be running.
         let is_proven = proof.is_ok() && !proof::rests_on_host_identity(self);
         let is_certain = is_proven || self.rules_out_other_majority(order);
         if !is_certain && self.record_age < OBJECTION_PERIOD {
@@ -384,6 +389,7 @@ impl Evidence {
             host: report.host,
             paths: report.paths,
             instance,
+            // The controller looks the volumes up before it writes the record.
             volumes: None,
         };
 

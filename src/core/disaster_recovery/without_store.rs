@@ -83,7 +83,8 @@ pub fn direct_launcher(
     Some(Task::Install(staged.cluster_id))
 }
 
-/// Records that the installed cluster `new` replaces `old`, unless the recovery has been cancelled.
+/// Records that the installed cluster `new` replaces `old`, unless the recovery has been cancelled or the agent's state
+/// has a fault. In the new cluster, the local server is the only voter.
 fn adopt(machine: &mut Machine, old: &Cluster, new: ClusterId, by: &Author, now: Instant) {
     // The pending request may have been lost in a crash, so the voters show whether it still stands: `voters recover`
     // has made this node the only one, and a cancellation would have brought the others back.

@@ -370,7 +370,8 @@ impl GossipComponents {
                 from,
                 mut declarations,
             } => {
-                // Handle one at a time, so that each sees the consequences of the previous one.
+                // A sender's claims that members have failed are ignored unless it is active itself. They are handled
+                // one at a time, so that each sees the consequences of the previous one.
                 if self.members.liveness(&from).is_active() && !declarations.is_empty() {
                     let first = declarations.remove(0);
                     self.detector.handle_declaration(&first, &context, &mut out);
@@ -489,7 +490,8 @@ impl GossipComponents {
         };
         let mut dial = self.link.open_stream(&queued, payload);
 
-        // A probe gives up connecting early if that timeout is evidence that the host is down.
+        // A probe gives up connecting early if that timeout is evidence that the host is down. It is not while packets
+        // are being lost, or across datacenters.
         if let DialPurpose::Ping(peer) | DialPurpose::Check(peer) = queued.purpose
             && self
                 .detector
@@ -634,7 +636,8 @@ impl GossipComponents {
 
     /// Decides whether a received membership update is passed to the SWIM engine, dropped, or checked further. Updates
     /// about the current run of this node are passed on, so that the engine can refute them; those about its other runs
-    /// are dropped. So are updates with an implausible start time, or about a node that an operator has removed.
+    /// are dropped. So are updates with an implausible start time, or about a node that an operator has removed and
+    /// that has not restarted or rejoined since.
     pub(super) fn classify_update(&self, update: &MemberState, now: Instant) -> UpdateDisposition {
         let peer = &update.peer;
         if !self.epoch_limit.allows(peer.epoch(), now) {
@@ -665,7 +668,8 @@ impl GossipComponents {
     }
 
     /// Returns true if this node should pass a received rumour on to other nodes. Nothing is passed on while the gossip
-    /// queue is full; this bounds the queue, because a hostile member can create any number of rumours.
+    /// queue is full, by the limit for that kind of rumour; this bounds the queue, because a hostile member can create
+    /// any number of rumours.
     ///
     /// Metadata is passed on only if it is new to this node. When many nodes join at once, most metadata arrives over
     /// TCP first, and gossiping it again would take half a minute. A report that a member is suspected is passed on
@@ -882,6 +886,7 @@ impl GossipComponents {
     /// hundred such requests.
     pub(super) fn state_of(&self, ids: &BTreeSet<NodeId>) -> SharedState {
         let me = self.swim.me().id;
+        // This node gets no member entry. The state names it as the sender.
         let members = ids
             .iter()
             .filter(|id| **id != me)
@@ -937,7 +942,8 @@ impl GossipComponents {
     }
 
     /// Decodes the membership state received from a peer. Metadata records and leave messages that this node already
-    /// has are skipped, which saves verifying their signatures.
+    /// has are skipped, which saves verifying their signatures. Only a limited number is verified; if more are left,
+    /// the state is marked as partial. Fails if the state is malformed or too large, or has a forged leave message.
     pub(super) fn decode_state(&self, state: EncodedState) -> Result<SharedState, FrameError> {
         // A record that another process has signed with this node's key is kept too, because it may reveal a duplicate.
         let is_wanted_record = |proof: &UnverifiedProof| {

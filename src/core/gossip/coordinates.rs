@@ -198,7 +198,7 @@ impl Coordinates {
     }
 
     /// Returns the coordinate to include in an ack to `peer`, or `None` if the peer's copy is still accurate and
-    /// recent.
+    /// recent, or this node has no coordinate. A coordinate that is returned counts as sent.
     fn update_for(&mut self, peer: &Peer) -> Option<Coordinate> {
         let own = self.own?;
         let known = self.known.entry(peer.id).or_default();

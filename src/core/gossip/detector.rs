@@ -170,6 +170,7 @@ impl Detector {
             SuspicionSource::Check => {}
         }
         // This node's own probe was refused, which indicates a crash, so members are told without waiting for gossip.
+        // That is not done during a sweep (fast probing in a mass failure), which finds too many crashes.
         if is_announced {
             let suspect = MemberState::new(accused, incarnation, SwimStatus::Suspect);
             notify_members(&suspect, context, out);
@@ -483,8 +484,8 @@ impl Detector {
     /// after a response, a refused connection or a timeout.
     ///
     /// `evidence` is `Refused` after a refused connection. It is `Silent` after both a response and a timeout, which
-    /// are told apart by whether the member has been heard from since the probe began. Unless it has answered, this
-    /// node suspects it too, and confirms the requesters' suspicion.
+    /// are told apart by whether the member has been heard from since the probe began. If it has not, or a connection
+    /// was refused, this node suspects it too, and confirms the requesters' suspicion.
     pub(super) fn end_confirm_probe(
         &mut self,
         id: &NodeId,
@@ -525,7 +526,8 @@ impl Detector {
         }));
 
         // During a mass failure, the requesters' own accusations are mostly gossiped to dead members and may never
-        // arrive here. The request of a known survivor therefore counts as its accusation.
+        // arrive here. The request of a survivor, which is a member that was heard from recently and during the current
+        // sweep, therefore counts as its accusation.
         for requester in &requesters {
             if context.is_survivor(&requester.id) {
                 self.confirmations.insert(Accusation {
@@ -635,6 +637,7 @@ impl Detector {
     ) {
         let accused = declaration.peer;
         let incarnation = declaration.incarnation;
+        // An earlier claim is being checked by a suspicion of this node's own, whose timeout decides.
         if self.is_verifying_declaration(&accused) {
             return;
         }
@@ -904,13 +907,15 @@ impl Detector {
         }
     }
 
-    /// Starts the next probes of the current sweep, and schedules its next round.
+    /// Starts the next probes of the current sweep, and schedules its next round. A sweep probes many members in quick
+    /// succession while a mass failure is likely.
     pub(super) fn advance_sweep(
         &mut self,
         context: &GossipContext<'_>,
         rng: &mut StdRng,
         out: &mut Vec<Action>,
     ) {
+        // Open probes and suspicions limit the round, except for the voters, which are probed regardless.
         let pending = self.extra_probes.pending() + self.open_suspicions.len();
         let room = MAX_PENDING.saturating_sub(pending);
         let is_pending =

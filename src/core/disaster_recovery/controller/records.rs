@@ -480,6 +480,7 @@ impl Records {
                 self.write_error = Some((view.now, error));
                 self.read_again();
             }
+            // A failed rewrite counts as a failed read.
             Err(error) => self.fail(error, view.now),
         }
     }
@@ -496,7 +497,7 @@ impl Records {
         };
 
         match reader.interpret(&self.head) {
-            // No record counts in the store, and this agent has none to put back.
+            // No record counts in the store, and this agent puts none back. It forgets any record that it knew.
             Interpretation::Empty => self.accept(None, 0, None, view.now),
             Interpretation::Obey(number, record) => {
                 self.accept(Some(record), number, None, view.now)

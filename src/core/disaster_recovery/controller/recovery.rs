@@ -71,7 +71,8 @@ impl Recovery {
         }
     }
 
-    /// While a recovery is needed or has begun, surveys the hosts and the cloud, and takes the step that follows.
+    /// While a recovery is needed or has begun, runs surveys, and takes the step that follows from each. A survey adds
+    /// the store's backups and the cloud's view of the hosts to the gossiped reports.
     pub(super) fn poll(
         &mut self,
         launcher: Option<&Launcher>,
@@ -92,7 +93,8 @@ impl Recovery {
         let renewed_at = self.track_lease(records.number(), view.now);
 
         // This agent's own gossiped report follows a new record within a second, and a survey would be outdated by it.
-        // So none is kept until that report has the record's token, or while the store cannot be read.
+        // So none is kept until that report has the record's token or `RETRY_INTERVAL` has passed. Nor is one kept
+        // while the store cannot be read.
         let is_reported = view
             .peers
             .get(&view.me)
@@ -212,8 +214,9 @@ fn evidence_of_need(records: &Records, view: &View<'_>) -> Option<Evidence> {
     evidence.may_need_recovery().then_some(evidence)
 }
 
-/// Carries out `step`, and renews the order or gives it up when that is due. `since_renewal` is the time since any host
-/// last wrote the record.
+/// Carries out `step`, and renews the order or gives it up when that is due. `since_renewal` is the time since this
+/// agent saw the latest write of the record, by any host. Returns `Deferred` if an `End` step must wait for a lookup of
+/// the members' volumes.
 fn take_step(
     step: Step,
     evidence: &Evidence,

@@ -144,6 +144,8 @@ impl Schedule {
         view: &View<'_>,
         out: &mut Outbox,
     ) {
+        // An agent that cannot query its server for long still watches the backups, because that server may be
+        // accepting writes (see `watched_cluster`).
         let is_server_state_known = view
             .server
             .as_ref()
@@ -160,6 +162,7 @@ impl Schedule {
         if !self.is_reviewing && self.is_review_due(state, view) {
             self.is_reviewing = true;
             out.actions.push(Action::Review {
+                // The server's data version shows whether anything has been written since the latest backup.
                 with_version: view.is_serving(),
             });
         }
@@ -247,7 +250,8 @@ impl Schedule {
             return None;
         }
 
-        // Each round has a slot for every voter, counted from the end of the last backup.
+        // Each round has a slot for every voter, counted from the end of the last backup. `rank` is this agent's place
+        // among the voters' agents, with the leader's first. An agent without a place shares the first slot.
         let voters = u32::try_from(view.voters().len()).ok()?;
         let slot = round * voters + view.rank().unwrap_or(0);
 

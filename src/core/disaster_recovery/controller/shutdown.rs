@@ -110,6 +110,7 @@ impl FinalBackup {
             return Some(LastBackup::Wait);
         }
 
+        // A learner has a log, with index 0, before it has received any data.
         let has_data = launcher.index.is_some_and(|index| index > 0);
         let latest = latest_backup(schedule.backups(), record.cluster_id);
         let is_ahead_of_store = latest.is_none_or(|backup| {

@@ -72,7 +72,8 @@ pub struct View<'a> {
     pub unmanaged: Unmanaged,
 }
 
-/// Returns the live agents that show any sign of a server. `decode` reads the value of [`ReservedTag::Recovery`].
+/// Returns the live agents that show any sign of a server. `decode` reads the value of [`ReservedTag::Recovery`]. An
+/// agent whose tag is missing or cannot be decoded gets an empty report, so a recovery waits for it.
 pub fn peers(
     membership: &Membership,
     decode: fn(&str) -> Option<HostReport>,
@@ -81,7 +82,8 @@ pub fn peers(
     for member in membership.active() {
         let tag = ReservedTag::Recovery.of(&member.tags);
 
-        // A member is named after its id until its metadata has arrived, and may turn out to have a server.
+        // A member is named after its id until its metadata has arrived, and may turn out to have a server. `Silent`
+        // means that no server has told the agent whether it has data.
         let lacks_metadata = member.name.as_str() == member.id.to_string();
         let may_have_server = tag.is_some()
             || !member.endpoints.is_empty()

@@ -160,6 +160,8 @@ impl ExtraProbes {
             purpose,
         };
 
+        // The slack is how long the ack may take, beyond the link's round trip, before the ping is retried over TCP and
+        // through other members.
         let slack = match purpose {
             ProbePurpose::DetectFailure => RETRY_SLACK,
             ProbePurpose::Sweep => SCHEDULING_SLACK,
@@ -267,7 +269,8 @@ impl ExtraProbes {
                     out.push(Action::Suspect(report));
                 }
 
-                // Every failed probe of a sweep extends it. Any other probe starts or extends one only if the target's
+                // Only a probe for which `suspicion_of` has returned a report gets here. That of a sweep then extends
+                // the sweep, even if no suspicion was raised. Any other starts or extends one only if the target's
                 // whole datacenter is silent.
                 let outage = self.silent_datacenter(&id, sent_at, context);
                 if is_sweep || outage.is_some() {
@@ -304,8 +307,8 @@ impl ExtraProbes {
     }
 
     /// Returns the suspicion to raise if the probe of `target` has failed. There is none if no such probe is running,
-    /// it only makes contact, or the target is no longer active. Nor is there one if the target has refuted an earlier
-    /// suspicion, or has sent a message that cannot have been in flight when the probe started.
+    /// it only makes contact, or the target is no longer active. Nor is there one if the target has refuted a suspicion
+    /// since the ping, or has sent a message that cannot have been in flight when the probe started.
     pub(super) fn suspicion_of(
         &self,
         target: &Peer,
