@@ -116,6 +116,8 @@ impl LoopHooks {
                 reply.send(outcome).ok();
             }
             RecoveryInput::Update(update) => {
+                // This applies the backup task's state: it holds or releases the local server's start, abandons
+                // replaced clusters, and gossips the host's report. Any event is emitted by the next `assess`.
                 if let Some(event) = update.apply(machine, by, now) {
                     self.change_events.recovery = Some(event);
                 }
@@ -157,6 +159,8 @@ impl LoopHooks {
             .repair
             .observe_absent(machine, &mut self.majority, now);
 
+        // `ejection` says that `eject` is taking this host's server from its agent, and `known_ejections` confirms that
+        // this agent has stored the ejections of others.
         let absent = &state.repair.get().absent;
         let ejection = absent.is_ejecting.then(|| "true".to_owned());
         let known_ejections = absent
@@ -215,7 +219,8 @@ impl LoopHooks {
         }
     }
 
-    /// Updates the verdict, the status and the usable servers, before `next` is published.
+    /// Updates the planner's verdict to show, the status and the servers that clients can use, before `next` is
+    /// published. The notices report completed membership changes, a recovery, and any change of those servers.
     pub(crate) fn assess(&mut self, next: &Snapshot, now: Instant) -> Assessment {
         self.state.repair.refresh_verdict(next);
         let repair = &self.state.repair.get();

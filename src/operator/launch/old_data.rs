@@ -102,6 +102,7 @@ pub(crate) fn local(api: &Api, snapshot: &Snapshot) -> Local {
             == Some(true);
     // A StatefulSet runs only the pods that it wants as members, so a removal never keeps a running pod out.
     let can_be_kept_out = config.flags.statefulset.is_none();
+    // The position has diverged if the local data may have acknowledged writes that a recovered cluster lacks.
     let position = snapshot.myself().and_then(Position::of);
 
     Local {
@@ -149,6 +150,8 @@ async fn collect_evidence(
         }
     }
 
+    // If any agent reports a log index, only the servers with one count as up, because an agent reports it only while
+    // its server responds. Otherwise, gossip decides that.
     let has_index = reports.values().any(|report| report.applied.is_some());
     Ok(Evidence::from_responses(
         (data, cluster),
@@ -159,8 +162,9 @@ async fn collect_evidence(
     ))
 }
 
-/// Asks each agent to plan the local server's removal, which changes nothing. Only the leader's agent does so, and only
-/// if the quorum would survive. Returns that agent, and whether the server is still a member.
+/// Asks each agent to plan the local server's removal, which changes nothing. Only the agent that acts for the leader
+/// does so, and only if the quorum would survive. Returns that agent, and whether the server is still a member: `Done`
+/// means that it is not. Returns `None` if every agent refuses, asks to wait or fails.
 async fn ask_leader(api: &Api, agents: &BTreeSet<NodeId>, me: NodeId) -> Option<(NodeId, bool)> {
     let ask = |agent: NodeId| async move {
         let response = api

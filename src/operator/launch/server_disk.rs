@@ -88,12 +88,13 @@ fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
     }
 
     let mut resume_refusal = None;
-    // Such a server could rejoin on outdated data, as after an empty server has been started in its place.
+    // If such a server has been removed, starting makes it rejoin and erase its old data. The start is therefore
+    // refused if an empty server has since been started in its place (`is_superseded`).
     if let Some(guarded) = &guarded_server
         && guarded.has_data
     {
-        // A kind that supports `voters recover` must be able to start without contact with the other voters. Any other
-        // kind needs that contact.
+        // With `needs_contact`, the start also waits for the agents of a majority of the voters, one of which would
+        // know of a removal. A kind that supports `voters recover` is exempt, because it must be able to start alone.
         let needs_contact = kind.is_some_and(|kind| kind.recovery.is_none());
         let view = (
             &*snapshot.membership,
@@ -108,6 +109,8 @@ fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
         .start_refusal
         .map(|why| ObstacleKind::Refused.because(why));
 
+    // A rebuild moves the data aside, so that the server gets a new copy from the other members. A recovery needs a
+    // backup store. Unreadable data is replaceable if either is possible.
     let allows_rebuild =
         old_data::local(api, &snapshot).allows_rebuild(&snapshot.founding, snapshot.about.id);
     let backup_link = api.handle.operator.backup.link.as_ref();
@@ -150,6 +153,7 @@ fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
         start_refusal: disk.refusal.map(|obstacle| obstacle.detail),
         has_start_failed,
         allows_rebuild,
+        // This is the work that `POST /v1/clone` has left for `exec`, if any.
         clone: api
             .handle
             .quarantine
@@ -164,8 +168,8 @@ fn handle_report(api: &Api, report: DiskReport) -> DiskVerdict {
     }
 }
 
-/// Adds `report` to the host's history, and logs any new obstacle. Returns `disk` as the history amends it, and whether
-/// a start has failed.
+/// Adds `report` to the host's history, and logs a new obstacle, unless it is a delay that normally ends by itself.
+/// Returns `disk`, in which a refusal that has only just ended stays in force, and whether a start has failed.
 fn update_host_history(api: &Api, report: Report, mut disk: Disk) -> (Disk, bool) {
     let now = now();
     let mut has_start_failed = false;

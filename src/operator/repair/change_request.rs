@@ -32,8 +32,8 @@ pub(crate) enum ForwardError {
 /// Forwards a request to the leader's agent, and returns its response. Without `ticket` it is a dry run, which
 /// returns the plan and a single-use ticket. Passing that ticket applies the plan.
 ///
-/// A request to remove the local server also notifies the backup task, and records for the status why this host cannot
-/// leave yet.
+/// A removal that names this agent's own id means that this host is leaving permanently. It also notifies the backup
+/// task, which backs up a sole voter more often then, and records for the status why this host cannot leave yet.
 pub(crate) async fn forward(
     handle: &Handle,
     (operation, target): (ChangeOperation, ChangeTarget<'_>),

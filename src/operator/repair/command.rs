@@ -148,6 +148,7 @@ async fn execute_change(
             Err(ClientError::Refused { status: 409, .. }) if request.is_removed().await => break,
             Err(error) if now() < until && should_retry_plan(&error, has_begun, elected_by) => {
                 print_wait(error, &mut message, output)?;
+                // A `replace` may have removed the old voter although its request failed.
                 request.switch_to_add_if_removed().await;
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
@@ -180,6 +181,8 @@ async fn execute_change(
                 match request.send(Some(ticket)).await {
                     Ok(made) => {
                         print_progress(made.text.clone(), &mut message, output)?;
+                        // Once only the successor remains to be added, a `replace` continues as an `add`. It would
+                        // otherwise go on to replace the server that it has just added.
                         request.switch_to_add(made.newcomer);
                     }
                     Err(error) => print_wait(error, &mut message, output)?,
@@ -500,7 +503,8 @@ fn should_retry_plan(error: &ClientError, has_begun: bool, elected_by: Instant) 
     }
 }
 
-/// Prints a refusal from the leader's agent (HTTP 409) and returns a failed outcome. Propagates any other error.
+/// Prints a refusal (HTTP 409) from the local agent or the leader's, and returns a failed outcome. Propagates any other
+/// error.
 fn report_refusal(error: ClientError, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     match error {
         ClientError::Refused {
@@ -522,7 +526,7 @@ fn report_refusal(error: ClientError, output: &mut Output<'_>) -> Result<Outcome
 /// Removes the local server from the cluster if it is a member. Returns false if it is still a member after `timeout`.
 ///
 /// Each step takes two requests: one without a ticket gets the plan, and one with the plan's ticket carries it out. The
-/// user is not asked for confirmation.
+/// user is not asked for confirmation. A refusal (HTTP 409) is retried like any other temporary error.
 pub(crate) async fn remove_local_server(
     client: &Client,
     myself: NodeId,

@@ -35,7 +35,8 @@ pub(crate) fn restore(handle: &Handle, state_dir: &Path) {
     });
 }
 
-/// Writes the ejections whenever the event loop changes them.
+/// Writes the ejections whenever the event loop changes them, and retries a failed write. An ejected member is one that
+/// `eject` has taken from its agent. Its server starts unchecked, so the set must survive restarts.
 pub(crate) async fn watch(handle: Handle, state_dir: PathBuf) -> Infallible {
     let repair = &handle.operator.repair;
     let mut changes = repair.state.subscribe();
@@ -57,8 +58,9 @@ pub(crate) async fn watch(handle: Handle, state_dir: PathBuf) -> Infallible {
     }
 }
 
-/// If `eject` is stopping this agent, waits for up to `ANNOUNCEMENT_TIMEOUT` until the other agents have stored that,
-/// and records those that have not.
+/// If `eject` is stopping this agent, so that its server will start unchecked from now on, waits for up to
+/// `ANNOUNCEMENT_TIMEOUT` until the other agents have stored that. It records those that have not, and `eject` warns
+/// about them.
 pub(crate) async fn announce(handle: Handle, state_dir: PathBuf) {
     if !Path::new(EJECTING).exists() {
         return;

@@ -144,7 +144,8 @@ async fn forward_change_request(
         ..
     } = response.map_err(|error| describe_forward_error(api, seen, error))?;
 
-    // After `leave --for-good`, the agent may stop before it sees the new voter list.
+    // The removal record keeps the server from rejoining. It is written here because, after `leave --for-good`, the
+    // agent may stop before it sees the new voter list.
     if removes_local_server && verdict == ChangeResultKind::Made {
         let written = removal_record::write(&api.shared.configuration.now().config);
         api.handle

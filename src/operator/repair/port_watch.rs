@@ -49,6 +49,7 @@ pub(crate) async fn refresh(handle: &Handle) {
 /// or from the backup store. An agent that knows its cluster checks the addresses that the event loop has named. One
 /// that knows no cluster checks the seeds, provided that the store records a cluster with members.
 fn addresses(handle: &Handle) -> BTreeSet<String> {
+    // The check keeps a recovery from replacing a cluster whose majority still runs without agents.
     let repair = handle.operator.repair.get();
     let store = handle
         .operator
@@ -77,7 +78,8 @@ fn addresses(handle: &Handle) -> BTreeSet<String> {
     }
 }
 
-/// Returns the local server's peer port on each seed that has no live agent. The store's record lists no addresses.
+/// Returns the local server's peer port on up to `MAX_SEEDS` seeds that have no live agent. The store's record lists no
+/// addresses, so the other servers are assumed to use the same port. The set is empty if that port is unknown.
 fn seed_addresses(handle: &Handle) -> BTreeSet<String> {
     let snapshot = handle.snapshot();
     let Some(endpoints) = snapshot.myself().map(|me| &me.endpoints) else {

@@ -217,6 +217,8 @@ impl Reconciler {
     async fn run_round(&mut self) -> Result<(), Stopped> {
         let started = now();
         self.poll_server().await?;
+        // A second voter is told of its admission even after a failed poll, because the cluster has no quorum until
+        // that voter starts.
         self.applier.notify_second_voter().await?;
         // This finds the voters that have lost their data, for the status.
         data_loss::check(&self.handle).await?;
@@ -446,8 +448,8 @@ impl Reconciler {
         }
     }
 
-    /// Records a failed poll of the local server, logs the problem and publishes the new status. A poll that the
-    /// server has rejected, as for a wrong login, does not count towards declaring the server down.
+    /// Records a failed poll of the local server, logs the problem and publishes the new status. A poll that the server
+    /// has rejected, as for a wrong login, resets the count of failures after which the server is declared down.
     async fn handle_failed_poll(
         &mut self,
         health: ServerHealth,
@@ -456,6 +458,7 @@ impl Reconciler {
     ) -> Result<(), Stopped> {
         // An unknown state without a timeout means that something responded, but that the poll was of no use.
         let is_rejected = health.state == LocalServerState::Unknown && !health.has_timed_out;
+        // Without the time of the last answer, a later timeout is not excused as slowness.
         if !health.has_timed_out {
             self.answered_at = None;
         }
@@ -608,6 +611,7 @@ impl Reconciler {
             ..self.status.clone()
         };
 
+        // A server whose cluster cannot be verified, or whose agent knows no cluster yet, still counts as up.
         let is_foreign = matches!(cluster_match, ClusterMatch::Other(_));
         let state = if is_foreign {
             LocalServerState::WrongCluster

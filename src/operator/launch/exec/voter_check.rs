@@ -62,7 +62,8 @@ pub(super) fn other_voters(server: &LocalServer, decision: &Decision) -> Vec<Oth
         }
     }
 
-    // Without a reported voter list, as under a wrong --cluster, the agent knows only the voters that it can reach.
+    // Without a reported voter list, as under a wrong --cluster, the agent knows only the voters that it can reach, so
+    // the members that the local data lists are added. A server that is told to recover alone has given those up.
     if response.config_index == 0
         && !response.recover
         && let Some(peers) = server.peer_inspection()
@@ -173,7 +174,8 @@ pub(super) fn share_address(one: &Endpoints, other: &Endpoints) -> bool {
         .any(|address| other.values().any(|candidate| candidate == address))
 }
 
-/// Returns the stored successors of `cluster`.
+/// Returns the stored successors of `cluster`: the voters that were last seen serving a newer cluster, and that keep
+/// the local server from starting. The set is empty if the file is missing or is about another cluster.
 pub(super) fn load(dir: &Path, cluster: &str) -> io::Result<Successors> {
     let bytes = match fs::read(dir.join(SUCCESSORS_FILE)) {
         Ok(bytes) => bytes,
@@ -195,9 +197,10 @@ pub(super) fn load(dir: &Path, cluster: &str) -> io::Result<Successors> {
     })
 }
 
-/// Updates the stored successors from `answers`, and returns the result. The set is cleared if one of its voters turns
-/// out to be in `cluster`, or no longer shows a newer cluster and is among `agreeing`, the voters whose agents are in
-/// contact. Any successor revokes the resume record.
+/// Updates the stored successors, the voters seen serving a newer cluster, from `answers`, and returns the result. The
+/// set is cleared if one of its voters turns out to be in `cluster`, or no longer shows a newer cluster and is among
+/// `agreeing`, the voters whose agents are in contact. Any successor revokes the resume record, so that the server
+/// cannot restart without its agent.
 pub(super) fn remember(
     dir: &Path,
     cluster: &str,

@@ -121,7 +121,8 @@ pub(super) struct RecordedServer {
 }
 
 impl RecordedServer {
-    /// Returns `None` unless `dir` holds the recorded data. It writes nothing to a volume that may be missing.
+    /// Returns `None` unless `dir` holds a readable resume record and the data that it describes. The caller then needs
+    /// the agent's decision. It writes nothing to a volume that may be missing.
     pub(super) fn open(
         dir: &Path,
         command: &[OsString],
@@ -143,6 +144,7 @@ impl RecordedServer {
             return Ok(None);
         };
 
+        // The default templates and automatic TLS apply.
         let uses_defaults = true;
         let location = Location::new(
             info,
@@ -172,6 +174,8 @@ impl RecordedServer {
 
     /// Checks this host and asks the other voters. It revokes the record if they show a removal or a newer cluster.
     pub(super) async fn examine(&self) -> Findings {
+        // The record is void if the machine differs or a recorded endpoint is not local, as when the disk has been
+        // moved or copied.
         if !self.record.host.is_this_host() {
             return Findings {
                 is_other_host: true,
@@ -238,6 +242,8 @@ impl RecordedServer {
             waiting,
         )?;
 
+        // The restorer carries out this host's part of a later recovery. There is none if the agent directs no
+        // recoveries (`has_store` is `None`), or if this kind of server has no snapshots.
         let restorer = record
             .has_store
             .and_then(|has_store| Restorer::new(server.clone(), has_store));

@@ -24,6 +24,7 @@ pub(super) async fn run(
     output: &mut Output<'_>,
 ) -> Result<Outcome, CliError> {
     if matches!(format, Format::Json) {
+        // This is no long poll, so the request needs no extra time.
         let response = client.get("/v1/voters", Duration::ZERO).await?;
         output.out.write_all(&response.body)?;
         return Ok(Outcome::Done);

@@ -332,13 +332,15 @@ impl ChangeApplier {
             .survey(plan.update.clone(), announce_to, BTreeSet::new())
             .await?;
 
+        // Every member has room again, so etcd's NOSPACE alarm is cleared. This does nothing without `--auto-defrag`.
         if plan.clears_space_alarm {
             space_alarm::clear(&self.configuration.now().config).await;
         }
         Ok(())
     }
 
-    /// Calls the planner with the agent's state as it is now.
+    /// Calls the planner with the agent's state as it is now. Building the host's report also brings this host's
+    /// maintenance turn up to date.
     fn with_inputs<T>(
         &mut self,
         server: &ServerView,
@@ -426,8 +428,10 @@ impl ChangeApplier {
 
     /// Makes a planned change, normally through the driver.
     ///
-    /// A takeover changes only the agents' voter list. For a kind of server that joins by itself, an admission, or the
-    /// removal of a server that has not joined yet, changes only the pending joins.
+    /// A takeover gives a listed member's number to an empty server. The driver prepares it, which in a replicating
+    /// Chronik removes the node and adds it again, and the agents then record the number's new owner. For a kind of
+    /// server that joins by itself, an admission, or the removal of a server that has not joined yet, changes only the
+    /// pending joins.
     async fn apply(
         &mut self,
         planned: &PlannedChange,
@@ -459,8 +463,9 @@ impl ChangeApplier {
             }
         }
 
-        // `data_given_up` names data that may have no other current copy, and whose loss has been accepted.
-        // `on_version` makes the server reject the change if its configuration has changed since the poll.
+        // `data_given_up` names data that may have no other current copy, and that is already lost or whose loss an
+        // operator has accepted. `on_version` is set only for ZooKeeper, which rejects the change if its configuration
+        // has changed since the poll.
         let Some(data) = &planned.data_given_up else {
             return self.driver.change(&change, planned.step.on_version).await;
         };
@@ -498,6 +503,7 @@ impl ChangeApplier {
             .members
             .get(&joiner.node)
             .ok_or_else(agent_gone)?;
+        // A replicating Chronik removes the node and adds it again, so that its leader forgets the node's old log.
         self.driver
             .prepare_takeover(number, &successor.endpoints)
             .await?;
@@ -572,7 +578,8 @@ impl ChangeApplier {
     }
 }
 
-/// Takes the leadership or gives it away, if the plan says so.
+/// Takes the leadership if the leader has no working agent and there is work for one. Gives it away if this host is
+/// next to have a maintenance turn, in which its server may stop. A failure is only logged.
 async fn move_leadership(plan: &Plan, poll: Poll<'_>) {
     if plan.moves_leadership
         && let Some(transfer) = poll.driver.request_leadership(poll.response)
@@ -632,6 +639,7 @@ fn member_change(
         },
         Change::Remove(named, _) => MemberChange::Remove {
             member: member(named)?,
+            // These are other dead voters that may go too, because some servers cannot forget one without all.
             gone: planned
                 .also_gone
                 .iter()

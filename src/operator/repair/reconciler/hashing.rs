@@ -11,7 +11,8 @@ use crate::config::Config;
 pub(super) struct Hashing(JoinSet<Hashes>);
 
 impl Hashing {
-    /// Starts a pass, and aborts the previous one.
+    /// Starts a pass, and aborts the previous one. It does neither if this kind of server cannot ask its peers. A pass
+    /// that fails is logged, and gives no hashes.
     pub(super) fn start(&mut self, request: HashRequest, poll: Poll<'_>, config: &Config) {
         let Some(peers) = config
             .server

@@ -36,7 +36,8 @@ pub(crate) fn desired(config: &Config, handle: &Handle) -> Desired {
     }
 }
 
-/// Brings this host's maintenance turn up to date, and returns what this agent knows about its host.
+/// Brings this host's maintenance turn, its permission to take its server out of service, up to date, and returns what
+/// this agent knows about its host. The planner fills in `server` and `running_version` after a successful poll.
 pub(super) fn host_report(handle: &Handle, is_server_up: bool) -> HostReport {
     let operator = &handle.operator;
     let host = operator.launch.host();
@@ -118,6 +119,8 @@ impl Poll<'_> {
         let can_hand_over = driver
             .hand_over(response, &response.identity.member)
             .is_some();
+        // This is how a follower's agent continues the membership changes while the leader's agent is gone: through its
+        // own server, by moving the leadership there, or not at all.
         let takeover = if driver.forwards_changes() {
             Takeover::ThroughFollower
         } else if can_request_leadership {
@@ -207,7 +210,9 @@ impl Poll<'_> {
             .map(|(name, _)| name)
     }
 
-    /// Probes the members, and makes the checks that go through the driver.
+    /// Probes the members, and makes the checks in `checks` that go through the driver: whether writes commit, along
+    /// with the cluster's version, and which members acknowledge the leader's messages. The caller adds the other
+    /// evidence.
     pub(super) async fn check(self, checks: &Checks) -> Evidence {
         let Self { driver, response } = self;
         let cluster_version = async {

@@ -19,7 +19,8 @@ use crate::{
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps the removal record up to date for as long as the agent runs.
+/// Keeps the removal record and the outlived voters up to date for as long as the agent runs. It does nothing on an
+/// agent without `--server`.
 pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallible {
     let config = configuration.now().config.clone();
     let Some(kind) = config.server.as_ref().map(ServerFlag::kind) else {
@@ -80,7 +81,9 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
     }
 }
 
-/// Updates the outlived voters, and stores them if they differ from `stored`. The next call retries a failed write.
+/// Updates the outlived voters, and stores them if they differ from `stored`. The next call retries a failed write. A
+/// voter is outlived if it was out of contact while the local server had a leader. If that voter was recovered alone
+/// meanwhile, the local data may have writes that it lacks.
 async fn record_outlived(handle: &Handle, state_dir: &Path, stored: &mut Outlived) {
     let snapshot = handle.snapshot();
     let has_leader = snapshot

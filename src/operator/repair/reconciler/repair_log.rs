@@ -7,6 +7,7 @@ use chronik_core::{admission::RepairCause, planner::ChangeRecord};
 use crate::handle::Handle;
 
 /// Logs and counts the automatic removals among `changes`, which this agent has made or found to be complete.
+/// `waited` is how long the cause had held. It is `None` for a change that was only found to be complete.
 pub(super) fn record(changes: &[ChangeRecord], waited: Option<Duration>, handle: &Handle) {
     for change in changes {
         let Some(cause) = change.repair_cause() else {
@@ -53,6 +54,7 @@ fn evidence(cause: RepairCause) -> &'static str {
         RepairCause::ZoneImbalance => "a server in another zone spreads the voters more evenly",
         RepairCause::Stalled => "its server responded but did not replicate",
         RepairCause::NotReady => "it did not start or did not keep up with the leader",
+        // `RepairCause` is non-exhaustive. No present cause reaches this arm.
         _ => "it was down",
     }
 }

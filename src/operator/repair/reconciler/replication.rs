@@ -52,7 +52,7 @@ impl ReplicationMonitor {
         &self.placement
     }
 
-    /// Asks the driver to restore replicas if any are pending. Only the leader's agent calls this.
+    /// Asks the driver to restore replicas if any are pending. Only the agent that makes the changes calls this.
     pub(super) async fn restore(&mut self, driver: &dyn Driver, response: &ServerPollResult) {
         if self.placement.pending.is_some() {
             let error = driver.restore_replicas(response).await.err();

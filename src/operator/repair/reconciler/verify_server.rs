@@ -54,7 +54,8 @@ impl Verifier<'_> {
         let is_removed = reasons
             .iter()
             .any(|reason| matches!(reason, Reason::RemovedVoter { .. }));
-        // Only with pinned data does a replacement get the number of the member that it replaces.
+        // Only with pinned data, which Chronik ties to a member's number, does a replacement get the number of the
+        // member that it replaces.
         if !self.driver.kind().properties().has_pinned_data || !is_removed {
             return None;
         }

@@ -24,7 +24,8 @@ pub(super) struct VoterMap {
 
 impl VoterMap {
     /// Extracts the voter list from a poll of the server. If some voter has neither a known agent nor an address, the
-    /// whole list is left empty, because a list without that voter would make the quorum seem smaller than it is.
+    /// whole list is left empty, because a list without that voter would make the quorum seem smaller than it is. With
+    /// hooks, an address alone is not enough, because there is no usual endpoint name to record it under.
     pub(super) fn from_response(
         kind: Kind,
         response: &ServerPollResult,
@@ -313,8 +314,9 @@ fn agent_by_data(
         .and_then(|id| snapshot.founding.holders.get(&id))
         .copied();
 
-    // With pinned data, a replacement takes over the old member's number, while the old agent still reports data under
-    // the member's id. The holder therefore counts only if the voter list assigns it that number.
+    // With pinned data, which Chronik ties to a member's number, a replacement takes over the old member's number,
+    // while the old agent still reports data under the member's id. If the voter list has that number, the holder
+    // therefore counts only if the number is assigned to it.
     if kind.properties().has_pinned_data
         && let Some(successor) = agent_by_ordinal(member, snapshot)
     {
@@ -409,8 +411,9 @@ pub(super) fn with_addresses(
 
 /// Returns the peer address that the member's agent announces, or else the one in the agents' voter list.
 ///
-/// The agent is found by the member's number, or else by its name. The voter list is used only if that agent is not
-/// among the gossip members.
+/// The agent is found by the member's number, or else by its name, if `exec` names this kind of server after its data.
+/// The voter list is used only if that agent is not among the gossip members. With hooks, the result is always `None`,
+/// because no endpoint is known to be the peer address.
 fn announced_address(
     kind: Kind,
     response: &ServerPollResult,
