@@ -50,6 +50,7 @@ pub fn check_files(config: &Config) -> FileProblems {
 
     if config.flags.backup.url.is_some()
         && let Some(server @ servers::ServerFlag::Hooks(dir)) = &config.server
+        // `--server api` is represented as hooks without a directory, so it has no programs to check.
         && !server.is_api()
         && let Err(error) = servers::check_snapshot_hooks(dir)
     {
@@ -105,6 +106,7 @@ pub fn check_backup_support(config: &Config, is_starting: bool) -> Result<Option
     let Some(server) = &config.server else {
         return Ok(None);
     };
+    // With `--backup-record-only` no backups are taken. `has_snapshots` means that the agent can back up this server.
     if backup.is_record_only || config.flags.has_snapshots() {
         return Ok(None);
     }
@@ -123,6 +125,7 @@ pub fn check_backup_support(config: &Config, is_starting: bool) -> Result<Option
 
 /// Returns true if this host's cluster may already use the store at `url`. The store is asked last.
 fn may_depend_on_store(config: &Config, url: &StoreUrl, is_starting: bool) -> bool {
+    // The state directory has a copy of the store's record only if this host has used a store.
     let has_used_store = cluster_record::read(&config.state_dir).is_some();
     if has_used_store {
         return true;
@@ -160,8 +163,8 @@ fn check_server_files(config: &Config) -> Vec<String> {
         return servers::check_files(config.server.as_ref(), &config.server_tls);
     };
 
-    // With `--tls-ca-file`, the agent issues the server's certificates itself when it starts. Only the server's
-    // credential is checked here, and that the CA can issue a certificate.
+    // With `--tls-ca-file`, the agent issues its own certificate when it starts, so those files need not exist yet.
+    // Only the server's admin credential is checked here, and that the CA can issue a certificate.
     let files = servers::TlsFiles {
         secret: config.server_tls.secret.clone(),
         ..Default::default()

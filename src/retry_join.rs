@@ -48,7 +48,9 @@ impl std::fmt::Debug for ProviderPoller {
 }
 
 impl ProviderPoller {
-    /// Creates a poller that has not polled yet. `spec` is for display, and must have its secrets masked.
+    /// Creates a poller that has not polled yet. `spec` is displayed, so it must have its secrets masked. The schedule
+    /// also derives from it the group of agents that share the polling. `seed` seeds the jitter, and is not a seed
+    /// address.
     pub fn new(
         position: usize,
         name: &'static str,
@@ -120,6 +122,7 @@ impl ProviderPoller {
             self.update_schedule(&snapshot, *requests.borrow_and_update());
             drop(snapshot);
 
+            // The schedule has had both a poll and a view by now, so it has a time.
             let next = self.schedule.next_poll()?;
             if self.report.next != Some(next) {
                 self.report.next = Some(next);
@@ -134,7 +137,10 @@ impl ProviderPoller {
                 biased;
                 () = sleep_until(next.into()) => return Some(()),
                 changed = snapshots.changed() => changed.ok()?,
+                // Gossip asks for a poll when an unknown node answers at a seed address.
                 changed = requests.changed() => changed.ok()?,
+                // The view is stale if this agent was paused or hears from no member. Losing the last contact then
+                // publishes no snapshot, so a timer is needed.
                 () = sleep(STALE_RECHECK_INTERVAL), if is_stale => {}
             }
         }
@@ -165,6 +171,7 @@ impl ProviderPoller {
     ) {
         self.report.polls += 1;
         self.report.took = Some(ended.duration_since(began));
+        // This makes `wait_for_next_poll` send the new report.
         self.report.next = None;
 
         let outcome = match answer {

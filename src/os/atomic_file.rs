@@ -89,6 +89,7 @@ impl AtomicFileOps for RealFileOps {
         options
             .write(true)
             .create(true)
+            // An existing file keeps its blocks, so that it can be overwritten on a full disk. `write` sets the length.
             .truncate(false)
             .mode(self.mode);
         // Do not follow a symlink: the agent did not create it, and it could point anywhere.

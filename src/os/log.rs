@@ -211,6 +211,7 @@ impl<'a> MakeWriter<'a> for Log {
     }
 
     fn make_writer_for(&'a self, metadata: &Metadata<'_>) -> Line {
+        // The index selects the counter in `LINE_COUNTS`. The prefix is the syslog priority, for the systemd journal.
         let (index, priority) = match *metadata.level() {
             Level::ERROR => (0, "<3>"),
             Level::WARN => (1, "<4>"),

@@ -45,6 +45,7 @@ impl ProcessStats {
         Some(Self {
             cpu_time: Duration::from_secs(1) * ticks / ticks_per_second,
             resident_bytes: resident_pages * u64::try_from(page_size()).ok()?,
+            // This file has no such count, so `current` fills it in.
             open_fds: 0,
         })
     }

@@ -23,6 +23,7 @@ pub(crate) fn authority(text: &str) -> &str {
 
 /// Parses `ADDR[:PORT]`. The only name is `localhost`, because another may later resolve differently. The port may be 0.
 pub(crate) fn ip_and_port(text: &str) -> Option<(IpAddr, Option<u16>)> {
+    // `authority` strips quotes, a trailing slash and an unencrypted scheme such as `http://`.
     let mut text = authority(text).to_ascii_lowercase();
     if text == "localhost" || text.starts_with("localhost:") {
         text = text.replacen("localhost", "127.0.0.1", 1);
@@ -46,6 +47,7 @@ pub(crate) fn ip_and_port(text: &str) -> Option<(IpAddr, Option<u16>)> {
 /// Parses the address of a listener. `:PORT` and `*:PORT` mean every interface, as in Go. `default` completes an
 /// address or a port that stands alone.
 pub(crate) fn listener(text: &str, default: SocketAddr) -> Option<SocketAddr> {
+    // `authority` strips quotes, a trailing slash and an unencrypted scheme such as `http://`.
     let bare = authority(text);
 
     // Only the standard parser keeps the zone of a link-local address.

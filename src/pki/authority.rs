@@ -316,7 +316,8 @@ fn leads_to(certificate: &Certificate, ca: &Certificate) -> bool {
     is_same_ca || x509::is_signed_by(certificate, ca)
 }
 
-/// The error is worded to follow the name.
+/// Checks that `name` can be the CommonName of a client certificate. `HOST_NAME` is refused, because etcd would accept
+/// such a certificate from a peer. The error is worded to follow the name.
 pub(crate) fn check_client_name(name: &str) -> Result<(), String> {
     if name.eq_ignore_ascii_case(HOST_NAME) {
         return Err("is reserved for the servers: choose another name".to_owned());

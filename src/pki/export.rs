@@ -26,7 +26,8 @@ pub(crate) struct TlsExport {
 }
 
 impl TlsExport {
-    /// The names are those of the certificate in `data_dir`, which may have expired, and `peer_hosts`.
+    /// Issues a certificate for etcd and one for its root user. The server's names are those of the certificate in
+    /// `data_dir`, which may have expired, and the valid ones among `peer_hosts`.
     pub(crate) fn new(
         authority: &Authority,
         data_dir: &Path,

@@ -200,6 +200,7 @@ impl Watched {
     fn expiry_problem(&self, host: &str, is_automatic: bool, now: u64) -> Problem {
         let what = format!("the {} certificate of {host} ({})", self.role, self.subject);
         let at = format_time(self.expiry.at);
+        // An expired certificate makes the status unhealthy. A note does not.
         let problem = if now >= self.expiry.at {
             let message = format!("{what} expired at {at}");
             Problem::new(Code::CertificateExpired, Some(host), message)

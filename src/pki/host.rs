@@ -155,6 +155,8 @@ impl HostCertificate {
     /// Issues and writes a certificate unless the current one is up to date. Returns true if it did.
     fn renew(&mut self, authority: Authority, now: SystemTime) -> Result<bool, String> {
         let names = self.current_names();
+        // `is_up_to_date` checks what this process last issued, and `is_usable` that the files are still there and
+        // valid.
         if self.is_up_to_date(&authority, &names, now) && self.is_usable(now) {
             return Ok(false);
         }

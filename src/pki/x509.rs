@@ -62,6 +62,7 @@ pub(crate) fn parse(der: &[u8]) -> Result<Certificate, String> {
         .filter_map(name_as_text)
         .collect();
     let may_sign_certificates = key_usage.is_none_or(|usage| usage.value.key_cert_sign());
+    // A CA with a path length of 0 cannot sign another CA, which a rotation requires.
     let can_delegate = basic_constraints
         .is_some_and(|constraints| constraints.value.path_len_constraint != Some(0));
 

@@ -81,6 +81,7 @@ pub(crate) async fn run(
             return Ok(turn::release(args, output).await?.into());
         }
         Some(MaintenanceSubcommand::Token { at }) => {
+            // This password is derived from the API token, and allows only FleetLock requests.
             writeln!(output.out, "{}", at.token()?.turn_password())?;
             return Ok(Outcome::Done.into());
         }

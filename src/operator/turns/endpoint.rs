@@ -153,11 +153,13 @@ fn request_restart(api: &Api, ask: &Ask, i_will_lose_data: bool) -> Result<TurnS
         // The turn is copied inside the update, because a later read could show a grant to another client.
         turn_after.clone_from(turn);
     });
+    // There is no state if the request was cancelled, or if a defragmentation has asked for the turn first.
     let state = turn_after.request_state().unwrap_or(turn::State::Waiting);
     let status = describe(api, &turn_after, state);
 
     let reason = match response {
         RestartResponse::Open => return Ok(status),
+        // The client already has the turn and asks again, but stopping the server could now cost the quorum.
         RestartResponse::Suspended => NEEDED.to_owned(),
         RestartResponse::OtherOwner => match status.owner.as_deref().unwrap_or_default() {
             defrag::OWNER => "this host's database is defragmented first".to_owned(),
@@ -218,7 +220,8 @@ pub(super) fn release(api: &Api, owner: Option<&str>) {
         .update(|turn| turn.release_restart(owner, now()));
 }
 
-/// Stops waiting for the host `name`, which must hold the turn or be overdue.
+/// Removes the host `name` from the replicated ledger of turns, so that the other hosts stop waiting for it. It must
+/// hold the turn or be overdue. If it still uses its turn, the planner gives that back to it.
 fn dismiss(api: &Api, name: &str) -> Result<(), Problem> {
     let status = status(api);
     let mut open_turns = status.overdue;
@@ -259,6 +262,7 @@ fn describe(api: &Api, own: &HostTurn, state: turn::State) -> TurnStatus {
     let ledger = own.ledger().max(&repair.shared.turns);
 
     let reason = match state {
+        // The verdict is the planner's published assessment of the cluster. The other reasons are among its findings.
         turn::State::Waiting if repair.verdict.current.is_none() => {
             Some("no agent reports that the cluster has a quorum".to_owned())
         }

@@ -46,6 +46,7 @@ pub(crate) async fn lock(
         i_will_lose_data: group == CONSENT_GROUP,
     };
 
+    // The grant is reported only after `--drain-time`, in which clients leave the server.
     let deadline = now() + GRANT_TIMEOUT + api.shared.configuration.now().config.flags.drain_time();
     loop {
         let status = endpoint::request(&api, request.clone())
@@ -54,7 +55,8 @@ pub(crate) async fn lock(
             return Ok(ok_response(json(&status)));
         }
 
-        // The request keeps waiting only while nothing is in its way.
+        // The HTTP request stays open only while nothing is in its way. The conflict does not withdraw the request for
+        // the turn.
         if status.reason.is_some() || now() >= deadline {
             let reason = status
                 .reason

@@ -109,11 +109,13 @@ impl Maintenance {
             self.adopt(tag, now);
         }
 
+        // An ended window is kept while a peer still publishes an open one, which this agent would otherwise adopt.
         let is_expired = self.window.is_some_and(|window| now >= window.forget_at);
         if is_expired && !peer_tags().any(WindowTag::is_open) {
             self.window = None;
         }
 
+        // A server's agent publishes any window. An observer publishes only one that was set through its own API.
         let is_server = membership
             .members
             .get(&me)

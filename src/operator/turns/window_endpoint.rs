@@ -71,7 +71,8 @@ pub(crate) fn status(api: &Api, snapshot: &Snapshot) -> MaintenanceStatus {
     }
 }
 
-/// Sets the window, and waits until the other agents repeat it, so that the caller can shut this host down at once.
+/// Sets the maintenance window, or closes it if `duration` is zero. Waits until the live servers' agents repeat it, so
+/// that the caller can shut this host down at once. Fails only if this agent stops during the wait.
 async fn set(api: &Api, duration: Duration) -> Result<Response, Problem> {
     let snapshot = api.handle.snapshot();
     let now = now();
@@ -79,6 +80,7 @@ async fn set(api: &Api, duration: Duration) -> Result<Response, Problem> {
         instant: now,
         wall: snapshot.about.started.wall_at(now),
     };
+    // The time of day only orders concurrent commands on different agents. It does not affect the window's end.
     let unix_ms = clock.unix_ms();
     api.handle
         .operator

@@ -136,7 +136,7 @@ impl AdminApi {
         Ok(version)
     }
 
-    /// Reads the leader and all partitions, which are sorted by topic and number.
+    /// Reads the leader and all partitions, and sorts those by topic and number for the binary search in `led_row`.
     pub(super) async fn status(&self, within: Duration) -> Result<Status, ServerRequestError> {
         let body = self
             .client

@@ -72,6 +72,7 @@ impl JoinWait {
         let has_failover_timed_out = self
             .all_running_since
             .is_some_and(|since| now >= since + FAILOVER_TIMEOUT);
+        // A partition that has still not failed over has no in-sync replica left, so waiting longer saves nothing.
         if has_failover_timed_out {
             return None;
         }

@@ -51,6 +51,8 @@ impl MemberChanges<'_> {
             } => {
                 let request = self.add_request(*id, endpoints)?;
                 let leaving = None;
+                // `check` refuses the change if another running member could miss it, or if its voters cannot be
+                // verified.
                 self.check(ADD, leaving)?;
                 self.commit(ADD, &request, *id).await
             }
@@ -69,10 +71,11 @@ impl MemberChanges<'_> {
         }
     }
 
-    /// Removes node `id` and adds it again, for an empty server at `endpoints`.
+    /// Removes node `id` and adds it again, for an empty server at `endpoints`. That makes the leader forget how much
+    /// of the Raft log the node had.
     ///
-    /// Nothing comes between the two requests. Chronik counts its voters every 30 seconds, and reassigns the partitions
-    /// only if that number has changed.
+    /// The addition follows as soon as the removal is applied, because Chronik counts its voters every 30 seconds, and
+    /// reassigns the partitions only if that number has changed.
     pub(super) async fn add_again(
         &self,
         id: u16,

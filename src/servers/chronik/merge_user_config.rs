@@ -137,6 +137,7 @@ fn merge(
     user_config: Table,
 ) -> Result<(), ExecError> {
     for (key, value) in user_config {
+        // `auto_recover` is among them because it must stay off: only the agents add and remove members.
         let is_decided_by_agents =
             ["enabled", "node_id", "peers", "advertise", "auto_recover"].contains(&key.as_str());
         let differs = merged

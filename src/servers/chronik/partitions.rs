@@ -64,6 +64,8 @@ pub(super) fn single_copy(list: &List, members: BTreeSet<String>) -> Placement {
 /// `lists` has an entry for every member. The placement is marked as unfinished if the local list is missing, or the
 /// in-sync replicas of some partition are unknown.
 pub(super) fn replicated(me: u16, lists: &BTreeMap<u16, List>) -> Placement {
+    // `pinned` says that Chronik finds data by node id, and reassigns all of it when the number of members changes.
+    // `unfinished` says that any member may hold data that the placement does not show.
     let members = || lists.keys().map(u16::to_string).collect();
     let Some(List::Finished { status, .. }) = lists.get(&me) else {
         let pending = unlisted_by(me, lists.get(&me));
@@ -120,8 +122,8 @@ pub(super) fn is_indispensable(id: u16, partitions: &[Partition]) -> bool {
 
 /// Returns the replicas that the partition's leader reports as in sync, or says why they are unknown.
 ///
-/// A partition whose leader is unassigned, absent or not a member has no in-sync replica. They are unknown if the
-/// leader may be running but its list is missing or does not show it as the leader.
+/// A partition has no in-sync replica if its leader is unassigned, is not a member, or is `Absent`: unreachable or
+/// stalled. They are unknown if the leader may be running but its list is missing or does not show it as the leader.
 fn in_sync_replicas(
     partition: &Partition,
     lists: &BTreeMap<u16, List>,

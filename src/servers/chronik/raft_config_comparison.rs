@@ -82,6 +82,8 @@ impl ChronikMemberViews {
         if !self.local.is_leader {
             self.leadership = None;
         } else if !is_first && self.is_in_majority() {
+            // With no peer recorded as up, as just after a change of the voters, the local server alone is the
+            // majority.
             self.leadership.get_or_insert_default();
         }
     }
@@ -193,6 +195,8 @@ impl ChronikMemberViews {
             }
 
             let blocker = match peer {
+                // A running member also blocks if it has lost its Raft log in a restart, or if the local server still
+                // connects to its old address. It would not apply the change in either case.
                 ChronikPeerProbe::Up(view) => self
                     .problem(view)
                     .or_else(|| self.lost_log(id))
@@ -201,7 +205,7 @@ impl ChronikMemberViews {
                     Some(format!("cannot verify the voters of node {id}: {error}"))
                 }
                 // A member that is not running blocks nothing, because it gets the current configuration from its agent
-                // when it starts.
+                // when it starts. An unreachable or stalled member is `Down` too, and is treated alike.
                 ChronikPeerProbe::Stopped | ChronikPeerProbe::Down => None,
             };
             if blocker.is_some() {

@@ -126,7 +126,8 @@ pub(super) async fn release(
     Ok(Outcome::Done)
 }
 
-/// Waits for this host's turn, runs the command during it, and ends the turn.
+/// Waits for this host's turn, runs the command during it, and ends the turn. A command's nonzero exit code becomes
+/// that of this process. An `interrupt` during the command sends it SIGTERM, and the turn is then ended as usual.
 pub(super) async fn run(
     args: &RunArgs,
     output: &mut Output<'_>,
@@ -179,7 +180,8 @@ pub(super) async fn run(
     })
 }
 
-/// Releases the turn after the command has exited with `code`, or extends it over a reboot.
+/// Releases the turn after the command has exited with `code`, or extends it over a reboot. It is extended whatever the
+/// code if systemd has a shutdown pending. Only a release after a success waits for the server to be current again.
 async fn end_turn(
     args: &RunArgs,
     client: &Client,
@@ -282,6 +284,7 @@ async fn await_end(client: &Client, output: &mut Output<'_>) -> Result<Outcome, 
         let status = retry(async || client.get_json(PATH).await).await?;
         match status.state {
             State::Recovering => sleep(POLL_INTERVAL).await,
+            // The turn may have timed out before its release, so the server still gets some time to come back.
             State::Overdue if now() < earliest_failure => sleep(POLL_INTERVAL).await,
             State::Overdue => {
                 let reason = status.reason.as_deref();
@@ -291,6 +294,7 @@ async fn await_end(client: &Client, output: &mut Output<'_>) -> Result<Outcome, 
                 );
                 return Ok(Outcome::Failed);
             }
+            // `Waiting` and `Granted` belong to a newer request on this host, so the released turn is over.
             State::Idle | State::Waiting | State::Granted => {
                 say(output, "the turn has ended");
                 return Ok(Outcome::Done);
