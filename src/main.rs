@@ -30,9 +30,11 @@ const MAX_ERROR_LINE_LEN: usize = 4000;
 fn main() -> ExitCode {
     let invocation = match Invocation::read() {
         Ok(invocation) => invocation,
+        // A usage error may quote an oversized argument, which `fail` shortens.
         Err(error) if error.use_stderr() && error.to_string().len() > MAX_ERROR_LINE_LEN => {
             return fail(&error, EXIT_USAGE);
         }
+        // Clap also returns `--help` and `--version` as errors. They go to standard output, and succeed.
         Err(error) => {
             // If standard output or error is closed, there is nothing left to do.
             error.print().ok();
@@ -44,6 +46,8 @@ fn main() -> ExitCode {
         }
     };
 
+    // For `backup`, and `--check` of the system's configuration, this may replace the process with one that has the
+    // store's credentials from the systemd unit's environment file.
     if let Err(error) = invocation.load_unit_environment() {
         warn(&format_args!(
             "cannot use the credentials of the agent's unit: {error}"
@@ -56,6 +60,7 @@ fn main() -> ExitCode {
     }
 }
 
+/// Runs the agent until it stops, or with `--check` only validates its configuration.
 fn run_agent(options: Options) -> ExitCode {
     let check = options.check;
     let read =
@@ -85,6 +90,8 @@ fn run_agent(options: Options) -> ExitCode {
 
     // The agent sets the mode of each of its files and sockets. The umask covers any that a library creates.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
+    // `--backup` with a server that cannot be backed up is an error, but only a warning if the cluster may already
+    // depend on this agent or its store. `true` says that this is a real start.
     let no_backups = match preflight::check_backup_support(&config, true) {
         Ok(warning) => warning,
         Err(error) => return fail(&error, EXIT_USAGE),
@@ -101,7 +108,7 @@ fn run_agent(options: Options) -> ExitCode {
         tracing::warn!("possible configuration mistake: {warning}");
     }
 
-    // One thread for gossip and one for everything else, however many CPUs the host has.
+    // The runtime has two worker threads, however many CPUs the host has. No task is tied to either.
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = match builder.worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,
@@ -182,6 +189,7 @@ fn run_config_check(config: &Config) -> ExitCode {
         return fail(&error, EXIT_USAGE);
     }
 
+    // `connect` only creates the provider, which reads its secrets. It does not ask for seeds.
     for spec in &config.retry_join {
         if let Err(error) = spec.connect(DEFAULT_GOSSIP_PORT) {
             return fail(&format_args!("--retry-join {spec}: {error}"), EXIT_USAGE);
@@ -201,6 +209,7 @@ fn run_config_check(config: &Config) -> ExitCode {
     if write!(io::stdout(), "{}", plan(config, &advertised)).is_err() {
         return ExitCode::FAILURE;
     }
+    // The configuration is valid. Obstacles, such as a port in use or an unusable state directory, exit with 1 instead.
     let obstacles = obstacles(config, &interfaces);
     obstacles.iter().for_each(|obstacle| report(obstacle));
     if obstacles.is_empty() {
@@ -231,9 +240,11 @@ fn run_command(command: AnyCommand) -> ExitCode {
     // Do not wait for blocking DNS lookups or disk I/O, which cannot be cancelled.
     runtime.shutdown_background();
 
+    // A command can name its own code: that of a program that it ran, or 64 for a usage error that `CliError` lacks.
     if let Some(code) = done.as_ref().ok().and_then(|done| done.exit_code) {
         return code.into();
     }
+    // `status` sets this if it finds the cluster degraded.
     let degraded = done.as_ref().is_ok_and(|done| done.degraded);
     match done.map(|done| done.outcome) {
         Ok(Outcome::Done) if degraded => 5.into(),

@@ -265,6 +265,7 @@ fn bind_and_rename(temporary: &Path, path: &Path) -> io::Result<ListenerSocket> 
 
 /// Checks that `path` is safe to replace: it either does not exist or is a socket on which no process listens.
 async fn require_free(path: &Path) -> Result<(), String> {
+    // Any error passes, not only a missing file. A directory that cannot be used makes the bind fail instead.
     let Ok(found) = fs::symlink_metadata(path) else {
         return Ok(());
     };

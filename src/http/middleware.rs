@@ -54,6 +54,7 @@ impl ApiMiddleware {
             .is_some_and(|query| query.contains("index="));
         let began = if is_long_poll { None } else { Some(now()) };
 
+        // The `--metrics` listener checks neither host nor token. It serves only a few read-only paths.
         let response = if info.exposure == ListenerExposure::MetricsOnly {
             self.route_public(request).await.into_response()
         } else if let Some(refusal) = self.check_access(&request, info) {
@@ -121,6 +122,8 @@ impl ApiMiddleware {
             return Some(problem.into_response());
         }
 
+        // FleetLock is the protocol with which an OS updater asks to reboot. The lock is this host's turn to stop its
+        // server, so a client on another host would take the wrong turn.
         let is_fleet_lock = FLEET_LOCK_PATHS.contains(&request.uri().path());
         let is_over_network = info
             .local

@@ -163,6 +163,8 @@ impl Route {
 
 /// Builds the OpenAPI document for `routes`.
 pub(super) fn document(routes: &[Route]) -> Value {
+    // A type can have different schemas for reading and writing: a field with a default is optional only in a request.
+    // The document has one set of names for both, so a type that is used both ways must have the same schema.
     let settings = schema_settings();
     let mut requests = settings.clone().for_deserialize().into_generator();
     let mut responses = settings.for_serialize().into_generator();
@@ -233,7 +235,8 @@ fn inline_schema(schema: SchemaRefFn, generator: &mut SchemaGenerator) -> Schema
     schema
 }
 
-/// Rewrites a `oneOf` of fixed strings as an `enum`, and lists their descriptions in the schema's own.
+/// Rewrites a `oneOf` of fixed strings as an `enum`, and lists their descriptions in the schema's own. A schema with
+/// any other kind of alternative stays unchanged.
 fn merge_string_alternatives(schema: &mut Schema) {
     let Some(alternatives) = schema.get("oneOf").and_then(Value::as_array) else {
         return;

@@ -39,10 +39,11 @@ pub(crate) struct IndexedResponse {
 }
 
 impl IndexedResponse {
-    /// Creates a response whose ETag is made of the agent's start counter and the change index `index`. The ETag
+    /// Creates a response whose ETag is made of the epoch, which identifies this run, and `index`. The ETag
     /// therefore stays the same when only details such as ages change in the body.
     pub(crate) fn new(snapshot: &Snapshot, index: u64, body: Bytes) -> Self {
-        // Include the epoch, because indexes begin again when the agent restarts.
+        // Each run counts its indexes from a base that derives from its epoch. The epoch itself keeps the ETags of two
+        // runs apart even if their indexes overlap, as they can after the clock was set back.
         let tag = format!("{}-{index}", snapshot.about.epoch);
         Self {
             index,

@@ -277,7 +277,8 @@ fn client_routes() -> Vec<Route> {
     ]
 }
 
-/// Returns the routes of maintenance mode and maintenance turns.
+/// Returns the routes of maintenance mode, and of maintenance turns, in which one host at a time may stop its server.
+/// FleetLock is the protocol with which an OS updater asks for such a turn.
 fn maintenance_routes() -> Vec<Route> {
     vec![
         get(
@@ -377,7 +378,7 @@ fn keyring_routes() -> Vec<Route> {
     ]
 }
 
-/// Returns the routes that the local server or its launcher uses.
+/// Returns the routes that the local server or its launcher, such as `exec`, uses. The last two serve the CLI.
 fn local_server_routes() -> Vec<Route> {
     vec![
         put(
@@ -450,7 +451,8 @@ fn local_server_routes() -> Vec<Route> {
     ]
 }
 
-/// Returns the routes that need `--backup`.
+/// Returns the routes for backups and recovery. Most need `--backup`, but `DELETE /v1/recovery` and
+/// `PUT /v1/server/recovery` also serve a recovery without a store.
 fn backup_routes() -> Vec<Route> {
     vec![
         get(

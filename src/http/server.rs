@@ -35,8 +35,9 @@ use crate::os::accept_loop::{AcceptFailures, EvictionQueue};
 /// Accepts connections until shutdown, then gives in-flight responses `DRAIN_TIMEOUT` to finish. Each connection holds
 /// one permit from `permits`.
 ///
-/// Once many connections are open, each new one evicts the oldest. An evicted connection closes immediately if it is
-/// idle, and otherwise after its current response.
+/// Once many connections are open, each new one evicts the oldest, so that idle ones cannot lock clients out. An
+/// evicted connection closes after its current response, or at once if it is idle. One that has sent no request yet
+/// first gets `EVICTION_GRACE` to send one.
 pub(super) async fn accept(
     listener: Listener,
     middleware: Arc<ApiMiddleware>,
@@ -70,6 +71,7 @@ pub(super) async fn accept(
         let (stream, info) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
+                // An error such as too many open files would recur at once, so the loop sleeps before it retries.
                 failures.pause("a connection", &error).await;
                 continue;
             }

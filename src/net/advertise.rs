@@ -102,8 +102,8 @@ pub enum AdvertiseError {
 /// Chooses the address to advertise: the one selected by `--advertise`, otherwise the bound address, otherwise the
 /// host's address that is most likely to be reachable.
 ///
-/// # Errors Fails if the host has no suitable address, or the bound socket does not support the family of the requested
-/// one.
+/// # Errors
+/// Fails if the host has no suitable address, or the bound socket does not support the family of the requested one.
 pub fn choose(
     asked: Option<&Advertise>,
     bound: SocketAddr,
@@ -212,7 +212,8 @@ pub(crate) fn keep_previous(
 
 /// Returns a new address to advertise if the current one, `now`, has disappeared from this host or is a loopback
 /// address. Returns `None` if there is no better address yet, because the link may be down only briefly, and always if
-/// `--advertise` or `--bind` fixes the address. `bound` is the value of `--bind`.
+/// `--advertise` or `--bind` fixes the address. An interface or a network in `--advertise` only limits the choice.
+/// `bound` is the value of `--bind`.
 pub fn moved(
     asked: Option<&Advertise>,
     bound: SocketAddr,

@@ -6,7 +6,8 @@ use chronik_providers::Instance;
 
 use super::advertise;
 
-/// Returns the instance that has the `advertised` address, or else any other address of this host.
+/// Returns the instance that has the `advertised` address, or else its IP with another port, or else another
+/// external address of this host. Loopback, link-local and bridge addresses do not count, because hosts can share them.
 pub(crate) fn find(
     instances: &BTreeMap<SocketAddr, Instance>,
     advertised: SocketAddr,

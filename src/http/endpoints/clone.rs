@@ -30,6 +30,8 @@ pub(crate) async fn post(
     body: Body,
 ) -> Result<Response, Problem> {
     let request = read_json(&headers, body, BODY_HINT).await?;
+    // An agent whose state may be a copy of another host's is in quarantine: its server waits, and a task takes these
+    // requests. Any other agent has no such task.
     let quarantine = api.handle.quarantine.borrow().clone();
     let Some(quarantine) = quarantine else {
         return Err(Problem::conflict(&"this agent's state is not a copy"));

@@ -56,6 +56,7 @@ pub(crate) async fn get(
                 .map(|change| change.now.clone()),
         }
     });
+    // `readings`, the number of times that the configuration has been loaded, serves as the index.
     let body = json(&Configuration {
         index: *readings,
         settings: settings.collect(),

@@ -48,7 +48,8 @@ pub(crate) async fn get(
     let permit = api.acquire_long_poll_permit()?;
 
     let mut cursor = SseCursor::from_last_event_id(&headers, &api.handle.snapshot());
-    // The event id has no place for the verdict, so only its changes from now on are sent.
+    // The event id has no place for the verdict, the planners' assessment of the cluster. Only its changes from now on
+    // are sent.
     cursor.verdict = api.handle.verdict_index();
     let subscriber = SseSubscriber {
         api,
@@ -122,6 +123,7 @@ impl SseCursor {
         let bootstrap = numbers.next().flatten();
         let notice = numbers.next().flatten();
 
+        // A missing or malformed id also ends here. Such a client gets only the notices that follow.
         if epoch != Some(now.about.epoch.0) {
             return Self {
                 notice: now.notices.last(),

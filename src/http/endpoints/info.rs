@@ -85,6 +85,7 @@ pub(crate) async fn get_self(
         server,
         driver,
     };
+    // This is the id that the agent had before its state file was migrated to ids that derive from a key.
     let former_id = member.and_then(|member| former_id::of(&member.tags));
     let body = json(&api::former_id::SelfResponse { myself, former_id });
 
@@ -215,6 +216,8 @@ fn encryption(snapshot: &Snapshot) -> api::keys::Encryption {
         .iter()
         .map(ToString::to_string)
         .collect();
+    // `stranger` is the latest sender that shares no key with this agent. `trouble` is the error of the last key change
+    // or reload of the key file.
     let undecryptable = snapshot.encryption.stranger.as_ref();
 
     api::keys::Encryption {

@@ -53,7 +53,8 @@ pub(crate) async fn leave(State(api): State<Api>) -> Result<Response, Problem> {
     Ok(ok_response(json(&api::LeaveResponse { left: true })))
 }
 
-/// Removes a failed or left member from the member list. Refuses to remove a live member.
+/// Removes a failed or left member from every agent's member list. An unknown id gives 404. A live member gives 409, as
+/// does one of the members below, whose record keeps a cluster known.
 pub(crate) async fn forget(
     State(api): State<Api>,
     OperatorFromHeader(by): OperatorFromHeader,
@@ -76,6 +77,8 @@ pub(crate) async fn forget(
             cluster.id
         )));
     }
+    // In a cluster without a server, other hosts can take the founders' votes. Bootstrap ignores those successors, and
+    // ends the cluster once all its founders are forgotten.
     if is_succeeded_founder(&snapshot, forgotten) {
         return Err(Problem::conflict(&format!(
             "{forgotten} is an initial member, and the cluster would end once all of those \

@@ -39,7 +39,8 @@ fn index(snapshot: &Snapshot) -> u64 {
 ///
 /// The agent normally assumes that the local server is asking, and records that it has been given the decision. Nothing
 /// is recorded if the request has `look=true`, or if it has no server id and the server is started by a launcher such
-/// as `exec`. Only a decision to bootstrap or to wait is ever recorded.
+/// as `exec`. Only a decision to bootstrap or to wait is ever recorded. The record of a bootstrap later helps to tell a
+/// new server from one that has lost its data.
 pub(crate) async fn get(
     State(api): State<Api>,
     uri: Uri,
@@ -118,6 +119,7 @@ pub(crate) async fn handle_report(
         .map(|id| parse_field("cluster_id", id))
         .transpose()?;
     let server_id = parse_server_id(&request.server_id)?;
+    // `group` is the server's own identifier for its cluster. It counts only if it proves which cluster that is.
     let cluster_of_group = request
         .group
         .and_then(|group| resolve_cluster_id(api, group));
@@ -130,6 +132,7 @@ pub(crate) async fn handle_report(
         unwritten: request.unwritten,
     };
 
+    // This comes first, so that no concurrent request sees the new report in the agent's state and the old one here.
     api.shared
         .last_report
         .set(&report, is_launcher, configured_cluster);
@@ -168,6 +171,7 @@ async fn forward_report(api: &Api, report: ServerReport) -> Result<Decision, Pro
     let last_server = before.founding.server.as_ref();
     let is_repeated = last_server.is_some_and(|last| last.report.server_id == id);
     let was_recorded = is_repeated && matches!(before.founding.decision, Decision::Bootstrap(_));
+    // A report with `once` is not a heartbeat. A launcher sends such reports, and announces the start with `begun`.
     let may_initialise = !report.once && !report.has_state;
 
     api.handle.attest(report.clone()).await?;

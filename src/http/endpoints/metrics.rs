@@ -147,6 +147,7 @@ struct ProcessMetricsCollector(Option<ProcessStats>);
 
 impl Collector for ProcessMetricsCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        // There are no statistics if `/proc` cannot be read.
         let Some(process) = &self.0 else {
             return Ok(());
         };
@@ -373,6 +374,8 @@ fn write_health_metrics(page: &mut MetricsPageWriter<'_>, status: &ClusterStatus
     page.gauge("writable", help, writable)
 }
 
+/// Writes the servers' versions. Without a `verdict`, the planners' assessment of the cluster, the first two metrics
+/// have no samples.
 fn write_version_metrics(
     page: &mut MetricsPageWriter<'_>,
     verdict: Option<&Verdict>,
@@ -392,6 +395,7 @@ fn write_version_metrics(
     page.gauge("cluster_version_info", help, sample)?;
 
     let help = "Servers that the status names as too old or too new for the cluster.";
+    // A problem has a `cause` only if its `code` has several meanings, and the cause is then the more specific one.
     let count = status
         .problems
         .iter()
@@ -500,6 +504,7 @@ fn write_server_metrics(
     let mut is_up = snapshot
         .myself()
         .and_then(|member| member.founding.server_up);
+    // The gossiped value needs repeated heartbeats, but one is enough for display.
     if is_up.is_none() && has_heartbeat {
         is_up = Some(true);
     }
@@ -580,6 +585,7 @@ fn write_discovery_metrics(page: &mut MetricsPageWriter<'_>, snapshot: &Snapshot
     )
 }
 
+/// Writes the backup metrics. Without `--backup`, `status` is `None` and they have no samples.
 fn write_backup_metrics(
     page: &mut MetricsPageWriter<'_>,
     status: Option<&BackupStatus>,

@@ -90,6 +90,8 @@ fn to_api_origin(member: &Member, answers: bool, to: Vec<Target>) -> Origin {
     }
 }
 
+/// Converts the result of one agent's last probe of another to its API form. `by` is `None` if the probed agent did not
+/// respond. Returns `None` if that agent is not in `members`, which supplies its name.
 fn to_api_target(path: &ProbedPath, members: &Membership) -> Option<Target> {
     let by = path.by.map(|by| match by {
         Reach::Datagram => Transport::Udp,

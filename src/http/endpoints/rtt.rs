@@ -35,7 +35,7 @@ pub(crate) async fn get(
 }
 
 /// Returns the round-trip time between two members; `from` defaults to this agent. A measurement is preferred to the
-/// estimate from network coordinates.
+/// estimate from network coordinates. With neither, the request succeeds and `rtt_s` is `None`.
 fn rtt(snapshot: &Snapshot, from: Option<&str>, to: Option<&str>) -> Result<Rtt, Problem> {
     let to = to.ok_or_else(|| {
         Problem::bad_request("`to` is missing: send /v1/rtt?to=NAME, or from= and to=")

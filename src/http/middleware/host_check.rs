@@ -26,7 +26,7 @@ pub(crate) fn check(
         return Ok(());
     };
 
-    // Exempt the health probes: load balancers send arbitrary host names, and the responses reveal nothing useful.
+    // Exempt the health probes, because load balancers send arbitrary host names.
     if PROBE_PATHS.contains(&request.uri().path()) {
         return Ok(());
     }

@@ -1,5 +1,5 @@
 //! Checks the API bearer token, if one is configured. Writes require it on every listener. On listeners that other
-//! hosts can reach, reads require it too, except for the health probes, which reveal nothing sensitive.
+//! hosts can reach, reads require it too, except for the health probes, whatever their query.
 
 use axum::{
     extract::Request,
@@ -29,6 +29,7 @@ pub(crate) fn reject_if_unauthorized(
         return None;
     }
 
+    // A FleetLock client, an OS updater that asks to reboot, takes only a URL and reads errors in its own format.
     let problem = if FLEET_LOCK_PATHS.contains(&request.uri().path()) {
         let detail = "this request needs the output of `chronik-agent maintenance token` \
                       as the password in the URL";

@@ -112,6 +112,6 @@ async fn receive(headers: &HeaderMap, body: Body, hint: &str) -> Result<Bytes, P
         return Err(Problem::new(StatusCode::REQUEST_TIMEOUT, detail));
     };
 
-    // The remaining failures are an oversized body without a declared length, and a client that has disconnected.
+    // An oversized body without a declared length fails here. A disconnect or malformed chunks get the same response.
     read.map_err(|_| too_large())
 }

@@ -45,7 +45,7 @@ impl ApiResponseCache {
 
     /// Returns the cached response bodies for `snapshot`, creating an empty set if needed. The cache holds the bodies
     /// of only the newest snapshot requested so far. A request for an older snapshot gets a temporary set that is not
-    /// stored.
+    /// stored, unless the cached snapshot has been dropped and its age is thus unknown.
     pub(crate) fn entry(&self, snapshot: &Arc<Snapshot>) -> Arc<CachedResponseBodies> {
         let known = self.0.borrow().clone();
         if known.is_for(snapshot) {

@@ -19,6 +19,7 @@ use crate::{http::limits::MAX_QUOTA_EXEMPT_BYTES, os::quota::Quota};
 /// counts against `quota`, which all clients share, until its body is dropped. If the quota is exhausted, returns a 503
 /// response instead.
 pub(crate) fn charge_quota(response: Response, quota: &Arc<Quota>) -> Response {
+    // A stream, such as the events or a backup, has no known length and is not counted.
     let Some(length) = response.body().size_hint().exact() else {
         return response;
     };

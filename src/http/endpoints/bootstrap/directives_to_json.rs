@@ -10,7 +10,8 @@ use chronik_core::{
 
 use crate::api::{Time, directives as schema};
 
-/// Converts a bootstrap override to its API form.
+/// Converts a bootstrap override, a list of founders that an operator has set by hand, to its API form. The override is
+/// complete once every founder has accepted it.
 pub(crate) fn to_api_override(proposal: &OverrideProposal) -> schema::OverrideDirective {
     let initial_config = &proposal.founding;
 
@@ -20,6 +21,7 @@ pub(crate) fn to_api_override(proposal: &OverrideProposal) -> schema::OverrideDi
         let Some(reply) = proposal.missing.get(&founder.id) else {
             continue;
         };
+        // `Unnamed` is a refusal: the founder knows of these clusters, and the override does not say that it ends them.
         let known_clusters = if let Some(OverrideReply::Unnamed(clusters)) = reply {
             clusters.iter().copied().collect()
         } else {
@@ -29,6 +31,7 @@ pub(crate) fn to_api_override(proposal: &OverrideProposal) -> schema::OverrideDi
             id: founder.id,
             name: founder.name.clone(),
             why: reply.as_ref().map(ToString::to_string),
+            // Without a gossip key, a founder accepts only an override that was issued at its own agent.
             unsaid: *reply == Some(OverrideReply::Unsaid),
             knows: known_clusters,
         });
@@ -66,7 +69,9 @@ pub(crate) fn resolve_directives(directives: &[DirectiveSummary]) -> Vec<schema:
             DirectiveAction::Keep { kept, given_up } => {
                 (Some(*kept), given_up.iter().copied().collect())
             }
+            // The operator has abandoned this cluster without choosing one to keep.
             DirectiveAction::Over(id) => (None, vec![*id]),
+            // These concern agents, not clusters.
             DirectiveAction::GoneId(_)
             | DirectiveAction::GoneAddr(_)
             | DirectiveAction::Forgotten(_) => continue,

@@ -9,7 +9,8 @@ use chronik_core::{
 
 use crate::{api::Settings, config::Config};
 
-/// Converts the configuration to its API form, with one field per flag.
+/// Converts the configuration to the released `Settings` type, which cannot gain fields. `all_settings` adds newer
+/// flags to it.
 pub(crate) fn settings(config: &Config) -> Settings {
     Settings {
         retry_join: config.seed_specs(),
