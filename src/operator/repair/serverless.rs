@@ -83,6 +83,7 @@ pub(super) async fn change(
     let ticket = hash >> 11;
     match request.ticket {
         None => {
+            // Only a replacement has a `newcomer`: the host that the client adds once the old voter is removed.
             let newcomer = plan
                 .predecessor
                 .is_some()
@@ -128,6 +129,7 @@ async fn execute(handle: &Handle, plan: Plan) -> Result<VoterChangeResponse, Pro
     let is_complete = |snapshot: &Snapshot| {
         is_voter(snapshot, successor) && predecessor.is_none_or(|id| !is_voter(snapshot, id))
     };
+    // A timeout is no error, because the progress is read below. The wait fails only if the agent stops.
     if let Ok(waited) = timeout(AGREEMENT_TIMEOUT, handle.wait_for(is_complete)).await {
         waited?;
     }
@@ -192,6 +194,7 @@ fn plan_replacement(snapshot: &Snapshot, cluster: &Cluster, node: &str) -> Resul
     };
 
     // This host comes first, because `false` sorts before `true`, and then the lowest id.
+    // A waiting host is a live agent with the role `server` that is not a voter.
     let waiting = succession::waiting_hosts(cluster, &snapshot.membership);
     let Some(successor) = waiting.min_by_key(|member| (member.id != snapshot.about.id, member.id))
     else {

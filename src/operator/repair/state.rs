@@ -96,9 +96,11 @@ impl Repair {
         // back.
         watch.review(machine, &last.absent.unmanaged, now);
 
+        // While most voters lack an agent, the ports at these addresses show whether their servers still run.
         let addresses =
             survivors::addresses_to_check(&machine.voters_before_recovery(), machine.membership());
-        // The set of ejected members follows gossip, and loses those that an operator has declared gone with `forget`.
+        // Ejected members are those that `eject` has made independent of their agents. The set follows gossip, and
+        // loses those that an operator has declared gone with `forget`.
         let mut ejected = last.absent.unmanaged.ejected.clone();
         ejected.observe(machine.me().id, machine.membership(), machine.founding());
         ejected.drop_forgotten(machine);

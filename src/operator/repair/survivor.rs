@@ -18,6 +18,7 @@ use crate::{
 pub(crate) fn support(handle: &Handle) -> Support {
     let has_recovery_order = |link: &BackupLink| {
         let state = link.state();
+        // A `conflict` means that the store belongs to another cluster. An `order` is a recovery under way.
         state.conflict.is_none()
             && state
                 .record
@@ -43,7 +44,8 @@ pub(crate) fn is_restorable(handle: &Handle) -> bool {
 }
 
 /// Returns the position of the local copy of the data, which this agent announces so that the copies can be compared
-/// for `voters recover`. Returns `None` if this kind of server cannot be recovered.
+/// for `voters recover`. Returns `None` if this kind of server cannot be recovered, if no cluster is established, if
+/// the server follows that cluster's leader, or if it is empty and not a voter.
 pub(crate) fn position(
     machine: &Machine,
     seen: &PolledServerStatus,

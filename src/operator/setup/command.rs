@@ -59,6 +59,7 @@ pub(crate) fn command() -> Command {
 fn adapt_flag(arg: Arg) -> Arg {
     let arg = arg.env(None).help_heading(None);
     match arg.get_id().as_str() {
+        // The agent's flag requires `--check`, which `setup` refuses because it runs that check itself.
         "skip-store" => arg
             .requires(Resettable::Reset)
             .help("Do not try out the backup store first"),
@@ -87,7 +88,7 @@ pub(crate) fn run(args: &SetupArgs, output: &mut Output<'_>) -> Completion {
     #[cfg(all(feature = "tls", feature = "backup"))]
     {
         use super::install::{self, Error};
-        // Hexadecimal, so that it is valid in a URL.
+        // This becomes the API token if the host has none. It is hexadecimal, so that it is valid in a URL.
         let token =
             zeroize::Zeroizing::new(data_encoding::HEXLOWER.encode(&rand::random::<[u8; 32]>()));
         match install::run(&args.secrets, &token, &args.agent, args.dry_run, output.out) {

@@ -43,6 +43,7 @@ fn eject(args: &EjectArgs, output: &mut Output<'_>) -> Result<Outcome, String> {
     use crate::cli::confirm::ask_confirmation;
 
     let ejection = Ejection::prepare(&args.ca_file, args.start)?;
+    // A host that is already ejected has no summary to confirm. `apply` then only finishes the earlier run.
     if let Some(summary) = ejection.summary() {
         for line in summary {
             writeln!(output.out, "{}", shown(line)).ok();

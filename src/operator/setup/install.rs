@@ -48,10 +48,12 @@ pub(crate) fn run(
             "setup installs systemd units: run it as root, on a host that runs systemd".into(),
         ));
     }
+    // This waits for any other `setup` or `eject` on the host.
     let scratch = Scratch::lock()?;
     eject::check_not_ejected()?;
 
     let host = host::inspect(server, &config)?;
+    // Only an etcd host gets a client certificate for root, which etcdctl uses.
     let client = if server == Server::Etcd {
         secrets.root_credential()?
     } else {

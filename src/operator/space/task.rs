@@ -27,7 +27,8 @@ struct DatabaseWatch {
     configuration: LiveConfig,
 }
 
-/// Returns at once unless the server can be defragmented.
+/// Reads the database's size at intervals, and defragments it when that is due. Returns at once unless the server can
+/// be defragmented. The readings continue without `--auto-defrag`.
 pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
     let config = configuration.now().config.clone();
     let Some(server) = config
@@ -52,7 +53,8 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
 }
 
 impl DatabaseWatch {
-    /// Waits until the next reading is due.
+    /// Waits until the next reading is due, which is sooner once this host has its maintenance turn. That is the
+    /// planner's permission for one host at a time to pause its server.
     async fn pause(&self) {
         let start = now();
         let state = &self.handle.operator;
@@ -76,7 +78,8 @@ impl DatabaseWatch {
         }
     }
 
-    /// Returns true if the database is idle and far from its quota, writes commit, and the server responds.
+    /// Returns true if the database has been read, is far from its quota and is not being defragmented, the planner's
+    /// latest verdict says that writes commit, and the server responds.
     fn is_calm(&self) -> bool {
         let Some(database) = self.database() else {
             return false;
@@ -112,7 +115,8 @@ impl DatabaseWatch {
         // `turn` was copied before the reading, so a reading that counts for the turn is never older than its grant.
         let has_turn = reading.is_ok() && turn.is_granted(defrag::OWNER);
         let database = match reading {
-            // A compaction that waits for a defragmentation blocks the metrics too.
+            // A compaction that waits for a defragmentation blocks the metrics too. So after a timeout, the last
+            // reading is kept if it shows a defragmentation.
             Err(error) if matches!(error.fault, Fault::Silent(_)) => {
                 self.database().filter(|last| last.is_defragmenting)
             }
@@ -133,6 +137,8 @@ impl DatabaseWatch {
         method
     }
 
+    /// Defragments a voter online or a learner offline, as `method` says, and reports the result to the defragmenter.
+    /// That ends the attempt, and after a failure delays the next one.
     async fn defragment(&self, method: Method) {
         let start = now();
         let Database {

@@ -70,6 +70,7 @@ impl AgentUnit {
         if matches!(state, "active" | "reloading") {
             Self::Running
         } else if is_restarting {
+            // systemd also reports `activating` while it waits to restart an agent that has failed.
             Self::Failed
         } else if state == "activating" || has_job {
             Self::Starting
@@ -106,6 +107,7 @@ pub(crate) async fn run(
             return Box::pin(query(args, output)).await;
         }
 
+        // `eject` has disabled the agent on such a host, so there is no start to wait for.
         let is_ejected = Path::new(EJECTED).exists();
         if !is_ejected && state == AgentUnit::Starting && now() < deadline {
             tokio::time::sleep(EVIDENCE_INTERVAL).await;
@@ -160,6 +162,7 @@ async fn query(args: &StatusArgs, output: &mut Output<'_>) -> Result<Completion,
         degraded.set(status.health == Health::Degraded);
         Ok(match status.health {
             Health::Healthy | Health::Degraded => Outcome::Done,
+            // This outcome gives exit code 2, and `degraded` turns that of `Done` into 5.
             Health::Forming | Health::Unavailable => Outcome::NothingMatched,
         })
     };

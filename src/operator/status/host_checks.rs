@@ -14,7 +14,8 @@ use crate::{
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Repeats the checks after each reload and, on a host with a driver, at intervals.
+/// Publishes this host's notes, volumes and settings for the status. Repeats that after each reload, when `start_error`
+/// changes and, on a host with `--server`, at intervals. Only such a host has its volumes measured.
 pub(crate) async fn watch(handle: Handle, mut configuration: LiveConfig) {
     let mut rejections = configuration.is_rejected.subscribe();
     let mut start_errors = configuration.start_error.subscribe();
@@ -94,6 +95,8 @@ fn check(
 /// `exec` has `reported`.
 fn measure(config: &Config, reported: Option<Vec<VolumeSpace>>) -> Vec<VolumeSpace> {
     let mut volumes = reported.unwrap_or_else(|| {
+        // The record lists the volumes on which the data was last seen. Here it only selects what to measure, so an
+        // unreadable one counts as empty.
         let is_safe_without_record = true;
         let record =
             volume_record::read(&config.state_dir, is_safe_without_record).unwrap_or_default();
@@ -152,6 +155,7 @@ fn nearly_full(me: Option<&str>, volumes: &[VolumeSpace], copies: &OldCopies) ->
 /// Returns a note if the agent is a system service that takes orders from every user. A pod has no other users, and an
 /// agent that was started by hand is usually an experiment.
 fn unrestricted_api(config: &Config) -> Option<Problem> {
+    // A Unix socket is protected by its file mode.
     let is_open = config.http_token_file.is_none()
         && config
             .http
@@ -161,6 +165,7 @@ fn unrestricted_api(config: &Config) -> Option<Problem> {
         return None;
     }
 
+    // If the agent can already read a token file, only the setting is missing.
     let fix = if File::open(SYSTEM_FILE).is_ok() {
         format!(
             "add `http-token-file = \"{SYSTEM_FILE}\"` at the top of \

@@ -361,7 +361,10 @@ impl Sources<'_> {
         let tag = watcher.and_then(|member| ReservedTag::Recovery.of(&member.tags));
         let announced = tag.and_then(|tag| serde_json::from_str::<RecoveryTag>(tag).ok()?.latest);
 
+        // A store that can be read still counts as down if it failed the last upload and this agent's backups are
+        // failing.
         let refuses_backups = listing.is_refusing && state.backup_error.is_some();
+        // This holds when and why the agents gave up the latest recovery.
         let given_up = record.and_then(|record| record.given_up.clone());
         BackupStatus {
             supported: link.snapshots.is_some(),
@@ -413,6 +416,7 @@ fn local_server(seen: &PolledServerStatus, repair: &RepairState) -> LocalServer 
 
     let leader = seen.leader.as_ref();
     let members = seen.members.iter().map(|listed| {
+        // `unknown` has the members that could not be checked, which count as neither up nor down.
         let is_known = !health.unknown.contains_key(&listed.member);
         ProbedMember {
             id: listed.id,
@@ -423,6 +427,7 @@ fn local_server(seen: &PolledServerStatus, repair: &RepairState) -> LocalServer 
         }
     });
 
+    // Timeouts leave the state `Unknown` at first, and make it `Down` if they last.
     let probe = match health.state {
         LocalServerState::Up => Probe::Up,
         LocalServerState::Down if health.has_timed_out => Probe::Hung,

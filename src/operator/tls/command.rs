@@ -106,6 +106,7 @@ pub(crate) fn run(
 
 /// Creates a CA in a new private file at `path`, and returns the message to print. Fails if the file exists.
 fn init(path: &Path) -> Result<String, String> {
+    // This refuses `env:NAME`, which cannot be written. It does not require the file to exist.
     private_file::require_file(path)?;
     if path.exists() {
         return Err(format!(

@@ -19,6 +19,7 @@ pub(crate) async fn watch(handle: &Handle, config: &Config) {
     let cluster_id =
         |snapshot: &Snapshot| snapshot.founding.cluster.as_ref().map(|cluster| cluster.id);
     loop {
+        // This retries until etcd requires authentication. The wait below fails only when the agent stops.
         Box::pin(enable_etcd_auth(url.clone(), config.server_tls.clone())).await;
 
         let secured = cluster_id(&handle.snapshot());

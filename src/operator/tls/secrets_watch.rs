@@ -17,7 +17,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// The length of the admin key that `setup` derives. The fingerprint of a password would help to guess it.
 const DERIVED_KEY_LEN: usize = 64;
 
-/// Publishes what holds until the files are read. The CAs are then updated by `task`.
+/// Marks the CA and the backup key of a server's host as unknown until their files are read. Without any id, a rotation
+/// would assume that the host does not use that secret, and would not compare it. The CAs are then updated by `task`.
 pub(crate) fn publish_unread(handle: &Handle, config: &Config) {
     let mut ids = Fingerprints::default();
     let files = [
@@ -40,6 +41,7 @@ pub(crate) fn publish_unread(handle: &Handle, config: &Config) {
 /// Reads the files of the secrets at intervals, and publishes their fingerprints and any notes about them.
 pub(crate) async fn watch(handle: Handle, config: Arc<Config>) {
     let Some(server) = &config.server else { return };
+    // Only Chronik's secret is the admin key that `setup` derives from the secrets file.
     let admin_file = if server.kind() == Kind::Chronik {
         config.server_tls.secret.clone()
     } else {

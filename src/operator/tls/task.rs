@@ -24,7 +24,8 @@ use crate::{
     servers::{Kind, ServerFlag, TlsFiles, capabilities::ManagedTls, presented_chain},
 };
 
-/// The time between handshakes while nothing is wrong. A port that rejects the agent's certificate logs each one.
+/// The time between handshakes without automatic TLS, while nothing is wrong. A port that rejects the agent's
+/// certificate logs each one.
 const PROBE_INTERVAL: Duration = Duration::from_mins(10);
 /// How long a report of `exec` holds.
 const REPORT_TTL: Duration = Duration::from_secs(45);
@@ -51,6 +52,7 @@ pub(crate) async fn watch(handle: Handle, config: Arc<Config>) {
     let Some(server) = config.server.clone() else {
         return;
     };
+    // `managed` exists for a kind of server that supports automatic TLS, whether or not that is turned on.
     let managed = server.managed_tls(&config.server_tls);
     let may_use_tls = server.is_secure() || managed.is_some() || settings.ca_file.is_some();
     if !cfg!(feature = "tls") || !may_use_tls {
@@ -101,7 +103,7 @@ struct LocalCertificates {
 
 impl LocalCertificates {
     /// Renews `own` if that is due, and reads its files, or else the configured `files`. This blocks. `served` is the
-    /// local server's chain, or empty if that is not known.
+    /// local server's chain, or empty if that is not known or the port has no TLS.
     fn refresh(mut own: Option<HostCertificate>, files: TlsFiles, served: &[Certificate]) -> Self {
         let mut finding = None;
         let mut ca_file = files.ca;
@@ -132,7 +134,8 @@ impl LocalCertificates {
 /// Renews the agent's certificate if that is due, but only from a CA that the local server accepts.
 ///
 /// `served` is the chain that the local server presents, which the CA must cover. If it is empty, the CA must be
-/// trusted by the last ones, unless the agent has no usable certificate.
+/// trusted by the CAs that were stored with the agent's current certificate, unless that is missing or not valid now.
+/// Returns what is wrong with the CA file or the renewal, if anything.
 fn renew(own: &mut HostCertificate, served: &[Certificate]) -> Option<Finding> {
     // While the server is down, it is not known whether `exec` will take an unrelated CA.
     let last_trusted = if own.is_usable(wall_time()) {
@@ -191,6 +194,7 @@ impl CertificateWatch {
                 findings.push(Finding::NotInUse);
             }
 
+            // The other servers' certificates are fetched only if they could explain a problem here.
             let suspects_peers =
                 !self.has_leader() || findings.contains(&Finding::RetiredCaTrusted);
             if suspects_peers
@@ -277,6 +281,7 @@ impl CertificateWatch {
         }
 
         for (role, address) in ports {
+            // With automatic TLS, the chain is read at every check, because it decides which CA the renewal accepts.
             let may_skip = !is_automatic && answers && self.is_recent_and_valid(role);
             if may_skip {
                 continue;
@@ -369,6 +374,7 @@ impl CertificateWatch {
             else {
                 continue;
             };
+            // A certificate that the agent or `exec` renews gets its warning once half of `lifetime` is left.
             let is_renewed_automatically = self.own.is_some() && role != "ca";
             let lifetime = if is_renewed_automatically {
                 Some(self.config.flags.tls.lifetime.0.as_secs())

@@ -28,6 +28,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RESTART: &str = "chronik-agent maintenance run -- systemctl restart etcd";
 
+/// Runs one subcommand and prints its result. Returns `Failed` if the operator declines a step of `secrets continue`.
 pub(super) async fn run(
     act: &SecretsSubcommand,
     output: &mut Output<'_>,
@@ -157,6 +158,7 @@ fn describe_finished(
     };
     let mut text = format!("No step is left: {which} and the saved copy match the file.");
 
+    // A file at revision 0 records no rotation. No rotation drops a backup key or changes the admin key.
     if file.fingerprints().revision > 0 && scope.contains(&Secret::Backup) {
         text += "\nEarlier backups can still be read with the old backup key.";
     }
@@ -204,6 +206,7 @@ fn check_saved(file: &Secrets, path: &Path, saved: &Path) -> Result<(), Error> {
         )));
     }
 
+    // The fingerprints cover the revision, but of the backup keys only the one in use, so all ids are compared too.
     let is_identical = ours == theirs && file.all_ids().eq(saved.all_ids());
     if !is_identical {
         return Err(Error::Failed(format!(
@@ -230,6 +233,8 @@ fn instructions(file: &Secrets, scope: &BTreeSet<Secret>, flags: &RotationFlags)
     ];
 
     if scope.contains(&Secret::Ca) {
+        // This is the step that the next `secrets continue` takes. Clients need certificates from the new CA only
+        // before `Retire`. `None` means that the old CA is retired, but a running etcd trusts it until it restarts.
         match rotation::next_step(file) {
             Some(NextStep::Switch) => {}
             Some(NextStep::Retire) => steps.push(format!(
@@ -257,7 +262,8 @@ fn instructions(file: &Secrets, scope: &BTreeSet<Secret>, flags: &RotationFlags)
     numbered.join("\n")
 }
 
-/// Waits until the hosts match the file. Returns them, and whether any was skipped.
+/// Waits until the hosts match the file, and fails after `--timeout`. Returns all hosts, and whether any that differs
+/// was skipped, as a stopped non-voter is, and in some cases a host that `--without` names.
 async fn wait_for_hosts(
     file: &Secrets,
     scope: &BTreeSet<Secret>,

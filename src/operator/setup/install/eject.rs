@@ -152,11 +152,13 @@ impl Plan {
         };
 
         let tls_files = ["ca.crt", "server.crt", "server.key"].map(|name| format!("{DIR}/{name}"));
+        // With automatic TLS, this points the settings at the new files. Otherwise it leaves them as they are.
         let has_auto_tls = settings.replace_auto_tls(tls_files, plan.process.is_running)?;
         if has_auto_tls {
             plan.add_certificates(ca_file, &settings)?;
         }
 
+        // If etcd uses a configuration file, `file` has the settings, and the variables only name that file.
         let (variables, file) = settings.render(format!("{DIR}/etcd.yml"));
         let environment = unit_files::environment(&variables);
         let source = run("systemctl", &["cat", "etcd"])?;

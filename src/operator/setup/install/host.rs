@@ -248,6 +248,7 @@ fn group_members(group: &str) -> Option<Vec<String>> {
 
 /// Classifies etcd's data directory.
 pub(super) fn data() -> Result<DataState, String> {
+    // For the unit that `setup` installs, systemd makes `DATA` a link to `PRIVATE_DATA`, which is inspected separately.
     let is_systemds_link = fs::read_link(DATA)
         .is_ok_and(|to| Path::new("/var/lib").join(to) == Path::new(PRIVATE_DATA));
     let is_missing =

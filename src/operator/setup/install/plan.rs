@@ -100,7 +100,9 @@ impl fmt::Display for Step {
     }
 }
 
-/// Adds the production checklist's settings to the user's.
+/// Adds the production checklist's settings to the user's: defaults that the user may override, and fixed settings on
+/// which the units rely. Fails if the user gives a fixed or reserved flag other than `--server`, or one for a feature
+/// that this server lacks.
 pub(super) fn settings(server: Server, given: &FileSettings) -> Result<FileSettings, String> {
     for flag in given.keys() {
         if let Some(lack) = server.lacks(flag) {
@@ -147,8 +149,10 @@ pub(super) fn settings(server: Server, given: &FileSettings) -> Result<FileSetti
 /// Returns the steps that bring the host to the requested state, or the reason to leave it alone.
 pub(super) fn plan(request: &Request<'_>, host: &HostState) -> Result<Vec<Step>, String> {
     let mut steps = Vec::new();
+    // A host is set up once it has the server's unit from `setup`, which is the last file that a run writes.
     if !host.is_set_up() {
         check_first_run(request.secrets, host)?;
+        // After that check, the directory is empty or has only the unused data of Debian's standalone etcd.
         if host.server == Server::Etcd && host.data != DataState::Absent {
             steps.push(Step::RetireDebianEtcd);
         }
@@ -196,7 +200,8 @@ fn check_first_run(secrets: &Secrets, host: &HostState) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the steps that create or change the users and groups.
+/// Returns the steps that create or change the users and groups. `new_uid` is the owner of the backup directory, if the
+/// agent's user must take that id. Only an etcd host has a CA, whose key the members of `CA_GROUP` can read.
 fn account_steps(host: &HostState, new_uid: Option<u32>) -> Vec<Step> {
     let is_etcd = host.server == Server::Etcd;
     let mut steps = Vec::new();
@@ -230,6 +235,7 @@ fn account_steps(host: &HostState, new_uid: Option<u32>) -> Vec<Step> {
 fn check_units(host: &HostState) -> Result<(), String> {
     for (path, FileState { text, .. }) in &host.files {
         let is_server_unit = matches!(path.as_str(), ETCD_UNIT | CHRONIK_UNIT);
+        // A masked unit is a link to /dev/null, so it reads as empty.
         if is_server_unit && text.is_empty() {
             return Err(format!(
                 "{0}.service is masked: run `systemctl unmask {0}`",
@@ -242,6 +248,7 @@ fn check_units(host: &HostState) -> Result<(), String> {
             .map(str::trim)
             .filter(|line| !line.starts_with(['#', ';']));
         let has_settings = match path.as_str() {
+            // This check runs only before `setup` has written its unit, so an existing one is someone else's.
             ETCD_UNIT | CHRONIK_UNIT => true,
             DEBIAN_SETTINGS => !environment_file::parse(text).is_empty(),
             ENVIRONMENT => lines.any(|line| line.starts_with("CHRONIK_AGENT_")),
@@ -263,7 +270,8 @@ fn check_units(host: &HostState) -> Result<(), String> {
 
 /// Refuses another etcd and its data. Returns true if the host has this cluster's data.
 fn check_etcd(secrets: &Secrets, host: &HostState) -> Result<bool, String> {
-    // A volume of this cluster may move to a new host.
+    // A volume of this cluster may move to a new host. It is recognised by the CAs that `exec` leaves with the data.
+    // The unit from `setup` keeps its data in `PRIVATE_DATA`, whereas Debian's unit uses `DATA`.
     let is_own = host
         .text(DATA_CA_BUNDLE)
         .is_some_and(|bundle| bundle.trim() == secrets.authority.bundle().trim());
@@ -324,6 +332,7 @@ fn check_chronik(host: &HostState) -> Result<bool, String> {
         ));
     }
 
+    // Data with an id from `exec` is accepted, because the agents decide by that id whether it may start.
     Ok(host.data == DataState::Identified)
 }
 
@@ -387,6 +396,7 @@ fn follows_ca(secrets: &Secrets, installed: &str) -> bool {
     let Ok(old) = Authority::parse(installed) else {
         return false;
     };
+    // A host whose CAs have all been retired has missed a rotation, and may catch up in one step.
     let retired = &secrets.history.retired;
     let is_retired = old
         .ids()
@@ -396,7 +406,8 @@ fn follows_ca(secrets: &Secrets, installed: &str) -> bool {
         return true;
     }
 
-    // The new file must also contain the CA that now signs. A file from before a rotation could pass `can_follow` too,
+    // `can_follow` requires that each file trusts the other's certificates, and that no retired CA returns. The new
+    // file must also contain the CA that now signs, because a file from before a rotation could pass `can_follow` too,
     // but would bring back the old key.
     let mut certificates = secrets.authority.certificates().iter();
     let knows_signer = certificates.any(|ca| ca.public_key == old.signer().public_key);
@@ -421,6 +432,7 @@ fn config(given: &FileSettings, host: &HostState) -> Result<String, String> {
     let found = parse(text)?;
 
     let mut example = parse(EXAMPLE_CONFIG)?;
+    // The Debian package installs the example with this setting enabled.
     example.insert("http-token-file", vec![TOKEN.to_owned()]);
     let has_only_example_settings = found
         .iter()

@@ -134,6 +134,7 @@ pub(crate) fn advance(file: &Secrets, step: NextStep) -> Result<Secrets, String>
     match step {
         NextStep::Switch => switch_to_new_keys(file, &mut next)?,
         NextStep::Retire => {
+            // The old backup keys stay, because earlier backups need them.
             let scope = scope(file);
             if scope.contains(&Secret::Gossip) {
                 next.gossip = Keyring::single(file.gossip.sending().clone());
@@ -167,6 +168,8 @@ fn switch_to_new_keys(file: &Secrets, next: &mut Secrets) -> Result<(), String> 
     lines.dedup();
     next.backup_keys = String::from_iter(lines.into_iter().flat_map(|line| [line, "\n"])).into();
 
+    // Chronik's admin key derives from the last backup key, so it changes only if the keys were not in the order that
+    // `begin` wrote.
     let still_uses_old_key = next_step(next) == Some(NextStep::Switch);
     if still_uses_old_key || next.admin_key() != file.admin_key() {
         let message = "the file was edited during the rotation: put back the copy that you saved";
@@ -238,6 +241,7 @@ fn lag(
     let mut lags = Vec::new();
 
     for &secret in scope {
+        // A host that does not use this kind of secret has nothing to rotate. One that has not read it is `Unknown`.
         let host_lacks_secret = host.of(secret).is_empty();
         if host_lacks_secret {
             continue;
@@ -263,6 +267,7 @@ fn lag(
     }
 
     if scope.contains(&Secret::Ca) {
+        // The server reads its CAs only at its start, so it may trust one that the host's file no longer has.
         if host.needs_restart() {
             lags.push(Lag::Restart);
         }

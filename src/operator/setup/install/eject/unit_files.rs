@@ -84,6 +84,7 @@ pub(super) fn etcd_drop_in(
     groups.retain(|group| ![API_GROUP, CA_GROUP].contains(group));
     groups.push(GROUP);
 
+    // The forbidden variables are those that could start another cluster: discovery and `force-new-cluster`.
     let mut text = format!(
         "# Written by {AGENT} eject. The settings are in {DIR}/etcd.env.\n\
          [Unit]\nDescription=etcd\n\n[Service]\n\
