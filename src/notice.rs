@@ -532,6 +532,8 @@ impl Notice {
         line(&self.sentence, &self.remedy)
     }
 
+    /// Converts this public view back into an event, so that the API can format both alike. The fields that a notice
+    /// lacks stay empty.
     pub(crate) fn to_event(&self) -> Event {
         Event {
             number: self.number,
@@ -596,7 +598,8 @@ impl Event {
         }
         values.extend_from_slice(more);
 
-        // The status knows the cause, and the template has the fix for the usual one.
+        // A `fix` in `more` is the status report's advice for the actual cause. It replaces the template's remedy,
+        // which suits only the usual cause.
         let remedy = match more.iter().find(|(name, _)| *name == "fix") {
             Some((_, fix)) => fix.clone(),
             None => fill_placeholders(row.remedy, &values),

@@ -56,7 +56,9 @@ pub(crate) struct OperatorTasks {
 }
 
 impl Operator {
-    /// `is_copy` is true if the agent's state may be a copy of another host's.
+    /// Creates the operator, and the hooks through which the event loop serves it. A server's agent with `--backup`
+    /// gets a backup task, which makes `machine` hold back the local server until the store has been read. It gets none
+    /// if `is_copy`, which means that its state may be a copy of another host's.
     pub(crate) fn new(
         config: &Config,
         machine: &mut Machine,
@@ -65,6 +67,7 @@ impl Operator {
         is_copy: bool,
     ) -> (Self, LoopHooks) {
         let (backup, updates) = BackupTask::connect(config, machine, is_copy);
+        // This channel takes the API's requests about a recovery without the store to the event loop.
         let (launcher, queries) = mpsc::channel(1);
         let link = backup.as_ref().map(|task| task.link.clone());
         let state = Arc::new(OperatorState::new(Backups {
@@ -107,6 +110,7 @@ impl Operator {
     /// Publishes the initial state, which must precede the event loop and the API, and returns the tasks to spawn.
     pub(crate) fn start(self, handle: Handle, configuration: LiveConfig) -> OperatorTasks {
         let config = configuration.now().config.clone();
+        // These mark the secrets as not read yet, and load any saved maintenance turn and the ejected members.
         tls::secrets_watch::publish_unread(&handle, &config);
         turns::task::restore(&handle, &config);
         repair::ejections::restore(&handle, &config.state_dir);

@@ -198,7 +198,8 @@ pub async fn accept(
         };
         while connections.try_join_next().is_some() {}
 
-        // At the total limit, make room by evicting a connection that has sent nothing, or wait for one to end.
+        // At the total limit, make room by evicting the oldest connection that has not yet sent the first part of a
+        // request. If there is none, wait for a connection to end.
         let mut slot = quotas.streams.reserve(from.ip(), 1);
         while matches!(slot, Err(QuotaRejection::All)) {
             idle.evict_oldest();
@@ -359,6 +360,7 @@ async fn exchange_frames(
     let first = read_first(&mut stream, length)
         .await
         .map_err(classify_error)?;
+    // With encryption, `stamp` is the request's id. A large response is read in full only if it answers that request.
     let rest = read_rest(&mut stream, first, length, dial.to.ip(), dial.stamp, quotas).await;
     let (frame, reservation) = rest.map_err(classify_error)?;
 
@@ -429,12 +431,12 @@ async fn read_first(stream: &mut TcpStream, length: usize) -> io::Result<Vec<u8>
     Ok(first)
 }
 
-/// Reads the rest of a TCP frame of `length` bytes, after its start, `first`. `request` is set if the frame is a
-/// response.
+/// Reads the rest of a TCP frame of `length` bytes, after its start, `first`. For an encrypted response, `request` is
+/// the id of the request that it must answer.
 ///
 /// Memory is committed and charged to the sender's quota only as data arrives, so a false length ties up none. If the
-/// start of the frame shows that the sender lacks a gossip key, only the start is returned, which is enough to report
-/// why the frame is rejected.
+/// start of the frame does not prove that the sender has a gossip key and answers `request`, only the start is
+/// returned, which is enough to report why the frame is rejected. Without encryption, no proof is needed.
 async fn read_rest(
     stream: &mut TcpStream,
     first: Vec<u8>,

@@ -136,6 +136,7 @@ pub(crate) async fn run(
     }
 }
 
+/// Runs one subcommand. Only `verify` handles `interrupt`, because it has a temporary directory to delete.
 async fn run_subcommand(
     act: &BackupSubcommand,
     output: &mut Output<'_>,
@@ -228,6 +229,8 @@ fn row(backup: &BackupEntry) -> Vec<String> {
         .index
         .map_or("-".to_owned(), |index| index.to_string());
     let cluster = backup.cluster_id.to_string().chars().take(8).collect();
+    // Snapshots from elsewhere are stored under a reserved cluster id. A final backup is one of a server that was
+    // stopping or had stopped.
     let kind = if backup.cluster_id == chronik_core::disaster_recovery::imported_cluster() {
         "imported"
     } else if backup.is_final {
@@ -318,6 +321,8 @@ async fn recover(
     if let Some(source) = source {
         request.backup = Some(import(&client, source, flags.replace, output).await?);
     }
+    // The agent answers the next request only after it has staged the backup, that is, restored it beside the existing
+    // data.
     if stages_before_stopping && request.backup.is_some() {
         let backup = if request.skip_backup {
             ""
@@ -393,6 +398,8 @@ async fn import(
         size(source.bytes)
     )?;
 
+    // The backup keeps the snapshot's time, unless that is in the future. The agent needs `replace` because it stores
+    // only a snapshot that it would be allowed to restore.
     let mut query = vec![("unix_ms", source.unix_ms.min(unix_ms()).to_string())];
     if let Some(id) = replace {
         query.push(("replace", id.to_string()));
@@ -441,7 +448,8 @@ fn confirm(
     ask_confirmation(flags.yes, output)
 }
 
-/// Waits until the new cluster accepts writes. Fails if it was not made from the backup `named`.
+/// Waits until the new cluster accepts writes. The outcome is `Failed` if the recovery was cancelled or did not use the
+/// backup `named`, and `TimedOut` if the time runs out, which does not stop the recovery.
 async fn wait(
     client: &Client,
     begun: &RecoveryPlan,

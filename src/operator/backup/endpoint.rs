@@ -82,7 +82,9 @@ pub(crate) async fn restore(
     let wanted = match (backup, reinstate, import) {
         (None, false, false) => Wanted::MostAdvanced,
         (Some(id), false, false) => Wanted::Backup(id),
+        // To reinstate is to bring back a cluster that an earlier recovery replaced, from the data left on its disks.
         (None, true, false) => Wanted::Replaced,
+        // The snapshot has not been uploaded yet, so there can only be a plan. The confirmed request names its id.
         (None, false, true) if !i_will_lose_data => Wanted::Import,
         _ => {
             return Err(Problem::conflict(
@@ -117,7 +119,7 @@ pub(crate) async fn plan(api: &Api, request: Request) -> Result<RecoveryPlan, Pr
         return Err(Problem::conflict(&format_args!("a recovery {obstacle}")));
     }
 
-    // Voters without an agent may still be running, which forbids a recovery, so their ports are checked afresh.
+    // A majority of voters that still run without an agent forbids a recovery, so their ports are checked afresh.
     Box::pin(port_watch::refresh(&api.handle)).await;
     let plan = ask(api, |reply| BackupCommand::Restore(request, reply)).await?;
     Ok(plan.into())
@@ -136,7 +138,8 @@ pub(crate) async fn import(
     let replace = parameter(&query, "replace")?;
     let data = read_upload(&headers, body)?;
 
-    // An unconfirmed request only checks that this agent may restore the snapshot.
+    // An unconfirmed request only checks that this agent may restore the snapshot. With `replace`, `force` skips the
+    // check for a running majority in the cloud: the upload stops no server, and the restore has its own check.
     let request = Request {
         wanted: Wanted::Import,
         replace,
@@ -171,7 +174,7 @@ fn parameter<T: FromStr>(query: &Query, name: &str) -> Result<Option<T>, Problem
     query.one(name)?.map(parse).transpose()
 }
 
-/// Stores the stopped server's data, if the launcher has been told to send it.
+/// Stores the stopped server's data as a final backup, if the launcher (`exec`) has been told to send it.
 pub(crate) async fn export(
     State(api): State<Api>,
     headers: HeaderMap,
@@ -185,6 +188,7 @@ pub(crate) async fn export(
     let config = api.shared.configuration.now().config.clone();
     let origin = BackupOrigin {
         index: export.index,
+        // The branch tells apart histories that share a cluster id and reuse log indexes, as after `voters recover`.
         branch: link.state.borrow().branch,
         log_end: export.log_end,
         is_final: true,
@@ -239,7 +243,7 @@ async fn cancel_without_store(api: &Api) -> Result<Result<(), CancelRefused>, St
     result.await.map_err(|_| Stopped)
 }
 
-/// Takes the launcher's report, and returns its task.
+/// Takes the report of the launcher (`exec`), and returns its instruction, such as a task to stage a copy of the data.
 pub(crate) async fn report(
     State(api): State<Api>,
     headers: HeaderMap,
@@ -263,7 +267,8 @@ pub(crate) async fn report(
         instruction = ask(&api, |reply| BackupCommand::Report(Box::new(report), reply)).await?;
     }
 
-    // If the controller has no task for the launcher, a recovery without the store may have one.
+    // If the controller has no task for the launcher, a recovery without the store may have one. `Ranked` means that
+    // this kind of server can be recovered so, and that no recovery through the store has begun.
     if instruction.task.is_none()
         && let Some(queries) = &backups.launcher
         && survivor::support(&api.handle) == Support::Ranked
@@ -320,6 +325,7 @@ pub(crate) async fn download(
     body: Body,
 ) -> Result<Response, Problem> {
     let restoration = ordered_restoration(&api, &headers, body).await?;
+    // A restoration of the host's own data names no backup. The empty id matches none, so the request is refused.
     let id = restoration.backup.unwrap_or_default();
 
     let link = link(&api)?;

@@ -205,6 +205,7 @@ impl BackupTask {
         snapshot: &Arc<Snapshot>,
     ) -> Option<BoxFuture<'static, Event>> {
         Some(match action {
+            // The record is the store's description of the cluster. `SaveRecord` keeps a copy in the state directory.
             Action::ReadRecord => jobs.access_record(None).map(Event::Record).boxed(),
             Action::WriteRecord(number, record) => jobs
                 .access_record(Some((number, record)))
@@ -285,6 +286,7 @@ impl Clients {
                 self.launcher = Some(reply);
                 Event::Launcher(Box::new(observer.launcher(*report, snapshot)))
             }
+            // The local server has asked to leave its cluster. Nobody awaits a reply.
             BackupCommand::Leaving => Event::Leaving,
             BackupCommand::BackUp(reply) => {
                 self.backups.push(reply);

@@ -39,7 +39,7 @@ pub(crate) async fn post(
     body: Body,
 ) -> Result<Response, Problem> {
     let request: RecoverRequest = read_json(&headers, body, RECOVER_BODY_HINT).await?;
-    // Voters without an agent may still be running, which forbids a recovery, so their ports are checked afresh.
+    // A majority of voters that still run without an agent forbids a recovery, so their ports are checked afresh.
     Box::pin(port_watch::refresh(&api.handle)).await;
     let snapshot = api.handle.snapshot();
     let cluster_id =
@@ -82,6 +82,8 @@ fn is_store_usable(api: &Api, snapshot: &Snapshot) -> bool {
         let record = state.record.as_ref();
         state.can_restore && record.is_some_and(|record| own.has_current_data(record))
     };
+    // `can_prepare` means that the host answers the question that precedes a recovery, which release 0.3.0 does not.
+    // The state is `Unknown` if the server is neither known to run nor confirmed by `exec` to be stopped.
     let is_host_ready =
         own.can_prepare && own.server != ServerState::Unknown && own.error.is_none();
     let do_flags_allow = api
@@ -92,6 +94,8 @@ fn is_store_usable(api: &Api, snapshot: &Snapshot) -> bool {
         .flags
         .recovery_obstacle()
         .is_none();
+    // Any other position means that the data cannot be checked or used, or that a recovery has left it behind. There is
+    // no position while the server follows a leader.
     let is_current_history = matches!(
         Position::of(me),
         Some(Position::Committed(_) | Position::Unread)
@@ -112,6 +116,7 @@ fn check_recoverable(
     request: &RecoverRequest,
 ) -> Result<ClusterId, String> {
     let me = snapshot.myself().ok_or("this agent is not ready: retry")?;
+    // `keep` is a name or a node id. An id that this host had earlier counts too.
     let kept_id = former_id::resolve_text(&snapshot.membership, &request.keep);
     let keeps_this_host = kept_id == me.id.to_string() || request.keep == me.name.as_str();
     if !keeps_this_host {

@@ -45,6 +45,7 @@ pub(crate) async fn run(args: &ServersArgs, output: &mut Output<'_>) -> Result<O
         Format::Table
     };
 
+    // For JSON, `view.run` prints the response itself, and discards what this closure writes to standard output.
     let show = |client: &Client, response: &RawApiResponse, output: &mut Output<'_>| {
         let list: ServerList = client.parse(PATH, response)?;
         print(args, &list.servers, output)?;

@@ -60,6 +60,8 @@ pub(crate) async fn prometheus(
         }
     }
 
+    // An endpoint that no listed server has is reported, as it may be misspelt. Without servers, the list is just
+    // empty.
     if groups.is_empty()
         && let Some(endpoint) = endpoint
         && let Some(server) = list.servers.first()
@@ -93,6 +95,8 @@ async fn wait_for_list(api: &Api, query: &Query) -> Result<(u64, Arc<ServerList>
     Ok((index, list))
 }
 
+/// Returns the Prometheus target of one server, with its details and tags as labels. A label's name cannot contain `-`
+/// or `.`.
 fn group(cluster: &ClusterName, server: &UsableServer, target: String) -> TargetGroup {
     let fields = [
         ("cluster", cluster.to_string()),

@@ -21,6 +21,7 @@ pub(super) fn is_discovery_only(snapshot: &Snapshot) -> bool {
     let cluster = snapshot.founding.cluster.as_ref();
     let has_server =
         snapshot.server.is_some() || cluster.is_some_and(|cluster| cluster.established);
+    // An agent that has not met its seeds yet cannot tell whether they have servers.
     if has_server || snapshot.is_searching() || snapshot.quorum.status == QuorumStatus::Conflict {
         return false;
     }
@@ -32,6 +33,7 @@ pub(super) fn is_discovery_only(snapshot: &Snapshot) -> bool {
             .values()
             .filter(|member| member.role == Role::Server)
     };
+    // `expect` is a host's `--bootstrap-expect`, so that host means to form a cluster.
     let awaits_bootstrap = cluster.is_none() && hosts().any(|member| member.expect.is_some());
     hosts().next().is_some() && !awaits_bootstrap && !hosts().any(shows_server)
 }

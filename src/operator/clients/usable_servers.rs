@@ -72,6 +72,8 @@ pub(crate) fn own_claim(
     match repair.server_health.state {
         LocalServerState::Up => leads.then_some(ServerClaim::Leader),
         LocalServerState::Unknown => {
+            // A poll that has timed out (`is_slow`) is left to `is_lagging`. Any other failure, such as a refused
+            // login, is in `troubles`. Before the first poll, there is nothing to say.
             let cannot_check = !repair.server_health.is_slow() && !seen.troubles.is_empty();
             cannot_check.then_some(ServerClaim::Unchecked)
         }
@@ -83,7 +85,8 @@ pub(crate) fn own_claim(
     }
 }
 
-/// Returns true if a recent verdict shows that the local server does not keep up with its cluster.
+/// Returns true if a recent verdict, the planner's shared assessment of every member, shows that the local server does
+/// not keep up with its cluster.
 fn is_lagging(me: NodeId, seen: &PolledServerStatus, repair: &RepairState, now: Instant) -> bool {
     let Some((verdict, at)) = &repair.shared.latest else {
         return false;
@@ -139,7 +142,8 @@ impl UsableServers {
         has_changed
     }
 
-    /// Returns an event if the servers differ from those in the last one.
+    /// Returns an event for the first known list, and whenever the servers differ from those in the last event. There
+    /// is none while the list is unknown.
     pub(crate) fn poll_event(&mut self, snapshot: &Snapshot) -> Option<Event> {
         let list = self.shown.list.clone().ok()?;
         let before = self.reported.replace(list.clone());
@@ -219,7 +223,7 @@ impl UsableServers {
             self.confirmed_at = Some(snapshot.taken);
         }
 
-        // If no server is known to be usable now, those that were last stay listed.
+        // If no server is known to be usable now, those that were last stay listed, and the list is marked as stale.
         let slack = if is_confirmed {
             Duration::ZERO
         } else {
@@ -301,7 +305,8 @@ impl UsableServers {
                 .find(|member| member.is_leader)?
                 .node?
         } else {
-            // Without any agent, an election would go unnoticed.
+            // The last list's leader stands only while some server is known to be usable now. Without any agent, an
+            // election would go unnoticed.
             let is_confirmed = self
                 .confirmed_at
                 .is_some_and(|at| at >= sources.snapshot.taken);
@@ -351,6 +356,8 @@ impl UsableServers {
             return Some(Evidence::Unusable);
         }
 
+        // The attestation is the server's own statement on its data. A `Blank` one has none, so it is no use even if
+        // up.
         let is_usable = match (agent.founding.server_up, agent.founding.attestation) {
             (Some(is_up), attestation) => is_up && attestation != Attestation::Blank,
             (None, Attestation::HoldsData) => true,
@@ -412,8 +419,8 @@ fn leader(sources: Sources<'_>, agents: &[&Member]) -> Option<NodeId> {
         return Some(leader);
     }
 
-    // A spare holds no election, so it names its last leader for as long as there is no other. Its server is therefore
-    // trusted only while the cluster has a quorum.
+    // A spare (a server without a vote) holds no election, so it names its last leader for as long as there is no
+    // other. Its server is therefore trusted only while the cluster has a quorum.
     let is_voter = agents.iter().any(|agent| agent.id == snapshot.about.id);
     let trusts_local_server = snapshot.quorum.has_quorum() || is_voter;
     if trusts_local_server

@@ -43,7 +43,8 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
     );
 }
 
-/// Waits for a termination notice and handles it. Returns at once if the flag is not set.
+/// Waits for a termination notice, removes the local server, completes the lifecycle hook and makes the agent leave.
+/// Returns at once without `--aws-lifecycle-hook`.
 async fn watch_termination(handle: Handle, configuration: LiveConfig) {
     let hook = configuration
         .now()
@@ -64,6 +65,8 @@ async fn watch_termination(handle: Handle, configuration: LiveConfig) {
 
     let mut has_warned = false;
     loop {
+        // Each attempt checks the removal again. `watch_deadline` only publishes the time of a spot interruption, and
+        // does not end the wait.
         tokio::select! {
             () = remove_local_server(&handle, &configuration) => {}
             never = watch_deadline(&handle, &instance) => match never {},
@@ -209,6 +212,8 @@ async fn removal_step(handle: &Handle, config: &Config) -> Option<String> {
     };
 
     let snapshot = handle.snapshot();
+    // Even a removed server keeps its instance if its data may be another cluster's, or may have writes that the other
+    // side of a recovery lacks.
     let objection_to_deleting = || DataCopy::of(&snapshot, me).objection().map(str::to_owned);
     // The request has failed, so the leader's agent cannot say whether the server is needed. The local state decides.
     let Ok(ChangeResponse { verdict, text, .. }) = response else {

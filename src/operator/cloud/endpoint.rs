@@ -21,6 +21,7 @@ use crate::{
     os::kubernetes::pod_ordinal,
 };
 
+/// Returns the desired replicas, and whether a scale-down removes this pod, for `leave --if-scaled-down`.
 pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Problem> {
     Query::parse(&uri, &[])?;
     let config = api.shared.configuration.now().config.clone();
@@ -31,6 +32,8 @@ pub(crate) async fn get(State(api): State<Api>, uri: Uri) -> Result<Response, Pr
     let replicas = ReplicaReader::new(name).read().await;
     let replicas = replicas.map_err(|error| Problem::new(StatusCode::BAD_GATEWAY, error))?;
 
+    // Kubernetes keeps the pods whose ordinals are below `replicas`. Scaling to zero only stops the cluster, so every
+    // server stays a member.
     let ordinal = pod_ordinal(config.node_name.as_str(), name);
     let scaled_down = replicas > 0 && ordinal.is_some_and(|ordinal| ordinal >= replicas);
     Ok(ok_response(json(&StatefulSetStatus {

@@ -43,7 +43,8 @@ impl ReplicaReader {
     }
 }
 
-/// Passes on the replicas after each poll. While the API server cannot be reached, the last known value applies.
+/// Passes on the replicas after each poll, unless they are zero. While the API server cannot be reached, the last known
+/// value applies. Without a `name` (`--statefulset`), it does nothing and never returns.
 pub(crate) async fn watch(name: Option<String>, publish: impl Fn(u32)) -> Infallible {
     let Some(name) = name else {
         return std::future::pending().await;

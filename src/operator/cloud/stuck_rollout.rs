@@ -14,7 +14,8 @@ use crate::{
 /// Interval between checks. Kubernetes is asked only while the pod is empty.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Deletes this pod if it is outdated, has no data and knows no cluster. Returns at once without both flags.
+/// Deletes this pod if a rolling update has yet to replace it, and it has no data and knows no cluster. Returns at once
+/// unless `--statefulset` and `--backup` are both set, and the node is named as a pod of that StatefulSet.
 pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
     let config = configuration.now().config.clone();
     let Some(name) = &config.flags.statefulset else {

@@ -100,6 +100,7 @@ async fn open(args: &VerifyArgs) -> Result<(OpenedSource, ServerFlag, Endpoints)
 
     let client = args.at.client()?;
     let (source, agent) = if let Some(source) = args.from.parse()? {
+        // --from needs no agent. Without one, the default settings apply.
         let agent = AgentSettings::read(&client).await.unwrap_or_default();
         (source, agent)
     } else {
@@ -147,7 +148,7 @@ async fn open(args: &VerifyArgs) -> Result<(OpenedSource, ServerFlag, Endpoints)
 }
 
 /// Returns the backup keys of the secrets file at `path`. With an `agent`, it fails if a live host in that agent's
-/// cluster has newer secrets than the file.
+/// cluster gossips a later revision of the secrets, or a backup key that the file lacks.
 #[cfg(all(feature = "tls", feature = "backup"))]
 async fn saved_keys(path: &Path, agent: Option<&Client>) -> Result<KeyFile, Failure> {
     use chronik_core::membership::ReservedTag;
@@ -189,6 +190,8 @@ fn saved_keys(_: &Path, _: Option<&Client>) -> std::future::Ready<Result<KeyFile
 struct Scratch(PathBuf);
 
 impl Scratch {
+    /// Creates the directory, if TMPDIR has room for the snapshot and its restored copy, and downloads `source` into
+    /// it.
     async fn with_snapshot(mut source: OpenedSource) -> Result<Self, String> {
         let parent = std::env::temp_dir();
         let unusable = |error| {

@@ -44,7 +44,8 @@ impl Providers {
         Ok(self.connected.get_or_init(|| connected))
     }
 
-    /// Returns each provider that has any of `instances`, with their ids.
+    /// Returns each provider whose name is the prefix of any of `instances` (`PROVIDER:ID`), with those ids. It does
+    /// not ask whether they exist. Returns none at all if any provider cannot be set up.
     fn owners(&self, instances: &[String]) -> Vec<(&'static str, &dyn Discover, Vec<String>)> {
         let Ok(providers) = self.all() else {
             return Vec::new();
@@ -103,7 +104,8 @@ impl Providers {
 
         let mut running = BTreeSet::new();
         for (name, provider, ids) in self.owners(&instances) {
-            // A cloud that cannot be asked leaves the members unaccounted for, which the plan says.
+            // If a cloud cannot be asked, its instances do not count as running. They do not count as gone either,
+            // which only `find_remains` can establish.
             let Ok(running_ids) = provider.running(&ids).await else {
                 continue;
             };
@@ -115,7 +117,7 @@ impl Providers {
     }
 
     /// Describes what is left of each member's instance and volumes, with `None` for nothing. A member whose volumes
-    /// were not recorded is left out.
+    /// were not recorded, or whose instance has no provider here, is left out. Only `None` proves a member gone.
     async fn find_remains(&self, members: &[RecordedMember]) -> BTreeMap<String, Option<String>> {
         let mut remains = BTreeMap::new();
         for member in members {
@@ -139,7 +141,8 @@ impl Providers {
         remains
     }
 
-    /// Returns the addresses of the hosts that the providers list, and that have no live agent.
+    /// Returns the addresses of the hosts that the providers list, and that have no live agent. Such a host may have
+    /// become a member unrecorded, so it prevents an automatic recovery, and so does an error.
     async fn find_silent(&self, snapshot: &Snapshot) -> Result<Vec<String>, String> {
         let mut silent = Vec::new();
         for (name, provider) in self.all()? {

@@ -46,6 +46,7 @@ impl PendingUpdate {
             .bootstrap()
             .replace_clusters(&replaced, adopt, by, now);
 
+        // A host that watches the store may also gossip the latest backup, for the hosts that do not list the store.
         let latest = if announces_backup { self.latest } else { None };
         let tag = serde_json::to_string(&RecoveryTag { report, latest }).ok();
         machine.set_tag(ReservedTag::Recovery, tag.as_deref(), now);
@@ -88,7 +89,8 @@ pub(super) async fn send(
 pub(super) struct RecoveryEvents(Option<u64>);
 
 impl RecoveryEvents {
-    /// Returns an event for the store's last recovery, unless that has been reported or the store is in conflict.
+    /// Returns an event for the store's last recovery, unless that has been reported or the store belongs to another
+    /// cluster.
     pub(super) fn next(&mut self, state: &ControllerState, snapshot: &Snapshot) -> Option<Event> {
         let recovery = state.record.as_ref()?.last_recovery.as_ref()?;
         let is_reported = self.0 == Some(recovery.unix_ms);
@@ -97,7 +99,7 @@ impl RecoveryEvents {
         }
         self.0 = Some(recovery.unix_ms);
 
-        // A recovery from before this agent's start is dated back.
+        // A recovery from before this agent's start is dated back. It is listed, but not logged or passed on.
         let started = snapshot.about.started;
         let age_at_start =
             Duration::from_millis(started.unix_ms().saturating_sub(recovery.unix_ms));

@@ -116,6 +116,7 @@ impl Jobs {
             "creating the cluster from --restore-from"
         );
 
+        // A snapshot from elsewhere is stored under a reserved id, which no cluster has.
         let origin = BackupOrigin::new(imported_cluster(), &self.config.node_name, opened.unix_ms);
         let encoding = self.link.import_encoding().await?;
         let backup = self
@@ -175,6 +176,7 @@ impl Jobs {
             ..BackupOrigin::new(cluster_id, &self.config.node_name, unix_ms)
         };
 
+        // `spool` buffers the snapshot in the state directory, so that a slow store does not hold up the server.
         let mut is_source_intact = true;
         let data = backup_store::spool(snapshots.stream().await?, &self.config.state_dir);
         let data = data.inspect_err(|_| is_source_intact = false).boxed();

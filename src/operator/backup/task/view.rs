@@ -64,12 +64,14 @@ impl Observer {
             quorum: &snapshot.quorum,
             peers: disaster_recovery::peers(&snapshot.membership, parse_report),
             server,
+            // This comes from the planner's verdict on the cluster, and is `None` if there is none or it is outdated.
             is_writable: repair
                 .get()
                 .verdict
                 .current
                 .as_ref()
                 .map(|(verdict, _)| verdict.is_writable),
+            // These voters hold other data than the majority. Here, even an outdated verdict counts.
             odd_voters: repair
                 .get()
                 .shared
@@ -78,6 +80,7 @@ impl Observer {
                 .flat_map(|(verdict, _)| verdict.odd_voters())
                 .collect(),
             is_in_maintenance: handle.operator.turns.window().until(now()).is_some(),
+            // These are the servers that were ejected, or that accept connections although their agents are absent.
             unmanaged: repair.get().absent.unmanaged.clone(),
         }
     }
@@ -109,6 +112,7 @@ impl Observer {
         })
     }
 
+    /// Collects the controller's settings from the flags and the current gossip keys.
     fn settings(&self, snapshot: &Snapshot, backup_keys: KeyIds) -> Settings {
         let config = &self.config;
         let backup = &config.flags.backup;
@@ -123,6 +127,7 @@ impl Observer {
 
         Settings {
             cluster: config.cluster.clone(),
+            // These tell hosts that replace the cluster's own from those of another environment that share the store.
             deployment: Deployment {
                 seeds: self.seeds.clone(),
                 keys,
@@ -132,6 +137,7 @@ impl Observer {
             compresses: backup.compresses,
             backup_keys,
             auto_recover: backup.auto_recover,
+            // An import creates a cluster, so it needs as many hosts as a bootstrap does.
             import_quorum: if imports {
                 config.terms().map(|terms| terms.quorum())
             } else {

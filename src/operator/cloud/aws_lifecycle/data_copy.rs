@@ -16,12 +16,14 @@ pub(super) struct DataCopy {
 }
 
 impl DataCopy {
+    /// Judges the data on the host of `node`. The data of a host that is not in the member list counts as unknown.
     pub(super) fn of(snapshot: &Snapshot, node: NodeId) -> Self {
         let bootstrap = &snapshot.founding;
         let agent = snapshot.membership.members.get(&node);
 
         let is_known = agent.is_some_and(|agent| {
             let own_cluster = bootstrap.cluster.as_ref().map(|cluster| cluster.id);
+            // `holders` has the agents whose servers hold data of this agent's cluster.
             let is_holder = bootstrap.holders.values().any(|holder| *holder == node);
             let holds_own_data = is_holder && agent.founding.cluster_id == own_cluster;
             holds_own_data || agent.founding.attestation == Attestation::Blank

@@ -92,6 +92,8 @@ impl GroupHealth<'_> {
     async fn exchange(&mut self, may_report: bool) -> Result<(), String> {
         self.observe();
 
+        // The planner need not wait as long for a voter that the group has given up. A failed read publishes an empty
+        // set, so that it does not act on an old answer.
         let unhealthy = self.read_unhealthy().await;
         let published = unhealthy.clone().unwrap_or_default();
         self.handle
@@ -122,7 +124,8 @@ impl GroupHealth<'_> {
     }
 
     /// Rebuilds `broken_since` from the planner's current verdict, and returns that verdict. Returns `None`, and leaves
-    /// `broken_since` empty, if there is no verdict, another agent wrote it, or automatic repair is off.
+    /// `broken_since` empty, if there is no verdict, another agent wrote it, or automatic repair is off, as it is in
+    /// maintenance mode and without a gossip key.
     fn observe(&mut self) -> Option<Verdict> {
         let snapshot = self.handle.snapshot();
         let shared = self.handle.operator.repair.get().shared.clone();
@@ -140,6 +143,8 @@ impl GroupHealth<'_> {
         }
 
         for agent in snapshot.membership.members.values() {
+            // A host that has or is offered the maintenance turn, or that defragments, may be out of service on
+            // purpose.
             let is_in_maintenance =
                 Some(agent.id) == shared.turns.holder() || is_defragmenting(agent);
             if is_in_maintenance {
@@ -153,7 +158,8 @@ impl GroupHealth<'_> {
         Some(verdict.clone())
     }
 
-    /// Returns the broken servers whose instances the group is replacing.
+    /// Returns the broken servers whose instances the group is replacing. It asks about at most `MAX_INSTANCES`, voters
+    /// first.
     async fn read_unhealthy(&self) -> Result<BTreeSet<NodeId>, String> {
         if self.broken_since.is_empty() {
             return Ok(BTreeSet::new());
@@ -191,6 +197,7 @@ impl GroupHealth<'_> {
             .group_state(&server.instance)
             .await?;
         let node = server.node.to_string();
+        // A group that is not settled is an objection anyway, so the planner is then not asked.
         let guard_allows = group == GroupState::Settled && self.is_removal_allowed(&node).await;
 
         // The cluster may have changed during the requests.
@@ -249,6 +256,7 @@ impl GroupHealth<'_> {
             .members
             .iter()
             .filter(|member| member.is_voter && member.node != Some(server.node));
+        // `state_now` does not count a voter as current if gossip has reported its failure since the verdict.
         let current_voters = other_voters
             .clone()
             .filter(|member| member.state_now(agents) == MemberState::Current)
@@ -284,7 +292,8 @@ impl GroupHealth<'_> {
     }
 }
 
-/// Returns `agent`'s server if it is a member that is down, or if a repair removed it and it fails to rejoin.
+/// Returns `agent`'s server if it is a member that is down or does not replicate, or if a repair removed it and it
+/// fails to rejoin. Returns `None` for an agent that does not gossip an EC2 instance id, since it cannot be reported.
 fn broken(agent: &Member, verdict: &Verdict, history: &History) -> Option<BrokenServer> {
     let instance = ReservedTag::Instance
         .of(&agent.tags)?

@@ -80,6 +80,7 @@ async fn step(hook: &str, is_ready: bool) -> Result<Launch, String> {
     if state.starts_with("Warmed:") {
         return Ok(Launch::Warm);
     }
+    // In any other state, such as `Pending:Proceed` or `InService`, the group no longer waits for this hook.
     Ok(match state.as_str() {
         "" | "Pending" | "Pending:Wait" => Launch::Pending,
         _ => Launch::Done,

@@ -69,6 +69,8 @@ impl Case {
         if !self.is_only_fault || lacks_voters {
             return Some("the rest of the cluster is not complete and healthy");
         }
+        // Both durations end now, so this holds if the other removal came at most `QUIET_TIME` before this server
+        // broke, or at any time since.
         let follows_other_failure = self
             .since_other_failure
             .is_some_and(|age| age < self.broken_for + QUIET_TIME);
