@@ -94,7 +94,7 @@ impl Hooks {
             Transport::Api(link, _) => link.status().await.map_err(|fault| self.error(fault))?,
         };
 
-        // A server without members waits to be initialised or added.
+        // A server without members waits to be initialised or added. Its report is not stored.
         if status.members.is_empty() {
             let forming = self.forming.borrow().clone();
             if let Transport::Programs(programs) = &self.transport
@@ -106,6 +106,7 @@ impl Hooks {
         }
 
         let mut poll = status.to_poll();
+        // The contract does not say whether a member has run, so this marks a voter that was just added as unstarted.
         self.mark_added_voter(&mut poll, &status);
         self.status.send_replace(status);
         Ok(poll)
@@ -138,7 +139,9 @@ impl Hooks {
             .step(change, &status)
             .map_err(|problem| self.error(Fault::refused(problem)))?;
 
-        // The new voter is recorded before the step is performed, because a step that times out may still take effect.
+        // Without learners or numbers, nothing shows that a member is new, so an emptied server that rejoins under its
+        // old id would be removed again. `poll` therefore reports the voter in `added` as never run. It is recorded
+        // before the step is performed, because a step that times out may still take effect.
         if step.action == StepAction::Add && step.votes && step.number.is_none() {
             self.added.send_replace(Some(step.address.clone()));
         }

@@ -131,7 +131,8 @@ pub(super) fn listener_scheme(launch: &ServerCommandLine, port: &str) -> Option<
     EtcdSettings::load(launch, &[]).ok()?.listener_scheme(port)
 }
 
-/// Returns the files with which etcd connects to its peers.
+/// Returns the files with which etcd connects to its peers, or `None` if its settings cannot be read or name no peer
+/// certificate.
 pub(super) fn peer_tls_files(launch: &ServerCommandLine) -> Option<TlsFiles> {
     let settings = EtcdSettings::load(launch, &[]).ok()?;
     let path = |key: &str| match &settings.file {
@@ -214,7 +215,8 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     for key in DISCOVERY_KEYS {
         context.launch.unset(&env_variable_name(key));
         context.launch.remove_flag(key);
-        // A flag inside a script can only be cleared, which etcd does not accept for `discovery-endpoints`.
+        // A flag inside a script cannot be removed, so it is overridden with an empty value. This is only a last
+        // resort, because etcd refuses an empty `discovery-endpoints`.
         if context.launch.flag(&[key]).is_some() {
             flags.push(format!("--{key}="));
         }
@@ -238,6 +240,7 @@ fn apply_auto_tls(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError>
     let Some(tls) = context.renderer.object("auto_tls") else {
         return Ok(());
     };
+    // No configuration file is read: `auto_tls::flags` refuses one, because etcd would then ignore the flags.
     let settings = EtcdSettings {
         launch: context.launch.clone(),
         file: None,
@@ -356,7 +359,8 @@ fn check_wrapper(
     }
 
     // A script that does not forward its arguments may fill in the flags itself, from `{{ }}` in its text or its
-    // variables. `substitute` is the text whose presence in the script shows that it does.
+    // variables. `substitute` is the text whose presence in the script shows that it does. That is the recovery flag
+    // during a recovery. Otherwise it is the cluster id, or the flag that takes the id if the id comes in a variable.
     let cluster_id = context.evaluate("cluster_id")?;
     let is_id_in_variable = context
         .launch
@@ -449,6 +453,7 @@ fn check_peer_scheme(
     settings: &EtcdSettings,
 ) -> Result<(), ExecError> {
     let advertised = rendered_flag_value(context, "initial-advertise-peer-urls");
+    // Without data, the advertised scheme must match that of the running cluster, if the agents adopted one.
     if !context.has_data {
         check_adopted_peer_scheme(context, advertised)?;
     }
@@ -506,6 +511,7 @@ fn check_stored_peer_scheme(
     settings: &EtcdSettings,
     listen: &Setting,
 ) -> Result<(), ExecError> {
+    // In a container, etcd's path differs from the one that `exec` sees, so the reported directory is read instead.
     let dir = if let Some(dir) = settings.path("data-dir")
         && !context.launch.is_in_container()
     {
@@ -600,6 +606,7 @@ fn missing_data_dir(
         return Ok(None);
     }
 
+    // A script or container may set the directory unseen, and an appended flag would override it.
     let may_have_hidden_settings = settings.file.is_none() && !context.launch.is_direct();
     if may_have_hidden_settings {
         return Ok(None);

@@ -73,6 +73,7 @@ impl StartingMember<'_> {
     }
 
     /// Changes the peer URLs of the stopped member `id` to HTTPS in the member list, or returns why they stay plain.
+    /// `NoQuorum` stands for any failure to read the list, to find the member in it, or to update it.
     async fn switch(&self, id: u64) -> Result<(), PlainPeerCause> {
         let (voter, members) = self.list().await.ok_or(PlainPeerCause::NoQuorum)?;
         let me = members
@@ -182,7 +183,7 @@ pub(super) async fn members_at(
 }
 
 /// Returns true if a request to the peer port of `voter`, with the certificate in `files`, ends in a TLS error or a
-/// broken connection.
+/// broken connection. After a TLS error, `local` retries without TLS, so a plain port that answers does not count.
 pub(super) async fn rejects_certificate(voter: &Endpoints, files: &TlsFiles) -> bool {
     let Some((_, address)) = PEER.of(voter) else {
         return false;
@@ -201,7 +202,8 @@ pub(super) async fn rejects_certificate(voter: &Endpoints, files: &TlsFiles) -> 
     result.is_err_and(|error| matches!(error.fault, Fault::Tls(_) | Fault::Broken(_)))
 }
 
-/// Returns the URLs at which `member` may answer over TLS.
+/// Returns the URLs at which `member` may answer over TLS: its peer URLs if they are HTTPS, and otherwise those of its
+/// API. The caller uses TLS whatever their scheme.
 fn tls_probe_urls(member: &Member) -> Vec<Url> {
     if has_tls(&member.peer_urls) {
         let peer_urls = member.peer_urls.iter();

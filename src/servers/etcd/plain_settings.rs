@@ -39,7 +39,8 @@ fn is_flag(word: &str) -> bool {
 }
 
 impl PlainSettings {
-    /// Completes etcd's arguments and `NAME=VALUE` pairs from its data, for which it needs no running server.
+    /// Completes etcd's arguments and `NAME=VALUE` pairs from its data, for which it needs no running server. Fails if
+    /// the configuration file or the log cannot be read, a path is relative, or the data records no member.
     pub(crate) fn load(arguments: &[String], environment: &[String]) -> Result<Self, String> {
         let mut settings = Self::parse(arguments, environment)?;
         if let Some(path) = settings.path("config-file")? {

@@ -94,7 +94,8 @@ pub(super) async fn commit(
         Err(_) => return WriteCheck::TimedOut,
     };
 
-    // etcd has "too many requests" if it is far behind in applying its log.
+    // etcd has "too many requests" if it is far behind in applying its log. Like a missing leader, that stalls writes.
+    // Any other error, such as a refused login, says nothing about them.
     if error.fault == Fault::Leaderless || is_refusal(&error, "too many requests") {
         WriteCheck::TimedOut
     } else {
@@ -102,7 +103,8 @@ pub(super) async fn commit(
     }
 }
 
-/// Describes the most serious alarm that makes etcd reject writes.
+/// Describes the most serious alarm that makes etcd reject writes. `fix` selects the advice for NOSPACE. A spare is a
+/// learner, which holds the data but has no vote.
 pub(super) fn alarm(troubles: &[String], fix: SpaceFix) -> Option<WriteCheck> {
     let has_alarm = |name: &str| troubles.iter().any(|trouble| trouble.contains(name));
     if has_alarm("CORRUPT") {

@@ -137,7 +137,8 @@ fn restore_data(
     login: Option<&Login>,
     mut flags: Vec<String>,
 ) -> io::Result<PathBuf> {
-    // `share` makes the snapshot readable by the user that the tools run as.
+    // `share` makes the snapshot readable by the user that the tools run as. Without a snapshot, `survivor_source`
+    // applies the rest of the stopped member's log to its database, in a copy.
     let source = match &job.snapshot {
         Some(snapshot) => snapshot_source(tools, &job.dirs, &tools.share(snapshot)?, login)?,
         None => survivor_source(tools, &job.dirs, login)?,
@@ -257,10 +258,12 @@ pub(super) fn check_space(dir: &Path, needed: u64) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::StorageFull, problem))
 }
 
-/// Moves the prepared data into place, and removes the staging directories. It can be repeated after a crash.
+/// Moves the prepared data into place, and removes the staging directories. It can be repeated after a crash. The old
+/// data must have been moved aside first.
 pub(super) fn install(dirs: &ServerDataDirs) -> io::Result<()> {
     let staging = Staging::of(&dirs.dir)?;
     let legacy = legacy_staging(dirs);
+    // An earlier `exec` may have staged an unfinished `clone detach` in the legacy directories.
     let staged = if legacy.dir.exists() {
         legacy
     } else {
@@ -370,7 +373,8 @@ fn identity(log: &Path) -> io::Result<Option<Identity>> {
     }))
 }
 
-/// Returns the new member's peer URL, with the scheme from `--set`, the old data or etcd's listener.
+/// Returns the new member's peer URL, with the scheme from the first of `--set`, the old data and etcd's listener that
+/// has one, or else `http`.
 fn peer_url(job: &RestoreJob, launch: &ServerCommandLine) -> io::Result<String> {
     let (_, address) = PEER
         .of(&job.endpoints)

@@ -54,7 +54,9 @@ pub(super) struct RestoreTools<'a> {
 }
 
 impl<'a> RestoreTools<'a> {
-    /// Finds the programs, which will run in the staging subdirectory `work` as the owner of the file `owner`.
+    /// Finds the programs, which will run in the staging subdirectory `work`. If `exec` is root, they run as the owner
+    /// of the file `owner`, who also gets `work` and the two directories above it. Fails without a restore tool, but
+    /// not without etcd's own executable.
     pub(super) fn new(
         launch: &'a ServerCommandLine,
         installed: &Installation,
@@ -157,7 +159,7 @@ impl<'a> RestoreTools<'a> {
     /// Appends `requests` to the log in the data directory `dir`, and runs etcd until they are in its database.
     fn apply(&self, dir: &Path, mut requests: Vec<Vec<u8>>) -> io::Result<()> {
         // Some versions save an entry's index before its effects, so empty entries mark the end. There are two, because
-        // etcd may save only every other index.
+        // etcd may save only every other index. `append` returns the index of the second.
         requests.extend([Vec::new(), Vec::new()]);
         let first_end_marker = log_tail::append(&dir.join(LOG), &requests)? - 1;
 

@@ -48,8 +48,10 @@ fn parse(text: &str) -> Option<Database> {
         is_leader: number(text, "etcd_server_is_leader")? == 1,
         is_defragmenting: number(text, "etcd_disk_defrag_inflight") == Some(1),
         has_snapshot: has_raft_snapshot || has_download,
-        // These lack etcd's pull requests 11613 and 14733. They include the versions in which an alarm query is unsafe.
+        // A defragmentation can corrupt the data in these versions, which lack etcd's pull requests 11613 and 14733.
+        // They include the versions in which an alarm query is unsafe.
         is_version_unsafe: matches!(version[..], [3, 4, ..4] | [3, 5, ..6]),
+        // In these versions, it can do so if a Raft snapshot arrives meanwhile.
         has_snapshot_race: matches!(version[..], [3, 4, ..38] | [3, 5, ..23] | [3, 6, ..5]),
     })
 }

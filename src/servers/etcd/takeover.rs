@@ -18,7 +18,8 @@ use crate::servers::{
 /// Timeout for the request at one of the leader's URLs. A transfer takes about one heartbeat interval.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// Asks the leader named in `poll` for the leadership. It refuses if it no longer leads.
+/// Asks the leader named in `poll` for the leadership. The leader refuses if it no longer leads. Fails as leaderless if
+/// `poll` names no leader, or the member list lacks the leader or the local member.
 pub(super) async fn request(
     local: &LocalEtcdMember,
     poll: &ServerPollResult,

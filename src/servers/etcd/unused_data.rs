@@ -9,7 +9,8 @@ use super::{
 };
 
 /// Returns true only if the log reaches back to the creation of a single member, and neither it nor the database holds
-/// anything from a client. Unreadable data counts as used.
+/// anything from a client. Data that cannot be opened counts as used, and so does a log of several files. The log is
+/// read up to its first record that does not parse.
 pub(crate) fn is_unused(dir: &Path) -> bool {
     let logs = files(&dir.join("member/wal")).unwrap_or_default();
     let [log] = logs.as_slice() else { return false };
@@ -53,7 +54,8 @@ fn is_housekeeping(entry: &[u8]) -> bool {
 
     let is_v3_request = field(request, REQUEST_HEADER.into()).is_some();
     if is_v3_request {
-        // Health checks list the alarms through the log.
+        // Health checks list the alarms through the log. The skipped requests read the auth status, or record the
+        // cluster's version, a member's name or a downgrade.
         let is_about_alarms = field(request, ALARM_REQUEST.into()).is_some();
         let is_skipped = SKIPPED_REQUESTS
             .into_iter()

@@ -110,7 +110,8 @@ impl ServerDataDirs {
         Ok(self.etcd_peer_urls_of(id)?.map(|urls| (id, urls)))
     }
 
-    /// Like [`Self::etcd_peer_urls`], for any member that this cluster has had since the newest snapshot.
+    /// Like [`Self::etcd_peer_urls`], for any member that this cluster has had since the newest snapshot. The last
+    /// logged change that carries its URLs wins, even if it is not committed, and a removal is ignored.
     pub(super) fn etcd_peer_urls_of(&self, id: u64) -> Result<Option<Vec<String>>, DataError> {
         let dir = self
             .log_dir
@@ -155,7 +156,7 @@ fn member_from_entry(entry: &[u8], id: u64) -> Option<Member> {
 }
 
 /// Returns the index of the newest snapshot, and member `id` as recorded in it. The snapshot's payload is the v2 store
-/// as JSON.
+/// as JSON. Returns `None` if there is no snapshot, or the newest is unreadable or lacks that member.
 fn member_from_snapshot(dir: &Path, id: u64) -> Option<(u64, Member)> {
     let newest = fs::read_dir(dir)
         .ok()?

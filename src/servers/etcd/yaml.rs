@@ -89,10 +89,13 @@ fn parse_node<'a>(
             return Ok(None);
         }
         Event::Alias(anchor) => {
+            // The parser rejects an unknown anchor, so a missing value belongs to a collection that is still open.
             let value = anchors.get(&anchor).ok_or("an alias refers to itself")?;
             (anchor, value.clone())
         }
         Event::Scalar(text, style, anchor, tag) => {
+            // A scalar tagged `!!str` is held in quotes, so that it stays a string. One with any other tag is held as
+            // plain text, from which etcd infers the type.
             let is_plain = match tag {
                 Some(tag) => tag.suffix != "str",
                 None => style == ScalarStyle::Plain,

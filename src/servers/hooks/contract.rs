@@ -192,6 +192,8 @@ impl ServerStatus {
             .collect()
     }
 
+    /// Converts the report to the result that every driver returns, with the members sorted by id. The contract does
+    /// not say whether a member has run. It needs no `list_version`, because each step carries `index` instead.
     pub(super) fn to_poll(&self) -> ServerPollResult {
         let convert = |listed: ReportedMember| ServerMember {
             member: listed.member,
@@ -239,6 +241,8 @@ impl ReportedMember {
 }
 
 impl ServerStep {
+    /// Creates the step `action` for `member`. It carries the index of the report `planned_for`, so that the server can
+    /// refuse it if the member list has changed since.
     pub(super) fn new(
         action: StepAction,
         member: ReportedMember,

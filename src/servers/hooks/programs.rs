@@ -202,6 +202,8 @@ impl Programs {
                 let timeout = humantime::format_duration(timeout);
                 Fault::NotUnderstood(format!("it ran longer than --server-timeout {timeout}"))
             }
+            // An exit with an error counts the server as down, unless its code is one of `INCONCLUSIVE_CODES`. A hook
+            // that cannot start, or prints too much, is inconclusive too.
             Err(failure) => failure.into(),
         };
         Err(self.error(name, fault))

@@ -90,8 +90,8 @@ impl Drop for CallGuard<'_> {
 }
 
 impl StatusLink {
-    /// Takes a report, and returns when there is a step or the next report is due. `is_removed` is true if the agents
-    /// do not count the server as a member.
+    /// Takes a report, and returns when there is a step or the next report is due. `is_removed` is true if the local
+    /// agent finds that the server has data but is not a member, as after a removal.
     pub(crate) async fn report(
         &self,
         status: ServerStatus,

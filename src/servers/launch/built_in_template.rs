@@ -77,7 +77,7 @@ pub(crate) struct Directories {
 
 impl BuiltInTemplate {
     /// Creates a template with the default rules: the rendered text is not merged with the server's own configuration,
-    /// and the output file is not overwritten once the server has data.
+    /// and the output file is not overwritten once the server has data, except to recover from quorum loss.
     pub(crate) const fn new(name: &'static str, text: &'static str) -> Self {
         Self {
             name,

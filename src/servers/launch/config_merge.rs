@@ -21,7 +21,8 @@ pub(crate) struct ReportedDataDir {
 
 impl ReportedDataDir {
     /// Fails if the server's data directory `setting` points away from the directory that `exec` reports to the agent.
-    /// The agent would then watch the wrong directory and not notice data loss.
+    /// The agent would then watch the wrong directory and not notice data loss. A value that a shell or a template has
+    /// yet to expand cannot be checked, and passes.
     pub(crate) fn check(&self, setting: &Setting) -> Result<(), ExecError> {
         let used = resolve(&setting.value);
         let attested = resolve(&self.dir);

@@ -172,7 +172,8 @@ impl DataDir {
                 dirs,
                 placeholder_id,
             } => {
-                // `look` reads the cluster and member ids from the data, and returns `None` if there is no data.
+                // `look` reads the cluster and member ids from the data, and returns `None` if there is no data. The
+                // placeholder id is used then, and also if those ids make no valid server id.
                 let identity = driver.look(dirs)?;
                 let has_state = identity.is_some();
 
@@ -430,8 +431,8 @@ pub(crate) fn has_data(dir: &Path, generated: &[PathBuf]) -> io::Result<bool> {
     has_data_recursive(&fs::canonicalize(dir)?, &generated)
 }
 
-/// Returns true if `dir` contains anything other than the files of `exec` and the subdirectories that hold only such
-/// files.
+/// Returns true if `dir` contains anything other than `lost+found`, the files of `exec` and the subdirectories that
+/// hold only such files.
 fn has_data_recursive(dir: &Path, generated: &[PathBuf]) -> io::Result<bool> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
