@@ -140,6 +140,20 @@ fn other_responses_have_expected_fields() {
 }
 
 #[test]
+fn readyz_withholds_the_reasons_of_a_failed_check() {
+    let agent = agent();
+    let with_reasons = agent.get("/v1/health?for=vote");
+    let probe = agent.get("/readyz?for=vote");
+
+    assert_eq!((with_reasons.status(), probe.status()), (503, 503));
+    assert_eq!(
+        probe.json()["detail"],
+        "the check failed; /v1/health with the same query says why"
+    );
+    assert_ne!(with_reasons.json()["detail"], probe.json()["detail"]);
+}
+
+#[test]
 fn metrics_default_to_prometheus_text_format() {
     let response = agent().get("/metrics");
     assert_eq!(

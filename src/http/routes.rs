@@ -615,15 +615,21 @@ fn routes() -> Vec<Route> {
     routes
 }
 
-/// Handles `GET /readyz`, which with `for` is `GET /v1/health`.
+/// Handles `GET /readyz`, which with `for` has the status of `GET /v1/health`.
 async fn readyz(api: State<Api>, uri: Uri) -> Response {
     let query = uri.query().unwrap_or_default();
     let has_condition = form_urlencoded::parse(query.as_bytes()).any(|(key, _)| key == "for");
-    if has_condition {
-        health::get(api, uri).await.into_response()
-    } else {
-        info::readiness(&api)
+    if !has_condition {
+        return info::readiness(&api);
     }
+
+    // This route needs no token, so it withholds the reasons, which can quote the server's errors and the output of hooks.
+    let response = health::get(api, uri).await.into_response();
+    if response.status() == StatusCode::SERVICE_UNAVAILABLE {
+        let detail = "the check failed; /v1/health with the same query says why";
+        return Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail).into_response();
+    }
+    response
 }
 
 /// Handles `GET /openapi.json`.
