@@ -22,7 +22,7 @@ pub(crate) struct Certificate {
     pub(crate) validity: Validity,
     pub(crate) is_self_signed: bool,
     pub(super) is_ca: bool,
-    /// False if a path length constraint limits the CAs below it.
+    /// False if the certificate has no basic constraints, or a path length of 0, which allows no CA below it.
     pub(super) can_delegate: bool,
     pub(super) has_name_constraints: bool,
 }
