@@ -108,6 +108,7 @@ impl LauncherSpace {
         mut report: SpaceReport,
         now: Instant,
     ) -> SpaceInstruction {
+        // An order is sent only once. The report that fetches it predates it, so only later ones show its progress.
         let defragment = self.order == Order::Pending;
         if defragment {
             self.order = Order::Delivered;
@@ -118,6 +119,7 @@ impl LauncherSpace {
                     Some(error) => Order::Ended(Err(error)),
                     None => Order::Ended(Ok(())),
                 },
+                // `exec` sends its ordinary reports again without a result, as after a restart or a lost message.
                 None => Order::Ended(Err("`exec` was interrupted".to_owned())),
             };
         }

@@ -112,6 +112,7 @@ async fn serve_tcp(listener: &TcpListener, zone: &Zone) -> Infallible {
         // Reap the connections that have ended.
         while connections.try_join_next().is_some() {}
         if clients.count() >= MAX_CONNECTIONS {
+            // The oldest connection makes room. Yielding lets its task close the socket.
             clients.evict_oldest();
             tokio::task::yield_now().await;
         }

@@ -33,6 +33,7 @@ impl FromStr for EndpointCheck {
             _ => Some(method.strip_prefix("http:").ok_or(SHAPE)?),
         };
         if let Some(path) = http_path {
+            // This also rejects a full URL: `http://HOST/PATH` leaves `//HOST/PATH` here.
             if !path.starts_with('/') || path.starts_with("//") {
                 return Err(format!(
                     "{SHAPE}; the host and port are those of the endpoint"

@@ -68,7 +68,8 @@ pub(crate) struct Fingerprints {
 }
 
 impl Fingerprints {
-    /// Replaces the ids of `secret`. The first of `ids` is the one in use, and the others are only accepted.
+    /// Replaces the ids of `secret`, or removes the secret if `ids` is empty. The first of `ids` is the one in use, and
+    /// the others are only accepted. Of the backup keys, only the first is kept, because another tag lists the others.
     pub(crate) fn set(&mut self, secret: Secret, ids: impl IntoIterator<Item = String>) {
         let mut ids = ids.into_iter();
         let Some(in_use) = ids.next() else {
@@ -113,7 +114,8 @@ impl Fingerprints {
             .any(|id| id != UNKNOWN && !trusted.contains(id))
     }
 
-    /// Returns the value of the reserved tag.
+    /// Returns the value of the gossip tag, such as `g=02,01 c=0b s=0a r=2`, or `None` if there is nothing to announce.
+    /// `s` lists the CAs that the running server has loaded, and `r` is the revision.
     pub(crate) fn encode(&self) -> Option<String> {
         let mut fields = Vec::new();
         let mut add_list = |key: &str, ids: &[String]| {
@@ -168,7 +170,8 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Finds the comment in a file. Returns `None` if it is damaged.
+    /// Parses the history comment in a file's `text`. Returns an empty history if there is no such comment, and `None`
+    /// if it is damaged.
     pub(crate) fn find(text: &str) -> Option<Self> {
         let line = text
             .lines()
@@ -250,7 +253,9 @@ pub(crate) fn list_names(names: &[&str]) -> String {
     }
 }
 
-/// Names the hosts whose secrets differ from those with the latest revision, or else from the most common ones.
+/// Returns at most `MAX_NAMES` notes on the hosts whose secrets differ from those with the latest revision, or else
+/// from the most common ones. Each entry of `hosts` has the names of the hosts that announce those fingerprints. A host
+/// that lacks a secret, or has not read it, is not compared for it.
 pub(crate) fn differences(hosts: &[(Fingerprints, Vec<&str>)]) -> Vec<Problem> {
     // All secrets in which the same hosts differ share one note.
     let mut mismatches = BTreeMap::<Mismatch, Vec<String>>::new();

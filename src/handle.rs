@@ -400,7 +400,8 @@ impl Handle {
         )]
         let now = Instant::now();
         // The operator's state gets the result directly. The event loop then marks the server as down if `is_silent` is
-        // set, and passes `list`, the voters that the server reports, to the bootstrap state machine.
+        // set: it has stopped, keeps failing its polls, or is not the expected one. `list` is the server's voter list
+        // if that keeps differing from the agents'. It only causes a warning, which `None` clears.
         self.operator.handle_poll(&seen, now);
 
         let command = Command::See {

@@ -226,6 +226,7 @@ fn check_keepable(keep: &Member, is_named: bool) -> Result<(), Refusal<'_>> {
         Position::Unchecked => Err(Refusal::Unchecked(keep)),
         // The data's volume is missing, so nothing is known about the copy.
         Position::Unmounted => Err(Refusal::Uncompared(keep)),
+        // These copies have data, even if an earlier recovery has left them out. `compare` checks for a better one.
         Position::Committed(_) | Position::Unread | Position::Dropped | Position::Diverged => {
             Ok(())
         }

@@ -13,7 +13,8 @@ pub(super) struct MemberName {
 }
 
 impl MemberName {
-    /// Returns `None` if `name`, which is in the zone `origin`, is about the servers instead.
+    /// Splits a queried `name`, which is in the zone `origin`, into its parent and the selector of members. Returns
+    /// `None` unless it ends in `members`, `node` or `tag` below the origin. Whether any member matches is not checked.
     pub(super) fn parse(name: &Name, origin: &Name) -> Option<Self> {
         let below_origin = name.iter().len().checked_sub(origin.iter().len())?;
         let labels = name.iter().take(below_origin);

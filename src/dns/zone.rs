@@ -139,7 +139,8 @@ impl Zone {
             response.answers.rotate_left(first);
         }
 
-        // A name exists if there is anything below it (RFC 8020).
+        // A name exists if there is anything below it (RFC 8020). `records` covers only the selected members, so a name
+        // such as `node` or `tag`, which selects none but has members' names below it, needs its own check.
         let has_records = records.iter().any(|record| name.zone_of(&record.name));
         let is_parent_of_members = |member_name: MemberName| {
             member_name.parent == *name && member_name.parent_exists(&snapshot.membership)
@@ -160,7 +161,8 @@ impl Zone {
 
         let mut records = Vec::new();
         for member in name.members(&snapshot.membership) {
-            // A client that asks for a group's addresses does not say which service it wants.
+            // A client that asks for a group's addresses does not say which service it wants, so any failing endpoint
+            // check excludes the member. A `NAME.node` name stands for the host, and resolves regardless.
             if name.is_node() || !endpoint_check::has_failing_check(member) {
                 records.push(address_record(&name.parent, member.addr.ip()));
             }
@@ -243,7 +245,8 @@ impl Zone {
         self.add_services(parent, &server.endpoints, records);
     }
 
-    /// Adds an SRV record below `parent` for each endpoint, and the address of its target.
+    /// Adds an SRV record below `parent` for each endpoint, and an address record for its target if the endpoint has an
+    /// IP address rather than a host name. An endpoint is skipped if it is not `HOST:PORT`, or makes too long a name.
     fn add_services(&self, parent: &Name, endpoints: &Endpoints, records: &mut Vec<Record>) {
         for (service, endpoint) in services(endpoints) {
             let Some((target, ip, port)) = self.target(endpoint) else {

@@ -39,7 +39,8 @@ impl ChangeRequester {
         }
     }
 
-    /// Sends the response to the requester.
+    /// Sends the outcome of the request to the requester. Despite its name, `granted` may also be a refusal. A remote
+    /// response is only queued for the event loop, which fails if the agent has stopped.
     pub(crate) async fn respond(
         self,
         granted: ChangeResult,

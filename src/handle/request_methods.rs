@@ -30,12 +30,15 @@ impl Handle {
             .as_ref()
             .ok_or(HandleError::Refused(StatusRefused::NotEnabled))?;
 
+        // The server has data, but is no longer a member. `link.report` tells it to stop only once that has lasted for
+        // a while, because a restarted agent may not have heard yet that its server is a learner.
         let is_removed = matches!(
             self.snapshot().founding.decision.reasons(),
             [Reason::RemovedVoter { .. }]
         );
         if is_removed && status.joins_itself && self.is_removal_recorded() {
-            // The removal is on record, and the server would add itself again during the usual delay.
+            // The history of changes confirms the removal, and this kind of server would add itself again during that
+            // delay.
             return Ok(Some(link.stop(&status)));
         }
 

@@ -106,6 +106,8 @@ fn content_length(request: &Request<()>) -> Option<usize> {
     }
 }
 
+/// Parses the request line and the headers. Returns `None` if they are malformed or incomplete, or if there are more
+/// than `MAX_HEADERS` headers.
 fn parse_head(head: &[u8]) -> Option<Request<()>> {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut parsed = httparse::Request::new(&mut headers);

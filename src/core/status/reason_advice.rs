@@ -122,6 +122,7 @@ impl<'a> ReasonContext<'a> {
                 format!("unless `exec` does so itself, {}", reason.remedy())
             }
             Reason::ServerBehind { .. } => format!("move its data directory aside, and {replace}"),
+            // `replaced_data` is set if a recovery has replaced the cluster, but not if an operator has abandoned it.
             Reason::ClusterGivenUp { .. }
                 if is_automatic && self.bootstrap.replaced_data().is_some() =>
             {
@@ -154,14 +155,17 @@ impl<'a> ReasonContext<'a> {
                 "start one of them; if they are permanently gone, the last copy may be a backup \
                  or in .chronik-old-data: see \"A recovered cluster is lost again\" in runbook.md"
             }
+            // The leader's agent, which adds new members, is silent, and a lost quorum does not explain that.
             Reason::NobodyAdmits if self.quorum.has_quorum() => {
                 "if this persists, check that the voters' agents have --server"
             }
             Reason::NoSeeds if self.has_providers => "make the provider list the other servers",
+            // The local server has data, but has not said which cluster that belongs to.
             Reason::ServerHoldsData if self.bootstrap.cluster.is_some() => {
                 "send its cluster_id with PUT /v1/server; if it belongs to another cluster, move \
                  the data aside"
             }
+            // The local server belongs to another cluster than the one that this agent knows.
             Reason::ServerDisagrees { .. } if self.has_driver() => {
                 "if all servers were restored, run `chronik-agent bootstrap adopt`; otherwise \
                  move this data aside"
@@ -254,7 +258,9 @@ impl<'a> ReasonContext<'a> {
         Some(steps.join("; then "))
     }
 
-    /// Returns true if every other voter's server is held back for the same reason, so that none can replace this one.
+    /// Returns true if this agent is a voter, and every other voter's server is held back for the same reason, so that
+    /// none can replace this one. That is always so for a sole voter. The others' reports do not count while this
+    /// agent's view may be out of date (`quorum.stale`).
     fn affects_all_voters(&self, reason: &Reason) -> bool {
         let Some(cluster) = &self.bootstrap.cluster else {
             return false;

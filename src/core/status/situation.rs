@@ -130,6 +130,7 @@ impl<'a> Situation<'a> {
             return None;
         }
 
+        // `backup restore` needs a usable backup store and a gossip key. Without them, the rebuild is manual.
         let how = if self.facts.can_restore() {
             "run `chronik-agent backup restore`, which rebuilds the cluster from the most advanced \
              voter"

@@ -24,7 +24,8 @@ const SYMPTOMS: &[Code] = &[
 /// The findings that keep a member from being replaced.
 const DATA_HOLDS: &[Code] = &[Code::OnlyCopy, Code::ReplicasUnavailable];
 
-/// Returns at most one problem for each voter. An unreachable datacenter stands for all of its voters.
+/// Returns at most one problem for each voter, followed by one for each unreachable datacenter, which stands for its
+/// unavailable voters. A voter is also left out if the cluster's phase or this agent's isolation explains its state.
 pub(super) fn voter_problems(situation: &Situation<'_>) -> Vec<Problem> {
     let mut outages = Vec::new();
     let mut in_outage = Vec::new();
@@ -85,7 +86,8 @@ pub(super) fn is_about_voter(situation: &Situation<'_>, code: &Code, finding: &F
         return is_down(voter);
     }
     if *code == Code::DataReassigned {
-        // A successor that waits for its start needs no replacement itself.
+        // The finding says that a change is held back, because the server would reassign its data without copying it. A
+        // successor that only waits for its start needs no such change itself, so the finding is dropped.
         return voter.has_condition(&[Code::StartDelayed]);
     }
     if *code == Code::LeaderAgentDown {
@@ -377,8 +379,9 @@ fn unresponsive_voter(situation: &Situation<'_>, voter: &VoterState, code: Code)
     Problem::new(code, Some(name), message).with([Task::StartServer.on(name)])
 }
 
-/// Returns what to do if the voter cannot be brought back. Returns `None` if the agents replace it themselves, if there
-/// is no quorum to do so, or if it is held back for a fault in its data, whose advice covers the replacement.
+/// Returns what to do if the voter cannot be brought back. Returns `None` if the agents replace it themselves, if the
+/// cluster is not quorate, if the voter is expected to return, or if it is held back for a fault in its data, whose
+/// advice covers the replacement.
 fn replacement_advice(situation: &Situation<'_>, voter: &VoterState) -> Option<Advice> {
     let facts = situation.facts;
     let name = &voter.name;
@@ -395,7 +398,8 @@ fn replacement_advice(situation: &Situation<'_>, voter: &VoterState) -> Option<A
         )));
     }
 
-    // No agent is known to manage the membership, so only the server's own tool can replace a member.
+    // No agent is known to manage the membership, so only the server's own tool can replace a member. That is advised
+    // only if the member's data is lost.
     let is_unmanaged = facts.server.is_none() && facts.verdict.is_none();
     if is_unmanaged {
         if voter.server != ServerStatus::DataLost {
@@ -429,6 +433,7 @@ fn successor_advice(situation: &Situation<'_>, voter: &VoterState) -> Option<Adv
         return None;
     }
 
+    // `successor` names a host that waits to become a voter, unless fewer are waiting than voters are unavailable.
     let advice = match situation.successor() {
         Some(successor) if successor == situation.own_name => {
             let text = "otherwise this host is waiting to take its place, and `chronik-agent \
@@ -442,8 +447,9 @@ fn successor_advice(situation: &Situation<'_>, voter: &VoterState) -> Option<Adv
     Some(advice)
 }
 
-/// Returns the advice to scale the StatefulSet up again, if there is no quorum and a voter's pod was scaled away
-/// without leaving the cluster. `pod` is the voter to check, or `None` for any voter.
+/// Returns the advice to scale the StatefulSet up again, if the phase is not `Quorate` and a voter's pod was scaled
+/// away without leaving the cluster. `pod` is the voter to check, or `None` for any voter. The advised size brings back
+/// every voter's pod.
 pub(super) fn scale_up(situation: &Situation<'_>, pod: Option<&str>) -> Option<Advice> {
     let (statefulset, replicas) = situation.facts.settings.statefulset.as_ref()?;
     let last = situation

@@ -216,6 +216,7 @@ impl Consensus {
             Body::Prepare(proposed) if self.may_vote_on(&proposed) && agrees(&proposed.voters) => {
                 self.promise(from, proposed.ballot)
             }
+            // Consent is not asked again here, because the value may be an earlier ballot's, which must be completed.
             Body::Accept(vote) if self.may_vote_on(&vote) => self.accept(from, vote),
             Body::Promise(ballot, accepted) => self.count_promise(from, ballot, accepted),
             Body::Accepted(ballot) => self.count_acceptance(from, ballot),

@@ -31,7 +31,8 @@ impl MajorityWatch {
             .filter(|voter| is_intact(voter, machine))
             .count();
         let has_majority = intact > voters.len() / 2;
-        // A majority cancels the request only if it was missing at some time during that request.
+        // A majority cancels the request only if it was missing at some time during that request, because an operator
+        // may deliberately recover beside an intact one.
         if !has_majority {
             self.lacked_majority = Some(request);
         }

@@ -234,8 +234,10 @@ impl HostTurn {
                     return;
                 };
 
-                // A grant counts only if this host saw its offer within `GRANT_WINDOW`. Otherwise, the request is
-                // dropped, and the owner's next renewal makes a new one.
+                // The planner first offers the turn, and grants it once enough other voters have confirmed the offer. A
+                // grant counts only if this host first saw its offer less than `GRANT_WINDOW` ago, so that those
+                // confirmations are recent. Otherwise, the request is dropped, and the owner's next renewal makes a new
+                // one.
                 if !own_turn.is_granted {
                     let offered_at = Some(offered_at.unwrap_or(now));
                     claim.stage = Stage::Waiting { offered_at };
@@ -272,7 +274,9 @@ impl HostTurn {
         }
     }
 
-    /// Returns what this host tells the others: its ledger, and its request as either waiting or active.
+    /// Returns what this host tells the others: its ledger, the id of its last failed turn, and its request. That is
+    /// either waiting, with its age in seconds, or active, from the grant until the claim ends, even if the server is
+    /// stopped.
     pub fn report(&self, now: Instant) -> Report {
         let mut report = Report {
             ledger: self.ledger.clone(),

@@ -59,8 +59,8 @@ impl HostTurn {
             return self.cancel(ask, RestartRefusal::RisksData, now);
         }
 
-        // A host has one request at a time. `request` leaves another owner's in place, and `self.ask()` then returns
-        // it.
+        // A host has one request at a time. `request` leaves another owner's in place, unless it gives back a grant of
+        // which that owner has not been told.
         self.request(ask.clone(), facts.is_server_needed, now);
         if self.ask().is_some_and(|open| open.owner != ask.owner) {
             return RestartResponse::OtherOwner;

@@ -370,7 +370,8 @@ fn cipher(key: &Key) -> XChaCha20Poly1305 {
 
 /// Builds the AEAD associated data: the header, the length-prefixed cluster name and, for a response, the request's id.
 fn associated_data(head: &[u8], cluster: &ClusterName, request: Option<PacketId>) -> Vec<u8> {
-    // Clusters that share a key must be able to tell each other their names.
+    // With encryption, a `Refusal` asks for or states a cluster name. It is bound to no name, because clusters that
+    // share a key must be able to tell each other their names.
     let is_name_exchange = head.get(2) == Some(&(Kind::Refusal as u8));
     let name = if is_name_exchange {
         &[]

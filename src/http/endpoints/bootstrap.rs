@@ -65,6 +65,7 @@ pub(crate) async fn established(
         adopt: request.adopt,
     };
 
+    // With `adopt`, an operator vouches for the report, so it can put another cluster in place of the known one.
     check_replaceable(&api.handle.snapshot(), &report)?;
     api.handle.establish(report).await?;
     Ok(current_decision_response(&api))
@@ -166,11 +167,14 @@ pub(crate) async fn override_founders(
             .is_some_and(|proposal| proposal.missing.values().all(Option::is_some))
     };
     let replies = api.handle.wait_for(all_have_replied);
+    // A timeout is not an error: the override stands, and the response names the founders that have yet to accept.
     let snapshot = match tokio::time::timeout(OVERRIDE_ACCEPT_TIMEOUT, replies).await {
         Ok(snapshot) => snapshot?,
         Err(_timed_out) => api.handle.snapshot(),
     };
 
+    // An override stays listed once it is complete or replaced, so it is absent only if this agent's state was
+    // discarded meanwhile. No founder is then reported as missing.
     let missing = match find_proposal(&snapshot, cluster_id) {
         Some(proposal) => directives_to_json::to_api_override(proposal).missing,
         None => Vec::new(),
@@ -328,6 +332,7 @@ pub(crate) fn to_api_bootstrap(
             resolved: directives_to_json::resolve_directives(&bootstrap.words),
         },
         reasons: reasons(bootstrap, snapshot),
+        // `complete_decision` fills in these two when a server with `--server api` reports its data.
         endpoints: None,
         move_data_aside: false,
     };
@@ -340,6 +345,8 @@ pub(crate) fn to_api_bootstrap(
             response.voters = Some(group.voters.iter().map(cluster_to_json::voter).collect());
             response.recover = group.recovers;
 
+            // `members` is filled in only from when the leader's agent confirms a joining server's membership until
+            // that server is a voter with data.
             let is_admitted =
                 matches!(bootstrap.decision, Decision::Join(_)) && !group.members.is_empty();
             if is_admitted {
