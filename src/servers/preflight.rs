@@ -16,6 +16,7 @@ pub(crate) fn check_files(server: Option<&ServerFlag>, files: &TlsFiles) -> Vec<
     };
 
     if let Some(server) = server {
+        // The address may itself name local files, which `check_address` checks.
         record("--server", server.check_address());
     }
     if let Some(secret) = &files.secret {
@@ -29,6 +30,7 @@ pub(crate) fn check_files(server: Option<&ServerFlag>, files: &TlsFiles) -> Vec<
         }
         if let Some(cert) = &files.cert {
             record("--server-cert-file", connector::check_cert(cert));
+            // The key is checked against the certificate, and so not at all without one.
             if let Some(key) = &files.key {
                 record("--server-key-file", connector::check_key(key, cert));
             }

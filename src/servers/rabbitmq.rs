@@ -143,7 +143,8 @@ impl RabbitMq {
         })
     }
 
-    /// Returns the refusal for a memory or disk alarm, if there is one. An alarm on any node blocks all publishers.
+    /// Returns the refusal for a memory or disk alarm, or `None` if there is no alarm or the local node cannot be
+    /// queried. An alarm on any node blocks all publishers.
     async fn alarm(&self) -> Option<WriteCheck> {
         let mut local = self.connect().await.ok()?;
         let alarms: Vec<(String, String)> = local
@@ -190,6 +191,7 @@ impl RabbitMq {
             .filter_map(|endpoints| inter_node.of(endpoints))
             .map(|(_, address)| address)
             .collect();
+        // Without a peer that announces an inter-node address, as for the first founder, there is nothing to wait for.
         if addresses.is_empty() {
             return None;
         }
@@ -265,6 +267,8 @@ impl RabbitMq {
             if !status.members.contains(leaving) {
                 return Ok(());
             }
+            // A lone node that was configured for a cluster would report a problem, and no leader, until a second one
+            // joins.
             if status.members.len() <= 2 {
                 let problem = "the cluster needs at least two nodes; add one first";
                 return Err(Fault::Refused(problem.to_owned()));
@@ -276,7 +280,8 @@ impl RabbitMq {
                 .map_err(Fault::Refused)?;
             let result = execute(&mut node, &plan).await;
 
-            // The local node cannot complete its own removal, in which it is stopped.
+            // The local node cannot complete its own removal, in which it is stopped, so the call ends after one stage.
+            // A broken connection is expected if that stage has stopped the node.
             let is_local = node.name == leaving;
             if is_local && matches!(result, Ok(()) | Err(Fault::Broken(_))) {
                 let problem =

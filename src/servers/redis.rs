@@ -71,7 +71,9 @@ struct LocalSentinel {
 }
 
 impl LocalSentinel {
-    /// Interprets the Sentinel's reply. Only an inconclusive error fails the poll; any other becomes the problem.
+    /// Interprets the Sentinel's reply. An inconclusive error, such as a rejected password, leaves open whether the
+    /// Sentinel works, and fails the poll. Any other error means that it is down, and becomes the problem, as does
+    /// monitoring no master (`Idle`) or several (`Shared`).
     fn from_reply(
         reply: Result<SentinelState, ServerRequestError>,
     ) -> Result<Self, ServerRequestError> {
@@ -154,7 +156,8 @@ impl Redis {
         let roster = self.roster.borrow().clone();
 
         // The roster has voters once the cluster has formed. From then on, an empty replica must not be promoted.
-        // `update` gives such a replica priority 0, and undoes that once it has data.
+        // `update` gives such a replica priority 0 unless the user has changed the defaults, and undoes that once it
+        // has data.
         if !roster.voters.is_empty()
             && let Err(error) = empty_replica::update(&self.server, &local).await
         {
@@ -233,7 +236,8 @@ impl Redis {
         }
     }
 
-    /// Returns `own`, the local Sentinel's view. If that Sentinel is down or isolated, returns the latest of any voter's.
+    /// Returns `own`, the local Sentinel's view. If there is none, or that Sentinel hears neither from the master nor
+    /// from another Sentinel, asks the voters' Sentinels too and returns the view with the highest configuration epoch.
     async fn latest_view(
         &self,
         own: Option<SentinelView>,
@@ -283,6 +287,8 @@ impl Redis {
         &self,
         poll: &ServerPollResult,
     ) -> Result<admission::Placement, ServerRequestError> {
+        // A poll sets this flag to mark the placement as stale. It is cleared first, so a change during the survey
+        // counts.
         self.has_view_changed.store(false, Ordering::Relaxed);
 
         let master = self
@@ -324,6 +330,7 @@ impl Redis {
             return Ok(None);
         }
 
+        // A local server that acts as a master disagrees with Sentinel, and is left for Sentinel to reconfigure.
         let Role::Replica {
             master: followed,
             is_linked,
@@ -364,7 +371,7 @@ impl Redis {
         let name = self.sentinel_view().await?.master.name;
         let local = self.server.info().await?;
 
-        // A held replica has priority 0, so Sentinel would never promote it.
+        // The poll holds an empty replica back with priority 0, with which Sentinel would never promote it.
         if empty_replica::is_held(&local) {
             empty_replica::release(&self.server).await?;
         }
@@ -410,6 +417,7 @@ impl Redis {
             Err(error) if is_local => return Err(error),
             Err(_) => self.polled_view()?,
         };
+        // Only the master's agent removes members, so this also refuses if Sentinel names another server as the master.
         if !view.has_stable_master(own_address) {
             return refused("a failover is in progress");
         }

@@ -14,7 +14,8 @@ use crate::servers::driver::{Driver, ServerDataDirs};
 impl DataDir {
     /// Lists the server's data. `generated` holds the configuration files that `exec` writes, which stay in place.
     ///
-    /// If a driver reads the data, only the entries that it knows are listed. Otherwise everything else counts as data.
+    /// If a driver reads the data, only the entries that it knows and those derived from a generated file are listed.
+    /// Otherwise everything else counts as data, except the archive directory and `lost+found`.
     pub(crate) fn entries(&self, generated: &[PathBuf]) -> io::Result<DataEntries> {
         let dir = match self {
             Self::Generic { dir, .. } => dir,

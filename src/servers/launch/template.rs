@@ -91,7 +91,8 @@ impl TemplateRenderer {
             values.insert(key.clone(), number_or_text(value));
         }
 
-        // Error messages list the variables without the empty default for `running`.
+        // `running` holds the settings of an adopted cluster, and defaults to an empty map so that templates can test
+        // its keys. Error messages list the variables without that default.
         let variable_names: Vec<&str> = values.keys().map(String::as_str).collect();
         let variable_names = variable_names.join(", ");
         values.entry("running").or_insert_with(|| Map::new().into());
@@ -225,7 +226,7 @@ fn number_or_text(value: &str) -> Json {
 
 /// If the local server is a founder, overwrites the node id in its entry of the `founders` list with this agent's
 /// current id. The list holds the ids from bootstrap time, which are out of date if a new agent has since taken over a
-/// founder's data.
+/// founder's data. Templates tell the local server from the others by comparing these ids with `node.id`.
 fn substitute_own_founder_id(bootstrap: &mut Json, node: &Json) {
     let me = bootstrap["me"].clone();
     let is_founder = me["founder"] == true;

@@ -77,6 +77,7 @@ impl Dialer {
         &self,
         timeout_fault: &mut Fault,
     ) -> Result<(LineConnection, ServerInfo), Fault> {
+        // If TLS first worked last time, it is tried at once. After a failure, the order is detected anew.
         if self.is_tls_first.load(Ordering::Relaxed)
             && let Ok(opened) = self.try_tls_first().await
         {

@@ -133,6 +133,7 @@ fn check_adopted(
 
 /// Fails if a server of an adopted cluster has run, or may have run, under a name other than `name`.
 fn check_name_is_kept(context: &ConfigMergeContext<'_>, name: &str) -> Result<(), ExecError> {
+    // `running` returns the name that the agent read from the local server while it ran in the adopted cluster.
     let Some(former_name) = context.renderer.running(SERVER_NAME) else {
         // The name is unknown for a server that has data but has never had a generated file.
         if context.has_data && !context.path.exists() {
@@ -161,6 +162,7 @@ fn first_missing_setting(
     config: &NatsConfigOutline,
 ) -> Option<String> {
     // These must have the same value.
+    // `running` returns the adopted cluster's value, or `None` if it has none.
     for (running_key, key) in [
         ("cluster_name", "cluster.name"),
         ("domain", "jetstream.domain"),

@@ -99,7 +99,8 @@ impl PlacementReader {
     }
 
     /// Adds the streams that exist but are not `visible` on a running server, and so must be on the servers in `down`.
-    /// If an account's streams cannot be listed, `placement` says so instead.
+    /// If an account's streams cannot be listed, those tracked from the watched requests are used. If these are unknown
+    /// too, `placement` marks the servers in `down` as possibly holding unlisted data, and gives the reason.
     async fn add_stopped_streams(
         &self,
         placement: &mut Placement,

@@ -155,6 +155,7 @@ impl Inventory {
         );
 
         for consumer in stream.consumer_detail {
+            // A consumer with one replica is not tracked, so it never counts as a problem or delays a removal.
             let replicas = consumer.replicas(stream_replicas);
             if replicas <= 1 {
                 continue;
@@ -323,8 +324,9 @@ impl Asset {
 
     /// Returns the peer ids of the leader and of the followers that have caught up.
     ///
-    /// A follower has caught up if it has reached the position that the leader had in the `earlier` inventory, is in
-    /// contact with the leader, and is not stalled. The result is empty without a leader.
+    /// A follower has caught up if it has the data, is in contact with the leader, and is not stalled. It has the data
+    /// if it has reached the position that the leader had in the `earlier` inventory or, for a consumer, if NATS calls
+    /// it current. The result is empty without a leader.
     fn current(&self, name: &AssetName, earlier: &Inventory) -> BTreeSet<String> {
         let Some(group) = &self.group else {
             return BTreeSet::new();
@@ -334,6 +336,7 @@ impl Asset {
 
         let mut current = BTreeSet::from([member_id(&group.leader)]);
         for peer in &group.replicas {
+            // A follower has no position if its server is down or has reported no copy.
             let Some(&position) = self.positions.get(&peer.name) else {
                 continue;
             };

@@ -22,6 +22,8 @@ pub(super) async fn read(mut server: Connection) -> Result<RunningSettings, Faul
     let varz = request(&mut server, "VARZ", json!({})).await?;
     let jsz = request(&mut server, "JSZ", json!({"accounts": true})).await?;
 
+    // A default value becomes empty, and `own` and `shared` leave empty values out. `own` adds a setting that this
+    // server must keep, and `shared` one that all servers must have in common.
     let domain = unless_default(&jsz["config"]["domain"], "");
     let system_account = unless_default(&varz["system_account"], "$SYS");
     let max_payload = unless_default(&varz["max_payload"], "1048576");

@@ -125,7 +125,7 @@ impl KnownStreams {
 
     /// Records a successful inventory: the streams that are `visible` on the servers in `reporters`, in a cluster of
     /// `members` servers. If all members have reported, these are all the streams. Otherwise they are added to those
-    /// already known.
+    /// already known, unless a request may have been missed: the streams then stay unknown until all members report.
     pub(super) fn record_inventory(
         &mut self,
         visible: &BTreeSet<AssetName>,

@@ -49,6 +49,7 @@ pub(super) async fn connect(
 ) -> Result<(Box<dyn Stream>, String, Pid), Fault> {
     let socket = dial(url).await?;
     let mut stream: Box<dyn Stream> = if url.is_secure {
+        // A node without TLS would stall this handshake, so `detect_plain_text` tests for that on a second connection.
         tokio::select! {
             secured = Box::pin(tls::connect_tls(socket, url, files)) => Box::new(secured?),
             Some(fault) = detect_plain_text(url) => return Err(fault),
@@ -136,7 +137,8 @@ impl Relay<'_> {
     async fn run(&mut self) -> Result<(), Fault> {
         // The agent sends its name, and the node sends two replies: a status and a challenge.
         self.exchange(2).await.map_err(|error| {
-            // With TLS 1.3, a rejected client certificate shows only on the first read.
+            // With TLS 1.3, a rejected client certificate shows only on the first read. `Unsupported` means that the
+            // node has answered plain text with a TLS alert. Of these faults, only `Broken` counts the node as down.
             if self.is_secure || error.kind() == io::ErrorKind::Unsupported {
                 Fault::Tls(error.to_string())
             } else if error.kind() == io::ErrorKind::ConnectionReset {
@@ -147,7 +149,7 @@ impl Relay<'_> {
         })?;
 
         // The agent sends its proof of the cookie, and the node replies with its own. If the agent's is wrong, the node
-        // closes the connection instead.
+        // closes the connection instead, so any failure in this round is attributed to the cookie.
         self.exchange(1)
             .await
             .map_err(|_| Fault::Secret("the node rejected the Erlang cookie".to_owned()))

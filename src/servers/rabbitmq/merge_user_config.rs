@@ -52,6 +52,8 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
         let is_from_environment = setting.origin == CONFIG_FILE;
         let can_replace = is_from_environment && setting.is_literal() && !is_classic;
         if !can_replace {
+            // The node will not read the generated file. That is an error only without data, when it must find its
+            // peers.
             return check_start_without_generated_file(context, &setting);
         }
     }
@@ -163,6 +165,8 @@ fn check_identity(
     context: &ConfigMergeContext<'_>,
     variables: &RabbitMqEnv,
 ) -> Result<(), ExecError> {
+    // Only a node without data is checked, because it needs the generated file, which a variable names, to find its
+    // peers.
     if !context.has_data && sudo_drops_environment(context) {
         return Err(config_error(
             "sudo would drop the variables with the cluster settings",
@@ -253,6 +257,7 @@ fn check_discovery(
 
     check_erlang_settings(context, variables)?;
 
+    // The cookies are compared only if the user's needs no expansion and the template variable `cookie` is defined.
     let user_cookie = variables.get("ERLANG_COOKIE").filter(Setting::is_literal);
     match (user_cookie, context.evaluate("cookie")) {
         (Some(user_cookie), Ok(cookie)) => user_cookie.require_secret(&cookie),

@@ -108,6 +108,8 @@ impl Inventory {
 
     /// Describes `group` for the removal rules. Unknown replicas count as being on every member.
     fn replica_group(&self, group: &Group) -> ReplicaGroup {
+        // `Fixed` is a single copy that cannot be moved, and `Movable` one that is moved before a running member is
+        // removed. `Replicated` holds the number of current replicas that writes need.
         let redundancy = match group.kind {
             GroupKind::ClassicQueue => Redundancy::Fixed,
             GroupKind::QuorumQueue | GroupKind::Stream if group.replicas.len() == 1 => {

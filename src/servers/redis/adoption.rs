@@ -26,7 +26,8 @@ pub(super) async fn settings(
     let values = try_join_all(SERVER_SETTINGS.map(|name| server.setting(name))).await?;
 
     // A new Sentinel must match the others in having a password, because those without one could not ask it for its
-    // vote. If this Sentinel rejects a request without credentials, it has one.
+    // vote. If this Sentinel rejects a request without credentials, it has one. Every inconclusive error counts as a
+    // rejection; the other errors mean that the Sentinel is down.
     let anonymous = RedisClient {
         tls: TlsFiles {
             secret: None,

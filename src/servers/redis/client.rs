@@ -58,7 +58,9 @@ impl Login {
         }
     }
 
-    /// Returns the options with which Sentinel logs in to the servers. The password is encoded as in the templates.
+    /// Returns the options with which Sentinel logs in to the servers. Sentinel rewrites its credentials without
+    /// quotes, so whitespace and quotes in the password are percent-encoded. The templates make the servers accept that
+    /// form as a second password.
     pub(super) fn for_sentinel(&self) -> Vec<(&'static str, String)> {
         let mut password = String::new();
         for char in self.password.chars() {
@@ -199,7 +201,8 @@ impl RedisClient {
         .await
     }
 
-    /// Runs `exchange` on an authenticated connection, and distinguishes a TLS mismatch from a server that is down.
+    /// Runs `exchange` on an authenticated connection, and distinguishes a TLS mismatch from a server that is down. If
+    /// the connection breaks, `exchange` runs once more, so its commands may be executed twice.
     async fn with_connection<T, F>(
         &self,
         exchange: impl Fn(LineConnection) -> F,
@@ -340,7 +343,8 @@ async fn read_reply(lines: &mut LineConnection) -> Result<Vec<String>, Fault> {
     Ok(values)
 }
 
-/// Classifies the text of a Redis error reply. A server that is still loading its data counts as leaderless.
+/// Classifies the text of a Redis error reply. A server that is still loading its data counts as leaderless, and so as
+/// down. Every other error is inconclusive: it leaves the server's health unknown.
 fn error_reply(text: &str) -> Fault {
     if text.starts_with("ERR unknown command") {
         // The rest repeats the arguments, which may include the password.
