@@ -37,7 +37,8 @@ pub(crate) struct LostVoters {
 }
 
 impl LostVoters {
-    /// Returns the voters of an established cluster whose servers have no data, according to gossip.
+    /// Returns the voters of an established cluster whose servers have no data, according to gossip. They are only
+    /// candidates for data loss, because a voter may just not have started yet. Each one's agent is asked to confirm.
     pub(crate) fn candidates(snapshot: &Snapshot) -> BTreeSet<NodeId> {
         let cluster = snapshot.founding.cluster.as_ref();
         let Some(cluster) = cluster.filter(|cluster| cluster.established) else {
@@ -81,12 +82,15 @@ pub(crate) struct ShownVerdict {
 }
 
 impl ShownVerdict {
-    /// Returns the value to publish with `snapshot`.
+    /// Returns the value to publish with `snapshot`: the latest verdict in `shared`, unless it is too old, or its
+    /// author or the author's server is down. The index rises if the verdict appears, disappears or changes in more
+    /// than its times.
     pub(crate) fn next(&self, shared: &SharedState, snapshot: &Snapshot) -> Self {
         let me = snapshot.about.id;
         let latest = shared.verdict(me, &snapshot.membership, snapshot.taken);
 
-        // An isolated agent still lists the author as alive, so it believes only a report of failing writes.
+        // An isolated agent still lists the author as alive, so it believes only its own verdict or a report of
+        // failing writes.
         let is_isolated = snapshot.quorum.stale;
         let believed = latest
             .filter(|(verdict, _)| !is_isolated || verdict.author == me || !verdict.is_writable);
@@ -156,6 +160,7 @@ impl Snapshot {
 
     /// Returns a reason to wait, with the fix that applies to this agent.
     pub(crate) fn explain(&self, reason: &Reason) -> String {
+        // The fix depends on whether `exec` can read this kind of server's data. It is `None` without `--server`.
         let has_readable_data = self.server.as_deref().map(|status| {
             let flag = status.server.parse::<ServerFlag>();
             flag.is_ok_and(|server| server.kind().facts().data.is_some())

@@ -223,6 +223,7 @@ impl FromStr for ServerFlag {
         }
 
         let kind = Kind::named(word).ok_or_else(|| unknown_kind(word))?;
+        // Only hooks have no default. Their parser rejects the empty address, and asks for a directory.
         let default = kind.facts().default_url;
         let error = match Self::new(kind, address.or(default).unwrap_or_default()) {
             Ok(flag) => return Ok(flag),

@@ -224,7 +224,7 @@ async fn write_input(stdin: Option<ChildStdin>, input: &[u8]) {
 }
 
 /// Writes `input` to the program, reads its output of at most `max` bytes, and returns that output if the program exits
-/// successfully.
+/// successfully. It has no time limit, and also waits for any background process that keeps an output pipe open.
 async fn run_to_completion(
     group: &mut SubprocessGroup,
     input: &[u8],
@@ -250,7 +250,8 @@ async fn run_to_completion(
     Ok(output)
 }
 
-/// Waits for the program to exit, and fails with the last line of its standard error unless it succeeded.
+/// Waits for the program to exit, and kills the rest of its process group. Unless the program succeeded, fails with its
+/// exit status and the last line of its standard error.
 async fn check_exit(
     group: &mut SubprocessGroup,
     stderr_tail: &[u8],

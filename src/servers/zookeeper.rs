@@ -155,6 +155,7 @@ impl ZooKeeper {
         let (own_status, peer_statuses) =
             join(status(&self.client, within), join_all(peer_requests)).await;
 
+        // A server outside a quorum replies with an error, so the poll fails for it.
         let own_status = own_status?;
         let version = own_status.version.clone();
         let mut statuses = BTreeMap::from_iter(peer_statuses);
@@ -271,7 +272,8 @@ impl ZooKeeper {
     }
 
     /// Waits until the removal of the local ZooKeeper server has taken effect: some other member reports a
-    /// configuration that is newer than `before` and no longer lists the local server.
+    /// configuration that is newer than `before` and no longer lists the local server. Failed requests are repeated. If
+    /// the removal was never committed, only the caller's timeout ends the wait.
     async fn await_handover(&self, before: &ZooKeeperMembership) {
         let peers: Vec<_> = before
             .peers()
@@ -365,7 +367,8 @@ impl ZooKeeper {
             return Err(self.client.fault(CONFIGURATION, Fault::refused(CHANGED)));
         }
 
-        // Its vote can get weight only once it has reconnected as a follower.
+        // Its vote can get weight only once it has reconnected as a follower. The full member list does that, because
+        // it has no weights. If every attempt fails, the last error is returned and the promotion stays staged.
         let mut result = Ok(());
         for _ in 0..STAGED_ATTEMPTS {
             sleep(STAGED_INTERVAL).await;

@@ -97,7 +97,7 @@ pub fn version(path: &Path) -> Option<Version> {
     })
 }
 
-/// Reads the keyring from the key file.
+/// Reads the keyring from the key file, or from the environment variable if `path` is `env:NAME`.
 ///
 /// # Errors
 /// Fails if the file is unreadable, not private or invalid. The error names the file and a fix.
@@ -153,7 +153,8 @@ fn explain_read_only(error: io::Error) -> io::Error {
     }
 }
 
-/// Rewrites the key file with its comments first, followed by the keys of `keyring`.
+/// Rewrites the key file with its comments first, followed by the keys of `keyring`. Fails if `path` is `env:NAME`,
+/// which names an environment variable.
 fn replace(path: &Path, keyring: &Keyring) -> io::Result<()> {
     if private_file::variable(path).is_some() {
         return Err(io::Error::other(IN_VARIABLE));

@@ -169,6 +169,7 @@ impl Location {
             addr.set_ip(endpoint.ip());
         }
 
+        // The former directory is unknown, so it never matches. The other unknown fields are assumed to be unchanged.
         let name = voter.name.as_ref().map_or(&here.name, |name| &name.0);
         Some(Self {
             directory: None,

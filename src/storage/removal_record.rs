@@ -37,7 +37,7 @@ pub(crate) fn is_in_effect(config: &Config) -> bool {
 
     let is_voters_raised = match (voters_at_removal, config.voters) {
         (Some(before), Some(now)) => now.get() > before,
-        // Without `--voters` both then and now, nothing counts as a raise.
+        // If `--voters` was not set then, or is not set now, nothing counts as a raise.
         (None, _) | (_, None) => false,
     };
     !is_voters_raised

@@ -81,8 +81,9 @@ impl StateDir {
         })
     }
 
-    /// Checks whether an agent could use the directory, without changing it. Returns true if it could, and false if a
-    /// running agent holds the lock.
+    /// Checks whether an agent could use the directory, without changing it. Returns false if a running agent holds the
+    /// lock, and otherwise true. Unlike `open`, it accepts a directory that is open to others and holds unrelated
+    /// files, and a file system without locks.
     ///
     /// # Errors
     /// Fails if the directory could not be created or written, or if the node's state file in it is unusable.

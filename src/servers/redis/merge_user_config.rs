@@ -89,7 +89,8 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     context.use_copy_of(user_file)
 }
 
-/// Corrects `replica-announce-ip` in a file that Redis maintains, after the host's address has changed.
+/// Corrects `replica-announce-ip` in a file that Redis maintains, after the host's address has changed. The corrected
+/// file is added to those that `exec` will write. Does nothing if the file has no such line or the host is unknown.
 fn update_announced_host(context: &mut ConfigMergeContext<'_>) {
     const KEY: &str = "replica-announce-ip ";
 
@@ -146,6 +147,7 @@ fn merge(
             if keeps_user_value(context, key, user_setting) {
                 continue;
             }
+            // The user binds only loopback addresses here. `masterauth` is generated only if there is a password.
             if key == "bind" && generated.get("masterauth").is_none() {
                 let cause = format!(
                     "{user_setting}, so replicas cannot connect, and `exec` does not open Redis to \
@@ -208,13 +210,14 @@ fn check(
         }
     }
 
-    // The port and the passwords are compared only on a server without data. The endpoint is evaluated first, so a
-    // missing one is an error for every server.
+    // The port and the passwords are compared only on a server without data. Later the operator changes them in the
+    // server's file. The endpoint is evaluated first, so a missing one is an error for every server.
     let port = context.evaluate("port(endpoint(node, 'redis'))")?;
     if context.has_data {
         return Ok(());
     }
 
+    // If the announced port is the TLS port, the plain port may have any value.
     let tls_port = config.get("tls-port").or(generated.get("tls-port"));
     let announces_tls_port = tls_port.is_some_and(|setting| setting.value == port);
     if !announces_tls_port && let Some(plain_port) = config.get("port") {
@@ -250,7 +253,7 @@ impl RedisDirectives {
             directives.include(context, file, 0)?;
         }
 
-        // A flag's value is all the words up to the next flag.
+        // A flag's value is all the words up to the next flag. The file argument and flags without a value are skipped.
         for words in arguments.chunk_by(|_, next| !next.starts_with("--")) {
             let text = words.join(" ");
             let Some((key, value)) = text
@@ -275,6 +278,9 @@ impl RedisDirectives {
             .map(|(_, setting)| setting)
     }
 
+    /// Appends the directives in `file` and in the files that it includes, and records whether one of these is the
+    /// generated file. For that file, the text in `context` is read instead of the disk. `depth` counts nested
+    /// includes.
     fn include(
         &mut self,
         context: &ConfigMergeContext<'_>,

@@ -46,6 +46,7 @@ impl PlannedRedisFailover {
             return Err(error);
         }
 
+        // The caller's timeout ends this loop if Sentinel aborts the failover or takes too long.
         loop {
             // Unlike `SENTINEL MASTERS`, this names the new master as soon as it is promoted.
             let reply = sentinel
@@ -89,7 +90,8 @@ impl PlannedRedisFailover {
     }
 }
 
-/// Pauses writes and requests the failover. An error means that no failover was started.
+/// Pauses writes, waits for the promotable replicas to catch up, and requests the failover. An error means that this
+/// call started no failover. The writes may then still be paused.
 async fn start(
     server: &RedisClient,
     sentinel: &RedisClient,

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::servers::driver::{Fault, ServerRequestError};
 
-/// Detaches `member` from the local `master`.
+/// Shuts down the replica `member` if it is running, and detaches it from the local `master`.
 ///
 /// Its Sentinel is shut down only together with a running server. Otherwise `exec` may be waiting to start the server
 /// as a new member, and nothing would start the Sentinel again.
@@ -29,6 +29,7 @@ pub(super) async fn remove(
     if must_retire && let Some(address) = roster.sentinel_of(member, monitor) {
         let sentinel = master.for_address(address)?;
         let state = unless_down(sentinel.sentinel_state().await)?;
+        // A Sentinel that is down, is idle or monitors several masters is left alone.
         let is_monitoring = state.is_some_and(|state| state.view().is_some());
         if is_monitoring {
             // Removing the master from the Sentinel's configuration keeps it from voting if it is restarted.
@@ -60,7 +61,8 @@ async fn disconnect(master: &RedisClient, member: &str) -> Result<(), ServerRequ
         .split_whitespace()
         .filter_map(|field| field.strip_prefix("addr="))
     {
-        // The port is that of the outgoing connection, so only the host can be compared.
+        // The port is that of the outgoing connection, so only the host can be compared. Any other replica on
+        // that host is disconnected too, and reconnects by itself.
         let (host, _) = split(address);
         if host == member_host {
             master

@@ -60,6 +60,7 @@ async fn promotion_risk(
             if replicas.any(|replica| replica.address == address && replica.is_down) {
                 return Ok(None);
             }
+            // After an error such as a rejected password, the replica may be running, and its offset is unknown.
             if error.fault.is_inconclusive() {
                 return Err(error);
             }

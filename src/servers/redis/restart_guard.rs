@@ -58,7 +58,8 @@ async fn state_of(client: &RedisClient, address: &str) -> Result<Info, Fault> {
     server.info().await.map_err(|error| error.fault)
 }
 
-/// Returns a member that may have newer data and would follow this master. `members` includes the stopped master.
+/// Returns a member that may have newer data and would follow this master, or `None` if the master may start. `members`
+/// includes the stopped master, whose address may be returned in place of another stopped member's.
 fn endangered<'a>(
     missing_log: MissingLog,
     members: &[(&'a str, Result<Info, Fault>)],
@@ -79,6 +80,8 @@ fn endangered<'a>(
     for (address, state) in members.iter().rev() {
         let is_endangered = match state {
             Ok(info) => {
+                // A replica that has synchronised since its start has recent writes in memory. One that has restarted
+                // has them only if it has an append-only file. It is safe once it follows a running master.
                 let is_replica_with_log = replicas_have_log && !info.is_master();
                 let may_be_newer = info.has_synchronised || is_replica_with_log;
                 let has_data = info.has_keys || info.is_loading;
@@ -139,7 +142,7 @@ fn missing_log(dir: &Path, command: &[OsString]) -> Option<MissingLog> {
 }
 
 /// Reads the `.conf` files that the command names, and then the generated file. If that one was merged, it already
-/// contains the user's file and is the only one.
+/// contains the user's file and is the only one. A missing or unreadable file gives an empty string.
 fn read_config_files(dir: &Path, command_line: &str) -> Vec<String> {
     let generated = read_previous(&dir.join("redis.conf"));
     if generated.contains(MERGED_MARKER) {

@@ -83,6 +83,7 @@ impl Roster {
             let Some((address, mut host)) = Host::of(&agent.endpoints) else {
                 continue;
             };
+            // The last report of an agent that has failed or left may be out of date, so it is not used.
             if agent.status.is_active() {
                 host.is_empty = agent.founding.attestation == Attestation::Blank;
                 host.is_running = agent.founding.server_up == Some(true);
@@ -119,8 +120,10 @@ impl Roster {
         } else {
             self.voters.clone()
         };
+        // Even a recorded voter is dropped if no Sentinel is known for it.
         members.retain(|address| self.sentinel_of(address, view).is_some());
 
+        // `master` is `None` if the master is down, or if the local server does not agree that it is the master.
         if let Some(master) = master {
             members.insert(view.master.address.clone());
             for replica in &master.replicas {

@@ -50,6 +50,7 @@ pub(super) async fn run(
             .configure_sentinel(&[&["REMOVE", &survey.view.master.name]])
             .await;
         results.push(result);
+        // `forget_ghosts` can forget this Sentinel in the same run if it is now idle.
         host.sentinel = sentinel.sentinel_state().await;
     }
 
@@ -88,9 +89,11 @@ struct Repair<'a> {
 }
 
 impl Repair<'_> {
-    /// Repairs a member's Redis server. One that follows the master is held or released as an empty replica. Any other
-    /// is pointed to the master if the Sentinels agree on that master but do not know the member, because it has moved
-    /// or was down when they were reset.
+    /// Repairs a member's Redis server, if it responds. One that follows the master is kept from being promoted while
+    /// it is empty, and made promotable once it has data. Any other is pointed to the master if its own Sentinel
+    /// monitors one, and a majority of the Sentinels respond, all name that master and none knows the member. That
+    /// happens if the member has moved or was down when they were reset. Sentinel itself reconfigures a server that it
+    /// knows.
     async fn server(&self, host: &SurveyedHost) -> Result<(), ServerRequestError> {
         let Ok(info) = &host.server else {
             return Ok(());
@@ -132,9 +135,11 @@ impl Repair<'_> {
                     .configure_sentinel(&[&["CONFIG", "SET", "announce-ip", address]])
                     .await
             }
+            // A reset leaves both defects. `discover` waits for the replicas and then corrects the quorum.
             Defect::MissingReplica | Defect::WrongQuorum => {
                 self.discover(&sentinel()?).await.map(drop)
             }
+            // The first two need the operator. The others end once the Sentinel is in contact with the rest.
             Defect::Down
             | Defect::Shared
             | Defect::OtherMaster
@@ -196,6 +201,7 @@ impl Repair<'_> {
         }
 
         for host in &survey.members {
+            // Only a Sentinel that reaches the current master and knows its replicas is reset.
             let is_working = matches!(
                 survey.defect(host),
                 None | Some(Defect::WrongQuorum | Defect::MissingPeer)
@@ -224,6 +230,7 @@ impl Repair<'_> {
             );
 
             let has_discovered = self.discover(&sentinel).await?;
+            // A later repair restores this Sentinel's quorum, and then resets the others.
             if !has_discovered {
                 break;
             }

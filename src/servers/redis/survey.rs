@@ -164,7 +164,8 @@ impl Survey {
         )
     }
 
-    /// Describes the first problem with a replica, or else with a Sentinel.
+    /// Describes the first problem with a member's replica, or else with a member's Sentinel, or else a Sentinel that
+    /// still votes although its host is not a member. Returns `None` if there is no problem.
     fn first_problem(&self) -> Option<String> {
         if let Some(problem) = self
             .members
@@ -227,6 +228,7 @@ impl Survey {
             }
             return Some(Defect::OtherMaster);
         }
+        // Sentinels cooperate only if they monitor the master under the same name.
         if view.master.name != self.view.master.name {
             return Some(Defect::Unassigned);
         }
@@ -245,6 +247,7 @@ impl Survey {
             return Some(Defect::WrongQuorum);
         }
 
+        // Only the members' Sentinels that respond and monitor a master are expected. The 1 is this Sentinel.
         let peers_up = view.peers.iter().filter(|peer| !peer.is_down).count();
         if peers_up + 1 < self.member_views().count() {
             return Some(Defect::MissingPeer);
@@ -343,6 +346,7 @@ impl Survey {
             }
         };
 
+        // A held replica was empty and still has priority 0, so Sentinel cannot promote it yet.
         let problem = if !info.is_linked_to(&self.master) || empty_replica::is_held(info) {
             "has not finished synchronising with the master"
         } else if !info.has_caught_up_with(&self.master) {

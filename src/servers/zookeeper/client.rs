@@ -62,6 +62,8 @@ impl ZooKeeperClient {
         };
         let reply = match exchange.await {
             Ok(reply) => reply,
+            // A running server drops a plain connection in these two cases. `Broken` would count it as down, whereas
+            // `Refused` leaves its state unknown.
             Err(Fault::Broken(error)) if !self.url.is_secure => {
                 return Err(Fault::Refused(format!(
                     "{error}; if the port requires TLS, use tls:// in --server, otherwise check \

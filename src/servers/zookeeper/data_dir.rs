@@ -50,6 +50,7 @@ pub(super) fn identity(dir: &Path) -> Result<Option<Identity>, DataError> {
         problem: "it does not contain a valid server id".to_owned(),
     })?;
     Ok(Some(Identity {
+        // A ZooKeeper ensemble has no name or id.
         group: String::new(),
         member: id.to_string(),
     }))

@@ -82,7 +82,8 @@ impl ZooKeeperMembership {
             .filter(|server| server.id != self.local_id)
     }
 
-    /// Returns the address at which other hosts reach a member's plain or TLS client port.
+    /// Returns the address at which other hosts reach a member's plain or TLS client port. Returns `None` if no such
+    /// port is known, or if the host in the member's line is invalid.
     pub(super) fn client_address(&self, server: &Server, is_secure: bool) -> Option<(Host, u16)> {
         // The defaults are the member's peer host and the local client port. The member's own line overrides them.
         let mut host = server.addresses.first()?.host.clone();
@@ -119,6 +120,7 @@ impl ZooKeeperMembership {
             return Err(problem.to_owned());
         }
 
+        // A server that its own configuration does not list has no line to compare with the announced ports.
         let Some(local) = self.server(self.local_id) else {
             return Ok(());
         };
@@ -278,7 +280,8 @@ impl Server {
             .any(|peer| authority(&peer.host, peer.quorum_port) == address)
     }
 
-    /// Returns this member with a new peer address (`HOST:PORT`), keeping its election and client ports.
+    /// Returns this member with `address` (`HOST:PORT`) in place of all its peer addresses. It keeps its client port
+    /// and the election port of its first address.
     pub(super) fn with_address(mut self, address: &str) -> Result<Self, String> {
         let old_peer = self.addresses.first();
         let election_port = old_peer.map_or(0, |peer| peer.election_port);

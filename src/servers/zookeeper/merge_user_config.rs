@@ -22,6 +22,8 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     }
     check_log_dir(context, &generated)?;
 
+    // If the command names no file, `pass_file` appends the generated one. That cannot serve a server that had its data
+    // before the agents took over its cluster (an adopted one), unless the file exists already.
     let Some((argument, user_file)) = config_file_argument(context) else {
         if context.has_data && context.renderer.is_adopted() && !context.path.exists() {
             let cause =
@@ -46,6 +48,7 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     }
 
     if let Some((_, members)) = user_config.iter().find(|(key, _)| is_membership_key(key)) {
+        // The user's member list would replace the one that a bootstrap, a join or a recovery depends on.
         if !context.has_data || context.renderer.is_recovering() {
             return Err(members.overrides_membership());
         }
@@ -79,6 +82,7 @@ fn check_log_dir(
     if !context.has_data || context.renderer.is_recovering() || context.launch.is_in_container() {
         return Ok(());
     }
+    // Without this setting, the log is in the same directory as the snapshots.
     let Some(dir) = properties.get("dataLogDir") else {
         return Ok(());
     };
@@ -94,7 +98,8 @@ fn check_log_dir(
     Err(config_error(cause, fix))
 }
 
-/// Returns the argument that names ZooKeeper's configuration file, and the path that it resolves to.
+/// Returns the argument that names ZooKeeper's configuration file, and the path that it resolves to. Returns `None` if
+/// the command names only a wrapper, or if the file's position is empty or holds a shell redirection.
 fn config_file_argument(context: &ConfigMergeContext<'_>) -> Option<(String, PathBuf)> {
     if !context.launch.names_server() {
         return None;
@@ -133,6 +138,7 @@ fn merge(
     let mut merged = generated;
     for (key, mut setting) in user_config {
         match (key.as_str(), merged.get(&key)) {
+            // This would decide whether the server votes, which the member list must do.
             ("peerType", _) => return Err(setting.overrides_membership()),
             ("clientPort", _) if !merged.contains_key("secureClientPort") => {
                 // The member's `server.N` line holds the port, so the user's setting is only checked and not copied.
@@ -146,6 +152,7 @@ fn merge(
             ("DigestAuthenticationProvider.superDigest", Some(generated)) => {
                 setting.require_secret(&generated.value)?;
             }
+            // The agent needs its own commands to poll the server, so both lists apply.
             (COMMAND_WHITELIST_KEY, Some(generated)) => {
                 setting.value = format!("{},{}", setting.value, generated.value);
             }

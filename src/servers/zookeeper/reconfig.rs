@@ -190,7 +190,8 @@ fn reply_code(reply: &[u8]) -> Result<i32, Fault> {
     Ok(i32::from_be_bytes(*code))
 }
 
-/// Turns any reply code but success into a fault that explains it.
+/// Turns any reply code but success into a fault that explains it. A rejected login or a missing permission becomes
+/// `Fault::Secret`, which tells the caller that only the operator can fix it.
 fn check_reply_code(code: i32) -> Result<(), Fault> {
     let refused = |error: &str| Err(Fault::refused(error));
     let denied = |error: &str| {

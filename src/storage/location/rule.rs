@@ -84,6 +84,8 @@ pub(crate) fn judge(earlier: Findings, evidence: Evidence) -> (Findings, Verdict
     } else if findings.cluster_elsewhere {
         Verdict::ClusterElsewhere
     } else if evidence.listed_alive_for.is_some() {
+        // The peers may not have noticed yet that the original has stopped. After `DETECTION_LIMIT`, this becomes
+        // `Copied`.
         Verdict::ListedAlive
     } else if evidence.cluster == ClusterSighting::SeedsUnknown {
         Verdict::SeedsUnknown

@@ -17,7 +17,8 @@ use crate::{
 const BACKUP: &str = "node.record-1.json";
 
 impl StateDir {
-    /// Converts the node's state file if it is in the legacy `record 1` format.
+    /// Converts the node's state file if it is in the legacy `record 1` format. `convert` builds the new record, with a
+    /// new key and so a new node id. Any other file is left alone, even a damaged one.
     ///
     /// The backup is durable before the file is replaced, and the replacement is atomic. After a crash the directory
     /// therefore has either the original file, which is migrated again, or the new one. No other node has seen the new
