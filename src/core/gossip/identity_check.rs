@@ -39,8 +39,9 @@ pub(super) enum IdentityOutcome {
 impl GossipComponents {
     /// Queues a request that carries member entries, which must not reach an agent of another deployment. It is sent at
     /// once if the node at `to` has just named itself as `recipient`, if an operator asked to join that address, or if
-    /// any node at that address counts as introduced. Otherwise an identity query is sent, and the request is held
-    /// until its response has been accepted.
+    /// any node at that address counts as introduced (see `join::introduction`) and the address is not an alias, such
+    /// as a load balancer. Otherwise an identity query is sent, and the request is held until its response has been
+    /// accepted.
     pub(super) fn queue_checked(
         &mut self,
         (to, purpose): (SocketAddr, DialPurpose),

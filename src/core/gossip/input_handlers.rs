@@ -287,7 +287,7 @@ impl Gossip {
             .collect();
 
         if !new_members.is_empty() {
-            // If the member table has no room for them, all updates and items of the message are dropped.
+            // If the member table is already full, all updates and items of the message are dropped.
             if self.parts.members.is_full() {
                 filtered = packet.header_only();
             } else if spare_rumour_capacity(self.parts.swim.backlog()) == 0 {
@@ -370,6 +370,7 @@ impl Gossip {
                 self.answer_sync_entries(from, state, &wanted, now)
             }
             Request::Exchange(state) => self.answer_exchange(from, state, origin, now),
+            // A validly signed message is passed on as an event and acknowledged. Any other gets no reply.
             Request::Bootstrap(seal, message) => self.answer_bootstrap(seal, message.into()),
             Request::Keys(request) => {
                 // Without encryption the caller is not authenticated, so keyring requests are rejected.
@@ -452,6 +453,7 @@ impl Gossip {
         let previous_record = self.parts.members.record(&sender.id).cloned();
         self.parts.merge_state(state, Dissemination::Gossiped, now);
 
+        // The reply is sent even if the merge ignored the state. `MemberQuery` reads member lists that way.
         let own_state = self.parts.state_for(previous_record, now);
         // `limit_for` keeps only as many metadata records as the peer verifies per frame.
         Some(Reply::State(own_state.limit_for(sender.id).encode()))
@@ -836,8 +838,8 @@ impl Gossip {
             }
         }
 
-        // Continue a sync that takes several exchanges. If there is none but the state was incomplete, a new comparison
-        // of digests finds the entries that were left out.
+        // Continue a sync that takes several exchanges, unless this reply changed nothing. If it does not continue but
+        // the state was incomplete, a new comparison of digests finds the entries that were left out.
         let has_changed = self.parts.members.digest() != digest_before;
         let mut next_step = self.parts.anti_entropy.next_step(to, has_changed);
         if next_step.is_none() && is_partial {
@@ -877,6 +879,7 @@ impl Gossip {
             && lacking.len() == wanted.len()
             && wanted.len() <= MAX_RELAYED_PER_MERGE;
 
+        // `checked` tells the peer that this node checks whom it dials, so the state is not declined as misaddressed.
         let offered = self.parts.state_of(lacking).encode().checked();
         let wanted = tcp_messages::put_hashes(wanted.into_iter());
         let dial = Action::Dial {
@@ -905,6 +908,7 @@ impl Gossip {
                     late_s = late.as_secs_f64(),
                     "this process was paused; failure detection is postponed"
                 );
+                // Refutations may have been missed during the pause, so every suspicion timeout starts again.
                 self.parts.detector.restart_all_suspicions(now);
             }
         }
@@ -944,6 +948,7 @@ impl Gossip {
                     self.end_dial(exchange, no_reply, now);
                 }
             }
+            // A sweep probes many members in quick succession while a mass failure is likely.
             TimerEvent::Sweep => parts.detector.advance_sweep(&context, rng, &mut out),
             // Waiting metadata records go to a few chosen members instead of being gossiped.
             TimerEvent::Relay => parts
@@ -959,6 +964,8 @@ impl Gossip {
                 }
             }
             TimerEvent::ReviewSuspicion(id) => parts.detector.review(id, &context, rng, &mut out),
+            // Another node has declared the member failed. That is accepted if the member is still suspect, unless this
+            // node is checking the claim with a suspicion of its own.
             TimerEvent::ApplyDeclaration {
                 accused,
                 incarnation,
@@ -1041,10 +1048,11 @@ impl Gossip {
         let rng = parts.timers.rng();
 
         match parts.swim.stage(&timer) {
-            // The time to wait for a direct ack is over.
+            // The time to wait for a direct ack is over. An unanswered probe is retried over TCP and through other
+            // members.
             Some(ProbeStage::Indirect) => parts.detector.retry_probe(&context, rng, out),
-            // The probe period is over. `end_probe` returns the target if it did not answer although its own messages
-            // arrive, which may make it degraded.
+            // The probe period is over. `end_probe` normally suspects a target that did not answer. If the target's own
+            // messages still arrive, it returns the target instead, which may make it degraded.
             Some(ProbeStage::Next) => {
                 let one_way_target = parts.detector.end_probe(&context, out);
                 parts.detector.start_remote_probe(&context, rng, out);

@@ -173,7 +173,8 @@ impl JoinState {
         self.older_callers.set_sole_seed(is_sole_seed, now);
     }
 
-    /// Dials `addrs` at an operator's request and retries them in later join rounds until an agent responds.
+    /// Dials `addrs` at an operator's request and returns the id under which `Event::JoinEnded` reports those dials.
+    /// Later join rounds and `heal` retry each address until an agent responds, for at most `OPERATOR_ADDR_TTL`.
     pub(super) fn join(
         &mut self,
         addrs: impl IntoIterator<Item = SocketAddr>,
@@ -360,7 +361,8 @@ impl JoinState {
     }
 
     /// Records whether the agent at `addr` belongs to another cluster, according to the latest connection to it. Only
-    /// the latest result counts, because the address may have been reassigned.
+    /// the latest result counts, because the address may have been reassigned. `is_other` is also false after a failed
+    /// dial. Only seeds are recorded, because the bootstrap waits for them to answer.
     pub(super) fn record_cluster(
         &mut self,
         addr: SocketAddr,
@@ -463,6 +465,8 @@ impl JoinState {
 
         let is_new_round = self.try_begin_round(failed, rng);
         if is_new_round {
+            // An observer dials one seed first, because one member list is enough; later batches double in size. A
+            // server dials `TARGET_SEEDS` at once, to meet the other servers and any rival cluster.
             if needs_one_seed(context)
                 && let Some(round) = &mut self.round
             {
@@ -481,7 +485,8 @@ impl JoinState {
         }
     }
 
-    /// Starts a new attempt to join the cluster, which dials all known addresses in random order, and returns true.
+    /// Prepares a new attempt to join the cluster over all known addresses, in random order, and returns true.
+    /// `dial_next_batch` does the dialling.
     ///
     /// If an earlier attempt over a long address list is still running, adds any new addresses to it and returns false.
     /// Such an attempt takes minutes if no host responds, so restarting it would never reach the last addresses.
@@ -559,8 +564,9 @@ impl JoinState {
         self.scheduled_rounds = self.scheduled_rounds.saturating_sub(1);
     }
 
-    /// Dials the round's next batch of addresses and schedules the following batch. Does nothing if the round has
-    /// finished.
+    /// Dials the round's next batch of addresses and schedules the following batch. The round ends instead once
+    /// `TARGET_SEEDS` addresses have been reached or none is left. A batch is empty while `MAX_OUTSTANDING` dials are
+    /// pending.
     pub(super) fn dial_next_batch(&mut self, context: &GossipContext<'_>, out: &mut Vec<Action>) {
         if let Some(round) = &mut self.round
             && round.reached > 0
@@ -679,9 +685,9 @@ impl JoinState {
         }
     }
 
-    /// Randomly picks one address among the failed members and the seeds that are not members, or none. Every active
-    /// node calls this periodically, so the odds are set such that the cluster as a whole dials each address about once
-    /// per period.
+    /// Randomly picks one address among the failed members and the seeds and operator-supplied addresses that are not
+    /// members, or none. Every active node calls this periodically, so the odds are set such that the cluster as a
+    /// whole dials each address about once per period.
     fn choose_missing(
         &self,
         active: impl Iterator<Item = SocketAddr>,

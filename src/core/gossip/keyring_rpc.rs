@@ -59,8 +59,8 @@ impl KeyringRpc {
         }
     }
 
-    /// Queries the keyring of every member that has not left and, if `change` is given, asks them and this node to
-    /// apply it.
+    /// Queries the keyring of every member that has not left, including failed ones, and, if `change` is given, asks
+    /// them and this node to apply it.
     pub(super) fn request_all(
         &mut self,
         change: Option<KeyChange>,
@@ -149,6 +149,7 @@ impl KeyringRpc {
         }
 
         let mut responses = entry.remove().responses;
+        // `own` is `None` if encryption is off.
         if let Some(own) = own {
             responses.push(MemberKeys {
                 id: me.id,

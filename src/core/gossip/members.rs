@@ -188,7 +188,8 @@ impl MemberTable {
     }
 
     /// Reads from the SWIM library (foca) the current state of each member for which `selects` returns true. foca also
-    /// lists this node's own earlier identities, which are skipped.
+    /// lists this node's own earlier identities, which are skipped. This node's current entry is added with the status
+    /// `own`.
     fn observe(
         &self,
         selects: impl Fn(&NodeId) -> bool,
@@ -567,8 +568,8 @@ impl MemberTable {
                 .is_none_or(|known| known.stamp() < stamp)
     }
 
-    /// Stores metadata records, as far as the quota allows. Each must be newer than the stored one. Their owners need
-    /// not be members yet.
+    /// Stores metadata records, as far as the quota allows. The caller must ensure that each is newer than the stored
+    /// one. Their owners need not be members yet.
     pub(super) fn store_records(&mut self, mut records: Vec<Arc<Record>>) {
         // Sort so that the newer of two records from the same owner comes last and wins.
         records.sort_unstable_by_key(|record| (record.owner(), record.stamp()));
@@ -584,7 +585,7 @@ impl MemberTable {
         insert_all(&mut self.records, by_owner);
 
         for owner in owners {
-            // A proof only stands in for a record that has not arrived.
+            // A proof (a signed start time and address) only stands in for a record that has not arrived.
             if let Some(proof) = self.proofs.get(&owner)
                 && let Some(record) = self.records.get(&owner)
                 && proof.stamp() <= record.stamp()
@@ -655,8 +656,8 @@ impl MemberTable {
         self.entries.iter().map(|(id, entry)| (*id, entry.status))
     }
 
-    /// Builds the public description of a member. Leaves last contact, round-trip time, reachability and coordinate
-    /// unset.
+    /// Builds the public description of a member, with placeholder metadata if its record has not arrived. Leaves last
+    /// contact, round-trip time, reachability and coordinate unset.
     pub(super) fn describe(&self, id: &NodeId) -> Option<Member> {
         let MemberTableEntry {
             slot,

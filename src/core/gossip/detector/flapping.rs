@@ -82,8 +82,8 @@ impl FlapDetector {
     /// Records a change in a member's state, in order to detect flapping. If the member is flapping and this change
     /// counted against it, returns the time until which it is marked as degraded.
     ///
-    /// `confirmed` is the suspicion timeout that applies once two other members have confirmed a suspicion. A
-    /// refutation that takes longer counts as late.
+    /// `confirmed` is the normal suspicion timeout, without any extension, that applies once two other members have
+    /// confirmed a suspicion. A refutation that takes longer counts as late.
     pub(super) fn record_change(
         &mut self,
         change: &MemberTransition,
@@ -115,6 +115,7 @@ impl FlapDetector {
             self.record_unseen_suspicions(id, unseen_refutations, now);
         }
 
+        // A member that was degraded when it failed is degraded again when it returns.
         if before.status == MemberStatus::Failed && after.status.is_active() {
             self.resume_degraded(id, before.since, now);
         }
@@ -137,11 +138,12 @@ impl FlapDetector {
         }
     }
 
-    /// Records a change in a member's status, and returns true if it counts as flapping: the member became suspect,
-    /// failed, or returned from failure.
+    /// Records a change in a member's status, and returns true if it counts as flapping: an alive member became suspect
+    /// or failed, or a member returned from failure. A suspect that fails is not counted again. A return also lengthens
+    /// the member's suspicion timeout, because its failure was false.
     ///
-    /// `has_rejoined` is true if the member has rejoined without restarting. That counts as a return from failure even if
-    /// this node never saw it fail, because a member rejoins only after being declared failed.
+    /// `has_rejoined` is true if the member has rejoined without restarting. That counts as a return from failure even
+    /// if this node never saw it fail, because a member rejoins only after it was declared failed, removed or cut off.
     fn record_status(
         &mut self,
         id: NodeId,

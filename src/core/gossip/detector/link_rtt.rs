@@ -30,6 +30,7 @@ pub(super) struct LinkRtts {
 impl LinkRtts {
     /// Adds a round-trip time to the smoothed estimate for a datacenter.
     pub(super) fn record(&mut self, to: DatacenterKey, rtt: Duration, now: Instant) {
+        // A full table starts afresh. Each link then has `INITIAL_BOUND` until its next sample.
         if self.links.len() >= MAX_LINKS && !self.links.contains_key(&to) {
             self.links.clear();
         }

@@ -24,8 +24,8 @@ pub(super) struct OneWayDetector {
 
 impl OneWayDetector {
     /// Checks the current probe for one-way connectivity. Returns the target's id if it has not answered the probe
-    /// although its own messages still arrive. Logs when a member becomes unreachable in this way, and when it
-    /// recovers.
+    /// although its own messages still arrive. The caller then does not suspect it. Logs when a member has missed
+    /// `MISSED_PROBE_THRESHOLD` probes in this way, and when it recovers.
     pub(super) fn check_probe(
         &mut self,
         probes: &mut Probes,

@@ -354,6 +354,7 @@ impl Probes {
             ..
         } = header.message
         {
+            // Clearing a full set costs at most some needless nacks.
             if self.relayed.len() >= MAX_RELAYED {
                 self.relayed.clear();
             }

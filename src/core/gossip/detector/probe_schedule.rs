@@ -82,6 +82,8 @@ fn scheduled_target(
         lower_ids += usize::from(other.id < me);
     }
 
+    // The target starts at this node's successor in id order and advances by one member per period. There is none if no
+    // other member is included.
     let index = target_index(lower_ids, period(context, context.now), count)?;
     others().nth(index)
 }

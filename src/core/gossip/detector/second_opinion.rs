@@ -4,7 +4,8 @@ use rand::{rngs::StdRng, seq::IteratorRandom as _};
 
 use crate::gossip::{identity::peer::Peer, read_only_context::GossipContext};
 
-/// Returns up to `count` random members other than `target`. During a sweep, the known survivors come first.
+/// Returns up to `count` random members other than `target`. During a sweep (fast probing in a mass failure), the
+/// survivors that it has heard from come first; for a remote target, only within each group.
 ///
 /// For a local target, local members come first, because they answer soonest. For a remote target, they are taken in
 /// turn from three groups. Members of this datacenter can answer even if every link is down, those of a third

@@ -43,7 +43,8 @@ pub(super) struct Suspicion {
     pub(super) connect_timed_out: bool,
     /// True if this node tells other members about the suspicion directly, in addition to gossiping it. That is the
     /// case if its own probe had its TCP connection refused, which indicates a crash. The extra traffic is small,
-    /// because only one node probes a member per period and mere overload does not cause refusals. A sweep finds too many.
+    /// because only one node probes a member per period and mere overload does not cause refusals. Nothing is announced
+    /// during a sweep (fast probing in a mass failure), which finds too many crashes.
     pub(super) is_announced: bool,
     postponements: u32,
     /// True if this suspicion was opened because another node declared the member failed. This node accepts the failure

@@ -70,8 +70,9 @@ pub(super) fn request_confirmations(
     }
 }
 
-/// Confirms a suspicion of a member that has just been declared failed here. In a mass failure, gossip can miss `asker`,
-/// and nobody would be left to confirm.
+/// Returns the message that confirms `asker`'s suspicion, if the member was declared failed here less than
+/// `ISOLATION_GRACE` ago. In a mass failure, `asker` can miss the gossip about that failure, and would otherwise get no
+/// confirmation, because nodes do not probe a member that they have marked as failed.
 pub(super) fn confirm_recent_failure(
     asker: Peer,
     accused: &Peer,

@@ -127,7 +127,8 @@ impl Sweeps {
         self.current.as_ref().map(|sweep| sweep.began)
     }
 
-    /// Adds `probes` to the budget of the sweep, which is started if necessary.
+    /// Adds `probes` to the budget of the sweep, which is started if necessary. `outage` names a datacenter in which
+    /// nothing responds, and `None` keeps an earlier one. Sweeps are disabled only in simulations of release 0.4.0.
     fn extend(&mut self, probes: usize, outage: Option<DatacenterKey>, now: Instant) {
         if self.is_disabled {
             return;
@@ -367,6 +368,7 @@ impl Sweep {
                 continue;
             };
 
+            // A repeated probe keeps the first one's time, from which the voter's silence is measured.
             let first_probe = self.unanswered.entry(*id).or_insert(VoterProbe {
                 voter: known.peer,
                 incarnation: known.incarnation,
@@ -398,8 +400,9 @@ impl Sweep {
         // Survivors that start with different members share the work through gossip.
         members.shuffle(rng);
 
-        // The queue is taken from the end, where `Reverse` puts the members that this sweep has not heard from. Those in
-        // the datacenter of the outage go first, or the local ones if there is none. The longest silent come next.
+        // The queue is taken from the end, where `Reverse` puts the members that this sweep has not heard from. Among
+        // them, those in the datacenter of the outage go first, or the local ones if there is no outage. The members
+        // that it has heard from follow, the longest silent first.
         members.sort_by_cached_key(|peer| {
             let last_heard = context.members.heard(&peer.id).map(|heard| heard.at);
             let heard_in_sweep = last_heard.filter(|at| *at > self.began);

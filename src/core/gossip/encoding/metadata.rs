@@ -97,6 +97,7 @@ pub(crate) fn encode_with_version(
         .iter()
         .map(|(name, addr)| (name.to_string(), addr.clone()))
         .collect();
+    // Earlier releases accept only `MAX_TAGS` tags, so the rest go into a field that they skip.
     let (tags, extra_tags) = split_tags(&metadata.tags);
 
     // An optional field is left out if it has the value that decoding assumes.

@@ -330,6 +330,8 @@ impl SharedState {
         }
     }
 
+    /// Converts the state to its wire form. The absences are sent without node ids, so there must be one for each
+    /// member that is down, in the order of `members`.
     pub(crate) fn encode(&self) -> EncodedState {
         let mut sender = Vec::new();
         put_peer(&self.sender, &mut sender);
@@ -370,9 +372,10 @@ impl SharedState {
     /// syncs deliver the rest. `me` determines which record is read first, so that different nodes keep different
     /// records.
     ///
-    /// # Errors Fails if the state is malformed, exceeds the size limits, or if one of the leave messages that are
-    /// verified has an invalid signature. Nodes verify leave messages before forwarding them, so such a frame is forged
-    /// and is rejected entirely.
+    /// # Errors
+    /// Fails if the state is malformed, exceeds the size limits, or if one of the leave messages that are verified has
+    /// an invalid signature. Nodes verify leave messages before forwarding them, so such a frame is forged and is
+    /// rejected entirely.
     pub(crate) fn decode(
         encoded: EncodedState,
         is_wanted: impl Fn(&UnverifiedProof) -> bool,

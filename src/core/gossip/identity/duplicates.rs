@@ -121,7 +121,8 @@ impl DuplicateTracker {
             }
         }
 
-        // The process is new here, or has not raised its epoch since this node last outbid it.
+        // The process (`instance` is its random id) is new here, or has announced no later epoch than the recorded one
+        // and no quiet period is running.
         self.superseded = Some(SupersededGeneration {
             instance,
             epoch,

@@ -66,8 +66,9 @@ pub(crate) enum StateSender {
 
 impl GossipComponents {
     /// Handles the entry that a peer's member list has for this node. If it shows this node's current generation as
-    /// suspect or failed, the SWIM engine refutes it. If it shows another run as active at a different address, that
-    /// address is checked for another process that uses this node's key.
+    /// suspect, the SWIM engine refutes it. (A state that shows it as failed is handled earlier, as a partition.) If it
+    /// shows another run as active at a different address, that address is checked for another process that uses this
+    /// node's key.
     ///
     /// If the entry would take precedence over this node's identity, because it shows a later rejoin of this run or the
     /// same generation at another address, this node raises its start timestamp (epoch) above it.
@@ -78,12 +79,14 @@ impl GossipComponents {
         now: Instant,
     ) {
         let claimed = claim.peer;
+        // An epoch that lies implausibly far in the future is ignored.
         if !self.epoch_limit.allows(claimed.epoch(), now) {
             self.link.count_refused();
             return;
         }
 
         let me = self.swim.me();
+        // Equality of peers ignores the address.
         let is_current_generation = claimed == me;
         let is_current_run = claimed.epoch() == me.epoch();
         let has_other_addr = claimed.addr() != me.addr();
@@ -115,12 +118,14 @@ impl GossipComponents {
     ) {
         let other = proof.peer();
         let me = self.swim.me();
+        // An epoch that lies implausibly far in the future is ignored.
         if !self.epoch_limit.allows(other.epoch(), now) {
             self.link.count_refused();
             return;
         }
 
-        // This is true only once per process, and only for a run that is later than the previous one recorded on disk.
+        // This is true only once per process, and only for a run that is later than any recorded on disk. The event
+        // makes the agent restart under a new id, unless the bootstrap state depends on the current one.
         let is_first_unrecorded_run = self.local_key.record_foreign(proof);
         if is_first_unrecorded_run {
             let is_known_to_run = false;
@@ -161,6 +166,7 @@ impl GossipComponents {
         }
 
         let me = self.swim.me();
+        // The first epoch is remembered, because it decides which of two duplicates started later.
         self.local_key.duplicates.record_epoch(me.epoch());
         let epoch = Epoch::next(Some(epoch), me.epoch().0);
         tracing::warn!(
@@ -171,7 +177,8 @@ impl GossipComponents {
 
         self.events.push_back(Event::SaveEpoch(epoch));
         self.swim.change_identity(me.with_generation(epoch, 0));
-        // This cannot fail: the epoch does not affect the size of the metadata.
+        // The metadata is signed and gossiped again, to prove the new epoch to peers. This cannot fail: the epoch does
+        // not affect the size of the metadata.
         let _fits = self.write_metadata(self.own_metadata().clone());
     }
 
@@ -564,6 +571,8 @@ impl GossipComponents {
             let Some(owner) = find_member(state, record.owner()) else {
                 continue;
             };
+            // Relaying sends a record to a few chosen members instead of gossiping it. `should_relay` allows that only
+            // in a large cluster without signs of loss, and only for a new member or a minor change.
             if owner.status == SwimStatus::Alive && self.should_relay(&owner.peer, record) {
                 relayed.push(owner);
             }
@@ -648,7 +657,7 @@ impl GossipComponents {
             }
         }
 
-        // The sender's new record is either relayed or gossiped.
+        // The sender's new record is gossiped unless it is relayed. If the rumour queue is full, it is left to syncs.
         let is_sender_relayed = relayed.iter().any(|member| member.peer == sender);
         out.extend(relayed.into_iter().map(Action::Relay));
         if has_sender_record && !is_sender_relayed && spare_rumour_capacity(self.swim.backlog()) > 0

@@ -36,7 +36,8 @@ impl OlderCallers {
         }
     }
 
-    /// Returns true if the sender of `state` belongs to the deployment with these `seeds`. Logs a warning otherwise.
+    /// Returns true if the sender of `state` belongs to the deployment with these `seeds`. Otherwise it logs a warning,
+    /// at most once per `WARNING_INTERVAL`.
     pub(super) fn accept(
         &mut self,
         state: &SharedState,

@@ -73,6 +73,8 @@ impl ProtocolChecks {
             return;
         }
 
+        // Being listed is not enough, because the entry may predate the mismatch. A later message shows that the agent
+        // at that address is compatible now.
         for peer in context.swim.members() {
             let found = self.incompatible.get(&peer.addr());
             if found.is_some_and(|(_, at)| context.members.was_heard_since(&peer.id, *at)) {
