@@ -172,8 +172,9 @@ fn decide_on_unusable_data(facts: &Facts, data: &Data) -> Instruction {
 }
 
 /// Makes the last checks once the bootstrap decision allows a start. Returns the first check that has yet to be made or
-/// the first obstacle, and `Start` if there is neither. Only a server that resumes needs the `Sync` check, and only one
-/// without data needs the `Founders` check.
+/// the first obstacle, and `Start` if there is neither. Only a server that resumes needs the `Sync` check, because an
+/// agent that has just started may not know yet that it was removed or that its peers have moved. Only one without data
+/// needs the `Founders` check, which concerns the initial members of a new cluster.
 fn decide_start(facts: &Facts, disk: &Disk) -> Instruction {
     if facts.permission == Some(Permission::Resume) && facts.sync.is_none() {
         return Instruction::Check(Check::Sync);
@@ -192,6 +193,7 @@ fn decide_start(facts: &Facts, disk: &Disk) -> Instruction {
     if let Some(instruction) = require(Check::PackageData, facts.package_data.as_ref()) {
         return instruction;
     }
+    // The agent may refuse the start, for example because a removed server would rejoin and erase its old data.
     if let Some(refusal) = &disk.refusal {
         return Instruction::Wait(refusal.clone());
     }

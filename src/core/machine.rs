@@ -219,6 +219,7 @@ impl Machine {
         if self.rpc.poll_timeout().is_some_and(|due| due <= now) {
             self.rpc.handle_timeout(now);
         }
+        // The succession lets the agents replace voters by themselves in a cluster that has no server.
         if self.succession.poll_timeout().is_some_and(|due| due <= now) {
             self.update_succession(now);
             self.refresh_tracker.mark_outdated();

@@ -79,6 +79,7 @@ impl Settings {
         // Every random value derives from the one seed, so that a run can be reproduced.
         let mut rng = StdRng::seed_from_u64(seed);
         let engine_rng = StdRng::seed_from_u64(rng.random());
+        // The instance id tells this process apart from any other that uses the same node key.
         let instance = rng.random();
         let cookie_secret = StdRng::seed_from_u64(seed.rotate_left(1)).random();
 

@@ -122,6 +122,8 @@ impl Local {
             return Some(OldData::Removed);
         }
 
+        // The reason counts only if the decision has no other. `ServerBehind` means that the data shows less progress
+        // than was recorded earlier (`known`).
         match status.decision.reasons() {
             [Reason::RemovedVoter { .. }] => Some(OldData::Removed),
             [Reason::ServerBehind { known, .. }] => Some(OldData::RolledBack {
@@ -131,13 +133,15 @@ impl Local {
         }
     }
 
-    /// Returns the first local reason why the data must stay, whatever the other agents report.
+    /// Returns the first local reason why the data must stay, whatever the other agents report. `Refused` marks a
+    /// reason that needs an operator's action, and `Delayed` one that normally ends by itself.
     pub(super) fn veto(self, has_state_fault: bool) -> Option<Obstacle> {
         let obstacle = if self.has_diverged {
             Refused.because("it may have acknowledged writes that the recovered cluster lacks")
         } else if self.is_incompatible {
             Refused.because("the cluster does not accept the installed server's version")
         } else if self.lacks_key {
+            // Without a gossip key, the agents do not add the emptied server to the cluster again by themselves.
             Refused.because("the agent has no --encrypt-key-file")
         } else if self.is_repair_off {
             Refused.because("--replace-failed is never")
@@ -160,8 +164,9 @@ impl Evidence {
     /// Builds the evidence from the `responses` of the other voters' agents.
     ///
     /// `leader` is the leader's agent, if it has answered a trial request to remove the local server, with true if it
-    /// still lists that server as a member. `has_index` is true if this kind of server has a log index. An agent
-    /// reports that index only while its server responds, so the index then shows that the server is up.
+    /// still lists that server as a member. `has_index` is true if any agent has reported a log index. An agent reports
+    /// that index only while its server responds, so the index then shows that the server is up. Otherwise the gossiped
+    /// state of the server is used.
     pub fn from_responses(
         (data, cluster): (OldData, &Cluster),
         status: &Status,
@@ -169,6 +174,7 @@ impl Evidence {
         responses: &[VoterResponse<'_>],
         has_index: bool,
     ) -> Self {
+        // `holders` names the agents whose servers hold data of this cluster.
         let holds_data = |id: NodeId| status.holders.values().any(|holder| *holder == id);
 
         let mut running = Vec::new();
@@ -229,7 +235,8 @@ impl Evidence {
             }
             OldData::RolledBack { reached } => {
                 // `reached` is the log index that the local server had applied before its rollback. While the server is
-                // still a member, its data stays unless the leader has applied at least that much.
+                // still a member, its data stays unless the leader has applied at least that much. That is not checked
+                // for a server that has been removed, or of a kind that records no index.
                 let may_lack_writes = reached
                     .is_some_and(|reached| leader.applied.is_none_or(|applied| applied < reached));
                 if leader.lists_server && may_lack_writes {

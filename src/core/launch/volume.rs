@@ -180,6 +180,7 @@ pub fn locate_in(table: &str, dir: &Path) -> Option<DirLocation> {
         .lines()
         .filter_map(|line| Mount::above(line, dir))
         .collect();
+    // The root is the shallowest mount whose parent is not among these mounts.
     let root = mounts
         .iter()
         .filter(|mount| !mounts.iter().any(|other| mount.is_child_of(other)))
@@ -227,6 +228,8 @@ impl<'a> Mount<'a> {
 
         let mount_point = unescape(mount_point);
         let below_mount_point = dir.strip_prefix(&mount_point).ok()?;
+        // `root` is the directory of the file system that appears at the mount point. It is `/` unless only a part is
+        // mounted, as by a bind mount.
         let mut path_in_volume = unescape(root);
         path_in_volume.extend(below_mount_point);
 

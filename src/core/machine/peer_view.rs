@@ -236,6 +236,8 @@ impl PeerViewBuilder<'_> {
 
     /// Converts a gossip member, with the bootstrap summary that it advertises, into an entry of bootstrap's view.
     fn describe_peer(&self, member: &Member, now: Instant) -> PeerViewEntry {
+        // In the summary, `named` is a digest of the member's explicit list of founders, `attestation` says whether its
+        // server has data, and `knowledge` is a digest of its replicated bootstrap state.
         let summary = member.founding;
         PeerViewEntry {
             founder: Founder {
@@ -263,6 +265,7 @@ impl PeerViewBuilder<'_> {
         let mut unresponsive = Seeds::new();
         for (addr, listing) in self.seeds {
             let is_awaited = self.seed_wait.both_families || addr.is_ipv4() == own_addr.is_ipv4();
+            // `has_answered` is also true for this node's own address, and for an agent of another cluster.
             if is_awaited && !self.gossip.has_answered(*addr) {
                 unresponsive.insert(*addr, listing.clone());
             }

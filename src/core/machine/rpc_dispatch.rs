@@ -28,6 +28,8 @@ pub(super) fn own_status_report(
     local: &LocalServerTracker,
     now: Instant,
 ) -> AgentStatusReport {
+    // `server_comes` is true while the server is joining. `local.is_waiting` covers an empty server that keeps sending
+    // heartbeats while it is told to wait.
     let is_waiting = bootstrap.server_comes(now) || local.is_waiting(now);
     let reasons = bootstrap.decision().reasons();
     let has_lost_data = reasons
@@ -101,6 +103,8 @@ pub(super) fn handle_rpc_message(
         way: &path_to,
         may_wish: &may_request_change,
     };
+    // The replica is this agent's copy of the planners' shared state, which travels in RPC messages. This discards what
+    // it holds about any other cluster.
     rpc.replica().set_cluster(cluster.map(|cluster| cluster.id));
     rpc.handle(from, bytes, &context, now)
 }

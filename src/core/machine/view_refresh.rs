@@ -65,8 +65,9 @@ impl Machine {
             .silent
             .extend(protocols.incompatible.keys());
 
-        // The rollback guard needs to know whether any voter's server runs. The three setters only store their values;
-        // `handle_sightings` acts on them.
+        // The rollback guard holds the local server back until peers have confirmed that its data is not from an old
+        // snapshot. If no voter's server runs, it also waits briefly for silent voters, which may have been recovered.
+        // The three setters only store their values; `handle_sightings` acts on them.
         let running = self
             .membership
             .active_servers()
@@ -268,7 +269,8 @@ impl Machine {
         }
     }
 
-    /// Runs the succession, sends its messages and announces its list.
+    /// Runs the succession, by which the agents replace voters in a cluster that has no server. Sends its messages, and
+    /// announces its voter list in a reserved tag.
     pub(super) fn update_succession(&mut self, now: Instant) {
         let is_duplicate = self.duplicate.is_some();
         let view = voter_succession::view(
@@ -325,8 +327,8 @@ impl Machine {
     /// Returns the members that must not count towards the quorum, because this node has not heard from them recently.
     ///
     /// The candidates are the voters that gossip reports as silent, and the missing voters that are still suspect. If
-    /// gossip's view `is_stale`, every member is a candidate. This node, and any member that gossip hears now, is left
-    /// out.
+    /// gossip's view `is_stale`, every member is a candidate. This node, and any member from which a message has
+    /// arrived directly within the isolation timeout, is left out.
     fn silent_members(&self, is_stale: bool, now: Instant) -> BTreeSet<NodeId> {
         let members = &self.membership.members;
         let mut silent = BTreeSet::new();
@@ -349,8 +351,8 @@ impl Machine {
         silent
     }
 
-    /// Tells gossip which members to watch as voters, and which voters have a quorum. Until any voter is known, it watches
-    /// the servers that are configured to bootstrap.
+    /// Tells gossip which members to watch as voters, and which voters have a quorum. Until any voter is known, it
+    /// watches the servers that are configured to bootstrap. Watched members are probed first if many members fail.
     fn pass_voters_to_gossip(&mut self, quorum: &Quorum) {
         let voters = Quorum::known_voters(&self.membership, &self.founding);
         if voters.is_empty() {

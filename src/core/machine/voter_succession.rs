@@ -1,4 +1,5 @@
-//! Connects the succession of voters to what gossip and bootstrap know.
+//! Connects the succession of voters to what gossip and bootstrap know. The succession lets the agents replace voters
+//! by themselves in a cluster that has no server to report a voter list.
 
 use crate::{
     bootstrap::{Bootstrap, Cluster, Voter, VoterName},

@@ -79,6 +79,7 @@ pub(crate) struct MemberSnapshot {
 }
 
 impl MemberTableEntry {
+    /// Creates an entry whose datacenter and hash are placeholders until `record_change` sets them.
     fn new(snapshot: &MemberSnapshot) -> Self {
         let MemberSnapshot {
             peer: Peer { slot, .. },
@@ -194,7 +195,8 @@ impl MemberEntries {
     }
 
     /// Records that a member has changed in a way that API clients can see, and updates the table's version number and
-    /// digest. `record` is the member's metadata.
+    /// digest. `record` is the member's metadata. For a member that `remove` has just taken out, only the change and
+    /// the version are recorded.
     pub(super) fn record_change(&mut self, id: NodeId, record: Option<&Record>) {
         self.changes.insert(id);
         self.index += 1;

@@ -158,8 +158,8 @@ impl DialQueue {
         }
     }
 
-    /// Returns the next dial that the limits allow. Dials to members come first, then the category with the fewest in
-    /// flight.
+    /// Returns the next dial that the limits allow, and counts it as in flight until `end` is called. Dials to members
+    /// come first, then the category with the fewest in flight.
     pub(crate) fn next(&mut self) -> Option<QueuedDial> {
         if self.in_flight.len() >= MAX_IN_FLIGHT
             || self.count_waiting() == 0

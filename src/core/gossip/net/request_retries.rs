@@ -50,7 +50,9 @@ pub(crate) enum AttemptOutcome {
 
 impl RequestRetries {
     /// Plans how to send an encrypted request. It is first encrypted with `key`. Each time the peer closes the
-    /// connection without answering, the next of the keys in `others` is tried, last one first.
+    /// connection without answering, the next of the keys in `others` is tried, last one first. If the peer may be a
+    /// seed, and so need not be a member, further attempts under each key then find out whether it speaks an older
+    /// protocol or belongs to another cluster.
     pub(crate) fn new(
         payload: Vec<u8>,
         key: KeyId,

@@ -78,7 +78,7 @@ pub(crate) fn put_header(header: &SwimHeader, out: &mut impl BufMut) {
     }
 }
 
-/// Decodes the output of `put_header`.
+/// Decodes the output of `put_header`. The destination's address is not encoded, and is left unspecified.
 pub(crate) fn get_header(bytes: &mut impl Buf) -> Result<SwimHeader, CodecError> {
     let src = get_peer(bytes)?;
     let src_incarnation = bytes.try_get_u16()?;

@@ -370,7 +370,8 @@ impl FocaAdapter {
                     Some(FocaOutput::Timer(timer, after))
                 }
             }
-            // foca has suspected a member. The failure detector runs the timeout instead of foca's timer.
+            // foca has suspected a member, which `fake_ack` normally prevents. The failure detector runs the timeout
+            // instead of foca's timer.
             Timer::ChangeSuspectToDown {
                 member_id,
                 incarnation,
@@ -405,6 +406,7 @@ impl FocaAdapter {
                 Some(FocaOutput::Renewed(me))
             }
             OwnedNotification::Idle => Some(FocaOutput::Alone),
+            // These report foca's own state: it has found an active member, or it no longer takes part.
             OwnedNotification::Active | OwnedNotification::Defunct => None,
         }
     }

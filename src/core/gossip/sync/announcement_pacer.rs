@@ -18,7 +18,8 @@ pub(crate) struct AnnouncementPacer {
 
 impl AnnouncementPacer {
     /// Returns the time until which the change from `before` to `after` waits, or `None` to announce it now. A change
-    /// after a quiet period never waits, and neither does one that a bootstrap or the quorum depends on.
+    /// after a quiet period never waits, and neither does one to the endpoints or to the bootstrap summary (apart from
+    /// its digest). Any change to tags alone may wait, even to those on which agents act.
     pub(crate) fn delay(
         &mut self,
         before: &Metadata,

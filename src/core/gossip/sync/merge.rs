@@ -37,6 +37,7 @@ pub(crate) fn merge_members(
         }
 
         let ours = context.members.member_state(&member.peer.id);
+        // The member table has a size limit. Once that is reached, unknown members are skipped.
         if ours.is_none() {
             if room_for_members == 0 {
                 continue;
@@ -83,7 +84,7 @@ enum MergeDecision {
     /// Apply the peer's entry.
     Apply(MemberState),
     /// The peer lists the member as failed, but it is alive here. Suspect the member so that it can refute; a peer's
-    /// claim alone never marks a member failed.
+    /// claim alone never marks the generation that is known here as failed.
     Suspect(MemberState),
     /// The member is failed here but active on the peer. Contact the member directly.
     Contact,
@@ -102,7 +103,8 @@ fn decide_merge(theirs: &MemberState, ours: Option<&MemberState>) -> MergeDecisi
         };
     };
 
-    // The SWIM engine keeps the later of two generations.
+    // The SWIM engine keeps the later of two generations (starts or rejoins of the member). If that is the peer's, its
+    // status is adopted too, even if it is `Down`.
     if theirs.peer != ours.peer {
         return MergeDecision::Apply(*theirs);
     }

@@ -188,6 +188,7 @@ impl PartitionHealer {
             }
         }
 
+        // Before a cluster is known, `required` may be zero, which must not count as a quorum.
         let required = self.required.max(1);
         let majority = if heard_voters >= required {
             QuorumConfidence::Certain

@@ -186,8 +186,8 @@ impl RecordRelay {
     }
 }
 
-/// Returns the neighbours and the random recipients. If a neighbour is suspect, older or one of the owners, it may not
-/// relay every record, so the next one is included.
+/// Returns the neighbours and the random recipients. If a neighbour is suspect, runs an earlier release or is one of
+/// the `owners` of the records, it may not relay every record, so the next one is included.
 fn recipients(
     owners: &[NodeId],
     newcomers: usize,

@@ -106,6 +106,7 @@ impl Rumour {
         let mut out = vec![self.kind()];
         match self {
             Self::Metadata(owner, record) => {
+                // `life` is the owner's signed statement of its start time, address and metadata digest.
                 put_proof(owner, &record.life().claimed(), &mut out);
                 if self.kind() == METADATA {
                     out.put_slice(record.bytes());
@@ -231,7 +232,8 @@ fn get_stamp(bytes: &mut &[u8]) -> Result<(Peer, Stamp), PeerError> {
     ))
 }
 
-/// Decodes one item received from `sender`, verifying its signature if it has one.
+/// Decodes one item received from `sender`, verifying its signature if it has one. A peer that is read with
+/// `get_generation` has no address.
 pub(crate) fn read(
     mut bytes: &[u8],
     sender: &Peer,
