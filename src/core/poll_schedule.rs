@@ -126,11 +126,13 @@ impl PollSchedule {
 
     /// Adapts the schedule to the state of the cluster.
     ///
-    /// The first view after a poll plans the next one. Later views move that poll if this agent's duty has changed, and
-    /// bring it forward if more seeds or voters are down than before, because their replacements may be listed.
+    /// The first view after a poll plans the next one. Later views move that poll if this agent's duty has changed.
+    /// They also bring it forward if more seeds or voters are down than before, because their replacements may be
+    /// listed, unless this agent is on standby or its last poll failed.
     pub fn handle_view(&mut self, view: &PollView<'_>, now: Instant) {
         let Some(last) = self.last else { return };
 
+        // Agents poll for each other only if they share an API quota.
         let shared_group = last.intervals.is_rationed.then_some(self.group);
         let duty = view.duty(shared_group, !last.has_succeeded(), now);
         let previous_duty = std::mem::replace(&mut self.duty, duty);
@@ -184,7 +186,7 @@ impl PollSchedule {
     }
 
     /// Returns the time of the poll after `last` if nothing else happens. The interval counts from its start, so that a
-    /// call that times out does not extend it.
+    /// call that times out does not extend it, but the provider's minimum pause after its end is always kept.
     fn regular_poll(&mut self, last: &Poll) -> Instant {
         let longest = self.longest_interval(last);
 
@@ -213,8 +215,9 @@ impl PollSchedule {
 
     /// Returns the regular interval between polls, which is also the limit of any backoff.
     ///
-    /// Without a shared quota, it is the provider's usual interval with jitter, shortened to the result's TTL, or
-    /// `DUTY_INTERVAL` after a failure. With a shared quota, it depends on this agent's duty.
+    /// Without a shared quota, it is the provider's usual interval with jitter, at most `MAX_UNRATIONED_INTERVAL`. A
+    /// result's TTL, taken as at least `MIN_TTL`, can shorten it. After a failed or throttled poll, `DUTY_INTERVAL`
+    /// applies instead. With a shared quota, it depends on this agent's duty.
     fn longest_interval(&mut self, last: &Poll) -> Duration {
         let PollIntervals {
             settled,

@@ -233,7 +233,7 @@ impl Quorum {
 
     /// Computes the quorum status of a bootstrapped cluster. A quorum is a majority of the last known voters, so a
     /// cluster that restarts without one of its voters need not wait for it. A voter counts as alive if its agent is
-    /// active and its server is not reported as down.
+    /// active and not `silent` (unheard for a while), and its server is not reported as down.
     fn after_bootstrap(
         membership: &Membership,
         cluster: &Cluster,

@@ -156,6 +156,7 @@ impl Situation<'_> {
                 "Writes committed a few seconds ago, but the latest checks cannot confirm that \
                  they still do."
             }
+            // In quarantine, the agent's state may be a copy of another host's.
             Phase::Quarantine => {
                 "This host is kept away from the cluster that its state came from."
             }
@@ -174,6 +175,7 @@ impl Situation<'_> {
     fn quorate_summary(&self) -> String {
         let count = self.describe_alive_voters();
         let tolerated = self.failures_tolerated();
+        // This is true if the verdict reports data that is not replicated, which even one failure makes unavailable.
         let has_single_copy = self.has_single_copy();
 
         if tolerated > 0 {
@@ -249,8 +251,9 @@ impl Situation<'_> {
         match self.phase {
             Phase::Quorate | Phase::NotWritable => self.facts.is_writable(),
             Phase::NoQuorum | Phase::Recovering => {
-                // Only an up-to-date view of known voters shows that too few are available. A verdict that writes
-                // commit is not repeated here, because it contradicts the phase.
+                // Only an up-to-date view of known voters shows that a quorum lacks some (`needed`).
+                // `facts.is_writable` is the verdict's claim. A claim that writes commit is not repeated here, because
+                // it contradicts the phase.
                 let is_lost =
                     !self.facts.quorum.stale && self.needed() > 0 && !self.voters.is_empty();
                 if is_lost || self.facts.is_writable() == Some(false) {

@@ -186,7 +186,8 @@ fn plan_request(
             (ChangeResultKind::Done, text.to_owned())
         }
         Ok(Err(refused)) => (ChangeResultKind::Refused, refused.to_string()),
-        // These two holds end without an operator, so the command waits. Any other hold refuses the request.
+        // Unfinished replication and a maintenance turn normally end soon, so the command waits. Any other hold refuses
+        // the request, even one that may pass, such as a member's failed health check.
         Err(hold @ (Hold::ReplicationPending(_) | Hold::MaintenanceTurn(_))) => {
             (ChangeResultKind::Waits, hold.to_string())
         }
@@ -246,6 +247,7 @@ fn answer_takeover(
         text += "\nThe old server must stay stopped. If it is only cut off, two servers will use \
                  that id.";
     }
+    // The other servers read their peers' addresses only at startup, so a different address needs a warning.
     if let Some(address) = &voter.address
         && inputs.address_of(joiner.node) != Some(address)
     {

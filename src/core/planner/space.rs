@@ -26,7 +26,8 @@ const CATCH_UP_TIME: Duration = Duration::from_secs(30);
 pub(super) struct Defragmenting(BTreeMap<NodeId, Instant>);
 
 impl Defragmenting {
-    /// Adds the agents that announce a defragmentation, and keeps earlier ones for a while if they have yet to catch up.
+    /// Adds the agents that announce a defragmentation, and keeps earlier ones for a while if they have yet to catch
+    /// up. Automatic repair spares their members, which are expected back although they may look failed.
     pub(super) fn observe(&mut self, inputs: &Inputs<'_>, progress: &Progress) {
         let mut spared = BTreeMap::new();
         for (id, member) in &inputs.server.members {

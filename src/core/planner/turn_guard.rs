@@ -135,6 +135,7 @@ impl TurnGuard<'_> {
         };
         // Even with all other voters up, there would be no quorum. Waiting helps only if the cluster is meant to grow.
         if !remaining.has_quorum() {
+            // The intended size is `--voters` or, without that flag, the size that the history records.
             let limit = inputs.desired.voters.map(VoterCount::get);
             let desired = limit.or(intent::recorded_size(inputs));
             if desired.is_some_and(|desired| desired > voters) {

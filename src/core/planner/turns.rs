@@ -54,6 +54,7 @@ pub(super) struct Round<'a> {
     pub(super) may_change_ledger: bool,
     /// True if the placement of the data was read in this round.
     pub(super) is_placement_fresh: bool,
+    /// The rule that the simulator has turned off, to show that its checks notice. It is `None` in a real agent.
     pub(super) disabled: Option<Safeguard>,
 }
 
@@ -184,6 +185,7 @@ impl Turns {
         let counts = |node| has_confirmed(guard, node) && has_replicated_since(guard, node, index);
         let other_voters = match guard.check(turn.node, turn.request.purpose, counts) {
             Ok(voters) => voters,
+            // Only the simulator disables this safeguard.
             Err(_) if round.disabled == Some(Safeguard::TurnTolerance) => Vec::new(),
             Err(_) => return (Some(turn), None),
         };

@@ -129,6 +129,8 @@ fn holding_back(spare: &MemberVerdict, verdict: &Verdict) -> Option<Finding> {
     if spare.is_voter {
         return None;
     }
+    // Only etcd has a cluster version. It rises to the lowest version of all members, learners included, and only while
+    // all of them answer.
     let cluster = verdict.cluster_version?;
 
     // Every voter's version must be known, and higher than the cluster's.

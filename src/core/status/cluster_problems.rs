@@ -90,6 +90,7 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
         // No voter is known, or enough of them are available. There is none to bring back, and so no advice.
         return Problem::new(Code::QuorumUnknown, None, quorum.reasons.join("; "));
     } else if situation.may_be_cut_off() {
+        // The voters that this host cannot see are enough for a quorum of their own.
         let message = "most voters are out of reach; if this host is the one that is cut off, \
                        they still accept writes";
         Problem::new(Code::QuorumLost, None, message)
@@ -149,6 +150,8 @@ impl<'a> Outage<'a> {
     fn is_hopeless(&self, situation: &Situation<'_>) -> bool {
         let facts = situation.facts;
         let me = facts.membership.members.get(&facts.me);
+        // The other hosts may still be booting too, and a voter with another gossip key is running but cannot be heard.
+        // If the local voter names a leader, the outage may already be over.
         let has_just_started = me.is_some_and(|me| facts.now < me.since + BOOT_TIME);
         let has_key_mismatch = situation.voters.iter().any(|voter| voter.has_other_key);
 
@@ -258,8 +261,8 @@ fn is_on_ec2(situation: &Situation<'_>) -> bool {
     instance.is_some_and(|instance| instance.starts_with("aws:"))
 }
 
-/// Returns the step that rebuilds the cluster from one copy, and may lose data. Returns `None` if no such step would be
-/// accepted now.
+/// Returns the step that rebuilds the cluster and may lose data, or what the operator must do first or by hand. Returns
+/// `None` if the agents would refuse or delay a recovery for a reason that no such step removes.
 fn last_resort(situation: &Situation<'_>) -> Option<LastResort> {
     let facts = situation.facts;
 
@@ -327,7 +330,7 @@ fn recovery_from_survivor(situation: &Situation<'_>) -> Option<LastResort> {
         Ok(keep) => Some(LastResort::Recover(keep.name.to_string())),
         // `voters recover` does not support this kind of server.
         Err(Refusal::Unsupported) => Some(LastResort::ServerProcedure),
-        // Another survivor still runs, and must stop first.
+        // Another survivor's server may still run, and must be stopped first.
         Err(Refusal::Running { other, .. }) => {
             Some(LastResort::StopSurvivors(vec![other.name.to_string()]))
         }
@@ -336,6 +339,7 @@ fn recovery_from_survivor(situation: &Situation<'_>) -> Option<LastResort> {
             Some(LastResort::Manual)
         }
         // `voters recover` is not called for, as when the quorum is not lost or a recovery through the store has begun.
+        // With `Unmanaged`, it would make a second cluster beside a majority that no agent can stop.
         Err(
             Refusal::Preempted
             | Refusal::Unmanaged(_)
@@ -392,6 +396,7 @@ fn new_bootstrap(situation: &Situation<'_>) -> LastResort {
     // The present voters come first, because `false` sorts before `true`.
     servers.sort_by_key(|id| !voters.iter().any(|voter| voter.id == Some(*id)));
 
+    // A cluster in which no server has ever shown itself keeps its initial size, even while it lacks a voter.
     let size = situation
         .facts
         .serverless_cluster()
@@ -399,7 +404,8 @@ fn new_bootstrap(situation: &Situation<'_>) -> LastResort {
     LastResort::Override(servers.get(..size).unwrap_or_default().to_vec())
 }
 
-/// Returns the problem of a cluster without a server that has removed a voter, but has not added its successor.
+/// Returns a problem if a serverless cluster has fewer voters than it was founded with, because a removed voter has no
+/// successor yet. A cluster is serverless if no server has shown itself, so that the agents keep its voter list.
 fn vacancy(situation: &Situation<'_>) -> Option<Problem> {
     let cluster = situation.facts.serverless_cluster()?;
     let target = succession::target_size(cluster);
@@ -475,6 +481,7 @@ fn blocked_recovery(situation: &Situation<'_>) -> Option<Problem> {
         return None;
     }
 
+    // The backup controller sets `waiting` to what a recovery that is needed is waiting for.
     let why = store.waiting.as_ref()?;
     let message = format!("the cluster is not recovered automatically, because {why}");
     Some(Problem::new(Code::RecoveryBlocked, None, message))
@@ -598,6 +605,8 @@ fn is_health_in_doubt(situation: &Situation<'_>, listed: &[Problem]) -> bool {
     let facts = situation.facts;
     match facts.verdict {
         Some(verdict) => verdict.assess(facts.membership).health != Health::Healthy,
+        // A missing verdict casts doubt only if this agent expects one, which it does not without a driver, for
+        // example.
         None => facts.lacks_verdict(),
     }
 }

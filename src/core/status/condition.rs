@@ -136,7 +136,8 @@ pub(super) fn condition_of(facts: &Facts<'_>, agent: &Member) -> Option<Conditio
     Some(Condition::new(Code::named(code), detail))
 }
 
-/// Returns the most serious of this host's faults. Gossip carries only one condition for each host.
+/// Returns the one condition that gossip carries for this host: a defragmentation, or else its most serious fault. A
+/// defragmentation goes first because the other agents spare the member only if they learn of it.
 pub(super) fn own_condition(facts: &Facts<'_>) -> Option<Condition> {
     let standalone = |code| {
         let problem = facts
@@ -187,6 +188,7 @@ fn launch_obstacle(facts: &Facts<'_>) -> Option<Condition> {
 /// Returns why the bootstrap decision keeps this voter's server from running.
 fn delayed_start(facts: &Facts<'_>) -> Option<Condition> {
     let decision = &facts.bootstrap.decision;
+    // The server counts as stopped if its last poll failed, or if there is no driver to poll it.
     let is_stopped_voter = facts.is_voter() && facts.server_view().is_none();
     // A server that is held back for a fault in its data announces that in a separate tag (`HeldBack`), which earlier
     // releases read too. It gets no condition here.
@@ -194,6 +196,7 @@ fn delayed_start(facts: &Facts<'_>) -> Option<Condition> {
         return None;
     }
 
+    // `degrades` leaves out the normal waits, and those for a failed voter, which has its own problem.
     if let Some(reason) = decision.reasons().iter().find(|reason| degrades(reason)) {
         return Some(Condition::new(Code::StartDelayed, reason.sentence()));
     }

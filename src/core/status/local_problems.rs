@@ -18,12 +18,13 @@ use crate::{
     survivors::Position,
 };
 
-/// Maximum number of other hosts whose conditions are listed.
+/// Maximum number of hosts, this one included, whose conditions are listed.
 const MAX_CONDITIONS: usize = 10;
 const POD_CREDENTIAL_FIX: &str = "put root:PASSWORD under the key `secret` of a Secret, and name \
                                   it in the chart's server.existingSecret";
 
-/// Returns this host's problems, apart from those that are `listed`.
+/// Returns this host's problems. One that comes from bootstrap, the server or `facts.standalone` (independent checks,
+/// such as a failing provider) is left out if a `listed` problem has the same code and node.
 pub(super) fn local_problems(situation: &Situation<'_>, listed: &[Problem]) -> Vec<Problem> {
     let facts = situation.facts;
     let is_new = |problem: &Problem| {
@@ -138,6 +139,8 @@ fn host_condition(
     let is_listed = listed
         .iter()
         .any(|problem| problem.is_about(&condition.code, Some(name)));
+    // A voter's delayed start is left to that voter's problem. A local condition that does not stop the server is left
+    // to this host's own problems.
     let is_shown_with_voter = is_voter && condition.code == Code::StartDelayed;
     let is_shown_as_local_problem = is_local && !condition.is_obstacle();
     if is_listed || is_shown_with_voter || is_shown_as_local_problem {
@@ -170,8 +173,8 @@ fn reason_problem(situation: &Situation<'_>, reason: &Reason) -> Option<Problem>
     if matches!(reason, Reason::ServerStateLost { .. }) && facts.data_lost.contains(&facts.me) {
         return None;
     }
-    // A spare server looks like a removed voter whenever the leader's agent is late to confirm that it is a member.
-    // That is a false alarm as long as the server may be following a leader.
+    // A spare server looks like a removed voter whenever the leader's agent is late to confirm that it is a member, so
+    // that `admits` is `None`. That is a false alarm as long as the server may be following a leader.
     let may_await_confirmation = facts.bootstrap.admits.is_none() && facts.may_follow_leader();
     if matches!(reason, Reason::RemovedVoter { .. }) && may_await_confirmation {
         return None;
@@ -283,6 +286,8 @@ fn are_errors_unexpected(situation: &Situation<'_>, server: &LocalServer) -> boo
         // The server has responded, so its absence cannot be the cause of the error.
         Probe::Up | Probe::WrongCluster | Probe::LoginRefused => true,
         Probe::Inconclusive => may_start || is_forming,
+        // Silence is expected while bootstrap holds the server back, while the cluster forms, and while `exec` reports
+        // an `obstacle` to the start, which is shown by itself.
         Probe::Down | Probe::Slow | Probe::Hung => {
             may_start && !is_forming && facts.obstacle.is_none()
         }
@@ -344,6 +349,7 @@ fn repair_off_note(situation: &Situation<'_>) -> Option<Problem> {
         Problem::note(Code::RepairOff, None, message)
     };
     if !facts.has_key() {
+        // Without a key, any host could pose as a member, and no server is added or replaced automatically.
         let fix = "give every agent the same --encrypt-key-file";
         return Some(note("there is no gossip key").with_fix(fix));
     }
@@ -368,6 +374,7 @@ fn gossip_key_notes(situation: &Situation<'_>) -> Vec<Problem> {
         );
         notes.push(note(message));
     }
+    // `trouble` is the error from the last change of the keyring or reload of the key file.
     if let Some(trouble) = &situation.facts.encryption.trouble {
         notes.push(note(trouble.clone()));
     }
