@@ -201,6 +201,7 @@ impl MembershipRpc {
             .extend(survey.requests(request_id, &self.replica, now));
         self.surveys.insert(request_id, survey);
 
+        // No response will come, so the caller gets its empty result without waiting for the timeout.
         if !has_recipients {
             self.end_survey(request_id);
         }
@@ -214,7 +215,7 @@ impl MembershipRpc {
     }
 
     /// Forwards an operator's membership change request to the leader's agent. Returns the request id that the response
-    /// will carry.
+    /// will carry. Without a `ticket`, the request only asks for a plan. With a plan's ticket, it asks for the change.
     pub fn wish(
         &mut self,
         to: NodeId,

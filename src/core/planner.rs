@@ -168,7 +168,8 @@ pub struct PlannedChange {
     pub also_gone: BTreeSet<ServerId>,
     /// The data that it gives up, because that is already lost or an operator accepts its loss.
     pub data_given_up: Option<String>,
-    /// True if it gives a listed member's ordinal to another server. Only the agents' voter list then changes.
+    /// True if it gives a listed member's ordinal to an empty server. The agents record that in their voter list. The
+    /// server's member list ends up the same, although a replicating Chronik removes the node and adds it again.
     pub is_takeover: bool,
     /// Its records in the history.
     pub records: Vec<ChangeRecord>,
@@ -321,7 +322,7 @@ impl Planner {
         // List the allowed changes. A difference in the members' data restricts them.
         self.decider.facts = self.facts(inputs, evidence, &observation);
         let (hashes, divergence) = self.compare(inputs, evidence, &observation);
-        // `schedule` also updates the failure timers. The change that is due first comes first.
+        // `schedule` also updates the failure timers. Changes without a wait come first, and the others by due time.
         let mut schedule = self.decider.schedule(&observation, now);
         schedule.retain(|scheduled| is_supported(&scheduled.candidate.change, abilities));
         let next_removal = schedule
@@ -346,7 +347,8 @@ impl Planner {
             step = Some(self.begin(intended, waited, recorder));
         }
 
-        // The maintenance turns come after the choice, because none is granted while a change is due.
+        // A maintenance turn lets one host restart or defragment its server, and the ledger records the turns. They
+        // come after the choice, because none is granted while a change is being made or awaits its proof.
         let observer = Observer::new(inputs, evidence, &self.progress);
         let guard = TurnGuard {
             observer,
@@ -439,8 +441,8 @@ impl Planner {
             record.is_done = true;
         }
 
-        // Automatic removals are rate-limited, except that of a new member which did not start or catch up
-        // (`NotReady`).
+        // A removal for a repair or a layout change counts towards the rate limit, except that of a new member which
+        // did not start or catch up (`NotReady`). Departures and requested removals do not count.
         let is_repair = changes
             .iter()
             .filter_map(ChangeRecord::repair_cause)
@@ -523,6 +525,9 @@ impl Planner {
 
     /// Returns the evidence unchanged, unless the placement is pinned. A pinned placement is only the local server's
     /// view, so it is completed with the other agents' reports. In that case, a finished takeover is also forgotten.
+    ///
+    /// A placement is pinned if the server finds its data by the members' ordinals. A dead voter is then replaced by a
+    /// takeover, in which an empty server (the successor) gets its ordinal.
     fn complete_evidence<'a>(
         &mut self,
         inputs: &Inputs<'_>,
@@ -564,7 +569,7 @@ impl Planner {
             self.versions.observe(inputs, evidence);
         }
 
-        // While a member is in doubt, the next round asks the leader which members acknowledge it.
+        // While a member is in doubt, the leader's agent asks its server which members acknowledge it.
         let others = server.members.keys().filter(|id| **id != server.me);
         self.in_doubt = others
             .filter(|id| !evidence.answering.contains(id) || self.progress.index(id).is_none())
@@ -577,6 +582,7 @@ impl Planner {
             Some(member) => member.state,
             None => self.progress.state(&server.me),
         };
+        // Agents of earlier releases are not told a lagging learner's index, because they might promote it.
         self.own.is_lagging_learner = !inputs.is_voter() && own_state != MemberState::Current;
         self.own.reaches_quorum = inputs.has_leader() && evidence.writes != WriteCheck::TimedOut;
 
@@ -701,6 +707,7 @@ impl Planner {
         }
 
         if let Some(request) = inputs.request {
+            // A dry run (`execute` is false) does not postpone the resumption of an interrupted request.
             if request.execute {
                 self.requested_at = Some(inputs.now);
             }
@@ -729,8 +736,8 @@ impl Planner {
 
     /// Returns true if `change` must wait for newer evidence. That can apply to two kinds of change:
     ///
-    /// A server without an ordinal or a built-in driver may return under its old id. It is not added as a voter while
-    /// its agent still reports it as `Lost`, because it must first have heard of its removal.
+    /// A server with neither an ordinal nor a built-in driver may return under its old id. It is not added as a voter
+    /// while its agent still reports its data as `Lost`, because it must first have heard of its removal.
     ///
     /// A removal needs a placement that was read in this round. The removal of a running voter also needs proof that
     /// the other voters still replicate; the first call for that voter starts the wait for the proof.
@@ -935,6 +942,8 @@ fn automatic(scheduled: &Scheduled) -> Intended {
         | Change::Promote(_)
         | Change::RemoveAndPromote { .. } => ChangeRecord::JOINED,
         Change::Remove(_, Removal::Leaves) => ChangeRecord::LEAVING,
+        // The only other removal without a cause of its own is that of a learner whose address cannot be updated. It
+        // then joins again at its new address.
         Change::Remove(..) | Change::UpdateAddress { .. } => ChangeRecord::ADDRESS_CHANGED,
     };
 

@@ -33,8 +33,9 @@ pub fn spans_several(membership: &Membership) -> bool {
 
 /// Returns the unreachable datacenters, each with the members that were lost in its outage.
 ///
-/// A datacenter is unreachable if none of its members is alive, and at least two of them stopped responding at about the
-/// same time. The failure of a datacenter's only member is an ordinary host failure.
+/// A datacenter is unreachable if none of its members is alive, at least one has failed rather than being only suspect,
+/// and at least two stopped responding at about the same time. Members that have left are ignored. The failure of a
+/// datacenter's only member is an ordinary host failure.
 pub fn unreachable(membership: &Membership) -> BTreeMap<&str, Vec<&Member>> {
     let mut datacenters: BTreeMap<&str, Vec<&Member>> = BTreeMap::new();
     for member in membership.members.values() {

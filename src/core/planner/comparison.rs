@@ -383,12 +383,14 @@ impl Comparator {
 
     /// Makes `groups` the result, unless they hold fewer than two members or would hide a known difference.
     fn record_result(&mut self, groups: Vec<BTreeSet<ServerId>>, revision: u64, round: &Round<'_>) {
+        // The learners are noted so that each is compared again after its promotion.
         let learners = self
             .listed
             .iter()
             .filter(|(_, is_voter)| !**is_voter)
             .map(|(id, _)| id.clone())
             .collect();
+        // The serial tells the other agents which of two results is newer, whatever their clocks say.
         let serial = match &self.result {
             Some(last) => last.serial.saturating_add(1),
             None => 0,

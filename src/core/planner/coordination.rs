@@ -134,7 +134,8 @@ impl Coordination {
         // Agents that were never surveyed (`None`) sort first, and then those that have waited longest.
         others.sort_by_key(|agent| self.surveyed_at.get(&agent.id));
 
-        // A voter's agent also asks the agents whose servers have said whether they have data, because those may join.
+        // A voter's agent also asks up to `MOST / 2` agents whose servers have said whether they have data, because
+        // those may join.
         if inputs.is_voter() {
             let with_server = others
                 .iter()
@@ -266,6 +267,8 @@ impl Coordination {
         let is_too_soon = self
             .moved_at
             .is_some_and(|at| now < at + self.move_interval);
+        // Only the reporting agent moves the leadership, once the leader has had no working agent for `TAKEOVER_DELAY`,
+        // and only for a kind of server whose changes continue in that way.
         if self.takeover(inputs) != Some(Takeover::MoveLeadership) || is_too_soon {
             return false;
         }

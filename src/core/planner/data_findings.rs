@@ -83,7 +83,8 @@ impl DataFindings<'_> {
         findings
     }
 
-    /// Names the data that no server is serving, and the data that only removed members are assigned.
+    /// Names the data that no server is serving. If the placement is pinned (the server finds its data by the members'
+    /// ordinals), the data that only removed members are assigned gets a finding of its own instead.
     fn unavailable_data(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
 

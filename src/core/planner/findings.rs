@@ -49,8 +49,8 @@ fn kept_for_data(voter: &str, hold: &Hold) -> Finding {
 }
 
 impl Findings<'_> {
-    /// Returns the verdict of this round: the members' states, whether writes work, the next automatic step and all
-    /// findings, most serious first. The servers' versions are filled in later.
+    /// Returns the verdict of this round: the members' states, whether writes work, the next automatic step and the
+    /// findings, in a fixed order that begins with an outage. The servers' versions and their findings are added later.
     pub(super) fn verdict(&self) -> Verdict {
         let Observer {
             inputs,
@@ -69,6 +69,7 @@ impl Findings<'_> {
                 .map(|(id, member)| self.member_verdict(id, member, is_writable))
                 .collect(),
             is_writable,
+            // During an outage, a very recent commit shows that the cluster may only be slow.
             commit_age_ms: if is_writable {
                 None
             } else {
@@ -379,7 +380,7 @@ impl Findings<'_> {
         }
 
         // The voter's data is given as the reason only if there is a leader. Without one, nothing is removed anyway,
-        // and the placement is always unknown.
+        // and the server may be unable to say where the data is.
         let name = &voter.name;
         if inputs.has_leader()
             && let Some(hold) = self.decider.data_hold(id, self.observation, inputs.now)
@@ -414,6 +415,7 @@ impl Findings<'_> {
                 .decider
                 .clone()
                 .request(&request, self.observation, inputs.now);
+            // Any other result is a hold, a refusal, a wait, or a request that is already fulfilled.
             if matches!(result, Ok(Ok(RequestEvaluation::Does(_)))) {
                 names.push(voter.name.clone());
             }
@@ -422,7 +424,7 @@ impl Findings<'_> {
         if names.is_empty() { None } else { Some(names) }
     }
 
-    /// Returns the names of the servers that run as learners or wait to be added.
+    /// Returns the names of the servers that are learners or wait to be added, if their agents are alive.
     fn joiners(&self) -> Vec<&str> {
         let mut names = Vec::new();
         for (node, agent) in &self.observation.agents {
@@ -479,6 +481,7 @@ impl Findings<'_> {
 
         let is_limited_to_one = self.observer.inputs.desired.voters.is_some() && desired == 1;
         let agents = self.observation.agents.values();
+        // Only a live agent that has reported the state of its server counts as a host.
         let servers =
             agents.filter(|agent| agent.is_alive() && agent.server != AgentServerState::Unknown);
         if !is_limited_to_one || servers.count() < 3 {
@@ -600,6 +603,7 @@ impl Findings<'_> {
             Some(replacement) => format!("replace {member} with {replacement}"),
             None => format!("remove {member}"),
         };
+        // `Long` is the whole of `--replace-failed`, and carries its reason. `Extended` is a multiple of that time.
         let delay = match candidate.wait {
             Timeout::None | Timeout::Short(_) => None,
             Timeout::Long(why) => Some(why.to_owned()),

@@ -97,6 +97,7 @@ impl<'a> Observer<'a> {
             desired,
             ..
         } = self.inputs;
+        // For a server without learners, the number of founders is the default for `--voters`.
         let founders = match &cluster.founding {
             Some(founding) => founding.founders().len(),
             None => cluster.voters.len(),
@@ -257,7 +258,8 @@ impl<'a> Observer<'a> {
     ) -> BTreeMap<NodeId, Hold> {
         let mut unfit = BTreeMap::new();
         for (&node, agent) in &observation.agents {
-            // A server that still has data gets no hold, because it must first be told that it was removed.
+            // Only a server that was told to join (`Waiting`) or has lost its data (`Lost`) gets a hold. One that still
+            // has data must first be told that it was removed.
             let is_empty = matches!(
                 agent.server,
                 AgentServerState::Waiting | AgentServerState::Lost
@@ -315,6 +317,7 @@ impl<'a> Observer<'a> {
         }
 
         for (id, member) in members {
+            // The placement already says what the local server holds.
             if *id == self.inputs.server.me {
                 continue;
             }
@@ -375,7 +378,8 @@ impl<'a> Observer<'a> {
     }
 
     /// Returns the learners that have made no progress for too long (`slow`), the learners' agents that have been gone
-    /// for longer than a restart takes (`absent`), and how this kind of server treats learners.
+    /// for longer than a restart takes (`absent`), and how this kind of server treats learners. A slow or absent
+    /// learner may have to give its slot to a waiting server.
     fn learners(&self, observation: &ClusterObservation) -> LearnerFacts {
         let Inputs { server, now, .. } = *self.inputs;
 
@@ -534,7 +538,8 @@ impl<'a> Observer<'a> {
             MemberState::Down | MemberState::Stalled => ObservedHealth::Down,
             // Such a voter is also listed in `Safeguards::unknown`, so that the rules consider that it may be up.
             MemberState::Unknown if member.is_voter => ObservedHealth::Down,
-            // A learner that cannot be checked is neither promoted nor timed out, and so holds up nothing else.
+            // A learner that cannot be checked is `Up`, so it is neither promoted nor removed for being down. It can
+            // still lose its slot as a slow learner.
             MemberState::Unknown
             | MemberState::Current
             | MemberState::Unverified
@@ -574,7 +579,7 @@ impl<'a> Observer<'a> {
         };
 
         // A host that is about to be terminated counts as leaving, unless its server is a voter. A voter requests its
-        // own removal instead, which waits for a successor.
+        // own removal instead, which waits for a successor. A leaving host is not added, and its learner is removed.
         let has_deadline = self
             .host(node)
             .is_some_and(|host| host.deadline_in_ms.is_some());

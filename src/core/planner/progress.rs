@@ -155,7 +155,8 @@ impl Progress {
         }
         progress.record_acknowledgement(evidence.acknowledging.get(id).copied(), now);
 
-        // A member is cut off if it knows no leader although the cluster has one.
+        // A member is cut off if it knows no leader although the cluster has one. That is checked only for a server
+        // without a built-in driver: for any other, `knows_leader` is always `None`.
         let knows_leader = knows_leader(member, inputs, evidence);
         let is_leaderless = match knows_leader {
             // The report counts only for a voter whose liveness the server does not state. Some servers, such as
@@ -374,6 +375,7 @@ impl Progress {
         if !is_running {
             return match answers {
                 None => MemberState::Unknown,
+                // A server without a built-in driver may not respond while it copies the initial data.
                 Some(_) if may_be_copying(member, inputs, evidence) => MemberState::Behind,
                 Some(_) => MemberState::Down,
             };
@@ -621,6 +623,7 @@ fn judge_without_index(
     }
 
     let acknowledges = evidence.acknowledging.get(id).copied();
+    // If the acknowledgements are unknown, the local server's own statement that the member is up stands in for them.
     let follows_leader = acknowledges.or(member.is_up) == Some(true);
     let was_current = progress.state == Some(MemberState::Current);
     let has_just_returned = progress

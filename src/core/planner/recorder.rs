@@ -262,7 +262,8 @@ impl Recorder<'_> {
     }
 
     /// Returns true if the last completed change, ignoring added learners, came after `size` was recorded and was meant
-    /// to change the number of voters. A step of a replacement is not.
+    /// to change the number of voters. A step of a replacement is not. The exception is the addition in a takeover (an
+    /// empty server gets a listed voter's ordinal), whose record looks like that of `voters add`.
     fn was_resized_deliberately(&self, size: SizeRecord) -> bool {
         let mut done = self.history.done();
         let Some(last) = done.rfind(|record| record.action != ChangeAction::AddLearner) else {
@@ -293,6 +294,7 @@ impl Recorder<'_> {
             intent::server_id(&record.member).and_then(|id| observation.list.members.get(&id));
 
         // A server that is being added has no id yet, so an addition is recognized by its agent.
+        // An address update is complete once the member is listed at the address that its agent announces.
         match record.action {
             ChangeAction::AddLearner | ChangeAction::AddVoter => record
                 .node
