@@ -44,8 +44,8 @@ pub struct Agent {
     /// True if the agent has proved that it belongs to this cluster: it uses the same cluster name and gossip
     /// encryption key, and has answered a challenge since it last started or rejoined.
     pub is_proven: bool,
-    /// True if the agent has announced, in a statement signed with its own key, that it is leaving permanently
-    /// (`leave --for-good`).
+    /// True if the host is about to leave permanently, so that its server is not admitted. The planner sets this for a
+    /// host that has a termination deadline and is not a voter.
     pub is_leaving: bool,
     /// The peer address that the agent currently advertises for its server.
     pub address: Option<String>,
