@@ -4,9 +4,7 @@ mod raw;
 mod samples;
 mod tables;
 
-use std::{collections::BTreeSet, path::Path};
-
-use self::raw::Row;
+use std::path::Path;
 
 /// Path of the generated page, relative to the repository root.
 pub(crate) const PATH: &str = "docs/performance.md";
@@ -18,10 +16,16 @@ pub(crate) const PATH: &str = "docs/performance.md";
 pub(crate) fn render(root: &Path) -> Result<String, String> {
     let folder = root.join("docs/performance");
     let rows = raw::read(&folder)?;
-    let machines: BTreeSet<_> = rows.iter().filter_map(Row::machine).collect();
     let serf = rows.iter().find(|row| row.agent() == "serf");
     let placeholders = [
-        ("{machine}", Vec::from_iter(machines).join("; ")),
+        ("{machines}", tables::machines(&rows)),
+        ("{join_machine}", tables::machine_of(&rows, "join")),
+        ("{bootstrap_machine}", tables::machine_of(&rows, "founding")),
+        ("{datacenters_machine}", tables::machine_of(&rows, "wan_")),
+        (
+            "{denial_of_service_machine}",
+            tables::machine_of(&rows, "siege"),
+        ),
         (
             "{serf}",
             serf.map_or("-", |row| row.text("version")).to_owned(),

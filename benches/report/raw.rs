@@ -111,11 +111,18 @@ impl Row {
     /// Describes the machine.
     pub(super) fn machine(&self) -> Option<String> {
         let machine = &self.0["machine"];
-        let (cpu, kernel) = (machine["cpu"].as_str()?, machine["kernel"].as_str()?);
-        let (cores, memory) = (&machine["cores"], machine["memory_gib"].as_f64()?);
+        let cpu = machine["cpu"].as_str()?;
+        let cores = &machine["cores"];
+        let memory = machine["memory_gib"].as_f64()?;
+        let kernel = machine["kernel"].as_str()?.split('-').next()?;
+
         Some(format!(
-            "{cpu}, {cores} cores, {memory:.0} GiB, Linux {}",
-            kernel.split('-').next()?
+            "{cpu}, {cores} cores, {memory:.0} GiB, Linux {kernel}"
         ))
+    }
+
+    /// Returns the machine's short name, which is the maker of its processor.
+    pub(super) fn machine_name(&self) -> Option<&str> {
+        self.0["machine"]["cpu"].as_str()?.split([' ', '(']).next()
     }
 }

@@ -1,5 +1,7 @@
 //! Builds the Markdown tables and figures of the performance page.
 
+use std::collections::BTreeSet;
+
 use super::{
     raw::Row,
     samples::{Sample, Summary, format_number},
@@ -7,6 +9,40 @@ use super::{
 
 /// The agents that are compared, as `benches/peers` names them.
 const AGENTS: [&str; 2] = ["production", "serf"];
+
+/// Lists the machines, each with the short name that the figures give.
+pub(super) fn machines(rows: &[Row]) -> String {
+    let mut lines = BTreeSet::new();
+    for row in rows {
+        if let Some(name) = row.machine_name() {
+            lines.insert(line(name, row.machine()));
+        }
+    }
+
+    table(&["Machine", "Hardware"], lines)
+}
+
+/// Names the machine of the scenarios whose names begin with `prefix`.
+pub(super) fn machine_of(rows: &[Row], prefix: &str) -> String {
+    machine_names(
+        rows.iter()
+            .filter(|row| row.text("scenario").starts_with(prefix)),
+    )
+}
+
+/// Names the machine on which the compared agents ran `scenario`.
+fn peers_machine(rows: &[Row], scenario: &str) -> String {
+    machine_names(AGENTS.iter().flat_map(|agent| peers(rows, scenario, agent)))
+}
+
+fn machine_names<'a>(runs: impl Iterator<Item = &'a Row>) -> String {
+    let names: BTreeSet<_> = runs.filter_map(Row::machine_name).collect();
+    if names.is_empty() {
+        return "-".to_owned();
+    }
+
+    Vec::from_iter(names).join(" and ")
+}
 
 /// Compares the production configuration with Serf.
 pub(super) fn comparison(rows: &[Row]) -> String {
@@ -160,10 +196,20 @@ fn compare(rows: &[Row], heading: &str, metrics: &[(&str, &str, u64, &str, f64)]
                     ours.to_string(),
                     serf.to_string(),
                     serf.ratio_to(&ours).to_string(),
+                    peers_machine(rows, scenario),
                 ],
             )
         });
-    table(&[heading, "Production", "Serf", "Serf ÷ production"], lines)
+    table(
+        &[
+            heading,
+            "Production",
+            "Serf",
+            "Serf ÷ production",
+            "Machine",
+        ],
+        lines,
+    )
 }
 
 /// Compares the join of the production configuration with that of the bare agent.
@@ -338,12 +384,13 @@ pub(super) fn faults(rows: &[Row]) -> String {
             let cells = peers(rows, scenario, agent).map(|row| cell(row, pointer));
             Vec::from_iter(cells).join(", ")
         };
+        let [ours, serf] = AGENTS.map(|agent| list(agent, result));
         line(
             &label.replace("{}", &list("production", parameter)),
-            AGENTS.map(|agent| list(agent, result)),
+            [ours, serf, peers_machine(rows, scenario)],
         )
     });
-    table(&["Fault", "Production", "Serf"], lines)
+    table(&["Fault", "Production", "Serf", "Machine"], lines)
 }
 
 /// Tabulates the denial-of-service benchmark: one line per measurement, one column per key setup.
