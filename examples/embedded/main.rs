@@ -105,7 +105,8 @@ async fn run_scenario(state_root: &Path, out: &mut (dyn Write + Send)) -> Result
     for name in ["n1", "n2", "n3"] {
         let seed = candidates.first().map(Candidate::gossip_addr);
         let candidate = Server::start(name, state_root, seed).await?;
-        let (gossip, raft) = (candidate.gossip_addr(), candidate.listener.local_addr()?);
+        let gossip = candidate.gossip_addr();
+        let raft = candidate.listener.local_addr()?;
         writeln!(out, "{name}: gossip address {gossip}, Raft address {raft}")?;
         candidates.push(candidate);
     }
@@ -201,7 +202,9 @@ async fn write(
         };
         match leader.raft.client_write(put).await {
             Ok(written) => {
-                let (name, term, index) = (&leader.name, seen.current_term, written.log_id.index);
+                let name = &leader.name;
+                let term = seen.current_term;
+                let index = written.log_id.index;
                 writeln!(
                     out,
                     "{name}: leader in term {term}; {key}={value} is committed as entry {index}"
@@ -356,12 +359,15 @@ impl Candidate {
             .me
             .ordinal
             .ok_or_else(|| ExampleError::Raft(format!("{} has no member number", self.name)))?;
-        let (log, machine) = (LogStore::default(), StateMachine::default());
+        let log = LogStore::default();
+        let machine = StateMachine::default();
         let state = machine.0.subscribe();
         let raft = Raft::new(id, Arc::new(raft_config()?), Network, log, machine)
             .await
             .map_err(ExampleError::raft)?;
-        let (listener, served) = (self.listener, raft.clone());
+
+        let listener = self.listener;
+        let served = raft.clone();
         self.tasks
             .spawn(async move { Ok(serve(listener, served).await?) });
         if decision == "bootstrap" {

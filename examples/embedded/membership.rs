@@ -52,10 +52,9 @@ fn status(raft: &Raft<KeyValue>, state: &State) -> ServerStatus {
         .millis_since_quorum_ack
         .is_none_or(|age| age < QUORUM_TIMEOUT_MS);
     let mut status = ServerStatus::new(metrics.id.to_string(), members);
-    status.leader = metrics
-        .current_leader
-        .filter(|_| has_quorum)
-        .map(|id| id.to_string());
+    if has_quorum {
+        status.leader = metrics.current_leader.map(|id| id.to_string());
+    }
     status.applied = state.applied.map(|entry| entry.index);
     status.index = status.applied;
     status.supports = vec![StepAction::Promote];
