@@ -49,8 +49,15 @@ const MAX_LINES: usize = 1500;
 const MAX_IMPL_FILES: usize = 2;
 /// Maximum number of fields in a struct.
 const MAX_FIELDS: usize = 16;
-/// Plain data structs that may exceed the field limit: each field is a flag, a setting or an output column.
-const PLAIN_DATA: &[&str] = &["ConfigBuilder", "Member", "LocalAgentInfo", "Settings"];
+/// Plain data structs that may exceed the field limit: each field is a flag, a setting, an output column or
+/// a field of a released JSON response.
+const PLAIN_DATA: &[&str] = &[
+    "BootstrapResponse",
+    "ConfigBuilder",
+    "Member",
+    "LocalAgentInfo",
+    "Settings",
+];
 /// Components of the state machines, by file and type name, whose fields must be private.
 const COMPONENTS: &[(&str, &str)] = &[
     ("src/core/gossip/swim/foca_adapter.rs", "FocaAdapter"),
