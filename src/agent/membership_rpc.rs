@@ -48,8 +48,8 @@ impl MembershipRpcRouter {
         now: Instant,
     ) {
         match command {
-            // A survey asks other agents for their status reports. Its reply is sent when it ends, and replies whose
-            // clients have gone are dropped here.
+            // A survey asks other live agents for their status reports: those in `about` if `asks_subjects`, and
+            // otherwise the servers. Its reply is sent when it ends. Replies whose clients have gone are dropped here.
             MembershipRpcCommand::Survey {
                 about,
                 among: asks_subjects,
@@ -67,8 +67,9 @@ impl MembershipRpcRouter {
                     machine.council().tell(to, status);
                 }
             }
-            // An operator asks to add, remove or replace a member. The ticket is the one-time number from an earlier
-            // dry run, and confirms its plan.
+            // An operator asks to add, remove or replace a member. A ticket from an earlier dry run confirms its plan.
+            // The leader's agent checks the ticket only in a forwarded request, where it prevents a replay. From a
+            // local client, any ticket will do.
             MembershipRpcCommand::Wish {
                 leader,
                 verb: operation,

@@ -35,7 +35,8 @@ pub(super) async fn watch(sources: Sources, error: watch::Sender<Option<String>>
     }
 }
 
-/// Reads the files that a start needs, and returns the first error.
+/// Reads the files that a start needs, and returns the first error. A pipe is skipped, because it can be read only
+/// once.
 fn check(sources: &Sources) -> Result<(), String> {
     let sources = sources.reread().map_err(|error| error.to_string())?;
     let config = sources.config().map_err(|error| error.to_string())?;

@@ -59,7 +59,8 @@ impl SourceCpuUsage {
 impl CpuLimiter {
     /// Returns true if the address `from` is within its CPU time allowance, so that its request should be handled.
     pub(super) fn allow(&mut self, from: IpAddr, now: Instant) -> bool {
-        // All IPv6 addresses of one /64 share a key, and so an allowance. Only `charge` adds to the usage.
+        // All IPv6 addresses of one /64 share a key, and so an allowance. Only `charge` adds to the usage, and
+        // `remaining` is the part of the usage that has not drained away yet.
         let usage = self.sources.get(&source_key(from));
         if usage.is_none_or(|usage| usage.remaining(now) < BURST_ALLOWANCE) {
             return true;

@@ -181,7 +181,7 @@ impl StatePersister {
     }
 
     /// Starts `write` on a blocking thread, and stores the pending `voters recover` request with it. If `request` is
-    /// `None`, any stored request is removed. A reset also removes the old node's succession record.
+    /// `None`, any stored request is removed. A reset also tries to remove the old node's succession record.
     fn spawn_write(&mut self, write: StateWrite, request: Option<RecoveryRequest>) {
         let state = self.state.clone();
         self.in_flight.spawn(async move {

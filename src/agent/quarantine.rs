@@ -161,7 +161,8 @@ impl Arrival {
         // This key gives the search an id of its own, and serves to test whether the node could change its id.
         let temporary_key = NodeKey::new(&Zeroizing::new(rng.random()));
 
-        // The state belongs here, or there is no readable node, so there is no original to search for.
+        // The state belongs here, or there is no readable node, so there is no original to search for. `is_copy` makes
+        // the caller give the node a new id, but only if no cluster may depend on the old one.
         let Some(node) = displaced else {
             return Ok(Clearance::Free {
                 record: record_if_free,

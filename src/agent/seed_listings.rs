@@ -47,8 +47,8 @@ impl SeedListingTracker {
             }
         }
 
-        // The providers can be expected to find every host if one of them lists an inventory, as a cloud does, or has
-        // yet to answer.
+        // The providers can be expected to find every host if one of them lists an inventory, as a cloud does. One
+        // that has yet to answer counts too, whatever its kind, because it may still list this node's cluster.
         let finds_all_hosts = reports.iter().any(|report| {
             report.answered.is_none() || !MANUAL_PROVIDERS.contains(&report.provider)
         });

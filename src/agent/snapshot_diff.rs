@@ -97,7 +97,7 @@ impl SnapshotDiffer {
     }
 
     /// Returns a notice for each voter that has lost its data and has not been reported yet. The notice includes a fix,
-    /// so it may wait for up to [`ADVICE_TIMEOUT`] until the planner has said what can be done.
+    /// so it waits until the status lists the problem, and for up to [`ADVICE_TIMEOUT`] for the planner's advice.
     fn data_loss_notices(&mut self, next: &Snapshot, status: &Status) -> Vec<Event> {
         let now = next.taken;
         // The map is rebuilt, so that a voter that has data again is forgotten.
@@ -129,8 +129,8 @@ impl SnapshotDiffer {
             let Some(problem) = problem else {
                 continue;
             };
-            // The notice waits only if the planner has given no plan yet, and either repair is off or the cluster is
-            // unavailable. An automatic repair could otherwise end before the loss is logged.
+            // The notice waits for a missing plan only while repair is off or the cluster is unavailable. At any other
+            // time it is logged at once, because an automatic repair could end during the wait.
             if now < deadline && awaits_advice(problem, next, status) {
                 continue;
             }

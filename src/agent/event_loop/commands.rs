@@ -64,7 +64,7 @@ impl EventLoop {
                 let result = self.machine.bootstrap().established_by(&report, by, now);
                 self.replies.reply_after_write(reply, result);
             }
-            // `Ask` requests the bootstrap decision. `Begin` also records that the server is being started under it.
+            // `Ask` requests the bootstrap decision. `Begin` also records a start, if that decision allows one.
             Command::Ask { server_id, reply } => {
                 let decision = self.machine.server_asks(server_id.as_ref(), now);
                 self.reply_with_decision(reply, decision);

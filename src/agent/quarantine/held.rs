@@ -289,6 +289,8 @@ impl Quarantine {
                     .to_owned(),
             );
         }
+        // The other copies give up their data when a gossip tag announces the new cluster. They believe that tag only
+        // with a gossip key.
         if config.encrypt_key_file.is_none() {
             return Err(
                 "the other copies follow only if every agent has --encrypt-key-file".to_owned(),
@@ -327,10 +329,10 @@ impl Quarantine {
             ));
         }
 
-        // Agents with different cluster names never merge, so they may share seeds.
         let seeds = seeds(snapshot).ok_or("no provider has listed a seed yet")?;
         // `shared_seed` finds a seed that has answered under the stored cluster name and this gossip key, or one that
-        // has not answered but is a known address of the original cluster.
+        // has not answered but is a known address of the original cluster. Under another cluster name such a seed is
+        // harmless, because agents with different names never merge.
         let has_same_name =
             self.search.node.founding.cluster_name.as_ref() == Some(&config.cluster);
         if has_same_name && let Some(seed) = self.search.shared_seed(&seeds) {
