@@ -54,7 +54,7 @@ pub(super) async fn connect(
 }
 
 /// Builds the S3 client from the `AWS_*` variables and the resolved `access`. `needs_checksums` is true once the store
-/// has asked for checksums. Amazon's own S3 always gets them.
+/// has asked for checksums. Amazon's own S3 gets them unasked. `AWS_CHECKSUM_ALGORITHM` overrides the algorithm.
 fn s3(
     address: &BucketAddress,
     access: S3Access,
@@ -84,6 +84,7 @@ fn s3(
         check_endpoint(endpoint)
             .map_err(|rule| Failure::Other(format!("AWS_ENDPOINT_URL {rule}")))?;
         builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
+        // Plain HTTP needs no CA certificates, and loading them fails on a host that has none.
         options = options.with_no_system_certificates(endpoint.starts_with("http:"));
     }
     if let Some(path) = &access.ca_bundle {

@@ -97,8 +97,8 @@ impl KeyFile {
         Ok(found)
     }
 
-    /// Returns the error for a missing key. The fix depends on whether there is no key file, one that a command names,
-    /// or the secrets of a host.
+    /// Returns the error for a missing key. The fix depends on whether there is no key file, a command's key file, or
+    /// any other: the agent's own key file, or a command's `--secrets`.
     fn describe_missing_key(&self, id: Option<&str>) -> String {
         let needed = match id {
             Some(id) => format!("the backup key {id}…"),

@@ -101,8 +101,8 @@ fn newest_per_period<'a>(
 }
 
 /// Returns true if the cluster has run for the whole retention period since `backup`. The time is measured by counting
-/// the other days, or hours for a retention of up to a day, in which a later backup among `good` was taken. Final
-/// backups do not count.
+/// the other days, or hours for a retention of up to a day, in which a later backup among `good` was taken from a
+/// running server. `backup` itself may be final.
 fn is_outlived(backup: &Backup, good: &[&Backup], retention_ms: u64) -> bool {
     let period_ms = if retention_ms > DAY_MS {
         DAY_MS

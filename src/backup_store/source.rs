@@ -46,8 +46,9 @@ enum Contents {
 }
 
 impl RestoreSource {
-    /// Opens the backup `id`, or else the one that a recovery would choose: the most advanced intact backup of the
-    /// newest recorded generation of the cluster that has one. A source that is a single snapshot accepts no `id`.
+    /// Opens the backup `id`, or else the one that a recovery would choose. That comes from the newest recorded
+    /// generation that has an intact backup, and is its last backup of a running server or a more advanced final one.
+    /// A source that is a single snapshot accepts no `id`.
     pub(crate) async fn open(
         &self,
         cluster: &ClusterName,

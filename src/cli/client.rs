@@ -395,7 +395,8 @@ impl Client {
     ) -> Result<RawApiResponse, ClientError> {
         let within = wait.saturating_add(RESPONSE_TIMEOUT);
         let response = async {
-            // Only a `PUT` request reuses an idle connection, and only if this client keeps one.
+            // Only the periodic `PUT` reports of `exec` reuse a connection. A report that fails on it is not retried
+            // here, because the next one follows.
             let keep_alive = if method == Method::PUT {
                 self.keep_alive.as_ref()
             } else {

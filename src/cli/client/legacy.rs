@@ -14,7 +14,8 @@ const OPTIONAL_KEYS: [&str; 2] = ["look", "server_id"];
 const OPTIONAL_FIELDS: [&str; 4] = ["begun", "group", "starts", "unwritten"];
 
 /// Rewrites a request for an older agent, whose error message `detail` names an unknown query key or JSON field.
-/// Returns the path and body without that key or field, or `None` if omitting it would change the request's meaning.
+/// Returns the path without any of the optional keys, or the body without that field. Returns `None` if the named one
+/// is absent, or if omitting it would change the request's meaning.
 pub(super) fn strip_unsupported(path: &str, body: &Bytes, detail: &str) -> Option<(String, Bytes)> {
     let (route, query) = path.split_once('?').unwrap_or((path, ""));
 

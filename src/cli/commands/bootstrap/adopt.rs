@@ -45,7 +45,8 @@ pub(crate) struct AdoptArgs {
     yes: bool,
 }
 
-/// Runs `bootstrap adopt`, which registers existing servers as the voters of a cluster, after confirmation.
+/// Runs `bootstrap adopt`, which registers existing servers as the voters of a cluster, after confirmation. They are
+/// those that `--voter` names, or else all live servers.
 pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let client = args.at.client()?;
     let members: api::Members = client.get_json("/v1/members").await?;
@@ -74,7 +75,7 @@ pub(crate) async fn run(mut args: AdoptArgs, output: &mut Output<'_>) -> Result<
         driver.group = announced_cluster_name(&selected);
     }
 
-    // The servers' settings are checked only at the first adoption.
+    // The settings are checked only at the first adoption, which is when the agents begin to manage the servers.
     let known = decision.cluster_id;
     let must_check = known.is_none() && !args.skip_checks;
     if must_check && let Some(problems) = find_problems(&selected) {

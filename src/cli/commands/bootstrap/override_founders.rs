@@ -146,7 +146,8 @@ fn print_missing_founders(
 }
 
 /// Prints the state of an override. The outcome is `Done` if all founders have accepted it or only need the command
-/// repeated on their nodes. Otherwise it is `Failed` if any has replied without accepting, or else `TimedOut`.
+/// repeated on their nodes. Otherwise it is `Failed` if any has replied without accepting, even if only to ask for
+/// that repetition, and `TimedOut` if all the missing ones are silent.
 fn report_override_result(
     response: &OverrideResponse,
     output: &mut Output<'_>,
