@@ -79,8 +79,8 @@ pub(super) enum TimerEvent {
 pub(super) struct SyncScheduleId(pub(super) u32);
 
 impl TimerEvent {
-    /// Returns the order in which timers that are due at the same instant run, lowest first. The SWIM engine requires
-    /// that a probe's ack timeout runs before the next probe starts, even if both timers are late.
+    /// Breaks ties between timers with exactly the same deadline, lowest first. Other timers run in the order of their
+    /// deadlines, even when late. The SWIM engine requires that a probe's ack timeout runs before the next probe.
     fn priority(&self) -> u8 {
         match self {
             Self::Swim(SwimTimer::AckTimeout { .. }) => 0,

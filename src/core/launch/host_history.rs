@@ -95,6 +95,7 @@ pub struct HostHistory {
     refused: Option<(Instant, Obstacle)>,
     /// The reason why the latest request to remove the local server was not carried out.
     pub leave_obstacle: Option<(Instant, String)>,
+    /// The time at which this host will be terminated, if that has been announced.
     pub deadline: Option<Instant>,
 }
 

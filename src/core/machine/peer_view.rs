@@ -97,7 +97,8 @@ pub(super) struct SeedWaitPolicy {
 
 impl SeedWaitPolicy {
     /// Returns the unresponsive seeds that must be tried over TCP before a bootstrap. Each comes with a time: only a
-    /// connection attempt that finishes after it counts.
+    /// connection attempt that finishes after it counts. With more than `MAX_CHECKED_SEEDS`, the connections could use
+    /// up the open streams, so none is returned, and only the regular join attempts contact them.
     ///
     /// Each seed is tried when it is first listed, and again after 70 % of the seed timeout in case its agent was
     /// restarting. The remaining 30 % covers a connection timeout, so a dead seed does not delay the bootstrap further.

@@ -197,7 +197,8 @@ impl Machine {
         self.publish_metadata(self.gossip.own_metadata().clone(), now);
     }
 
-    /// Publishes `metadata` with the merged tags. While it is too large, the operator's largest tags are left out.
+    /// Publishes `metadata` with the merged tags. While it is too large, tags are left out, the longest value first.
+    /// The zone and the agent's own reserved tags are essential, and go last.
     ///
     /// Bootstrap is told if the endpoints or the zone have changed. If the metadata is too large even without any tag,
     /// nothing is published.

@@ -66,6 +66,7 @@ pub(super) fn view<'a>(
 ) -> Option<SuccessionView<'a>> {
     let cluster = bootstrap.cluster()?;
 
+    // Once the succession has a list, this finds a voter list from the server of any trusted node, or of a successor.
     let is_listed_by_successor = succession
         .voters(cluster.id)
         .is_some_and(|voters| bootstrap.voters_listed_by(voters).is_some());

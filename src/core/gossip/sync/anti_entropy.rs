@@ -261,8 +261,8 @@ pub(crate) fn spare_rumour_capacity(backlog: Backlog) -> usize {
         .min(FULL_BACKLOG.items.saturating_sub(backlog.items))
 }
 
-/// Compares the sorted hashes of a peer's member entries with the local member table, and returns which entries each
-/// side lacks.
+/// Compares the sorted hashes of a peer's member entries with the local member table, and returns one batch of the
+/// entries that the peer is `lacking`, and the hashes of all that are `wanted` here, to be fetched in batches.
 ///
 /// The order of the result depends on this node's id, `me`. If all nodes fetched entries in the same order, they would
 /// all lack the same remainder, and would have to fetch it from the one or two nodes that have it.

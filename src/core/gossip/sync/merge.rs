@@ -119,7 +119,7 @@ fn decide_merge(theirs: &MemberState, ours: Option<&MemberState>) -> MergeDecisi
                 SwimStatus::Suspect,
             ))
         }
-        // The member is already suspect here, and a peer's list alone never marks it as failed.
+        // The member is already suspect here, and within one generation a peer's list alone never marks it as failed.
         (SwimStatus::Down, SwimStatus::Suspect) => MergeDecision::Ignore,
         // Both entries are active or both are down. The SWIM engine decides between them by incarnation.
         _ => MergeDecision::Apply(*theirs),
