@@ -131,7 +131,8 @@ impl LocalCertificates {
     }
 }
 
-/// Renews the agent's certificate if that is due, but only from a CA that the local server accepts.
+/// Renews the agent's certificate if that is due. The CA file signs only if it is usable and the local server accepts
+/// it. Otherwise the CA that last signed in this process goes on signing, if there is one.
 ///
 /// `served` is the chain that the local server presents, which the CA must cover. If it is empty, the CA must be
 /// trusted by the CAs that were stored with the agent's current certificate, unless that is missing or not valid now.
@@ -260,6 +261,8 @@ impl CertificateWatch {
             .is_some_and(|server| server.answers);
 
         // Automatic TLS has one certificate for both ports, but before its first leader, etcd serves only its peers.
+        // Otherwise the peer port may have TLS even if the client port has none. A known chain is then probed again, so
+        // that it is dropped once the server is gone.
         let needs_peer = if is_automatic {
             !self.presented.contains_key(SERVER)
         } else {

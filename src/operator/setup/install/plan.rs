@@ -336,8 +336,8 @@ fn check_chronik(host: &HostState) -> Result<bool, String> {
     Ok(host.data == DataState::Identified)
 }
 
-/// Accepts only the installed secrets or a later step of their rotation. Steps can be skipped only if `secrets continue` took
-/// them, because the other hosts have then moved on.
+/// Accepts only the installed secrets or a later step of their rotation. A host may skip steps if the file's history
+/// lists its secrets as retired, or its gossip key as being replaced, because the other hosts have then moved on.
 fn check_secrets(secrets: &Secrets, host: &HostState) -> Result<(), String> {
     let revision = secrets.history.revision;
     let installed_history = host.text(GOSSIP_KEY).and_then(History::find);
@@ -504,8 +504,8 @@ fn files(request: &Request<'_>, config: &str, host: &HostState) -> Vec<(&'static
     let environment = "# Credentials for the store and the providers, as NAME=VALUE.\n";
     files.push(kept(ENVIRONMENT, environment, FOR_AGENT));
 
-    // An existing drop-in is kept only on a configured host. It is written before the config file, because the host
-    // counts as configured once that file exists.
+    // An existing drop-in is kept only on a configured host. It is written before the config file, because a host
+    // that already has the server's unit counts as configured once that file exists.
     if host.server == Server::Etcd {
         let drop_in = agent_drop_in(host);
         if host.is_configured() {

@@ -148,7 +148,8 @@ pub(crate) fn advance(file: &Secrets, step: NextStep) -> Result<Secrets, String>
     Ok(next)
 }
 
-/// Makes `next`, a copy of `file`, encrypt with the new gossip and backup keys.
+/// Makes `next`, a copy of `file`, encrypt with the new gossip and backup keys. A new CA needs no switch, because it
+/// signs from `begin` on.
 fn switch_to_new_keys(file: &Secrets, next: &mut Secrets) -> Result<(), String> {
     let is_old = |secret, id: String| file.history.replacing.contains(&(secret, id));
 
@@ -178,10 +179,10 @@ fn switch_to_new_keys(file: &Secrets, next: &mut Secrets) -> Result<(), String> 
     Ok(())
 }
 
-/// Compares the hosts with the file. `without` excuses any host but a running voter that is seen to lag.
+/// Compares the hosts with the file. Each host that differs either blocks the rotation or is skipped.
 ///
-/// A host that is down is skipped if it is no voter, or if `without` names it and most voters are up. Any other host
-/// that differs is skipped only if `without` names it, and it is no voter or its secrets are unknown.
+/// One that is down and not `Ahead` is skipped if it is no voter, or if `without` names it and most voters are up. Any
+/// other is skipped only if `without` names it, and it is no voter or its secrets are unknown.
 pub(crate) fn survey(
     file: &Secrets,
     scope: &BTreeSet<Secret>,
