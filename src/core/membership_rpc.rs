@@ -396,7 +396,8 @@ impl MembershipRpc {
             .push_back((from, MembershipRpcMessage::SurveyResponse(response)));
     }
 
-    /// Builds the report on the local server, and on the nodes that `request` asks about.
+    /// Builds the report on the local server, and on the nodes that `request` asks about: which of them are inactive in
+    /// gossip, and the result of this agent's last probe of each active one (`ways`).
     fn status_report(
         &self,
         to: NodeId,

@@ -336,6 +336,7 @@ impl Planner {
         let mut update = self.update(inputs, inputs.shared.history.clone());
         let mut step = None;
         if let Some(intended) = choice.intended {
+            // This describes `due` even if a request was chosen. It is only logged, for a removal with a repair cause.
             let waited = due.map_or(Duration::ZERO, |due| {
                 now.saturating_duration_since(due.since)
             });
@@ -720,8 +721,9 @@ impl Planner {
             };
         }
 
-        // A requested change whose command has been interrupted comes before any automatic one. It is resumed only if
-        // the cluster has a gossip key, and no request has come for `RESUME_DELAY`.
+        // A requested change whose command has been interrupted comes before any automatic one. It is resumed once no
+        // request has come for `RESUME_DELAY`, and only with a gossip key, which authenticates the history that records
+        // it.
         let has_command_stopped = inputs.now >= requested_at + intent::RESUME_DELAY;
         let resumed = if has_command_stopped && inputs.desired.has_gossip_key {
             requests::resume(&mut self.decider, inputs, observation)
@@ -757,7 +759,8 @@ impl Planner {
             return may_reuse_id && has_lost_data;
         }
 
-        // No other change waits here, not even a swap (`RemoveAndPromote`).
+        // No other change waits here, not even a swap (`RemoveAndPromote`), which promotes a caught-up learner in the
+        // same step.
         let Change::Remove(removed, _) = change else {
             return false;
         };
@@ -803,7 +806,8 @@ impl Planner {
             BTreeSet::new()
         };
 
-        // A member that could not be checked counts as up here, so that it is not removed along with a dead voter.
+        // Some servers cannot forget one dead voter without forgetting all, so `also_gone` lists those that may go too.
+        // A member that could not be checked counts as up here, so that it is not among them.
         let optimistic = self.decider.facts.safeguards.assume_up(observation);
         PlannedChange {
             also_gone: self
@@ -951,8 +955,9 @@ fn automatic(scheduled: &Scheduled) -> Intended {
         change: candidate.change.clone(),
         cause: candidate.cause().map_or(routine_cause, RepairCause::code),
         requester: None,
+        // `replacement` is the name of the incoming server. `replaces` is the id of the outgoing member, which the
+        // whole repair removes even if this step only adds its successor.
         replacement: candidate.replacement.clone(),
-        // This is the voter that the whole repair removes, even if this step only adds its successor.
         replaces: candidate
             .removes
             .as_ref()

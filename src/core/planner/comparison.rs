@@ -318,12 +318,13 @@ impl Comparator {
         is_outdated || has_new_member
     }
 
-    /// Takes the hashes of a pass that has ended. If they are conclusive, they become the result, unless they cover
-    /// fewer than two members or would hide a known difference. Otherwise, they are kept for the next pass to confirm.
-    /// `caught_up` holds the members that had applied the log entries which the previous pass saw when this one
-    /// started.
+    /// Takes the hashes of a pass that has ended. Inconclusive ones are kept for the next pass to confirm. Conclusive
+    /// ones become the result, or are discarded if they cover fewer than two members or would hide a known difference.
+    ///
+    /// `caught_up` holds the members that, at the start of this pass, had applied all that the previous pass saw.
     fn evaluate(&mut self, hashes: &Hashes, caught_up: &BTreeSet<ServerId>, round: &Round<'_>) {
         let previous = self.unconfirmed.take();
+        // A pass is quiet if the local server's revision did not change during it.
         let is_repeat =
             hashes.is_quiet && previous.as_ref().is_some_and(|pass| pass.hashes == *hashes);
 

@@ -305,8 +305,8 @@ impl<'a> Observer<'a> {
     }
 
     /// Completes a pinned placement, which is only the local server's view. Members that are down are no longer counted
-    /// as current, and members that may hold groups unknown to the local server are added to `unlisted`. A member holds
-    /// nothing only if its own agent says so, because a server accepts new data without the others.
+    /// as current, and members that may hold groups unknown to the local server are added to `unlisted`. A server
+    /// accepts new data without the others, so its absence from the local list does not show that it is empty.
     pub(super) fn pinned_placement(&self, observation: &ClusterObservation) -> Placement<ServerId> {
         let members = &observation.list.members;
         let mut placement = self.evidence.placement.clone();
@@ -331,7 +331,8 @@ impl<'a> Observer<'a> {
                 continue;
             }
 
-            // A member that cannot say what it holds, and is assigned no known group, may hold unknown ones.
+            // This member cannot say what it holds. If it holds a known group, the rules judge its removal by that
+            // group. Otherwise, it is unlisted, unless no group is known at all and its agent announces no data.
             let is_known_empty = placement.groups.is_empty() && self.announces_no_data(member);
             let holds_known_group = placement
                 .groups
@@ -598,7 +599,8 @@ impl<'a> Observer<'a> {
     }
 
     /// Returns whether an agent is alive according to gossip, in which a suspect still counts as alive. An absent agent
-    /// is `AwayForAll` if the live agents of all other voters confirm its absence, and otherwise `AwayForSome`.
+    /// is `AwayForAll` if each other voter's agent that is alive has confirmed its absence, even if there is no such
+    /// agent, and otherwise `AwayForSome`.
     fn liveness(&self, node: NodeId) -> AgentLiveness {
         if node == self.inputs.me {
             return AgentLiveness::Alive;

@@ -178,8 +178,8 @@ impl Progress {
         progress.record_judgement(state, member.is_voter, now);
 
         // A current member is promotable if it shows that it follows the leader: by an index or, if this kind of server
-        // has none, by its agent's report on whether it knows a leader. A server that promotes itself is never
-        // promotable by the agents.
+        // has none, by any report of its agent on it. Even "no leader" counts, because some servers never name the
+        // leader on a learner. A server that promotes itself is never promotable by the agents.
         let abilities = inputs.server.abilities;
         let reports_only_leader = abilities.is_progress_unknown() && knows_leader.is_some();
         let follows = progress.applied.is_some() || reports_only_leader;
@@ -237,8 +237,9 @@ impl Progress {
         Some(self.members.get(id)?.applied?.index)
     }
 
-    /// Returns true once a majority of the other voters is current and has applied an entry from after the decision to
-    /// remove `voter`. Being current is not enough, because a disk may have hung within the last [`MAX_LAG`].
+    /// Returns true once a majority of the other voters is current and has shown progress since the decision to remove
+    /// `voter`. Being current is not enough, because a disk may have hung within the last [`MAX_LAG`]. The proof is
+    /// a later log entry, except where there is no such entry or no index to compare.
     ///
     /// The first call for `voter` counts as the decision, and so does the first one after [`PROOF_LIFETIME`] has
     /// passed.
@@ -629,6 +630,7 @@ fn judge_without_index(
     let has_just_returned = progress
         .acknowledged_since
         .is_some_and(|at| age(at) < STABLE_PERIOD);
+    // A server acknowledges the leader before it has caught up, so an index that its agent can report is awaited.
     let may_be_catching_up = !was_current && (owes_index(member, inputs) || has_just_returned);
     if member.is_voter && follows_leader && !may_be_catching_up {
         MemberState::Current

@@ -262,8 +262,8 @@ impl Recorder<'_> {
     }
 
     /// Returns true if the last completed change, ignoring added learners, came after `size` was recorded and was meant
-    /// to change the number of voters. A step of a replacement is not. The exception is the addition in a takeover (an
-    /// empty server gets a listed voter's ordinal), whose record looks like that of `voters add`.
+    /// to change the number of voters. A step of a replacement is not. With `--voters`, a requested takeover (an empty
+    /// server gets a listed voter's ordinal) still gives true, because the record of its addition has no `replaces`.
     fn was_resized_deliberately(&self, size: SizeRecord) -> bool {
         let mut done = self.history.done();
         let Some(last) = done.rfind(|record| record.action != ChangeAction::AddLearner) else {
