@@ -225,7 +225,8 @@ async fn run_until_restart(
         () = reloader.serve(&handle) => return Err(AgentError::TaskEnded("configuration")),
     };
 
-    // A second one aborts it. After a signal, the process exits even if a reset has asked for a restart.
+    // A second one aborts it, unless it follows so closely that it counts as a duplicate. After a signal, the process
+    // exits even if a reset has asked for a restart.
     tokio::select! {
         ended = running => ended.map(|_| AgentExit::Left),
         () = signals.next_stop() => Err(AgentError::Aborted),
@@ -288,9 +289,9 @@ impl Agent {
 
     /// Builds an agent that is ready to run: locks the state directory, binds the sockets, loads the node's identity,
     /// and creates the state machine and the event loop. No task is started yet. If the stored state may be a copy of a
-    /// node on which a cluster may depend, the agent is built for quarantine, with a temporary id, a derived cluster
-    /// name and no server. `preferred` is the address that an earlier run in this process has chosen to advertise
-    /// instead of the default, if any.
+    /// node on which a cluster may depend, such as one that has voted or is a voter, the agent is built for quarantine,
+    /// with a temporary id, a derived cluster name and no server. `preferred` is the address that an earlier run in
+    /// this process has chosen to advertise instead of the default, if any.
     async fn bind_with(
         configuration: LiveConfig,
         preferred: Option<Advertised>,
@@ -386,8 +387,8 @@ impl Agent {
 
         // A driver polls its server. Without a driver, a crash is noticed by watching the server's ports.
         let crash_watch = driver.is_none().then(CrashWatch::default);
-        // This loads the voters that the agents have agreed on without a server, and starts that protocol in the
-        // machine.
+        // In a cluster that has no server, the agents agree on replacements of voters themselves. This loads their
+        // record and starts that protocol in the machine. An agent with `--server` only learns the outcome.
         let succession_store =
             SuccessionStore::open(&config, &mut machine, rng.next_u64(), started.instant);
         let inputs = EventLoopInputs {
@@ -655,7 +656,7 @@ fn choose_address(
     let stored_node = state.node().ok().flatten();
     let is_configured = stored_node.is_some_and(|node| is_configured(&node));
     // The previous address is kept if this host still has it. One that other hosts are unlikely to reach is kept only
-    // if a cluster's configuration may name it.
+    // if a cluster's configuration may name it, and a loopback address never.
     let kept = advertise::keep_previous(previous, is_configured, bound, interfaces);
     Ok(kept.unwrap_or(default))
 }
@@ -797,7 +798,7 @@ enum StateOnDisk {
 
 /// Saves this run's start timestamp to disk, before any other node can learn of it. If the stored state is unreadable,
 /// or is held in quarantine as a possible copy, it is left untouched and the node runs under a temporary id. A copy
-/// that is not held (`is_copy`) is loaded and saved like any other state.
+/// that is not held (`is_copy`) is used, normally under a new key and id.
 fn load_startup_state(
     state: &StateDir,
     config: &Config,
@@ -831,7 +832,8 @@ fn load_startup_state(
     let previous_epoch = stored.as_ref().map(|node| node.epoch);
     let epoch = Epoch::next(previous_epoch, unix_ms);
     let founding = match stored {
-        // A copy gets a new key and id, unless a cluster may depend on the stored ones.
+        // A copy keeps its key and id if a cluster may depend on them. Such a copy is not held in quarantine if it runs
+        // in the place that its state records, as after a restore on the same host.
         Some(node) if is_copy => renew_copied_identity(node.founding, state, config)?,
         Some(node) => node.founding,
         None => BootstrapRecord::blank(new_key()),

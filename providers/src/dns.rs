@@ -117,8 +117,8 @@ impl Provider {
             }
         }
 
-        // Every name has failed, so the result is an error. If all were merely not found, it may get a hint that the
-        // search list was not tried.
+        // Every name has failed, and `combine_errors` always returns `Err`. That is `NotFound` if each answer was
+        // NXDOMAIN or NODATA, and may then get a hint that the search list was not tried.
         search_list::combine_errors(errors).map_err(|error| match (error, conf) {
             (DnsLookupError::NotFound(message), Some(conf)) => {
                 search_list::add_search_hint(message, query.name(), *search_mode, conf)

@@ -62,9 +62,9 @@ const MAX_DATAGRAMS_BEFORE_TIMERS: usize = 2_048;
 /// Time that one event loop iteration may spend on commands and TCP frames, so that a flood of them cannot delay
 /// waiting clients. The limit is checked between inputs, so a very large frame can overrun it by 10 ms.
 const INPUT_TIME_PER_ITERATION: Duration = Duration::from_millis(2);
-/// Minimum and maximum time that one event loop iteration may spend on UDP datagrams. Within these bounds, datagrams
-/// get as much time as all other input took in the previous iteration. Heavy TCP traffic thus leaves half of the time
-/// for failure detection.
+/// Minimum and maximum time, from the start of an event loop iteration, after which it stops reading UDP datagrams.
+/// Within these bounds, that is as long as all other input took in the previous iteration, so that heavy TCP traffic
+/// leaves time for failure detection.
 const DATAGRAM_TIME_PER_ITERATION: (Duration, Duration) =
     (Duration::from_millis(2), Duration::from_millis(10));
 /// Time that one event loop iteration may spend on starting outgoing TCP requests. At least one is always started; any
@@ -312,7 +312,7 @@ impl EventLoop {
         self.inputs.succession_store.wait_for_write().await;
         self.replies.leave_announced();
 
-        // A reset has stored a new identity. It leads to a restart even if `stop` has fired.
+        // A reset has stored a new identity. It is reported even if `stop` has fired, but the process then still exits.
         if self.persister.is_reset() {
             AgentExit::StartOver
         } else if self.leaving.is_moving {
@@ -371,8 +371,8 @@ impl EventLoop {
 
         self.handle_frames(now);
 
-        // The next iteration reads datagrams until it has lasted as long as all other input took in this one, within
-        // fixed bounds.
+        // The next limit for datagrams is the time that all other input took in this iteration, within fixed bounds. It
+        // counts from the start of the iteration, so the input that is handled before the datagrams uses it up too.
         let other_input_time = now.elapsed().saturating_sub(datagram_time);
         let (min_time, max_time) = DATAGRAM_TIME_PER_ITERATION;
         intake.time_limit = other_input_time.clamp(min_time, max_time);
@@ -430,7 +430,7 @@ impl EventLoop {
             }
             WakeReason::Refresh => self.publisher.refresh(now),
             WakeReason::Command(command) => self.handle_command(command, now),
-            // The planner of membership changes updates the planners' shared state, and starts a survey of the agents.
+            // Each message from the planner of membership changes both updates the shared state and starts a survey.
             WakeReason::Planner(message) => {
                 self.rpc_router
                     .handle_planner_message(*message, &mut self.machine, now)
@@ -552,8 +552,8 @@ impl EventLoop {
     }
 
     /// Passes the result of a poll of the local server to the state machine, and publishes it. `is_silent` is true if
-    /// the server has failed several polls in a row, or is in the wrong cluster, and marks it as down. `voter_list` has
-    /// the voters as the server reports them.
+    /// the server has failed several polls in a row, has failed one and closed its port, or is in the wrong cluster,
+    /// and marks it as down. `voter_list` has the server's voters if they keep differing from the agent's.
     fn handle_poll(
         &mut self,
         status: PolledServerStatus,
@@ -863,7 +863,7 @@ impl EventLoop {
             // bootstrap state depends on the current one.
             Event::ForeignLife(_) => self.renew_key(),
             // A running agent has this node's id. The one that started later stops gossiping, and `stopped` is true if
-            // that is this one.
+            // that is this one. The key is no longer unique to either, so each takes a new one if its state allows.
             Event::DuplicateId { addr, stopped } => {
                 tracing::error!(other = %addr, stopped, "{}", Reason::DuplicateId { addr });
                 self.renew_key();

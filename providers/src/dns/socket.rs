@@ -126,8 +126,8 @@ impl DnsUdpSocket for ConnectedSocket {
 }
 
 /// Repairs two kinds of DNS response that hickory would reject: an error response without a question section, and a
-/// response longer than `limit`. The result keeps the response's id and flags, has the question of `query`, and has no
-/// records. An oversized response is also marked as truncated. Any other response is returned unchanged.
+/// response longer than `limit`. The result is `query` with the response's id and flags, so it has no answer records.
+/// An oversized response is also marked as truncated. Any other response is returned unchanged.
 pub(crate) fn normalize(mut response: Vec<u8>, query: &[u8], limit: usize) -> Vec<u8> {
     // The header starts with the id, the flags and the number of questions, two bytes each (RFC 1035, 4.1.1).
     const ID_AND_FLAGS: usize = 4;

@@ -175,7 +175,8 @@ fn candidate_hints(
     let may_be_tag = match similar_key {
         // A second tag, as in `tag_key2`.
         Some(similar_key) => similar_key.starts_with("tag_"),
-        // The only tag, written as `role=server`.
+        // The only tag, written as `role=server` instead of `tag.role=server`. A key that begins with `-` looks like a
+        // command-line flag instead.
         None => {
             let has_tag = given.iter().any(|pair| pair.key.starts_with("tag"));
             !has_tag && !key.starts_with('-')

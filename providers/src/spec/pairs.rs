@@ -131,6 +131,7 @@ pub(crate) fn parse_spec(text: &str) -> Result<Vec<Pair>, SpecSyntaxError> {
     }
 
     // Neither reading gives a spec. The first one applies if the opening quote belongs to a key, as in `"tag.a b"=c`.
+    // If the text parses as written, that is so unless the quote is a typographic one, which cannot quote a key.
     let is_key_quoted = match &as_written {
         Ok(_) => text.trim().starts_with(['"', '\'']),
         Err(error) => !error.before.is_empty(),
