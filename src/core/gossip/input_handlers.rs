@@ -116,9 +116,9 @@ impl Gossip {
     fn process_swim_datagram(&mut self, from: SocketAddr, datagram: &Datagram<'_>, now: Instant) {
         let payload = &datagram.opened.payload;
         let me = self.parts.swim.me();
-        // `packet` is `None` or `Some(Err(_))` if the payload is malformed, and `Some(Ok(None))` if it is not addressed
-        // to this node's current identity.
-        // On the wire, the destination is only a checksum. `restore` checks it and puts the full identity back.
+        // On the wire, the destination is only a checksum. `restore` puts the full identity back, or returns an empty
+        // message if the checksum is not that of this node's current identity. `packet` is then `Some(Ok(None))`. It is
+        // `None` or `Some(Err(_))` if the payload is malformed.
         let message = restore(payload, &me);
         let packet = message.as_deref().map(SwimPacket::open);
 
@@ -596,6 +596,7 @@ impl Gossip {
             return;
         }
         if purpose == DialPurpose::DuplicateCheck {
+            // `out` is dropped here. It can hold only the early dials of other seeds from `record_cluster`.
             let response = ended.response.ok();
             self.parts.handle_proof(to, response.as_ref(), now);
             return;

@@ -35,7 +35,8 @@ impl LinkRtts {
             self.links.clear();
         }
 
-        // As in RFC 6298, a new sample has a weight of 1/8 in the mean and 1/4 in the deviation.
+        // As in RFC 6298, a new sample has a weight of 1/8 in the mean and 1/4 in the deviation. The first deviation is
+        // smaller than the RFC's, so that the first bound is 1.5 round trips instead of 3.
         let estimate = match self.links.get(&to) {
             Some(old) => Estimate {
                 mean: (old.mean * 7 + rtt) / 8,

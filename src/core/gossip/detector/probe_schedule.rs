@@ -32,8 +32,8 @@ pub(crate) fn probe_target(context: &GossipContext<'_>) -> Option<Peer> {
 
 /// Returns the member of another datacenter that this node should probe in the current period, if any.
 ///
-/// A member with many neighbours is watched by them, so it is rarely probed from outside. The only member of a
-/// datacenter is probed in every period.
+/// Probes between two large datacenters are rare, because their members watch their own neighbours. If either
+/// datacenter has only one member, every scheduled probe is sent.
 pub(super) fn remote_probe_target(context: &GossipContext<'_>, rng: &mut StdRng) -> Option<Peer> {
     let own = context.members.own_datacenter();
     // A node without a datacenter treats every member as local, so the regular probes cover them all.
@@ -122,7 +122,8 @@ pub(crate) fn schedule_next_probe(
     if round_trip <= context.timing.probe_rtt {
         timers.bring_forward(is_probe, next_probe);
     }
-    // The ack timeout and the next probe get one deadline, no earlier than `next_probe`, which saves a wake-up.
+    // The ack timeout and the next probe get one deadline, which saves a wake-up. It is `next_probe` plus a random part
+    // of `spread`, unless one of them is due later already.
     timers.postpone(is_probe, next_probe, spread);
 
     // While no member has failed, run the check for missing members now, to save it a separate wake-up.

@@ -211,7 +211,8 @@ impl Sweeps {
         true
     }
 
-    /// Returns the members to probe now, or `None` if the sweep has ended and needs no further round.
+    /// Returns the members to probe now, or `None` if the sweep has ended and needs no further round. A member may be
+    /// listed twice, and is then probed once.
     ///
     /// `room` limits those that are not voters. `is_pending` tells which are already being probed or suspected.
     pub(super) fn next_round(

@@ -152,8 +152,8 @@ impl<'a> SwimPacket<'a> {
 
         let bytes = match self.items {
             Some(items) => self.encode_with(&kept, items),
-            // An update is malformed, so the engine will reject the message. Its other updates are not acted on here
-            // either.
+            // An update is malformed, so the engine will reject the message. Its declarations and unproven updates are
+            // ignored too. The kept updates before the malformed one are still listed in `affected` and `updates`.
             None => {
                 declarations.clear();
                 has_unproven = false;

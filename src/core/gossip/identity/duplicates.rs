@@ -95,7 +95,8 @@ impl DuplicateTracker {
 
     /// Decides how to react when another process with this node's key announces a later start timestamp (epoch).
     /// Normally this node raises its own epoch above it. If the other process then raises its epoch again, this node
-    /// does not react for the duration `quiet`, because the two would otherwise outbid each other forever.
+    /// keeps its own, because the two would otherwise outbid each other forever. It outbids that process again only
+    /// after a period of `quiet` in which the other epoch has not risen.
     pub(crate) fn resolve_conflict(
         &mut self,
         instance: u64,

@@ -184,7 +184,8 @@ impl GossipComponents {
 
     /// Restarts the SWIM engine under the new identity `me`, so that this node can rejoin the cluster. The engine
     /// starts with the members that are active now, plus those from the `other_side` of a partition. Members that this
-    /// node had marked as failed are dropped, because they may only have been unreachable.
+    /// node had marked as failed are dropped, because they may only have been unreachable. One that `other_side` lists
+    /// as down, and that is active on neither side, is added as down.
     pub(crate) fn renew(
         &mut self,
         me: Peer,
