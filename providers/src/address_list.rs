@@ -98,6 +98,7 @@ impl ParsedAddressList {
                 return Ok(list);
             }
         } else {
+            // A list that is not JSON may be in brackets too, as in `[a, b]`.
             for (line, number) in address::without_brackets(&text).lines().zip(1..) {
                 list.add_line(line, number);
                 if list.is_truncated {

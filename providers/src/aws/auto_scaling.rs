@@ -81,7 +81,7 @@ impl AutoScaling {
         })
     }
 
-    /// Looks up at most 50 instances by id, or with `None` those of all groups in the region.
+    /// Looks up instances by id, or with `None` those of all groups in the region. The caller must pass at most 50 ids.
     pub(super) async fn instances(
         &self,
         ids: Option<Vec<String>>,
@@ -124,6 +124,7 @@ impl AutoScaling {
             return Ok(GroupState::Changing);
         };
 
+        // This API does not show whether a shift away from a zone is active, so a group that allows one may be in one.
         if let Some(policy) = group.availability_zone_impairment_policy()
             && policy.zonal_shift_enabled() != Some(false)
         {

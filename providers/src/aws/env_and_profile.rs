@@ -198,7 +198,8 @@ impl Settings {
             }
 
             // The chain ends here. These two sources are left to the SDK, and take precedence over a login and a
-            // command.
+            // command. Unlike in the SDK, those in turn take precedence over a source profile's access keys, and a
+            // `role_arn` in this last profile is not assumed after a command.
             let has_key = |key: &str| profile.get(key).is_some();
             if has_key("web_identity_token_file") || has_key("credential_source") {
                 return None;

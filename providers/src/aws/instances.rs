@@ -71,7 +71,8 @@ pub(crate) async fn list(
         }
 
         // The paginator stops silently at a repeated token, and does not notice a longer cycle. Unlike a failed page,
-        // either case returns the instances read so far, with a warning.
+        // either case returns the instances read so far. The warning lacks the `PARTIAL` prefix, so the caller takes
+        // them for the whole list.
         if let Some(token) = page.next_token.filter(|token| !token.is_empty()) {
             let is_new = seen_tokens.insert(token);
             if !is_new {
@@ -247,7 +248,8 @@ pub(super) fn filters(spec: &Ec2InstanceFilter) -> Vec<Filter> {
 }
 
 impl Ec2InstanceListing {
-    /// Records the instance's addresses of type `addr_type`, or counts it as having none.
+    /// Records the instance's addresses of type `addr_type`, or counts it as having none. An address that another
+    /// instance has too is kept without a description.
     fn add(&mut self, instance: &Instance, addr_type: AddrType) {
         self.instances += 1;
 

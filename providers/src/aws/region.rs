@@ -170,7 +170,7 @@ async fn fetch_task_region(uri: &str) -> Result<Region, String> {
     parse_task_region(&String::from_utf8_lossy(&response))
 }
 
-/// Parses the region out of `{"TaskARN": "arn:aws:ecs:REGION:ACCOUNT:task/…"}`.
+/// Parses the region out of an HTTP response with the body `{"TaskARN": "arn:aws:ecs:REGION:ACCOUNT:task/…"}`.
 pub(super) fn parse_task_region(response: &str) -> Result<Region, String> {
     let (head, body) = response
         .split_once("\r\n\r\n")

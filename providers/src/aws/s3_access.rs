@@ -42,7 +42,8 @@ impl S3Access {
     ///
     /// # Errors
     /// Returns one line with the cause and its fix, if the CA bundle is unusable, there are no credentials, or Amazon
-    /// S3 is used and there is no valid region. For another server, a missing or invalid region becomes `us-east-1`.
+    /// S3 is used and no valid region is detected. For another server, `us-east-1` is used then. A given `region` is
+    /// not validated.
     pub async fn resolve(region: Option<&str>, endpoint: Option<&str>) -> Result<Self, String> {
         let service = Service::S3;
         let settings = Settings::read(None).await;

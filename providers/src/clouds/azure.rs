@@ -326,7 +326,8 @@ impl Cloud for Azure {
         }
     }
 
-    /// Reads the machine itself, because a list silently omits what the caller may not read.
+    /// Reads the machine itself, because a list silently omits what the caller may not read. The search for a moved
+    /// machine does need a list, so one that has moved to an unreadable group or another subscription counts as `Gone`.
     async fn presence(&self, api: &Api, id: &str) -> Result<Presence, ApiError> {
         let Some(MachineLocation { scope, path, vm_id }) = locate(api, id) else {
             return Ok(Presence::Unknown);

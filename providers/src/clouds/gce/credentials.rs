@@ -23,7 +23,8 @@ use crate::{
 
 const SCOPES: [&str; 1] = ["https://www.googleapis.com/auth/compute.readonly"];
 
-/// Returns the Application Default Credentials, or those in `file`.
+/// Returns the Application Default Credentials, or those in `file`. Of the types of file, only a service account key is
+/// limited to `SCOPES`; the others keep their default scopes.
 pub(super) fn find(file: Option<&Path>) -> Result<AccessTokenCredentials, String> {
     let built = match file.map(read_file).transpose()? {
         None => Builder::default()
