@@ -102,7 +102,8 @@ async fn send_to_leader(
             continue;
         }
 
-        // Only a dry run shows who leads: any other agent would refuse the ticket as unknown.
+        // Only a dry run shows who leads: any other agent would refuse the ticket as unknown. An agent that does not
+        // respond in time ends the search with `TimedOut`.
         let plan = send_to_agent(handle, &snapshot, voter, request, None).await?;
         if !plan.is_from_leader() {
             continue;

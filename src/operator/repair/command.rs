@@ -154,6 +154,7 @@ async fn execute_change(
                 continue;
             }
             // Retry: a replacement server that has just started with an empty directory is discovered within seconds.
+            // The deadline for an election also limits this wait.
             Err(ClientError::Refused {
                 status: 409,
                 detail,

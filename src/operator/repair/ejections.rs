@@ -59,8 +59,9 @@ pub(crate) async fn watch(handle: Handle, state_dir: PathBuf) -> Infallible {
 }
 
 /// If `eject` is stopping this agent, so that its server will start unchecked from now on, waits for up to
-/// `ANNOUNCEMENT_TIMEOUT` until the other agents have stored that. It records those that have not, and `eject` warns
-/// about them.
+/// `ANNOUNCEMENT_TIMEOUT` until the hosts that could begin a recovery have stored that: the live agents with a server
+/// and the voters, unless they are ejected too. It records those that have not, and `eject` warns about them. A failure
+/// to record them appears in the status.
 pub(crate) async fn announce(handle: Handle, state_dir: PathBuf) {
     if !Path::new(EJECTING).exists() {
         return;

@@ -694,14 +694,16 @@ impl Reconciler {
         }
 
         if last.is_some_and(|last| last.excludes(&server_id)) {
-            // The previous local server is gone, and a different one now responds at its address.
+            // The previous local server still counts as up, but one with another id now responds at its address. It is
+            // marked as down first, because a running server excludes the report of another.
             let is_unresponsive = true;
             self.handle
                 .see(self.status.clone(), is_unresponsive, None)
                 .await?;
         }
 
-        // `exec` compares this index with the end of the server's log, to detect data restored from a backup.
+        // `progress` chooses the log index to report, and `observe` resets it at the first response after a server's
+        // start. `exec` compares that index with the end of the server's log, to detect data restored from a backup.
         self.progress
             .observe(own_report, snapshot.founding.decision.reasons());
         let mut applied = None;

@@ -121,8 +121,8 @@ pub(super) struct RecordedServer {
 }
 
 impl RecordedServer {
-    /// Returns `None` unless `dir` holds a readable resume record and the data that it describes. The caller then needs
-    /// the agent's decision. It writes nothing to a volume that may be missing.
+    /// Returns `None` unless `dir` holds a readable resume record and the data that it describes. After `None`, the
+    /// caller needs the agent's decision. It writes nothing to a volume that may be missing.
     pub(super) fn open(
         dir: &Path,
         command: &[OsString],
@@ -154,7 +154,8 @@ impl RecordedServer {
             configuration.clone(),
             uses_defaults,
         )?;
-        // Opening may write to the directory, so data that a driver can read is looked for first.
+        // Opening may write to the directory, so data that a driver can read is looked for first. For any other kind of
+        // server, it writes only to `dir`, whose volume is present because the record was read from it.
         if location.is_inspected() && !location.has_data() {
             return Ok(None);
         }

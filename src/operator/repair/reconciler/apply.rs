@@ -448,6 +448,7 @@ impl ChangeApplier {
             poll,
             &self.handle.snapshot().membership,
         );
+        // The change was planned from this poll, which therefore lists its members. Only a joiner can be incomplete.
         let Some(change) = change else {
             return Err(self.refusal(
                 &"the member's agent announces no peer address: start it with --endpoint",
@@ -488,8 +489,8 @@ impl ChangeApplier {
         };
         let id = self.cluster_id.ok_or_else(no_successor)?;
 
-        // The successor displaces the voter that has its number. A shorter list would also drop a member without an
-        // agent.
+        // The successor displaces the voter that has its number. A shorter list would also drop a voter without an
+        // agent. The comparison assumes that every member votes, so a learner would cause the same refusal.
         let report = voter_list_with(joiner, id, None, observation);
         if report.voters.len() != observation.list.members.len() {
             return Err(self.refusal(&"another member has no agent: start one on its host"));

@@ -49,6 +49,7 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
             record_outlived(&handle, &config.state_dir, &mut stored).await;
         }
 
+        // A poll of a server that is managed through hooks need not name a leader, so its answer alone is enough.
         let is_leader_optional = kind.properties().is_status_optional;
         let serves = snapshot.server.as_ref().is_some_and(|server| {
             server.answers && (server.leader.is_some() || is_leader_optional)

@@ -61,6 +61,7 @@ impl Verifier<'_> {
         }
 
         let me = self.responding_member()?;
+        // After a takeover, this is the agent that has the number now. Without one, it may be this agent itself.
         let successor = self.agent_of(me)?;
         Some(format!(
             "{} still runs under the id {}, which {} has taken over, so writes to it are lost; \
@@ -224,6 +225,7 @@ impl Verifier<'_> {
             return Some((state, problem));
         }
         if other_owner.is_none() && is_foreign {
+            // `cluster_mismatch` always has a message for a foreign cluster.
             return Some((LocalServerState::WrongCluster, self.cluster_mismatch()?));
         }
 

@@ -251,8 +251,8 @@ fn known_agent<'a>(
     if kind == Kind::Hooks && holder.is_some() {
         return None;
     }
-    // The same holds for a member that is named after the forgotten agent's data, unless it is known to be up. A new
-    // server at the member's address would have another name, so it is not this member.
+    // `agent_by_name` returns that same `holder` if members are named after their data. Such a member stays with it
+    // too, unless it is known to be up: a new server at its address would have another name.
     if member.is_up != Some(true) && agent_by_name(kind, response, member, snapshot).is_some() {
         return None;
     }
@@ -327,7 +327,8 @@ fn agent_by_data(
     }
 
     // A server that is managed through hooks, and whose members have no numbers, may reuse a member's id. The holder
-    // then counts only while it is alive. Otherwise, the voter recorded at the member's address does.
+    // then counts only while it is alive. Otherwise, the result is the voter recorded at the member's address, whether
+    // or not it is alive, and `None` if there is none.
     let is_alive = |id: &NodeId| {
         snapshot
             .membership
