@@ -1,5 +1,5 @@
-//! Runs the preflight checks for `--check`: finds what would prevent the agent from starting now, without changing the
-//! host.
+//! Runs the preflight checks for `--check`: finds what would prevent the agent from starting now. The backup store is
+//! tried with a probe object, which is then deleted. Nothing else is changed.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
@@ -74,8 +74,8 @@ pub fn check_files(config: &Config) -> FileProblems {
     }
 
     for http in &config.http {
-        // The directory of a Unix socket must exist, unless it is the state directory or one of its parents, which the
-        // agent creates.
+        // A missing directory of a Unix socket is only a warning, because it may not exist until the agent starts. The
+        // agent itself creates the state directory and its parents.
         if let HttpAddr::Unix(path) = http
             && let Some(dir) = path.parent()
             && !config.state_dir.starts_with(dir)
@@ -291,9 +291,9 @@ fn backup_error(error: impl fmt::Display) -> String {
     format!("--backup: {error}")
 }
 
-/// Returns every problem with the state directory or the listen addresses that would prevent the agent from starting.
-/// If an agent is already running on that state directory, returns no problems: the ports are then expected to be in
-/// use.
+/// Returns the problems with the state directory or the listen addresses that would prevent the agent from starting.
+/// Of `--http`, only the first TCP address that fails is reported. If an agent is already running on that state
+/// directory, returns no problems: the ports are then expected to be in use.
 pub fn obstacles(config: &Config, interfaces: &[InterfaceAddr]) -> Vec<AgentError> {
     let mut problems: Vec<AgentError> = Vec::new();
     match StateDir::look(&config.state_dir) {
@@ -307,7 +307,7 @@ pub fn obstacles(config: &Config, interfaces: &[InterfaceAddr]) -> Vec<AgentErro
         problems.push(error.into());
     }
 
-    // The gossip address is tried before that of the metrics, but reported after it.
+    // No trial keeps its socket, so a clash between two of these addresses does not show here.
     let gossip = sockets::try_bind(advertise::bound_for(config.bind, interfaces));
     if let Some(addr) = config.flags.metrics
         && let Err(error) = http::try_bind_metrics(addr)

@@ -1,5 +1,5 @@
-//! Reads secrets from files, or from the environment for the path `env:NAME`. Rejects files that other users could read
-//! or modify.
+//! Reads secrets from files, or from the environment for the path `env:NAME`. Rejects files that anyone but the owner
+//! could modify, or that anyone outside the file's group could read.
 
 use std::{
     fs::{self, File},

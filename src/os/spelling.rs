@@ -44,7 +44,7 @@ pub(crate) fn ip_and_port(text: &str) -> Option<(IpAddr, Option<u16>)> {
     Some((addr.ip(), Some(0)))
 }
 
-/// Parses the address of a listener. `:PORT` and `*:PORT` mean every interface, as in Go. `default` completes an
+/// Parses the address of a listener. `:PORT` and `*:PORT` mean every IPv4 interface. `default` completes an
 /// address or a port that stands alone.
 pub(crate) fn listener(text: &str, default: SocketAddr) -> Option<SocketAddr> {
     // `authority` strips quotes, a trailing slash and an unencrypted scheme such as `http://`.

@@ -154,6 +154,7 @@ impl Finding {
                 "a spare cannot change its URL",
                 format!("once the voters have switched, let it join again, {MIGRATION}"),
             ),
+            // "It" is the server of `host`, which kept its plain URL so that `peer` could still connect to it.
             Self::PeerUnprepared(peer) => plain_peer(
                 &format!("{peer} did not serve TLS when it started"),
                 format!("when every member does, {RESTART}"),

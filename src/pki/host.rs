@@ -161,6 +161,7 @@ impl HostCertificate {
             return Ok(false);
         }
 
+        // The key is reused, so that a server which reads the files during a renewal still gets a matching pair.
         let key = match &self.issued {
             Some(issued) => issued.key.clone(),
             None => x509::generate_key()?,
@@ -175,7 +176,8 @@ impl HostCertificate {
             key: &key,
         })?;
 
-        // The `kept` CAs stay in the trusted file, even if the CA file has dropped them.
+        // The CAs in `self.kept` stay in the trusted file even if the CA file has dropped them, because a running
+        // server has loaded them or still needs them.
         let bundle = authority.bundle() + &encode(self.retired_by(&authority));
         self.write([&bundle, &credential.cert, &credential.key])
             .map_err(|error| format!("cannot write to {}: {error}", self.dir.display()))?;

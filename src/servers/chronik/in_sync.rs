@@ -18,7 +18,7 @@ pub(super) struct InSyncTracker(BTreeMap<String, BTreeMap<(u32, u16), Instant>>)
 
 impl InSyncTracker {
     /// Reduces the in-sync replicas that node `leader` has listed to the confirmed ones. A follower is confirmed once it
-    /// has had no lag, or has stayed in the list for longer than the grace periods.
+    /// has had no lag, or has stayed in the list for `GRACE_PERIOD`.
     pub(super) fn confirm(&mut self, leader: u16, partitions: &mut [Partition], now: Instant) {
         let previous = std::mem::take(&mut self.0);
 

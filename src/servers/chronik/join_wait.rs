@@ -42,8 +42,8 @@ impl JoinWait {
         }
     }
 
-    /// Returns why node `me` must not start yet, given the partitions as a follower of the Raft leader lists them. Their
-    /// in-sync replicas must be the ones that their leaders report.
+    /// Returns why node `me` must not start yet, given the partitions as a follower of the Raft leader lists them. The
+    /// caller has replaced each partition's in-sync replicas with those that its leader reports.
     ///
     /// `are_all_running` is true if every other voter answers and knows a Raft leader. Returns `None` if the server may
     /// start.

@@ -58,6 +58,7 @@ impl MemberChanges<'_> {
             }
             MemberChange::Remove { member, .. } => {
                 match view.voters.iter().find(|id| id.to_string() == *member) {
+                    // `remove` makes the same check, and also refuses to remove the local server.
                     Some(id) => self.remove(*id, &view).await,
                     None => Ok(()),
                 }

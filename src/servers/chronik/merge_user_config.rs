@@ -11,11 +11,12 @@ use crate::servers::launch::{
     setting_origin::{Setting, config_error},
 };
 
-/// Makes Chronik read the generated file, with the user's configuration file merged into it. The exception is an
-/// existing member without a driver, which keeps its own `--config` file if that lists peers.
+/// Makes Chronik read the generated file, with the user's configuration file merged into it. An existing member
+/// without a driver instead keeps its own `--config` file, if that lists peers.
 ///
 /// The user's file is the one that `--config` or `CHRONIK_CONFIG` names. It is not merged if its path has yet to be
-/// expanded, is inside a container, or is that of the generated file.
+/// expanded, is inside a container, or is that of the generated file. A `--config` flag is then left as it is, so
+/// Chronik reads the generated file only if that flag leads to it.
 pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
     let mut merged = parse(context, context.path)?;
     let flag = context.launch.flag(&["c", "config"]);

@@ -83,7 +83,7 @@ impl ChronikMemberViews {
             self.leadership = None;
         } else if !is_first && self.is_in_majority() {
             // With no peer recorded as up, as just after a change of the voters, the local server alone is the
-            // majority.
+            // majority, and is trusted without a comparison.
             self.leadership.get_or_insert_default();
         }
     }
@@ -205,7 +205,8 @@ impl ChronikMemberViews {
                     Some(format!("cannot verify the voters of node {id}: {error}"))
                 }
                 // A member that is not running blocks nothing, because it gets the current configuration from its agent
-                // when it starts. An unreachable or stalled member is `Down` too, and is treated alike.
+                // when it starts. An unreachable or stalled member is `Down` too, and does not block either, although
+                // it may still run and miss the change.
                 ChronikPeerProbe::Stopped | ChronikPeerProbe::Down => None,
             };
             if blocker.is_some() {

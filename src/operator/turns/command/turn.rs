@@ -99,8 +99,8 @@ pub(super) async fn acquire(
     await_grant(&args.at.client()?, &request, args.wait, output).await
 }
 
-/// Releases this host's turn, and waits until its server is current again. With `--node`, it instead tells the cluster
-/// to stop waiting for that host, and returns at once.
+/// Releases this host's turn, and waits until its server is current again, or fails if that is overdue. With `--node`,
+/// it instead tells the cluster to stop waiting for that host, and returns at once.
 pub(super) async fn release(
     args: &ReleaseArgs,
     output: &mut Output<'_>,
