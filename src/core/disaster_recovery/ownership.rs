@@ -53,8 +53,10 @@ pub(super) enum Interpretation {
 }
 
 impl StoreHead {
-    /// Returns the record that describes the store's backups, even if it was written for another store. Without a
-    /// usable record, one is derived from the newest backup. Returns `None` if there is no such backup either.
+    /// Returns the record that describes the store's backups, even if it was written for another store. The store's own
+    /// record (`earlier`) wins over a later one that was copied in. A placeholder stands for an empty store, and gives
+    /// `None`. `backups` is listed only if there is no record at all. One is then derived from the newest backup that
+    /// was not imported, if there is any.
     pub fn description(&self) -> Option<ClusterRecord> {
         let stored = match &self.earlier {
             Some((_, record)) => Some(record),
@@ -205,7 +207,8 @@ impl Reader<'_> {
             }
         }
 
-        // The store is empty or belongs to this cluster. A host whose server has no data leaves the rewrite to others.
+        // The store is empty or belongs to this cluster. Only a host that is not known to be blank puts its record
+        // back. Any other forgets its record, and obeys the next one that it reads.
         if rewritable.is_some() && !self.is_blank {
             Interpretation::Rewrite
         } else {
@@ -283,8 +286,9 @@ pub(super) fn has_member(evidence: &Evidence) -> bool {
 /// Checks that the recorded cluster is that of the live hosts, so that they may replace it.
 ///
 /// Contact with a member, or data of the current generation, shows that. Equal seeds and gossip keys do not, because an
-/// identical deployment on another network has them too. Equal seeds suffice only if all members are proven to be gone,
-/// so that none could be stopped by mistake. The key may then differ, because it may have been lost with them.
+/// identical deployment on another network has them too. They suffice together with data of a replaced generation, or
+/// if all members are proven to be gone, so that none could be stopped by mistake. In the latter case the key may
+/// differ, because it may have been lost with them.
 pub(super) fn check_own(evidence: &Evidence) -> Result<(), String> {
     if has_member(evidence) {
         return Ok(());

@@ -175,6 +175,7 @@ impl Request {
             Wanted::Backup(id) => Some(id.clone()),
             // `anticipate_import` has listed the snapshot under the empty id.
             Wanted::Import => Some(String::new()),
+            // No backup has this id, so an agent of release 0.3.0, which cannot reinstate, restores nothing.
             Wanted::Replaced => Some(NO_BACKUP.to_owned()),
         };
 
@@ -241,6 +242,7 @@ impl Request {
             ));
         }
 
+        // The cluster that a reinstatement stops may well be running elsewhere. The order reaches it through the store.
         if reinstates || self.force {
             return Ok(());
         }

@@ -192,7 +192,8 @@ impl Evidence {
             return Ok(self.await_restorer(source.node));
         }
 
-        // A host with an older server restores this host's data from a backup of it.
+        // Older servers could not join a cluster that this host's newer one creates, so one of their hosts restores
+        // this host's data from a backup of it.
         if source.backup.is_none() && self.can_export() && needs_older_restorer(self, self.me) {
             return Ok(Step::Export);
         }
@@ -287,7 +288,7 @@ impl Evidence {
     }
 
     /// Checks that the copy on the host `node`, which the operator was shown, is either reported by its stopped host or
-    /// accounted for.
+    /// accounted for. The caller has already waited for running servers with such data to stop.
     fn check_holder(&self, order: &Order, node: NodeId, name: &str) -> Result<(), String> {
         let report = self.peers.get(&node).map(|peer| &peer.report);
         let stopped_report = report.filter(|report| report.server == ServerState::Stopped);

@@ -64,7 +64,8 @@ pub fn direct_launcher(
 
     let order = FIRST_LOCAL_ORDER + request_number;
     let Some(staged) = staged.filter(|staged| staged.restoration.order == order) else {
-        // Data of a cluster that has already been replaced is one generation further back.
+        // The restore advances the revision once per generation, beyond any that clients have seen. Data of a cluster
+        // that has already been replaced is one generation further back.
         let is_replaced = machine.founding().replaced_data().is_some();
         return Some(Task::Stage(Restoration {
             order,
@@ -83,8 +84,8 @@ pub fn direct_launcher(
     Some(Task::Install(staged.cluster_id))
 }
 
-/// Records that the installed cluster `new` replaces `old`, unless the recovery has been cancelled or the agent's state
-/// has a fault. In the new cluster, the local server is the only voter.
+/// Records that the installed cluster `new` replaces `old`, unless the recovery has been cancelled. In the new cluster,
+/// the local server is the only voter. `replace_clusters` does nothing if the agent's state has a fault.
 fn adopt(machine: &mut Machine, old: &Cluster, new: ClusterId, by: &Author, now: Instant) {
     // The pending request may have been lost in a crash, so the voters show whether it still stands: `voters recover`
     // has made this node the only one, and a cancellation would have brought the others back.

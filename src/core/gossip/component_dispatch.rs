@@ -715,7 +715,9 @@ impl GossipComponents {
         is_newcomer || self.is_minor_change(owner, record.metadata())
     }
 
-    /// Returns true if `owner` is active, and the quorum does not depend on the change of its metadata to `new`.
+    /// Returns true if `owner` is active, and the change of its metadata to `new` may be relayed, which is less
+    /// redundant than gossip. That holds for every change but one of a server's health or, in an established cluster,
+    /// of its tags, which carry its leadership, its faults and its report for a recovery.
     fn is_minor_change(&self, owner: &Peer, new: &Metadata) -> bool {
         if !self.members.liveness(owner).is_active() {
             return false;

@@ -347,6 +347,7 @@ impl Detector {
 
         // This node can therefore still be cut off here. The declaration then says so, and is discarded once this node
         // hears from a member again. If the suspect is the only other member, silence is what its failure would cause.
+        // A refused connection shows a crash either way, so `silence` then returns `None`.
         let is_cut_off = context.others() > 1 && suspicion.silence(&confirmers, context).is_some();
         let is_uncorroborated = suspicion.is_uncorroborated(&confirmers, context);
 

@@ -428,7 +428,8 @@ impl Records {
         } else {
             RECORD_POLL_INTERVAL
         };
-        // An agent with a watcher does not poll, because that voter gossips the token of any new record.
+        // An agent with a watcher does not poll, because that voter gossips the token of any new record. It has none
+        // while its server has data or is held back, or while its reads fail.
         let is_poll_due = state.watcher.is_none() && view.now >= last.at + interval;
 
         let is_new_token =
@@ -480,7 +481,7 @@ impl Records {
                 self.write_error = Some((view.now, error));
                 self.read_again();
             }
-            // A failed rewrite counts as a failed read.
+            // A failed rewrite counts as a failed read. Within `PATIENCE` of the agent's start, access stays `Pending`.
             Err(error) => self.fail(error, view.now),
         }
     }

@@ -144,8 +144,8 @@ impl Schedule {
         view: &View<'_>,
         out: &mut Outbox,
     ) {
-        // An agent that cannot query its server for long still watches the backups, because that server may be
-        // accepting writes (see `watched_cluster`).
+        // If a voter's state stays unknown for `CHECK_INTERVAL`, `watched_cluster` has its agent watch the backups all
+        // the same, because the server may be accepting writes.
         let is_server_state_known = view
             .server
             .as_ref()
@@ -255,7 +255,9 @@ impl Schedule {
         let voters = u32::try_from(view.voters().len()).ok()?;
         let slot = round * voters + view.rank().unwrap_or(0);
 
-        // A slot is no longer than the last backup took, so that short backups cause no long waits.
+        // A slot is no longer than the last backup took, so that short backups cause no long waits. Retries after
+        // another host's backup are the exception: the failing hosts may not see that backup in the store, and would
+        // all begin as it ends.
         let mut slot_length = STAGGER.min(self.busy.end - self.busy.start);
         if is_retry && !self.was_own {
             slot_length = slot_length.max(MIN_RETRY_STAGGER);
@@ -409,7 +411,7 @@ impl Schedule {
     }
 
     /// Takes the result of a backup: its id and any reason why old ones were not deleted, or else its error. Either
-    /// reason is kept as the error, and only the first in a row is logged. A review is then due at once.
+    /// reason is kept as the error, and the first in a row is logged as a failed backup. A review is then due at once.
     pub(super) fn handle_backup(&mut self, result: Result<(String, Option<String>), String>) {
         let error = match &result {
             Ok((_, expiry_error)) => expiry_error.clone(),
@@ -421,7 +423,7 @@ impl Schedule {
             tracing::warn!(error, "the backup failed, and will be retried");
         }
 
-        // A request that arrived during this backup waits for the next one.
+        // A request that arrived during this backup waits for the next one, so `result` stays empty until then.
         let was_scheduled = self.running == Some(BackupKind::Scheduled);
         if !was_scheduled && self.requested.is_none() {
             self.result = Some(result.map(|(id, _)| id));

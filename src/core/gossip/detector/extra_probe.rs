@@ -161,7 +161,7 @@ impl ExtraProbes {
         };
 
         // The slack is how long the ack may take, beyond the link's round trip, before the ping is retried over TCP and
-        // through other members.
+        // through other members. It is shortest for failure detection, where an early retry only costs a connection.
         let slack = match purpose {
             ProbePurpose::DetectFailure => RETRY_SLACK,
             ProbePurpose::Sweep => SCHEDULING_SLACK,
