@@ -81,7 +81,8 @@ fn with_joined_specs(words: Vec<OsString>) -> Vec<OsString> {
         if let Some(first) = spec_start
             && is_pair(first)
         {
-            // An expanded variable is split at spaces, but keeps its quotes.
+            // An expanded variable is split at spaces, but keeps its quotes. If one opens the whole spec, as in
+            // `"provider=aws`, the words are joined as they are, so that the last one closes it.
             let keeps_quotes = is_quoted_provider(first);
             while let Some(pair) = rest.next_if(|next| next.to_str().is_some_and(is_pair)) {
                 word.push(" ");
@@ -115,6 +116,7 @@ fn with_quoted_value(pair: &str) -> String {
     } else {
         unquoted(value)
     };
+    // The spec's parser would end an unquoted key, such as `tag.a b`, at the space.
     let key = if key.contains(char::is_whitespace) {
         format!("'{key}'")
     } else {

@@ -114,7 +114,7 @@ pub(crate) async fn leave(
     let removes_server = args.for_good || args.if_scaled_down;
     if removes_server {
         // The driver is the part of the agent that polls the server and changes its membership. It is absent without
-        // `--server`, and until its first poll has ended.
+        // `--server`, and until its first poll has ended. Both cases get the same message.
         let Some(driver) = &myself.driver else {
             writeln!(
                 output.err,

@@ -74,7 +74,7 @@ enum KeysSubcommand {
 }
 
 /// Lists or changes the gossip keys of all members, and prints each member's keyring. The outcome is `Failed` unless
-/// every member has responded and applied the change, if there is one.
+/// every member that has not left, even a failed one, has responded without a problem and applied any change.
 pub(crate) async fn run(args: KeysArgs, output: &mut Output<'_>) -> Result<Outcome, CliError> {
     let (at, path, body) = match args.what {
         KeysSubcommand::List { at } => (at, "/v1/keys", None),

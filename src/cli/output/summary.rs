@@ -38,7 +38,8 @@ pub(crate) fn quorum(quorum: &Quorum) -> String {
             }
         }
         QuorumStatus::Forming => {
-            // After the bootstrap, `missing` has the voters whose servers are still starting.
+            // `Basis::Expect` means that no cluster has been bootstrapped. After the bootstrap, this status implies
+            // that `missing` is not empty: it includes the voters whose servers are still starting.
             if quorum.basis == Basis::Expect || quorum.missing.is_empty() {
                 "There is no cluster yet, and no quorum: \
                  `chronik-agent bootstrap` shows what it is waiting for."

@@ -86,7 +86,7 @@ impl WatchFlags {
 }
 
 /// Waits for the next response to display: after a change or, on a terminal, after the refresh interval. Retries while
-/// the agent is unavailable.
+/// the agent is unavailable. `path` must be a route whose responses have an index, or this polls without a pause.
 pub(crate) async fn next_response(
     client: &Client,
     path: &str,
