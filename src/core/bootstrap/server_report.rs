@@ -295,7 +295,7 @@ impl VoterReport {
     /// 2. A live agent whose server has data of this cluster.
     /// 3. An agent, alive or not, that is already a voter, unless this entry has a different member number.
     /// 4. A voter that the current list shows at the endpoint, again unless the number differs.
-    /// 5. A departed agent whose server had data but was never listed by id, if such a voter is at the endpoint.
+    /// 5. A departed agent whose server had data but was never listed by id, if the list has a voter at the endpoint.
     /// 6. Any live agent.
     /// 7. The first departed agent that was never listed by id.
     ///
@@ -333,8 +333,9 @@ impl VoterReport {
         // have run without one. In any other cluster, the later groups look for its agent.
         listed_at_endpoint.retain(|voter| voter.id.is_some() || cluster.founding.is_none());
 
-        // Several candidates in this last group are not an ambiguity. Whichever is listed, a new server without data at
-        // this endpoint has to wait, so the first is taken.
+        // Several candidates in this last group are not an ambiguity, so the first is taken. The group is reached only
+        // if all have departed. Whichever becomes the voter, a later server without data at this endpoint is not that
+        // voter, and has to wait.
         let mut first_never_listed = agents_where(&|agent| !agent.was_listed);
         first_never_listed.truncate(1);
 

@@ -149,6 +149,7 @@ impl BootstrapTimers {
             self.absent_since.remove(&from);
         }
 
+        // `is_next_highest` accepts a round above the highest one seen, unless the jump could exhaust the rounds.
         if let Body::Prepare(Prepare { ballot, .. }) = body
             && self.is_next_highest(ballot)
         {

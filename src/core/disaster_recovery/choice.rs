@@ -115,8 +115,8 @@ fn extends(one: Option<LogEnd>, other: Option<LogEnd>) -> bool {
 }
 
 /// Returns the host that restores a backup with this `encoding`, among those that have its key, know the state of their
-/// server and hold no other cluster's data. It prefers the oldest server, because older ones could not join the cluster
-/// that a newer one creates.
+/// server and hold no other cluster's data. It prefers a host without an error, and then the oldest server, because
+/// older ones could not join the cluster that a newer one creates.
 fn restorer(evidence: &Evidence, encoding: &Encoding) -> Option<NodeId> {
     let ready_hosts: Vec<_> = evidence
         .peers
@@ -127,7 +127,8 @@ fn restorer(evidence: &Evidence, encoding: &Encoding) -> Option<NodeId> {
         })
         .collect();
 
-    // Versions count only if every host reports one. Agents of release 0.3.0 know none, and must choose the same host.
+    // Versions count only if every ready host reports one. Agents of release 0.3.0 know none, and must choose the same
+    // host.
     let are_versions_known = ready_hosts
         .iter()
         .all(|(_, report)| report.version.is_some());

@@ -339,6 +339,7 @@ fn collect_evidence(authority: ReportAuthority<'_>) -> BTreeMap<ClusterId, Clust
         }
     }
     // Upgraded nodes carry configurations from the old state format in their reports, without a certificate.
+    // `uncertified_configs` leaves out the clusters that have one, so nothing is overwritten here.
     for (id, initial_config) in ids.uncertified_configs() {
         clusters.entry(id).or_default().initial_config = Some(Cow::Owned(initial_config));
     }

@@ -111,8 +111,8 @@ pub(super) fn lacks(key: &str) -> String {
     format!("lacks the cluster's backup key {key}…: add it to --backup-key-file")
 }
 
-/// Returns the backup key that most voters list first, and whether those are a majority of the voters. This host's own
-/// first key counts even if it is no voter. Returns `None` if none of them has a key.
+/// Returns the backup key that most voters list first, and whether its count exceeds half the number of voters. This
+/// host's own first key is always counted, even if it is no voter. Returns `None` if none of them has a key.
 fn preferred_key<'a>(view: &'a View<'_>) -> Option<(&'a String, bool)> {
     let voters = view.voters();
     let other_voters = voters

@@ -61,11 +61,13 @@ impl Readiness {
             return Some(why.to_owned());
         }
 
+        // Every host can read an encoding without a key, so the `?` never returns here.
         if !report.can_read(&record.encoding) {
             return Some(format!("it {}", encoding::lacks(record.encoding.key()?)));
         }
 
-        // A host's own error is listed here only while its server runs.
+        // A host's own error is listed only while its server runs. Once that has stopped, a request for a recovery only
+        // warns of the error, and is not refused for it.
         let error = report.error.as_ref()?;
         report.is_running().then(|| shown(error).into_owned())
     }

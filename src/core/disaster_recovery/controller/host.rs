@@ -163,7 +163,9 @@ impl Host {
         // What the launcher says about the host and about itself outlasts its report.
         let last_report = self.launcher.as_ref().map(|(_, launcher)| launcher);
 
-        // A new launcher can report an empty directory before its paths. The previous one's must not stand in for them.
+        // A report of no data at the recorded paths proves that the data is lost. The agent can learn that a new
+        // launcher's directory is empty while `last_report` is still the previous launcher's, with other paths. Without
+        // data, the paths are therefore given only from a fresh report of a stopped server.
         let is_launcher_waiting = self
             .launcher(view.now)
             .is_some_and(|launcher| !launcher.is_running);
@@ -182,6 +184,7 @@ impl Host {
             version: last_report.and_then(|launcher| launcher.version),
             can_prepare: last_report.is_some_and(|launcher| launcher.can_prepare),
             can_export: Some(last_report.is_some_and(|launcher| launcher.can_export)),
+            // An odd voter holds other data than the majority.
             has_odd_data: data.is_some() && view.odd_voters.contains(&view.me),
             ..HostReport::default()
         }
