@@ -270,9 +270,10 @@ impl Admission {
         self.decider.request(ask, observation, now)
     }
 
-    /// Returns the dead voters that may be removed along with `change`. For an automatic change, these are the voters
-    /// whose `--replace-failed` timeout has expired. For a removal requested by an operator, no timeout applies. A
-    /// voter that is in maintenance or holds needed data is left out.
+    /// Returns the dead voters that may be removed along with `change`: those whose `--replace-failed` timeout has
+    /// expired or, for a `Removal::Asked`, all of them. That marks an operator's removal, but also those of a layout
+    /// change and of a learner whose address cannot be updated. A voter that is in maintenance or holds needed data is
+    /// left out.
     ///
     /// Some servers cannot forget one dead member without forgetting all of them, so their drivers need this list.
     pub fn gone_beside(

@@ -134,7 +134,8 @@ impl Bootstrap {
     /// either the state saved by the previous run, or an empty state with a new node id.
     pub fn new(config: Config, record: BootstrapRecord, now: Instant, rng: StdRng) -> Self {
         let me = record.node_id();
-        // If the cluster name has changed, this shelves the state of the old name and restores that of the new one.
+        // If the cluster name has changed, this shelves the state of the old name and restores that of the new one. The
+        // result counts as saved, and reaches the disk only with the next save. Until then, a restart switches again.
         let record = record.with_cluster_name(&config.cluster_name, config.words);
         let inputs = DecisionInputs::new(config, me);
 
@@ -180,7 +181,8 @@ impl Bootstrap {
         if !self.must_ignore(&message.body) {
             self.dispatch_message(from, &message.body, now);
         }
-        // If the message has ended this node's ballot, the next one starts only after a backoff.
+        // If the message has ended this node's ballot, the next one starts only after a backoff. A ballot that ends
+        // because a cluster has become known counts as failed too, but none starts while a cluster is known.
         if had_round && self.paxos.round().is_none() {
             self.timers.on_ballot_failed(now);
         }
@@ -323,6 +325,8 @@ impl Bootstrap {
                 .update_start_history(group.cluster_id, |history| {
                     history.record_recipient(server_id.as_ref())
                 });
+            // The check that all initial members are empty runs only for a waiting server, so `finish_input` now
+            // discards its result.
             self.inputs.end_wait();
         } else if matches!(decision, Decision::Wait { .. }) {
             // An empty server now counts as waiting for a few seconds. The replies to an operator override, and to a

@@ -203,8 +203,8 @@ impl Decider {
         if let Some((displaced, ..)) = pinned::takeover(change, observation) {
             return placement.at_risk_in_takeover(displaced);
         }
-        // With a pinned placement, any other addition or removal reassigns all the data. Every change but a takeover is
-        // counted as one of those here.
+        // With a pinned placement, any other addition or removal reassigns all the data. No other kind of change is
+        // told apart, because the only such server, Chronik, supports neither promotions nor address updates.
         if placement.is_pinned {
             return placement.all_data();
         }
@@ -272,7 +272,7 @@ impl Decider {
     }
 
     /// Returns the dead voters that may be removed along with `change`: those that have been dead for
-    /// `--replace-failed` or, if `change` is a requested removal, all of them. A voter that is in maintenance or holds
+    /// `--replace-failed` or, if `change` is a `Removal::Asked`, all of them. A voter that is in maintenance or holds
     /// needed data is left out.
     ///
     /// Some servers cannot forget one dead member without forgetting all of them, so their drivers need this list.
@@ -283,13 +283,13 @@ impl Decider {
         now: Instant,
     ) -> BTreeSet<ServerId> {
         let policy = self.policy(observation, now);
-        // `Asked` also marks two automatic removals: that of a layout change, and that of a learner whose address
-        // cannot be updated.
+        // `Asked` marks an operator's removal, and two automatic ones: that of a layout change, and that of a learner
+        // whose address cannot be updated. All three skip the wait for `--replace-failed`. A layout change is proposed
+        // only while every voter is up, so only the other two can find a dead voter here.
         let is_requested = matches!(change, Change::Remove(_, Removal::Asked));
 
         let mut gone = BTreeSet::new();
         for (id, voter) in observation.voters() {
-            // A requested removal does not wait for `--replace-failed`.
             let is_due = policy.is_due_for_replacement(id, voter)
                 || (is_requested && observation.is_dead(voter));
             if !is_due || self.facts.is_in_maintenance(voter) {

@@ -85,8 +85,8 @@ fn check_new_voter(policy: &PolicyEvaluator<'_>) -> Result<(), MembershipWaitRea
 /// Returns why `change` must wait for a reason other than the quorum: it needs an operator's consent, counts on the
 /// host that has the maintenance turn, adds or promotes an unfit server, or gives up a copy of the data that is needed.
 pub(super) fn hold(policy: &PolicyEvaluator<'_>, change: &Change) -> Option<Hold> {
-    // This applies if the server's version forbids changes, or if the change would lose the data of a pinned placement
-    // without consent.
+    // This holds back an addition, a removal or a takeover if the server's version forbids changes, or if it would lose
+    // the data of a pinned placement without consent. It never applies to a promotion or an address update.
     if let Some(hold) = pinned::hold(policy, change) {
         return Some(hold);
     }

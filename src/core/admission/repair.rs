@@ -58,7 +58,8 @@ impl RepairRules<'_> {
             }
         }
 
-        // Voters that are not confirmed dead have no time, and `None` sorts first. The dead follow, longest dead first.
+        // Voters that are not confirmed dead have no time and sort first, and the dead follow, longest dead first. This
+        // order only breaks ties, because `Decider::schedule` sorts the changes by their due time.
         let mut down: Vec<_> = observation
             .voters()
             .filter(|(_, voter)| !voter.is_up())
@@ -179,6 +180,8 @@ impl RepairRules<'_> {
         voter: &ClusterMemberEntry,
     ) -> Result<Candidate, &'static str> {
         let policy = &self.policy;
+        // Only `Decider::obstacle` shows this text, after it has ruled out disabled repair, a lost quorum and a voter
+        // that has yet to start. A voter without a known agent gets it too.
         let Some(cause) = self.cause(id, voter) else {
             return Err(
                 "its agent neither answers the leader's nor is down for all others, as in a \
@@ -204,7 +207,7 @@ impl RepairRules<'_> {
         };
 
         // A voter that has been dead for `--replace-failed` is removed at once, regardless of the rate limit. The
-        // exception is a surplus voter among an odd number of voters, which keeps its usual wait.
+        // exception is a surplus voter among an odd number of voters, whose removal would not make the quorum smaller.
         let is_overdue = policy.is_due_for_replacement(id, voter);
         let is_even = policy.tally.is_even();
         let is_due_now = is_overdue && (!is_surplus || is_even);
@@ -215,8 +218,8 @@ impl RepairRules<'_> {
         };
 
         // The cluster shrinks if the voter is surplus, or if it is overdue and the number of voters is even, in which
-        // case its removal makes the quorum smaller. Otherwise a ready spare is promoted in the same change, if the
-        // server can do that.
+        // case its removal makes the quorum smaller. A spare in `replacement` is then left to the rules for growth.
+        // Otherwise it is promoted in the same change, if the server can do that.
         let shrinks = is_surplus || (is_overdue && is_even);
         let swap = if !shrinks && policy.rules.has(Rule::LearnerBeforeRemoval) {
             policy.swap(id, voter)

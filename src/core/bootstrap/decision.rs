@@ -378,8 +378,8 @@ impl DecisionContext<'_> {
     /// Returns the reason to wait if the local server's progress counter is lower than one that was recorded for it.
     ///
     /// The data is then an old copy. A fresh restore from a snapshot has its own reason, because an operator may
-    /// confirm it. The other two reasons differ in their remedy: if the agents manage the cluster's membership, they
-    /// replace the server themselves.
+    /// confirm it, which lowers the recorded counter to match. The other two reasons differ in their remedy: if the
+    /// agents manage the cluster's membership, they replace the server themselves.
     fn outdated_data_reason(&self, cluster: &Cluster) -> Option<Reason> {
         let Self { saved, inputs, .. } = self;
         let server = inputs.server_with_data()?;
@@ -405,8 +405,8 @@ impl DecisionContext<'_> {
     }
 
     /// Returns another live agent whose server uses the same server id in this cluster, which suggests that a data
-    /// directory was copied. Always returns `None` if this node is an initial member or a voter, because the other
-    /// agent must then give way.
+    /// directory was copied. Always returns `None` if this node is an initial member or a voter entry has its node id,
+    /// because the other agent must then give way. An entry that matches only by an endpoint does not count.
     fn other_holder(
         &self,
         cluster: &Cluster,
@@ -589,8 +589,8 @@ impl DecisionContext<'_> {
         if is_empty && let Some(reason) = self.founder_moved_reason(&group) {
             return wait_for(reason);
         }
-        // The cluster is new, or not reported as running yet. In the latter case a server with data gets this decision
-        // too.
+        // Either the cluster is not reported as running yet, and the server may have data or not, or it is running and
+        // this initial member's empty server has never taken part in it.
         Decision::Bootstrap(group)
     }
 
