@@ -128,7 +128,8 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
         if snapshot.discovery.index != discovery_index {
             discovery_index = snapshot.discovery.index;
             // A process never moves to another instance. The instance that was found is therefore kept while its
-            // provider is configured, even if the provider no longer lists it.
+            // provider is configured, even if the provider no longer lists it. Only its id can change, when an Azure
+            // machine moves to another resource group (`follow_move`).
             cloud = match cloud {
                 Some(cloud) if cloud.is_configured(&snapshot) => Some(cloud.follow_move(&snapshot)),
                 Some(_) | None => {

@@ -199,6 +199,7 @@ impl Launcher<'_, '_, '_> {
             return self.pause(obstacle, RECHECK_INTERVAL, Next::Reopen).await;
         }
 
+        // Data is inspected only in an open directory, so this is merely a safeguard.
         let Some(opened) = directory else {
             return self.open_and_await_decision(directory, round).await;
         };

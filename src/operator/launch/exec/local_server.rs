@@ -120,7 +120,7 @@ impl Location {
             };
             let requires_tls = has_managed_tls && has_auto_tls && !settings.tls.allows_plain;
             if requires_tls {
-                // The scheme of a restored member.
+                // A restore reads this variable for the scheme of the new member's peer URL.
                 values.push(("scheme", "https".to_owned()));
             }
             configuration.apply_defaults(kind, dir, values);
@@ -133,7 +133,7 @@ impl Location {
 
         let log_settings = kind.and_then(|kind| kind.facts().data);
         // This fails if the server's own settings put its data elsewhere. If a driver reads the data, `dir` must be
-        // exactly that directory, and otherwise it may be a parent.
+        // exactly that directory, and otherwise it may be a parent. A server in a container is not checked.
         configuration.set_reported_data_dir(command, dir, log_settings.is_some())?;
         let log_dir = match log_settings {
             Some(names) => configuration.log_dir(command, names)?,

@@ -295,8 +295,9 @@ async fn check_successors(
 
     let voters = voter_check::other_voters(server, decision);
     let answers = voter_check::ask(server, Some(&me), &voters).await;
-    // Stored evidence is dropped if the agent of such a voter is in contact, because that agent would have reported a
-    // recovery. The agents are listed only if there is a file with evidence.
+    // `remember` drops all stored evidence if one of its voters answers from this cluster. It also does if such a voter
+    // no longer shows a newer cluster and its agent is in contact, because that agent would have reported a recovery.
+    // If any evidence is left, it deletes the resume record. The agents are listed only if there is an evidence file.
     let agreeing = match client {
         Some(client) if file.exists() => settled_agents(client).await,
         Some(_) | None => BTreeSet::new(),

@@ -136,7 +136,8 @@ impl Recorder {
                     self.revoke().await;
                 }
                 // `Unsafe` means data that is rolled back or copied, which the peers would not notice. Only a server
-                // that has started from the record, and that the agent has not confirmed since, is stopped here.
+                // that has started from the record, and that the agent has not confirmed since, is stopped here. Any
+                // other has had its data accepted by the agent, and only loses its record.
                 if assessment == Assessment::Unsafe && !self.is_confirmed {
                     return decision.response.why();
                 }

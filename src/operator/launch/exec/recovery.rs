@@ -397,6 +397,7 @@ impl Restorer {
             return;
         }
 
+        // A failure returns in later reports as `failed_order`, which keeps this order from being tried again.
         let order = wanted.order;
         let result = self.stage(client, wanted, report).await;
         self.failure = result.err().map(|error| Failure {
@@ -688,6 +689,7 @@ impl Restorer {
             name: self.server.info.config.node_name.to_string(),
             endpoints: node.endpoints.clone(),
             token: token.to_string(),
+            // Clients may have seen later revisions than the copy has, in each generation since it was current.
             revision_bump: REVISION_BUMP * u64::from(restoration.generations),
             command: self.server.command.clone(),
             set: self.server.configuration.set().to_vec(),

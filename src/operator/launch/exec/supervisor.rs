@@ -164,6 +164,7 @@ impl Server {
             recorder,
             ..
         } = supervised;
+        // In a bad start, etcd comes up without serving the plain clients that `--tls-allow-plain` admits.
         let bad_starts = std::env::var_os(BAD_STARTS)
             .and_then(|count| count.to_str()?.parse().ok())
             .unwrap_or(0);

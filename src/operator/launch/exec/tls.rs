@@ -142,6 +142,7 @@ impl ServerTls {
         // If a running voter still needs one of the last CAs, an unrelated CA would cut the server off from it. Such a
         // CA is therefore accepted only if no voter does, or if there is no usable certificate to fall back on.
         let accepts_any = certificate.kept.is_empty() || !certificate.is_usable(now());
+        // A renewal is always due here, because `certificate` has issued nothing yet.
         let (_, finding) = certificate.refresh(|ca| accepts_any || ca.is_trusted_by(&last), now());
         if let Some(finding) = finding
             && !certificate.is_usable(now())
