@@ -248,7 +248,7 @@ impl Replica {
             history,
             comparison,
         } = update;
-        // An update about another cluster first discards the old one's verdict, history and comparison.
+        // An update about another cluster first discards the old verdict, history and comparison, but not the turns.
         self.set_cluster(history.cluster_id);
 
         self.state.history.merge(history);

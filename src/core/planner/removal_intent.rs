@@ -72,6 +72,7 @@ impl RemovalIntent {
             self.planned_at = Some(now);
         }
 
+        // This is `NOTICE_WINDOW`, or less if `--replace-failed` is so short that a repair could come that soon.
         let window = notice_window(facts.replace_failed);
         self.service.tick(now, window);
 

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Returns the change to make now for an operator's request, and the response. There is no change if the request is a
-/// dry run, is refused, must wait or is already fulfilled.
+/// dry run, is refused, cannot proceed yet or is already fulfilled. Only a departure can get `Waits` with a change.
 pub(super) fn answer(
     decider: &mut Decider,
     request: &Request,
@@ -322,7 +322,8 @@ fn resume_request(
     let request = if only_removal_is_left {
         OperatorRequest::Remove(voter.clone())
     } else if is_departure {
-        // A departure that has only added a spare leaves nothing half done.
+        // A departure is not resumed if it has only added a spare, or if its attempted removal named a successor.
+        // `voter` is still a member in both cases, so nothing is half done.
         return None;
     } else {
         OperatorRequest::Replace(voter.clone())

@@ -154,6 +154,7 @@ pub fn voter_list_with(
         cluster_id,
         config_index,
         voters,
+        // Bootstrap keeps a higher number that it already knows.
         highest_number: joiner.number,
         adopt: false,
     }

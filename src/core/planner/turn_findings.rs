@@ -87,6 +87,7 @@ fn failed(guard: &TurnGuard<'_>, turn: &Turn) -> Option<Finding> {
 }
 
 /// Describes a turn that has timed out or given way to a new offer before it was over, and so stops further restarts.
+/// The message names the timeout in both cases, although it may not have passed in the second.
 fn unfinished(guard: &TurnGuard<'_>, turn: &Turn) -> Finding {
     let Turn {
         node,

@@ -115,8 +115,9 @@ impl Turns {
     }
 
     /// Returns the ledger's next turn after a granted one: the same turn while it lasts, a new offer, or else `None`.
-    /// An offer is made here only if the holder has asked for another turn, but it may go to any waiting host. A turn
-    /// that is overdue or gives way to a new offer is moved to `unfinished`, unless it is over.
+    /// An offer is made here only if the holder has asked for another turn, and goes to the holder, because the guard
+    /// refuses all other hosts while the ledger names it. A turn that is overdue or gives way to a new offer is moved
+    /// to `unfinished`, unless it is over.
     fn pursue_granted(
         &mut self,
         current: CurrentTurn,
@@ -128,8 +129,8 @@ impl Turns {
         let is_overdue = (inputs.now - since).as_secs() >= turn.request.timeout_s;
         let is_over = self.track_return(&turn, round);
 
-        // A host may take another turn to repair what the last one broke. No offer goes to a host that already seems to
-        // be back from a turn, and only has to stay so.
+        // A host may take another turn to repair what the last one broke. It gets none if it already seems to be back
+        // from that turn, and only has to stay so.
         let has_new_request =
             waiting(&round.guard, turn.node).is_some_and(|request| request != turn.request);
         let new_offer = if has_new_request {

@@ -65,7 +65,8 @@ pub(super) fn statuses(
         }
 
         // A server is told that it is listed, and so may start, unless its member has run before and it now has no
-        // data. Such a server has lost state that the others rely on.
+        // data. Such a server has lost state that the others rely on. `Begun` means that it has been started or has
+        // data. If the member list does not show `has_run`, a voter counts as started above, and a learner is listed.
         let has_data = agent.server == AgentServerState::Begun;
         let is_listed = member.is_some_and(|member| has_data || member.has_run != Some(true));
         let wait = delay_of(node, waits);

@@ -136,6 +136,7 @@ impl<'a> Outage<'a> {
             .filter(|voter| voter.has_condition(&[Code::CrashLoop, Code::DiskFailing]))
             .map(|voter| voter.name.clone())
             .collect();
+        // A suspect's data may be damaged and so is not usable: `shortfall` counts no suspect as coming back.
         let restartable = down.iter().filter(|voter| voter.has_usable_data()).count();
 
         Self {
@@ -339,7 +340,8 @@ fn recovery_from_survivor(situation: &Situation<'_>) -> Option<LastResort> {
             Some(LastResort::Manual)
         }
         // `voters recover` is not called for, as when the quorum is not lost or a recovery through the store has begun.
-        // With `Unmanaged`, it would make a second cluster beside a majority that no agent can stop.
+        // With `Unmanaged`, it would make a second cluster beside a majority that no agent can stop. `Behind` means
+        // that the survivor named by the operator is not the most advanced, and none is named here.
         Err(
             Refusal::Preempted
             | Refusal::Unmanaged(_)

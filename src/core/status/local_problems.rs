@@ -285,6 +285,8 @@ fn are_errors_unexpected(situation: &Situation<'_>, server: &LocalServer) -> boo
     match server.probe {
         // The server has responded, so its absence cannot be the cause of the error.
         Probe::Up | Probe::WrongCluster | Probe::LoginRefused => true,
+        // Something listens, but rejects the agent or is not understood. Unlike silence, that is reported while the
+        // cluster forms, even if the server must wait.
         Probe::Inconclusive => may_start || is_forming,
         // Silence is expected while bootstrap holds the server back, while the cluster forms, and while `exec` reports
         // an `obstacle` to the start, which is shown by itself.
@@ -326,8 +328,8 @@ fn is_wait_explained(situation: &Situation<'_>, name: &str, code: &str) -> bool 
         return true;
     }
 
-    // The remaining two waits are normal while a recovered cluster grows back. A host with diverged data, which has a
-    // problem of its own, also explains them.
+    // The remaining two waits are normal while a recovered cluster grows back. Diverged data on any host, not only on
+    // `name`, also explains them, and has a problem of its own.
     if !matches!(code, "removed_voter" | "admitted_not_up") {
         return false;
     }
