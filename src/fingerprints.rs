@@ -257,7 +257,8 @@ pub(crate) fn list_names(names: &[&str]) -> String {
 /// from the most common ones. Each entry of `hosts` has the names of the hosts that announce those fingerprints. A host
 /// that lacks a secret, or has not read it, is not compared for it.
 pub(crate) fn differences(hosts: &[(Fingerprints, Vec<&str>)]) -> Vec<Problem> {
-    // All secrets in which the same hosts differ share one note.
+    // The secrets in which the same hosts differ from the same reference hosts share one note. The admin secret gets
+    // its own, because its fix is different.
     let mut mismatches = BTreeMap::<Mismatch, Vec<String>>::new();
     for secret in Secret::ALL {
         let mut groups = group_hosts(hosts, secret);

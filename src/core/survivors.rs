@@ -211,8 +211,9 @@ fn check_keepable(keep: &Member, is_named: bool) -> Result<(), Refusal<'_>> {
         if may_run(keep) {
             return Err(Refusal::HasLeader);
         }
-        // A stopped server announces none if it is empty and not a voter, and only the operator can name such a server.
-        // For a voter that was chosen automatically, the missing position only means that its copy cannot be ranked.
+        // A stopped server has no position if it is empty and not a voter, or if its agent announces none, as in
+        // release 0.3.0. A named server is taken to be of the first kind. One that was chosen automatically is a voter,
+        // so it is of the second, and its copy cannot be ranked.
         if is_named {
             return Err(Refusal::NoData);
         }

@@ -86,8 +86,8 @@ pub(super) fn is_about_voter(situation: &Situation<'_>, code: &Code, finding: &F
         return is_down(voter);
     }
     if *code == Code::DataReassigned {
-        // The finding says that a change is held back, because the server would reassign its data without copying it. A
-        // successor that only waits for its start needs no such change itself, so the finding is dropped.
+        // The planner raises this finding for a voter that is down, if replacing it would reassign the data. A voter
+        // that only waits for its start, such as one that has just taken over another's ordinal, needs no replacement.
         return voter.has_condition(&[Code::StartDelayed]);
     }
     if *code == Code::LeaderAgentDown {

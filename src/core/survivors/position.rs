@@ -121,8 +121,8 @@ impl Position {
         if let Some((kept, was_peer)) = dropped
             && !may_start
         {
-            // The result is `Diverged` if this server had a leader while `kept` was out of contact, or did not list it
-            // as a voter. Its data may then have writes that the kept server never saw.
+            // The result is `Diverged` if this server's last voter list lacked `kept`, with or without a leader, or if
+            // it had a leader while `kept` was out of contact. Its data may then have writes that `kept` never saw.
             return Some(server.outlived.after_recovery(kept, was_peer));
         }
 

@@ -59,8 +59,8 @@ impl HostTurn {
             return self.cancel(ask, RestartRefusal::RisksData, now);
         }
 
-        // A host has one request at a time. `request` leaves another owner's in place, unless it gives back a grant of
-        // which that owner has not been told.
+        // A host has one request at a time, and a restart is the least urgent kind. So `request` leaves another owner's
+        // in place, unless it has expired or is a grant that must be given back before that owner is told of it.
         self.request(ask.clone(), facts.is_server_needed, now);
         if self.ask().is_some_and(|open| open.owner != ask.owner) {
             return RestartResponse::OtherOwner;

@@ -71,7 +71,7 @@ pub(crate) async fn established(
     Ok(current_decision_response(&api))
 }
 
-/// Refuses to adopt another cluster in place of the known one while a voter of the known one is running. A voter that
+/// Refuses to adopt another cluster in place of the known one while a voter on another host is running. A voter that
 /// has already adopted that cluster does not count: without a gossip key, the hosts adopt it one after another.
 fn check_replaceable(snapshot: &Snapshot, report: &EstablishedReport) -> Result<(), Problem> {
     let Some(known) = &snapshot.founding.cluster else {
