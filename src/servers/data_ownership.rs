@@ -33,7 +33,7 @@ impl ClusterMatch {
             return Self::Open;
         };
         // `adopted` is the id that the server's cluster would get in an adoption. Only an adopted cluster has no
-        // `founding`. A mismatch with such a cluster proves nothing, so it is left open.
+        // `founding`. Its id need not derive from its servers' identifier, so a mismatch is left open.
         let adopted = adopted(driver, name, identity);
 
         let Some(initial_config) = &cluster.founding else {

@@ -243,8 +243,8 @@ impl StartStep for StoreTopics {
         }
 
         // Before a first start, only the file that has just been rendered shows a directory that the user has chosen.
-        // `prepare_start` writes the topics into Chronik's metadata log. The returned future keeps them up to date
-        // while the server runs.
+        // The built-in template puts any `--set data_dir` into that file too. `prepare_start` writes the topics into
+        // Chronik's metadata log. The returned future keeps them up to date while the server runs.
         store.prepare_start(data_dir(&dir, &outputs, &[]), notes)?;
         Ok(Box::pin(store.follow_server()))
     }

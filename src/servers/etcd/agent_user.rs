@@ -138,6 +138,7 @@ pub(super) fn requests(path: &Path, login: &Login) -> io::Result<Vec<Vec<u8>>> {
     }
 
     // A user without a password cannot be given one, and root can be deleted only while authentication is disabled.
+    // If the user is missing, its deletion fails in the replay without affecting the later requests.
     let placeholder = HEXLOWER.encode(&rand::random::<[u8; 24]>());
     let mut requests = vec![
         request(DISABLE_AUTH, &[]),

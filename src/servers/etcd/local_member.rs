@@ -130,6 +130,8 @@ impl LocalEtcdMember {
             .call(STATUS, &Empty {}, self.read_timeout())
             .await?;
         let identity = self.identity(STATUS, &status.header)?;
+        // This number changes with a write to a key or an election. Unlike the index, it stands still during the
+        // agent's own write checks, so that an idle cluster stays quiet.
         self.data_version
             .send_replace(status.header.revision.wrapping_add(status.header.raft_term));
         self.database_bytes

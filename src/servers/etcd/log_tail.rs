@@ -168,7 +168,8 @@ impl LogTail {
     }
 
     /// Applies a snapshot record. It drops all collected entries if the first one follows the snapshot's index but is
-    /// from an earlier term, because a deposed leader wrote them. Otherwise they all stay.
+    /// from an earlier term, because a deposed leader wrote them. Otherwise they all stay, including those up to the
+    /// snapshot's index: the database lacks them, even if it is the most advanced one that the member has.
     fn add_snapshot(&mut self, snapshot: &[u8], is_intact: &dyn Fn() -> bool) {
         if !is_intact() {
             return;
@@ -204,6 +205,7 @@ pub(super) fn append(dir: &Path, requests: &[Vec<u8>]) -> io::Result<u64> {
         ))
     };
     let mut paths = files(dir).map_err(io::Error::other)?;
+    // A new log has only one file, so the paths need no sorting.
     let path = paths.pop().ok_or_else(unknown_format)?;
     let file = File::options().read(true).write(true).open(path)?;
 

@@ -170,8 +170,8 @@ fn algorithms() -> WebPkiSupportedAlgorithms {
 }
 
 impl ServerCertVerifier for Verifier {
-    /// Accepts and records any certificate if this is `Recording`. Otherwise verifies it as usual, but accepts a pinned
-    /// certificate that has the wrong name or is marked as a CA.
+    /// Accepts and records any certificate if this is `Recording`. Otherwise verifies it as usual, but forgives a
+    /// pinned certificate, one that is itself in the CA file, a wrong name or an error of the kind `Other`.
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -194,7 +194,8 @@ impl ServerCertVerifier for Verifier {
         };
 
         match standard.verify_server_cert(certificate, intermediates, name, ocsp, now) {
-            // `Other` covers a CA certificate used by a server. The validity period is checked before any of these.
+            // `Other` is any error for which rustls has no variant, and is listed for a CA certificate used by a
+            // server. The validity period is checked before that mark and before the name.
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName
                 | CertificateError::NotValidForNameContext { .. }
