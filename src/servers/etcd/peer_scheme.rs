@@ -60,8 +60,9 @@ impl StartingMember<'_> {
         let own_scheme = PEER
             .of(self.endpoints)
             .and_then(|(_, address)| listed.get(address));
-        // A listed member must use its listed scheme, which is reported as `NoQuorum` if it is plain. One that is not
-        // listed, or that gets no list, follows `--tls-allow-plain`.
+        // A listed member must use its listed scheme. One that is not listed, or that gets no list, follows
+        // `--tls-allow-plain`. The cause only selects a warning, and `NoQuorum` gives the one for a peer URL that was
+        // left unchanged. With `--tls-allow-plain`, `exec` warns about that flag instead, whatever the cause.
         let is_plain = match own_scheme {
             Some(scheme) => scheme == "http",
             None => self.allows_plain,

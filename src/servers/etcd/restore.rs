@@ -122,6 +122,7 @@ pub(super) fn prepare(job: &RestoreJob, installed: &Installation) -> io::Result<
     let staging = Staging::of(&job.dirs.dir)?;
     // `build` discards any earlier attempt, and renames the finished directory to `staging.ready()`.
     staging.build(|work| {
+        // The tools run as this owner only if `exec` is root.
         let owner =
             fs::metadata(job.dirs.dir.join(DATABASE)).or_else(|_| fs::metadata(&job.dirs.dir))?;
         let tools = RestoreTools::new(&launch, installed, work, &owner)?;
@@ -171,8 +172,9 @@ fn restore_data(
     Ok(restored)
 }
 
-/// Checks that `snapshot` is complete, that there is room to restore it, and that etcd starts on a copy of it. Returns
-/// the file to restore: `snapshot` itself, or a copy to which the agent's user has been added.
+/// Checks that `snapshot` ends in a checksum, which is not verified here, that there is room to restore it, and, if
+/// etcd's executable was found, that etcd starts on a copy of it. Returns the file to restore: `snapshot` itself, or a
+/// copy to which etcd has added the agent's user.
 fn snapshot_source(
     tools: &RestoreTools<'_>,
     dirs: &ServerDataDirs,

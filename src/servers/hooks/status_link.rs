@@ -107,7 +107,8 @@ impl StatusLink {
         let counts_as_removed = is_removed && !is_rejoining;
         let stop = ServerStep::stop(&status);
 
-        // The guard is dropped when this function returns or its future is dropped, and then sets the connection's state.
+        // The guard is dropped when this function returns or its future is dropped. It then sets the connection's
+        // state, unless a newer call has arrived.
         let at = now();
         let (reply, answer) = oneshot::channel();
         let mut guard = self.hold(Call { status, at, reply }, counts_as_removed);
@@ -136,7 +137,8 @@ impl StatusLink {
     }
 
     /// Holds `call` for the driver to answer, in place of any earlier one, and notes since when the server has counted as
-    /// removed. The returned guard marks the connection as closed, unless its `state_on_drop` is changed.
+    /// removed. On drop, the returned guard discards the call and sets the connection to its `state_on_drop`, which
+    /// starts as closed. It does neither if a newer call has arrived.
     fn hold(&self, call: Call, counts_as_removed: bool) -> CallGuard<'_> {
         let at = call.at;
         let mut guard = CallGuard {

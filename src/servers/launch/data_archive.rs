@@ -206,8 +206,8 @@ impl DataEntries {
         Ok(())
     }
 
-    /// Checks that each entry can be renamed, that no process has opened or locked its files, and that there is room
-    /// for its replacement.
+    /// Checks that each entry can be renamed, that no process is seen to use its files, and that there is room for its
+    /// replacement.
     ///
     /// `space_percent` is the free space required, in percent of the size of the entries.
     fn check_movable(&self, needed: &[PathBuf], space_percent: u64) -> io::Result<()> {

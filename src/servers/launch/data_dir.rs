@@ -191,8 +191,8 @@ impl DataDir {
                     group: identity.map(|identity| identity.group),
                     configured_cluster: None,
                     starts: driver.last_entry(dirs)?,
-                    // A directory without data can always be reported as unwritten, because a server that has written
-                    // anything gets another placeholder id at its next start.
+                    // The agent believes `unwritten` only for the id under which it last recorded a start. A write or
+                    // a wipe changes the stamp in the placeholder id, so lost data is still recognised.
                     unwritten: !has_state,
                 })
             }
@@ -431,8 +431,8 @@ pub(crate) fn has_data(dir: &Path, generated: &[PathBuf]) -> io::Result<bool> {
     has_data_recursive(&fs::canonicalize(dir)?, &generated)
 }
 
-/// Returns true if `dir` contains anything other than `lost+found`, the files of `exec` and the subdirectories that
-/// hold only such files.
+/// Returns true if `dir` contains anything other than `lost+found`, the files of `exec` and the directories on the way
+/// to a `generated` file. Any other subdirectory counts as data, even if it is empty.
 fn has_data_recursive(dir: &Path, generated: &[PathBuf]) -> io::Result<bool> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;

@@ -8,8 +8,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Fails if a visible process has one of `files` open, or if any process has locked one. Only a lock shows a server
-/// that runs in another container or as another user.
+/// Fails if a visible process has one of `files` open, or if any process holds an exclusive `flock` on one that `exec`
+/// can open. Only such a lock shows a server that runs in another container or as another user. On Linux, an `fcntl`
+/// lock goes unnoticed.
 pub(super) fn check_unused(files: &[(PathBuf, fs::Metadata)]) -> io::Result<()> {
     let paths_by_inode: BTreeMap<_, _> = files
         .iter()
