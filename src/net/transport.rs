@@ -198,8 +198,8 @@ pub async fn accept(
         };
         while connections.try_join_next().is_some() {}
 
-        // At the total limit, make room by evicting the oldest connection that has not yet sent the first part of a
-        // request. If there is none, wait for a connection to end.
+        // At the total limit, make room by evicting the oldest connection that has yet to complete the first part of a
+        // request, even if it has sent some of it. If there is none, wait for a connection to end.
         let mut slot = quotas.streams.reserve(from.ip(), 1);
         while matches!(slot, Err(QuotaRejection::All)) {
             idle.evict_oldest();

@@ -63,8 +63,9 @@ pub(crate) async fn post(
     current_voters_response(&api)
 }
 
-/// Returns true if the store can arbitrate the recovery, which lets a majority that is only cut off cancel it. The local
-/// copy must take part in that comparison, and the operator must not have chosen it over a later history.
+/// Returns true if the store can arbitrate the recovery, which lets a majority that is only cut off cancel it. The
+/// store restores the best copy, so the local one must take part in that comparison, and no earlier recovery may have
+/// left it behind.
 fn is_store_usable(api: &Api, snapshot: &Snapshot) -> bool {
     let Some(link) = &api.handle.operator.backup.link else {
         return false;
@@ -94,8 +95,8 @@ fn is_store_usable(api: &Api, snapshot: &Snapshot) -> bool {
         .flags
         .recovery_obstacle()
         .is_none();
-    // Any other position means that the data cannot be checked or used, or that a recovery has left it behind. There is
-    // no position while the server follows a leader.
+    // `Unread` data only lacks an index so far. Any other position means that the data cannot be checked or used, or
+    // that a recovery has left it behind. There is no position while the server follows a leader.
     let is_current_history = matches!(
         Position::of(me),
         Some(Position::Committed(_) | Position::Unread)

@@ -223,7 +223,8 @@ impl UsableServers {
             self.confirmed_at = Some(snapshot.taken);
         }
 
-        // If no server is known to be usable now, those that were last stay listed, and the list is marked as stale.
+        // If no server is known to be usable now, those that were usable within `slack` of the last one stay listed,
+        // because their agents may be restarting together. The list is then marked as stale.
         let slack = if is_confirmed {
             Duration::ZERO
         } else {
@@ -356,8 +357,8 @@ impl UsableServers {
             return Some(Evidence::Unusable);
         }
 
-        // The attestation is the server's own statement on its data. A `Blank` one has none, so it is no use even if
-        // up.
+        // The attestation is the server's own statement on its data. A `Blank` server has none, so it is no use even if
+        // gossip says that it is up. Without `server_up`, it is left to the last arm, and may count as usable.
         let is_usable = match (agent.founding.server_up, agent.founding.attestation) {
             (Some(is_up), attestation) => is_up && attestation != Attestation::Blank,
             (None, Attestation::HoldsData) => true,

@@ -3,8 +3,8 @@
 use super::{statefulset, termination_watch};
 use crate::handle::{Handle, live_config::LiveConfig};
 
-/// Runs four watchers side by side. They publish a StatefulSet's replicas, let its stuck rollout go on, act on AWS's
-/// notice that this instance will be terminated, and ask the cloud whether other members' instances are gone.
+/// Runs four watchers side by side. They publish a StatefulSet's replicas, let its stuck rollout go on, serve an AWS
+/// Auto Scaling group's hooks and health reports, and ask the cloud whether other members' instances are gone.
 pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
     let name = configuration.now().config.flags.statefulset.clone();
     let replicas = statefulset::watch(name, |replicas| {

@@ -130,7 +130,8 @@ impl Providers {
                     Err(error) => Some(format!("the cloud cannot be asked ({error})")),
                 };
 
-                // Several providers may have this name. One that finds nothing left is enough.
+                // Several providers may have this name. One that finds nothing left is enough, because `None` needs
+                // proof: a provider for another account or region says that it cannot tell.
                 let is_gone = left.is_none();
                 remains.insert(format!("{name}:{id}"), left);
                 if is_gone {

@@ -39,8 +39,9 @@ impl PendingUpdate {
             announces_backup,
         } = self.update;
 
-        // A hold keeps the local server from starting. The `replaced` clusters are abandoned, and with `adopt`, the
-        // local server is declared the only voter of the cluster that it has restored.
+        // A hold keeps the local server from starting. Unless the agent's state has a fault, the `replaced` clusters
+        // are abandoned, and the local server is declared the only voter of the restored cluster `adopt`, if that is
+        // new.
         machine.bootstrap().set_hold(hold, now);
         machine
             .bootstrap()

@@ -99,7 +99,8 @@ impl Jobs {
         Ok(false)
     }
 
-    /// Copies the snapshot of `--restore-from` into this cluster's store, and returns its id there.
+    /// Copies the snapshot of `--restore-from` into this cluster's store, and returns its id there. If that source is a
+    /// store, the snapshot is the backup that a recovery would choose.
     pub(super) async fn import(self) -> Result<String, String> {
         let source = self
             .config

@@ -29,6 +29,7 @@ impl DataCopy {
             holds_own_data || agent.founding.attestation == Attestation::Blank
         });
 
+        // This agent's position counts too. If it has diverged, the cluster that it sees is the side left behind.
         let has_diverged = [agent, snapshot.myself()]
             .into_iter()
             .flatten()
