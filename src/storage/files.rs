@@ -135,7 +135,7 @@ impl StateFile {
         }
     }
 
-    /// Returns `None` if the file is missing, or is damaged and may be ignored.
+    /// Returns `None` if the file is missing, or is unreadable or damaged and may be ignored.
     pub(super) fn read_with<T>(
         self,
         dir: &Path,

@@ -52,8 +52,8 @@ impl StateDir {
             .mode(DIR_MODE)
             .create(path)
             .map_err(|error| io_error(path, "make the directory", error))?;
-        // This makes the agent's own directory and its state files private. It fails for one that is open to others and
-        // holds unrelated files.
+        // If the agent's user owns the directory, this makes it and its state files private, or fails if it is open to
+        // others and holds unrelated files. Another user's directory is used unchanged.
         permissions::restrict_permissions(path)?;
 
         let mut lock = open_lock(path).map_err(|error| io_error(path, "open its lock", error))?;
@@ -107,8 +107,8 @@ impl StateDir {
             return Ok(false);
         }
 
-        // The state file must be readable. One in the legacy format is not checked, because `node` may reject it
-        // although the agent would migrate it at startup.
+        // The state file must be usable. A valid one in the `record 1` format is not checked, because `node` may reject
+        // it although the agent would migrate it at startup. Any other legacy file is checked.
         let dir = Self {
             path: path.to_owned(),
             _lock: lock,
@@ -222,7 +222,8 @@ impl StateDir {
         }
     }
 
-    /// Reads and decodes a record file. Returns `None` if it is missing, or is damaged and may be ignored.
+    /// Reads and decodes a record file. Returns `None` if it is missing, or is unreadable or damaged and may be
+    /// ignored.
     fn load<T: DeserializeOwned>(
         &self,
         file: StateFile,

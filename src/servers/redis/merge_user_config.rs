@@ -117,8 +117,9 @@ fn update_announced_host(context: &mut ConfigMergeContext<'_>) {
     context.files.push(file);
 }
 
-/// Puts the user's `file` before the generated text, whose directives therefore win. A generated line is left out if
-/// the user's value must be kept.
+/// Puts the user's `file` before the generated text, whose directives therefore win. A generated line is left out in
+/// favour of the user's value if that is a `bind` beyond loopback or a `min-replicas-to-write` above 0, or if the line
+/// was only copied from an adopted cluster.
 fn merge(
     context: &mut ConfigMergeContext<'_>,
     file: &Path,

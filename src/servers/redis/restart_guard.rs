@@ -58,8 +58,9 @@ async fn state_of(client: &RedisClient, address: &str) -> Result<Info, Fault> {
     server.info().await.map_err(|error| error.fault)
 }
 
-/// Returns a member that may have newer data and would follow this master, or `None` if the master may start. `members`
-/// includes the stopped master, whose address may be returned in place of another stopped member's.
+/// Returns a member that may have newer data and would follow this master, or `None` if the master may start. The order
+/// of the search only decides which one is named. `members` includes the stopped master, whose address may be returned
+/// in place of another stopped member's.
 fn endangered<'a>(
     missing_log: MissingLog,
     members: &[(&'a str, Result<Info, Fault>)],
@@ -133,6 +134,7 @@ fn missing_log(dir: &Path, command: &[OsString]) -> Option<MissingLog> {
         return Some(MissingLog::Disabled);
     }
 
+    // This name is in lower case too, so a single file (Redis 6.2) with capitals in its name is not found.
     let file_name = last_value(&config, "appendfilename").unwrap_or("appendonly.aof");
     if has_log(dir, file_name) {
         None

@@ -26,7 +26,7 @@ const FAST_INFO_PERIOD: &str = "1000";
 const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Repairs what `survey` found. A failed command on one host does not stop the repair of the others. Does nothing while
-/// the master is disputed, because the repairs would impose that master.
+/// the master is disputed or lacks a majority of the members, because the repairs would impose that master.
 pub(super) async fn run(
     client: &RedisClient,
     mut survey: Survey,
@@ -36,7 +36,8 @@ pub(super) async fn run(
     }
     let mut results = Vec::new();
 
-    // The Sentinels of non-members stop monitoring first, so that a reset does not discover them again.
+    // The surplus Sentinels, those of non-members whose servers are down, stop monitoring first, so that a reset does
+    // not discover them again.
     let surplus: Vec<String> = survey
         .surplus()
         .map(|host| host.sentinel_address.clone())
@@ -90,10 +91,10 @@ struct Repair<'a> {
 
 impl Repair<'_> {
     /// Repairs a member's Redis server, if it responds. One that follows the master is kept from being promoted while
-    /// it is empty, and made promotable once it has data. Any other is pointed to the master if its own Sentinel
-    /// monitors one, and a majority of the Sentinels respond, all name that master and none knows the member. That
-    /// happens if the member has moved or was down when they were reset. Sentinel itself reconfigures a server that it
-    /// knows.
+    /// it is empty, and released once it has data, unless the user has set its priority or hidden it. Any other is
+    /// pointed to the master if its own Sentinel monitors one, and a majority of the Sentinels respond, all name that
+    /// master and none knows the member. That happens if the member has moved or was down when they were reset.
+    /// Sentinel itself reconfigures a server that it knows.
     async fn server(&self, host: &SurveyedHost) -> Result<(), ServerRequestError> {
         let Ok(info) = &host.server else {
             return Ok(());

@@ -164,8 +164,9 @@ impl Survey {
         )
     }
 
-    /// Describes the first problem with a member's replica, or else with a member's Sentinel, or else a Sentinel that
-    /// still votes although its host is not a member. Returns `None` if there is no problem.
+    /// Describes the first problem with a member's replica, or else with a member's Sentinel, or else a non-member's
+    /// Sentinel that must stop voting. That leaves out a host that may be joining or being rebuilt (see `surplus`).
+    /// Returns `None` if there is no problem.
     fn first_problem(&self) -> Option<String> {
         if let Some(problem) = self
             .members

@@ -22,8 +22,9 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     }
     check_log_dir(context, &generated)?;
 
-    // If the command names no file, `pass_file` appends the generated one. That cannot serve a server that had its data
-    // before the agents took over its cluster (an adopted one), unless the file exists already.
+    // If the command names no file, `pass_file` appends the generated one, or fails for a shell script that would drop
+    // it. That file cannot serve a server that had its data before the agents took over its cluster (an adopted one),
+    // unless it exists already.
     let Some((argument, user_file)) = config_file_argument(context) else {
         if context.has_data && context.renderer.is_adopted() && !context.path.exists() {
             let cause =
@@ -72,9 +73,9 @@ fn is_membership_key(key: &str) -> bool {
         .any(|prefix| key.starts_with(prefix))
 }
 
-/// Refuses to start a ZooKeeper server that has snapshots but no transaction log in its `dataLogDir`. It would take
-/// part in elections while missing writes that it has acknowledged. The check is skipped in a recovery, and in a
-/// container, whose paths differ.
+/// Refuses to start a ZooKeeper server that has snapshots but no `version-2` directory in its `dataLogDir`. Without its
+/// transaction log, it would take part in elections while missing writes that it has acknowledged. The directory's
+/// content is not examined. The check is skipped in a recovery, and in a container, whose paths differ.
 fn check_log_dir(
     context: &ConfigMergeContext<'_>,
     properties: &Properties,
