@@ -330,8 +330,8 @@ impl Bootstrap {
             own.unwrap_or_default().max(current.unwrap_or_default())
         };
 
-        // `heard` names the peer's list that this node was using, so that a list that was never committed can be
-        // refuted.
+        // `heard` names the peer's list that this node was using. If most voters in that list have heard it and still
+        // publish an older one, it was never committed, and the agents ignore it.
         let list_in_use = active.voter_list_source(cluster_id, &is_alive);
         let previous_highest = previous.and_then(|previous| previous.highest_number);
         let mut group = GroupReport {
@@ -476,7 +476,7 @@ impl Bootstrap {
             self.become_only_voter(cluster_id);
         }
 
-        // The push may also go to observers that otherwise pull the state by themselves.
+        // The push goes to at most `MAX_PEERS_PER_BATCH` peers, which may include observers that otherwise only pull.
         self.push_state(self.inputs.peer_ids());
         self.finish_input(now);
     }
@@ -640,8 +640,9 @@ impl Bootstrap {
     /// Checks whether the pending recovery still applies.
     ///
     /// It is dropped if a later voter list has replaced the one that it published. It is cancelled, and its list
-    /// withdrawn, if the old cluster has had a leader since the request. Otherwise it stays pending, and the hold that
-    /// follows a restart of the agent is lifted once it has expired.
+    /// withdrawn, if the old cluster has had a leader since the request. Unlike `cancel_recovery`, that applies even
+    /// after the local server has begun the new cluster. Otherwise it stays pending, and the hold that follows a
+    /// restart of the agent is lifted once it has expired.
     fn review_recovery(&mut self, now: Instant) {
         let Some(mut pending) = self.inputs.recovery() else {
             return;
@@ -703,9 +704,9 @@ impl Bootstrap {
         id_replacement::rename_founders(&mut self.inputs, self.paxos.record());
         data_identity::identify(self.paxos.record(), &mut self.inputs);
 
-        // Departed initial members of clusters that have ended (`settled`) no longer count as possible participants in
-        // a ballot. The exception is a forgotten node that is alive again, because it may vote again. A retired id
-        // never can.
+        // Retired or forgotten initial members of clusters that have ended (`settled`) no longer count as possible
+        // participants in a ballot. The exception is a forgotten node that is alive again, because it may vote again. A
+        // retired id never can.
         let active = self.paxos.record().active_clusters();
         let state = self.paxos.replicated_state();
         let mut settled = active.settled_ids();

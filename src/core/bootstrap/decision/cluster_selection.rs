@@ -209,7 +209,8 @@ impl DecisionContext<'_> {
     ///
     /// - With a certificate, the configuration must be an override, or have been chosen under this node's own bootstrap
     ///   settings.
-    /// - If the cluster has no initial configuration, this node must have no bootstrap settings either.
+    /// - If the cluster has no initial configuration, this node must have no bootstrap settings either. This is only a
+    ///   fallback: the decision asks for the consent of initial members, and such a cluster has none.
     /// - A configuration without a certificate predates key-based ids. It must be this node's own from before the
     ///   upgrade, or an override while there is a gossip key, or have the expected number of initial members.
     fn is_acceptable_config(&self, cluster: &Cluster) -> bool {

@@ -53,6 +53,8 @@ pub(crate) fn identify(record: &BootstrapRecord, inputs: &mut DecisionInputs) {
     let active = record.active_clusters();
     // `aliases` maps derived ids to the ids of the bootstrapped clusters that the same data was published under.
     if let Some(original) = record.aliases(&active).remove(&derived) {
+        // Data that was resumed under the alias would otherwise count as another cluster's. Any other server keeps its
+        // report, and the decision applies the usual rules to its data.
         let has_resumed_under_alias = record.start_history(derived).is_some();
         if has_resumed_under_alias {
             set_cluster(inputs, original);

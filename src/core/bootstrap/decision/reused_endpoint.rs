@@ -54,9 +54,9 @@ fn describe_reused_endpoint(
             continue;
         };
 
-        // A voter with a known agent is assumed to have run, unless it is the only voter and its agent is alive. A
-        // voter that is known only by its endpoint may have run before there were agents, or beside an agent that has
-        // since departed.
+        // A voter with a known agent is assumed to have run. With only one voter, however, the check above cannot
+        // recognise a shared endpoint, so that voter is passed over while its agent is alive. A voter that is known
+        // only by its endpoint may have run before there were agents, or beside an agent that has since departed.
         let may_have_run = if let Some(id) = voter.id {
             voters.len() > 1 || !inputs.is_alive(id)
         } else {

@@ -53,8 +53,8 @@ pub(crate) fn is_confirmed(
 /// Returns the voter list that this agent must publish so that an operator's confirmation does not also cover a later
 /// restore. Call this only when the local server has just reported.
 ///
-/// A driver reports the voters again only if they differ from the operator's list. If they do not, the heartbeat of a
-/// server that has had a leader stands in for that report.
+/// A driver reports the voters again only if they differ from its last report or from the operator's list. If they do
+/// not, the heartbeat of a server that has had a leader stands in for that report.
 pub(crate) fn report_ending_confirmation(
     cluster: &Cluster,
     record: &BootstrapRecord,
@@ -85,7 +85,8 @@ pub(crate) fn report_ending_confirmation(
         },
         ..own.clone()
     };
-    // If the cluster's voters differ from this agent's own list, nothing is published here.
+    // The cluster's voters are the operator's list. If this agent's own list is another, the server's differs from at
+    // least one of the two, so the driver's report ends the confirmation instead.
     report.has_same_voters(own).then_some(report)
 }
 

@@ -342,6 +342,7 @@ fn check_seeds(
     let is_strict = config.seed_gate == SeedGate::Strict;
 
     let coverage = inputs.seed_coverage();
+    // A list is partial while an outage hides some of a provider's instances.
     if coverage.is_partial {
         let remedy = "wait until it ends; the provider's warning in the log has details";
         reasons.push(WaitCause::PARTIAL_SEEDS.reason("", remedy));
