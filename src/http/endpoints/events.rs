@@ -123,7 +123,7 @@ impl SseCursor {
         let bootstrap = numbers.next().flatten();
         let notice = numbers.next().flatten();
 
-        // A missing or malformed id also ends here. Such a client gets only the notices that follow.
+        // A missing or malformed id also ends here. Such a client gets the full state, but no past notices.
         if epoch != Some(now.about.epoch.0) {
             return Self {
                 notice: now.notices.last(),

@@ -54,7 +54,7 @@ pub(crate) async fn leave(State(api): State<Api>) -> Result<Response, Problem> {
 }
 
 /// Removes a failed or left member from every agent's member list. An unknown id gives 404. A live member gives 409, as
-/// does one of the members below, whose record keeps a cluster known.
+/// does a departed voter or founder without which the agents could lose track of their cluster.
 pub(crate) async fn forget(
     State(api): State<Api>,
     OperatorFromHeader(by): OperatorFromHeader,
@@ -77,8 +77,8 @@ pub(crate) async fn forget(
             cluster.id
         )));
     }
-    // In a cluster without a server, other hosts can take the founders' votes. Bootstrap ignores those successors, and
-    // ends the cluster once all its founders are forgotten.
+    // If only the agents run, and no server has reported to them, other hosts can take the founders' votes. Bootstrap
+    // ignores those successors, and ends the cluster once all its founders are forgotten.
     if is_succeeded_founder(&snapshot, forgotten) {
         return Err(Problem::conflict(&format!(
             "{forgotten} is an initial member, and the cluster would end once all of those \

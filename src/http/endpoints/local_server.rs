@@ -64,7 +64,9 @@ pub(crate) async fn get(
         Arc::clone(&snapshot)
     };
 
-    // An outdated decision keeps the previous index, so that the next long poll returns immediately.
+    // The server must get the decision that was recorded, even if it is already outdated. Recording a `bootstrap` can
+    // itself cause that, by using up the confirmation that all initial members are empty. The response then keeps the
+    // previous index, so that the next long poll returns immediately.
     if let Some(decision) = recorded
         && decision != latest.founding.decision
     {
@@ -183,6 +185,7 @@ async fn forward_report(api: &Api, report: ServerReport) -> Result<Decision, Pro
     if !must_record {
         return Ok(decision);
     }
+    // A server's first report is not sent twice: two heartbeats would mark it as up, and so lock out its successor.
     if !is_repeated {
         return Ok(api.handle.ask_decision(Some(id)).await?);
     }

@@ -85,6 +85,7 @@ pub(crate) async fn get(State(api): State<Api>, headers: HeaderMap) -> Response 
     };
     written.expect("writing to a String does not fail");
 
+    // The encoder cannot write a summary, so `declare_summary` changes the type of `rtt_seconds` in the finished page.
     let response_headers = [(CONTENT_TYPE, content_type), (VARY, "accept")];
     (response_headers, declare_summary(&page)).into_response()
 }
