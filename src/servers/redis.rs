@@ -312,8 +312,8 @@ impl Redis {
     /// local server agrees that it is the master. Otherwise returns `None`.
     ///
     /// It also repairs two cases in which Sentinel would leave the local server misconfigured: a planned failover that
-    /// timed out, and a replica that still follows a dead master because Sentinel had not discovered it before the
-    /// failover.
+    /// succeeded after the agent had stopped waiting for it, and a replica that still follows a dead master because
+    /// Sentinel had not discovered it before the failover.
     async fn agreed_master(
         &self,
         own_address: &str,

@@ -281,7 +281,8 @@ fn is_safe_char(char: char) -> bool {
     char.is_alphanumeric() || " -_.:/@+%[]".contains(char)
 }
 
-/// Builds the template environment, which refuses to print any of the `unsafe_texts` unescaped.
+/// Builds the template environment, which refuses to print a value that equals one of the `unsafe_texts` unescaped. A
+/// text that a template has first changed or joined to another is not recognised.
 fn build_environment(unsafe_texts: BTreeSet<String>) -> Environment<'static> {
     let mut environment = Environment::new();
     environment.set_formatter(move |out, state, value| {

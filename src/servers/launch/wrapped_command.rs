@@ -99,8 +99,8 @@ impl ServerCommandLine {
         words.into_iter().skip(first).collect()
     }
 
-    /// Returns the last flag with one of these names. Accepts one or two dashes, and a value after `=` or in the next
-    /// argument. A flag without a value is `true`.
+    /// Returns the last flag with one of these names. Accepts any number of dashes, and a value after `=` or in the
+    /// next argument. A flag without a value is `true`.
     pub(crate) fn flag(&self, names: &[&str]) -> Option<Setting> {
         let words = self.arguments();
         for (index, word) in words.iter().enumerate().rev() {

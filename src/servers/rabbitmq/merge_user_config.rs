@@ -17,7 +17,8 @@ use crate::servers::launch::{
 
 const CONFIG_FILE: &str = "RABBITMQ_CONFIG_FILE";
 
-/// Makes RabbitMQ read the generated file, with the user's main file merged into it.
+/// Makes RabbitMQ read the generated file in place of the user's main file, whose settings are merged into it. A main
+/// file in the classic format is not merged, so its settings are lost unless `RABBITMQ_CONFIG_FILE` names it.
 pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
     check_adopted(context)?;
     // The files in a container cannot be read from here, so the generated file is only named, unless the environment
@@ -165,7 +166,7 @@ fn check_identity(
     context: &ConfigMergeContext<'_>,
     variables: &RabbitMqEnv,
 ) -> Result<(), ExecError> {
-    // Only a node without data is checked, because it needs the generated file, which a variable names, to find its
+    // `sudo` matters only for a node without data, which needs the generated file, named by a variable, to find its
     // peers.
     if !context.has_data && sudo_drops_environment(context) {
         return Err(config_error(

@@ -140,8 +140,8 @@ fn delete_all<'a>(groups: &[&'a Group], node: &'a str) -> Vec<Step<'a>> {
 }
 
 /// Plans the next step of moving replicas off the running `node`, for `groups` that would lose their quorum when it
-/// stops. Only a fully synchronised group is changed, which then has at most two replicas. The plan's phases are empty
-/// if no group can be changed.
+/// stops. Only a fully synchronised group is changed; to be at risk, it must have at most two replicas now. The plan's
+/// phases are empty if no group can be changed.
 fn evacuate<'a>(inventory: &'a Inventory, groups: &[&'a Group], node: &'a str) -> Plan<'a> {
     let mut placement = Placement::new(inventory);
     let mut preparations = Vec::new();

@@ -19,7 +19,7 @@ use crate::servers::{
 
 /// Timeout for one connection with all its commands. A poll makes up to three in sequence, and has four seconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of values in a reply. Sentinel sends about 40 per server.
+/// Maximum number of values that a reply may have announced but not sent yet. Sentinel sends about 40 per server.
 const MAX_VALUES: u64 = 10_000;
 
 /// The address of a server or Sentinel, and the files needed to connect to it.
