@@ -305,7 +305,8 @@ pub(super) fn log_level(text: &str) -> Result<Targets, String> {
         format!("cannot be read: {error}; write a filter like info,chronik_agent=debug")
     })?;
 
-    // Directives that match nothing in the agent, perhaps through a typo, must not silence even its errors.
+    // Directives that name none of the agent's crates must not silence even its errors. Only the first segment of a
+    // module path is checked.
     let covers_agent = targets.default_level().is_some()
         || targets.iter().any(|(module, _)| is_own_module(module));
     Ok(if covers_agent {

@@ -246,6 +246,8 @@ impl RepairRules<'_> {
     /// Returns `wait`, with two adjustments. A short wait is lengthened if the voter has lost data that may have no
     /// other copy. For any other voter, a long wait is shortened if a replacement exists and the voter's Auto Scaling
     /// group is replacing its instance anyway, unless something suggests a wider outage.
+    ///
+    /// A long wait is the whole of `--replace-failed`. If that flag is set explicitly, a short wait is just as long.
     fn adjust_wait(
         &self,
         wait: Timeout,

@@ -120,7 +120,8 @@ impl DecisionContext<'_> {
         let Some(server) = inputs.server_with_data() else {
             return false;
         };
-        // Data that names a cluster is identified. `other_cluster_reason` checks that it names the right one.
+        // Only a cluster id in the server's report identifies the data here, and `other_cluster_reason` checks that it
+        // is the right one. etcd data whose derived id was not accepted has none, so the checks below apply.
         if server.cluster_id.is_some() {
             return false;
         }
