@@ -1,7 +1,7 @@
 //! Decides when an agent polls a seed provider.
 //!
 //! The schedule keeps one promise: if a provider's current result leads to a live agent of the deployment, the two meet
-//! within 60 seconds. Where all agents share an API quota, three of them keep it for the rest; see [`duty`].
+//! within 60 seconds. Where all agents share an API quota, three of them keep it for the rest; see `duty`.
 
 mod duty;
 
