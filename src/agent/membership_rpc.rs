@@ -61,7 +61,7 @@ impl MembershipRpcRouter {
                 self.surveys.retain(|_, reply| !reply.is_closed());
                 self.surveys.insert(number, reply);
             }
-            // Each of these agents is told that its server has been added to the cluster, or why it must wait.
+            // Each of these agents receives its server's admission status: added, or the reason to wait.
             MembershipRpcCommand::Tell(statuses) => {
                 for (to, status) in statuses {
                     machine.council().tell(to, status);

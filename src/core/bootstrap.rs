@@ -310,7 +310,7 @@ impl Bootstrap {
     /// Answers the local server's question of what to do, such as wait, bootstrap or join. Without `server_id`, the id
     /// that the server last sent is used.
     ///
-    /// If a server that has not reported any data is told to bootstrap, that fact is added to the persistent state, and
+    /// If a server that has not reported any data gets a bootstrap decision, that is added to the persistent state, and
     /// the caller must not deliver the answer until the state is saved. Such an answer also uses up any confirmation
     /// that all initial members have no data, so a later request needs a new confirmation.
     pub fn server_asks(&mut self, server_id: Option<&ServerId>, now: Instant) -> Decision {

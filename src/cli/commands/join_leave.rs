@@ -141,7 +141,7 @@ pub(crate) async fn leave(
             return Ok(Outcome::Done);
         }
 
-        // A server that reports through the API is told to stop by its agent, which must therefore still be running.
+        // A server that reports through the API gets the stop request from its agent, which must still be running.
         if driver.server == ServerFlag::API {
             match tokio::time::timeout(STOP_TIMEOUT, wait_for_stop(&client)).await {
                 Ok(stopped) => stopped?,

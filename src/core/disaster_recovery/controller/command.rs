@@ -1,6 +1,6 @@
 //! Carries out one request to begin or cancel a recovery.
 //!
-//! A restore is judged, staged and preceded by a backup while the servers run. It is judged anew after each of these steps,
+//! A restore is checked, staged and preceded by a backup while the servers run. It is checked again after each of these steps,
 //! and only the last one closes the cluster.
 
 use std::time::{Duration, Instant};
@@ -164,7 +164,7 @@ impl Command {
                 self.judge(evidence, records, view, out).map(Some)
             }
             Phase::Verifying(id, Some(result)) => {
-                // The request is judged anew in either case. A corrupt backup is left out of the next survey.
+                // The request is checked again in either case. A corrupt backup is left out of the next survey.
                 let is_intact = result.clone()?;
                 self.checked = is_intact.then(|| id.clone());
                 Ok(Some(Phase::Reading))
@@ -348,7 +348,7 @@ impl Command {
             return Err("the host that prepares the restore has failed: try again".to_owned());
         };
 
-        // Once the job is done, its result is noted, and the request is judged anew from a fresh survey.
+        // Once the job is done, its result is noted, and the request is checked again from a fresh survey.
         match &question.job {
             Job::Backup => {
                 self.undo_backup = taken_backup(question, worker)?;

@@ -229,7 +229,7 @@ impl Schedule {
         }
         self.busy.end = view.now;
         self.was_own = self.running.is_some();
-        // The running backup covers any that was due. The next review decides anew.
+        // The running backup covers any that was due. The next review decides again.
         self.is_due = false;
     }
 
