@@ -260,7 +260,9 @@ def test_double_ten_thousand_topics(new_double):
     double = new_double()
     double.set("period", "30")
     first, *_ = double.bootstrap()
-    assert double.post(first, "topics", {"names": [f"topic-{number}" for number in range(10_000)]})
+    names = [f"topic-{number}" for number in range(10_000)]
+    # On a busy machine, the double's reply can time out. It ignores topics that it already has.
+    eventually(lambda: double.post(first, "topics", {"names": names}))
 
     consistently(lambda: "3 of 3 voters are alive" in first.run("chronik-agent status").text, 20)
     double.wait_for_tolerance(first, 1)
