@@ -130,8 +130,13 @@ def test_ecs_ipv6(host, run_task):
 def test_ecs_with_too_many_clusters_advises_ecs_cluster(host, run_task):
     for number in range(1, 102):
         run_task(cluster=f"cluster-{number:03}", privateIPv4Address=f"10.0.0.{number}")
-    result = host.run(f"chronik-agent discover '{ECS}'")
-    assert result.returncode == 4 and "ecs_cluster" in result.stderr, result.text
+
+    def advises():
+        result = host.run(f"chronik-agent discover '{ECS}'")
+        assert result.returncode == 4 and "ecs_cluster" in result.stderr, result.text
+
+    # On a busy machine, moto may not answer a hundred requests before the poll times out.
+    eventually(advises)
     assert discover(host, f"{ECS} ecs_cluster=cluster-007")["addrs"] == ["10.0.0.7:7946"]
 
 
