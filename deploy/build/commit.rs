@@ -18,10 +18,12 @@ pub(crate) fn find(root: &Path) -> Option<String> {
 /// host.
 fn from_vcs_info(json: &str) -> Option<String> {
     let field = |name| json.split('"').skip_while(|part| *part != name).nth(2);
+
     // A package below the root of its repository was copied into another project, whose commit this is.
-    field("sha1")
-        .filter(|_| field("path_in_vcs") == Some(""))
-        .map(str::to_owned)
+    if field("path_in_vcs") != Some("") {
+        return None;
+    }
+    field("sha1").map(str::to_owned)
 }
 
 fn from_checkout(root: &Path) -> Option<String> {
