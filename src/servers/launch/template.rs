@@ -642,6 +642,38 @@ mod tests {
     }
 
     #[test]
+    fn unsafe_name_is_refused_after_joining_or_filtering() {
+        let filler = filler("bootstrap", 1, &[("own", "b,c=d;")]);
+        for text in [
+            "{{ 'name=' ~ founders[2].name }}",
+            "{{ founders | map(attribute='name') | join(' ') }}",
+            "{{ founders[2].name | upper }}",
+            "{{ founders[2].name[:3] }}",
+            "{{ founders[2].name | replace(',', '-') }}",
+        ] {
+            let error = filler.render("argument 1", text).unwrap_err().to_string();
+            assert!(error.contains("append `| tojson`"), "{text}: {error}");
+        }
+
+        for (text, expected) in [
+            ("{{ ('n' ~ founders[2].name) | tojson }}", "\"nb,c=d\""),
+            ("{{ 'n=' ~ (founders[2].name | tojson) }}", "n=\"b,c=d\""),
+            ("{{ ('n' ~ founders[2].name) | safe }}", "nb,c=d"),
+            (
+                "{{ founders[2].name | replace(',', '-') | replace('=', '-') }}",
+                "b-c-d",
+            ),
+            (
+                "{{ founders | map(attribute='id') | join(',') }}",
+                "id-1,id-2,id-3",
+            ),
+            ("{{ own }}", "b,c=d;"),
+        ] {
+            assert_eq!(filler.render("argument 1", text).unwrap(), expected);
+        }
+    }
+
+    #[test]
     fn error_names_undefined_variable_or_endpoint() {
         let filler = filler("join", 4, &[]);
         for (text, expected) in [
