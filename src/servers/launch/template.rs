@@ -13,6 +13,11 @@ use minijinja::{
 };
 use serde_json::{Map, Value as Json};
 
+/// Encloses each unsafe character of a response, together with `MARK_END`. These are control characters, so they survive
+/// joins and most filters, while `tojson` escapes them.
+const MARK_START: char = '\u{1}';
+const MARK_END: char = '\u{2}';
+
 /// An error from rendering a template.
 #[derive(Debug, thiserror::Error)]
 pub enum TemplateError {
@@ -50,6 +55,8 @@ pub enum TemplateError {
 pub(crate) struct TemplateRenderer {
     environment: Environment<'static>,
     values: Map<String, Json>,
+    /// The variables from the responses that contain unsafe characters, with those characters marked.
+    marked_values: Map<String, Json>,
     variable_names: String,
     decision: String,
     /// True if the local server is already listed as a voter or member.
@@ -87,7 +94,17 @@ impl TemplateRenderer {
             }
         };
         values.insert("node".to_owned(), node);
+
+        let mut marked_values = Map::new();
+        for (key, value) in &values {
+            let marked = with_marks(value);
+            if marked != *value {
+                marked_values.insert(key.clone(), marked);
+            }
+        }
+
         for (key, value) in set {
+            marked_values.remove(key);
             values.insert(key.clone(), number_or_text(value));
         }
 
@@ -100,6 +117,7 @@ impl TemplateRenderer {
         Self {
             environment: build_environment(unsafe_texts),
             values,
+            marked_values,
             variable_names,
             decision,
             is_member,
@@ -115,6 +133,7 @@ impl TemplateRenderer {
 
     /// Defines a template variable, even if the user has set it.
     pub(crate) fn set(&mut self, key: &str, value: Json) {
+        self.marked_values.remove(key);
         self.values.insert(key.to_owned(), value);
     }
 
@@ -145,9 +164,35 @@ impl TemplateRenderer {
 
     /// Renders the template `text`. `place` names its origin in error messages.
     pub(crate) fn render(&self, place: &str, text: &str) -> Result<String, TemplateError> {
-        self.environment
+        let rendered = self
+            .environment
             .render_str(text, Value::from(Serde(&self.values)))
-            .map_err(|error| self.convert_error(place, text, &error))
+            .map_err(|error| self.convert_error(place, text, &error))?;
+
+        match self.find_injection(text) {
+            Some(error) => Err(self.convert_error(place, text, &error)),
+            None => Ok(rendered),
+        }
+    }
+
+    /// Renders `text` with the marked values, and returns the error if it prints an unsafe character of a response.
+    /// The marks tell such a character from the template's own, even in a text that was changed or joined to another.
+    fn find_injection(&self, text: &str) -> Option<Error> {
+        if self.marked_values.is_empty() {
+            return None;
+        }
+
+        let mut values = self.values.clone();
+        values.extend(self.marked_values.clone());
+        let error = self
+            .environment
+            .render_str(text, Value::from(Serde(&values)))
+            .err()?;
+
+        // Any other error is caused by the marks, because the template renders without them.
+        let is_injection =
+            std::error::Error::source(&error).is_some_and(|cause| cause.is::<UnsafeText>());
+        is_injection.then_some(error)
     }
 
     /// Converts the template engine's `error` about the template `text`, which comes from `place`, into a message for
@@ -281,21 +326,69 @@ fn is_safe_char(char: char) -> bool {
     char.is_alphanumeric() || " -_.:/@+%[]".contains(char)
 }
 
-/// Builds the template environment, which refuses to print a value that equals one of the `unsafe_texts` unescaped. A
-/// text that a template has first changed or joined to another is not recognised.
+/// Returns a copy of `response` with the unsafe characters in its strings marked.
+fn with_marks(response: &Json) -> Json {
+    match response {
+        Json::String(text) => Json::String(mark_unsafe_chars(text)),
+        Json::Array(items) => items.iter().map(with_marks).collect(),
+        Json::Object(fields) => {
+            let marked = fields
+                .iter()
+                .map(|(key, field)| (key.clone(), with_marks(field)));
+            Json::Object(marked.collect())
+        }
+        Json::Null | Json::Bool(_) | Json::Number(_) => response.clone(),
+    }
+}
+
+fn mark_unsafe_chars(text: &str) -> String {
+    let mut marked = String::new();
+    for char in text.chars() {
+        if is_safe_char(char) {
+            marked.push(char);
+        } else {
+            marked.extend([MARK_START, char, MARK_END]);
+        }
+    }
+    marked
+}
+
+/// Returns what makes `printed` unsafe: the one of the `unsafe_texts` that it equals or contains with marks, or else a
+/// marked character. A character that the template has replaced with a safe one or an escape sequence does not count.
+fn unsafe_part(printed: &str, unsafe_texts: &BTreeSet<String>) -> Option<String> {
+    if unsafe_texts.contains(printed) {
+        return Some(printed.to_owned());
+    }
+
+    let chars: Vec<char> = printed.chars().collect();
+    let marked = chars.windows(3).find(|window| {
+        window[0] == MARK_START && !is_safe_char(window[1]) && window[2] == MARK_END
+    })?;
+    let whole_text = unsafe_texts
+        .iter()
+        .find(|text| printed.contains(&mark_unsafe_chars(text)));
+    Some(whole_text.cloned().unwrap_or_else(|| marked[1].to_string()))
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("unsafe text")]
+struct UnsafeText;
+
+/// Builds the template environment, which refuses to print one of the `unsafe_texts` or a marked character unescaped.
 fn build_environment(unsafe_texts: BTreeSet<String>) -> Environment<'static> {
     let mut environment = Environment::new();
     environment.set_formatter(move |out, state, value| {
         let is_escaped = value.is_safe();
-        let is_unsafe_text = value
-            .as_str()
-            .is_some_and(|text| unsafe_texts.contains(text));
-        if is_unsafe_text && !is_escaped {
+        if !is_escaped
+            && let Some(printed) = value.as_str()
+            && let Some(part) = unsafe_part(printed, &unsafe_texts)
+        {
             return Err(invalid_operation(format!(
-                "{value:?} contains characters that could inject settings into the generated \
+                "{part:?} contains characters that could inject settings into the generated \
                  configuration: append `| tojson` if the output is JSON, TOML or YAML, or give \
                  that server's agent another --node-name"
-            )));
+            ))
+            .with_source(UnsafeText));
         }
         minijinja::escape_formatter(out, state, value)
     });
