@@ -472,6 +472,53 @@ fn rabbitmq_env_file_and_conf_d_are_checked() {
 }
 
 #[test]
+fn rabbitmq_classic_file_is_named_in_a_warning() {
+    let mut host = ServerConfigFixture::new(Kind::RabbitMq);
+    let command = "RABBITMQ_CONF_ENV_FILE=~/own rabbitmq-server";
+    let own = "CONFIG_FILE=~/main";
+    assert_eq!(host.plan(command, own).unwrap().warning, None);
+
+    fs::write(host.dir.join("main.config"), "[].").unwrap();
+    for has_data in [false, true] {
+        host.has_data = has_data;
+        let warning = host.plan(command, own).unwrap().warning.unwrap();
+        assert!(
+            host.shorten(&warning)
+                .starts_with("RabbitMQ will not read ~/main.config"),
+            "{warning}"
+        );
+    }
+
+    let as_advanced = "CONFIG_FILE=~/main\nADVANCED_CONFIG_FILE=~/main.config";
+    assert_eq!(host.plan(command, as_advanced).unwrap().warning, None);
+}
+
+#[test]
+fn own_file_in_a_container_is_named_in_a_warning() {
+    for (kind, server, generated) in [
+        (
+            Kind::Chronik,
+            "chronik-server start --config",
+            "cluster.toml",
+        ),
+        (Kind::Nats, "nats-server -c", "nats.conf"),
+        (Kind::ZooKeeper, QUORUM_PEER, "zoo.cfg"),
+    ] {
+        let host = ServerConfigFixture::new(kind);
+        let command = format!("docker run image {server} /inside/own.cfg");
+        let warning = host.plan(&command, "").unwrap().warning.unwrap();
+        assert!(
+            warning.starts_with("/inside/own.cfg is inside a container"),
+            "{warning}"
+        );
+        assert_eq!(host.start(&command, ""), command);
+
+        let command = format!("docker run image {server} ~/data/{generated}");
+        assert_eq!(host.plan(&command, "").unwrap().warning, None);
+    }
+}
+
+#[test]
 fn chronik_starts_from_merged_file() {
     let (host, file) = (
         ServerConfigFixture::new(Kind::Chronik),
