@@ -18,7 +18,7 @@ use crate::servers::launch::{
 const CONFIG_FILE: &str = "RABBITMQ_CONFIG_FILE";
 
 /// Makes RabbitMQ read the generated file in place of the user's main file, whose settings are merged into it. A main
-/// file in the classic format is not merged, so its settings are lost unless `RABBITMQ_CONFIG_FILE` names it.
+/// file in the classic format is not merged. Unless RabbitMQ still reads it, the user gets a warning.
 pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), ExecError> {
     check_adopted(context)?;
     // The files in a container cannot be read from here, so the generated file is only named, unless the environment
@@ -59,7 +59,24 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
         }
     }
 
+    warn_about_classic_file(context, &variables);
     replace_main_file(context, &main_file, is_classic)
+}
+
+/// Warns if the generated file takes the place of a main file in the classic format.
+fn warn_about_classic_file(context: &mut ConfigMergeContext<'_>, variables: &RabbitMqEnv) {
+    let classic_file = variables.main_file().with_extension("config");
+    let advanced_file = variables.path("ADVANCED_CONFIG_FILE", "advanced.config");
+    if !classic_file.is_file() || classic_file == advanced_file {
+        return;
+    }
+
+    *context.warning = Some(format!(
+        "RabbitMQ will not read {}, because the classic format cannot be merged with the cluster \
+         settings; move its settings to {}, which has the same format",
+        classic_file.display(),
+        advanced_file.display()
+    ));
 }
 
 /// Returns true if the generated file is the main file, or matches the pattern `extra_files`.
