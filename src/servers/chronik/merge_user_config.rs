@@ -23,6 +23,10 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     let has_flag = flag.is_some();
     let user_file = flag.or_else(|| context.launch.variable("CHRONIK_CONFIG"));
 
+    if let Some(user_file) = &user_file {
+        context.warn_if_in_container(&user_file.value);
+    }
+
     if let Some(user_file) = user_file
         && user_file.is_literal()
         && !context.launch.is_in_container()

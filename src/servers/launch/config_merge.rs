@@ -115,6 +115,21 @@ impl ConfigMergeContext<'_> {
         Ok(())
     }
 
+    /// Warns if the server runs in a container and is given a `file` other than the generated one. The command is not
+    /// changed, because `file` may be the generated file's path inside the container.
+    pub(crate) fn warn_if_in_container(&mut self, file: &str) {
+        if !self.launch.is_in_container() || self.is_generated(file) {
+            return;
+        }
+
+        let path = self.path.display();
+        *self.warning = Some(format!(
+            "{file} is inside a container, so it is not merged with the cluster settings in \
+             {path}; unless it is a mount of that file or includes it, run `exec` inside the \
+             container"
+        ));
+    }
+
     pub(crate) fn note_replaced(&mut self, setting: &Setting) {
         self.notes.push(format!(
             "{} is superseded by the cluster settings that the agent generates",

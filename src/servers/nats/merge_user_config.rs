@@ -31,6 +31,7 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
     };
     // The user's file cannot be read from here, so the command is left as it is.
     if !config_flag.is_literal() || context.launch.is_in_container() {
+        context.warn_if_in_container(&config_flag.value);
         return Ok(());
     }
 

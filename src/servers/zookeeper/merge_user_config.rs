@@ -40,6 +40,7 @@ pub(super) fn configure(context: &mut ConfigMergeContext<'_>) -> Result<(), Exec
         || has_unexpanded_variable
         || context.launch.is_in_container()
     {
+        context.warn_if_in_container(&user_file.to_string_lossy());
         return Ok(());
     }
 
