@@ -183,6 +183,27 @@ fn has_log(dir: &Path, file_name: &str) -> bool {
 }
 
 #[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn log_is_found_under_its_exact_name() {
+        for name in ["Orders.AOF", "orders[1].aof"] {
+            let temp = tempfile::tempdir().unwrap();
+            let dir = temp.path();
+            let config = format!("AppendOnly YES\nAppendFilename \"{name}\"\n");
+            fs::write(dir.join("redis.conf"), config).unwrap();
+            assert_eq!(missing_log(dir, &[]), Some(MissingLog::Lost));
+
+            fs::write(dir.join(name), "").unwrap();
+            assert_eq!(missing_log(dir, &[]), None, "{name}");
+        }
+    }
+}
+
+#[cfg(test)]
 mod model_check {
     use super::*;
 
