@@ -123,18 +123,19 @@ fn missing_log(dir: &Path, command: &[OsString]) -> Option<MissingLog> {
 
     // The flags become further lines, which override the files.
     let flags = command_line.replace(" --", "\n");
-    let config = format!("{}\n{flags}", files.join("\n")).to_lowercase();
+    let config = format!("{}\n{flags}", files.join("\n"));
 
     let is_replica =
         last_value(&config, "replicaof").is_some() || last_value(&config, "slaveof").is_some();
     if is_replica {
         return None;
     }
-    if last_value(&config, "appendonly") != Some("yes") {
+    let is_enabled =
+        last_value(&config, "appendonly").is_some_and(|value| value.eq_ignore_ascii_case("yes"));
+    if !is_enabled {
         return Some(MissingLog::Disabled);
     }
 
-    // This name is in lower case too, so a single file (Redis 6.2) with capitals in its name is not found.
     let file_name = last_value(&config, "appendfilename").unwrap_or("appendonly.aof");
     if has_log(dir, file_name) {
         None
@@ -164,20 +165,21 @@ fn read_config_files(dir: &Path, command_line: &str) -> Vec<String> {
     files
 }
 
-/// Returns the value of the last directive `key` in `config`, without quotes.
+/// Returns the value of the last directive `key` in `config`, without quotes. Directive names ignore case.
 fn last_value<'a>(config: &'a str, key: &str) -> Option<&'a str> {
     let (_, value) = config
         .lines()
         .filter_map(|line| line.trim().split_once(char::is_whitespace))
-        .rfind(|(name, _)| *name == key)?;
+        .rfind(|(name, _)| name.eq_ignore_ascii_case(key))?;
     Some(value.trim().trim_matches(['"', '\'']))
 }
 
 /// Returns true if `dir` has an append-only file.
 fn has_log(dir: &Path, file_name: &str) -> bool {
     let dir = glob::Pattern::escape(&dir.to_string_lossy());
+    let file_name = glob::Pattern::escape(file_name);
     // Redis 6.2 has one file. Later versions have a directory with a manifest.
-    [file_name, "[!.]*/*.manifest", "[!.]*/*/*.manifest"]
+    [file_name.as_str(), "[!.]*/*.manifest", "[!.]*/*/*.manifest"]
         .iter()
         .any(|pattern| !glob_files(&format!("{dir}/{pattern}")).is_empty())
 }
