@@ -1,5 +1,8 @@
 //! Writes the history: each change before it is made, its completion, changes made by others, and the intended size.
 
+#[cfg(test)]
+mod tests;
+
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
