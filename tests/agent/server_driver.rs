@@ -264,6 +264,29 @@ fn hooks_can_report_any_server() {
 }
 
 #[test]
+fn history_that_cannot_be_saved_is_reported() {
+    let (agent, own) = start_with_hook("exit 1");
+    wait_until(&agent, PEEK_DECISION_PATH, |answer| {
+        answer["decision"] == "bootstrap"
+    });
+
+    // A file cannot replace a directory, whichever user the test runs as.
+    fs::create_dir(agent.dir.0.join("state/membership.json")).unwrap();
+    let members = json!([{"member": "m1", "address": own}]);
+    let list = json!({"member": "m1", "leader": "m1", "index": 9, "members": members});
+    let script = format!("echo '{list}'");
+    write_hook(&agent.dir.0.join("hooks"), "members", &script);
+
+    poll_until(Duration::from_secs(30), || {
+        let log = agent.log();
+        let is_logged = log
+            .lines()
+            .any(|line| line.contains(" WARN ") && line.contains("cannot save the history"));
+        if is_logged { Ok(()) } else { Err(log) }
+    });
+}
+
+#[test]
 fn follower_with_stale_member_list_is_reported() {
     let places = agent_slots(3);
     let all = seeds(&places[..2]);
