@@ -265,8 +265,7 @@ impl Recorder<'_> {
     }
 
     /// Returns true if the last completed change, ignoring added learners, came after `size` was recorded and was meant
-    /// to change the number of voters. A step of a replacement is not. With `--voters`, a requested takeover (an empty
-    /// server gets a listed voter's ordinal) still gives true, because the record of its addition has no `replaces`.
+    /// to change the number of voters. A step of a replacement is not, and neither is a takeover.
     fn was_resized_deliberately(&self, size: SizeRecord) -> bool {
         let mut done = self.history.done();
         let Some(last) = done.rfind(|record| record.action != ChangeAction::AddLearner) else {
@@ -275,7 +274,8 @@ impl Recorder<'_> {
 
         let is_new = last.sequence > size.sequence && self.has_taken_effect(last);
         let is_replacement = last.replaces.is_some() || last.replacement.is_some();
-        if !is_new || is_replacement {
+        let is_takeover = self.removal_in_takeover(last).is_some();
+        if !is_new || is_replacement || is_takeover {
             return false;
         }
 
@@ -292,6 +292,15 @@ impl Recorder<'_> {
 
     /// Returns true if the member list shows the result of the recorded change.
     fn has_taken_effect(&self, record: &ChangeRecord) -> bool {
+        // An agent that takes over its own ordinal is listed beforehand, so the list shows nothing unless its member
+        // has been removed in between.
+        let was_listed_all_along = self
+            .removal_in_takeover(record)
+            .is_some_and(|removal| removal.node == record.node && !removal.is_done);
+        if was_listed_all_along {
+            return false;
+        }
+
         let observation = self.observation;
         let member =
             intent::server_id(&record.member).and_then(|id| observation.list.members.get(&id));
@@ -309,6 +318,21 @@ impl Recorder<'_> {
                 agent.is_some_and(|agent| agent.address == member.address)
             }),
         }
+    }
+
+    /// Returns the record of the displaced member's removal, if `addition` is the second record of a takeover. No other
+    /// change records a removal and a new voter in the same round.
+    fn removal_in_takeover(&self, addition: &ChangeRecord) -> Option<&ChangeRecord> {
+        if addition.action != ChangeAction::AddVoter {
+            return None;
+        }
+
+        self.history.changes.iter().rfind(|record| {
+            let is_same_round =
+                record.author == addition.author && record.unix_ms == addition.unix_ms;
+            let is_replaced = record.action == ChangeAction::Remove && record.replacement.is_some();
+            is_same_round && is_replaced && record.cause == addition.cause
+        })
     }
 
     fn append(&mut self, record: ChangeRecord) -> ChangeRecord {
