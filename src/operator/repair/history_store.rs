@@ -38,6 +38,7 @@ pub(crate) fn restore(machine: &mut Machine, state_dir: &Path, now: Instant) {
 pub(crate) async fn watch(handle: Handle, state_dir: PathBuf) {
     let repair = &handle.operator.repair;
     let mut saved = History::default();
+    let mut is_failing = false;
     loop {
         let changed = handle.wait_for(|_| repair.get().shared.history != saved);
         if changed.await.is_err() {
@@ -53,11 +54,24 @@ pub(crate) async fn watch(handle: Handle, state_dir: PathBuf) {
         let dir = state_dir.clone();
         let written =
             tokio::task::spawn_blocking(move || membership_history::save(&dir, history)).await;
-        if let Ok(Err(error)) = written {
-            tracing::debug!(%error, "cannot save the history of membership changes");
-            tokio::time::sleep(RETRY_INTERVAL).await;
-            // The history now looks changed, so the write is repeated.
-            saved = History::default();
+        let Ok(Err(error)) = written else {
+            is_failing = false;
+            continue;
+        };
+
+        if is_failing {
+            tracing::debug!(%error, "still cannot save the history of membership changes");
+        } else {
+            tracing::warn!(
+                %error,
+                "cannot save the history of membership changes, so a restart of all agents may \
+                 lose it: make the state directory writable, or free space on its disk"
+            );
         }
+        is_failing = true;
+
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        // The history now looks changed, so the write is repeated.
+        saved = History::default();
     }
 }
