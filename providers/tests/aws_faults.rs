@@ -1,7 +1,7 @@
 //! Tests every known failure of an EC2 endpoint: the error message, the number of attempts, the failure kind, and
 //! recovery on the next valid response.
 
-use chronik_providers::{Discover, DiscoverError, FailureKind, Spec};
+use chronik_providers::{Discover, DiscoverError, FailureKind, Seeds, Spec};
 
 use crate::{
     aws::{ONE_INSTANCE, REGION_AND_CREDENTIALS},
@@ -260,7 +260,32 @@ async fn pages_without_end() {
     assert_eq!(seeds.addrs, ["10.0.0.1:7946".parse().unwrap()]);
     assert_eq!(
         seeds.warnings,
-        ["EC2 gave the same page token twice: the list may be incomplete"]
+        [
+            "the list is partial: EC2 gave the same page token twice; check the endpoint and any proxy"
+        ]
     );
     assert_eq!(same.requests(), 2);
+}
+
+/// Only the first 16 warnings are reported, and the one that marks the list as partial must be among them.
+#[tokio::test]
+async fn cycle_of_page_tokens_is_partial_despite_many_warnings() {
+    let invalid = "<item><privateIpAddress>junk</privateIpAddress></item>".repeat(20);
+    let ec2 = HttpDouble::start(move |_, asked| {
+        let instances = format!("<instancesSet>{invalid}");
+        let end = format!(
+            "<nextToken>t{}</nextToken></DescribeInstancesResponse>",
+            asked % 2
+        );
+        let body = ONE_INSTANCE
+            .replace("<instancesSet>", &instances)
+            .replace("</DescribeInstancesResponse>", &end);
+        Reply::Response(200, "", body)
+    });
+
+    let seeds = provider(&ec2.url()).discover().await.unwrap();
+
+    assert_eq!(seeds.addrs, ["10.0.0.1:7946".parse().unwrap()]);
+    assert!(seeds.warnings[0].starts_with(Seeds::PARTIAL), "{seeds:?}");
+    assert_eq!(ec2.requests(), 3);
 }
