@@ -71,13 +71,17 @@ pub(crate) async fn list(
         }
 
         // The paginator stops silently at a repeated token, and does not notice a longer cycle. Unlike a failed page,
-        // either case returns the instances read so far. The warning lacks the `PARTIAL` prefix, so the caller takes
-        // them for the whole list.
+        // either case returns the instances read so far. The `PARTIAL` prefix makes the agent keep its earlier
+        // seeds in addition to these.
         if let Some(token) = page.next_token.filter(|token| !token.is_empty()) {
             let is_new = seen_tokens.insert(token);
             if !is_new {
-                let warning = "EC2 gave the same page token twice: the list may be incomplete";
-                listing.warnings.push(warning.to_owned());
+                let warning = format!(
+                    "{}: EC2 gave the same page token twice; check the endpoint and any proxy",
+                    Seeds::PARTIAL
+                );
+                // It comes first, because warnings beyond a limit are dropped.
+                listing.warnings.insert(0, warning);
                 break;
             }
         }
