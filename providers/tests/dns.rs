@@ -414,3 +414,20 @@ async fn failed_aaaa_query_keeps_a_records_and_warns() {
     );
     assert_eq!(answer, Ok(seeds(&["10.9.0.1:7946"], 7, &[&warning])));
 }
+
+/// Each response has one alias, so the address takes a ninth query.
+#[tokio::test]
+async fn follows_eight_aliases_but_not_nine() {
+    let server = FaultNameServer::start();
+
+    let found = discover_once(&server.spec("chain-8")).await.unwrap();
+    assert_eq!(found.addrs, ["10.9.0.1:7946".parse().unwrap()]);
+
+    let error = discover_once(&server.spec("chain-9")).await.unwrap_err();
+    assert!(
+        error
+            .message
+            .contains("has a CNAME chain of more than 8 aliases"),
+        "{error}"
+    );
+}

@@ -16,6 +16,7 @@ use crate::daemon::free_port;
 
 /// DNS record types (RFC 1035, RFC 3596, RFC 2782).
 const A: u16 = 1;
+const CNAME: u16 = 5;
 const AAAA: u16 = 28;
 const SRV: u16 = 33;
 
@@ -165,6 +166,9 @@ fn faulty_reply(
             record[6..10].copy_from_slice(&ttl.to_be_bytes());
             reply(query, id(query), NO_ERROR, &[record])
         }
+        (chain, _) if chain.starts_with("chain-") && chain != "chain-0" => {
+            reply(query, id(query), NO_ERROR, &[next_alias(chain)])
+        }
         (_, A) => reply(query, id(query), NO_ERROR, &[v4()]),
         _ => reply(query, id(query), NO_ERROR, &[]),
     }
@@ -241,10 +245,23 @@ fn target(label: &str) -> Vec<u8> {
 /// Returns an SRV record for `LABEL.bad.test` at `port`.
 fn target_at(label: &str, port: u16) -> Vec<u8> {
     let mut data = [0, 0, port].map(u16::to_be_bytes).concat();
+    data.extend(encode_name(label));
+    record(SRV, &data)
+}
+
+/// Returns a CNAME record that leads from `chain-N` to the name with the next lower number.
+fn next_alias(label: &str) -> Vec<u8> {
+    let number: u8 = label.trim_start_matches("chain-").parse().unwrap();
+    record(CNAME, &encode_name(&format!("chain-{}", number - 1)))
+}
+
+/// Returns `LABEL.bad.test` in wire format.
+fn encode_name(label: &str) -> Vec<u8> {
+    let mut data = Vec::new();
     for label in [label, "bad", "test"] {
         data.push(u8::try_from(label.len()).unwrap());
         data.extend(label.bytes());
     }
     data.push(0);
-    record(SRV, &data)
+    data
 }
