@@ -230,7 +230,8 @@ async fn records(
     // A record is valid no longer than the aliases that led to it.
     let mut alias_ttl = u32::MAX;
 
-    for _ in 0..MAX_ALIASES {
+    // The target of the last alias takes one more query.
+    for _ in 0..=MAX_ALIASES {
         let answer = servers.query(&current_name, kind).await;
         match answer.map_err(DnsLookupError::Failed)? {
             ConclusiveDnsAnswer::Records(mut records) => {
