@@ -58,6 +58,20 @@ fn command_failure_reports_last_stderr_line() {
 }
 
 #[test]
+fn credentials_are_masked_in_warnings_and_before_truncation() {
+    let warned = run_exec_provider("echo 10.0.0.1 aws_secret_access_key=wJalr", "");
+    let warning = "warning: line 1: `aws_secret_access_key=<redacted>` is not a valid host name";
+    assert!(warned.stderr_lines[0].starts_with(warning), "{warned:?}");
+
+    // The key id straddles the 200th character, at which the line is cut.
+    let padding = "x".repeat(189);
+    let command = format!("echo {padding} AKIAIOSFODNN7EXAMPLE >&2; exit 3");
+    let failed = run_exec_provider(&command, "");
+    let error = format!("error: exec: the command failed (exit status: 3): {padding} <redacted>");
+    assert_eq!(failed.stderr_lines, [error]);
+}
+
+#[test]
 fn hanging_command_is_killed() {
     let output = run_exec_provider("sleep 85 & echo 10.0.0.1; sleep 85", "");
     let line = "error: exec: the command or one of its child processes did not finish within 10s and was killed";

@@ -241,6 +241,20 @@ def test_echoed_token_is_masked(cloud):
         assert cloud.token[:12] not in failure(cloud)
 
 
+@each([HttpSd])
+def test_token_in_a_shortened_entry_is_masked(cloud):
+    # A warning quotes only the first 64 characters of an invalid entry.
+    token = cloud.token * 3
+    spec = cloud.spec(bearer_token=token)
+    for entry in (token, f"{'x' * 40}={token}"):
+        cloud.intercept = lambda request, entry=entry: Reply([entry])
+        assert token[:12] not in failure(cloud, spec)
+
+        cloud.intercept = lambda request, entry=entry: Reply([entry, "10.0.0.1"])
+        (warning,) = discover(cloud, spec)["warnings"]
+        assert "<redacted>" in warning and token[:12] not in warning
+
+
 @each(PROVIDERS, in_ci=[Azure, HttpSd])
 def test_malformed_replies_fail_the_poll(cloud):
     replies = [
