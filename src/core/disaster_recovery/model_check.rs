@@ -8,6 +8,7 @@ use super::{
     choice::best_source,
     evidence::Evidence,
     local::{LocalHost, StoreAccess},
+    record::Recovered,
     steps::Step,
     *,
 };
@@ -39,6 +40,7 @@ enum Mutant {
     SettingsAreContact,
     CommitsWithoutUndo,
     NeverGivesUp,
+    ForgetsLocalRecovery,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -1023,4 +1025,59 @@ fn abandoned_history_never_outranks_a_later_backup() {
         })
     };
     assert_eq!([Some(1), None].map(holds), [true, false]);
+}
+
+/// Returns true if a host with the old data, in any state, is told to move it after a recovery without the store.
+fn moves_data_after_local_recovery(mutant: Option<Mutant>) -> bool {
+    let world = initial_world([(Place::Connected, Some(BACKUP_INDEX)); HOSTS]);
+    let recovered: ClusterId = [0xEE; 16].into();
+    let record = ClusterRecord {
+        cluster_id: recovered,
+        generations: vec![[original()].into(), [recovered].into()],
+        last_recovery: Some(Recovered {
+            unix_ms: 0,
+            requested_at: None,
+            host: String::new(),
+            backup: None,
+            index: None,
+            undo_backup: None,
+            is_local: mutant != Some(Mutant::ForgetsLocalRecovery),
+        }),
+        ..world.records[0].clone()
+    };
+    let model = Model {
+        voters: &[0, 1, 2],
+        mutant,
+    };
+
+    // The record, the peers' reports and the bootstrap state reach a host separately, and so in any order.
+    let mut host = model.local(&world, 1);
+    for cluster_id in [Some(original()), None, Some(recovered)] {
+        for is_settled in [false, true] {
+            for server in [
+                ServerState::Serving,
+                ServerState::Running,
+                ServerState::Stopped,
+            ] {
+                host.cluster_id = cluster_id;
+                host.is_current_cluster_settled = is_settled;
+                host.report.server = server;
+
+                let duty = host.duty(Some(&record));
+                assert!(duty.hold.is_some() || cluster_id == Some(recovered));
+                if duty.task == Some(Task::MoveAside) {
+                    return true;
+                }
+            }
+        }
+    }
+    false
+}
+
+#[test]
+fn record_of_a_recovery_without_the_store_never_moves_data() {
+    assert!(!moves_data_after_local_recovery(None));
+    assert!(moves_data_after_local_recovery(Some(
+        Mutant::ForgetsLocalRecovery
+    )));
 }
