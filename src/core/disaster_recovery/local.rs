@@ -192,8 +192,7 @@ impl LocalHost {
     /// Returns what a host must do whose data belongs to a cluster that a recovery has replaced.
     ///
     /// A running server is always stopped. The data is moved aside once the server is known to be stopped and the new
-    /// cluster no longer needs that copy. After a recovery without the store it is left in place, but only if the agent
-    /// already knows the new cluster.
+    /// cluster no longer needs that copy. After a recovery without the store it is left in place.
     fn duty_with_replaced_data(&self, record: &ClusterRecord) -> Duty {
         // After a recovery without the store, the old data may have writes that the new cluster lacks, so it is not
         // moved here. `launch::old_data` checks for such writes, and decides whether the data may be moved. No hold is
@@ -210,8 +209,9 @@ impl LocalHost {
             };
         }
 
-        let may_move_data =
-            self.report.server == ServerState::Stopped && self.is_current_cluster_settled;
+        let may_move_data = !was_without_store
+            && self.report.server == ServerState::Stopped
+            && self.is_current_cluster_settled;
         let task = if may_move_data {
             Some(Task::MoveAside)
         } else {
