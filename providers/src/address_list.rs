@@ -23,11 +23,14 @@ const MAX_JSON_VALUES: usize = 8 * MAX_ADDRS;
 /// Number of invalid entries that get a warning of their own.
 const MAX_REPORTED: usize = 8;
 
+/// Removes the credentials from an entry that a message quotes.
+pub(crate) type Redact<'a> = &'a (dyn Fn(&str) -> String + Sync);
+
 /// Parses a seed file's contents without resolving host names. Returns a warning for each invalid entry, or a single
 /// message if the whole file is unusable.
 #[cfg(feature = "file")]
 pub(crate) fn problems(document: &[u8]) -> Vec<String> {
-    match ParsedAddressList::read(document) {
+    match ParsedAddressList::read(document, &str::to_owned) {
         Ok(list) => list.warnings,
         Err(problem) => vec![problem],
     }
@@ -43,12 +46,13 @@ pub(crate) async fn seeds(
     document: &[u8],
     port: Option<NonZeroU16>,
     names: &HostNameResolver,
+    redact: Redact<'_>,
 ) -> Result<Seeds, String> {
     let ParsedAddressList {
         mut addrs,
         mut warnings,
         ..
-    } = ParsedAddressList::read(document)?;
+    } = ParsedAddressList::read(document, redact)?;
     // Only a JSON list without entries gets here empty. It is valid, but `look_up` would fail for lack of addresses.
     if addrs.is_empty() {
         return Ok(Seeds::default());
@@ -77,8 +81,18 @@ struct ParsedAddressList {
     seen: BTreeSet<String>,
     /// Number of entries that are not valid addresses.
     invalid: usize,
+    /// The first [`MAX_REPORTED`] of those entries.
+    reported: Vec<InvalidEntry>,
     /// True if the list has more than [`MAX_ADDRS`] addresses.
     is_truncated: bool,
+}
+
+/// An entry that is not a valid address.
+#[derive(Debug, PartialEq, Eq)]
+struct InvalidEntry {
+    text: String,
+    line: Option<usize>,
+    fault: AddressFault,
 }
 
 impl ParsedAddressList {
@@ -88,7 +102,7 @@ impl ParsedAddressList {
     /// # Errors
     /// Fails if there is no valid address, with a message that completes "the document ". `[]` is not an error, but an
     /// empty document is, because it may be half written or come from a program that failed.
-    fn read(document: &[u8]) -> Result<Self, String> {
+    fn read(document: &[u8], redact: Redact<'_>) -> Result<Self, String> {
         let text = text::decode_commented(document).map_err(|e| format!("cannot be read: {e}"))?;
 
         let mut list = Self::default();
@@ -105,6 +119,9 @@ impl ParsedAddressList {
                     break;
                 }
             }
+        }
+        for entry in &list.reported {
+            list.warnings.push(entry.warning(redact));
         }
         list.warn_about_limits();
 
@@ -220,24 +237,36 @@ impl ParsedAddressList {
         self.addrs.push(addr);
     }
 
-    /// Counts an entry that is not an address, and warns about it if it is among the first [`MAX_REPORTED`].
+    /// Counts an entry that is not an address, and keeps it if it is among the first [`MAX_REPORTED`].
     fn record_invalid(&mut self, entry: &str, line: Option<usize>, fault: AddressFault) {
         self.invalid += 1;
         if self.invalid > MAX_REPORTED {
             return;
         }
 
-        let place = match line {
+        self.reported.push(InvalidEntry {
+            text: entry.to_owned(),
+            line,
+            fault,
+        });
+    }
+}
+
+impl InvalidEntry {
+    fn warning(&self, redact: Redact<'_>) -> String {
+        let place = match self.line {
             Some(line) => format!("line {line}: "),
             None => String::new(),
         };
-        let problem = if address::parse_port(entry).is_ok() {
+        let problem = if address::parse_port(&self.text).is_ok() {
             "is a number, not an address: write a port as HOST:PORT".to_owned()
         } else {
-            fault.to_string()
+            self.fault.to_string()
         };
-        self.warnings
-            .push(format!("{place}`{}` {problem}", one_line_excerpt(entry)));
+
+        // Redact before truncating, because a truncated credential would not be recognised.
+        let excerpt = one_line_excerpt(&redact(&self.text));
+        format!("{place}`{excerpt}` {problem}")
     }
 }
 
@@ -284,7 +313,7 @@ mod tests {
     use super::*;
 
     fn read(document: &str) -> Result<(Vec<String>, Vec<String>), String> {
-        let listed = ParsedAddressList::read(document.as_bytes())?;
+        let listed = ParsedAddressList::read(document.as_bytes(), &str::to_owned)?;
         let shown = |addr: &Address| match addr.port {
             Some(port) => format!("{} {port}", addr.host),
             None => addr.host.to_string(),
@@ -414,7 +443,7 @@ mod tests {
         }
         assert!(read("[1]").is_err() && read("[[]]").is_err() && read(r#"[{"a": 1}]"#).is_err());
         assert!(
-            ParsedAddressList::read(b"a\nb\xff")
+            ParsedAddressList::read(b"a\nb\xff", &str::to_owned)
                 .unwrap_err()
                 .contains("line 2 is not valid UTF-8")
         );

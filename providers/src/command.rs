@@ -7,7 +7,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{process_group::ShellProcessGroup, sanitize::one_line};
+use crate::{process_group::ShellProcessGroup, redact::mask, sanitize::one_line};
 
 /// Number of bytes kept from the end of the command's standard error, where the reason for a failure usually is.
 const STDERR_TAIL_BYTES: usize = 4096;
@@ -112,7 +112,9 @@ fn last_line(stderr: &[u8]) -> Option<String> {
         .rev()
         .map(one_line)
         .find(|line| !line.is_empty())?;
-    Some(line.chars().take(MAX_ERROR_CHARS).collect())
+
+    // Mask before truncating, because a truncated credential would not be recognised.
+    Some(mask(&line).chars().take(MAX_ERROR_CHARS).collect())
 }
 
 #[cfg(test)]

@@ -82,7 +82,7 @@ impl Provider {
         )
         .await;
         let printed = printed.map_err(|fault| format!("the command {fault}"))?;
-        let seeds = address_list::seeds(&printed, self.spec.port, &self.resolver).await;
+        let seeds = address_list::seeds(&printed, self.spec.port, &self.resolver, &mask).await;
         seeds.map_err(|fault| format!("the command's output {fault}"))
     }
 }

@@ -109,7 +109,8 @@ impl Provider {
 
         let with_path = |problem: String| format!("{} {problem}", self.spec.path.display());
         let document = result.map_err(with_path)?;
-        let seeds = address_list::seeds(&document, self.spec.port, &self.resolver).await;
+        let seeds =
+            address_list::seeds(&document, self.spec.port, &self.resolver, &str::to_owned).await;
         seeds.map_err(with_path)
     }
 }

@@ -104,7 +104,8 @@ impl Provider {
         if body.len() > address_list::MAX_DOCUMENT_BYTES {
             return Err(invalid("is larger than 4 MiB"));
         }
-        let mut seeds = address_list::seeds(&body, self.spec.port, &self.resolver)
+        let redact = |entry: &str| api.quote(entry);
+        let mut seeds = address_list::seeds(&body, self.spec.port, &self.resolver, &redact)
             .await
             .map_err(|problem| invalid(&problem))?;
 
