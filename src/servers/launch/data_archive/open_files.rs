@@ -48,3 +48,42 @@ fn is_locked(path: &Path) -> bool {
     };
     matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        io::Read as _,
+        process::{Command, Stdio},
+    };
+
+    use super::*;
+
+    /// Locks a file, prints a line, and waits for the end of its input. A process never conflicts with its own lock.
+    const HOLD_LOCK: &str = "import fcntl, sys
+file = open(sys.argv[1], 'w')
+fcntl.lockf(file, fcntl.LOCK_EX)
+print(flush=True)
+sys.stdin.read()";
+
+    #[test]
+    fn fcntl_lock_of_another_process_is_noticed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lock");
+        let mut holder = Command::new("python3")
+            .args(["-c", HOLD_LOCK])
+            .arg(&path)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let output = holder.stdout.as_mut().unwrap();
+        output.read_exact(&mut [0]).unwrap();
+
+        let was_locked = is_locked(&path);
+        // This closes the holder's input first.
+        holder.wait().unwrap();
+
+        assert!(was_locked);
+        assert!(!is_locked(&path));
+    }
+}
