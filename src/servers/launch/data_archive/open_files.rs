@@ -8,9 +8,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Fails if a visible process has one of `files` open, or if any process holds an exclusive `flock` on one that `exec`
-/// can open. Only such a lock shows a server that runs in another container or as another user. On Linux, an `fcntl`
-/// lock goes unnoticed.
+use rustix::{
+    fs::{FlockOperation, fcntl_lock},
+    io::Errno,
+};
+
+/// Fails if a visible process has one of `files` open, or if any process holds an exclusive `flock` or `fcntl` lock on
+/// one that `exec` can open. Only such a lock shows a server that runs in another container or as another user.
 pub(super) fn check_unused(files: &[(PathBuf, fs::Metadata)]) -> io::Result<()> {
     let paths_by_inode: BTreeMap<_, _> = files
         .iter()
@@ -46,7 +50,14 @@ fn is_locked(path: &Path) -> bool {
     let Ok(file) = File::open(path) else {
         return false;
     };
-    matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock))
+    if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+        return true;
+    }
+
+    // On Linux, `flock` does not conflict with `fcntl` locks. This attempt conflicts with those of a process and with
+    // those of an open file description. Closing the file releases it.
+    let attempt = fcntl_lock(&file, FlockOperation::NonBlockingLockShared);
+    matches!(attempt, Err(Errno::AGAIN | Errno::ACCESS))
 }
 
 #[cfg(test)]
