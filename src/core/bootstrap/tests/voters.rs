@@ -820,3 +820,51 @@ fn voter_kept_by_operator_propagates_list_generation() {
         );
     }
 }
+
+#[test]
+fn refused_adoption_abandons_no_cluster() {
+    let known = initial_config_of(0..3, 1);
+    let rival = initial_config_of(3..6, 2);
+    let alone = [VoterRef::Id(id(0))];
+    let mut host = Host::with_initial_config(config(3), &known);
+    host.machine
+        .established(&report(known.id(), 1, &alone), host.now)
+        .unwrap();
+    host.receive(3, config_push(&rival));
+    assert_eq!(host.disk.active_clusters().clusters.len(), 2);
+
+    let data = server_with_data("etcd:b/1");
+    let restored = ClusterId::of_server_data(&name(), &data.server_id).unwrap();
+    let server = ServerReport {
+        cluster_id: Some(restored),
+        ..data
+    };
+    host.machine.server_attests(server, host.now);
+    let adopt = EstablishedReport {
+        adopt: true,
+        ..report(restored, 1, &alone)
+    };
+
+    let result = host
+        .machine
+        .established_by(&adopt, anonymous_author(), host.now);
+    host.drain();
+    assert_eq!(host.machine.cluster().unwrap().id, known.id());
+    assert!(host.disk.knowledge.words.is_empty());
+    assert_eq!(
+        result,
+        Err(ReportRefused::OtherCluster {
+            reported: restored,
+            known: known.id(),
+        })
+    );
+
+    host.machine
+        .resolve(known.id(), anonymous_author(), host.now)
+        .unwrap();
+    host.machine
+        .established_by(&adopt, anonymous_author(), host.now)
+        .unwrap();
+    host.drain();
+    assert_eq!(host.machine.cluster().unwrap().id, restored);
+}
