@@ -35,7 +35,7 @@ use super::{
         state::{DirectiveScope, ReplicatedState},
     },
     server_report::{EstablishedReport, ReportRefused, ServerReport, VoterRef, VoterReport},
-    storage::{data_progress, start_history::EmptyServerClass},
+    storage::{data_progress, record::BootstrapRecord, start_history::EmptyServerClass},
     timers::MAX_PEERS_PER_BATCH,
 };
 use crate::node::{NodeId, Role};
@@ -179,8 +179,8 @@ impl Bootstrap {
     /// author of the replacement.
     ///
     /// # Errors
-    /// Fails for the same reasons as [`Self::established`]. An invalid voter list replaces nothing. If this agent
-    /// selects a third cluster after the replacement, the report is refused but the replacement stays.
+    /// Fails for the same reasons as [`Self::established`]. It also fails if this agent would select a third cluster
+    /// after the replacement. A refused report replaces nothing.
     pub fn established_by(
         &mut self,
         report: &EstablishedReport,
@@ -199,18 +199,30 @@ impl Bootstrap {
             .filter(|id| *id != kept);
 
         if adopts_local_data && let Some(replaced) = other_cluster {
-            // An invalid voter list must be refused before anything is replaced.
-            let cluster = Cluster::reported(kept);
-            let agents = known_agents(&cluster, self.paxos.record(), &self.inputs);
-            report.resolve(&cluster, &agents)?;
-
             // This directive overrules earlier ones, so it must repeat what they gave up.
             let earlier = self.paxos.record().active_clusters().directives;
             let mut given_up: BTreeSet<ClusterId> = earlier.ended_clusters().collect();
             given_up.insert(replaced);
             given_up.remove(&kept);
-            self.paxos
-                .issue_directive(DirectiveAction::Keep { kept, given_up }, by);
+            let action = DirectiveAction::Keep { kept, given_up };
+
+            // A directive cannot be withdrawn, so the report is first checked against the state that it would leave.
+            let preview = self.paxos.preview_directive(action.clone(), by.clone());
+            let checked = self.build_group_report(report, &preview);
+            if let Err(ReportRefused::OtherCluster { known: rival, .. }) = checked {
+                tracing::warn!(
+                    %rival,
+                    "cannot adopt the restored data while a second cluster has the same name: \
+                     run `chronik-agent bootstrap resolve` first"
+                );
+                return Err(ReportRefused::OtherCluster {
+                    reported: kept,
+                    known: replaced,
+                });
+            }
+            checked?;
+
+            self.paxos.issue_directive(action, by);
         }
 
         self.established(report, now)
@@ -280,7 +292,7 @@ impl Bootstrap {
         report: &EstablishedReport,
     ) -> Result<(), ReportRefused> {
         let cluster_id = report.cluster_id;
-        let group = self.build_group_report(report)?;
+        let group = self.build_group_report(report, self.paxos.record())?;
         self.inputs.set_recovery(None);
 
         // A server that was told to initialise and now reports its cluster must have been started.
@@ -297,13 +309,16 @@ impl Bootstrap {
     }
 
     /// Converts the local server's voter list into the form that agents replicate, with its generation and version.
-    fn build_group_report(&self, report: &EstablishedReport) -> Result<GroupReport, ReportRefused> {
+    fn build_group_report(
+        &self,
+        report: &EstablishedReport,
+        record: &BootstrapRecord,
+    ) -> Result<GroupReport, ReportRefused> {
         let cluster_id = report.cluster_id;
-        let record = self.paxos.record();
         let active = record.active_clusters();
         let is_alive = |id| self.inputs.is_alive(id);
 
-        let cluster = self.reported_cluster(report, &active)?;
+        let cluster = self.reported_cluster(report, record, &active)?;
         let agents = known_agents(&cluster, record, &self.inputs);
         // Pre-upgrade ids are translated, and each entry (an id, number or endpoint) is matched to a known agent.
         let voters = id_replacement::rename_voters(report, record).resolve(&cluster, &agents)?;
@@ -365,11 +380,11 @@ impl Bootstrap {
     fn reported_cluster(
         &self,
         report: &EstablishedReport,
+        record: &BootstrapRecord,
         active: &ActiveClusters<'_>,
     ) -> Result<Cluster, ReportRefused> {
         let reported = report.cluster_id;
-        let selected =
-            cluster_selection::select_own_cluster(self.paxos.record(), &self.inputs, active);
+        let selected = cluster_selection::select_own_cluster(record, &self.inputs, active);
         if let Some(known) = selected.or(self.inputs.pinned_cluster())
             && known != reported
         {

@@ -385,11 +385,36 @@ impl PaxosInstance {
     /// Signs, logs and stores an operator's command, such as `forget`, issued at this node. The command causally
     /// follows all stored ones. Does nothing if the record has no cluster name yet.
     pub(crate) fn issue_directive(&mut self, action: DirectiveAction, by: Author) {
-        let Some(name) = &self.record.cluster_name else {
+        let Some(directive) = self.sign_directive(action, by) else {
             return;
         };
+        directive.log();
+
+        self.record
+            .knowledge
+            .words
+            .insert(directive.id(), directive);
+        self.drop_round_if_preempted();
+    }
+
+    /// Returns the record as [`Self::issue_directive`] would leave it. Nothing is changed or logged.
+    pub(in crate::bootstrap) fn preview_directive(
+        &self,
+        action: DirectiveAction,
+        by: Author,
+    ) -> BootstrapRecord {
+        let mut record = self.record.clone();
+        if let Some(directive) = self.sign_directive(action, by) {
+            record.knowledge.words.insert(directive.id(), directive);
+        }
+        record
+    }
+
+    /// Signs a command that follows all stored ones. Returns `None` if the record has no cluster name yet.
+    fn sign_directive(&self, action: DirectiveAction, by: Author) -> Option<Signed<Directive>> {
+        let name = self.record.cluster_name.as_ref()?;
         let me = self.me();
-        let directives = &mut self.record.knowledge.words;
+        let directives = &self.record.knowledge.words;
 
         let last_own_number = directives
             .values()
@@ -403,11 +428,7 @@ impl PaxosInstance {
             seen: directives.keys().copied().collect(),
             by,
         };
-        directive.log();
-
-        let id = directive.id();
-        directives.insert(id, Signed::new(&self.record.key, name, directive));
-        self.drop_round_if_preempted();
+        Some(Signed::new(&self.record.key, name, directive))
     }
 
     /// Ends this node's ballot if the node has promised a higher one, knows an active cluster or has accepted an
