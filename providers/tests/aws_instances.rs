@@ -3,13 +3,14 @@
 use std::{
     collections::BTreeSet,
     net::{IpAddr, SocketAddr},
+    process::Command,
 };
 
 use serde_json::Value;
 
 use crate::{
     example_process::{Output, discover},
-    moto::Moto,
+    moto::{Moto, SCRIPT, program},
 };
 
 /// A moto server populated with EC2 instances.
@@ -32,7 +33,8 @@ pub(crate) struct FleetPollSummary {
 impl Fleet {
     /// Starts moto and creates the instances.
     pub(crate) fn start() -> Self {
-        let moto = Moto::start();
+        let mut command = Command::new(program("python"));
+        let moto = Moto::start_with(command.args(["-c", SCRIPT, "serve"]));
         let made = moto.fill("fleet", &[]);
         let instances = made["instances"].as_array().unwrap().clone();
         Self {

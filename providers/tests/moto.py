@@ -3,6 +3,7 @@
 import json
 import sys
 import urllib.request
+from types import SimpleNamespace
 
 import boto3
 
@@ -23,6 +24,24 @@ def post(endpoint, path, data):
     """Tells moto itself something. The body must not be a form, since moto swallows those."""
     request = urllib.request.Request(f"{endpoint}/moto-api/{path}", data=data, headers={"Content-Type": "text/plain"})
     urllib.request.urlopen(request, timeout=10).read()
+
+
+def serve(*arguments):
+    """Runs moto's server, with a direct lookup of each resource's tags.
+
+    moto scans the tags of all resources to find those of one, and does so for every instance on every page. On a busy
+    machine, the 54 pages of `page_size=5` then exceed the provider's timeout for a poll.
+    """
+    from moto.ec2.models.core import TaggedEC2Resource
+    from moto.ec2.models.tags import TagBackend
+    from moto.server import main
+
+    def get_tags(resource):
+        own = {resource.id: resource.ec2_backend.tags.get(resource.id, {})} if resource.id else {}
+        return TagBackend.describe_tags(SimpleNamespace(tags=own))
+
+    TaggedEC2Resource.get_tags = get_tags
+    main(list(arguments))
 
 
 def fleet(endpoint):
@@ -157,4 +176,5 @@ def users(endpoint):
 
 
 if __name__ == "__main__":
-    print(json.dumps({"fleet": fleet, "users": users, "servers": servers, "tasks": tasks}[sys.argv[1]](*sys.argv[2:])))
+    commands = {"serve": serve, "fleet": fleet, "users": users, "servers": servers, "tasks": tasks}
+    print(json.dumps(commands[sys.argv[1]](*sys.argv[2:])))

@@ -12,7 +12,7 @@ use crate::daemon::Daemon;
 
 /// The script that populates moto. It is embedded because the tests of both crates use it, from different working
 /// directories.
-const SCRIPT: &str = include_str!("moto.py");
+pub(crate) const SCRIPT: &str = include_str!("moto.py");
 
 /// A running moto.
 pub(crate) struct Moto {
@@ -24,7 +24,11 @@ pub(crate) struct Moto {
 impl Moto {
     /// Starts a server without instances.
     pub(crate) fn start() -> Self {
-        let mut command = Command::new(program("moto_server"));
+        Self::start_with(&mut Command::new(program("moto_server")))
+    }
+
+    /// Starts a server with a command that takes the arguments of `moto_server`.
+    pub(crate) fn start_with(command: &mut Command) -> Self {
         let (daemon, line) =
             Daemon::start(command.args(["-H", "127.0.0.1", "-p", "0"]), "Running on");
         let url = line
