@@ -207,3 +207,53 @@ fn is_healthy_and_in_service(instance: &Instance) -> bool {
 fn has_health(status: Option<&str>, expected: &str) -> bool {
     status.is_some_and(|status| status.eq_ignore_ascii_case(expected))
 }
+
+#[cfg(test)]
+mod tests {
+    use aws_config::{BehaviorVersion, Region};
+    use aws_smithy_runtime_api::client::{
+        http::{HttpConnector, HttpConnectorFuture, SharedHttpConnector, http_client_fn},
+        orchestrator::{HttpRequest, HttpResponse},
+    };
+
+    use super::*;
+
+    #[tokio::test]
+    async fn repeated_page_token_fails_only_a_lookup_by_id() {
+        let credentials =
+            aws_sdk_autoscaling::config::Credentials::new("any", "any", None, None, "test");
+        let config = aws_sdk_autoscaling::Config::builder()
+            .behavior_version(BehaviorVersion::latest())
+            .region(Region::new("us-east-1"))
+            .credentials_provider(credentials)
+            .http_client(http_client_fn(|_, _| SharedHttpConnector::new(SameToken)))
+            .build();
+        let auto_scaling = AutoScaling {
+            client: Client::from_conf(config),
+            endpoint: AwsEndpointInfo::default(),
+        };
+
+        let by_id = Box::pin(auto_scaling.instances(Some(vec!["i-1".to_owned()]))).await;
+        assert_eq!(
+            by_id.unwrap_err().message,
+            "Auto Scaling returned too many pages: stopped after 200"
+        );
+
+        let all = Box::pin(auto_scaling.instances(None)).await;
+        assert!(all.unwrap().is_empty());
+    }
+
+    /// An in-memory endpoint that answers every request with the same page token.
+    #[derive(Debug)]
+    struct SameToken;
+
+    impl HttpConnector for SameToken {
+        fn call(&self, _: HttpRequest) -> HttpConnectorFuture {
+            let body = "<DescribeAutoScalingInstancesResponse><DescribeAutoScalingInstancesResult>\
+                        <NextToken>t</NextToken>\
+                        </DescribeAutoScalingInstancesResult></DescribeAutoScalingInstancesResponse>";
+            let status = 200_u16.try_into().unwrap();
+            HttpConnectorFuture::ready(Ok(HttpResponse::new(status, body.into())))
+        }
+    }
+}
