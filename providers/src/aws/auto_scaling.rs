@@ -86,11 +86,15 @@ impl AutoScaling {
         &self,
         ids: Option<Vec<String>>,
     ) -> Result<BTreeMap<String, GroupInstance>, AwsPollError> {
+        // A lookup by id must be complete, so there a repeated token runs into the limit. The list of all groups serves
+        // only a result that is marked as partial.
+        let may_end_early = ids.is_none();
         let mut pages = self
             .client
             .describe_auto_scaling_instances()
             .set_instance_ids(ids)
             .into_paginator()
+            .stop_on_duplicate_token(may_end_early)
             .send();
 
         let mut found = BTreeMap::new();
