@@ -63,32 +63,44 @@ fn is_locked(path: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use std::{
+        env,
         io::Read as _,
         process::{Command, Stdio},
     };
 
     use super::*;
 
-    /// Locks a file, prints a line, and waits for the end of its input. A process never conflicts with its own lock.
-    const HOLD_LOCK: &str = "import fcntl, sys
-file = open(sys.argv[1], 'w')
-fcntl.lockf(file, fcntl.LOCK_EX)
-print(flush=True)
-sys.stdin.read()";
+    /// Names the file that the child process locks.
+    const LOCKED_FILE: &str = "TEST_LOCKED_FILE";
+
+    /// Locks the file, writes a line to standard error, and waits for the end of the input.
+    fn hold_lock(path: &Path) {
+        let file = File::create(path).unwrap();
+        fcntl_lock(&file, FlockOperation::LockExclusive).unwrap();
+        eprintln!();
+        io::read_to_string(io::stdin()).unwrap();
+    }
 
     #[test]
     fn fcntl_lock_of_another_process_is_noticed() {
+        // A process never conflicts with its own lock, so the test starts itself again as the holder.
+        if let Some(path) = env::var_os(LOCKED_FILE) {
+            hold_lock(Path::new(&path));
+            return;
+        }
+
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("lock");
-        let mut holder = Command::new("python3")
-            .args(["-c", HOLD_LOCK])
-            .arg(&path)
+        let mut holder = Command::new(env::current_exe().unwrap())
+            .args(["--nocapture", "fcntl_lock_of_another_process_is_noticed"])
+            .env(LOCKED_FILE, &path)
             .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        let output = holder.stdout.as_mut().unwrap();
-        output.read_exact(&mut [0]).unwrap();
+        let errors = holder.stderr.as_mut().unwrap();
+        errors.read_exact(&mut [0]).unwrap();
 
         let was_locked = is_locked(&path);
         // This closes the holder's input first.
