@@ -125,18 +125,16 @@ fn missing_log(dir: &Path, command: &[OsString]) -> Option<MissingLog> {
     let flags = command_line.replace(" --", "\n");
     let config = format!("{}\n{flags}", files.join("\n"));
 
-    let is_replica =
-        last_value(&config, "replicaof").is_some() || last_value(&config, "slaveof").is_some();
-    if is_replica {
+    if is_replica(&config) {
         return None;
     }
     let is_enabled =
-        last_value(&config, "appendonly").is_some_and(|value| value.eq_ignore_ascii_case("yes"));
+        last_value(&config, &["appendonly"]).is_some_and(|value| value.eq_ignore_ascii_case("yes"));
     if !is_enabled {
         return Some(MissingLog::Disabled);
     }
 
-    let file_name = last_value(&config, "appendfilename").unwrap_or("appendonly.aof");
+    let file_name = last_value(&config, &["appendfilename"]).unwrap_or("appendonly.aof");
     if has_log(dir, file_name) {
         None
     } else {
@@ -165,12 +163,22 @@ fn read_config_files(dir: &Path, command_line: &str) -> Vec<String> {
     files
 }
 
-/// Returns the value of the last directive `key` in `config`, without quotes. Directive names ignore case.
-fn last_value<'a>(config: &'a str, key: &str) -> Option<&'a str> {
+/// Returns true if `config` names a master. `replicaof no one` cancels an earlier line.
+fn is_replica(config: &str) -> bool {
+    let Some(master) = last_value(config, &["replicaof", "slaveof"]) else {
+        return false;
+    };
+
+    let words: Vec<&str> = master.split_whitespace().collect();
+    !words.join(" ").eq_ignore_ascii_case("no one")
+}
+
+/// Returns the value of the last directive in `config` with one of the `names`, without quotes. Names ignore case.
+fn last_value<'a>(config: &'a str, names: &[&str]) -> Option<&'a str> {
     let (_, value) = config
         .lines()
         .filter_map(|line| line.trim().split_once(char::is_whitespace))
-        .rfind(|(name, _)| name.eq_ignore_ascii_case(key))?;
+        .rfind(|(found, _)| names.iter().any(|name| name.eq_ignore_ascii_case(found)))?;
     Some(value.trim().trim_matches(['"', '\'']))
 }
 
@@ -201,6 +209,23 @@ mod tests {
 
             fs::write(dir.join(name), "").unwrap();
             assert_eq!(missing_log(dir, &[]), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn replica_of_no_one_is_guarded_as_a_master() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path();
+        for (config, expected) in [
+            ("replicaof no one", Some(MissingLog::Disabled)),
+            (
+                "replicaof a 6379\nslaveof NO  ONE",
+                Some(MissingLog::Disabled),
+            ),
+            ("slaveof no one\nreplicaof a 6379", None),
+        ] {
+            fs::write(dir.join("redis.conf"), config).unwrap();
+            assert_eq!(missing_log(dir, &[]), expected, "{config}");
         }
     }
 }
