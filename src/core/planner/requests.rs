@@ -511,10 +511,12 @@ fn resolve_request(
             let text = format!("{node} is not in the cluster configuration");
             Err(ChangeResult::of(ChangeResultKind::Done)(text))
         }
-        (ChangeOperation::Replace, [], [_]) if has_all_voters => refuse(format!(
-            "{node} is not a member, and the cluster has all its voters, so there is nothing to \
-             replace"
-        )),
+        (ChangeOperation::Replace, [], [] | [_]) if has_all_voters && !agents.is_empty() => {
+            refuse(format!(
+                "{node} is not a member, and the cluster has all its voters, so there is nothing \
+                 to replace"
+            ))
+        }
         // For a replacement, the old member has already been removed, so only adding remains.
         (ChangeOperation::Add | ChangeOperation::Replace, _, [agent]) => {
             Ok(OperatorRequest::Add(*agent))
@@ -523,9 +525,12 @@ fn resolve_request(
             "several agents are called {node:?}: specify one by its id, which \
              `chronik-agent members` lists"
         )),
-        (ChangeOperation::Add, _, []) if !agents.is_empty() => {
+        (ChangeOperation::Add | ChangeOperation::Replace, _, []) if !agents.is_empty() => {
             refuse(format!("agent {node} is not alive: start it first"))
         }
+        (ChangeOperation::Add, [_, ..], []) => refuse(format!(
+            "{node} is already a member, and no agent has that name or id"
+        )),
         _ => refuse(format!(
             "no agent or member is called {node:?}: `chronik-agent members` and \
              `chronik-agent voters` list them"
