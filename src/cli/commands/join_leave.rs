@@ -119,18 +119,20 @@ pub(crate) async fn leave(
             writeln!(
                 output.err,
                 "this agent does not manage its server's membership: start it with --server, \
-                 or remove the server with its own tool and then leave without --for-good"
+                 or remove the server with its own tool and then leave without --for-good. \
+                 If it has only just started with --server, try again"
             )?;
             return Ok(Outcome::Failed);
         };
 
         let is_removed = remove_server(&client, myself.id, args.timeout, output).await?;
         if !is_removed {
+            // The last request may have removed the server, or its answer may have been lost.
             let timeout = humantime::format_duration(args.timeout);
             writeln!(
                 output.err,
                 "timed out after {timeout}: the agent keeps running, \
-                 and its server is still a member"
+                 and its server may still be a member"
             )?;
             return Ok(Outcome::TimedOut);
         }
