@@ -180,9 +180,13 @@ impl RepairRules<'_> {
         voter: &ClusterMemberEntry,
     ) -> Result<Candidate, &'static str> {
         let policy = &self.policy;
-        // Only `Decider::obstacle` shows this text, after it has ruled out disabled repair, a lost quorum and a voter
-        // that has yet to start. A voter without a known agent gets it too.
+        // Only `Decider::obstacle` shows these texts, after it has ruled out disabled repair, a lost quorum and a voter
+        // that has yet to start.
         let Some(cause) = self.cause(id, voter) else {
+            if policy.observation.agent_of(voter).is_none() {
+                return Err("it has no known agent, so only an operator can tell that it is gone");
+            }
+
             return Err(
                 "its agent neither answers the leader's nor is down for all others, as in a \
                  partial network partition",
