@@ -58,6 +58,8 @@ pub(super) struct Schedule {
     /// The result of the last request, once it has one.
     result: Option<Result<String, String>>,
     error: Option<String>,
+    /// True if the last attempt produced a backup, so that any `error` concerns the deletion of old ones.
+    is_last_taken: bool,
     /// The last time at which the local server asked to leave its cluster.
     leaving_at: Option<Instant>,
     /// The last time at which the agent knew whether its server is up.
@@ -84,6 +86,7 @@ impl Schedule {
             running: None,
             result: None,
             error: None,
+            is_last_taken: false,
             leaving_at: None,
             server_state_known_at: now,
             busy: now..now,
@@ -411,16 +414,24 @@ impl Schedule {
     }
 
     /// Takes the result of a backup: its id and any reason why old ones were not deleted, or else its error. Either
-    /// reason is kept as the error, and the first in a row is logged as a failed backup. A review is then due at once.
+    /// reason is kept as the error, and the first of its kind in a row is logged. A review is then due at once.
     pub(super) fn handle_backup(&mut self, result: Result<(String, Option<String>), String>) {
         let error = match &result {
-            Ok((_, expiry_error)) => expiry_error.clone(),
+            Ok((_, None)) => None,
+            Ok((_, Some(error))) => Some(format!(
+                "the last backup was taken, but old ones could not be deleted: {error}"
+            )),
             Err(error) => Some(error.clone()),
         };
-        if let Some(error) = &error
-            && self.error.is_none()
-        {
-            tracing::warn!(error, "the backup failed, and will be retried");
+
+        let is_repeated = self.error.is_some() && self.is_last_taken == result.is_ok();
+        self.is_last_taken = result.is_ok();
+        if !is_repeated {
+            match &result {
+                Ok((_, None)) => {}
+                Ok((_, Some(error))) => tracing::warn!(error, "cannot delete old backups"),
+                Err(error) => tracing::warn!(error, "the backup failed, and will be retried"),
+            }
         }
 
         // A request that arrived during this backup waits for the next one, so `result` stays empty until then.
