@@ -779,7 +779,7 @@ fn too_many_servers_reason_lists_each_server_by_name_and_id() {
 }
 
 #[test]
-fn only_newer_of_two_nodes_at_one_address_counts_as_alive() {
+fn only_higher_id_of_two_peers_at_one_address_counts_as_alive() {
     let mut host = Host::new(config(3));
     let mut seen = view_with_peers(3);
     seen.nodes.get_mut(&id(1)).unwrap().founder.addr = founder(2).addr;
