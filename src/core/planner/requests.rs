@@ -537,3 +537,44 @@ fn resolve_request(
         )),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admission::fixture::{ETCD, id, look, mark_down, member};
+
+    #[test]
+    fn refusal_does_not_call_a_known_agent_or_member_unknown() {
+        // `c` is a member without an agent, and `d` is a dead agent that is not a member.
+        let mut observation = look(ETCD, 4, 0);
+        observation.agents.remove(&id(2));
+        mark_down(&mut observation, 3, true);
+        observation.list.members.remove(&member(3));
+
+        assert_eq!(
+            refusal(ChangeOperation::Add, "c", &observation),
+            "c is already a member, and no agent has that name or id"
+        );
+        assert_eq!(
+            refusal(ChangeOperation::Replace, "d", &observation),
+            "agent d is not alive: start it first"
+        );
+
+        observation.settings.voters = Some(3.try_into().unwrap());
+        assert_eq!(
+            refusal(ChangeOperation::Replace, "d", &observation),
+            "d is not a member, and the cluster has all its voters, so there is nothing to replace"
+        );
+        assert_eq!(
+            refusal(ChangeOperation::Replace, "e", &observation),
+            "no agent or member is called \"e\": `chronik-agent members` and \
+             `chronik-agent voters` list them"
+        );
+    }
+
+    fn refusal(operation: ChangeOperation, node: &str, observation: &ClusterObservation) -> String {
+        let response = resolve_request(operation, node, observation).unwrap_err();
+        assert_eq!(response.verdict, ChangeResultKind::Refused);
+        response.text
+    }
+}

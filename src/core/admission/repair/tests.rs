@@ -353,3 +353,22 @@ fn learner_in_a_crash_loop_is_removed_but_not_one_that_recovers() {
     };
     assert_eq!([removed_after(1), removed_after(15)], [Some(120), None]);
 }
+
+#[test]
+fn voter_without_a_known_agent_is_not_blamed_on_a_partition() {
+    let decider = Admission::default().decider;
+    let now = fixture::start();
+    let life = AgentLiveness::AwayForSome(AbsenceReason::Failed);
+    let mut observation = with_c_down(with_spare(), life, AgentServerState::Unknown);
+    assert_eq!(
+        decider.obstacle(&member(2), &observation, now).unwrap(),
+        "its agent neither answers the leader's nor is down for all others, as in a partial \
+         network partition"
+    );
+
+    observation.agents.remove(&id(2));
+    assert_eq!(
+        decider.obstacle(&member(2), &observation, now).unwrap(),
+        "it has no known agent, so only an operator can tell that it is gone"
+    );
+}

@@ -446,3 +446,27 @@ impl Schedule {
         self.reviewed_at = None;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admission::fixture;
+
+    #[test]
+    fn failed_expiry_is_not_reported_as_a_failed_backup() {
+        let mut schedule = Schedule::new(fixture::start());
+
+        schedule.handle_backup(Ok(("first".to_owned(), Some("access denied".to_owned()))));
+        assert_eq!(schedule.result(), Some(&Ok("first".to_owned())));
+        assert_eq!(
+            schedule.error().unwrap(),
+            "the last backup was taken, but old ones could not be deleted: access denied"
+        );
+
+        schedule.handle_backup(Err("the store is full".to_owned()));
+        assert_eq!(schedule.error().unwrap(), "the store is full");
+
+        schedule.handle_backup(Ok(("second".to_owned(), None)));
+        assert_eq!(schedule.error(), None);
+    }
+}
