@@ -42,7 +42,7 @@ codes! {
         "Set `--http-token-file`";
     BackupConflict = "backup_conflict", "The backup store belongs to another cluster of this name, so this one is not backed up",
         "Give this cluster its own `--backup`";
-    BackupFailed = "backup_failed", "The backup store cannot be used, or this agent's last backup failed",
+    BackupFailed = "backup_failed", "The backup store cannot be used, or this agent's last backup or deletion of old backups failed",
         "Correct the reported error";
     BackupOverdue = "backup_overdue", "Changes have gone without a backup for over two intervals",
         "Run `backup now` on the leader's host to see why";

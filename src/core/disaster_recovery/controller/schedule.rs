@@ -57,9 +57,7 @@ pub(super) struct Schedule {
     running: Option<BackupKind>,
     /// The result of the last request, once it has one.
     result: Option<Result<String, String>>,
-    error: Option<String>,
-    /// True if the last attempt produced a backup, so that any `error` concerns the deletion of old ones.
-    is_last_taken: bool,
+    error: Option<Failure>,
     /// The last time at which the local server asked to leave its cluster.
     leaving_at: Option<Instant>,
     /// The last time at which the agent knew whether its server is up.
@@ -70,6 +68,14 @@ pub(super) struct Schedule {
     is_busy: bool,
     /// True if the backup that `busy` refers to was this host's.
     was_own: bool,
+}
+
+/// What went wrong in the last attempt at a backup.
+#[derive(Debug)]
+struct Failure {
+    /// True if the backup was taken, and only the deletion of old ones failed.
+    is_expiry: bool,
+    message: String,
 }
 
 impl Schedule {
@@ -86,7 +92,6 @@ impl Schedule {
             running: None,
             result: None,
             error: None,
-            is_last_taken: false,
             leaving_at: None,
             server_state_known_at: now,
             busy: now..now,
@@ -100,7 +105,7 @@ impl Schedule {
     }
 
     pub(super) fn error(&self) -> Option<&String> {
-        self.error.as_ref()
+        self.error.as_ref().map(|failure| &failure.message)
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -418,20 +423,19 @@ impl Schedule {
     pub(super) fn handle_backup(&mut self, result: Result<(String, Option<String>), String>) {
         let error = match &result {
             Ok((_, None)) => None,
-            Ok((_, Some(error))) => Some(format!(
-                "the last backup was taken, but old ones could not be deleted: {error}"
-            )),
-            Err(error) => Some(error.clone()),
+            Ok((_, Some(error))) => Some(Failure {
+                is_expiry: true,
+                message: format!(
+                    "the last backup was taken, but old ones could not be deleted: {error}"
+                ),
+            }),
+            Err(error) => Some(Failure {
+                is_expiry: false,
+                message: error.clone(),
+            }),
         };
-
-        let is_repeated = self.error.is_some() && self.is_last_taken == result.is_ok();
-        self.is_last_taken = result.is_ok();
-        if !is_repeated {
-            match &result {
-                Ok((_, None)) => {}
-                Ok((_, Some(error))) => tracing::warn!(error, "cannot delete old backups"),
-                Err(error) => tracing::warn!(error, "the backup failed, and will be retried"),
-            }
+        if let Some(failure) = &error {
+            self.log_unless_repeated(failure);
         }
 
         // A request that arrived during this backup waits for the next one, so `result` stays empty until then.
@@ -444,6 +448,23 @@ impl Schedule {
         self.error = error;
         self.has_just_tried = true;
         self.reviewed_at = None;
+    }
+
+    fn log_unless_repeated(&self, failure: &Failure) {
+        let is_repeated = self
+            .error
+            .as_ref()
+            .is_some_and(|previous| previous.is_expiry == failure.is_expiry);
+        if is_repeated {
+            return;
+        }
+
+        let error = &failure.message;
+        if failure.is_expiry {
+            tracing::warn!(error, "cannot delete old backups");
+        } else {
+            tracing::warn!(error, "the backup failed, and will be retried");
+        }
     }
 }
 
