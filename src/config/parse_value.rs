@@ -477,6 +477,24 @@ mod tests {
     }
 
     #[test]
+    fn bad_port_is_not_blamed_on_the_address() {
+        for (text, port) in [
+            ("127.0.0.1:99999", "99999"),
+            ("[::1]:65536", "65536"),
+            ("tcp://localhost:gossip/", "gossip"),
+        ] {
+            assert_eq!(seed_addr(text), Err(invalid_port(port)), "{text}");
+            assert_eq!(bind(text), Err(invalid_port(port)), "{text}");
+        }
+        assert_eq!(seed_addr("10.0.0.1:0"), Err(invalid_port("0")));
+
+        for text in ["db1:7946", "10.0.0.256:7946", "fd00::1:zz", "10.0.0.1:1:2"] {
+            let error = seed_addr(text).unwrap_err();
+            assert!(error.starts_with("is not an IP address"), "{text}: {error}");
+        }
+    }
+
+    #[test]
     fn port_0_is_valid_for_bind_but_not_for_peers() {
         assert_eq!(bind("127.0.0.1:0"), Ok("127.0.0.1:0".parse().unwrap()));
         assert_eq!(bind("[::1]:0"), Ok("[::1]:0".parse().unwrap()));
