@@ -32,6 +32,10 @@ pub(crate) fn gossip_addr(text: &str) -> Option<SocketAddr> {
 
 pub(super) fn bind(text: &str) -> Result<SocketAddr, String> {
     listener(text, (Ipv4Addr::UNSPECIFIED, DEFAULT_GOSSIP_PORT).into()).ok_or_else(|| {
+        if let Some(port) = bad_port(text) {
+            return invalid_port(port);
+        }
+
         "is not an IP address; write ADDR or ADDR:PORT, such as 0.0.0.0:7946 or [::]:7946 \
          (--advertise takes interface names)"
             .to_owned()
@@ -84,6 +88,20 @@ fn is_interface_name(name: &str) -> bool {
     let is_valid = (1..=15).contains(&name.len()) && !name.contains(char::is_whitespace);
 
     is_valid && !looks_like_ipv4 && !looks_like_ipv6
+}
+
+/// Returns the port of `ADDR:PORT` if the address is valid and the port is not.
+fn bad_port(text: &str) -> Option<&str> {
+    let (host, port) = authority(text).rsplit_once(':')?;
+    // Anything else may be the rest of a URL, with a password or a token in it.
+    let is_word = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    if !is_word || parse_port(port).is_ok() {
+        return None;
+    }
+
+    // The address is tried with a valid port, because an IPv6 address takes a port only after brackets.
+    let (_, parsed_port) = ip_and_port(&format!("{host}:{DEFAULT_GOSSIP_PORT}"))?;
+    parsed_port.is_some().then_some(port)
 }
 
 fn invalid_port(port: &str) -> String {
@@ -398,6 +416,10 @@ pub(super) fn parse_bool(text: &str) -> Result<bool, String> {
 /// address.
 pub(super) fn seed_addr(text: &str) -> Result<SocketAddr, String> {
     gossip_addr(text).ok_or_else(|| {
+        if let Some(port) = bad_port(text) {
+            return invalid_port(port);
+        }
+
         "is not an IP address; write 10.0.0.1 or 10.0.0.1:7946; \
          for a name use --retry-join, which also takes provider specs"
             .to_owned()
