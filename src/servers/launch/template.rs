@@ -9,7 +9,7 @@ use std::{
 
 use minijinja::{
     Environment, Error, ErrorKind, UndefinedBehavior, Value,
-    value::{Rest, Serde},
+    value::{Rest, Serde, ValueKind},
 };
 use serde_json::{Map, Value as Json};
 
@@ -177,7 +177,8 @@ impl TemplateRenderer {
 
     /// Renders `text` with the marked values, and returns the error if it prints an unsafe character of a response.
     /// The marks tell such a character from the template's own, even in a text that was changed or joined to another.
-    /// A slice that ends near the character can hide it, because the marks shift the positions.
+    /// A slice that ends near the character can hide it, because the marks shift the positions. A marked text also
+    /// equals no literal, so a template cannot filter it out by comparison.
     fn find_injection(&self, text: &str) -> Option<Error> {
         if self.marked_values.is_empty() {
             return None;
@@ -354,6 +355,29 @@ fn mark_unsafe_chars(text: &str) -> String {
     marked
 }
 
+/// Returns what makes `value` unsafe to print. A list or map is as unsafe as its items.
+fn find_unsafe_part(value: &Value, unsafe_texts: &BTreeSet<String>) -> Option<String> {
+    let is_escaped = value.is_safe();
+    if is_escaped {
+        return None;
+    }
+    if let Some(printed) = value.as_str() {
+        return unsafe_part(printed, unsafe_texts);
+    }
+
+    // A map yields its keys.
+    let is_map = value.kind() == ValueKind::Map;
+    for mut item in value.try_iter().ok()? {
+        if is_map {
+            item = value.get_item(&item).ok()?;
+        }
+        if let Some(part) = find_unsafe_part(&item, unsafe_texts) {
+            return Some(part);
+        }
+    }
+    None
+}
+
 /// Returns what makes `printed` unsafe: the one of the `unsafe_texts` that it equals or contains with marks, or else a
 /// marked character. A character that the template has replaced with a safe one or an escape sequence does not count.
 fn unsafe_part(printed: &str, unsafe_texts: &BTreeSet<String>) -> Option<String> {
@@ -379,11 +403,7 @@ struct UnsafeText;
 fn build_environment(unsafe_texts: BTreeSet<String>) -> Environment<'static> {
     let mut environment = Environment::new();
     environment.set_formatter(move |out, state, value| {
-        let is_escaped = value.is_safe();
-        if !is_escaped
-            && let Some(printed) = value.as_str()
-            && let Some(part) = unsafe_part(printed, &unsafe_texts)
-        {
+        if let Some(part) = find_unsafe_part(value, &unsafe_texts) {
             return Err(invalid_operation(format!(
                 "{part:?} contains characters that could inject settings into the generated \
                  configuration: append `| tojson` if the output is JSON, TOML or YAML, or give \
@@ -741,6 +761,8 @@ mod tests {
         for text in [
             "{{ 'name=' ~ founders[2].name }}",
             "{{ founders | map(attribute='name') | join(' ') }}",
+            "{{ founders | map(attribute='name') | list }}",
+            "{{ founders }}",
             "{{ founders[2].name | upper }}",
             "{{ founders[2].name[1:] }}",
             "{{ founders[2].name | replace(',', '-') }}",
