@@ -12,6 +12,7 @@ pub(crate) mod raft;
 mod reconciler;
 mod recovery;
 mod removal;
+mod rival;
 pub(crate) mod space;
 mod status;
 pub(crate) mod store;

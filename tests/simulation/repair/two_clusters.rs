@@ -66,6 +66,23 @@ fn lose_majority_and_recover(run: &mut Deployment) {
 }
 
 #[test]
+fn no_server_is_admitted_until_a_split_brain_is_resolved() {
+    let mut run = deploy(1, Recovery::Off, None);
+    run.merge_with_rival();
+
+    let joiner = run.next_host().unwrap();
+    run.add_host();
+    let admitted_after = run.run_until(60 * SECOND, |it| it.is_admitted(joiner));
+    assert_eq!(admitted_after, None, "{}", run.describe());
+    assert!(run.is_in_conflict(joiner), "{}", run.describe());
+
+    run.abandon_rival();
+    let started_after = run.run_until(60 * SECOND, |it| it.has_server(joiner));
+    assert!(started_after.is_some(), "{}", run.describe());
+    assert!(run.is_admitted(joiner), "{}", run.describe());
+}
+
+#[test]
 fn old_majority_that_has_seen_the_new_cluster_waits_through_its_restart() {
     for mutant in [None, Some(Mutant::ForgottenSuccessors)] {
         let mut run = deploy(1, Recovery::WithoutStore, mutant);
