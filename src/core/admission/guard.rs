@@ -104,12 +104,15 @@ pub(super) fn hold(policy: &PolicyEvaluator<'_>, change: &Change) -> Option<Hold
     };
     match change {
         Change::AdmitLearner(joiner) | Change::AdmitVoter(joiner) => {
-            // Only these three holds forbid the addition. The others, such as a back-off, only keep the server from
+            // Only these four holds forbid the addition. The others, such as a back-off, only keep the server from
             // being chosen automatically, so an operator may still add it.
             let hold = policy.facts.unfit.get(&joiner.node)?;
             let is_binding = matches!(
                 hold,
-                Hold::NoDiskSpace { .. } | Hold::IncompatibleVersion(_) | Hold::DataDiffers
+                Hold::NoDiskSpace { .. }
+                    | Hold::IncompatibleVersion(_)
+                    | Hold::DataDiffers
+                    | Hold::TwoClusters
             );
             is_binding.then(|| hold.clone())
         }

@@ -98,6 +98,9 @@ pub enum Hold {
     /// The members hold different data, and the change could favour the wrong copy.
     #[doc(hidden)]
     DataDiffers,
+    /// Another cluster has the same name, and the joining server's agent has not selected this one.
+    #[doc(hidden)]
+    TwoClusters,
 }
 
 impl Safeguards {
@@ -138,6 +141,7 @@ impl Hold {
             Self::IncompatibleVersion(_) => "incompatible_version",
             Self::UnsupportedVersion(_) => "unsupported_version",
             Self::DataDiffers => "data_differs",
+            Self::TwoClusters => "two_clusters",
             Self::BackingOff => "backing_off",
             Self::MaintenanceTurn(_) => "maintenance_turn",
             Self::Reassignment { .. }
@@ -192,6 +196,7 @@ impl Hold {
             Self::MaintenanceTurn(name) => format!("{name} has the maintenance turn"),
             Self::IncompatibleVersion(mismatch) => format!("the joining server's {mismatch}"),
             Self::DataDiffers => "the members hold different data".to_owned(),
+            Self::TwoClusters => "two clusters have the same name".to_owned(),
             Self::BackingOff => {
                 "the joining server was added repeatedly, but did not start or catch up".to_owned()
             }
@@ -253,6 +258,7 @@ impl Hold {
             Self::IncompatibleVersion(_) => "install an accepted version on its host".to_owned(),
             Self::UnsupportedVersion(_) => "see \"Versions\" in chronik.md".to_owned(),
             Self::DataDiffers => "see \"Voters with different data\" in runbook.md".to_owned(),
+            Self::TwoClusters => "see \"Split brain\" in runbook.md".to_owned(),
             Self::BackingOff => {
                 "fix the error in the server's log; it is added again within ten minutes".to_owned()
             }

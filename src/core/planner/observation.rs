@@ -248,8 +248,9 @@ impl<'a> Observer<'a> {
         }
     }
 
-    /// Returns the agents whose empty servers must not be added now, each with the reason: the host has the maintenance
-    /// turn, lacks disk space, or backs off after failed joins. `turn` is the agent that has the turn or its offer.
+    /// Returns the agents whose empty servers must not be added now, each with the reason: a split brain, or the host
+    /// has the maintenance turn, lacks disk space, or backs off after failed joins. `turn` is the agent that has the
+    /// turn or its offer.
     fn unfit_joiners(
         &self,
         observation: &ClusterObservation,
@@ -268,6 +269,11 @@ impl<'a> Observer<'a> {
                 continue;
             }
 
+            if self.is_blocked_by_split_brain(node) {
+                unfit.insert(node, Hold::TwoClusters);
+                continue;
+            }
+
             // If the turn's holder were added as a learner, it could not be promoted during its turn, and would occupy
             // the learner's slot that another server could use.
             if turn == Some(node) && observation.member_of(node).is_none() {
@@ -279,6 +285,22 @@ impl<'a> Observer<'a> {
             }
         }
         unfit
+    }
+
+    /// Returns true if an active agent announces another cluster, and `node` does not announce this one. Its server
+    /// would not start here, and the other cluster might add it too. An agent announces this cluster once the split
+    /// brain is resolved in its favour, or if `--cluster-id` names it.
+    fn is_blocked_by_split_brain(&self, node: NodeId) -> bool {
+        let agents = self.inputs.agents;
+        let ours = self.inputs.cluster.id;
+        let joiner = agents.members.get(&node);
+        if joiner.is_some_and(|agent| agent.founding.cluster_id == Some(ours)) {
+            return false;
+        }
+
+        agents
+            .active()
+            .any(|agent| agent.founding.cluster_id.is_some_and(|id| id != ours))
     }
 
     /// Returns the agents whose servers can be repaired by starting them again without their data.
