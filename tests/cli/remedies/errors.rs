@@ -353,6 +353,10 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             Test("test_restored_snapshot_runs_after_one_adopt"),
         ),
         (
+            "cannot adopt the restored data while a second cluster",
+            Test("refused_adoption_abandons_no_cluster"),
+        ),
+        (
             "it runs in single-node mode",
             Test("test_double_hang_and_unknown_replies"),
         ),
