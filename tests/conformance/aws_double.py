@@ -25,6 +25,8 @@ ADDRESS, PORT = "10.0.0.254", 5000
 URL = f"http://{ADDRESS}:{PORT}"
 # The region in moto's instance metadata.
 REGION = "us-east-1"
+# An image that moto has from the start. Listing them all takes seconds, during which no agent gets an answer.
+AMI = "ami-12c6146b"
 SPEC = "provider=aws tag_key=chronik tag_value=server"
 GROUP, HOOK, LAUNCH_HOOK = "etcd", "chronik-terminate", "chronik-launch"
 TEMPLATE = REPO / "deploy/aws/cluster.yaml"
@@ -245,7 +247,6 @@ class Group:
     def __init__(self, aws, cluster):
         self.aws, self.cluster, self.ec2 = aws, cluster, aws.client("ec2")
         self.instance_ids = {}
-        self.image = self.ec2.describe_images()["Images"][0]["ImageId"]
         self.agent_flags = ""
 
     def launch(self, zone=None, keep_volume=False):
@@ -256,7 +257,7 @@ class Group:
         host.write("/etc/machine-id", uuid4().hex + "\n")
         root_volume = {"DeviceName": "/dev/sda1", "Ebs": {"VolumeSize": 8, "DeleteOnTermination": not keep_volume}}
         (instance,) = self.ec2.run_instances(
-            ImageId=self.image,
+            ImageId=AMI,
             MinCount=1,
             MaxCount=1,
             BlockDeviceMappings=[root_volume],

@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from aws_double import REGION, SPEC, URL, Group, Member, serve_aws
+from aws_double import AMI, REGION, SPEC, URL, Group, Member, serve_aws
 from hosts import REPO, consistently, eventually
 
 pytestmark = pytest.mark.smoke
@@ -95,7 +95,7 @@ def test_address_in_two_vpcs_names_no_instance(aws, cluster):
     group = Group(aws, cluster)
     host = group.launch()
     assert group.instance_ids[host] in json.dumps(discover(host, SPEC))
-    twin = group.ec2.run_instances(ImageId=group.image, MinCount=1, MaxCount=1, PrivateIpAddress=host.ip)
+    twin = group.ec2.run_instances(ImageId=AMI, MinCount=1, MaxCount=1, PrivateIpAddress=host.ip)
     group.ec2.create_tags(Resources=[twin["Instances"][0]["InstanceId"]], Tags=[{"Key": "chronik", "Value": "server"}])
     found = discover(host, SPEC)
     assert found["addrs"] == [f"{host.ip}:7946"] and '"i-' not in json.dumps(found)

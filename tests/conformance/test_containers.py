@@ -13,7 +13,7 @@ from types import SimpleNamespace
 
 import containers
 import pytest
-from aws_double import REGION, URL, serve_aws
+from aws_double import AMI, REGION, URL, serve_aws
 from chronik_steps import install_double
 from cluster import documented
 from confluent_kafka.admin import AdminClient, NewTopic
@@ -97,7 +97,7 @@ class Deployment:
             host.commands.clear()
             host.change_address(address)
         (instance,) = ec2.run_instances(
-            ImageId=ec2.describe_images()["Images"][0]["ImageId"],
+            ImageId=AMI,
             MinCount=1,
             MaxCount=1,
             PrivateIpAddress=host.ip,

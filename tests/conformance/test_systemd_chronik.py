@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 
 import pytest
-from aws_double import URL, serve_aws
+from aws_double import AMI, URL, serve_aws
 from booted_host import BootedHost
 from cluster import documented
 from containers import image_archive
@@ -46,7 +46,7 @@ def launch(aws, cluster, package, secrets):
     host = boot_with_chronik(cluster)
     ec2 = aws.client("ec2")
     ec2.run_instances(
-        ImageId=ec2.describe_images()["Images"][0]["ImageId"],
+        ImageId=AMI,
         MinCount=1,
         MaxCount=1,
         PrivateIpAddress=host.ip,
