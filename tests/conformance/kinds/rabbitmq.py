@@ -102,8 +102,9 @@ class Server(Kind):
 
     def initialize(self):
         host = self.cluster.hosts[0]
-        self.ctl(host, "add_vhost", "tenant")
-        self.ctl(host, "set_permissions", "-p", "tenant", "app", ".*", ".*", ".*")
+        # On a busy machine, rabbitmqctl's connection can time out. Both commands can be repeated.
+        eventually(lambda: self.ctl(host, "add_vhost", "tenant"))
+        eventually(lambda: self.ctl(host, "set_permissions", "-p", "tenant", "app", ".*", ".*", ".*"))
         size = self.cluster.size if self.cluster.size > 3 else None
         eventually(lambda: [self.declare(host, *queue, size) for queue in QUEUES], errors=self.errors)
 
