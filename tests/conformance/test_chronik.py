@@ -256,6 +256,7 @@ def test_double_with_tls(new_double):
     double.verify(third)
 
 
+@pytest.mark.alone
 def test_double_ten_thousand_topics(new_double):
     double = new_double()
     double.set("period", "30")

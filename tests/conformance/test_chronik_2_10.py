@@ -314,6 +314,7 @@ def test_double_segments_of_an_earlier_release_are_merged(double):
     eventually(lambda: topics(second) == {"events"})
 
 
+@pytest.mark.alone
 def test_double_slow_list_is_not_an_outage(new_cluster, tmp_path, monkeypatch):
     install_double(tmp_path, monkeypatch)
     double = Double(new_cluster("chronik"), tmp_path, flags="")
