@@ -46,16 +46,19 @@ fn voter_added_before_its_agent_exists_starts_empty_only_once() {
     for agent in &cluster.agents {
         wait_until(agent, "/v1/quorum", |quorum| quorum["voters_alive"] == 4);
     }
-    // The agent's report of the data, which is stored under its id, must have left the host.
+    // The agent's report of the data, which is stored under its id, must have reached the voters that
+    // the next agent asks.
     let id = cluster.agents[3].get("/v1/self").json()["id"].to_string();
-    let state = cluster.slots[0].dir.0.join("state/node.json");
-    poll_until(TIMEOUT, || {
-        fs::read_to_string(&state)
-            .unwrap()
-            .contains(&id)
-            .then_some(())
-            .ok_or_else(String::new)
-    });
+    for slot in &cluster.slots[..3] {
+        let state = slot.dir.0.join("state/node.json");
+        poll_until(TIMEOUT, || {
+            fs::read_to_string(&state)
+                .unwrap()
+                .contains(&id)
+                .then_some(())
+                .ok_or_else(String::new)
+        });
+    }
     cluster.reinstall(3);
     cluster.poll(3, &empty("new"), "endpoint_in_use");
 }

@@ -62,6 +62,7 @@ fn describe_reused_endpoint(
         } else {
             let is_older_than_agents = cluster.founding.is_none();
             is_older_than_agents
+                || has_unknown_data_holder(cluster, record, inputs)
                 || known_agents(cluster, record, inputs)
                     .iter()
                     .any(|agent| may_have_run_at(agent, name, address))
@@ -78,6 +79,25 @@ fn may_have_run_at(agent: &KnownAgent<'_>, name: &EndpointName, address: &str) -
     // Gossip may not supply the endpoints of an agent that failed before this one started.
     let announced = agent.entry.endpoints.get(name);
     agent.ran_unlisted() && announced.is_none_or(|announced| announced == address)
+}
+
+/// Returns true if a server has held this cluster's data, and neither gossip nor a voter list says at which endpoints.
+/// A new agent can receive that report before gossip tells it of the departed agent that made it.
+fn has_unknown_data_holder(
+    cluster: &Cluster,
+    record: &BootstrapRecord,
+    inputs: &DecisionInputs,
+) -> bool {
+    let state = &record.knowledge;
+    let in_gossip = inputs.known_nodes();
+
+    state.reports.keys().any(|&id| {
+        let holds_data = state
+            .data_claim_of(id)
+            .is_some_and(|claim| claim.cluster_id == cluster.id);
+        let is_known = state.lists(id) || in_gossip.iter().any(|node| node.id == id);
+        holds_data && !is_known && !state.is_gone(id)
+    })
 }
 
 /// Returns true if only the voter list can show that the local server is new, so that the list must be up to date.

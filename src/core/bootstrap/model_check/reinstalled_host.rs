@@ -2,7 +2,8 @@
 //! leader's are the production state machine. The other voters' agents know only the initial configuration.
 //!
 //! An empty server never starts as a member that has run, and a new member is not kept waiting. The leader reports each
-//! change at once, and gossip remembers failed agents while a voter is listed without an id.
+//! change at once, and gossip remembers failed agents while a voter is listed without an id. A new agent may hear of
+//! them only after it has heard the voters.
 
 mod same_agent;
 
@@ -49,12 +50,15 @@ enum Step {
     Reap,
     HearLeader,
     HearFollowers,
+    /// Gossip tells the new agent of the host's earlier ones.
+    HearOfFailed,
     Start,
 }
 
-const STEPS: [Step; 9] = {
+const STEPS: [Step; 10] = {
     use Step::{
-        Add, Destroy, HearFollowers, HearLeader, Install, Reap, Remove, ReportAgain, Start,
+        Add, Destroy, HearFollowers, HearLeader, HearOfFailed, Install, Reap, Remove, ReportAgain,
+        Start,
     };
     [
         Add,
@@ -65,6 +69,7 @@ const STEPS: [Step; 9] = {
         Reap,
         HearLeader,
         HearFollowers,
+        HearOfFailed,
         Start,
     ]
 };
@@ -88,6 +93,8 @@ enum Mutant {
     PrefersLiveAgent,
     /// A voter without an id is always taken for a new one.
     IgnoresEarlierAgents,
+    /// The new agent ignores the reports of agents that gossip has not shown to it.
+    IgnoresUnknownReporters,
     /// A reported endpoint always stands for the first agent that announced it.
     PrefersRemovedAgent,
 }
@@ -120,6 +127,8 @@ struct Truth {
     installs: usize,
     /// The host's earlier agents that gossip still shows.
     failed: Vec<usize>,
+    /// True once gossip has shown them to the host's present agent.
+    knows_failed: bool,
     is_running: bool,
     has_heard: BTreeSet<usize>,
     is_list_current: bool,
@@ -214,7 +223,7 @@ impl World {
                         .flat_map(|it| &it.voters)
                         .all(|voter| voter.id.is_some())
             }
-            Step::HearLeader | Step::HearFollowers | Step::Start => {
+            Step::HearLeader | Step::HearFollowers | Step::HearOfFailed | Step::Start => {
                 self.agent.is_some() && !is_running
             }
         }
@@ -236,19 +245,33 @@ impl World {
                     self.truth.is_list_current,
                 ) = (None, false, false);
                 self.truth.has_heard.clear();
+                self.truth.knows_failed = false;
             }
             Step::Install => self.install(),
             Step::Reap => self.truth.failed.clear(),
-            Step::HearLeader => {
-                learn(self.agent.as_mut().unwrap(), &self.leader);
-                self.truth.is_list_current = true;
-                self.truth.has_heard.insert(0);
-            }
+            Step::HearLeader => self.hear_leader(),
+            Step::HearOfFailed => self.truth.knows_failed = true,
             Step::HearFollowers => self.truth.has_heard.extend(1..self.case.address),
             Step::Start => self.start()?,
         }
         self.gossip();
         Ok(())
+    }
+
+    fn hear_leader(&mut self) {
+        let mut state = self.leader.paxos.replicated_state().clone();
+        if self.case.mutant == Some(Mutant::IgnoresUnknownReporters) && !self.truth.knows_failed {
+            for agent in &self.truth.failed {
+                state.reports.remove(&id(*agent));
+            }
+        }
+
+        let agent = self.agent.as_mut().unwrap();
+        agent
+            .paxos
+            .learn(&state, &name(), DirectiveScope::Everywhere);
+        self.truth.is_list_current = true;
+        self.truth.has_heard.insert(0);
     }
 
     fn install(&mut self) {
@@ -359,12 +382,21 @@ impl World {
             nodes: nodes.collect(),
             ..PeerView::default()
         };
-        for agent in self.agent.iter_mut().chain([&mut self.leader]) {
+
+        let mut host_view = view.clone();
+        if !self.truth.knows_failed {
+            for agent in &self.truth.failed {
+                host_view.nodes.remove(&id(*agent));
+            }
+        }
+
+        let host = self.agent.as_mut().map(|agent| (agent, host_view));
+        for (agent, view) in host.into_iter().chain([(&mut self.leader, view)]) {
             self.truth
                 .has_heard
                 .iter()
                 .for_each(|voter| agent.rollback_guard.record_response(id(*voter)));
-            agent.handle_sightings(view.clone(), self.now);
+            agent.handle_sightings(view, self.now);
             while let Some(unsaved) = agent.poll_save() {
                 agent.saved(unsaved, self.now);
             }
@@ -469,6 +501,11 @@ fn each_mutant_is_caught() {
         ),
         (
             Mutant::IgnoresEarlierAgents,
+            FOUNDERS,
+            Violation::StartedEmptyAsOldMember,
+        ),
+        (
+            Mutant::IgnoresUnknownReporters,
             FOUNDERS,
             Violation::StartedEmptyAsOldMember,
         ),
