@@ -126,4 +126,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The agent at {{ $labels.instance }} is not responding"
-          description: "Its server keeps running, but cannot restart without the agent. Run `kubectl describe pod {{ $labels.pod }}`."
+          description: "Its server keeps running, but gets no repair or backup, and only an intact etcd voter restarts without the agent. Run `kubectl describe pod {{ $labels.pod }}`."
