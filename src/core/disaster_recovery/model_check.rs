@@ -1027,7 +1027,7 @@ fn abandoned_history_never_outranks_a_later_backup() {
     assert_eq!([Some(1), None].map(holds), [true, false]);
 }
 
-/// Returns true if a host with the old data, in any state, is told to move it after a recovery without the store.
+/// Returns true if any state of a host with the old data gives `Task::MoveAside` after a recovery without the store.
 fn moves_data_after_local_recovery(mutant: Option<Mutant>) -> bool {
     let world = initial_world([(Place::Connected, Some(BACKUP_INDEX)); HOSTS]);
     let recovered: ClusterId = [0xEE; 16].into();
