@@ -346,11 +346,19 @@ fn warnings(
 fn warnings_about_old_cluster(evidence: &Evidence, order: &Order) -> Vec<String> {
     let id = evidence.record.cluster_id;
     if order.reinstated().is_some() {
-        return vec![
+        let mut warnings = vec![
             format!("the cluster {id} stops, and its writes are not carried over"),
             "only the disks of the listed hosts are compared, so start all that you have"
                 .to_owned(),
         ];
+        if let Some(majority) = &evidence.unmanaged {
+            let addresses = majority.running.join(", ");
+            warnings.push(format!(
+                "nothing is restored while a server answers at {addresses}; unless it has an agent \
+                 that uses this store, stop it first and keep it stopped"
+            ));
+        }
+        return warnings;
     }
 
     if order.is_unrelated() {

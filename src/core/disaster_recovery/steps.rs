@@ -78,7 +78,11 @@ impl Evidence {
         // host takes part in an order without a `request`, which is automatic or from release 0.3.0.
         let is_involved = order.holders.contains_key(&self.me)
             || order.request.is_none_or(|request| request.node == self.me);
-        if self.unmanaged.is_some() && is_involved {
+        let is_reinstatement = order.reinstated().is_some();
+        if is_involved
+            && let Some(majority) = &self.unmanaged
+            && majority.rules_out_recovery(is_reinstatement)
+        {
             return true;
         }
 

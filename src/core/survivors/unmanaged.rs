@@ -1,7 +1,7 @@
 //! Answers one question: may a voter that no agent in contact controls still be running?
 //!
 //! A missing agent says nothing about its server, which restarts without it. The evidence is the server's own ports, and
-//! the stored ejections. A recovery cannot stop such a server, so none begins beside a majority of them.
+//! the stored ejections. A recovery cannot stop such a server, so none completes beside a majority of them.
 
 use std::{collections::BTreeSet, fmt};
 
@@ -82,6 +82,17 @@ impl Unmanaged {
             running,
             is_presumed: true,
         })
+    }
+}
+
+impl UnmanagedMajority {
+    /// Returns true if a recovery must be refused or cancelled, and false if it may wait for these servers to stop.
+    ///
+    /// Only a reinstatement waits, and only for servers that were found on the seeds. They may belong to the cluster
+    /// that it replaces, whose agents read the order from the store even if gossip does not reach them.
+    pub(crate) fn rules_out_recovery(&self, is_reinstatement: bool) -> bool {
+        let may_obey_order = is_reinstatement && self.is_presumed;
+        !may_obey_order
     }
 }
 
@@ -216,7 +227,7 @@ fn is_still_ejected(id: NodeId, membership: &Membership, status: &Status) -> boo
         .is_none_or(|cluster| cluster.has_voter(id))
 }
 
-/// The reason why every kind of recovery is refused, with the fix.
+/// The reason why a recovery is refused or waits, with the fix.
 impl fmt::Display for UnmanagedMajority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let running = self.running.join(", ");

@@ -51,6 +51,8 @@ pub(crate) struct Site {
     pub(crate) polls: BTreeMap<HostIndex, usize>,
     /// The voters that a comparison has found to differ from the majority.
     pub(crate) odd_voters: Vec<HostIndex>,
+    /// The addresses among the seeds at which another deployment's servers listen.
+    pub(crate) foreign_servers: BTreeSet<String>,
     pub(crate) mutant: Option<StoreMutant>,
 }
 
@@ -114,6 +116,7 @@ impl Site {
             keys: BTreeMap::new(),
             polls: BTreeMap::new(),
             odd_voters: Vec::new(),
+            foreign_servers: BTreeSet::new(),
             mutant: None,
         }
     }

@@ -118,6 +118,11 @@ impl Deployment {
                 && peer.is_some_and(|peer| self.port(host, peer).is_listening())
         });
 
+        // An agent that knows no cluster checks its seeds instead.
+        if !self.knows_cluster(host) && !self.is_mutant(Mutant::NoPortChecks) {
+            listening.extend(self.site.foreign_servers.iter().cloned());
+        }
+
         let mut state = std::mem::take(&mut self.hosts[host].alone);
         state.unmanaged.listening = listening;
         if !self.is_mutant(Mutant::UnstoredEjections) {

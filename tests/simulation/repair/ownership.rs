@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_core::disaster_recovery::{Hold, Request, Wanted};
+use chronik_core::disaster_recovery::{Hold, Plan, Request, Wanted};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::{
@@ -10,7 +10,9 @@ use super::{
     scenarios::{FOREVER, SECOND},
 };
 use crate::{
-    sim::deployment::{Deployment, faults::FaultKind, oracle::Property, store::Site},
+    sim::deployment::{
+        Deployment, faults::FaultKind, operator::Mutant, oracle::Property, store::Site,
+    },
     support::{environment, seed_count},
 };
 
@@ -20,6 +22,8 @@ const A_WHILE: Duration = Duration::from_secs(50);
 struct Pair {
     production: Deployment,
     other: Deployment,
+    /// True if production's providers also list the other's hosts.
+    is_other_in_seeds: bool,
 }
 
 impl Pair {
@@ -36,6 +40,7 @@ impl Pair {
         let mut pair = Self {
             production,
             other: Deployment::blank(2 * seed + 1, &setup(3, 0), site),
+            is_other_in_seeds: false,
         };
         (0..3).for_each(|_| pair.other.add_host());
         pair.run_for(15 * SECOND);
@@ -46,7 +51,46 @@ impl Pair {
         for _ in 0..time.as_secs() {
             self.production.run_for(SECOND);
             self.other.run_for(SECOND);
+
+            if self.is_other_in_seeds {
+                self.production.site.foreign_servers = (0..3)
+                    .filter(|host| self.other.has_server(*host))
+                    .map(|host| format!("other-{host}:2380"))
+                    .collect();
+            }
         }
+    }
+
+    /// Lets the other deployment take production's place while that is shut down. Returns production's writes.
+    fn replace_production(&mut self) -> usize {
+        self.strike_production(FaultKind::Shutdown, A_WHILE);
+        let writes = (0..3)
+            .map(|host| self.production.contents_on(host).writes)
+            .max();
+
+        self.restore_other(self.naming_production()).unwrap();
+        self.run_for(A_WHILE);
+        assert_eq!(self.production.backup_state(0).hold, Some(Hold::Replaced));
+        writes.unwrap()
+    }
+
+    fn reinstate_production(&mut self) -> Result<Plan, String> {
+        let request = Request {
+            wanted: Wanted::Replaced,
+            ..self.naming_production()
+        };
+        self.production.restore(0, request)
+    }
+
+    fn assert_working_voters(&mut self, production: usize, other: usize) {
+        let working = [&self.production, &self.other].map(|run| run.working_voters().len());
+        assert_eq!(
+            working,
+            [production, other],
+            "{}\nthe other:\n{}",
+            self.production.describe(),
+            self.other.describe()
+        );
     }
 
     fn strike_production(&mut self, fault: FaultKind, lasts: Duration) {
@@ -303,33 +347,58 @@ fn store_can_be_moved_with_or_without_its_objects() {
 
 #[test]
 fn cluster_that_was_replaced_by_mistake_is_reinstated_from_its_disks() {
+    for is_other_in_seeds in [false, true] {
+        let mut pair = Pair::new(1, same_store);
+        pair.is_other_in_seeds = is_other_in_seeds;
+        let writes = pair.replace_production();
+
+        let plan = pair.reinstate_production().unwrap();
+        let names_server = plan.warnings.concat().contains("other-0:2380");
+        assert_eq!(names_server, is_other_in_seeds);
+
+        pair.run_for(2 * A_WHILE);
+        pair.assert_working_voters(3, 0);
+        assert_eq!(pair.production.restored_writes(), writes);
+    }
+}
+
+#[test]
+fn reinstatement_is_cancelled_if_the_other_cluster_does_not_stop() {
+    for fault in [FaultKind::BrokenAgent, FaultKind::StoreOutage] {
+        let reinstate = |mutant| {
+            let mut pair = Pair::new(1, same_store);
+            pair.is_other_in_seeds = true;
+            pair.production.operator.mutant = mutant;
+            pair.replace_production();
+            for host in 0..3 {
+                pair.other.inject(fault, host, FOREVER);
+            }
+
+            pair.reinstate_production().unwrap();
+            pair.run_for(4 * A_WHILE);
+            pair
+        };
+
+        let mut pair = reinstate(None);
+        pair.assert_working_voters(0, 3);
+        let (_, reason) = pair.production.record().given_up.unwrap();
+        assert!(reason.contains("other-0:2380"), "{reason}");
+        assert_eq!(pair.production.backup_state(0).hold, Some(Hold::Replaced));
+
+        reinstate(Some(Mutant::NoPortChecks)).assert_working_voters(3, 3);
+    }
+}
+
+#[test]
+fn restore_is_refused_while_a_server_answers_on_a_seed() {
     let mut pair = Pair::new(1, same_store);
-    pair.strike_production(FaultKind::Shutdown, A_WHILE);
-    let writes = (0..3)
-        .map(|host| pair.production.contents_on(host).writes)
-        .max();
-    pair.restore_other(pair.naming_production()).unwrap();
-    pair.run_for(A_WHILE);
-    assert_eq!(pair.production.backup_state(0).hold, Some(Hold::Replaced));
-    pair.production
-        .restore(
-            0,
-            Request {
-                wanted: Wanted::Replaced,
-                ..pair.naming_production()
-            },
-        )
-        .unwrap();
-    pair.run_for(2 * A_WHILE);
-    assert_eq!(
-        pair.production.working_voters().len(),
-        3,
-        "{}",
-        pair.production.describe()
-    );
-    assert!(
-        Some(pair.production.restored_writes()) == writes && pair.other.working_voters().is_empty()
-    );
+    pair.is_other_in_seeds = true;
+    pair.replace_production();
+
+    let request = pair.naming_production();
+    let refusal = pair.production.restore(0, request).unwrap_err();
+    assert!(refusal.contains("other-0:2380"), "{refusal}");
+    pair.assert_working_voters(0, 3);
 }
 
 #[test]

@@ -250,8 +250,14 @@ impl Command {
         let Some(request) = self.request.clone() else {
             return self.cancel_order(&evidence, records, view, out);
         };
-        // A majority that runs without agents could not be stopped, and would go on beside the new cluster.
-        if let Some(majority) = view.unmanaged_majority(&evidence.record) {
+
+        // A majority that runs without agents could not be stopped, and would go on beside the new cluster. Its ports
+        // may have opened or closed during the survey.
+        evidence.unmanaged = view.unmanaged_majority(&evidence.record);
+        let is_reinstatement = request.wanted == Wanted::Replaced;
+        if let Some(majority) = &evidence.unmanaged
+            && majority.rules_out_recovery(is_reinstatement)
+        {
             return Err(majority.to_string());
         }
 
