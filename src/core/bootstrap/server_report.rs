@@ -294,7 +294,8 @@ impl VoterReport {
     /// 1. A live agent that is already a voter.
     /// 2. A live agent whose server has data of this cluster.
     /// 3. An agent, alive or not, that is already a voter, unless this entry has a different member number.
-    /// 4. A voter that the current list shows at the endpoint, again unless the number differs.
+    /// 4. A voter that the current list shows at the endpoint, again unless the number differs. One without an id
+    ///    counts only in a cluster that is older than its agents.
     /// 5. A departed agent whose server had data but was never listed by id, if the list has a voter at the endpoint.
     /// 6. Any live agent.
     /// 7. The first departed agent that was never listed by id.

@@ -453,7 +453,8 @@ impl Records {
         self.copy.error = result.err().map(|error| (now, error));
     }
 
-    /// Handles the result of the pending operation. A write ends with a read, so both yield the store's head.
+    /// Handles the result of the pending operation. A write ends with a read, so both yield the store's head. If the
+    /// store has lost the known record, a rewrite may become the next pending operation.
     pub(super) fn handle_head(
         &mut self,
         head: Result<StoreHead, String>,
@@ -465,6 +466,7 @@ impl Records {
         };
         let took = view.now - start.at;
         self.last = Some(start);
+        // The maximum applies to the known record, so `accept` resets it if that record changes.
         self.max_latency = self.max_latency.max(took);
 
         match head {

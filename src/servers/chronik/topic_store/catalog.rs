@@ -25,8 +25,8 @@ pub(super) struct Assignment {
 pub(super) enum Topic {
     Live {
         layout: Layout,
-        /// True if another voter has known the topic for long enough to store it. Only then does it mean something if none
-        /// lists it any more.
+        /// True if another voter has served the topic in a later comparison than the one that found it, and so is
+        /// assumed to have stored it. Only then does it mean something if none lists it any more.
         is_shared: bool,
     },
     Deleted {
@@ -72,6 +72,7 @@ impl Catalog {
 
         for name in names {
             let topic = match self.topics.remove(&name) {
+                // A new topic is not shared even if others serve it, which gives their hosts one round to store it.
                 None => Topic::Live {
                     layout: lists.merge(&name, Layout::default(), &BTreeSet::new()),
                     is_shared: false,

@@ -147,7 +147,7 @@ impl World {
     }
 
     /// Returns true if a comparison by host `me` would be the second to see a server whose own host has not compared yet. All
-    /// hosts compare at the same interval, so that cannot happen.
+    /// hosts compare at about the same interval, so the model assumes that this does not happen.
     fn outruns_a_peer(&self, me: usize, reached: &[usize]) -> bool {
         let has_not_stored =
             |host: &Host| host.is_running && host.lists && !host.catalog.knows(TOPIC);
