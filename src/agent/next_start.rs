@@ -1,6 +1,6 @@
 //! Finds out whether the agent could start again from the files that are on disk now.
 
-use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 use tracing::subscriber::{NoSubscriber, with_default};
@@ -35,27 +35,17 @@ pub(super) async fn watch(sources: Sources, error: watch::Sender<Option<String>>
     }
 }
 
-/// Reads the files that a start needs, and returns the first error. A pipe is skipped, because it can be read only
-/// once.
+/// Reads the files that a start needs, and returns the first error.
 fn check(sources: &Sources) -> Result<(), String> {
     let sources = sources.reread().map_err(|error| error.to_string())?;
     let config = sources.config().map_err(|error| error.to_string())?;
 
-    if let Some(path) = &config.http_token_file
-        && can_read_again(path)
-    {
+    if let Some(path) = &config.http_token_file {
         Token::read(path).map_err(|error| error.to_string())?;
     }
-    if let Some(path) = &config.encrypt_key_file
-        && can_read_again(path)
-    {
+    if let Some(path) = &config.encrypt_key_file {
         key_file::read(path).map_err(|error| error.to_string())?;
     }
 
     StateDir::check_record(&config.state_dir).map_err(|error| error.to_string())
-}
-
-/// Returns false for a special file, because a pipe can be read only once.
-fn can_read_again(path: &Path) -> bool {
-    !path.exists() || path.is_file()
 }

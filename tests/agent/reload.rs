@@ -183,6 +183,26 @@ fn file_that_would_fail_the_next_start_is_reported_without_a_reload() {
 }
 
 #[test]
+fn secret_that_is_no_regular_file_would_fail_the_next_start() {
+    let agents = ["http-token-file", "encrypt-key-file"].map(|key| {
+        let (agent, dir) = start("");
+        dir.file("agent.toml", &format!("{key} = '/usr'\n"));
+        agent
+    });
+
+    for agent in agents {
+        poll_until(TIMEOUT, || {
+            let body = agent.get("/v1/status").body;
+            if body.contains("next_start_fails") && body.contains("/usr") {
+                Ok(())
+            } else {
+                Err(body)
+            }
+        });
+    }
+}
+
+#[test]
 fn runtime_tags_and_log_level_override_config_file() {
     let (agent, dir) = start("profile = 'lan'\n[tag]\nzone = 'a'\nrack = '7'\n");
     dir.file(
