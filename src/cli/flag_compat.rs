@@ -118,13 +118,17 @@ fn with_quoted_value(pair: &str) -> String {
     };
     // The spec's parser would end an unquoted key, such as `tag.a b`, at the space.
     let key = if key.contains(char::is_whitespace) {
-        format!("'{key}'")
+        double_quoted(key)
     } else {
         key.to_owned()
     };
 
-    let escaped = value.replace('\\', "\\\\").replace('"', "\\\"");
-    format!("{key}=\"{escaped}\"")
+    format!("{key}={}", double_quoted(value))
+}
+
+fn double_quoted(text: &str) -> String {
+    let escaped = text.replace('\\', "\\\\").replace('"', "\\\"");
+    format!("\"{escaped}\"")
 }
 
 /// Rewrites `-name` to `--name`, up to the `--` that begins the command of `exec`.
@@ -263,6 +267,16 @@ mod tests {
             with_double_dashes(words.split(' ').map(OsString::from)).join(" ".as_ref()),
             expected
         );
+    }
+
+    #[test]
+    fn key_with_a_space_keeps_its_quotes_and_backslashes() {
+        for (pair, expected) in [
+            ("tag.owner's team=x", r#""tag.owner's team"="x""#),
+            (r#"tag.a "b" \c=x"#, r#""tag.a \"b\" \\c"="x""#),
+        ] {
+            assert_eq!(with_quoted_value(pair), expected);
+        }
     }
 
     #[test]
