@@ -201,8 +201,8 @@ impl MembershipWaitReason {
                 voter,
                 left: Some(left),
             } if left.is_zero() => format!(
-                "the voter is replaced as soon as a majority of the others is up and a new server \
-                 is ready; if the old {voter} still has its data, start it"
+                "the voter is replaced once its timeout has passed, a majority of the others is up \
+                 and a new server is ready; if the old {voter} still has its data, start it"
             ),
             Self::VoterToReplace {
                 voter,
