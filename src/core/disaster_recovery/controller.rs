@@ -40,7 +40,7 @@ use self::{
     view::View,
 };
 use super::{
-    evidence::{Evidence, HostReport},
+    evidence::{Evidence, HostReport, ServerState},
     local::{Hold, Task},
     record::ClusterRecord,
     request::{Plan, Request},
@@ -361,7 +361,7 @@ impl Controller {
 
         self.instruct_launcher(duty.task, &report, view);
 
-        self.complete_report(&mut report);
+        self.complete_report(&mut report, view);
 
         // A peer that has the record but no data may have stopped listing the store, and learns of backups by gossip.
         let has_peer_without_data = view
@@ -395,11 +395,16 @@ impl Controller {
         self.state.hold.get_or_insert(Hold::Importing);
     }
 
-    /// Prepares the report for gossip: adds the work in progress, and withholds a token that is not yet durable.
-    fn complete_report(&self, report: &mut HostReport) {
+    /// Prepares the report for gossip: adds the work in progress, and withholds what this host cannot promise yet.
+    fn complete_report(&self, report: &mut HostReport, view: &View<'_>) {
         // The token promises that this host obeys the record even after a restart, so the record must be on disk.
         if !self.records.is_durable() {
             report.token = None;
+        }
+
+        let is_stopped = report.server == ServerState::Stopped;
+        if is_stopped && host::is_checking_seeds(report, &self.records, view) {
+            report.server = ServerState::CheckingSeeds;
         }
 
         let command = self.commands.first();

@@ -89,6 +89,9 @@ pub enum ServerState {
     Running,
     /// The launcher has inspected the data since the record took effect, and is waiting.
     Stopped,
+    /// Stopped for a reinstatement, but the cluster that it replaces may still run on one of this host's seeds. Agents
+    /// up to release 0.5.0 read this as `Unknown`, and so wait too.
+    CheckingSeeds,
     #[default]
     #[serde(other)]
     Unknown,

@@ -274,7 +274,8 @@ impl Evidence {
     }
 
     /// Checks that every live host has read the order and stopped its server, and that no promised copy is missing. A
-    /// server with data of an unrelated cluster may keep running.
+    /// server with data of an unrelated cluster may keep running. A reinstatement also waits for the servers on each
+    /// host's seeds.
     fn check_stopped(&self, order: &Order) -> Result<(), String> {
         self.check_acknowledged()?;
 
@@ -282,6 +283,12 @@ impl Evidence {
             if report.is_running() && !report.has_foreign_data(&self.record) {
                 let advice = self.advice("; if it was started before --backup was set, restart it");
                 return Err(format!("the server of {name} has not stopped yet{advice}"));
+            }
+            if report.server == ServerState::CheckingSeeds {
+                let advice = self.advice("; the log of its agent names the server to stop");
+                return Err(format!(
+                    "{name} has not confirmed that the servers on its seeds have stopped{advice}"
+                ));
             }
         }
 

@@ -7,7 +7,7 @@ use chronik_core::{
     disaster_recovery::{
         self, Action, BackupKind, ClusterRecord, Controller, ControllerState, Event, Hold,
         HostUpdate, LastBackup, Launcher, Plan, RECOVERY_AUTHOR, RecordedMember, Request,
-        Restoration, ServerFacts, Settings, Shutdown, Staged, Task, View,
+        Restoration, ServerFacts, ServerState, Settings, Shutdown, Staged, Task, View,
     },
     membership::ReservedTag,
 };
@@ -354,6 +354,11 @@ impl Deployment {
             .take_if(|_| self.suffers(host, &[FaultKind::EarlierAgent]));
         report.is_backing_up &= self.site.mutant != Some(StoreMutant::SilentBackups);
         report.has_odd_data &= self.site.mutant != Some(StoreMutant::HiddenDifference);
+        if self.site.mutant == Some(StoreMutant::HiddenSeedCheck)
+            && report.server == ServerState::CheckingSeeds
+        {
+            report.server = ServerState::Stopped;
+        }
         self.check_undisturbed(host);
         self.set_tag(
             host,

@@ -51,8 +51,8 @@ pub(crate) struct Site {
     pub(crate) polls: BTreeMap<HostIndex, usize>,
     /// The voters that a comparison has found to differ from the majority.
     pub(crate) odd_voters: Vec<HostIndex>,
-    /// The addresses among the seeds at which another deployment's servers listen.
-    pub(crate) foreign_servers: BTreeSet<String>,
+    /// The addresses among each host's seeds at which another deployment's servers listen.
+    pub(crate) foreign_servers: BTreeMap<HostIndex, BTreeSet<String>>,
     pub(crate) mutant: Option<StoreMutant>,
 }
 
@@ -70,6 +70,8 @@ pub(crate) enum StoreMutant {
     SilentBackups,
     /// No host says that its data differs.
     HiddenDifference,
+    /// No host says that a server answers on its seeds.
+    HiddenSeedCheck,
 }
 
 #[derive(Clone)]
@@ -116,7 +118,7 @@ impl Site {
             keys: BTreeMap::new(),
             polls: BTreeMap::new(),
             odd_voters: Vec::new(),
-            foreign_servers: BTreeSet::new(),
+            foreign_servers: BTreeMap::new(),
             mutant: None,
         }
     }

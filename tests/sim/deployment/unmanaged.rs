@@ -120,7 +120,8 @@ impl Deployment {
 
         // An agent that knows no cluster checks its seeds instead.
         if !self.knows_cluster(host) && !self.is_mutant(Mutant::NoPortChecks) {
-            listening.extend(self.site.foreign_servers.iter().cloned());
+            let servers = self.site.foreign_servers.get(&host);
+            listening.extend(servers.cloned().unwrap_or_default());
         }
 
         let mut state = std::mem::take(&mut self.hosts[host].alone);

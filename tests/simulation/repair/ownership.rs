@@ -1,6 +1,6 @@
 //! Runs a second deployment beside production, with the same store or a copy of it. Each mutant hides one fact from the agents.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use chronik_core::disaster_recovery::{Hold, Plan, Request, Wanted};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -11,7 +11,11 @@ use super::{
 };
 use crate::{
     sim::deployment::{
-        Deployment, faults::FaultKind, operator::Mutant, oracle::Property, store::Site,
+        Deployment,
+        faults::FaultKind,
+        operator::Mutant,
+        oracle::Property,
+        store::{Site, StoreMutant},
     },
     support::{environment, seed_count},
 };
@@ -22,8 +26,8 @@ const A_WHILE: Duration = Duration::from_secs(50);
 struct Pair {
     production: Deployment,
     other: Deployment,
-    /// True if production's providers also list the other's hosts.
-    is_other_in_seeds: bool,
+    /// The hosts of production whose seeds include the other's hosts.
+    hosts_that_see_other: Vec<usize>,
 }
 
 impl Pair {
@@ -40,7 +44,7 @@ impl Pair {
         let mut pair = Self {
             production,
             other: Deployment::blank(2 * seed + 1, &setup(3, 0), site),
-            is_other_in_seeds: false,
+            hosts_that_see_other: Vec::new(),
         };
         (0..3).for_each(|_| pair.other.add_host());
         pair.run_for(15 * SECOND);
@@ -52,11 +56,13 @@ impl Pair {
             self.production.run_for(SECOND);
             self.other.run_for(SECOND);
 
-            if self.is_other_in_seeds {
-                self.production.site.foreign_servers = (0..3)
-                    .filter(|host| self.other.has_server(*host))
-                    .map(|host| format!("other-{host}:2380"))
-                    .collect();
+            let servers: BTreeSet<String> = (0..3)
+                .filter(|host| self.other.has_server(*host))
+                .map(|host| format!("other-{host}:2380"))
+                .collect();
+            let seen = &mut self.production.site.foreign_servers;
+            for host in &self.hosts_that_see_other {
+                seen.insert(*host, servers.clone());
             }
         }
     }
@@ -349,7 +355,9 @@ fn store_can_be_moved_with_or_without_its_objects() {
 fn cluster_that_was_replaced_by_mistake_is_reinstated_from_its_disks() {
     for is_other_in_seeds in [false, true] {
         let mut pair = Pair::new(1, same_store);
-        pair.is_other_in_seeds = is_other_in_seeds;
+        if is_other_in_seeds {
+            pair.hosts_that_see_other = vec![0, 1, 2];
+        }
         let writes = pair.replace_production();
 
         let plan = pair.reinstate_production().unwrap();
@@ -367,7 +375,7 @@ fn reinstatement_is_cancelled_if_the_other_cluster_does_not_stop() {
     for fault in [FaultKind::BrokenAgent, FaultKind::StoreOutage] {
         let reinstate = |mutant| {
             let mut pair = Pair::new(1, same_store);
-            pair.is_other_in_seeds = true;
+            pair.hosts_that_see_other = vec![0, 1, 2];
             pair.production.operator.mutant = mutant;
             pair.replace_production();
             for host in 0..3 {
@@ -390,9 +398,39 @@ fn reinstatement_is_cancelled_if_the_other_cluster_does_not_stop() {
 }
 
 #[test]
+fn reinstatement_waits_for_a_server_that_only_one_host_sees() {
+    let reinstate = |witness, mutant| {
+        let mut pair = Pair::new(1, same_store);
+        pair.hosts_that_see_other = vec![witness];
+        pair.production.site.mutant = mutant;
+        pair.replace_production();
+        for host in 0..3 {
+            pair.other.inject(FaultKind::BrokenAgent, host, FOREVER);
+        }
+
+        pair.reinstate_production().unwrap();
+        pair.run_for(A_WHILE);
+        pair.production
+            .inject(FaultKind::AgentCrash, witness, SECOND);
+        pair.run_for(A_WHILE);
+        pair
+    };
+
+    // At least one of these two is not the host that restores the data.
+    let mut is_mutant_caught = false;
+    for witness in [0, 1] {
+        reinstate(witness, None).assert_working_voters(0, 3);
+
+        let mutant = reinstate(witness, Some(StoreMutant::HiddenSeedCheck));
+        is_mutant_caught |= !mutant.production.working_voters().is_empty();
+    }
+    assert!(is_mutant_caught);
+}
+
+#[test]
 fn restore_is_refused_while_a_server_answers_on_a_seed() {
     let mut pair = Pair::new(1, same_store);
-    pair.is_other_in_seeds = true;
+    pair.hosts_that_see_other = vec![0, 1, 2];
     pair.replace_production();
 
     let request = pair.naming_production();

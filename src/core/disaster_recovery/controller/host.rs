@@ -22,6 +22,8 @@ const REPORT_TTL: Duration = Duration::from_secs(5);
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long replaced data stays in place while the new cluster has no backup. If its only member is lost, this is the best copy.
 const FIRST_BACKUP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time in which an agent that has just started polls its providers and checks the ports of its seeds.
+const SEED_CHECK_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct Host {
@@ -308,4 +310,21 @@ impl Host {
             server_id.and_then(|id| ClusterId::of_server_data(&view.settings.cluster, id));
         derived.or(self.started_cluster)
     }
+}
+
+/// Returns true if this host, which has `report`, must hold a reinstatement back because the other cluster may still run
+/// on its seeds. The host that restores the data may have other seeds, or be unable to reach these.
+pub(super) fn is_checking_seeds(report: &HostReport, records: &Records, view: &View<'_>) -> bool {
+    let Some(record) = records.known() else {
+        return false;
+    };
+    let order = record.order.as_ref();
+    let is_reinstatement = order.is_some_and(|order| order.reinstated().is_some());
+    // A host with the current data belongs to the cluster that is being stopped.
+    if !is_reinstatement || report.has_current_data(record) {
+        return false;
+    }
+
+    let may_be_unchecked = records.age(view.now) < SEED_CHECK_TIME;
+    may_be_unchecked || view.unmanaged_majority(record).is_some()
 }
