@@ -13,7 +13,7 @@ pub(crate) mod member_views;
 pub(crate) mod network;
 pub(crate) mod plain_foca;
 mod process;
-mod record_cache;
+pub(crate) mod record_cache;
 mod replay_attacker;
 pub(crate) mod servers;
 pub(crate) mod traffic_log;

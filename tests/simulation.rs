@@ -6,6 +6,7 @@ mod bootstrap_protocol;
 mod convergence;
 mod coordinates;
 mod datacenters;
+mod departed_members;
 mod detector_experiments;
 mod encryption;
 mod failure_detection;

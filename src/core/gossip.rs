@@ -27,7 +27,7 @@ mod timer_queue;
 mod timing_profiles;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
@@ -246,15 +246,19 @@ impl Gossip {
     }
 
     /// Sets the voters of the servers' cluster and how many of them make a quorum. This is used to decide which side
-    /// rejoins the other after a network partition. `voters` is empty unless this node sees a quorum.
+    /// rejoins the other after a network partition. `voters` is empty unless this node sees a quorum. They stay listed
+    /// however long they are gone.
     pub fn set_voters(&mut self, voters: Vec<NodeId>, required: usize) {
+        let listed = voters.iter().copied().collect();
+        self.parts.members.retention().set_voters(listed);
         self.parts.partition.set_voters(voters, required);
     }
 
-    /// Makes this node probe and gossip like release 0.4.0, for simulations of mixed versions.
+    /// Makes this node probe, gossip and keep departed members like release 0.4.0, for simulations of mixed versions.
     #[doc(hidden)]
     pub fn disable_sweeps_and_relays(&mut self) {
         self.parts.detector.sweeps_mut().disable();
+        self.parts.members.retention().disable_bounds();
         self.parts.local_key.agent_version = "0.4.0";
         // The same metadata has fitted before.
         _ = self.parts.write_metadata(self.parts.own_metadata().clone());
@@ -263,6 +267,19 @@ impl Gossip {
     /// Names the members that make up the quorum, which are probed first if many members fail.
     pub(crate) fn watch_voters(&mut self, voters: impl Iterator<Item = NodeId>) {
         self.parts.detector.sweeps_mut().set_voters(voters);
+    }
+
+    /// Names the nodes that stay listed after they have failed or left. `voters` stay however long they are gone, and
+    /// need not be listed yet. The `possible_voters` of an unfinished bootstrap stay until their timeout. Call it after
+    /// [`Self::set_voters`], which knows only the voters of a quorum.
+    pub(crate) fn keep_listed(
+        &mut self,
+        voters: BTreeSet<NodeId>,
+        possible_voters: BTreeSet<NodeId>,
+    ) {
+        let retention = self.parts.members.retention();
+        retention.set_voters(voters);
+        retention.set_possible_voters(possible_voters);
     }
 
     /// Returns the voters that have stopped answering, and are not declared failed yet.
@@ -469,6 +486,16 @@ impl Gossip {
             withheld: self.parts.link.withheld(),
             ..counters
         }
+    }
+
+    /// Returns the number of entries in the tables that grow with the members, by which simulations measure memory.
+    #[doc(hidden)]
+    pub fn stored_entries(&self) -> usize {
+        self.parts.swim.states().count()
+            + self.parts.members.stored_entries()
+            + self.parts.joining.stored_entries()
+            + self.parts.link.stored_entries()
+            + self.parts.timers.stored_entries()
     }
 
     /// Returns the numbers of outbound connections that are in flight, queued, or were dropped since startup.

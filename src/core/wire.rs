@@ -31,7 +31,7 @@ pub(crate) use self::{
     packet::{OpenedPacket, PacketOrigin, ReplayCheck},
     replay_window::Freshness,
 };
-use crate::node::ClusterName;
+use crate::node::{ClusterName, NodeId};
 
 pub use crate::compat::wire::*;
 
@@ -266,6 +266,33 @@ impl Wire {
             (Some(sealer), Some(origin)) => sealer.check_and_mark(origin.packet),
             _ => Freshness::New,
         }
+    }
+
+    /// Records which member has sent an admitted datagram.
+    pub(crate) fn name_sender(&mut self, origin: Option<PacketOrigin>, member: NodeId) {
+        if let Some(sealer) = &mut self.sealer
+            && let Some(origin) = origin
+        {
+            sealer.name_sender(origin.packet, member);
+        }
+    }
+
+    /// Limits the replay windows of senders that are not members.
+    pub(crate) fn prune_senders(&mut self, is_member: impl Fn(&NodeId) -> bool) {
+        if let Some(sealer) = &mut self.sealer {
+            sealer.prune_senders(is_member);
+        }
+    }
+
+    /// Forgets the latest response from `addr`. The next request there is answered with a challenge.
+    pub(crate) fn release(&mut self, addr: SocketAddr) {
+        self.proofs.remove(&addr);
+    }
+
+    /// Returns the number of entries about senders and their addresses.
+    pub(crate) fn stored_entries(&self) -> usize {
+        let windows = self.sealer.as_ref().map_or(0, Sealer::stored_entries);
+        windows + self.proofs.len() + self.other_keys.len()
     }
 
     /// Updates replay protection after a response from `from`, which proves that the sender is running now. The

@@ -1,6 +1,10 @@
 //! Caches member records, so that a record shared by all simulated nodes is verified and stored once.
 
-use std::{cell::RefCell, collections::BTreeMap, sync::Arc};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    sync::Arc,
+};
 
 use chronik_core::{
     gossip::{MetadataError, Record, Stamp, UnverifiedProof},
@@ -13,6 +17,12 @@ type SharedRecordCache =
 
 thread_local! {
     static RECORDS: RefCell<SharedRecordCache> = RefCell::default();
+    static READS: Cell<u64> = Cell::default();
+}
+
+/// Returns how many records the nodes on this thread would have verified without the cache.
+pub(crate) fn reads() -> u64 {
+    READS.get()
 }
 
 /// Frees the records of earlier runs on this thread.
@@ -26,6 +36,7 @@ pub(super) fn decode_cached(
     claimed: UnverifiedProof,
     bytes: &[u8],
 ) -> Result<Arc<Record>, MetadataError> {
+    READS.set(READS.get() + 1);
     RECORDS.with_borrow_mut(|records| {
         let alike = records.entry((claimed.owner, claimed.stamp)).or_default();
         let name = (claimed.seal, Box::from(bytes));

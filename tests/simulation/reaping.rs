@@ -134,3 +134,28 @@ fn failed_voter_is_not_reaped() {
         );
     }
 }
+
+#[test]
+fn failed_voters_stay_listed_without_a_quorum_and_reach_later_hosts() {
+    let mut world = world(0);
+    let voters = world.add_servers(3, 3);
+    world.bootstrap(&voters, 60 * SECOND);
+    let [survivor, first_lost, second_lost] = voters[..] else {
+        unreachable!()
+    };
+
+    world.crash(first_lost);
+    world.crash(second_lost);
+    world.run_for(REAP_FAILED_AFTER * 3);
+    let newcomer = world.add_server(
+        SimBootstrapSettings::expect(3),
+        vec![Simulation::addr_of(survivor)],
+    );
+    world.start(newcomer);
+    world.run_for(10 * SECOND);
+
+    for host in [survivor, newcomer] {
+        assert_eq!(world.status(host, first_lost), Some(Failed));
+        assert_eq!(world.status(host, second_lost), Some(Failed));
+    }
+}

@@ -203,11 +203,6 @@ impl GossipComponents {
                     source: SuspicionSource::Probe,
                 }));
             }
-            FocaOutput::ReapAfter(identity, after) => {
-                let delay = TimerDelay::Exactly(after);
-                self.timers
-                    .schedule_after(now, delay, TimerEvent::Reap(identity));
-            }
             // The detector adapts probe timers to the measured round-trip times and to local health.
             FocaOutput::Timer(timer, after) => {
                 let delay = self.detector.timer_delay(&timer, after, &self.timing);
@@ -322,10 +317,10 @@ impl GossipComponents {
             }
             Action::Challenge(to) => self.challenge_untrusted(to, now),
             Action::RecordLeave(leave) => self.record_leave(leave),
-            Action::Forget(identity) => self.forget(&identity),
+            Action::Forget(identity) => self.forget(&identity, now),
             Action::RecordAbsence(absences) => self.record_absence(absences, now),
             Action::RunTimer(timer) => self.swim.run_timer(timer),
-            Action::RemoveDown(identity) => self.swim.remove_down(identity),
+            Action::Reap => self.reap(now),
             Action::Gossip => self.swim.gossip(),
             Action::Leave => self.swim.leave(),
             Action::Renew { me, other_side } => self.renew(me, other_side, &mut out, now),
@@ -394,6 +389,35 @@ impl GossipComponents {
         }
 
         self.actions.push_front(out);
+    }
+
+    /// Removes the departed members that `members::retention` no longer keeps.
+    fn reap(&mut self, now: Instant) {
+        let unix_time = self.epoch_limit.unix_time(now);
+        let reaped = self.members.reap(&self.timing, unix_time, now);
+        if reaped.is_empty() {
+            return;
+        }
+
+        for peer in &reaped {
+            self.swim.remove_down(*peer);
+        }
+        self.release(&reaped);
+    }
+
+    /// Frees what the components have cached about members that were removed for good.
+    pub(super) fn release(&mut self, removed: &[Peer]) {
+        let mut unused_addrs: BTreeSet<_> = removed.iter().map(Peer::addr).collect();
+        for member in self.swim.members() {
+            unused_addrs.remove(&member.addr());
+        }
+        for addr in unused_addrs {
+            self.joining.release(addr);
+            self.link.release(addr);
+        }
+
+        self.link.prune_senders(|id| self.members.contains(id));
+        self.swim.release_rumours(removed);
     }
 
     fn broadcast_metadata(&mut self, owner: Peer) {
@@ -943,16 +967,23 @@ impl GossipComponents {
         }
     }
 
-    /// Decodes the membership state received from a peer. Metadata records and leave messages that this node already
-    /// has are skipped, which saves verifying their signatures. Only a limited number is verified; if more are left,
+    /// Decodes the membership state received from a peer. Metadata records and leave messages that this node has or
+    /// does not want are skipped, which saves verifying them. Only a limited number is verified; if more are left,
     /// the state is marked as partial. Fails if the state is malformed or too large, or has a forged leave message.
     pub(super) fn decode_state(&self, state: EncodedState) -> Result<SharedState, FrameError> {
+        let now = self.timers.last_poll();
+        let unwanted =
+            self.members
+                .unwanted(&state.absences()?, &state.left_ids()?, &self.timing, now);
+
         // A record that another process has signed with this node's key is kept too, because it may reveal a duplicate.
         let is_wanted_record = |proof: &UnverifiedProof| {
+            let is_new = self.wants_record(proof.owner, proof.stamp);
             self.local_key.is_from_other_process(proof)
-                || self.wants_record(proof.owner, proof.stamp)
+                || (is_new && !unwanted.contains(&proof.owner))
         };
-        let is_new_leave = |peer: &Peer| !self.members.has_left(peer);
+        let is_new_leave =
+            |peer: &Peer| !self.members.has_left(peer) && !unwanted.contains(&peer.id);
 
         let me = self.swim.me().id;
         SharedState::decode(

@@ -107,6 +107,9 @@ impl Gossip {
             self.parts.link.admit(origin);
         }
 
+        if let Some(sender) = sender {
+            self.parts.link.name_sender(origin, sender.id);
+        }
         // Packets to this address then use the same key, in case the sender has missed a key rotation.
         self.parts.link.record_key(from, origin);
         true
@@ -363,8 +366,12 @@ impl Gossip {
         match request {
             // The reply is `Same` if the digests match, and otherwise lists the hash of each of this node's entries.
             Request::SyncDigest(digest) => {
-                let me = self.parts.swim.me().id;
-                Some(anti_entropy::answer_digest(digest, &self.parts.members, me))
+                let context = gossip_context!(self.parts, now);
+                Some(
+                    self.parts
+                        .anti_entropy
+                        .answer_digest(from, digest, &context),
+                )
             }
             Request::SyncEntries(state, wanted) => {
                 self.answer_sync_entries(from, state, &wanted, now)
@@ -842,7 +849,12 @@ impl Gossip {
         // Continue a sync that takes several exchanges, unless this reply changed nothing. If it does not continue but
         // the state was incomplete, a new comparison of digests finds the entries that were left out.
         let has_changed = self.parts.members.digest() != digest_before;
-        let mut next_step = self.parts.anti_entropy.next_step(to, has_changed);
+        // A selective node goes through all batches, because live members may follow the departed ones that it refuses.
+        let is_selective = self.parts.members.is_selective();
+        let mut next_step = self
+            .parts
+            .anti_entropy
+            .next_step(to, has_changed || is_selective);
         if next_step.is_none() && is_partial {
             next_step = Some(SyncStep::CompareAgain);
         }
@@ -850,6 +862,7 @@ impl Gossip {
             Some(SyncStep::Fetch(wanted)) => {
                 self.send_entries((to, Some(sender_id)), &BTreeSet::new(), wanted, now)
             }
+            Some(SyncStep::CompareAgain) if is_selective && !has_changed => {}
             // Use the advertised address, because a new connection to `to` might reach another node.
             Some(SyncStep::CompareAgain) => self.run_actions([Action::sync(addr)], now),
             None => {}
@@ -858,6 +871,8 @@ impl Gossip {
         // The new members hear of this node at once, and an early sync fetches what this state lacked.
         if is_joining {
             self.run_actions([Action::Gossip, Action::SyncSoon], now);
+        } else if is_selective && has_changed {
+            self.run_actions([Action::SyncSoon], now);
         }
         Ok(())
     }
@@ -875,10 +890,13 @@ impl Gossip {
     ) {
         // If each side lacks the same small number of entries, those are probably two versions of the same members'
         // entries, whose changes are still being spread. A large cluster nearly always has some, so they do not bring
-        // the next sync forward. Any other difference does.
+        // the next sync forward.
         let are_changes_in_flight = self.parts.swim.size() > MAX_UNRELAYED_SIZE
             && lacking.len() == wanted.len()
             && wanted.len() <= MAX_RELAYED_PER_MERGE;
+        // Nor does a difference that may lie in the departed members alone, unless the reply brings news.
+        let members = &self.parts.members;
+        let may_last = members.is_selective() && !lacking.iter().any(|id| members.is_active(id));
 
         // `checked` tells the peer that this node checks whom it dials, so the state is not declined as misaddressed.
         let offered = self.parts.state_of(lacking).encode().checked();
@@ -889,7 +907,7 @@ impl Gossip {
             purpose: DialPurpose::SyncEntries,
         };
 
-        if are_changes_in_flight {
+        if are_changes_in_flight || may_last {
             self.run_actions([dial], now);
         } else {
             self.run_actions([dial, Action::SyncSoon], now);
@@ -994,13 +1012,13 @@ impl Gossip {
                 let is_degraded = parts.detector.is_degraded(id, now);
                 parts.members.set_degraded(id, is_degraded);
             }
-            TimerEvent::Reap(peer) => parts.reap(peer, &mut out, now),
             TimerEvent::NextJoinBatch => parts.joining.dial_next_batch(&context, &mut out),
             // `heal` dials failed members, and seeds that are not members, in case a partition has ended.
             TimerEvent::Heal => {
                 let delay = TimerDelay::WideJitter(parts.timing.heal_period);
                 parts.timers.schedule_after(now, delay, TimerEvent::Heal);
                 parts.joining.heal(&context, parts.timers.rng(), &mut out);
+                out.push(Action::Reap);
             }
             // The timer is obsolete if the sync schedule has been restarted since it was set.
             TimerEvent::Sync(schedule_id) => {

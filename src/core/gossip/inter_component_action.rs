@@ -52,8 +52,8 @@ pub(super) enum Action {
     Forget(Peer),
     /// Fires one of the SWIM engine's timers.
     RunTimer(SwimTimer),
-    /// Removes a member from the SWIM engine if it is still down.
-    RemoveDown(Peer),
+    /// Removes the departed members that are due.
+    Reap,
     /// Makes the SWIM engine gossip immediately instead of at its next timer.
     Gossip,
     /// Makes the SWIM engine announce that this node is leaving.

@@ -50,6 +50,9 @@ const MAX_SCHEDULED_ROUNDS: usize = 4;
 /// between polls, that covers a list with more than a hundred addresses that are not members.
 const LISTED_DIALS_PER_PERIOD: usize = 4;
 
+/// Number of failed members that share their turn to be dialled with the seeds. `heal` dials the others separately.
+const MAX_FAILED_AMONG_SEEDS: usize = 16;
+
 /// Maximum number of operator-supplied join addresses to remember. The oldest is evicted first.
 const MAX_OPERATOR_ADDRS: usize = 1_024;
 /// Time for which an operator-supplied address is retried without a response, long enough for a host to return from
@@ -352,6 +355,14 @@ impl JoinState {
         }
     }
 
+    /// Forgets the response at the address of a removed member, unless it is a seed.
+    pub(super) fn release(&mut self, addr: SocketAddr) {
+        if !self.seeds.contains(&addr) {
+            self.answered.remove(&addr);
+            self.aliases.remove(&addr);
+        }
+    }
+
     /// Forgets the responses at addresses other than the seeds, if there are too many.
     fn prune_responders(&mut self) {
         if self.answered.len().max(self.aliases.len()) > self.seeds.len() + MAX_ANSWERED {
@@ -443,12 +454,17 @@ impl JoinState {
         self.protocol_checks.take_changed()
     }
 
+    /// Returns the number of remembered responses.
+    pub(super) fn stored_entries(&self) -> usize {
+        self.answered.len() + self.aliases.len()
+    }
+
     /// True if an agent of this cluster or another has answered at `addr`.
     pub(super) fn has_answered(&self, addr: SocketAddr) -> bool {
         self.answered.contains(&addr) || self.is_own(addr) || self.other_cluster.contains(&addr)
     }
 
-    /// Starts a join round over all known addresses, including those of failed members, or adds the new ones to a long
+    /// Starts a join round over the known addresses, including a few of failed members, or adds the new ones to a long
     /// round that is still running. Schedules the next round after a backoff, unless `MAX_SCHEDULED_ROUNDS` are
     /// scheduled.
     pub(super) fn begin_round(
@@ -458,12 +474,10 @@ impl JoinState {
         out: &mut Vec<Action>,
     ) {
         self.expire_operator_addrs(context.now);
-        let failed = context
-            .members
-            .failed(context.me().id)
-            .map(|peer| peer.addr());
+        let mut failed = context.members.failed_addrs(context.me().id);
+        failed.truncate(MAX_FAILED_AMONG_SEEDS);
 
-        let is_new_round = self.try_begin_round(failed, rng);
+        let is_new_round = self.try_begin_round(failed.into_iter(), rng);
         if is_new_round {
             // An observer dials one seed first, because one member list is enough; later batches double in size. A
             // server dials `TARGET_SEEDS` at once, to meet the other servers and any rival cluster.
@@ -628,7 +642,8 @@ impl JoinState {
 
     /// Tries to heal a network partition by dialling at most one failed member, or one seed that is not a member,
     /// chosen at random. A failed member may have recovered, and such a seed may belong to a part of the cluster that
-    /// this node has not met. A few seeds that a provider has just listed are dialled in addition.
+    /// this node has not met. A few seeds that a provider has just listed are dialled in addition, and so is one of
+    /// the earlier failures if there are many.
     pub(super) fn heal(
         &mut self,
         context: &GossipContext<'_>,
@@ -644,16 +659,20 @@ impl JoinState {
         self.protocol_checks.expire(&self.seeds, context);
 
         let active = context.swim.members().map(|peer| peer.addr());
-        let failed = context
-            .members
-            .failed(context.me().id)
-            .map(|peer| peer.addr());
-        let chosen = self.choose_missing(active, failed, rng);
-        // An address is skipped for a while after a node without an introduction has answered there.
-        if let Some(to) = chosen
-            && !self.introductions.has_unknown_node_at(to, context)
-        {
-            out.push(Action::exchange(to));
+        let mut failed = context.members.failed_addrs(context.me().id);
+        let failed_earlier = failed.split_off(failed.len().min(MAX_FAILED_AMONG_SEEDS));
+
+        let mut chosen = Vec::from_iter(self.choose_missing(active, failed.into_iter(), rng));
+        if !failed_earlier.is_empty() {
+            let choices = failed_earlier.len().max(context.others());
+            chosen.extend(failed_earlier.get(rng.random_range(0..choices)));
+        }
+
+        for to in chosen {
+            // An address is skipped for a while after a node without an introduction has answered there.
+            if !self.introductions.has_unknown_node_at(to, context) {
+                out.push(Action::exchange(to));
+            }
         }
 
         self.dial_listed_seeds(context, rng, out);
@@ -866,6 +885,58 @@ mod tests {
         );
         joining.on_round_timer();
         assert_eq!(plan(&mut joining), 1);
+    }
+
+    #[test]
+    fn failed_members_do_not_delay_the_next_round() {
+        let view = view_with_200_failed_members();
+        let mut joining = JoinState::new(peer(1).addr(), vec![]);
+        joining.set_seeds([addr(9)]);
+        let mut rng = StdRng::seed_from_u64(1);
+
+        let mut out = Vec::new();
+        for _ in 0..3 {
+            joining.begin_round(&view.context(), &mut rng, &mut out);
+            joining.dial_next_batch(&view.context(), &mut out);
+            joining.dial_next_batch(&view.context(), &mut out);
+            joining.dial_next_batch(&view.context(), &mut out);
+            joining.dial_next_batch(&view.context(), &mut out);
+        }
+
+        assert_eq!(dials_of(addr(9), &out), 3);
+    }
+
+    #[test]
+    fn heal_prefers_seeds_and_voters_but_reaches_every_failed_member() {
+        let mut view = view_with_200_failed_members();
+        let voter = peer(2);
+        view.members.retention().set_voters([voter.id].into());
+        let mut joining = JoinState::new(peer(1).addr(), vec![]);
+        joining.set_seeds([addr(9)]);
+        let mut rng = StdRng::seed_from_u64(1);
+
+        let mut out = Vec::new();
+        for _ in 0..1_000 {
+            joining.heal(&view.context(), &mut rng, &mut out);
+        }
+
+        assert!(dials_of(addr(9), &out) > 40);
+        assert!(dials_of(voter.addr(), &out) > 40);
+        assert!(dials_of(peer(3).addr(), &out) > 0);
+    }
+
+    fn view_with_200_failed_members() -> ClusterFixture {
+        let mut view = ClusterFixture::of([]);
+        for number in 2..=201 {
+            view.apply(MemberState::down(peer(number)));
+            view.advance(Duration::from_secs(1));
+        }
+        view
+    }
+
+    fn dials_of(addr: SocketAddr, actions: &[Action]) -> usize {
+        let is_dial = |action: &&Action| matches!(action, Action::Dial { to, .. } if *to == addr);
+        actions.iter().filter(is_dial).count()
     }
 
     #[test]

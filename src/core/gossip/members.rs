@@ -5,6 +5,7 @@ mod datacenter_key;
 mod entries;
 mod liveness;
 mod metadata_quota;
+mod retention;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,6 +24,7 @@ pub(super) use self::{
 use self::{
     entries::{MemberEntries, MemberTableEntry, insert_all},
     metadata_quota::MetadataQuota,
+    retention::{Departure, Retention, Room},
 };
 use super::{
     encoding::{
@@ -37,6 +39,7 @@ use super::{
         foca_adapter::{FocaAdapter, TouchedMembers},
         member::{MemberState, SwimStatus},
     },
+    timing_profiles::{REAPED_AFTER, Timing},
 };
 use crate::{
     membership::{Member, MemberStatus, Metadata},
@@ -60,9 +63,10 @@ pub(super) struct MemberTable {
     proofs: BTreeMap<NodeId, GenerationProof>,
     /// The latest leave message from each node.
     left: BTreeMap<NodeId, LeaveMessage>,
-    /// For each node that an operator has removed with `forget`, its start time and rejoin count at the time. The node
-    /// is ignored until it restarts or rejoins.
-    forgotten: BTreeMap<NodeId, GenerationNumber>,
+    /// For each node that was removed with `forget` or as terminated, its generation and the time of the removal. The
+    /// node is ignored until it restarts or rejoins.
+    forgotten: BTreeMap<NodeId, (GenerationNumber, Instant)>,
+    retention: Retention,
     /// Last direct contact with each node.
     heard: BTreeMap<NodeId, LastContact>,
     /// The latest time in `heard`, which is read after every input.
@@ -85,6 +89,7 @@ impl MemberTable {
             proofs: BTreeMap::new(),
             left: BTreeMap::new(),
             forgotten: BTreeMap::new(),
+            retention: Retention::default(),
             heard: BTreeMap::new(),
             last_contact: None,
             own_datacenter: DatacenterKey::default(),
@@ -296,25 +301,126 @@ impl MemberTable {
             .map_or(Duration::ZERO, |at| now.saturating_duration_since(at))
     }
 
-    /// Backdates the time at which a member failed or left to `since`. Returns the member's current gossip identity if
-    /// the time was changed.
-    pub(super) fn backdate_absence(&mut self, id: NodeId, since: Instant) -> Option<Peer> {
-        self.entries.backdate_absence(id, since)
+    /// Backdates the time at which a member failed or left to `since`.
+    pub(super) fn backdate_absence(&mut self, id: NodeId, since: Instant) {
+        self.entries.backdate_absence(id, since);
+    }
+
+    pub(super) fn retention(&mut self) -> &mut Retention {
+        &mut self.retention
+    }
+
+    /// See [`Retention::is_selective`].
+    pub(super) fn is_selective(&self) -> bool {
+        self.retention.is_selective()
+    }
+
+    /// Returns those of a peer's departed members that this node does not list, and would only remove again.
+    /// `left` are those that have left according to the peer.
+    pub(super) fn unwanted(
+        &self,
+        absences: &[(NodeId, Duration)],
+        left: &BTreeSet<NodeId>,
+        timing: &Timing,
+        now: Instant,
+    ) -> BTreeSet<NodeId> {
+        let mut unwanted = BTreeSet::new();
+        for (id, absence) in absences {
+            let has_left = left.contains(id) || self.left.contains_key(id);
+            let timeout = if has_left {
+                timing.reap_left
+            } else {
+                timing.reap_failed
+            };
+            if !self.contains(id) && !self.retention.admits(id, *absence, timeout, now) {
+                unwanted.insert(*id);
+            }
+        }
+        unwanted
+    }
+
+    /// Drops the records of the departed members that are due for removal, and returns those members. The caller must
+    /// remove them from foca.
+    pub(super) fn reap(&mut self, timing: &Timing, unix_time: Duration, now: Instant) -> Vec<Peer> {
+        // By then, no peer lists the forgotten node any more.
+        let forgotten_for = REAPED_AFTER.max(timing.reap_failed).max(timing.reap_left);
+        self.forgotten
+            .retain(|_, (_, at)| now.saturating_duration_since(*at) < forgotten_for);
+
+        if self.free_space().is_short() {
+            self.drop_records_of_non_members();
+        }
+
+        let departures = self.departures(timing, unix_time, now);
+        let live_members = self.entries.len() - departures.len();
+        let room = self.free_space();
+        let reaped = self.retention.review(departures, live_members, room, now);
+
+        for peer in &reaped {
+            self.records.remove(&peer.id);
+            self.proofs.remove(&peer.id);
+
+            // A peer that missed the leave message lists the member as failed, and perhaps for longer.
+            let may_return_as_failed =
+                (timing.reap_left..timing.reap_failed).contains(&self.absent_for(peer, now));
+            if !may_return_as_failed {
+                self.left.remove(&peer.id);
+            }
+        }
+        if !reaped.is_empty() {
+            self.quota.recount(self.records.values().map(Arc::as_ref));
+        }
+        reaped
+    }
+
+    fn free_space(&self) -> Room {
+        Room {
+            members: self.room(),
+            bytes: self.quota.free_bytes(),
+        }
+    }
+
+    fn departures(&self, timing: &Timing, unix_time: Duration, now: Instant) -> Vec<Departure> {
+        let mut departures = Vec::new();
+        for (id, entry) in self.entries.iter() {
+            let timeout = match entry.status {
+                MemberStatus::Failed => timing.reap_failed,
+                MemberStatus::Left => timing.reap_left,
+                MemberStatus::Alive | MemberStatus::Suspect => continue,
+            };
+
+            let peer = entry.slot.with_id(*id);
+            let since_start = unix_time.saturating_sub(Duration::from_millis(peer.epoch().0));
+            let absence = now.saturating_duration_since(entry.since);
+            departures.push(Departure {
+                peer,
+                at: entry.since,
+                timeout,
+                uptime: since_start.saturating_sub(absence),
+                bytes: self
+                    .record(id)
+                    .map_or(0, |record| metadata_quota::cost(record)),
+            });
+        }
+        departures
+    }
+
+    fn drop_records_of_non_members(&mut self) {
+        self.records.retain(|id, _| self.entries.contains(id));
+        self.quota.recount(self.records.values().map(Arc::as_ref));
     }
 
     /// Drops the metadata, signed addresses and leave messages of nodes that are not members, once too many have
     /// accumulated.
     pub(super) fn prune_non_members(&mut self) {
-        let entries = &self.entries;
-        let limit = 2 * entries.len() + MIN_NON_MEMBERS;
+        let limit = 2 * self.entries.len() + MIN_NON_MEMBERS;
         if self.records.len() > limit {
-            self.records.retain(|id, _| entries.contains(id));
-            self.quota.recount(self.records.values().map(Arc::as_ref));
+            self.drop_records_of_non_members();
         }
 
         if self.left.len().max(self.proofs.len()) > limit {
-            self.left.retain(|id, _| entries.contains(id));
-            self.proofs.retain(|id, _| entries.contains(id));
+            self.left.retain(|id, _| self.entries.contains(id));
+            self.proofs.retain(|id, _| self.entries.contains(id));
         }
     }
 
@@ -366,9 +472,10 @@ impl MemberTable {
 
     /// Records that an operator has removed this generation (start or rejoin) of a node, and all earlier ones, with
     /// `forget`.
-    pub(super) fn mark_forgotten(&mut self, peer: &Peer) {
-        let known = self.forgotten.entry(peer.id).or_insert(peer.generation());
-        *known = peer.generation().max(*known);
+    pub(super) fn mark_forgotten(&mut self, peer: &Peer, now: Instant) {
+        if !self.is_forgotten(peer) {
+            self.forgotten.insert(peer.id, (peer.generation(), now));
+        }
     }
 
     /// Returns true if an operator has removed this generation (start or rejoin) of the node, or a later one, with
@@ -376,7 +483,7 @@ impl MemberTable {
     pub(super) fn is_forgotten(&self, peer: &Peer) -> bool {
         self.forgotten
             .get(&peer.id)
-            .is_some_and(|generation| *generation >= peer.generation())
+            .is_some_and(|(generation, _)| *generation >= peer.generation())
     }
 
     /// Records that a message arrived directly from this generation (start or rejoin) of a node.
@@ -528,6 +635,17 @@ impl MemberTable {
         failed.map(|(id, entry)| entry.slot.with_id(*id))
     }
 
+    /// Returns the addresses of the failed members, those that are most worth dialling first: the voters, and then the
+    /// latest failures.
+    pub(super) fn failed_addrs(&self, me: NodeId) -> Vec<SocketAddr> {
+        let mut failed: Vec<_> = self.failed(me).collect();
+        failed.sort_by_cached_key(|peer| {
+            let is_voter = self.retention.is_voter(&peer.id);
+            (is_voter, self.entries.absent_since(peer))
+        });
+        failed.iter().rev().map(Peer::addr).collect()
+    }
+
     /// Returns the members that are alive or suspect, including this node, in id order.
     pub(super) fn active(&self) -> impl Iterator<Item = Peer> {
         self.active_with_datacenters().map(|(peer, _)| peer)
@@ -641,6 +759,16 @@ impl MemberTable {
         self.entries.poll_change()
     }
 
+    /// Returns the number of entries in all tables.
+    pub(super) fn stored_entries(&self) -> usize {
+        self.entries.len()
+            + self.records.len()
+            + self.proofs.len()
+            + self.left.len()
+            + self.forgotten.len()
+            + self.heard.len()
+    }
+
     /// Returns the number of stale entries that incremental updates missed and a full audit found.
     pub(super) fn stale_entries(&self) -> u64 {
         self.stale_entries
@@ -649,6 +777,11 @@ impl MemberTable {
     /// Returns a member's status, or `None` if the node is not a member.
     pub(super) fn status(&self, id: &NodeId) -> Option<MemberStatus> {
         self.entries.get(id).map(|entry| entry.status)
+    }
+
+    /// Returns true if the node is a member that is alive or suspect.
+    pub(super) fn is_active(&self, id: &NodeId) -> bool {
+        self.status(id).is_some_and(MemberStatus::is_active)
     }
 
     /// Returns the status of each member, in id order.

@@ -25,7 +25,7 @@
 //! | Joining | Announce and feed messages over UDP | These are refused. `join` exchanges the full state over TCP |
 //! | Missed updates | No full-state sync | Periodic anti-entropy (push/pull) sync |
 //! | Partitions | Optional announcements to down members, after which both sides renew their identities | `sync::partition_recovery` picks one side to rejoin |
-//! | Reaping | One timeout for all down members | Separate timeouts for failed and departed members; voters are kept |
+//! | Reaping | One timeout for all down members | `members::retention` limits their age and number, and keeps voters |
 //! | Identity | Any type that implements its trait | A generation counts only if the node's key has signed its epoch and address |
 //! | Wire format | A pluggable codec, with no checksum or encryption | `codec`, inside a checksummed or encrypted envelope |
 //!

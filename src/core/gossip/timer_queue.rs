@@ -20,7 +20,7 @@ pub(super) enum TimerEvent {
     NextJoinBatch,
     /// Starts a new attempt to join the cluster, if this node has no other active members.
     JoinRound,
-    /// Dials a few of the failed members and of the seeds that are not members, if any.
+    /// Dials a few of the failed members and of the seeds that are not members, if any, and reaps departed members.
     Heal,
     /// Starts an anti-entropy sync with a random member, unless this schedule has been superseded.
     Sync(SyncScheduleId),
@@ -64,8 +64,6 @@ pub(super) enum TimerEvent {
     },
     /// Checks whether a member is still degraded (flapping).
     RefreshDegraded(NodeId),
-    /// Removes a failed or departed member from the member table if it has been absent long enough.
-    Reap(Peer),
     /// Checks whether the other process that uses this node's id is still running.
     DuplicateCheck,
     /// Fails the requests that were dropped from the dial queue.
@@ -100,7 +98,6 @@ impl TimerEvent {
             | Self::Announce
             | Self::Nack { .. }
             | Self::RefreshDegraded(_)
-            | Self::Reap(_)
             | Self::DuplicateCheck
             | Self::FailDroppedDials
             | Self::LeaveRound(_) => 4,
@@ -123,10 +120,6 @@ pub(super) enum TimerDelay {
 
 /// Timer lateness above which the process counts as overloaded: four times the scheduling delay of a virtual machine.
 const SLOW_THRESHOLD: Duration = Duration::from_millis(250);
-
-/// Only timers this close to the next one can be moved. That covers the longest probe period, and spares each probe a scan
-/// of the timers that reap departed members.
-const MOVABLE_WITHIN: Duration = Duration::from_secs(300);
 
 /// The timer queue and the RNG.
 #[derive(Debug)]
@@ -277,6 +270,11 @@ impl GossipTimers {
             .is_some_and(|at| now.saturating_duration_since(at) < within)
     }
 
+    /// Returns the number of scheduled timers.
+    pub(super) fn stored_entries(&self) -> usize {
+        self.queue.ticks.len()
+    }
+
     /// Returns the number of process pauses detected since startup.
     pub(super) fn stalls(&self) -> u64 {
         self.stalls
@@ -310,13 +308,10 @@ impl TimerEventQueue {
         Some(entry.remove())
     }
 
-    /// Removes and returns the selected timers with their deadlines, among those within `MOVABLE_WITHIN` of the first.
+    /// Removes and returns the selected timers with their deadlines.
     fn take(&mut self, selects: impl Fn(&TimerEvent) -> bool) -> Vec<(Instant, TimerEvent)> {
-        let Some(first) = self.next() else {
-            return Vec::new();
-        };
         self.ticks
-            .extract_if(..(first + MOVABLE_WITHIN, 0, 0), |_, tick| selects(tick))
+            .extract_if(.., |_, tick| selects(tick))
             .map(|((at, ..), tick)| (at, tick))
             .collect()
     }

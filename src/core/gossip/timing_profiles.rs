@@ -112,11 +112,6 @@ impl Timing {
     pub fn stall(&self) -> Duration {
         self.probe_period.max(Duration::from_millis(500))
     }
-
-    /// Returns the time after which a failed or departed member is first checked for removal.
-    pub(super) fn min_reap_delay(&self) -> Duration {
-        self.reap_failed.min(self.reap_left)
-    }
 }
 
 /// Returns how many times each node retransmits a rumour in a cluster of `size` nodes: `2 ln N`, plus five to allow for

@@ -294,7 +294,7 @@ pub(super) fn direct_contact_window(probe_period: Duration, members: usize) -> D
 
 /// Returns true if a member must be counted as a possible voter in bootstrap: a server that has not ruled out voting,
 /// or a node whose metadata has not arrived yet. A server that has left counts only if it has already voted.
-fn may_vote(member: &Member) -> bool {
+pub(super) fn may_vote(member: &Member) -> bool {
     // Until its metadata arrives, a member has its id as its name.
     let lacks_metadata = member.id.is_printed_as(member.name.as_str());
     if lacks_metadata {

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
-use super::{Machine, rpc_dispatch, voter_succession, zone_of};
+use super::{Machine, peer_view::may_vote, rpc_dispatch, voter_succession, zone_of};
 use crate::{
     bootstrap::{Certificate, Contact, FounderExpectation, PeerView, Status},
     escape::shown,
@@ -374,6 +374,27 @@ impl Machine {
             Vec::new()
         };
         self.gossip.set_voters(quorate_voters, quorum.required);
+        self.keep_voters_listed();
+    }
+
+    /// Keeps the voters in the member list or, until a cluster is known, the members that may have voted for one.
+    fn keep_voters_listed(&mut self) {
+        let mut voters =
+            BTreeSet::from_iter(Quorum::known_voters(&self.membership, &self.founding));
+        let mut possible_voters = BTreeSet::new();
+
+        if let Some(cluster) = &self.founding.cluster {
+            voters.extend(cluster.voters.iter().filter_map(|voter| voter.id));
+        } else {
+            for member in self.membership.members.values() {
+                // A member without metadata looks like an observer. Only a node that may vote itself has to count it.
+                let may_be_server = member.role == Role::Server || self.bootstrap.may_vote();
+                if may_be_server && may_vote(member) {
+                    possible_voters.insert(member.id);
+                }
+            }
+        }
+        self.gossip.keep_listed(voters, possible_voters);
     }
 
     /// Returns the bootstrap certificate, reusing the already published `Arc` if the certificate is unchanged.

@@ -55,7 +55,7 @@ use super::{
     packet_id::{BOOT_ID_LEN, BootId, MAX_NUMBER, NUMBER_LEN, PacketId},
     replay_window::{Freshness, ReplayWindows},
 };
-use crate::node::ClusterName;
+use crate::node::{ClusterName, NodeId};
 
 /// Length of the header, which is everything before the ciphertext, in bytes.
 const HEADER_LEN: usize = 3 + 4 + BOOT_ID_LEN + NUMBER_LEN;
@@ -257,6 +257,24 @@ impl Sealer {
                 key: key_id,
             }),
         })
+    }
+
+    /// See [`ReplayWindows::name_sender`].
+    pub(super) fn name_sender(&mut self, packet: PacketId, member: NodeId) {
+        self.replay_windows.name_sender(packet.boot, member);
+    }
+
+    /// See [`ReplayWindows::prune`]. As in [`Self::admit`], the evicted senders' requests cannot be replayed.
+    pub(super) fn prune_senders(&mut self, is_member: impl Fn(&NodeId) -> bool) {
+        let has_evicted = self.replay_windows.prune(is_member);
+        if has_evicted {
+            self.min_fresh_number = self.sent + 1;
+        }
+    }
+
+    /// Returns the number of replay windows.
+    pub(super) fn stored_entries(&self) -> usize {
+        self.replay_windows.stored_entries()
     }
 
     /// Checks whether a packet is a replay, and marks it as seen. See [`ReplayWindows::check_and_mark`].
@@ -597,6 +615,34 @@ mod tests {
             !admitted(&mut sealer(2, 1)),
             "the process has not sent the quoted packet"
         );
+    }
+
+    #[test]
+    fn pruning_allows_no_replay() {
+        let first_packet_of = |sender: u128| PacketId {
+            boot: BootId(sender.to_be_bytes()),
+            number: 1,
+        };
+        let mut receiver = sealer(2, 1);
+        let challenge = receiver.seal(&cluster("chronik"), None, Kind::Challenge, &[], None);
+        let proof = challenge.id.to_bytes();
+        for sender in 0..1_000 {
+            receiver.admit_request(first_packet_of(sender), &proof);
+        }
+        let member = crate::signing::fixture::key(1).id();
+        let of_member = first_packet_of(0);
+        let of_departed = first_packet_of(1);
+        receiver.name_sender(of_member, member);
+
+        receiver.prune_senders(|id| *id == member);
+
+        assert_eq!(receiver.check_and_mark(of_member), Freshness::Replayed);
+        assert_eq!(
+            receiver.check_and_mark(of_departed),
+            Freshness::UnknownSender
+        );
+        let replayed = receiver.admit_request(of_departed, &proof);
+        assert!(matches!(replayed, ReplayCheck::PossibleReplay));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::packet_id::{BootId, PacketId};
+use crate::node::NodeId;
 
 /// Size of the replay window: a packet is rejected if its number is this far behind the highest seen from its sender.
 /// The window is large because a sender uses one sequence for its packets to all members. It covers ten seconds at a
@@ -12,6 +13,9 @@ const WORDS: usize = (WINDOW / 64) as usize;
 /// Maximum number of senders tracked. Each start of each member counts as one sender, and only holders of a gossip key
 /// can add entries.
 pub(super) const MAX_SENDERS: usize = 16_384;
+/// Number of senders that are not members and that pruning keeps, such as joining nodes. It waits for twice as many,
+/// because each eviction invalidates the challenges in flight.
+const KEPT_NON_MEMBERS: usize = 128;
 
 /// The result of checking a packet against the replay window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +35,8 @@ struct ReplayWindow {
     seen: [u64; WORDS],
     /// Value of the use counter when this window last accepted a packet, for least-recently-used eviction.
     used: u64,
+    /// The node that the sender's datagrams name, once one has been accepted.
+    member: Option<NodeId>,
 }
 
 impl ReplayWindow {
@@ -40,6 +46,7 @@ impl ReplayWindow {
             top,
             seen: [u64::MAX; WORDS],
             used: 0,
+            member: None,
         }
     }
 
@@ -120,6 +127,38 @@ impl ReplayWindows {
         };
         self.windows.insert(packet.boot, window);
         evicted
+    }
+
+    /// Records which member a sender is.
+    pub(super) fn name_sender(&mut self, boot: BootId, member: NodeId) {
+        if let Some(window) = self.windows.get_mut(&boot) {
+            window.member = Some(member);
+        }
+    }
+
+    /// Evicts the least recently active senders that are not members, if there are many. Returns true if it did. A
+    /// member's window stays, because its old datagrams would be accepted again without one.
+    pub(super) fn prune(&mut self, is_member: impl Fn(&NodeId) -> bool) -> bool {
+        let mut non_members: Vec<_> = self
+            .windows
+            .iter()
+            .filter(|(_, window)| !window.member.as_ref().is_some_and(&is_member))
+            .map(|(boot, window)| (window.used, *boot))
+            .collect();
+        if non_members.len() < 2 * KEPT_NON_MEMBERS {
+            return false;
+        }
+
+        non_members.sort_unstable();
+        for (_, boot) in non_members.iter().rev().skip(KEPT_NON_MEMBERS) {
+            self.windows.remove(boot);
+        }
+        true
+    }
+
+    /// Returns the number of tracked senders.
+    pub(super) fn stored_entries(&self) -> usize {
+        self.windows.len()
     }
 
     /// Removes the least recently active sender if the table is full, and returns its boot id.

@@ -3,7 +3,7 @@
 
 mod metadata_records;
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use minicbor::{Decode, Encode, bytes::ByteVec};
 use sha2::{Digest as _, Sha256};
@@ -224,6 +224,27 @@ impl EncodedState {
         }
     }
 
+    /// Decodes only the departed members, with the time for which each has been absent.
+    pub(crate) fn absences(&self) -> Result<Vec<(NodeId, Duration)>, FrameError> {
+        match &self.absences {
+            Some(bytes) if !bytes.is_empty() => {
+                Ok(decode_absences(bytes, &decode_members(&self.members)?))
+            }
+            Some(_) | None => Ok(Vec::new()),
+        }
+    }
+
+    /// Decodes only the nodes that the leave messages name, without verifying them.
+    pub(crate) fn left_ids(&self) -> Result<BTreeSet<NodeId>, FrameError> {
+        let mut bytes = self.left.as_slice();
+        let mut ids = Vec::new();
+        while !bytes.is_empty() && ids.len() < MAX_STATE_MEMBERS {
+            let (peer, _) = get_leave(&mut bytes)?;
+            ids.push(peer.id);
+        }
+        Ok(BTreeSet::from_iter(ids))
+    }
+
     /// Decodes only the node that the state comes from.
     pub(crate) fn sender(&self) -> Result<Peer, FrameError> {
         get_peer(&mut self.sender.as_slice()).map_err(malformed)
@@ -304,8 +325,8 @@ impl SharedState {
     }
 
     /// Cuts the metadata records down to the number whose signatures the recipient, `reader`, verifies per frame. The
-    /// sender's and the recipient's own records are always kept. The choice of the others depends on the recipient's
-    /// id, so that different recipients get different records.
+    /// sender's and the recipient's own records are always kept, and live members come before departed ones. The
+    /// choice also depends on the recipient's id, so that different recipients get different records.
     pub(crate) fn limit_for(self, reader: NodeId) -> Self {
         if self.records.len() <= MAX_BATCH_ENTRIES {
             return self;
@@ -320,6 +341,13 @@ impl SharedState {
             .checked_rem(others.len() as u64)
             .unwrap_or_default();
         others.rotate_left(usize::try_from(first).unwrap_or_default());
+
+        let departed = self
+            .absences
+            .iter()
+            .map(|(id, _)| *id)
+            .collect::<BTreeSet<_>>();
+        others.sort_by_key(|record| departed.contains(&record.owner()));
 
         records.extend(others);
         records.truncate(MAX_BATCH_ENTRIES);
@@ -409,6 +437,7 @@ impl SharedState {
         let (record_count, _) = records.size_hint();
         let mut statements = record_count;
         let max_verified_leaves = max_signatures / 2;
+        let mut postponed = BTreeSet::new();
         let mut leave_bytes = encoded.left.as_slice();
         while !leave_bytes.is_empty() {
             let (peer, seal) = get_leave(&mut leave_bytes)?;
@@ -417,15 +446,25 @@ impl SharedState {
                 return Err(FrameError::new("more leave messages than the limit allows"));
             }
 
+            if !is_news(&peer) {
+                continue;
+            }
             if state.left.len() == max_verified_leaves {
                 state.is_partial = true;
-            } else if is_news(&peer) {
+                postponed.insert(peer.id);
+            } else {
                 let Some(leave) = verifier.verify_leave(peer, seal) else {
                     return Err(FrameError::new("leave message has an invalid signature"));
                 };
                 state.left.push(leave);
             }
         }
+
+        // Without its leave message, a member would show as failed. It is left to the next sync.
+        state.members.retain(|member| {
+            let id = member.peer.id;
+            member.status != SwimStatus::Down || id == me || !postponed.contains(&id)
+        });
 
         // The records get the signatures that the leave messages have not used. A record that fails verification is
         // skipped instead of rejecting the whole state, because another version may have different validation rules.

@@ -3,7 +3,6 @@
 //! its id.
 
 use std::{
-    collections::BTreeSet,
     net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
@@ -28,7 +27,6 @@ use crate::{
             tcp_messages::{Reply, Request, SharedState},
         },
         inter_component_action::{Action, DialPurpose, Dissemination, SwimMessage},
-        members::MemberLiveness,
         net::request_content::DialContent,
         output::Event,
         read_only_context::gossip_context,
@@ -368,16 +366,17 @@ impl GossipComponents {
     }
 
     /// Removes another node at an operator's request, unless it has restarted or rejoined since the identity `peer`.
-    pub(crate) fn forget(&mut self, peer: &Peer) {
+    pub(crate) fn forget(&mut self, peer: &Peer, now: Instant) {
         if peer.id == self.swim.me().id {
             return;
         }
 
-        self.members.mark_forgotten(peer);
+        self.members.mark_forgotten(peer, now);
         if let Some(known) = self.members.peer(&peer.id)
             && self.members.is_forgotten(&known)
         {
             self.swim.forget(known);
+            self.release(&[known]);
         }
     }
 
@@ -403,10 +402,13 @@ impl GossipComponents {
             return None;
         }
 
-        state
+        let left = state.left.iter().map(|leave| leave.peer().id).collect();
+        let unwanted = self
             .members
-            .retain(|member| !self.members.is_forgotten(&member.peer));
-        self.drop_reaped(&mut state);
+            .unwanted(&state.absences, &left, &self.timing, now);
+        state.members.retain(|member| {
+            !self.members.is_forgotten(&member.peer) && !unwanted.contains(&member.peer.id)
+        });
         Some(state)
     }
 
@@ -418,61 +420,12 @@ impl GossipComponents {
         }
     }
 
-    /// Removes long-gone members from the membership state received from a peer, so that members that this node has
-    /// already deleted are not added back. Voters, and members that are still in the local table, are kept.
-    fn drop_reaped(&self, state: &mut SharedState) {
-        let retention = self.timing.reap_failed.max(self.timing.reap_left);
-
-        let mut expired = BTreeSet::new();
-        for (id, absence) in &state.absences {
-            if *absence >= retention && !self.members.contains(id) && !self.partition.is_voter(id) {
-                expired.insert(*id);
-            }
-        }
-
-        state
-            .members
-            .retain(|member| !expired.contains(&member.peer.id));
-    }
-
-    /// Records how long failed or departed members have been gone according to a peer, and schedules their removal if
-    /// they have been gone long enough.
+    /// Records how long failed or departed members have been gone according to a peer.
     pub(crate) fn record_absence(&mut self, absences: Vec<(NodeId, Duration)>, now: Instant) {
         for (id, absence) in absences {
-            let Some(since) = now.checked_sub(absence) else {
-                continue;
-            };
-            if let Some(peer) = self.members.backdate_absence(id, since) {
-                self.timers.schedule(now, TimerEvent::Reap(peer));
+            if let Some(since) = now.checked_sub(absence) {
+                self.members.backdate_absence(id, since);
             }
-        }
-    }
-
-    /// Removes a failed or departed member from the member table once it has been absent long enough. A voter is kept
-    /// as long as it is a voter, so that it shows as missing.
-    pub(crate) fn reap(&mut self, peer: Peer, out: &mut Vec<Action>, now: Instant) {
-        // The timer is obsolete if the member has been removed, has returned or is active.
-        let retention = match self.members.liveness(&peer) {
-            MemberLiveness::Failed => self.timing.reap_failed,
-            MemberLiveness::Left => self.timing.reap_left,
-            MemberLiveness::Unknown
-            | MemberLiveness::OtherGeneration
-            | MemberLiveness::Alive { .. }
-            | MemberLiveness::Suspect { .. } => return,
-        };
-
-        let absence = self.members.absent_for(&peer, now);
-        if absence < retention {
-            let remaining = retention - absence;
-            self.timers
-                .schedule(now + remaining, TimerEvent::Reap(peer));
-        } else if self.partition.is_voter(&peer.id) {
-            // With the default retention, check every hour whether it is still a voter.
-            let recheck_after = self.timing.min_reap_delay() / 24;
-            self.timers
-                .schedule(now + recheck_after, TimerEvent::Reap(peer));
-        } else {
-            out.push(Action::RemoveDown(peer));
         }
     }
 

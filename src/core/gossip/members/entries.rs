@@ -22,7 +22,7 @@ use crate::{
 
 /// Time within which all nodes learn that a member has failed or left. Two departure times closer than this are treated
 /// as the same.
-const PROPAGATION_TIME: Duration = Duration::from_secs(5);
+pub(super) const PROPAGATION_TIME: Duration = Duration::from_secs(5);
 
 /// Table of members, by id.
 #[derive(Debug)]
@@ -171,16 +171,14 @@ impl MemberEntries {
         Some(entry.since)
     }
 
-    /// Backdates the time at which a member failed or left, if `since` is significantly earlier. Returns the member's
-    /// current gossip identity if the time was changed.
-    pub(super) fn backdate_absence(&mut self, id: NodeId, since: Instant) -> Option<Peer> {
-        let entry = self.table.get_mut(&id)?;
-        if entry.status.is_active() || since + PROPAGATION_TIME >= entry.since {
-            return None;
+    /// Backdates the time at which a member failed or left, if `since` is significantly earlier.
+    pub(super) fn backdate_absence(&mut self, id: NodeId, since: Instant) {
+        if let Some(entry) = self.table.get_mut(&id)
+            && !entry.status.is_active()
+            && since + PROPAGATION_TIME < entry.since
+        {
+            entry.since = since;
         }
-
-        entry.since = since;
-        Some(entry.slot.with_id(id))
     }
 
     /// Sets or clears a member's degraded flag. Returns true if the flag changed.

@@ -29,13 +29,18 @@ impl MetadataQuota {
         fits
     }
 
+    pub(super) fn free_bytes(&self) -> usize {
+        MAX_BYTES.saturating_sub(self.0)
+    }
+
     /// Recomputes the quota usage from `records`.
     pub(super) fn recount<'a>(&mut self, records: impl Iterator<Item = &'a Record>) {
         self.0 = records.map(cost).sum();
     }
 }
 
-fn cost(record: &Record) -> usize {
+/// Returns the bytes of the quota that a record takes.
+pub(super) fn cost(record: &Record) -> usize {
     ENTRY_OVERHEAD + record.bytes().len()
 }
 

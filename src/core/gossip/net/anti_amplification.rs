@@ -105,6 +105,18 @@ impl AddressValidator {
         self.budget = budget;
     }
 
+    /// Forgets an address, which must then be validated again.
+    pub(crate) fn release(&mut self, addr: SocketAddr) {
+        self.validated.remove(&addr);
+        self.pending_echoes.remove(&addr);
+        self.unsolicited.remove(&addr);
+    }
+
+    /// Returns the number of entries about addresses.
+    pub(crate) fn stored_entries(&self) -> usize {
+        self.validated.len() + self.pending_echoes.len() + self.unsolicited.len()
+    }
+
     /// Marks an address as validated.
     pub(crate) fn mark_validated(&mut self, addr: SocketAddr) {
         if self.validated.len() >= MAX_VALIDATED && !self.validated.contains(&addr) {

@@ -25,6 +25,7 @@ use crate::{
         output::{Dial, DialError, ExchangeId, Transmit},
         swim::codec::shorten,
     },
+    node::NodeId,
     wire::{
         ForeignSender, Freshness, Keyring, Kind, MAX_DATAGRAM, OpenedPacket, PacketId,
         PacketOrigin, ReplayCheck, Wire, WireError,
@@ -417,6 +418,27 @@ impl Link {
         if is_same_host(from, addr) {
             self.validator.mark_validated(addr);
         }
+    }
+
+    /// Records which member has sent an admitted datagram.
+    pub(crate) fn name_sender(&mut self, origin: Option<PacketOrigin>, member: NodeId) {
+        self.wire.name_sender(origin, member);
+    }
+
+    /// Limits the replay windows of senders that are not members.
+    pub(crate) fn prune_senders(&mut self, is_member: impl Fn(&NodeId) -> bool) {
+        self.wire.prune_senders(is_member);
+    }
+
+    /// Forgets an address that no member has any more.
+    pub(crate) fn release(&mut self, addr: SocketAddr) {
+        self.wire.release(addr);
+        self.validator.release(addr);
+    }
+
+    /// Returns the number of entries about peers and their addresses.
+    pub(crate) fn stored_entries(&self) -> usize {
+        self.wire.stored_entries() + self.validator.stored_entries()
     }
 
     /// Returns the number of messages truncated or suppressed by amplification limits.

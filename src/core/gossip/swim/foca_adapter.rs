@@ -4,7 +4,6 @@
 use std::{
     collections::BTreeSet,
     num::{NonZeroU32, NonZeroUsize},
-    sync::mpsc,
     time::Duration,
 };
 
@@ -24,7 +23,7 @@ use crate::{
         encoding::packet::FilteredMessage,
         identity::{peer::Peer, signed_record::RecordVerifier},
         inter_component_action::{Dissemination, SwimMessage},
-        sync::rumours::{Rumour, RumourHandler},
+        sync::rumours::{Rumour, RumourChannels, RumourHandler},
         timer_queue::TimerEvent,
         timing_profiles::{Timing, transmissions},
     },
@@ -41,7 +40,7 @@ const SHRINK_THRESHOLD: usize = 64;
 pub(crate) struct FocaAdapter {
     foca: Foca<Peer, FocaCodec, StdRng, RumourHandler>,
     runtime: AccumulatingRuntime<Peer>,
-    rumours: mpsc::Receiver<Rumour>,
+    rumours: RumourChannels,
     verifier: RecordVerifier,
     /// The number with which foca tags its timers, so that it can ignore outdated ones. It is copied from those timers,
     /// because foca has no accessor for it.
@@ -86,8 +85,6 @@ pub(crate) enum FocaOutput {
     /// foca's own probe got no ack, and it has marked the target as suspect. The failure detector takes over the
     /// suspicion.
     ProbeFailed { target: Peer, incarnation: u16 },
-    /// A member is down, and should be considered for removal after the given delay.
-    ReapAfter(Peer, Duration),
     /// A member has become active, restarted or rejoined. This is only a hint: foca does not report every change, so
     /// the member table does not rely on it.
     NewGeneration(Peer),
@@ -284,6 +281,13 @@ impl FocaAdapter {
         self.remove_down(member);
     }
 
+    /// Forgets which rumours about the `removed` members have been seen.
+    pub(crate) fn release_rumours(&mut self, removed: &[Peer]) {
+        for peer in removed {
+            self.rumours.removed.send(peer.id).ok();
+        }
+    }
+
     /// Runs a gossip round immediately.
     pub(crate) fn gossip(&mut self) {
         self.call(|foca, runtime| foca.gossip(runtime));
@@ -380,9 +384,10 @@ impl FocaAdapter {
                 target: member_id,
                 incarnation,
             }),
-            Timer::RemoveDown(member) => Some(FocaOutput::ReapAfter(member, after)),
             // Disabled in `foca_config`.
-            Timer::PeriodicAnnounce(_) | Timer::PeriodicAnnounceDown(_) => None,
+            Timer::RemoveDown(_) | Timer::PeriodicAnnounce(_) | Timer::PeriodicAnnounceDown(_) => {
+                None
+            }
         }
     }
 
@@ -453,7 +458,7 @@ impl FocaAdapter {
 
     /// Returns the next newly received rumour.
     pub(crate) fn poll_rumour(&mut self) -> Option<Rumour> {
-        self.rumours.try_recv().ok()
+        self.rumours.received.try_recv().ok()
     }
 
     /// Returns the members that may have changed since the last call, or `None` if there are none.
@@ -598,7 +603,7 @@ fn foca_config(timing: &Timing, size: usize) -> foca::Config {
     config.max_transmissions = transmissions(size);
     config.suspect_to_down_after = timing.suspicion;
     config.max_packet_size = NonZeroUsize::new(MAX_PAYLOAD).expect("the payload limit is not zero");
-    config.remove_down_after = Some(timing.min_reap_delay());
+    config.remove_down_after = None;
     config.notify_down_members = true;
     config.periodic_announce = None;
     config.periodic_announce_to_down_members = None;
@@ -679,10 +684,9 @@ mod tests {
                         (swim.stage(&timer) == Some(ProbeStage::Indirect)).then_some(timer)
                     }
                     FocaOutput::ProbeFailed { .. } => panic!("foca suspects a member"),
-                    FocaOutput::ReapAfter(..)
-                    | FocaOutput::NewGeneration(_)
-                    | FocaOutput::Alone
-                    | FocaOutput::Renewed(_) => None,
+                    FocaOutput::NewGeneration(_) | FocaOutput::Alone | FocaOutput::Renewed(_) => {
+                        None
+                    }
                 });
             swim.run_timer(indirect.unwrap());
             assert!(

@@ -5,7 +5,10 @@ use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use rand::{rngs::StdRng, seq::IndexedRandom as _};
 
-use super::{announcement_pacer::AnnouncementPacer, relay::RecordRelay};
+use super::{
+    announcement_pacer::AnnouncementPacer, lasting_differences::LastingDifferences,
+    relay::RecordRelay,
+};
 use crate::{
     gossip::{
         encoding::tcp_messages::{self, EntryHash, MAX_BATCH_ENTRIES, Reply},
@@ -49,6 +52,7 @@ pub(crate) struct AntiEntropy {
     missing: MissingRecords,
     relay: RecordRelay,
     pacer: AnnouncementPacer,
+    lasting_differences: LastingDifferences,
     /// The peer of a sync that takes several exchanges, and the hashes of the entries still to be requested from it.
     pending_sync: Option<(SocketAddr, Vec<EntryHash>)>,
 }
@@ -110,6 +114,7 @@ impl AntiEntropy {
             missing: MissingRecords::default(),
             relay: RecordRelay::default(),
             pacer: AnnouncementPacer::default(),
+            lasting_differences: LastingDifferences::default(),
             pending_sync: None,
         }
     }
@@ -120,6 +125,34 @@ impl AntiEntropy {
 
     pub(crate) fn pacer(&mut self) -> &mut AnnouncementPacer {
         &mut self.pacer
+    }
+
+    /// Answers a peer's digest: either confirms that the states match or returns the hashes of all local entries. A
+    /// lasting difference in the departed members mostly counts as a match.
+    pub(crate) fn answer_digest(
+        &mut self,
+        from: SocketAddr,
+        theirs: EntryHash,
+        context: &GossipContext<'_>,
+    ) -> Reply {
+        let members = context.members;
+        let difference = theirs ^ members.digest();
+        if difference == 0 {
+            return Reply::Same;
+        }
+
+        if members.is_selective() {
+            let period = context.timing.compare_period;
+            let is_due =
+                self.lasting_differences
+                    .try_report(from.ip(), difference, period, context.now);
+            if !is_due {
+                return Reply::Same;
+            }
+        }
+
+        let hashes = tcp_messages::put_hashes(members.hashes().map(|(_, hash)| hash));
+        Reply::Differ(hashes, Some(context.me().id))
     }
 
     /// Returns the next sync to schedule. The interval doubles each time, up to `compare_period`.
@@ -195,11 +228,11 @@ impl AntiEntropy {
     }
 
     /// Returns the next step of the anti-entropy sync with `to` after a response, or `None` if the sync is finished. It
-    /// also finishes if the response changed nothing locally (`has_changed` is false), because some differences between
-    /// two nodes are not resolved by syncing again.
-    pub(crate) fn next_step(&mut self, to: SocketAddr, has_changed: bool) -> Option<SyncStep> {
+    /// also finishes unless it `may_progress`, because some differences between two nodes are not resolved by syncing
+    /// again.
+    pub(crate) fn next_step(&mut self, to: SocketAddr, may_progress: bool) -> Option<SyncStep> {
         let (_, mut wanted) = self.pending_sync.take_if(|(peer, _)| *peer == to)?;
-        if !has_changed {
+        if !may_progress {
             return None;
         }
         if wanted.is_empty() {
@@ -277,6 +310,8 @@ pub(crate) fn difference(
         .map(|(id, _)| id)
         .collect();
     let mut only_ours = rotate_to(me, only_ours);
+    // Live members go first, because the peer may not want the departed ones.
+    only_ours.sort_by_key(|id| !members.is_active(id));
     let lacking = take_batch(&mut only_ours).into_iter().collect();
 
     let mut ours: Vec<_> = members.hashes().map(|(_, hash)| hash).collect();
@@ -326,18 +361,6 @@ pub(crate) struct SyncDifference {
     pub(crate) lacking: BTreeSet<NodeId>,
     /// Hashes of all entries that this node lacks, in the order in which to request them.
     pub(crate) wanted: Vec<EntryHash>,
-}
-
-/// Answers a peer's digest: either confirms that the states match or returns the hashes of all local entries.
-pub(crate) fn answer_digest(theirs: EntryHash, members: &MemberTable, me: NodeId) -> Reply {
-    if theirs == members.digest() {
-        Reply::Same
-    } else {
-        Reply::Differ(
-            tcp_messages::put_hashes(members.hashes().map(|(_, hash)| hash)),
-            Some(me),
-        )
-    }
 }
 
 #[cfg(test)]

@@ -120,11 +120,6 @@ impl PartitionHealer {
         self.required = required;
     }
 
-    /// Returns true if a node is a voter in the bootstrapped cluster.
-    pub(crate) fn is_voter(&self, id: &NodeId) -> bool {
-        self.voters.contains(id)
-    }
-
     /// Records that this node declared a member failed, and whether it was isolated at the time.
     pub(crate) fn record_declaration(&mut self, connectivity: LocalConnectivity) {
         self.declared_while_isolated |= connectivity == LocalConnectivity::CutOff;

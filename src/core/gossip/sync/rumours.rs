@@ -2,7 +2,7 @@
 //! that receives them for the first time. Point-to-point items use the same encoding but are not forwarded.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, mpsc},
 };
 
@@ -411,7 +411,17 @@ pub(crate) struct RumourHandler {
     /// duplicates.
     newest: BTreeMap<(NodeId, RumourSubject), Stamp>,
     received: mpsc::SyncSender<Rumour>,
+    removed: mpsc::Receiver<NodeId>,
     reader: RecordVerifier,
+}
+
+/// The only way to reach a [`RumourHandler`] once the SWIM engine owns it.
+#[derive(Debug)]
+pub(crate) struct RumourChannels {
+    /// Yields the new rumours.
+    pub(crate) received: mpsc::Receiver<Rumour>,
+    /// Takes the members that were removed. The next rumour empties it.
+    pub(crate) removed: mpsc::Sender<NodeId>,
 }
 
 /// Capacity of the queue of received rumours. The queue is drained after each datagram, so it only has to hold one
@@ -419,16 +429,31 @@ pub(crate) struct RumourHandler {
 const MAX_PENDING: usize = 64;
 
 impl RumourHandler {
-    /// Creates the handler and the receiver that yields new rumours.
-    pub(crate) fn new(reader: RecordVerifier) -> (Self, mpsc::Receiver<Rumour>) {
-        let (sender, receiver) = mpsc::sync_channel(MAX_PENDING);
+    pub(crate) fn new(reader: RecordVerifier) -> (Self, RumourChannels) {
+        let (received_tx, received_rx) = mpsc::sync_channel(MAX_PENDING);
+        let (removed_tx, removed_rx) = mpsc::channel();
         let handler = Self {
-            received: sender,
+            received: received_tx,
+            removed: removed_rx,
             reader,
             newest_metadata: BTreeMap::new(),
             newest: BTreeMap::new(),
         };
-        (handler, receiver)
+        let channels = RumourChannels {
+            received: received_rx,
+            removed: removed_tx,
+        };
+        (handler, channels)
+    }
+
+    fn forget_removed_members(&mut self) {
+        let removed: BTreeSet<_> = self.removed.try_iter().collect();
+        if removed.is_empty() {
+            return;
+        }
+
+        self.newest_metadata.retain(|id, _| !removed.contains(id));
+        self.newest.retain(|(id, _), _| !removed.contains(id));
     }
 
     fn newest(&self, (node, subject): (NodeId, RumourSubject)) -> Option<&Stamp> {
@@ -442,6 +467,7 @@ impl RumourHandler {
 
     /// Records `stamp` as the newest version seen of a rumour about `node`. If the cache is full, it is emptied first.
     fn remember(&mut self, (node, subject): (NodeId, RumourSubject), stamp: Stamp) {
+        self.forget_removed_members();
         if self.newest.len() + self.newest_metadata.len() >= MAX_TOPICS {
             self.newest.clear();
             self.newest_metadata.clear();
@@ -492,5 +518,28 @@ impl RumourHandler {
             self.remember(topic.about, topic.stamp);
         }
         Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gossip::fixture::{cluster, peer, record, signed_leave};
+
+    #[test]
+    fn rumours_about_removed_members_are_forgotten() {
+        let verifier = RecordVerifier::new(cluster(), Record::read);
+        let (mut handler, channels) = RumourHandler::new(verifier);
+
+        for number in 2..=20 {
+            let metadata = Rumour::Metadata(peer(number), record(number, 1));
+            let leave = Rumour::Left(signed_leave(number).into());
+            handler.receive(&metadata.encode(), None).unwrap();
+            handler.receive(&leave.encode(), None).unwrap();
+            channels.removed.send(peer(number).id).unwrap();
+        }
+
+        assert_eq!(handler.newest_metadata.len(), 1);
+        assert_eq!(handler.newest.len(), 1);
     }
 }
