@@ -9,6 +9,7 @@ mod endpoint_checks;
 mod error;
 pub(crate) mod event_hooks;
 mod event_loop;
+mod future_start;
 mod key_reload;
 mod membership_rpc;
 mod next_start;
@@ -211,6 +212,9 @@ async fn run_until_restart(
                 );
                 *preferred = Some(next);
             }
+            () = future_start::wait_for_corrected_clock(&handle, || clock().unix_ms()) => tracing::warn!(
+                "this agent once started under a clock that was over a year ahead; it is correcting its start time"
+            ),
         }
         handle.leave_to_move().await;
         std::future::pending::<()>().await;
@@ -219,7 +223,12 @@ async fn run_until_restart(
     // The first signal starts a graceful leave. Until then, `reloader` serves configuration changes. It never returns
     // by itself.
     tokio::select! {
-        ended = &mut running => return ended,
+        ended = &mut running => {
+            if let Err(error) = future_start::correct(&handle, &config, clock().unix_ms()) {
+                tracing::error!(%error, "cannot correct the stored start time");
+            }
+            return ended;
+        }
         () = signals.next() => stop.send_replace(true),
         () = address_change => return Ok(AgentExit::Moved),
         () = reloader.serve(&handle) => return Err(AgentError::TaskEnded("configuration")),

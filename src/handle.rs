@@ -207,6 +207,8 @@ pub(crate) struct LoopChannels {
     pub(crate) versions: watch::Sender<Arc<MemberVersions>>,
     /// When gossip last asked for current seeds, because an unknown node answered at one.
     pub(crate) seed_poll_requested: watch::Sender<Option<Instant>>,
+    /// This run's start timestamp, once a peer has refused it as too far in the future.
+    pub(crate) refused_epoch: watch::Sender<Option<chronik_core::node::Epoch>>,
     /// The results of `--endpoint-check`, which the event loop announces.
     pub(crate) endpoint_checks: watch::Sender<crate::endpoint_check::CheckResults>,
     /// An operator's latest request to change the voters of a cluster without a server.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use chronik_core::{
-    gossip::{DialStats, SeedListings},
+    gossip::{DialStats, Gossip, SeedListings},
     machine::{Machine, Seed},
     membership::{Membership, ReservedTag},
     planner::SharedState,
@@ -111,6 +111,8 @@ impl Publisher {
     pub(super) fn apply_results(&mut self, machine: &mut Machine, now: Instant) {
         let last = self.snapshots.borrow().clone();
 
+        self.publish_join_results(machine.gossip());
+
         let detach = *self.channels.detach.borrow();
         let checks = endpoint_check::encode(&self.channels.endpoint_checks.borrow());
         let tags = [
@@ -122,6 +124,14 @@ impl Publisher {
         machine.request_succession(*self.channels.succession_request.borrow());
         self.operator
             .announce(machine, self.server.as_deref(), &last.encryption, now);
+    }
+
+    /// Passes what gossip has learnt about this host to the tasks that may restart the agent.
+    fn publish_join_results(&self, gossip: &Gossip) {
+        let refused_epoch = gossip.refused_epoch();
+        if *self.channels.refused_epoch.borrow() != refused_epoch {
+            self.channels.refused_epoch.send_replace(refused_epoch);
+        }
     }
 
     /// Stores a provider's status. Returns true if it has been polled since its previous status.

@@ -58,12 +58,12 @@ use crate::{
     bootstrap::incompatible_peers::ProtocolCheckResults,
     counters::Counters,
     membership::{Member, MemberStatus, Membership},
-    node::NodeId,
+    node::{Epoch, NodeId},
     wire::{Gate, KeyChange, KeyState, Keyring},
 };
 
 #[doc(hidden)]
-pub use self::join::SeedListings;
+pub use self::{identity::future_epoch_check::is_far_ahead, join::SeedListings};
 pub use crate::compat::gossip::*;
 
 /// The gossip state machine, which tracks cluster membership and detects failed members.
@@ -467,6 +467,12 @@ impl Gossip {
     /// Returns true if this node has stopped gossiping because an older process uses the same node id.
     pub fn is_duplicate(&self) -> bool {
         self.parts.phase == GossipPhase::Duplicate
+    }
+
+    /// Returns this node's start timestamp if a peer has refused it as too far in the future.
+    #[doc(hidden)]
+    pub fn refused_epoch(&self) -> Option<Epoch> {
+        self.parts.local_key.clock_refusals.own()
     }
 
     /// Returns the number of rumours queued for dissemination.

@@ -102,19 +102,7 @@ fn wall_clock_jumps_have_no_effect() {
     let (addrs, seeds) = addrs(3);
     let flags = ["--join", &seeds, "--bootstrap-expect", "3"];
     let (a, mut b) = (start("a", &addrs[0], &flags), start("b", &addrs[1], &flags));
-    let preload = format!("LD_PRELOAD={}", libfaketime());
-    let wrapper = [
-        "env",
-        &preload,
-        "FAKETIME_TIMESTAMP_FILE=DIR/clock",
-        "FAKETIME_NO_CACHE=1",
-        "FAKETIME_DONT_FAKE_MONOTONIC=1",
-        "DONT_FAKE_MONOTONIC=1",
-    ];
-    let dir = TestDir::new();
-    dir.file("clock", "+0");
-    let own = ["--node-name", "c", "--bind", &addrs[2]];
-    let mut c = AgentProcess::launch_wrapped(&wrapper, dir, &[&own, &flags[..]].concat());
+    let mut c = start_with_settable_clock("c", &addrs[2], &flags);
     let (cluster, _) = poll_until(Duration::from_secs(20), || decided_cluster_id(&c));
     let id = c.get("/v1/self").json()["id"].clone();
     let year = 24 * 365;
@@ -237,6 +225,56 @@ fn api_and_cli_work_before_1970_and_after_9999() {
         assert_eq!(agent.wait_for_exit(), 0);
         assert!(!agent.log().contains("panicked"), "{}", agent.log());
     }
+}
+
+#[test]
+#[ignore = "needs faketime: tests/run --all"]
+fn voter_that_started_400_days_ahead_returns_once_its_clock_is_right() {
+    let timeout = Duration::from_secs(60);
+    let (addrs, seeds) = addrs(2);
+    let flags = ["--join", &seeds, "--bootstrap-expect", "2"];
+    let peer = start("peer", &addrs[0], &flags);
+    let mut host = start_with_settable_clock("host", &addrs[1], &flags);
+    poll_until(timeout, || decided_cluster_id(&host));
+
+    host.kill();
+    poll_until(timeout, || {
+        all_list_members([&peer], &[("host", "failed"), ("peer", "alive")])
+    });
+    set_clock(&host, "+400d");
+    host.restart();
+    for agent in [&peer, &host] {
+        poll_until(timeout, || {
+            let log = agent.log();
+            log.contains("check the clocks").then_some(()).ok_or(log)
+        });
+    }
+
+    host.kill();
+    set_clock(&host, "+0");
+    host.restart();
+
+    poll_until(timeout, || {
+        let quorum = peer.get("/v1/quorum").json();
+        let has_quorum = quorum["has_quorum"] == true;
+        has_quorum.then_some(()).ok_or(quorum.to_string())
+    });
+}
+
+fn start_with_settable_clock(name: &str, addr: &str, flags: &[&str]) -> AgentProcess {
+    let preload = format!("LD_PRELOAD={}", libfaketime());
+    let wrapper = [
+        "env",
+        &preload,
+        "FAKETIME_TIMESTAMP_FILE=DIR/clock",
+        "FAKETIME_NO_CACHE=1",
+        "FAKETIME_DONT_FAKE_MONOTONIC=1",
+        "DONT_FAKE_MONOTONIC=1",
+    ];
+    let dir = TestDir::new();
+    dir.file("clock", "+0");
+    let own = ["--node-name", name, "--bind", addr];
+    AgentProcess::launch_wrapped(&wrapper, dir, &[&own, flags].concat())
 }
 
 fn decided_cluster_id(agent: &AgentProcess) -> Result<String, String> {

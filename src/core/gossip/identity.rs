@@ -1,5 +1,6 @@
 //! Node identity: ids, generations, signed statements and the detection of duplicates.
 
+pub(super) mod clock_refusals;
 pub(crate) mod duplicate_challenge;
 pub(crate) mod duplicates;
 pub(crate) mod future_epoch_check;

@@ -745,6 +745,14 @@ impl Gossip {
                 if is_unexpected {
                     self.require_introduction(to, state.sender.id, now)?;
                 }
+                // The reply in a sync has only the requested entries.
+                if purpose != DialPurpose::SyncEntries {
+                    let me = self.parts.swim.me();
+                    self.parts
+                        .local_key
+                        .clock_refusals
+                        .check_reply(&me, &state, now);
+                }
                 self.process_state_reply(to, state, now)
             }
         }

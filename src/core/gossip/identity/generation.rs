@@ -396,6 +396,12 @@ impl GossipComponents {
     /// implausible, those that an operator has removed with `forget`, and those that are long gone. Returns `None` if
     /// the sender itself has an implausible start time or was removed.
     pub(crate) fn filter_state(&mut self, state: SharedState, now: Instant) -> Option<SharedState> {
+        if !self.epoch_limit.allows(state.sender.epoch(), now) {
+            self.local_key
+                .clock_refusals
+                .record_refusal(&state.sender, now);
+        }
+
         let mut state = state.retain_plausible(|epoch| self.epoch_limit.allows(epoch, now))?;
         if let Some(notification) = self.notify_forgotten(state.sender) {
             self.actions.push_front([notification]);

@@ -5,6 +5,7 @@ use std::{net::SocketAddr, sync::Arc};
 use rand::rngs::StdRng;
 
 use super::{
+    clock_refusals::ClockRefusals,
     duplicate_challenge::{
         Challenge, ChallengeOutcome, ChallengeProof, Challenger, DuplicateProcess,
         PendingChallenges,
@@ -35,6 +36,7 @@ pub(crate) struct LocalKey {
     challenges: PendingChallenges,
     /// State of any other process that holds this node's key.
     pub(crate) duplicates: DuplicateTracker,
+    pub(crate) clock_refusals: ClockRefusals,
     /// The version in this node's records. Only simulations change it.
     pub(crate) agent_version: &'static str,
 }
@@ -54,6 +56,7 @@ impl LocalKey {
             has_seen_foreign: false,
             challenges: PendingChallenges::default(),
             duplicates: DuplicateTracker::default(),
+            clock_refusals: ClockRefusals::default(),
             agent_version: env!("CARGO_PKG_VERSION"),
         }
     }
