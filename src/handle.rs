@@ -209,6 +209,8 @@ pub(crate) struct LoopChannels {
     pub(crate) seed_poll_requested: watch::Sender<Option<Instant>>,
     /// This run's start timestamp, once a peer has refused it as too far in the future.
     pub(crate) refused_epoch: watch::Sender<Option<chronik_core::node::Epoch>>,
+    /// The seeds that have led to an agent with another address, as a load balancer does.
+    pub(crate) alias_seeds: watch::Sender<BTreeSet<SocketAddr>>,
     /// The results of `--endpoint-check`, which the event loop announces.
     pub(crate) endpoint_checks: watch::Sender<crate::endpoint_check::CheckResults>,
     /// An operator's latest request to change the voters of a cluster without a server.

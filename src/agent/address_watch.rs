@@ -103,11 +103,14 @@ async fn wait_for_ip(ip: IpAddr, bound: SocketAddr) -> Advertised {
 /// address is confirmed, or may have entered a cluster's configuration.
 pub(super) async fn wait_for_seed_address(handle: &Handle) -> Advertised {
     let mut snapshots = handle.subscribe();
+    let mut aliases = handle.channels.alias_seeds.subscribe();
     let mut checked_seeds = Vec::new();
+    let mut checked_members = Vec::new();
 
     loop {
         let snapshot = snapshots.borrow_and_update().clone();
-        let seeds = describe_seeds(&snapshot);
+        let seeds = describe_seeds(&snapshot, &aliases.borrow_and_update());
+        let members = some_member_addrs(&snapshot);
         let current = snapshot.about.advertised;
         // If a provider lists the current address, other agents already dial it.
         let is_confirmed = seeds.iter().any(|seed| seed.addr.ip() == current.ip());
@@ -116,11 +119,15 @@ pub(super) async fn wait_for_seed_address(handle: &Handle) -> Advertised {
         }
         drop(snapshot);
 
-        if seeds != checked_seeds {
+        if seeds != checked_seeds || members != checked_members {
             let interfaces = advertise::interfaces().unwrap_or_default();
-            if let Some(next) =
-                seed_address::choose(current, &seeds, &interfaces, seed_address::route_source)
-            {
+            if let Some(next) = seed_address::choose(
+                current,
+                &seeds,
+                &members,
+                &interfaces,
+                seed_address::route_source,
+            ) {
                 return next;
             }
             // No better address was found. If one of the seeds is already a member, the current address works, so stop
@@ -129,18 +136,33 @@ pub(super) async fn wait_for_seed_address(handle: &Handle) -> Advertised {
                 break;
             }
             checked_seeds = seeds;
+            checked_members = members;
         }
 
-        if snapshots.changed().await.is_err() {
+        let changed = tokio::select! {
+            changed = snapshots.changed() => changed,
+            changed = aliases.changed() => changed,
+        };
+        if changed.is_err() {
             break;
         }
     }
     std::future::pending().await
 }
 
-/// Lists every provider's seeds. Each is marked with whether its provider reports a machine at that address, unlike a
-/// hand-written list, and whether an active member has that address.
-fn describe_seeds(snapshot: &Snapshot) -> Vec<Seed> {
+fn some_member_addrs(snapshot: &Snapshot) -> Vec<SocketAddr> {
+    let others = snapshot
+        .membership
+        .active()
+        .filter(|member| member.id != snapshot.about.id);
+    others
+        .map(|member| member.addr)
+        .take(seed_address::MAX_ROUTES)
+        .collect()
+}
+
+/// Lists every provider's seeds, with what is known about each.
+fn describe_seeds(snapshot: &Snapshot, aliases: &BTreeSet<SocketAddr>) -> Vec<Seed> {
     let members: BTreeSet<_> = snapshot
         .membership
         .active()
@@ -153,6 +175,7 @@ fn describe_seeds(snapshot: &Snapshot) -> Vec<Seed> {
             addr: *addr,
             is_instance: report.instances.contains_key(addr),
             is_member: members.contains(addr),
+            is_alias: aliases.contains(addr),
         }));
     }
     seeds

@@ -132,6 +132,11 @@ impl Publisher {
         if *self.channels.refused_epoch.borrow() != refused_epoch {
             self.channels.refused_epoch.send_replace(refused_epoch);
         }
+
+        let alias_seeds = gossip.alias_seeds();
+        if *self.channels.alias_seeds.borrow() != alias_seeds {
+            self.channels.alias_seeds.send_replace(alias_seeds);
+        }
     }
 
     /// Stores a provider's status. Returns true if it has been polled since its previous status.

@@ -408,6 +408,12 @@ impl Gossip {
         self.parts.joining.has_answered(addr)
     }
 
+    /// Returns the seeds at which an agent of this cluster has responded that advertises another address.
+    #[doc(hidden)]
+    pub fn alias_seeds(&self) -> BTreeSet<SocketAddr> {
+        self.parts.joining.alias_seeds()
+    }
+
     /// Checks whether the agents at seed addresses speak a compatible protocol version, and returns the results so far.
     /// Each entry of `due` is a seed and a time; the seed is dialled unless a dial of it has ended since that time.
     /// While this node is alone, a seed that has never been dialled is left to the join rounds.

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use super::advertise::{Advertised, InterfaceAddr};
 
 /// Number of seeds whose routes are looked up.
-const MAX_ROUTES: usize = 16;
+pub(crate) const MAX_ROUTES: usize = 16;
 
 /// What is known about one seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,13 +15,17 @@ pub(crate) struct Seed {
     pub(crate) is_instance: bool,
     /// True if a live member advertises it.
     pub(crate) is_member: bool,
+    /// True if it has led to an agent that advertises another address.
+    pub(crate) is_alias: bool,
 }
 
 /// Returns the address to advertise in place of `current`, if the seeds point to another. That is the local address
-/// that a provider lists, or else the one from which this host reaches the seeds.
+/// that a provider lists, or else the one from which this host reaches the seeds. `members` are the addresses of
+/// some other live members.
 pub(crate) fn choose(
     current: SocketAddr,
     seeds: &[Seed],
+    members: &[SocketAddr],
     interfaces: &[InterfaceAddr],
     route_source: impl Fn(SocketAddr) -> Option<IpAddr>,
 ) -> Option<Advertised> {
@@ -49,20 +53,51 @@ pub(crate) fn choose(
         }
         // A hand-written list may name a virtual IP that this host holds only for now. Such an address has no network
         // of its own, or is secondary to the one that the route starts from.
-        if listed.has_network && route_source(seed.addr) == Some(listed.ip) {
+        let is_primary = listed.has_network && route_source(seed.addr) == Some(listed.ip);
+        // A VPN's address has no network either, but the routes to other hosts start from it.
+        let others = seeds.iter().map(|other| &other.addr).take(MAX_ROUTES);
+        let leads_to_others = others
+            .chain(members)
+            .any(|other| other.ip() != listed.ip && route_source(*other) == Some(listed.ip));
+        if is_primary || leads_to_others {
             return Some(advertise(listed, "which a provider lists"));
         }
     }
 
     // The route to a seed that has never answered proves nothing: the default route leads to any address.
-    let members = seeds.iter().filter(|seed| seed.is_member).take(MAX_ROUTES);
-    let sources: Vec<_> = members.filter_map(|seed| route_source(seed.addr)).collect();
-    // The current address already leads to a member.
+    let sources_towards = |is_selected: fn(&Seed) -> bool| -> Vec<_> {
+        let selected = seeds
+            .iter()
+            .filter(|seed| is_selected(seed) && interface_of(seed.addr.ip()).is_none());
+        selected
+            .take(MAX_ROUTES)
+            .filter_map(|seed| route_source(seed.addr))
+            .collect()
+    };
+    let mut sources = sources_towards(|seed| seed.is_member);
+    if sources.is_empty() {
+        // A balancer beyond the default route says nothing about the network that the agents share.
+        let default_source = route_source(unrouted_addr(current));
+        sources = sources_towards(|seed| seed.is_alias);
+        sources.retain(|source| *source == current.ip() || Some(*source) != default_source);
+    }
+
+    // The current address already leads to an agent.
     if sources.contains(&current.ip()) {
         return None;
     }
     let interface = sources.into_iter().find_map(interface_of)?;
     Some(advertise(interface, "which leads to the seeds"))
+}
+
+/// Returns an address of the same family that only a default route leads to, because it is reserved for documentation.
+fn unrouted_addr(like: SocketAddr) -> SocketAddr {
+    let ip: IpAddr = if like.is_ipv4() {
+        Ipv4Addr::new(203, 0, 113, 1).into()
+    } else {
+        Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1).into()
+    };
+    SocketAddr::new(ip, like.port())
 }
 
 /// Returns the local address from which the kernel would send to `to`. No packet is sent.
@@ -81,8 +116,29 @@ pub(crate) fn route_source(to: SocketAddr) -> Option<IpAddr> {
 mod tests {
     use super::*;
 
-    /// Returns the choice on a host that advertises 10.0.2.15, and has a second network with two virtual IPs.
     fn chosen(seeds: &[(&str, bool, bool)]) -> Option<String> {
+        let seed = |&(ip, is_instance, is_member): &(&str, bool, bool)| Seed {
+            addr: SocketAddr::new(ip.parse().unwrap(), 7946),
+            is_instance,
+            is_member,
+            is_alias: false,
+        };
+
+        let seeds: Vec<_> = seeds.iter().map(seed).collect();
+        chosen_instead_of("10.0.2.15", &seeds)
+    }
+
+    fn alias(ip: &str) -> Seed {
+        Seed {
+            addr: SocketAddr::new(ip.parse().unwrap(), 7946),
+            is_instance: false,
+            is_member: false,
+            is_alias: true,
+        }
+    }
+
+    /// Returns the choice on a host with a default route from 10.0.2.15, a second network with two virtual IPs, and a VPN.
+    fn chosen_instead_of(current: &str, seeds: &[Seed]) -> Option<String> {
         let interface = |name: &str, ip: &str, has_network| InterfaceAddr {
             name: name.to_owned(),
             ip: ip.parse().unwrap(),
@@ -95,22 +151,19 @@ mod tests {
             interface("eth1", "192.168.56.11", true),
             interface("eth1", "192.168.56.100", true),
             interface("eth1", "192.168.56.101", false),
+            interface("tailscale0", "100.70.0.1", false),
         ];
         let route_source = |to: SocketAddr| match to.ip().to_string() {
             ip if ip == "192.168.56.101" || ip == "127.0.0.1" => Some(to.ip()),
             ip if ip.starts_with("192.168.56.") => "192.168.56.11".parse().ok(),
+            ip if ip.starts_with("100.70.") => "100.70.0.1".parse().ok(),
             _ => "10.0.2.15".parse().ok(),
         };
-        let seed = |&(ip, is_instance, is_member): &(&str, bool, bool)| Seed {
-            addr: SocketAddr::new(ip.parse().unwrap(), 7946),
-            is_instance,
-            is_member,
-        };
 
-        let seeds: Vec<_> = seeds.iter().map(seed).collect();
         let chosen = choose(
-            "10.0.2.15:7946".parse().unwrap(),
-            &seeds,
+            SocketAddr::new(current.parse().unwrap(), 7946),
+            seeds,
+            &[],
             &interfaces,
             route_source,
         )?;
@@ -137,7 +190,35 @@ mod tests {
     }
 
     #[test]
-    fn follows_only_the_routes_to_members() {
+    fn listed_vpn_address_counts_if_it_leads_to_another_seed() {
+        let seeds = [("100.70.0.1", false, false), ("100.70.0.2", false, false)];
+        assert_eq!(chosen(&seeds).as_deref(), Some("100.70.0.1"));
+    }
+
+    #[test]
+    fn follows_the_route_to_a_balancer_on_a_second_network() {
+        let chosen = chosen_instead_of("10.0.2.15", &[alias("192.168.56.200")]);
+        assert_eq!(chosen.as_deref(), Some("192.168.56.11"));
+    }
+
+    #[test]
+    fn ignores_a_balancer_beyond_the_default_route() {
+        assert_eq!(
+            chosen_instead_of("192.168.56.11", &[alias("198.51.100.7")]),
+            None
+        );
+    }
+
+    #[test]
+    fn ignores_its_own_virtual_ip_although_it_answers() {
+        assert_eq!(
+            chosen_instead_of("10.0.2.15", &[alias("192.168.56.101")]),
+            None
+        );
+    }
+
+    #[test]
+    fn follows_the_routes_to_members_but_not_to_silent_seeds() {
         assert_eq!(chosen(&[("192.168.56.12", false, false)]), None);
         assert_eq!(
             chosen(&[("192.168.56.12", false, true)]).as_deref(),

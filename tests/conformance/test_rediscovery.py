@@ -44,6 +44,14 @@ def wait_for_voters(hosts, voters):
     eventually(check, PROMISE)
 
 
+def start_balancer(balancer, ips):
+    backends = "".join(f"  server {ip} {ip}:7946\n" for ip in ips)
+    timeouts = "".join(f"  timeout {name} 10s\n" for name in ("connect", "client", "server"))
+    config = f"listen gossip\n  mode tcp\n  bind :7946\n  balance roundrobin\n{timeouts}{backends}"
+    balancer.commands = {"haproxy": f"haproxy -db -n 100 -f {balancer.write('/etc/haproxy.cfg', config)}"}
+    balancer.start()
+
+
 @pytest.mark.nightly
 def test_every_host_is_replaced_twice_through_an_outage_of_ec2(cluster):
     with serve_aws() as aws:
@@ -95,11 +103,7 @@ def test_every_host_is_replaced_twice_through_an_outage_of_ec2(cluster):
 def test_round_robin_haproxy_as_the_only_seed(cluster, key):
     balancer = cluster.add_host("true")
     client, *servers = hosts = [cluster.add_host(f"chronik-agent --retry-join {balancer} {key}") for _ in range(4)]
-    backends = "".join(f"  server {host.name} {host.ip}:7946\n" for host in servers)
-    timeouts = "".join(f"  timeout {name} 10s\n" for name in ("connect", "client", "server"))
-    config = f"listen gossip\n  mode tcp\n  bind :7946\n  balance roundrobin\n{timeouts}{backends}"
-    balancer.commands = {"haproxy": f"haproxy -db -n 100 -f {balancer.write('/etc/haproxy.cfg', config)}"}
-    balancer.start()
+    start_balancer(balancer, [host.ip for host in servers])
 
     client.start()
     # The client's first provider result becomes too old to introduce anyone.
@@ -243,6 +247,33 @@ def test_listed_address_is_advertised_and_kept(cluster):
     hosts[2].start()
     eventually(lambda: addresses() == expected, PROMISE)
     assert hosts[2].log("agent").count("the agent is moving") == 1
+
+
+def connect_to_second_network(host, address):
+    """Leaves the host a private address that no other host reaches, and a default route from there."""
+    host.check(f"ip addr flush dev eth0 && ip addr add {address} dev eth0 && ip route add 100.64.0.0/10 dev eth0")
+    host.check("ip link add lan0 up type veth peer name lan1 && ip link set lan1 up")
+    host.check(f"ip addr add {host.ip}/24 dev lan0 && ip route add default dev lan0")
+
+
+@pytest.mark.parametrize("seeds", ["vpn", "one-vpn-host", "balancer"])
+def test_address_on_the_shared_network_is_advertised(cluster, seeds):
+    ips = ["100.70.0.1", "100.70.0.2", "100.70.0.3"]
+    listed = {"vpn": ",".join(ips), "one-vpn-host": ips[0], "balancer": "100.70.0.100"}[seeds]
+    hosts = [cluster.add_host(f"chronik-agent --retry-join {listed} --bootstrap-expect 3") for _ in ips]
+    for host, ip in zip(hosts, ips, strict=True):
+        connect_to_second_network(host, f"{ip}/24" if seeds == "balancer" else f"{ip}/32")
+    if seeds == "balancer":
+        balancer = cluster.add_host("true")
+        connect_to_second_network(balancer, f"{listed}/24")
+        start_balancer(balancer, ips)
+
+    for host in hosts:
+        host.start()
+
+    wait_for_voters(hosts, hosts)
+    advertised = sorted(member["addr"] for member in hosts[0].api("/v1/members")["members"])
+    assert advertised == [f"{ip}:7946" for ip in ips]
 
 
 def test_voter_returns_to_an_address_that_appears_late(cluster):

@@ -459,6 +459,11 @@ impl JoinState {
         self.answered.len() + self.aliases.len()
     }
 
+    /// Returns the seeds at which the latest response came from an agent that advertises another address.
+    pub(super) fn alias_seeds(&self) -> BTreeSet<SocketAddr> {
+        &self.aliases & &self.seeds
+    }
+
     /// True if an agent of this cluster or another has answered at `addr`.
     pub(super) fn has_answered(&self, addr: SocketAddr) -> bool {
         self.answered.contains(&addr) || self.is_own(addr) || self.other_cluster.contains(&addr)
