@@ -19,6 +19,7 @@ mod partition_recovery;
 mod reaping;
 mod rediscovery;
 mod repair;
+mod replacements;
 mod scale;
 mod scenarios;
 mod succession;

@@ -228,7 +228,7 @@ impl Simulation {
     }
 
     /// Calls `input` with the state machine of a running node, and saves and sends what follows from it.
-    pub(super) fn drive_machine<R>(
+    pub(crate) fn drive_machine<R>(
         &mut self,
         node: HostIndex,
         input: impl FnOnce(&mut Machine, Instant) -> R,
