@@ -19,6 +19,7 @@ pub(crate) mod cbor;
 mod cluster;
 mod config;
 mod decision;
+mod expiry;
 pub(crate) mod incompatible_peers;
 mod input_handlers;
 pub mod legacy;
@@ -44,9 +45,10 @@ use crate::{
     signing::NodeKey,
 };
 use decision::{
-    DecisionOutcome, all_founders_empty_check::EmptyDataCheck, inputs::DecisionInputs,
-    rollback_guard::RollbackGuard,
+    DecisionOutcome, all_founders_empty_check::EmptyDataCheck, expired_history::AbsenceCheck,
+    inputs::DecisionInputs, rollback_guard::RollbackGuard,
 };
+use expiry::Expiry;
 use paxos::instance::PaxosInstance;
 use storage::outbox::Outbox;
 use timers::BootstrapTimers;
@@ -118,6 +120,8 @@ pub struct Bootstrap {
     outbox: Outbox,
     empty_data_check: EmptyDataCheck,
     rollback_guard: RollbackGuard,
+    absence_check: AbsenceCheck,
+    expiry: Expiry,
     /// Every seed address that this agent has seen as unresponsive while it was waiting to bootstrap, including those
     /// that have since answered or are no longer listed.
     ever_unanswered_seeds: BTreeSet<SocketAddr>,
@@ -144,6 +148,8 @@ impl Bootstrap {
             outbox: Outbox::new(inputs.config().cluster_name.clone(), record.clone()),
             outcome: DecisionOutcome::decide(&record, &inputs, &[]),
             rollback_guard: RollbackGuard::new(&record),
+            absence_check: AbsenceCheck::new(&record, &inputs),
+            expiry: Expiry::default(),
             ever_unanswered_seeds: BTreeSet::new(),
             paxos: PaxosInstance::new(record),
             empty_data_check: EmptyDataCheck::default(),
@@ -164,7 +170,14 @@ impl Bootstrap {
     pub fn open(&self, from: NodeId, bytes: &[u8]) -> Result<Message, minicbor::decode::Error> {
         let can_ask = self.inputs.is_in_view(from);
         let is_awaited = |nonce| self.timers.is_awaiting_state(from, nonce);
-        Message::decode_and_verify(bytes, self.paxos.record(), can_ask, is_awaited)
+        let is_outdated = self.outdated_entries(from);
+        Message::decode_and_verify(
+            bytes,
+            self.paxos.record(),
+            can_ask,
+            is_awaited,
+            &is_outdated,
+        )
     }
 
     /// Handles a message from a peer. `from` is the sender named in the authenticated envelope.
@@ -233,6 +246,12 @@ impl Bootstrap {
 
     /// Updates the view of peers and seed addresses from gossip and the discovery providers.
     pub fn handle_sightings(&mut self, peer_view: PeerView, now: Instant) {
+        for id in self.inputs.peer_view().nodes.keys() {
+            if !peer_view.nodes.contains_key(id) {
+                self.timers.remove_peer(*id);
+            }
+        }
+
         self.inputs.set_peer_view(peer_view);
         self.finish_input(now);
     }
@@ -480,6 +499,12 @@ impl Bootstrap {
             self.paxos.record(),
             &self.inputs,
         )?;
+
+        // The oldest commands expire first, so a new one must be the latest even if another host's clock is ahead.
+        let latest = self.paxos.replicated_state().latest_forget_ms();
+        let at_ms = by.at_ms.max(latest.map_or(0, |at| at.saturating_add(1)));
+        let by = Author { at_ms, ..by };
+
         self.issue_directive(DirectiveAction::Forgotten(forgotten), by, now);
         Ok(self.inputs.electorate().ids.contains_key(&id))
     }
@@ -674,9 +699,10 @@ impl Bootstrap {
         let saved = self.outbox.record();
         let scope = self.inputs.config().words;
         if self.inputs.is_in_memory() {
-            storage::write_failure::shareable_state(saved, self.paxos.record()).digest(scope)
+            let state = storage::write_failure::shareable_state(saved, self.paxos.record());
+            self.expiry.digest(&state, scope)
         } else {
-            saved.knowledge.digest(scope)
+            self.expiry.digest(&saved.knowledge, scope)
         }
     }
 

@@ -100,7 +100,7 @@ pub fn frame(data: &[u8]) {
 pub fn founding(data: &[u8]) {
     let record = BootstrapRecord::blank(key(1));
     let open = |bytes: &[u8]| {
-        bootstrap::Message::decode_and_verify(bytes, &record, true, |_| true).is_ok()
+        bootstrap::Message::decode_and_verify(bytes, &record, true, |_| true, &|_, _| false).is_ok()
     };
     open(data);
     if let Ok(message) = minicbor::decode::<bootstrap::Message>(data) {

@@ -5,6 +5,7 @@ pub(crate) mod admission_status;
 pub(crate) mod all_founders_empty_check;
 pub(crate) mod cluster_selection;
 pub(crate) mod data_identity;
+pub(crate) mod expired_history;
 pub(crate) mod inputs;
 pub(crate) mod instruction;
 pub(crate) mod reason;

@@ -109,7 +109,9 @@ pub(super) fn founder(server: usize) -> Founder {
             .map_or_else(|| format!("n{server}"), String::from)
             .parse()
             .unwrap(),
-        addr: format!("10.0.0.{}:7946", server + 1).parse().unwrap(),
+        addr: format!("10.0.0.{}:7946", (server + 1) % 256)
+            .parse()
+            .unwrap(),
         endpoints: [(
             "raft".parse().unwrap(),
             format!("10.0.0.{}:5001", server + 1),

@@ -13,26 +13,27 @@ use super::{
         DecisionOutcome,
         admission_status::AdmissionStatus,
         all_founders_empty_check::EmptyDataRequests,
-        cluster_selection, data_identity,
+        cluster_selection, data_identity, expired_history,
         inputs::EmptyDataCheckStatus,
         reason::{Reason, wait_cause::WaitCause},
         recovery::{self, CancelRefused, PendingRecovery, RecoveryRequest},
         reused_endpoint::known_agents,
         snapshot_restore,
     },
+    expiry::{KEPT_REPORTS, peer_history},
     incompatible_peers::ProtocolCheckResults,
     legacy::id_replacement,
     message::{Body, EmptyDataProbe, ReplicatedStateResponse},
     operator::{
         self, DataLoss, OverrideRefused, author::Author, departed_node_checks,
-        directive::DirectiveAction, override_reply::OverrideReply,
+        directive::DirectiveAction, override_following, override_reply::OverrideReply,
     },
     paxos::{preconditions::BallotPreconditions, proposer::Proposer},
     replicated::{
         active_clusters::ActiveClusters,
         anti_entropy::StateSyncAction,
         signed_server_report::{GroupReport, ListIndex},
-        state::{DirectiveScope, ReplicatedState},
+        state::{DirectiveScope, EntryId, ReplicatedState, Usage},
     },
     server_report::{EstablishedReport, ReportRefused, ServerReport, VoterRef, VoterReport},
     storage::{data_progress, record::BootstrapRecord, start_history::EmptyServerClass},
@@ -273,6 +274,45 @@ impl Bootstrap {
         if has_changed {
             // Postpone the next sync with every peer, so that the new entries are not forwarded at once.
             self.timers.record_synced(&self.inputs.replica_ids(), now);
+        }
+        peer_history::adopt_checkpoints(&mut self.paxos, &self.inputs, from, &response.knowledge);
+
+        // The digest of an agent that expires nothing will never equal this node's.
+        if self.expiry.is_active()
+            && !response.knowledge.has_entries()
+            && let Some(peer) = self.inputs.peer_view().nodes.get(&from)
+        {
+            let own_digest = self
+                .expiry
+                .digest(self.paxos.replicated_state(), config.words);
+            self.timers
+                .pause_sync(from, [own_digest, peer.knowledge], now);
+        }
+    }
+
+    /// Returns a predicate for the entries in the state of the peer `from` that this node lacks on purpose.
+    pub(super) fn outdated_entries(
+        &self,
+        from: NodeId,
+    ) -> impl Fn(EntryId, Option<&GroupReport>) -> bool {
+        let record = self.paxos.record();
+        let doubted = self
+            .cluster()
+            .filter(|cluster| peer_history::may_be_outdated(record, &self.inputs, from, cluster));
+
+        move |entry, list| {
+            let EntryId::Report(reporter, _) = entry else {
+                return self.expiry.has_expired(entry);
+            };
+            if self.inputs.is_in_view(reporter) || record.knowledge.reports.contains_key(&reporter)
+            {
+                return false;
+            }
+
+            let is_doubted = doubted.zip(list).is_some_and(|(cluster, list)| {
+                list.cluster_id == cluster.id && !cluster.has_voter(reporter)
+            });
+            is_doubted || self.expiry.has_expired(entry)
         }
     }
 
@@ -719,6 +759,15 @@ impl Bootstrap {
         id_replacement::rename_founders(&mut self.inputs, self.paxos.record());
         data_identity::identify(self.paxos.record(), &mut self.inputs);
 
+        if let Some((action, by)) =
+            override_following::due_directive(self.paxos.record(), &self.inputs)
+        {
+            self.paxos.issue_directive(action, by);
+        }
+        if let Some(state) = self.expiry.expire(self.paxos.record(), &self.inputs, now) {
+            self.paxos.replace_replicated_state(state);
+        }
+
         // Retired or forgotten initial members of clusters that have ended (`settled`) no longer count as possible
         // participants in a ballot. The exception is a forgotten node that is alive again, because it may vote again. A
         // retired id never can.
@@ -829,6 +878,15 @@ impl Bootstrap {
         );
         if has_report_changed {
             self.broadcast_state();
+        }
+
+        let Some(cluster) = cluster else { return };
+        let record = self.paxos.record();
+        let may_have_voted = self
+            .absence_check
+            .advance(cluster, record, &self.inputs, is_guarded);
+        if may_have_voted {
+            self.paxos.record_listed_as_voter(Some(cluster));
         }
     }
 
@@ -1036,6 +1094,15 @@ impl Bootstrap {
             self.inputs.record_unlisted();
         }
 
+        // No report expires in a cluster that has fewer.
+        if record.knowledge.reports.len() > KEPT_REPORTS
+            && self.decision().group().is_some()
+            && let Some(cluster) = self.cluster()
+            && let Some(reason) = expired_history::unverified_removal(cluster, record, &self.inputs)
+        {
+            self.outcome.replace_with_wait(vec![reason]);
+        }
+
         // The rollback guard may open once the record that the decision follows contains the peers' answers.
         if is_in_memory || self.is_durable() {
             self.rollback_guard.mark_durable();
@@ -1051,6 +1118,21 @@ impl Bootstrap {
 
         self.hold_recovery();
         self.apply_store_hold();
+        self.warn_of_limits();
+    }
+
+    fn warn_of_limits(&mut self) {
+        for usage in self.paxos.replicated_state().nearly_reached_limits() {
+            let Usage {
+                entries,
+                used,
+                limit,
+            } = usage;
+            let details = format!("{used} of {limit} {entries}");
+            let remedy = "see \"Limits\" in docs/bootstrap-safety.md";
+            let warning = WaitCause::STATE_LIMIT.reason(&details, remedy);
+            self.outcome.warnings.push(warning);
+        }
     }
 
     /// Replaces the decision with `wait` while the backup store gives a reason to. A fault of the agent's state is
@@ -1088,9 +1170,11 @@ impl Bootstrap {
         self.push_state(self.inputs.replica_ids());
     }
 
-    /// Pushes the replicated state to at most `MAX_PEERS_PER_BATCH` of `others`, initial cluster members and voters
-    /// first. Anti-entropy reaches the rest.
+    /// Pushes the replicated state to at most `MAX_PEERS_PER_BATCH` of the live ones among `others`, initial members and
+    /// voters first. Anti-entropy reaches the rest.
     fn push_state(&mut self, mut others: Vec<NodeId>) {
+        others.retain(|id| self.inputs.is_in_view(*id));
+
         let cluster = self.outcome.cluster.as_ref();
         // Initial members and voters get the key `false`, which sorts first.
         others.sort_by_key(|id| !cluster.is_some_and(|cluster| cluster.has_say(*id)));
@@ -1107,8 +1191,15 @@ impl Bootstrap {
             role, words: scope, ..
         } = *self.inputs.config();
         let peers = &self.inputs.peer_view().nodes;
-        let own_digest = self.paxos.replicated_state().digest(scope);
-        let actions = StateSyncAction::for_peers(own_digest, peers);
+        let own_digest = self.expiry.digest(self.paxos.replicated_state(), scope);
+        let mut actions = StateSyncAction::for_peers(own_digest, peers);
+        for id in Vec::from_iter(actions.keys().copied()) {
+            let digests = [own_digest, peers[&id].knowledge];
+            if let Some(until) = self.timers.sync_paused_until(id, digests, now) {
+                actions.remove(&id);
+                self.timers.wake_at(until);
+            }
+        }
 
         // Observers start after a random delay, so that they do not all contact the servers at once.
         if role == Role::Observer && !actions.is_empty() {

@@ -5,6 +5,7 @@ pub(crate) mod author;
 pub(crate) mod departed_node_checks;
 pub(crate) mod directive;
 pub(crate) mod forget_directive;
+pub(crate) mod override_following;
 pub(crate) mod override_proposal;
 pub(crate) mod override_reply;
 

@@ -28,6 +28,12 @@ const OBSERVER_STAGGER: (Duration, Duration) = (Duration::from_millis(20), Durat
 /// never converge therefore cannot starve the others. The bound holds for up to about a thousand peers.
 const ROUNDS_TO_SYNC_ALL_PEERS: usize = 16;
 
+/// Time between syncs with a peer whose state differs only in entries that have expired here.
+const SYNC_PAUSE: Duration = Duration::from_secs(10);
+
+/// The state digests of this node and of a peer.
+type Digests = [Option<u64>; 2];
+
 /// The set of eligible initial cluster members, and the time since which it has been unchanged.
 #[derive(Debug)]
 struct StableFounderSet {
@@ -44,6 +50,8 @@ struct SyncHistory {
     round: Option<(Instant, usize)>,
     /// For an observer, the time over which the pulls of all observers are spread. Its rounds are at least that long.
     spread: Duration,
+    /// The peers whose last response had nothing new, each with the digests at that time and the end of the pause.
+    paused: BTreeMap<NodeId, (Digests, Instant)>,
 }
 
 /// Returns how many peers one anti-entropy round contacts, if `differing` of them have another state than this node.
@@ -329,6 +337,30 @@ impl BootstrapTimers {
             self.state_request_nonces.remove(&id);
         }
         is_asked
+    }
+
+    /// Pauses the sync with a peer that has nothing new, although its digest differs.
+    pub(super) fn pause_sync(&mut self, id: NodeId, digests: Digests, now: Instant) {
+        self.sync.paused.insert(id, (digests, now + SYNC_PAUSE));
+    }
+
+    /// Returns the end of the pause for this peer. A change of either digest ends it at once.
+    pub(super) fn sync_paused_until(
+        &self,
+        id: NodeId,
+        digests: Digests,
+        now: Instant,
+    ) -> Option<Instant> {
+        let (paused_at, until) = self.sync.paused.get(&id)?;
+        let is_paused = *paused_at == digests && now < *until;
+        is_paused.then_some(*until)
+    }
+
+    /// Drops the sync state of a peer that is no longer in the member list.
+    pub(super) fn remove_peer(&mut self, id: NodeId) {
+        self.sync.last_synced.remove(&id);
+        self.sync.paused.remove(&id);
+        self.state_request_nonces.remove(&id);
     }
 
     /// Treats these peers as just synchronised, which delays the next sync with them.

@@ -18,7 +18,7 @@ use crate::{
         replicated::signed_server_report::GroupReport,
         storage::record::BootstrapRecord,
     },
-    node::{Endpoints, NodeId},
+    node::NodeId,
 };
 
 /// An operator's request to recover the cluster from the local server, which has not been carried out yet.
@@ -127,15 +127,8 @@ fn kept_under_same_id(record: &BootstrapRecord, own: &GroupReport) -> Option<Nod
 
     // A recovery starts a generation with the kept server as its only voter. A generation stores just a digest of its
     // voters (`named`), so the digest is computed for each known agent until one matches.
-    record.knowledge.reports.keys().copied().find(|id| {
-        let only_voter = Voter {
-            id: Some(*id),
-            ordinal: None,
-            name: None,
-            endpoints: Endpoints::new(),
-        };
-        own.generation.next(&[only_voter]).named == newest.named
-    })
+    let mut reporters = record.knowledge.reports.keys().copied();
+    reporters.find(|id| newest.began_with_only(*id))
 }
 
 /// Returns the agent whose recovery has replaced the cluster `replaced`, if the local server waits only because its cluster

@@ -4,6 +4,8 @@
 //! Only the entries of a peer's replicated state that are new to this node are verified, up to a limit per message. The
 //! remainder is requested again later.
 
+use std::cmp::Reverse;
+
 use minicbor::{Decode, Decoder, decode::Error};
 
 use super::{Body, Message, ReplicatedStateResponse};
@@ -14,8 +16,8 @@ use crate::{
         operator::directive::Directive,
         paxos::certificate::Certificate,
         replicated::{
-            signed_server_report::Report,
-            state::{DirectiveScope, ReplicatedState, Retirement},
+            signed_server_report::{GroupReport, Report},
+            state::{DirectiveScope, EntryId, ReplicatedState, Retirement},
         },
         storage::record::BootstrapRecord,
     },
@@ -29,12 +31,17 @@ const MAX_VERIFIED_PER_PUSH: usize = 4;
 /// Maximum number of signed entries to verify in the response to a state request. One further check is reserved for a
 /// report of this node that its record has lost.
 const MAX_VERIFIED_PER_RESPONSE: usize = 128;
+/// Maximum number of new entries in one list among which those to verify are chosen. No agent stores as many.
+const MAX_CANDIDATES: usize = 2_048;
 
 // The keys of the four lists in the encoding of `ReplicatedState`.
 const CERTIFICATES_KEY: u32 = 0;
 const REPORTS_KEY: u32 = 1;
 const RETIREMENTS_KEY: u32 = 2;
 const DIRECTIVES_KEY: u32 = 3;
+
+/// A predicate for the entries that this node lacks on purpose. For a report, it also gets the voter list in it.
+pub(crate) type IsOutdated<'a> = &'a dyn Fn(EntryId, Option<&GroupReport>) -> bool;
 
 /// A CBOR item that has not been decoded yet.
 struct RawCborItem<'b>(&'b [u8]);
@@ -102,6 +109,7 @@ impl Message {
         record: &BootstrapRecord,
         can_ask: bool,
         is_awaited: impl FnOnce(u64) -> bool,
+        is_outdated: IsOutdated<'_>,
     ) -> Result<Self, Error> {
         let RawBootstrapMessage {
             cluster_name,
@@ -110,13 +118,14 @@ impl Message {
 
         let body = match minicbor::decode(body) {
             Ok(RawStateBody::Known(state)) if can_ask => {
-                let state = verify_new_entries(&state, record, MAX_VERIFIED_PER_PUSH)?;
+                let state = verify_new_entries(&state, record, is_outdated, MAX_VERIFIED_PER_PUSH)?;
                 Body::Known(Box::new(state))
             }
             Ok(RawStateBody::Answer(RawStateResponse { number, knowledge }))
                 if is_awaited(number) =>
             {
-                let knowledge = verify_new_entries(&knowledge, record, MAX_VERIFIED_PER_RESPONSE)?;
+                let knowledge =
+                    verify_new_entries(&knowledge, record, is_outdated, MAX_VERIFIED_PER_RESPONSE)?;
                 Body::Answer(Box::new(ReplicatedStateResponse { number, knowledge }))
             }
             // An empty push stands in for state that is dropped unread.
@@ -135,6 +144,7 @@ impl Message {
 fn verify_new_entries(
     state: &RawCborItem<'_>,
     record: &BootstrapRecord,
+    is_outdated: IsOutdated<'_>,
     max: usize,
 ) -> Result<ReplicatedState, Error> {
     let known = &record.knowledge;
@@ -158,23 +168,30 @@ fn verify_new_entries(
                 }
             }
             REPORTS_KEY => {
-                let reports = verify_reports(list, record, &mut left, &mut reserved)?;
+                let reports = verify_reports(list, record, is_outdated, &mut left, &mut reserved)?;
                 new.reports = reports
                     .into_iter()
                     .map(|report| (report.signer(), report))
                     .collect();
             }
             RETIREMENTS_KEY => {
-                let is_new = |from, _: &Retirement| known.wants_retirement(from);
-                let retired = verify_statements(list, &mut left, is_new)?;
+                let is_new = |from, _: &Retirement| {
+                    known.wants_retirement(from) && !is_outdated(EntryId::Retirement(from), None)
+                };
+                let priority = |_, retirement: &Retirement| retirement.by.at_ms;
+                let retired = verify_statements(list, &mut left, is_new, priority)?;
                 new.retired = retired
                     .into_iter()
                     .map(|retired| (retired.signer(), retired))
                     .collect();
             }
             DIRECTIVES_KEY if accepts_directives => {
-                let is_new = |_, directive: &Directive| known.wants_directive(directive.id());
-                let directives = verify_statements(list, &mut left, is_new)?;
+                let is_new = |_, directive: &Directive| {
+                    let id = directive.id();
+                    known.wants_directive(id) && !is_outdated(EntryId::Directive(id), None)
+                };
+                let priority = |_, it: &Directive| (it.said.is_about_clusters(), it.by.at_ms);
+                let directives = verify_statements(list, &mut left, is_new, priority)?;
                 new.words = directives
                     .into_iter()
                     .map(|directive| (directive.id(), directive))
@@ -212,46 +229,73 @@ fn verify_certificates(
 }
 
 /// Verifies and returns the reports in the CBOR array `list` that `record` lacks. Once no checks are `left`, the `reserved`
-/// ones are spent on a report of this node that its record has lost.
+/// ones are spent on a report of this node that its record has lost. Only a response has those, and its checkpoints are
+/// always returned.
 fn verify_reports(
     list: &[u8],
     record: &BootstrapRecord,
+    is_outdated: IsOutdated<'_>,
     left: &mut usize,
     reserved: &mut usize,
 ) -> Result<Vec<Signed<Report>>, Error> {
     let is_lost_own_report =
         |from, report: &Report| from == record.node_id() && record.is_behind_own_report(report);
+    let is_response = *reserved > 0;
     let is_new = |from, report: &Report| {
-        record.knowledge.wants_report(from, report.number) || is_lost_own_report(from, report)
+        if report.as_checkpoint(from).is_some() {
+            return is_response;
+        }
+        let is_wanted = record.knowledge.wants_report(from, report.number)
+            && !is_outdated(EntryId::Report(from, report.number), report.group.as_ref());
+        is_wanted || is_lost_own_report(from, report)
+    };
+    let priority = |from, report: &Report| {
+        let is_checkpoint = report.as_checkpoint(from).is_some();
+        (
+            is_checkpoint,
+            report.group.as_ref().map(GroupReport::version),
+        )
     };
 
-    let mut reports = verify_statements(list, left, is_new)?;
+    let mut reports = verify_statements(list, left, is_new, priority)?;
     if *left == 0 && *reserved > 0 {
-        reports.extend(verify_statements(list, reserved, is_lost_own_report)?);
+        reports.extend(verify_statements(
+            list,
+            reserved,
+            is_lost_own_report,
+            priority,
+        )?);
     }
     Ok(reports)
 }
 
 /// Decodes the signed statements in the CBOR array `list`, and returns those that `wanted` selects, with their
-/// signatures verified. `left` is the number of signature checks still allowed. Each check decrements it, and once it
-/// is zero the remaining statements are skipped. A malformed statement, or a bad signature on one that is checked,
-/// fails the whole list.
-fn verify_statements<T: Statement>(
+/// signatures verified. `left` is the number of signature checks still allowed, which are spent on the statements with the
+/// highest `priority`. A malformed statement, or a bad signature on one that is checked, fails the whole list.
+fn verify_statements<T: Statement, Priority: Ord + Copy>(
     list: &[u8],
     left: &mut usize,
     wanted: impl Fn(NodeId, &T) -> bool,
+    priority: impl Fn(NodeId, &T) -> Priority,
 ) -> Result<Vec<Signed<T>>, Error> {
-    let mut verified = Vec::new();
+    let mut selected = Vec::new();
     for statement in Decoder::new(list).array_iter()? {
         let RawCborItem(bytes) = statement?;
         let (from, content) = signing::decode_unverified(bytes)?;
-        if *left > 0 && wanted(from, &content) {
-            *left -= 1;
-            // Decoding a `Signed` verifies its signature.
-            verified.push(minicbor::decode(bytes)?);
+        if *left > 0 && selected.len() < MAX_CANDIDATES && wanted(from, &content) {
+            selected.push((priority(from, &content), bytes));
         }
     }
-    Ok(verified)
+
+    selected.sort_by_key(|(priority, _)| Reverse(*priority));
+    selected.truncate(*left);
+    *left -= selected.len();
+
+    // Decoding a `Signed` verifies its signature.
+    let statements = selected.into_iter();
+    statements
+        .map(|(_, bytes)| minicbor::decode(bytes))
+        .collect()
 }
 
 #[cfg(test)]
@@ -310,7 +354,10 @@ mod tests {
         })
         .unwrap();
         let message =
-            Message::decode_and_verify(&bytes, record, can_ask, |number| number == 5).unwrap();
+            Message::decode_and_verify(&bytes, record, can_ask, |number| number == 5, &|_, _| {
+                false
+            })
+            .unwrap();
         assert_eq!(message.cluster_name, name());
         if let Body::Answer(response) = message.body {
             return response.knowledge;
@@ -393,11 +440,14 @@ mod tests {
         };
         let bytes = minicbor::to_vec(&message).unwrap();
         assert_eq!(
-            Message::decode_and_verify(&bytes, &record(), true, |_| true).unwrap(),
+            Message::decode_and_verify(&bytes, &record(), true, |_| true, &|_, _| false).unwrap(),
             message
         );
         for bytes in [&bytes[..bytes.len() - 1], &[0xa0], &[]] {
-            assert!(Message::decode_and_verify(bytes, &record(), true, |_| true).is_err());
+            assert!(
+                Message::decode_and_verify(bytes, &record(), true, |_| true, &|_, _| false)
+                    .is_err()
+            );
         }
     }
 
@@ -516,7 +566,10 @@ mod tests {
             .u8(6)
             .unwrap();
         let Message { body, .. } =
-            Message::decode_and_verify(&bytes, &record(), true, |number| number == 5).unwrap();
+            Message::decode_and_verify(&bytes, &record(), true, |number| number == 5, &|_, _| {
+                false
+            })
+            .unwrap();
         assert_eq!(
             body,
             Body::Known(Box::default()),

@@ -1,4 +1,4 @@
-//! Identifies the author of an operator directive. The name and the time are informational and affect no decision.
+//! Identifies the author of an operator directive. The name is informational, and the time only orders the expiry.
 
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Stores operator directives as a grow-only set. A directive applies unless a causally later one supersedes it, so the
+//! Defines the operator directives. A directive applies unless a causally later one supersedes it, so the
 //! result is independent of clocks and delivery order.
 
 use std::{
@@ -67,7 +67,7 @@ pub struct Directive {
     /// Sequence number among the operator commands issued at that node.
     #[n(2)]
     pub number: u64,
-    /// The operator commands that the issuing node already knew, which causally precede this one.
+    /// For a command about clusters, the others that the issuing node already knew, and that this one overrules.
     #[n(3)]
     pub seen: BTreeSet<DirectiveId>,
     /// The operator who issued this order.
@@ -312,7 +312,8 @@ impl DirectiveAction {
         matches!(self, Self::Forgotten(tombstone) if tombstone.id == id)
     }
 
-    fn is_about_clusters(&self) -> bool {
+    /// Returns true if this command keeps or abandons a cluster.
+    pub(crate) fn is_about_clusters(&self) -> bool {
         matches!(self, Self::Keep { .. } | Self::Over(_))
     }
 }

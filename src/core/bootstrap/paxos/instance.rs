@@ -312,6 +312,12 @@ impl PaxosInstance {
             .store_report(name, report, |origin| origin.is_local = false);
     }
 
+    /// Replaces the replicated state with one that differs only in its history.
+    pub(crate) fn replace_replicated_state(&mut self, state: ReplicatedState) {
+        self.record.knowledge = state;
+        self.drop_round_if_preempted();
+    }
+
     /// Removes all stored `forget` orders for the node.
     pub(crate) fn remove_tombstones(&mut self, id: NodeId) {
         self.record.knowledge.remove_tombstones(id);
@@ -421,11 +427,20 @@ impl PaxosInstance {
             .filter(|directive| directive.node == me)
             .map(|directive| directive.number)
             .max();
+
+        // Only commands about clusters overrule each other.
+        let mut seen = BTreeSet::new();
+        for (id, earlier) in directives {
+            if action.is_about_clusters() && earlier.said.is_about_clusters() {
+                seen.insert(*id);
+            }
+        }
+
         let directive = Directive {
             said: action,
             node: me,
             number: last_own_number.unwrap_or(0) + 1,
-            seen: directives.keys().copied().collect(),
+            seen,
             by,
         };
         Some(Signed::new(&self.record.key, name, directive))

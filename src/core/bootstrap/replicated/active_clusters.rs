@@ -77,11 +77,20 @@ impl ReplicatedState {
 
     /// Returns true if any initial configuration or any voter list names the node.
     pub(crate) fn lists(&self, id: NodeId) -> bool {
-        let is_founder = self
-            .foundings
-            .values()
-            .any(|certificate| certificate.founder(id).is_some());
-        is_founder || self.groups().any(|group| group.has_voter(id))
+        self.is_founder(id) || self.groups().any(|group| group.has_voter(id))
+    }
+
+    /// Returns true if any initial configuration names the node.
+    pub(crate) fn is_founder(&self, id: NodeId) -> bool {
+        let mut certificates = self.foundings.values();
+        certificates.any(|certificate| certificate.founder(id).is_some())
+    }
+
+    /// Returns true if any agent's report names the cluster.
+    pub(crate) fn has_report_about(&self, cluster_id: ClusterId) -> bool {
+        self.server_reports()
+            .flat_map(|(_, report)| report.claimed_clusters())
+            .any(|id| id == cluster_id)
     }
 
     /// Returns true if an operator has removed the node with `forget`, and it has not gossiped a new server status
@@ -282,7 +291,7 @@ impl<'a> ActiveClusters<'a> {
             .unwrap_or_default();
 
         let mut claimants: BTreeMap<&ServerId, Vec<NodeId>> = BTreeMap::new();
-        for (reporter, report) in &state.reports {
+        for (reporter, report) in state.server_reports() {
             if let Some(claim) = &report.holds
                 && claim.cluster_id == id
                 && !state.is_gone(*reporter)
@@ -344,7 +353,7 @@ fn collect_evidence(authority: ReportAuthority<'_>) -> BTreeMap<ClusterId, Clust
         clusters.entry(id).or_default().initial_config = Some(Cow::Owned(initial_config));
     }
 
-    for (reporter, report) in &state.reports {
+    for (reporter, report) in state.server_reports() {
         if state.is_gone(*reporter) {
             continue;
         }

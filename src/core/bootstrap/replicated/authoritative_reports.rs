@@ -4,6 +4,7 @@
 use std::{borrow::Cow, collections::BTreeSet};
 
 use super::{
+    checkpoint::Checkpoint,
     signed_server_report::{GroupReport, Report, ReportRef, ServerDataClaim, VoterListGeneration},
     state::{DirectiveScope, ReplicatedState},
 };
@@ -64,7 +65,7 @@ impl<'a> ReportAuthority<'a> {
 
     /// Returns a cluster's initial configuration, either from its certificate or as carried over from an old agent
     /// version that had no certificates.
-    fn initial_config(self, id: ClusterId) -> Option<Cow<'a, InitialConfig>> {
+    pub(crate) fn initial_config(self, id: ClusterId) -> Option<Cow<'a, InitialConfig>> {
         match self.state.foundings.get(&id) {
             Some(certificate) => Some(self.former_ids().with_current_ids(certificate)),
             None => self
@@ -77,9 +78,9 @@ impl<'a> ReportAuthority<'a> {
 
     /// Returns the nodes that are trusted to publish a cluster's voter list, or `None` if every node is.
     ///
-    /// For a cluster that the agents bootstrapped, trust starts with the initial members. It extends to every voter
-    /// that a trusted node lists, and to any agent that has taken over a trusted node's server data. A node cannot
-    /// become trusted by listing itself.
+    /// For a cluster that the agents bootstrapped, trust starts with the initial members and the nodes in the
+    /// checkpoint. It extends to every voter that a trusted node lists, and to any agent that has taken over a trusted
+    /// node's server data. A node cannot become trusted by listing itself.
     ///
     /// Without gossip encryption, two further rules apply. An agent that has taken over data is trusted only once no
     /// other trusted node is alive. In a cluster that existed before its agents, trust starts with this node, once its
@@ -92,6 +93,10 @@ impl<'a> ReportAuthority<'a> {
         is_alive: IsAlive<'_>,
     ) -> Option<BTreeSet<NodeId>> {
         let mut trusted = self.roots_of_trust(id, initial_config)?;
+        if let Some(checkpoint) = Checkpoint::of(self.state, id) {
+            trusted.extend(checkpoint.trusted);
+        }
+
         let has_key = self.scope == DirectiveScope::Everywhere;
         let includes_takeovers = has_key;
         self.spread_trust(&mut trusted, id, includes_takeovers);
@@ -138,35 +143,44 @@ impl<'a> ReportAuthority<'a> {
     /// agents that have taken over a trusted node's server: those that claim its server id, or its former node id.
     fn spread_trust(self, trusted: &mut BTreeSet<NodeId>, id: ClusterId, includes_takeovers: bool) {
         let ids = self.former_ids();
-        loop {
-            let listed: BTreeSet<NodeId> = trusted
-                .iter()
-                .flat_map(|node| self.voters_listed_by(*node, id))
-                .filter_map(|voter| voter.id)
-                .collect();
-            let mut found: Vec<NodeId> = listed.iter().copied().collect();
+        let mut unread: Vec<NodeId> = trusted.iter().copied().collect();
 
-            // A list may name a voter by its id from before the migration, in which case its current id is trusted too.
+        while !unread.is_empty() {
+            while let Some(node) = unread.pop() {
+                let voters = self.voters_listed_by(node, id).iter();
+                for voter in voters.filter_map(|voter| voter.id) {
+                    let is_new = trusted.insert(voter);
+                    if is_new {
+                        unread.push(voter);
+                    }
+                }
+            }
+
             // Looping over the reporters instead of the listed ids bounds the work, however long the lists are.
-            for reporter in self.state.reports.keys() {
-                if let Some(former) = ids.former(*reporter)
-                    && listed.contains(&former)
-                {
-                    found.push(ids.successor(former));
+            for (reporter, _) in self.state.server_reports() {
+                if trusted.contains(reporter) {
+                    continue;
                 }
-            }
-            if includes_takeovers {
-                for node in trusted.iter() {
-                    found.extend(self.agents_of_same_server(*node, id));
-                }
-            }
 
-            let count_before = trusted.len();
-            trusted.extend(found);
-            if trusted.len() == count_before {
-                return;
+                // A list may name a voter by its id from before the migration.
+                let is_listed_by_former_id = ids.former(*reporter).is_some_and(|former| {
+                    trusted.contains(&former) && ids.successor(former) == *reporter
+                });
+                if is_listed_by_former_id
+                    || includes_takeovers && self.has_taken_over(*reporter, trusted, id)
+                {
+                    trusted.insert(*reporter);
+                    unread.push(*reporter);
+                }
             }
         }
+    }
+
+    /// Returns true if `agent` claims the server id or the former node id of one of the `trusted` nodes.
+    fn has_taken_over(self, agent: NodeId, trusted: &BTreeSet<NodeId>, id: ClusterId) -> bool {
+        let former_id = self.former_ids().former(agent);
+        let mut earlier_agents = self.agents_of_same_server(agent, id).chain(former_id);
+        earlier_agents.any(|other| trusted.contains(&other))
     }
 
     /// Returns the voters that `reporter` has published for the cluster `id`, if any.
@@ -184,8 +198,7 @@ impl<'a> ReportAuthority<'a> {
     ) -> impl Iterator<Item = (&'a NodeId, &'a Signed<Report>)> {
         let is_named = move |id: &NodeId| named.as_ref().is_none_or(|named| named.contains(id));
         self.state
-            .reports
-            .iter()
+            .server_reports()
             .filter(move |(reporter, _)| is_named(reporter))
     }
 
@@ -248,11 +261,13 @@ impl<'a> ReportAuthority<'a> {
         let ids = self.former_ids();
         let former_id = ids.former(node);
 
-        let others = self.state.reports.keys().copied();
-        others.filter(move |other| {
-            let has_same_data = claim.is_some_and(|claim| self.claims_same_server(*other, claim));
+        let others = self.state.server_reports();
+        others.filter_map(move |(other, report)| {
+            let claims = claim.zip(report.holds.as_ref());
+            let has_same_data = claims.is_some_and(|(ours, theirs)| ours.is_same_server(theirs));
             let has_same_former_id = former_id.is_some() && ids.former(*other) == former_id;
-            *other != node && (has_same_data || has_same_former_id)
+            let is_other_agent = *other != node && (has_same_data || has_same_former_id);
+            is_other_agent.then_some(*other)
         })
     }
 
@@ -355,7 +370,7 @@ impl<'a> ReportAuthority<'a> {
     /// and voter list versions. Those of departed nodes are included, so that a value is never reused. Without gossip
     /// encryption only trusted nodes are included, so that an attacker cannot exhaust a counter by reporting a huge
     /// value.
-    fn counter_reports(self, id: ClusterId) -> impl Iterator<Item = &'a Signed<Report>> {
+    pub(crate) fn counter_reports(self, id: ClusterId) -> impl Iterator<Item = &'a Signed<Report>> {
         let trusted = if self.scope == DirectiveScope::Here {
             self.authoritative_nodes(id, self.initial_config(id).as_deref(), &|_| true)
         } else {
@@ -410,10 +425,7 @@ impl<'a> ReportAuthority<'a> {
         let mut highest = u16::try_from(founders).unwrap_or(u16::MAX);
 
         for group in self.cluster_reports(id) {
-            highest = highest.max(group.highest_number.unwrap_or(0));
-            for voter in &group.voters {
-                highest = highest.max(voter.ordinal.unwrap_or(0));
-            }
+            highest = highest.max(group.highest_ordinal().unwrap_or(0));
         }
         highest
     }

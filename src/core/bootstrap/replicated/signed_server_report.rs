@@ -12,17 +12,17 @@ use crate::{
         cluster::{Voter, id_hash, initial_config::ClusterId, server_id::ServerId},
         operator::override_reply::OverrideReply,
     },
-    node::{Epoch, NodeId},
+    node::{Endpoints, Epoch, NodeId},
     signing::{Domain, Statement},
 };
 
 /// Upper bound on sequence numbers in a gossiped server status, so that no message can exhaust their range.
-const SEQUENCE_NUMBER_LIMIT: u64 = 1 << 48;
+pub(super) const SEQUENCE_NUMBER_LIMIT: u64 = 1 << 48;
 /// Maximum number of replies to operator overrides (hand-picked lists of initial members) that one node gossips. Each
 /// override is stored as an initial configuration, so this equals the limit on those.
 const MAX_OVERRIDE_REPLIES: usize = 16;
 /// Maximum number of voters in a list.
-const MAX_VOTERS: usize = 64;
+pub(super) const MAX_VOTERS: usize = 64;
 
 /// The status that an agent gossips about its local server: its id, its data, and its cluster's voter list. Each
 /// version replaces that agent's earlier ones.
@@ -161,6 +161,24 @@ impl VoterListGeneration {
             named: Some(id_hash::truncate_digest(hash).into()),
         }
     }
+
+    /// Returns true if this generation began with `id` as its only voter, as that of a recovery does.
+    pub(crate) fn began_with_only(self, id: NodeId) -> bool {
+        let only_voter = Voter {
+            id: Some(id),
+            ordinal: None,
+            name: None,
+            endpoints: Endpoints::new(),
+        };
+        self.named.is_some() && self.next(&[only_voter]).named == self.named
+    }
+}
+
+/// The place of a voter list in the order of its cluster's lists.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ListVersion {
+    pub(crate) generation: u64,
+    pub(crate) index: ListIndex,
 }
 
 /// Version of a voter list. Any version supplied by a server outranks all versions assigned by agents.
@@ -205,11 +223,27 @@ pub struct ReportRef {
     pub number: u64,
 }
 
+impl ReportRef {
+    /// Returns the value of `heard` that marks a report as a checkpoint. No agent's list refers to its own author.
+    pub(super) fn checkpoint_mark(signer: NodeId) -> Self {
+        Self {
+            reporter: signer,
+            number: 0,
+        }
+    }
+}
+
 impl Statement for Report {
     const DOMAIN: Domain = Domain::Report;
 }
 
 impl Report {
+    /// Returns the list in this report if it encodes a checkpoint, and `None` if an agent has made it.
+    pub(crate) fn as_checkpoint(&self, signer: NodeId) -> Option<&GroupReport> {
+        let mark = ReportRef::checkpoint_mark(signer);
+        self.group.as_ref().filter(|list| list.heard == Some(mark))
+    }
+
     /// Returns true if the sizes and counters in this gossiped server status are within the limits that every honest
     /// agent observes.
     pub(crate) fn is_within_limits(&self) -> bool {
@@ -233,6 +267,19 @@ impl Report {
 }
 
 impl GroupReport {
+    pub(crate) fn version(&self) -> ListVersion {
+        ListVersion {
+            generation: self.generation.number,
+            index: self.index,
+        }
+    }
+
+    /// Returns the highest member number that this report shows to have been used.
+    pub(crate) fn highest_ordinal(&self) -> Option<u16> {
+        let listed = self.voters.iter().filter_map(|voter| voter.ordinal);
+        listed.chain(self.highest_number).max()
+    }
+
     /// Returns the ids of the voters whose agents are known.
     pub(crate) fn voter_ids(&self) -> impl Iterator<Item = NodeId> {
         self.voters.iter().filter_map(|voter| voter.id)

@@ -1,13 +1,13 @@
-//! Defines the state that agents replicate in full, in which every entry is signed by its author. It consists of
-//! grow-only sets and each agent's latest report. Merging never changes this node's own report.
+//! Defines the state that agents replicate in full, in which every entry is signed by its author. Merging only adds
+//! entries and newer reports, and never changes this node's own report. `bootstrap::expiry` removes the old ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::signed_server_report::Report;
+use super::signed_server_report::{GroupReport, Report};
 use crate::{
     bootstrap::{
         cbor,
@@ -15,7 +15,7 @@ use crate::{
         legacy::report_fields,
         operator::{
             author::Author,
-            directive::{Directive, DirectiveId},
+            directive::{Directive, DirectiveAction, DirectiveId},
         },
         paxos::certificate::Certificate,
     },
@@ -27,9 +27,9 @@ use crate::{
 /// one.
 pub(crate) const MAX_INITIAL_CONFIGS: usize = 16;
 /// Maximum number of agents whose gossiped server status is stored, far above the number of voters in a cluster. Those
-/// of initial members and of the voters that they list are stored even beyond it.
+/// of initial members and voters are stored even beyond it.
 const MAX_REPORTS: usize = 256;
-/// Maximum number of retired node ids taken from peers, apart from initial members and the voters that they list.
+/// Maximum number of retired node ids taken from peers, apart from initial members and voters.
 const MAX_RETIRED: usize = 1_024;
 /// Number of stored operator commands (such as `forget`) at which no more are taken from peers.
 const MAX_DIRECTIVES: usize = 1_024;
@@ -46,6 +46,24 @@ pub struct ReplicatedState {
     pub retired: BTreeMap<NodeId, Signed<Retirement>>,
     /// The signed commands that operators have issued, such as to forget a node or abandon a cluster.
     pub words: BTreeMap<DirectiveId, Signed<Directive>>,
+}
+
+/// Identifies an entry that can expire.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum EntryId {
+    /// The author and the sequence number of a report.
+    Report(NodeId, u64),
+    Retirement(NodeId),
+    Directive(DirectiveId),
+}
+
+/// How much of one limit on the replicated state is in use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Usage {
+    /// What is counted, in the plural.
+    pub(crate) entries: &'static str,
+    pub(crate) used: usize,
+    pub(crate) limit: usize,
 }
 
 /// A node's statement that it has permanently given up its id.
@@ -76,9 +94,8 @@ pub enum DirectiveScope {
 }
 
 impl ReplicatedState {
-    /// Merges a peer's replicated state into this one, logs the new retirements and operator commands, and returns true
-    /// if anything changed. This node's (`me`) own server status, and the record that it gave up its id, are never
-    /// taken from a peer.
+    /// Merges a peer's replicated state into this one, and returns true if anything changed. This node's (`me`) own server
+    /// status, and the record that it gave up its id, are never taken from a peer.
     pub(crate) fn merge(
         &mut self,
         theirs: &Self,
@@ -89,21 +106,43 @@ impl ReplicatedState {
         let before = self.clone();
         self.insert_missing(theirs, name, me, scope);
 
+        self.log_commands_since(&before);
+        *self != before
+    }
+
+    /// Logs the operator commands that `before` lacks. Those about departed nodes are left out if they are only history:
+    /// this node is new, or has a later command.
+    fn log_commands_since(&self, before: &Self) {
+        let is_new_node = *before == Self::default() && self.retired.len() + self.words.len() > 1;
+
+        let latest_reset = before.retired.values().map(|it| it.by.at_ms).max();
         for (id, retirement) in &self.retired {
-            if !before.retired.contains_key(id) {
+            let is_history = is_new_node || Some(retirement.by.at_ms) < latest_reset;
+            if !before.retired.contains_key(id) && !is_history {
                 tracing::info!(
                     by = %retirement.by,
                     "operator command: node {id} is reset and gets a new id"
                 );
             }
         }
+
+        let latest_forget = before.latest_forget_ms();
         for (id, directive) in &self.words {
-            if !before.words.contains_key(id) {
+            let is_history = matches!(directive.said, DirectiveAction::Forgotten(_))
+                && (is_new_node || Some(directive.by.at_ms) < latest_forget);
+            if !before.words.contains_key(id) && !is_history {
                 directive.log();
             }
         }
+    }
 
-        *self != before
+    /// Returns the time of the latest `forget` command, by the clock of the node that received it.
+    pub(crate) fn latest_forget_ms(&self) -> Option<u64> {
+        self.words
+            .values()
+            .filter(|directive| matches!(directive.said, DirectiveAction::Forgotten(_)))
+            .map(|directive| directive.by.at_ms)
+            .max()
     }
 
     /// Returns what [`Self::merge`] would, without changing or logging anything.
@@ -146,7 +185,7 @@ impl ReplicatedState {
             }
         }
 
-        for (reporter, report) in &theirs.reports {
+        for (reporter, report) in theirs.server_reports() {
             let is_wanted =
                 self.wants_report(*reporter, report.number) && report.is_within_limits();
             if *reporter != me && report.cluster() == name && is_wanted {
@@ -173,8 +212,8 @@ impl ReplicatedState {
     /// size limit allows storing it.
     pub(crate) fn wants_report(&self, reporter: NodeId, number: u64) -> bool {
         match self.reports.get(&reporter) {
-            Some(known) => number > known.number,
-            None => self.reports.len() < MAX_REPORTS || self.is_founder_or_voter(reporter),
+            Some(known) => number > known.number && known.as_checkpoint(reporter).is_none(),
+            None => !self.is_full_of_reports() || self.is_founder_or_voter(reporter),
         }
     }
 
@@ -189,21 +228,69 @@ impl ReplicatedState {
         !self.words.contains_key(&id) && self.words.len() < MAX_DIRECTIVES
     }
 
-    /// Returns true if the node is an initial cluster member, or if an initial member has published it as a voter.
-    /// Entries from such nodes are stored even when the replicated state is full, so that other peers cannot crowd them
-    /// out.
+    /// Returns true if the node is an initial member, is trusted by a checkpoint, or is a voter in the list of such a
+    /// node. Its entries are stored even when the replicated state is full, so that other peers cannot crowd them out.
     fn is_founder_or_voter(&self, id: NodeId) -> bool {
-        let mut founders = self
-            .foundings
-            .values()
-            .flat_map(|certificate| certificate.ids());
-        founders.any(|founder| {
-            let list = self
-                .reports
-                .get(&founder)
-                .and_then(|report| report.group.as_ref());
-            founder == id || list.is_some_and(|list| list.has_voter(id))
+        let founders = self.foundings.values().flat_map(|it| it.ids());
+        let checkpointed = self.checkpoints().flat_map(|(_, list)| list.voter_ids());
+        founders.chain(checkpointed).any(|trusted| {
+            let list = self.group_of(trusted);
+            trusted == id || list.is_some_and(|list| list.has_voter(id))
         })
+    }
+
+    pub(crate) fn is_full_of_reports(&self) -> bool {
+        self.reports.len() >= MAX_REPORTS
+    }
+
+    /// Returns the limits of which at least three quarters are in use.
+    pub(crate) fn nearly_reached_limits(&self) -> impl Iterator<Item = Usage> {
+        let usage = |entries, used, limit| Usage {
+            entries,
+            used,
+            limit,
+        };
+        let all = [
+            usage(
+                "bootstraps and overrides",
+                self.foundings.len(),
+                MAX_INITIAL_CONFIGS,
+            ),
+            usage("server reports", self.reports.len(), MAX_REPORTS),
+            usage("reset node ids", self.retired.len(), MAX_RETIRED),
+            usage("operator directives", self.words.len(), MAX_DIRECTIVES),
+        ];
+        all.into_iter().filter(|it| 4 * it.used >= 3 * it.limit)
+    }
+
+    /// Returns the reports that agents have made, without the checkpoints that are stored among them.
+    pub(crate) fn server_reports(&self) -> impl Iterator<Item = (&NodeId, &Signed<Report>)> {
+        let reports = self.reports.iter();
+        reports.filter(|(signer, report)| report.as_checkpoint(**signer).is_none())
+    }
+
+    /// Returns the encoded checkpoints, each with the id under which it is stored.
+    pub(crate) fn checkpoints(&self) -> impl Iterator<Item = (NodeId, &GroupReport)> {
+        let reports = self.reports.iter();
+        reports.filter_map(|(signer, report)| Some((*signer, report.as_checkpoint(*signer)?)))
+    }
+
+    /// Returns true if this state has anything but checkpoints.
+    pub(crate) fn has_entries(&self) -> bool {
+        let others = self.foundings.len() + self.retired.len() + self.words.len();
+        others > 0 || self.server_reports().next().is_some()
+    }
+
+    pub(crate) fn report_id(&self, reporter: NodeId) -> EntryId {
+        EntryId::Report(reporter, self.last_report_number(reporter))
+    }
+
+    pub(crate) fn remove_all(&mut self, entries: &BTreeSet<EntryId>) {
+        let stays = |entry| !entries.contains(&entry);
+        self.reports
+            .retain(|id, report| stays(EntryId::Report(*id, report.number)));
+        self.retired.retain(|id, _| stays(EntryId::Retirement(*id)));
+        self.words.retain(|id, _| stays(EntryId::Directive(*id)));
     }
 
     fn replicated_reports(&self) -> impl Iterator<Item = (&NodeId, &Signed<Report>)> {
@@ -212,9 +299,13 @@ impl ReplicatedState {
             .filter(|(_, report)| report_fields::is_replicated(report))
     }
 
-    /// Returns a digest for detecting that two nodes' states differ, or `None` if the state is empty. Operator commands
-    /// are excluded if they apply only locally.
-    pub(crate) fn digest(&self, scope: DirectiveScope) -> Option<u64> {
+    /// Returns a digest for detecting that two nodes' states differ, or `None` if the state is empty. It leaves out the
+    /// `history`, the checkpoints, and operator commands if they apply only locally.
+    pub(crate) fn digest_without(
+        &self,
+        history: &BTreeSet<EntryId>,
+        scope: DirectiveScope,
+    ) -> Option<u64> {
         let mut hash = Sha256::new();
         let mut is_empty = true;
         let mut add = |tag: u8, bytes: &[u8]| {
@@ -227,16 +318,23 @@ impl ReplicatedState {
             add(0, id.as_bytes());
         }
         // A report is represented by its author and sequence number. One that this node keeps local is left out.
-        for (reporter, report) in self.replicated_reports() {
-            add(1, reporter.as_bytes());
-            add(2, &report.number.to_be_bytes());
+        for (reporter, report) in self.server_reports() {
+            let is_history = history.contains(&EntryId::Report(*reporter, report.number));
+            if report_fields::is_replicated(report) && !is_history {
+                add(1, reporter.as_bytes());
+                add(2, &report.number.to_be_bytes());
+            }
         }
         for id in self.retired.keys() {
-            add(3, id.as_bytes());
+            if !history.contains(&EntryId::Retirement(*id)) {
+                add(3, id.as_bytes());
+            }
         }
         if scope == DirectiveScope::Everywhere {
             for id in self.words.keys() {
-                add(4, id.as_bytes());
+                if !history.contains(&EntryId::Directive(*id)) {
+                    add(4, id.as_bytes());
+                }
             }
         }
 
@@ -327,12 +425,19 @@ impl<'b, C> Decode<'b, C> for ReplicatedState {
 }
 
 #[cfg(test)]
+impl ReplicatedState {
+    /// Returns the digest of a state that has no history.
+    pub(crate) fn digest(&self, scope: DirectiveScope) -> Option<u64> {
+        self.digest_without(&BTreeSet::new(), scope)
+    }
+}
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::bootstrap::{
-        Ballot, GroupReport, InitialConfig, ListIndex, Voter, VoterListGeneration,
+        Ballot, InitialConfig, ListIndex, Voter, VoterListGeneration,
         fixture::{certify, founder, id, key, name, signed},
-        operator::directive::DirectiveAction,
     };
 
     fn sample_certificate(round: u64) -> Certificate {
@@ -348,7 +453,7 @@ mod tests {
     }
 
     fn sample_directive(node: usize) -> Directive {
-        let seen = std::collections::BTreeSet::new();
+        let seen = BTreeSet::new();
         Directive {
             said: DirectiveAction::GoneId(id(9)),
             node: id(node),

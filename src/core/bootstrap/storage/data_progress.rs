@@ -5,7 +5,7 @@ use crate::bootstrap::{
     cluster::{Cluster, initial_config::ClusterId},
     decision::{data_identity, inputs::DecisionInputs, instruction::Decision, snapshot_restore},
     paxos::instance::PaxosInstance,
-    replicated::signed_server_report::ServerDataClaim,
+    replicated::{checkpoint::Checkpoint, signed_server_report::ServerDataClaim},
     server_report::ServerReport,
 };
 
@@ -147,6 +147,15 @@ fn record_start(
         let is_confirmed_restore = cluster
             .is_some_and(|cluster| snapshot_restore::is_confirmed(cluster, paxos.record(), inputs));
         if !is_recovering && !is_confirmed_restore {
+            // The evidence may be the report of an earlier agent, which could expire while this server waits.
+            if Checkpoint::of(paxos.replicated_state(), id).is_some()
+                && let Some(highest) = highest
+            {
+                let goes_back = false;
+                paxos.update_start_history(id, |history| {
+                    history.record_progress(&server.server_id, highest, goes_back)
+                });
+            }
             return false;
         }
     }

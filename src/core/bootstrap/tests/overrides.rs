@@ -489,3 +489,57 @@ fn override_supersedes_named_and_unestablished_clusters() {
         );
     }
 }
+
+#[test]
+fn later_host_without_a_key_follows_the_override_that_its_peers_announce() {
+    let lost = initial_config_of(4..7, 1);
+    let (mut later_host, replacement) = keyless_host_that_hears_of_override(&lost);
+    let mut view = view_with_peers(2);
+    view.nodes.get_mut(&id(1)).unwrap().cluster_id = Some(replacement);
+
+    later_host.set_peer_view(view);
+
+    assert_eq!(later_host.decision(), "join");
+    assert_eq!(later_host.machine.cluster().unwrap().id, replacement);
+    assert_eq!(later_host.machine.remarks(), []);
+}
+
+#[test]
+fn later_host_without_a_key_reports_a_conflict_while_the_overridden_cluster_has_a_member() {
+    let running = initial_config_of(2..5, 1);
+    let (mut later_host, replacement) = keyless_host_that_hears_of_override(&running);
+    let mut view = view_with_peers(2);
+    view.nodes.get_mut(&id(1)).unwrap().cluster_id = Some(replacement);
+    view.nodes.get_mut(&id(2)).unwrap().cluster_id = Some(running.id());
+
+    later_host.set_peer_view(view);
+
+    assert_eq!(later_host.decision(), "conflict");
+}
+
+/// Returns a host that knows the cluster `replaced` and server 1's override of it, with the id of the new cluster.
+fn keyless_host_that_hears_of_override(replaced: &InitialConfig) -> (Host, ClusterId) {
+    let operator = Override {
+        overrides: [replaced.id()].into(),
+        ..Override::default()
+    };
+    let ballot = Ballot {
+        round: 5,
+        node: id(1),
+    };
+    let replacement = InitialConfig::new(&name(), ballot, vec![founder(1)], Some(operator));
+    let consent = Report {
+        number: 1,
+        consents: [(replacement.id(), OverrideReply::Accepted)].into(),
+        ..Report::default()
+    };
+
+    let keyless = Config {
+        words: DirectiveScope::Here,
+        ..config(3)
+    };
+    let mut host = Host::with_initial_config(keyless, replaced);
+    host.receive(1, config_push(&replacement));
+    host.receive(1, report_push(1, consent));
+    (host, replacement.id())
+}

@@ -76,6 +76,18 @@ impl WaitCause {
         degrades: true,
         sentence: "an outage hides part of a provider's list, so the servers cannot be counted",
     };
+    pub(crate) const REMOVAL_UNVERIFIED: Self = Self {
+        code: "removal_unverified",
+        degrades: true,
+        sentence: "this server may have been removed long ago: most voters that it knows are gone, and other hosts report \
+                   the voters {}",
+    };
+    /// Only a warning, and never a reason to wait.
+    pub(crate) const STATE_LIMIT: Self = Self {
+        code: "state_limit",
+        degrades: false,
+        sentence: "the agents' replicated state is close to a limit, with {}",
+    };
     /// The state is a copy of another node's.
     pub const STATE_COPIED: Self = Self {
         code: "state_copied",
@@ -131,6 +143,8 @@ impl WaitCause {
         Self::CLUSTER_EXISTS,
         Self::RECOVERING,
         Self::CLUSTER_REPLACED,
+        Self::REMOVAL_UNVERIFIED,
+        Self::STATE_LIMIT,
     ];
 
     /// Returns true if `code` is the cause of an agent that stays away from its cluster because it may be a copy.

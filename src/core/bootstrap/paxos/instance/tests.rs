@@ -173,8 +173,8 @@ fn ignores_promise_from_outside_electorate() {
 }
 
 #[test]
-fn directive_gets_next_sequence_number_and_full_causal_history() {
-    let action = |server| DirectiveAction::GoneId(id(server));
+fn directive_gets_next_sequence_number_and_causal_history_if_it_is_about_clusters() {
+    let action = |cluster| DirectiveAction::Over([cluster; 16].into());
     let mut record =
         BootstrapRecord::blank(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere);
     let other = Directive {
@@ -186,9 +186,11 @@ fn directive_gets_next_sequence_number_and_full_causal_history() {
     };
     record.knowledge.words.insert(other.id(), signed(1, other));
     let mut paxos = PaxosInstance::new(record);
-    for gone in [6, 7] {
-        paxos.issue_directive(action(gone), Author::default());
-    }
+
+    paxos.issue_directive(action(6), Author::default());
+    paxos.issue_directive(DirectiveAction::GoneId(id(8)), Author::default());
+    paxos.issue_directive(action(7), Author::default());
+
     let own = paxos
         .replicated_state()
         .words
@@ -198,7 +200,7 @@ fn directive_gets_next_sequence_number_and_full_causal_history() {
         .map(|directive| (directive.number, directive.seen.len()))
         .collect();
     own.sort_unstable();
-    assert_eq!(own, [(1, 1), (2, 2)]);
+    assert_eq!(own, [(1, 1), (2, 0), (3, 2)]);
 }
 
 /// Peers can hold a newer report than the node itself if its state was restored from a backup or its last write was

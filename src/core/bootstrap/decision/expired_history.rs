@@ -1,0 +1,153 @@
+//! Keeps a server from starting on its old data if it returns after the reports about it have expired.
+//!
+//! Most such agents remember that they were voters, and learn from the current list that they were removed. The rules here
+//! are for an agent that cannot verify that list, and for one that has lost that memory.
+
+use std::collections::BTreeSet;
+
+use super::{
+    inputs::DecisionInputs,
+    reason::{Reason, list_format::DisplayList, wait_cause::WaitCause},
+};
+use crate::{
+    bootstrap::{
+        cluster::{Cluster, initial_config::ClusterId},
+        replicated::{
+            checkpoint::Checkpoint,
+            signed_server_report::{GroupReport, ListVersion},
+        },
+        storage::record::BootstrapRecord,
+    },
+    node::NodeId,
+};
+
+/// The voters in the latest list that this node can verify, or else the initial members.
+#[derive(Debug)]
+pub(crate) struct KnownVoters {
+    /// The agents as they are listed, and not those that claim to have taken over their servers.
+    pub(crate) ids: BTreeSet<NodeId>,
+    pub(crate) has_live_majority: bool,
+    version: ListVersion,
+}
+
+impl KnownVoters {
+    pub(crate) fn of(record: &BootstrapRecord, inputs: &DecisionInputs, id: ClusterId) -> Self {
+        let is_alive = |id| inputs.is_alive(id);
+        let authority = record.authority();
+        let founding = authority.initial_config(id);
+        let selection = authority.select_voter_list(id, founding.as_deref(), &is_alive);
+        let list = selection.list.map(|list| list.group);
+
+        let ids: BTreeSet<NodeId> = match list {
+            Some(list) => list.voter_ids().collect(),
+            None => founding.iter().flat_map(|it| it.ids()).collect(),
+        };
+        let alive = ids.iter().filter(|id| is_alive(**id)).count();
+        Self {
+            has_live_majority: alive > ids.len() / 2,
+            version: list.map(GroupReport::version).unwrap_or_default(),
+            ids,
+        }
+    }
+}
+
+/// Returns the reason to wait for a voter that a later list omits, if this node cannot verify that list and most of its
+/// fellow voters are gone. The reports that led from its list to the later one may have expired.
+pub(crate) fn unverified_removal(
+    cluster: &Cluster,
+    record: &BootstrapRecord,
+    inputs: &DecisionInputs,
+) -> Option<Reason> {
+    let me = inputs.own_entry();
+    if !cluster.has_voter(me.id) {
+        return None;
+    }
+
+    let state = &record.knowledge;
+    let latest = state
+        .server_reports()
+        .filter(|(reporter, _)| !state.is_gone(**reporter))
+        .filter_map(|(_, report)| report.group.as_ref())
+        .filter(|list| list.cluster_id == cluster.id && !list.voters.is_empty())
+        .max_by_key(|list| list.version())?;
+
+    let authority = record.authority();
+    let agent_of = |voter| authority.current_agent_of(voter, cluster.id, &|id| inputs.is_alive(id));
+    let is_listed = latest.voters.iter().any(|it| it.is(me.id, &me.endpoints))
+        || latest.voter_ids().any(|voter| agent_of(voter) == me.id);
+    if is_listed {
+        return None;
+    }
+
+    let known = KnownVoters::of(record, inputs, cluster.id);
+    if known.has_live_majority || known.version >= latest.version() {
+        return None;
+    }
+
+    let details = DisplayList(latest.voters.clone()).to_string();
+    let remedy = "if those are the voters now, move the server's data aside, and run \
+                  `chronik-agent bootstrap reset --i-will-lose-data` on this host; otherwise start \
+                  the other voters' agents";
+    Some(WaitCause::REMOVAL_UNVERIFIED.reason(&details, remedy))
+}
+
+/// The check, once for each start of the agent, that the local server has not missed a part of the history that has expired.
+///
+/// A host that was reverted to a snapshot from before its promotion, or whose agent has lost its state, does not know that
+/// it was a voter. Once the peers have forgotten that too, its data has to count as a former voter's.
+#[derive(Debug, Clone)]
+pub(crate) struct AbsenceCheck {
+    /// The list that this node knew when it started. `None` once the check has ended.
+    known_at_start: Option<ListVersion>,
+}
+
+impl AbsenceCheck {
+    pub(crate) fn new(record: &BootstrapRecord, inputs: &DecisionInputs) -> Self {
+        let known = record
+            .started_cluster()
+            .map(|id| KnownVoters::of(record, inputs, id).version);
+        Self {
+            known_at_start: Some(known.unwrap_or_default()),
+        }
+    }
+
+    /// Returns true, at most once, if the local data may be that of a former voter whose reports have expired.
+    /// `is_guarded` is true while the rollback guard waits for the voters' answers.
+    pub(crate) fn advance(
+        &mut self,
+        cluster: &Cluster,
+        record: &BootstrapRecord,
+        inputs: &DecisionInputs,
+        is_guarded: bool,
+    ) -> bool {
+        if inputs.server_is_empty() {
+            self.known_at_start = None;
+        }
+        let Some(known_at_start) = self.known_at_start else {
+            return false;
+        };
+        // Without a progress counter, the expired report would not have shown a rollback either.
+        let history = record.start_history(cluster.id);
+        let Some(last_start) = history.and_then(|history| history.last_start.as_ref()) else {
+            return false;
+        };
+
+        let state = &record.knowledge;
+        let checkpoint = Checkpoint::of(state, cluster.id).unwrap_or_default();
+        let has_missed_history = known_at_start < checkpoint.expired_through;
+        // The report of an earlier agent can still show that this server has never voted.
+        let is_known_non_voter = state.server_reports().any(|(reporter, report)| {
+            let server_id = report.holds.as_ref().map(|claim| &claim.server_id);
+            *reporter != record.node_id()
+                && server_id == Some(&last_start.server_id)
+                && !checkpoint.trusted.contains(reporter)
+        });
+        let may_have_voted = has_missed_history && !is_known_non_voter;
+
+        let has_heard_voters = !is_guarded && !cluster.voters.is_empty();
+        if may_have_voted || has_heard_voters {
+            self.known_at_start = None;
+        }
+        may_have_voted
+    }
+}

@@ -1,0 +1,90 @@
+//! Decides what this node believes of a peer's history: its checkpoints, and its reports of departed nodes.
+
+use crate::{
+    bootstrap::{
+        cluster::{Cluster, initial_config::ClusterId},
+        decision::{expired_history::KnownVoters, inputs::DecisionInputs},
+        paxos::instance::PaxosInstance,
+        replicated::{
+            checkpoint::Checkpoint,
+            state::{DirectiveScope, MAX_INITIAL_CONFIGS, ReplicatedState},
+        },
+        storage::record::BootstrapRecord,
+    },
+    node::NodeId,
+};
+
+/// Adds the checkpoints in `theirs`, the state of the peer `from`, to this node's own. Merge the rest of that state first.
+pub(crate) fn adopt_checkpoints(
+    paxos: &mut PaxosInstance,
+    inputs: &DecisionInputs,
+    from: NodeId,
+    theirs: &ReplicatedState,
+) {
+    for (signer, list) in theirs.checkpoints() {
+        let record = paxos.record();
+        let cluster_id = list.cluster_id;
+        if !theirs.reports[&signer].is_within_limits() {
+            continue;
+        }
+        let Some(checkpoint) = merged_checkpoint(&record.knowledge, theirs, cluster_id) else {
+            continue;
+        };
+        if !believes_checkpoint(record, inputs, from, cluster_id) {
+            continue;
+        }
+
+        let mut next = record.knowledge.clone();
+        checkpoint.store(&mut next, &inputs.config().cluster_name, cluster_id);
+        paxos.replace_replicated_state(next);
+    }
+}
+
+/// Returns true if the lists that `from` has from departed nodes must be ignored, because the voters know better.
+///
+/// A host that was away for long may bring back a list whose withdrawal has expired, such as that of a cancelled recovery.
+pub(crate) fn may_be_outdated(
+    record: &BootstrapRecord,
+    inputs: &DecisionInputs,
+    from: NodeId,
+    cluster: &Cluster,
+) -> bool {
+    !cluster.has_voter(from)
+        && Checkpoint::of(&record.knowledge, cluster.id).is_some()
+        && KnownVoters::of(record, inputs, cluster.id).has_live_majority
+}
+
+/// Returns the union of both states' checkpoints for a cluster, or `None` if `ours` has no use or no room for it.
+fn merged_checkpoint(
+    ours: &ReplicatedState,
+    theirs: &ReplicatedState,
+    cluster_id: ClusterId,
+) -> Option<Checkpoint> {
+    let mut merged = Checkpoint::of(theirs, cluster_id)?;
+    let Some(own) = Checkpoint::of(ours, cluster_id) else {
+        let has_room = ours.checkpoints().count() < MAX_INITIAL_CONFIGS;
+        return (has_room && ours.has_report_about(cluster_id)).then_some(merged);
+    };
+
+    merged.trusted.extend(own.trusted);
+    merged.expired_through = merged.expired_through.max(own.expired_through);
+    Some(merged)
+}
+
+/// Returns true if `from` is a voter, or if the voters that this node knows cannot be asked.
+///
+/// Without a gossip key, any host could send a checkpoint during an outage, so a voter requires both.
+fn believes_checkpoint(
+    record: &BootstrapRecord,
+    inputs: &DecisionInputs,
+    from: NodeId,
+    cluster_id: ClusterId,
+) -> bool {
+    let voters = KnownVoters::of(record, inputs, cluster_id);
+    let is_from_voter = voters.ids.contains(&from);
+
+    if record.words == DirectiveScope::Here && voters.ids.contains(&record.node_id()) {
+        return is_from_voter && !voters.has_live_majority;
+    }
+    is_from_voter || !voters.has_live_majority
+}

@@ -1,0 +1,283 @@
+//! Tests what expires, what stays, and what agents make of each other's history.
+
+use super::{
+    commands::KEPT_COMMANDS,
+    fixture::{Agent, CLUSTER, Deployment, Stage, Turnover, empty_server, server_with_data},
+    *,
+};
+use crate::{
+    bootstrap::{
+        Author, Decision, Directive, DirectiveAction, LastNodeGeneration, NodeTombstone, Report,
+        Retirement,
+        fixture::{founder, id, name, signed},
+    },
+    node::Epoch,
+};
+
+const WITH_KEY: DirectiveScope = DirectiveScope::Everywhere;
+const WITHOUT_KEY: DirectiveScope = DirectiveScope::Here;
+/// A host that never becomes a voter.
+const OUTSIDER: usize = 250;
+/// The reports of three initial members and three voters, the history, and the checkpoint.
+const REPORTS_OF_OLD_CLUSTER: usize = 3 + 3 + KEPT_REPORTS + 1;
+
+#[test]
+fn newcomer_learns_the_voters_from_a_state_of_fixed_size() {
+    for scope in [WITH_KEY, WITHOUT_KEY] {
+        let deployment = deployment_after(25, scope);
+        let mut newcomer = Agent::new(OUTSIDER, scope);
+
+        deployment.inform(&mut newcomer);
+
+        assert_eq!(newcomer.voters(), [25, 26, 27]);
+        assert_eq!(newcomer.state().reports.len(), REPORTS_OF_OLD_CLUSTER);
+        assert_eq!(
+            newcomer.machine.knowledge(),
+            deployment.agents[0].machine.knowledge()
+        );
+    }
+}
+
+#[test]
+fn young_cluster_has_the_digest_of_earlier_releases() {
+    let deployment = deployment_after(5, WITH_KEY);
+    let voter = &deployment.agents[0];
+
+    assert_eq!(voter.state().checkpoints().count(), 0);
+    assert_eq!(voter.machine.knowledge(), voter.state().digest(WITH_KEY));
+}
+
+#[test]
+fn full_state_shrinks_when_it_is_opened_and_stays_small_when_it_is_sent_again() {
+    let full = full_state_of_earlier_release();
+    let mut record = Agent::new(255, WITH_KEY).record().clone();
+    record.knowledge = full.clone();
+
+    let mut upgraded = Agent::restart(255, WITH_KEY, record);
+    upgraded.see(&[253, 254]);
+    let shrunk = upgraded.state().clone();
+    let verified = upgraded.pull(254, &full);
+
+    assert_eq!(upgraded.voters(), [253, 254, 255]);
+    assert_eq!(shrunk.reports.len(), REPORTS_OF_OLD_CLUSTER);
+    assert_eq!(shrunk.words.len(), KEPT_COMMANDS);
+    assert_eq!(shrunk.retired.len(), KEPT_COMMANDS);
+    assert_eq!(verified, ReplicatedState::default());
+    assert_eq!(*upgraded.state(), shrunk);
+}
+
+#[test]
+fn newcomer_gets_through_a_full_state_despite_the_signature_budget() {
+    let mut full = full_state_of_earlier_release();
+    full.reports.remove(&id(OUTSIDER));
+    let mut newcomer = Agent::new(OUTSIDER, WITH_KEY);
+    newcomer.see(&[253, 254, 255]);
+
+    for _ in 0..20 {
+        newcomer.pull(254, &full);
+    }
+    let verified = newcomer.pull(254, &full);
+
+    assert_eq!(newcomer.voters(), [253, 254, 255]);
+    assert_eq!(newcomer.state().words.len(), KEPT_COMMANDS);
+    assert_eq!(verified, ReplicatedState::default());
+}
+
+#[test]
+fn non_voter_that_misses_a_few_replacements_starts_again() {
+    let mut deployment = deployment_after(22, WITH_KEY);
+    let mut replica = Agent::new(OUTSIDER, WITH_KEY);
+    replica.attest(empty_server(OUTSIDER));
+    deployment.inform(&mut replica);
+    replica.attest(server_with_data(OUTSIDER, Some(1)));
+
+    deployment.replace_voters(6);
+    let mut replica = Agent::restart(OUTSIDER, WITH_KEY, replica.record().clone());
+    replica.attest(server_with_data(OUTSIDER, Some(1)));
+    deployment.inform(&mut replica);
+
+    assert!(matches!(replica.machine.decision(), Decision::Join(_)));
+}
+
+#[test]
+fn voter_of_an_old_cluster_resumes_alone() {
+    let deployment = deployment_after(22, WITHOUT_KEY);
+    let voter = &deployment.agents[0];
+
+    let mut restarted = Agent::restart(voter.host, WITHOUT_KEY, voter.record().clone());
+    restarted.attest(server_with_data(voter.host, None));
+
+    assert!(matches!(restarted.machine.decision(), Decision::Resume(_)));
+}
+
+#[test]
+fn voter_without_a_key_ignores_the_checkpoint_of_a_stranger_even_when_alone() {
+    let mut deployment = deployment_after(0, WITHOUT_KEY);
+    let mut stranger = Agent::new(OUTSIDER, WITHOUT_KEY);
+    deployment.inform(&mut stranger);
+    stranger.report_voters(99, &[OUTSIDER]);
+    let mut forged = stranger.state().clone();
+    let checkpoint = Checkpoint {
+        trusted: [id(OUTSIDER)].into(),
+        ..Checkpoint::default()
+    };
+    checkpoint.store(&mut forged, &name(), CLUSTER.id());
+
+    let voter = &mut deployment.agents[0];
+    voter.see(&[OUTSIDER]);
+    voter.pull(OUTSIDER, &forged);
+
+    assert_eq!(voter.voters(), [0, 1, 2]);
+}
+
+#[test]
+fn returning_host_does_not_bring_back_a_cancelled_recovery() {
+    let mut deployment = deployment_after(2, WITH_KEY);
+    let recovering = &mut deployment.agents[1];
+    recovering
+        .machine
+        .recover(CLUSTER.id(), recovering.now)
+        .unwrap();
+    let seen_during_recovery = recovering.state().clone();
+    recovering
+        .machine
+        .cancel_recovery("a test", recovering.now)
+        .unwrap();
+    deployment.replace_voters(22);
+
+    let voter = &mut deployment.agents[0];
+    voter.pull(OUTSIDER, &seen_during_recovery);
+
+    assert_eq!(voter.voters(), [24, 25, 26]);
+}
+
+#[test]
+fn highest_member_number_outlives_its_member() {
+    let mut deployment = deployment_after(3, WITH_KEY);
+    deployment.agents[0].report_voters(5, &[3, 4, OUTSIDER]);
+    deployment.sync();
+
+    deployment.replace_voters(22);
+
+    assert_eq!(deployment.agents[2].machine.number_on_disk(), Some(251));
+}
+
+#[test]
+fn forgotten_author_of_a_wrong_list_stays_forgotten() {
+    let mut deployment = deployment_after(3, WITH_KEY);
+    deployment.agents[0].report_voters(1_000, &[3, 4]);
+    deployment.sync();
+    let voter = &mut deployment.agents[1];
+    voter.see(&[5]);
+
+    forget(voter, 3);
+    for visitor in 100..200 {
+        forget(voter, visitor);
+    }
+
+    assert_eq!(voter.voters(), [3, 4, 5]);
+    assert_eq!(voter.state().words.len(), KEPT_COMMANDS + 1);
+    assert!(voter.state().is_forgotten(id(199)));
+}
+
+#[test]
+fn limit_is_announced_before_it_is_reached() {
+    let deployment = deployment_after(0, WITH_KEY);
+    let mut record = deployment.agents[0].record().clone();
+    for number in 0..768_u64 {
+        let abandoned = u128::from(number).to_be_bytes().into();
+        add_directive(
+            &mut record.knowledge,
+            number,
+            DirectiveAction::Over(abandoned),
+        );
+    }
+
+    let agent = Agent::restart(0, WITH_KEY, record);
+
+    let warning = agent.machine.remarks().last().unwrap();
+    assert_eq!(warning.cause(), "state_limit");
+    assert!(
+        warning
+            .sentence()
+            .ends_with("768 of 1024 operator directives")
+    );
+}
+
+fn deployment_after(replacements: usize, scope: DirectiveScope) -> Deployment {
+    let mut deployment = Deployment::start(scope, Turnover::Everyone);
+    deployment.replace_voters(replacements);
+    deployment
+}
+
+fn forget(agent: &mut Agent, host: usize) {
+    let last = LastNodeGeneration {
+        epoch: Epoch(1),
+        bump: 0,
+        addr: founder(host).addr,
+    };
+    agent
+        .machine
+        .forget(id(host), Some(last), Author::default(), agent.now)
+        .unwrap();
+    agent.save();
+}
+
+/// Returns a state at the limits on reports and directives, in which each of 256 hosts has listed its two successors.
+fn full_state_of_earlier_release() -> ReplicatedState {
+    let deployment = deployment_after(1, WITH_KEY);
+    let mut state = deployment.snapshots[&(0, Stage::BeforeRemoval)]
+        .knowledge
+        .clone();
+    let first_list = state.group_of(id(0)).unwrap().clone();
+
+    for host in 0..256 {
+        let oldest_voter = host.min(253);
+        let mut list = first_list.clone();
+        list.index.value = oldest_voter as u64;
+        for (offset, voter) in list.voters.iter_mut().enumerate() {
+            voter.id = Some(id(oldest_voter + offset));
+        }
+        let report = Report {
+            number: 1,
+            group: Some(list),
+            ..Report::default()
+        };
+        state.reports.insert(id(host), signed(host, report));
+    }
+
+    for host in 10..110 {
+        let retirement = Retirement {
+            id: id(host),
+            by: Author::default(),
+        };
+        state.retired.insert(id(host), signed(host, retirement));
+    }
+
+    for number in 1..=1_024_u64 {
+        let visitor = u128::from(number).to_be_bytes();
+        let visitor = *uuid::Builder::from_custom_bytes(visitor).as_uuid();
+        let tombstone = NodeTombstone {
+            id: visitor.try_into().unwrap(),
+            last: None,
+            report: 0,
+            counts: false,
+        };
+        add_directive(&mut state, number, DirectiveAction::Forgotten(tombstone));
+    }
+    state
+}
+
+fn add_directive(state: &mut ReplicatedState, number: u64, action: DirectiveAction) {
+    let directive = Directive {
+        said: action,
+        node: id(0),
+        number,
+        seen: BTreeSet::new(),
+        by: Author {
+            by: None,
+            at_ms: number,
+        },
+    };
+    state.words.insert(directive.id(), signed(0, directive));
+}
