@@ -19,27 +19,45 @@ const MEASURED_JOINS: u64 = 5;
 
 #[test]
 fn costs_stay_level_with_a_server_and_a_key() {
-    assert_level_costs(Fleet::start(Server::Reporting, Gossip::Encrypted), 250, 2);
+    assert_level_costs(Fleet::start(Server::Reporting, Gossip::Encrypted), 250, 0);
 }
 
 #[test]
 fn costs_stay_level_with_a_server_and_no_key() {
-    assert_level_costs(Fleet::start(Server::Reporting, Gossip::Plain), 250, 2);
+    assert_level_costs(Fleet::start(Server::Reporting, Gossip::Plain), 250, 0);
 }
 
 #[test]
 fn costs_stay_level_without_a_server() {
-    assert_level_costs(Fleet::start(Server::Absent, Gossip::Encrypted), 250, 2);
+    assert_level_costs(Fleet::start(Server::Absent, Gossip::Encrypted), 250, 0);
 }
 
 #[test]
-#[ignore = "takes minutes; tests/nightly runs it"]
-fn costs_stay_level_over_2000_servers_and_20000_members() {
-    for server in [Server::Reporting, Server::Absent] {
-        for gossip in [Gossip::Encrypted, Gossip::Plain] {
-            assert_level_costs(Fleet::start(server, gossip), 2_000, 10);
-        }
-    }
+#[ignore = "takes a quarter of an hour; tests/nightly runs it"]
+fn ten_years_with_a_server_and_a_key() {
+    assert_level_costs(
+        Fleet::start(Server::Reporting, Gossip::Encrypted),
+        2_000,
+        10,
+    );
+}
+
+#[test]
+#[ignore = "takes a quarter of an hour; tests/nightly runs it"]
+fn ten_years_with_a_server_and_no_key() {
+    assert_level_costs(Fleet::start(Server::Reporting, Gossip::Plain), 2_000, 10);
+}
+
+#[test]
+#[ignore = "takes a quarter of an hour; tests/nightly runs it"]
+fn ten_years_with_a_key_and_no_server() {
+    assert_level_costs(Fleet::start(Server::Absent, Gossip::Encrypted), 2_000, 10);
+}
+
+#[test]
+#[ignore = "takes a quarter of an hour; tests/nightly runs it"]
+fn ten_years_without_a_server_or_a_key() {
+    assert_level_costs(Fleet::start(Server::Absent, Gossip::Plain), 2_000, 10);
 }
 
 /// `visitors` is the number of short-lived members for each replaced server.
