@@ -764,7 +764,9 @@ impl Bootstrap {
         {
             self.paxos.issue_directive(action, by);
         }
-        if let Some(state) = self.expiry.expire(self.paxos.record(), &self.inputs, now) {
+        if self.inputs.blocking_fault().is_none()
+            && let Some(state) = self.expiry.expire(self.paxos.record(), &self.inputs, now)
+        {
             self.paxos.replace_replicated_state(state);
         }
 

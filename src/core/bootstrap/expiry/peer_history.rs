@@ -73,7 +73,7 @@ fn merged_checkpoint(
 
 /// Returns true if `from` is a voter, or if the voters that this node knows cannot be asked.
 ///
-/// Without a gossip key, any host could send a checkpoint during an outage, so a voter requires both.
+/// Without a gossip key, any host could send a checkpoint during an outage, so a voter believes only other voters.
 fn believes_checkpoint(
     record: &BootstrapRecord,
     inputs: &DecisionInputs,
@@ -84,7 +84,7 @@ fn believes_checkpoint(
     let is_from_voter = voters.ids.contains(&from);
 
     if record.words == DirectiveScope::Here && voters.ids.contains(&record.node_id()) {
-        return is_from_voter && !voters.has_live_majority;
+        return is_from_voter;
     }
     is_from_voter || !voters.has_live_majority
 }

@@ -131,6 +131,30 @@ fn voter_without_a_key_ignores_the_checkpoint_of_a_stranger_even_when_alone() {
 }
 
 #[test]
+fn voter_without_a_key_learns_of_its_removal_from_a_former_voter_that_still_runs() {
+    let deployment = deployment_after(30, WITHOUT_KEY);
+    let before_removal = deployment.snapshots[&(6, Stage::BeforeRemoval)].clone();
+    let mut returning = Agent::restart(6, WITHOUT_KEY, before_removal);
+    let former_voter = 7;
+    returning.see(&[former_voter]);
+
+    returning.pull(former_voter, deployment.agents[0].state());
+
+    assert_eq!(returning.voters(), [30, 31, 32]);
+}
+
+#[test]
+fn stored_checkpoint_still_leads_to_the_voters() {
+    let record = serde_json::from_str(include_str!("golden/checkpoint-1.json")).unwrap();
+
+    let agent = Agent::restart(25, WITHOUT_KEY, record);
+
+    let checkpoint = Checkpoint::of(agent.state(), CLUSTER.id()).unwrap();
+    assert_eq!(agent.voters(), [25, 26, 27]);
+    assert_eq!(checkpoint.expired_through.index.value, 11);
+}
+
+#[test]
 fn returning_host_does_not_bring_back_a_cancelled_recovery() {
     let mut deployment = deployment_after(2, WITH_KEY);
     let recovering = &mut deployment.agents[1];
