@@ -55,7 +55,7 @@ pub use crate::compat::config::*;
 /// The config file of the systemd unit.
 pub(crate) const SYSTEM_FILE: &str = "/etc/chronik-agent.toml";
 
-/// Maximum total duration of a graceful shutdown.
+/// Maximum total duration of a graceful shutdown, after any handover of a vote under `--replace-voters`.
 pub const LEAVE_WITHIN: Duration = Duration::from_secs(3);
 
 /// The agent's complete, validated configuration.

@@ -8,7 +8,7 @@ mod pod_watch;
 mod statefulset;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     num::NonZeroU16,
     path::PathBuf,
@@ -25,7 +25,7 @@ use self::{
     pod_watch::{PodQuery, PodWatch},
 };
 use crate::{
-    discover::{Cadence, Discover, DiscoverError, Seeds},
+    discover::{Cadence, Discover, DiscoverError, Presence, Seeds},
     expand_path::expand_path,
     registration::{Registration, Source},
     spec::{
@@ -142,12 +142,40 @@ impl Discover for Provider {
         CADENCE
     }
 
+    /// Any UID that the namespace lacks is gone, even one from another cluster. That is too weak for
+    /// [`Discover::confirms_termination`].
+    async fn presence(&self, ids: &[String]) -> Result<BTreeMap<String, Presence>, DiscoverError> {
+        let selected = Box::pin(self.spec.query.list()).await?;
+        let all_uids = Box::pin(self.spec.query.all_uids()).await?;
+
+        let found = ids
+            .iter()
+            .map(|uid| (uid.clone(), presence(uid, &selected, &all_uids)));
+        Ok(found.collect())
+    }
+
     async fn inventory(&self) -> Result<Seeds, DiscoverError> {
         let pods = Box::pin(self.spec.query.list()).await?;
         Ok(Seeds {
             warnings: pending(&pods),
             ..seeds(&pods, self.spec.host_network, self.port)
         })
+    }
+}
+
+/// Says whether the pod `uid` can run again. One of a StatefulSet with volumes can, under another UID.
+fn presence(uid: &str, selected: &BTreeMap<String, Pod>, all_uids: &BTreeSet<String>) -> Presence {
+    if selected.values().any(|pod| pod.is_stateful) {
+        return Presence::Exists;
+    }
+
+    let has_ended = selected
+        .values()
+        .any(|pod| pod.instance.id == uid && pod.has_ended());
+    if has_ended || !all_uids.contains(uid) {
+        Presence::Gone
+    } else {
+        Presence::Exists
     }
 }
 
@@ -216,6 +244,40 @@ mod tests {
         assert_eq!(found.instances[&found.addrs[0]].zone.as_deref(), Some("a"));
         assert_eq!(shown(&seeds(&pods, true, 1)), ["10.0.0.1:1"]);
         assert_eq!(pending(&pods), ["the pod pod-2 has no address yet"]);
+    }
+
+    fn only_pod(pod: serde_json::Value) -> BTreeMap<String, Pod> {
+        let object: DynamicObject = serde_json::from_value(pod).unwrap();
+        [("pod".to_owned(), Pod::from(&object))].into()
+    }
+
+    #[test]
+    fn pod_is_gone_once_it_is_deleted_or_has_ended() {
+        let selected =
+            only_pod(json!({"metadata": {"uid": "evicted"}, "status": {"phase": "Failed"}}));
+        let all_uids = ["evicted", "relabelled"].map(str::to_owned).into();
+
+        assert_eq!(presence("deleted", &selected, &all_uids), Presence::Gone);
+        assert_eq!(presence("evicted", &selected, &all_uids), Presence::Gone);
+        assert_eq!(
+            presence("relabelled", &selected, &all_uids),
+            Presence::Exists
+        );
+    }
+
+    #[test]
+    fn pod_of_a_statefulset_with_volumes_may_return() {
+        let owner =
+            json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "a", "uid": "a"});
+        let selected = only_pod(json!({
+            "metadata": {"uid": "survivor", "ownerReferences": [owner]},
+            "spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "state"}}]},
+        }));
+
+        assert_eq!(
+            presence("deleted", &selected, &BTreeSet::new()),
+            Presence::Exists
+        );
     }
 
     #[test]

@@ -18,6 +18,7 @@ use chronik_core::{
     machine::Machine,
     membership::{ReservedTag, datacenter},
     signing::NodeKey,
+    succession::HANDOVER_TIMEOUT,
     wire::{KeyChange, Keyring, MAX_DATAGRAM},
 };
 use tokio::{net::TcpStream, sync::mpsc, task::JoinSet};
@@ -108,6 +109,8 @@ pub(super) struct EventLoopOutputs {
 /// The progress of a graceful leave.
 #[derive(Debug, Default)]
 struct LeaveProgress {
+    /// Deadline for handing this node's vote over; set while the leave waits for that.
+    handover_deadline: Option<Instant>,
     /// Deadline for announcing the leave; set once the agent starts leaving.
     deadline: Option<Instant>,
     /// True once the leave has been announced or its deadline has passed.
@@ -119,7 +122,7 @@ struct LeaveProgress {
 impl LeaveProgress {
     /// Makes the leave that is about to begin end in a restart. A leave that has already begun keeps its outcome.
     fn request_restart(&mut self) {
-        if self.deadline.is_none() {
+        if self.deadline.is_none() && self.handover_deadline.is_none() {
             self.is_moving = true;
         }
     }
@@ -394,6 +397,7 @@ impl EventLoop {
 
         // This passes events between gossip and bootstrap, queues their messages, and refreshes the cached views.
         self.machine.finish_input(now);
+        self.leave_after_handover(now);
     }
 
     /// Returns the earliest time at which anything is due.
@@ -410,6 +414,7 @@ impl EventLoop {
         let deadlines = [
             self.machine.poll_timeout(),
             self.persister.retry_deadline(),
+            self.leaving.handover_deadline,
             self.leaving.deadline,
             dial_backlog,
             port_check,
@@ -426,7 +431,7 @@ impl EventLoop {
             WakeReason::Stop => {
                 // A stop signal overrides a move that is in progress, so that the agent exits instead of restarting.
                 self.leaving.is_moving = false;
-                self.leave(now);
+                self.stop(now);
             }
             WakeReason::Refresh => self.publisher.refresh(now),
             WakeReason::Command(command) => self.handle_command(command, now),
@@ -682,7 +687,38 @@ impl EventLoop {
         }
     }
 
+    /// Leaves the cluster, but first hands this node's vote over if a host is waiting for one.
+    fn stop(&mut self, now: Instant) {
+        if self.leaving.deadline.is_some() || self.leaving.handover_deadline.is_some() {
+            return;
+        }
+        if !self.machine.can_hand_over() {
+            return self.leave(now);
+        }
+
+        tracing::info!("handing this agent's vote over before it leaves");
+        self.leaving.handover_deadline = Some(now + HANDOVER_TIMEOUT);
+        self.machine.begin_handover();
+    }
+
+    /// Begins the leave once the handover has succeeded, has become impossible or has timed out.
+    fn leave_after_handover(&mut self, now: Instant) {
+        let Some(deadline) = self.leaving.handover_deadline else {
+            return;
+        };
+        if self.machine.can_hand_over() {
+            if now < deadline {
+                return;
+            }
+            tracing::warn!("no waiting host has taken this agent's vote in time");
+        }
+
+        self.leave(now);
+        self.machine.finish_input(now);
+    }
+
     fn leave(&mut self, now: Instant) {
+        self.leaving.handover_deadline = None;
         if self.leaving.deadline.is_none() {
             tracing::info!("leaving the cluster");
             self.leaving.deadline = Some(now + LEAVE_ANNOUNCE_TIMEOUT);

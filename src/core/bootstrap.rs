@@ -684,6 +684,34 @@ impl Bootstrap {
         Some((list.index.value, list.voters.clone()))
     }
 
+    /// Returns true if any server has reported that it has data of a cluster, or runs in one.
+    pub(crate) fn has_had_server(&self) -> bool {
+        let mut reports = self.paxos.replicated_state().reports.values();
+        reports.any(|report| report.claimed_clusters().next().is_some())
+    }
+
+    /// Returns the initial configurations of the active clusters, if there may be several and none has had a server.
+    pub(crate) fn serverless_rivals(&self) -> Vec<InitialConfig> {
+        let certificates = &self.paxos.replicated_state().foundings;
+        let is_committed = self.inputs.server().is_some() || self.inputs.pinned_cluster().is_some();
+        if certificates.len() < 2 || is_committed || self.has_had_server() {
+            return Vec::new();
+        }
+
+        let active = self.paxos.record().active_clusters();
+        certificates
+            .keys()
+            .filter_map(|id| active.initial_config(*id))
+            .cloned()
+            .collect()
+    }
+
+    /// Deletes the initial configuration of one of the [`Self::serverless_rivals`]. A peer that keeps it can send it again.
+    pub(crate) fn discard_cluster(&mut self, id: ClusterId, now: Instant) {
+        self.paxos.remove_certificate(id);
+        self.finish_input(now);
+    }
+
     /// Returns the signed votes that prove how this node's cluster was bootstrapped. Returns `None` if there are none,
     /// for example because the cluster existed before its agents.
     pub fn certificate(&self) -> Option<&Certificate> {

@@ -51,7 +51,8 @@ use crate::{
     node::NodeId,
     quorum::Quorum,
     succession::{
-        Participation, Succession, SuccessionMessage, SuccessionRecord, SuccessionRequest,
+        InventoryRequest, Participation, Succession, SuccessionMessage, SuccessionRecord,
+        SuccessionRequest, is_serverless,
     },
     wire::{EncryptionStatus, KeyChange, KeyState, Keyring},
 };
@@ -369,12 +370,24 @@ impl Machine {
     /// vote may have chosen a cluster that runs out of reach, and its volume may return on another host.
     pub fn reap(&mut self, id: NodeId, now: Instant) {
         let member = self.membership().members.get(&id);
-        let is_allowed = member.is_some_and(|member| may_reap(member, self.bootstrap.cluster()));
+        let cluster = self.founding.cluster.as_ref();
+        let is_allowed = member
+            .is_some_and(|member| may_reap(member, cluster) || self.is_departed_non_voter(member));
         if is_allowed && let Some(peer) = self.gossip.peer(id) {
             self.gossip.forget(peer, now);
             self.sync_membership();
             self.update_peer_view(now);
         }
+    }
+
+    /// Returns true if `member` is down and has no vote in a cluster without a server, which is never established.
+    fn is_departed_non_voter(&self, member: &Member) -> bool {
+        let Some(cluster) = &self.founding.cluster else {
+            return false;
+        };
+        !member.status.is_active()
+            && !cluster.has_voter(member.id)
+            && is_serverless(cluster, &self.membership)
     }
 
     /// Returns the bootstrap state machine, so that the caller can pass it the local server's data status and voter
@@ -441,6 +454,7 @@ impl Machine {
             return;
         }
 
+        self.discard_abandoned_clusters(now);
         while let Some(Outgoing { to, message }) = self.bootstrap.poll_message() {
             let bytes = minicbor::to_vec(&message).expect("writing to a vector cannot fail");
             self.gossip.send_founding(to, bytes, now);
@@ -624,6 +638,27 @@ impl Machine {
         if self.succession.set_request(request) {
             self.refresh_tracker.mark_outdated();
         }
+    }
+
+    /// Tells the succession whether maintenance mode is on, during which no voter is replaced automatically.
+    #[doc(hidden)]
+    pub fn set_maintenance(&mut self, is_on: bool) {
+        if self.succession.set_maintenance(is_on) {
+            self.refresh_tracker.mark_outdated();
+        }
+    }
+
+    /// Announces that this node is about to leave, so that a waiting host takes its vote.
+    #[doc(hidden)]
+    pub fn begin_handover(&mut self) {
+        self.succession.begin_stop();
+        self.refresh_tracker.mark_outdated();
+    }
+
+    /// Returns what the succession needs to know from the platform before it can start a new voter list.
+    #[doc(hidden)]
+    pub fn inventory_request(&self) -> Option<&InventoryRequest> {
+        self.succession.inventory_request()
     }
 
     /// Returns the record that must be stored before the succession can go on.

@@ -1,14 +1,18 @@
-//! Lets a waiting host take the place of a voter that is gone, in a cluster that has no server.
+//! Lets a waiting host take the place of a voter that is stopping or gone, in a cluster that has no server.
 //!
 //! Without a server, nothing reports a voter list, so the quorum would end with the initial hosts. Here the agents keep
-//! the list themselves. It affects only the reported voters and the quorum. Bootstrap never reads it, so it cannot change
-//! a decision, and any list from a server takes precedence.
+//! the list themselves. It never makes a server bootstrap, and any list from a server takes precedence.
 
+mod abandoned;
 mod announcement;
 mod consensus;
+mod inquiry;
+mod inventory;
 #[cfg(test)]
 mod model_check;
 mod policy;
+mod renewal;
+mod voter_hosts;
 
 use std::{
     collections::BTreeSet,
@@ -19,23 +23,35 @@ use minicbor::{Decode, Encode};
 use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde::{Deserialize, Serialize};
 
-pub use self::policy::{is_serverless, target_size, waiting_hosts};
+pub(crate) use self::abandoned::abandoned_clusters;
 use self::{
+    announcement::Readiness,
     consensus::{Body, Consensus, DurableState, Message, Outgoing, VoterList, Voters},
+    inquiry::Inquiry,
     policy::Policy,
+    renewal::{Renewal, RenewalView},
+};
+pub use self::{
+    inventory::{Inventory, InventoryRequest},
+    policy::{is_serverless, target_size, waiting_hosts},
+    voter_hosts::VoterHosts,
 };
 use crate::{
     backoff::Backoff,
     bootstrap::{Cluster, ClusterId},
-    membership::Membership,
+    membership::{Membership, ReservedTag},
     node::NodeId,
 };
 
+/// The longest time for which a stopping voter waits to be relieved. With the leave that follows, it fits into the ten
+/// seconds that container runtimes allow.
+pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time allowed for a ballot, to which [`RETRY_BACKOFF`] is added.
 const BALLOT_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 /// Range of the random delay before a first ballot, per server agent, so that waiting hosts rarely compete.
 const STAGGER_PER_SERVER: Duration = Duration::from_millis(20);
+const VOTER_STAGGER: Duration = Duration::from_millis(60);
 const MAX_STAGGER: Duration = Duration::from_secs(5);
 /// Time after which a voter settles a ballot that it has accepted, because the proposer seems to be gone. Otherwise the
 /// next ballot, however much later, would have to carry out that outdated change.
@@ -50,6 +66,9 @@ pub struct SuccessionRecord {
     cluster_id: ClusterId,
     #[serde(flatten)]
     state: DurableState,
+    /// Stored in a file of its own, which release 0.6.0 ignores.
+    #[serde(skip)]
+    pub hosts: VoterHosts,
 }
 
 /// An agent's part in the succession of voters.
@@ -60,7 +79,7 @@ pub enum Participation {
     Learner,
     /// It also votes while it is a voter, and carries out an operator's request.
     Voter,
-    /// It also takes the place of a voter that is gone.
+    /// It also takes the place of a voter that is stopping or gone, and hands its own vote over.
     Successor,
 }
 
@@ -84,13 +103,20 @@ pub(crate) struct SuccessionView<'a> {
     pub(crate) has_key: bool,
     /// False if a server has listed the voters, or if this node's identity or state is in doubt.
     pub(crate) may_change: bool,
+    /// True if a server has ever reported data of the cluster.
+    pub(crate) has_had_server: bool,
 }
 
-/// The wire format. Its variant number sets it apart from the messages of the membership RPC.
+/// The wire format. Its variant numbers set it apart from the messages of the membership RPC.
 #[derive(Debug, Encode, Decode)]
 enum Envelope {
     #[n(32)]
     Succession(#[n(0)] ClusterId, #[n(1)] Message),
+    /// Asks for the recipient's list, and for the hosts of its voters.
+    #[n(33)]
+    Inquiry(#[n(0)] ClusterId),
+    #[n(34)]
+    Hosts(#[n(0)] ClusterId, #[n(1)] VoterList, #[n(2)] VoterHosts),
 }
 
 /// A decoded message from a peer.
@@ -104,6 +130,22 @@ impl SuccessionMessage {
     }
 }
 
+/// What the operator wants of this node.
+#[derive(Debug, Default)]
+struct Intent {
+    participation: Participation,
+    request: Option<SuccessionRequest>,
+    is_stopping: bool,
+    is_in_maintenance: bool,
+}
+
+impl Intent {
+    /// Returns true if this node changes the voters without being asked.
+    fn is_automatic(&self) -> bool {
+        self.participation == Participation::Successor && !self.is_in_maintenance
+    }
+}
+
 /// The succession's state machine.
 ///
 /// Pass it the peers' messages, and call [`Self::update`] after any change and at [`Self::poll_timeout`]. Store each
@@ -113,17 +155,24 @@ pub(crate) struct Succession {
     me: NodeId,
     started: Instant,
     rng: StdRng,
-    participation: Participation,
-    request: Option<SuccessionRequest>,
+    intent: Intent,
     /// The consensus of the cluster with this id. `None` until a cluster is known.
     current: Option<(ClusterId, Consensus)>,
     stored: Option<SuccessionRecord>,
     /// The messages that have yet to be sent. They are held back until the state is stored.
     held: Outgoing,
+    /// The inquiries and their answers, which depend on no stored state.
+    unheld: Vec<(NodeId, Envelope)>,
+    /// The latest request for a promise that this node has not agreed to. It may have overtaken the gossip that explains it.
+    deferred: Option<(NodeId, Message)>,
     /// When this node starts its next ballot, if it still has a reason to then.
     ballot_at: Option<Instant>,
     /// Number of ballots that this node has started for the current list.
     attempts: u32,
+    hosts: VoterHosts,
+    inquiry: Inquiry,
+    /// Set while this node leads the start of a new list.
+    renewal: Option<Renewal>,
 }
 
 impl Succession {
@@ -132,13 +181,17 @@ impl Succession {
             me,
             started: now,
             rng: StdRng::seed_from_u64(0),
-            participation: Participation::default(),
-            request: None,
+            intent: Intent::default(),
             current: None,
             stored: None,
             held: Vec::new(),
+            unheld: Vec::new(),
+            deferred: None,
             ballot_at: None,
             attempts: 0,
+            hosts: VoterHosts::default(),
+            inquiry: Inquiry::default(),
+            renewal: None,
         }
     }
 
@@ -149,16 +202,48 @@ impl Succession {
         stored: Option<SuccessionRecord>,
         seed: u64,
     ) {
-        self.participation = participation;
+        self.intent.participation = participation;
         self.rng = StdRng::seed_from_u64(seed);
         self.stored = stored;
         self.current = None;
+
+        // A voter announces its list even while a conflict keeps it from selecting a cluster.
+        if let Some(record) = &self.stored
+            && record.node == self.me
+        {
+            let consensus = Consensus::new(self.me, record.state.clone());
+            self.current = Some((record.cluster_id, consensus));
+            self.hosts = record.hosts.clone();
+        }
     }
 
     pub(crate) fn set_request(&mut self, request: Option<SuccessionRequest>) -> bool {
-        let has_changed = self.request != request;
-        self.request = request;
+        let has_changed = self.intent.request != request;
+        self.intent.request = request;
         has_changed
+    }
+
+    /// Suspends or resumes automatic changes. Returns true if that is news.
+    pub(crate) fn set_maintenance(&mut self, is_on: bool) -> bool {
+        let has_changed = self.intent.is_in_maintenance != is_on;
+        self.intent.is_in_maintenance = is_on;
+        has_changed
+    }
+
+    /// Offers this node's vote to the waiting hosts.
+    pub(crate) fn begin_stop(&mut self) {
+        self.intent.is_stopping = true;
+    }
+
+    /// Returns true if this node has a vote that another host can take.
+    pub(crate) fn can_hand_over(&self, view: &SuccessionView<'_>) -> bool {
+        let Some(list) = self.consensus().map(Consensus::list) else {
+            return false;
+        };
+        self.intent.is_automatic()
+            && self.may_vote(view)
+            && list.voters.contains(&self.me)
+            && self.policy(list, view).can_relieve()
     }
 
     /// Returns the voters of `cluster_id`, if they have changed since the bootstrap.
@@ -169,7 +254,21 @@ impl Succession {
         has_changed.then_some(&list.voters)
     }
 
-    /// Returns the value of this node's tag.
+    /// Returns the value of this node's [`ReservedTag::Successor`].
+    pub(crate) fn readiness(&self) -> Option<&'static str> {
+        if self.intent.participation != Participation::Successor {
+            return None;
+        }
+
+        let readiness = if self.intent.is_stopping {
+            Readiness::Stopping
+        } else {
+            Readiness::Ready
+        };
+        Some(readiness.word())
+    }
+
+    /// Returns the value of this node's [`ReservedTag::Succession`].
     pub(crate) fn announcement(&self) -> Option<String> {
         let (cluster_id, consensus) = self.current.as_ref()?;
         Some(announcement::encode(*cluster_id, consensus.announced()?))
@@ -179,6 +278,8 @@ impl Succession {
     pub(crate) fn update(&mut self, view: Option<&SuccessionView<'_>>, now: Instant) {
         let Some(view) = view else {
             self.ballot_at = None;
+            self.inquiry = Inquiry::default();
+            self.renewal = None;
             return;
         };
         self.select_cluster(view.cluster);
@@ -192,25 +293,88 @@ impl Succession {
             }
         }
 
+        if let Some((from, message)) = self.deferred.take() {
+            self.process(from, message, view, now);
+        }
         self.deliver_own_messages(view, now);
         self.propose_if_due(view, now);
+
+        self.record_hosts(view);
+        self.inquire_if_due(view, now);
+        self.update_renewal(view, now);
     }
 
     pub(crate) fn handle_message(
         &mut self,
         from: NodeId,
-        SuccessionMessage(Envelope::Succession(cluster_id, message)): SuccessionMessage,
+        SuccessionMessage(envelope): SuccessionMessage,
         view: &SuccessionView<'_>,
         now: Instant,
     ) {
-        if cluster_id == view.cluster.id {
-            self.select_cluster(view.cluster);
-            self.process(from, message, view, now);
+        let (Envelope::Succession(cluster_id, _)
+        | Envelope::Inquiry(cluster_id)
+        | Envelope::Hosts(cluster_id, ..)) = envelope;
+        if cluster_id != view.cluster.id {
+            return;
+        }
+        self.select_cluster(view.cluster);
+
+        match envelope {
+            Envelope::Succession(_, message) => self.process(from, message, view, now),
+            Envelope::Inquiry(_) => self.answer_inquiry(from),
+            Envelope::Hosts(_, list, hosts) => {
+                self.learn(from, &list, view);
+                if let Some((_, consensus)) = &self.current {
+                    self.hosts.complete(&consensus.list().voters, hosts);
+                }
+            }
         }
     }
 
+    pub(crate) fn inventory_request(&self) -> Option<&InventoryRequest> {
+        self.renewal.as_ref()?.request()
+    }
+
+    /// Continues a renewal with the answer to the current [`Self::inventory_request`].
+    pub(crate) fn handle_inventory(
+        &mut self,
+        inventory: &Inventory,
+        view: &SuccessionView<'_>,
+        now: Instant,
+    ) {
+        let Some(new_voters) = self.renewed_voters(view) else {
+            return;
+        };
+        let Some(scope) = self.own_scope(view) else {
+            return;
+        };
+        let Some(renewal) = &mut self.renewal else {
+            return;
+        };
+        let Some((_, consensus)) = &mut self.current else {
+            return;
+        };
+
+        let old_voters = consensus.list().voters.clone();
+        let view = RenewalView {
+            membership: view.membership,
+            hosts: &self.hosts,
+            scope,
+            new_voters,
+        };
+        let messages = renewal.handle_inventory(inventory, consensus, view, now);
+
+        if consensus.list().voters != old_voters {
+            tracing::warn!("most voters are terminated, so the remaining hosts start a new list");
+            self.on_new_list();
+        }
+        self.hold(messages);
+    }
+
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        self.ballot_at
+        let renewal = self.renewal.as_ref().map(Renewal::poll_timeout);
+        let deadlines = [self.ballot_at, self.inquiry.poll_timeout(), renewal];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Returns the record to store, if it differs from the stored one.
@@ -219,8 +383,10 @@ impl Succession {
         let state = consensus.state();
 
         // The initial state need not be stored, because it follows from the cluster's initial members.
-        let is_initial = state.list.index == 0 && state.promised.is_none();
-        let is_stored = self.stored_state(*cluster_id) == Some(state);
+        let is_initial = state.list.index == 0 && state.promised.is_none() && self.hosts.is_empty();
+        let is_stored = self
+            .stored_record(*cluster_id)
+            .is_some_and(|record| record.state == *state && record.hosts == self.hosts);
         if is_initial || is_stored {
             return None;
         }
@@ -228,6 +394,7 @@ impl Succession {
             node: self.me,
             cluster_id: *cluster_id,
             state: state.clone(),
+            hosts: self.hosts.clone(),
         })
     }
 
@@ -235,8 +402,14 @@ impl Succession {
         self.stored = Some(record);
     }
 
-    /// Returns the next encoded message for another node. Nothing is sent while the state is not stored.
+    /// Returns the next encoded message for another node. No vote is sent while the state is not stored.
     pub(crate) fn poll_message(&mut self) -> Option<(NodeId, Vec<u8>)> {
+        let (to, envelope) = self.unheld.pop().or_else(|| self.release_message())?;
+        let bytes = minicbor::to_vec(envelope);
+        Some((to, bytes.expect("writing to a vector cannot fail")))
+    }
+
+    fn release_message(&mut self) -> Option<(NodeId, Envelope)> {
         let (cluster_id, _) = self.current.as_ref()?;
         let position = self.held.iter().position(|(to, _)| *to != self.me)?;
         if self.poll_save().is_some() {
@@ -244,18 +417,17 @@ impl Succession {
         }
 
         let (to, message) = self.held.remove(position);
-        let bytes = minicbor::to_vec(Envelope::Succession(*cluster_id, message));
-        Some((to, bytes.expect("writing to a vector cannot fail")))
+        Some((to, Envelope::Succession(*cluster_id, message)))
     }
 
     fn consensus(&self) -> Option<&Consensus> {
         self.current.as_ref().map(|(_, consensus)| consensus)
     }
 
-    fn stored_state(&self, cluster_id: ClusterId) -> Option<&DurableState> {
+    fn stored_record(&self, cluster_id: ClusterId) -> Option<&SuccessionRecord> {
         let record = self.stored.as_ref()?;
         let applies = record.node == self.me && record.cluster_id == cluster_id;
-        applies.then_some(&record.state)
+        applies.then_some(record)
     }
 
     /// Makes `cluster` the one whose voters are agreed on. If it differs from the current one, as after `bootstrap
@@ -268,12 +440,17 @@ impl Succession {
         }
 
         self.held.clear();
+        self.deferred = None;
+        self.renewal = None;
+        self.hosts = VoterHosts::default();
         self.current = None;
         let Some(founding) = &cluster.founding else {
             return;
         };
 
-        let stored = self.stored_state(cluster.id).cloned();
+        let stored = self
+            .stored_record(cluster.id)
+            .map(|record| record.state.clone());
         let state =
             stored.unwrap_or_else(|| DurableState::initial(self.me, founding.ids().collect()));
         self.current = Some((cluster.id, Consensus::new(self.me, state)));
@@ -288,8 +465,13 @@ impl Succession {
         }
     }
 
+    fn is_voter(&self) -> bool {
+        self.consensus()
+            .is_some_and(|consensus| consensus.list().voters.contains(&self.me))
+    }
+
     fn may_vote(&self, view: &SuccessionView<'_>) -> bool {
-        self.participation != Participation::Learner
+        self.intent.participation != Participation::Learner
             && view.may_change
             && is_serverless(view.cluster, view.membership)
     }
@@ -347,6 +529,17 @@ impl Succession {
             return;
         };
         let policy = self.policy(&list, view);
+        if let Body::Prepare(vote) = &message.body
+            && message.list == list
+            && !policy.agrees(from, &vote.voters, now)
+        {
+            self.deferred = Some((from, message));
+            return;
+        }
+        if matches!(message.body, Body::RollCall(_)) && view.has_had_server {
+            return;
+        }
+
         let Some((_, consensus)) = &mut self.current else {
             return;
         };
@@ -376,6 +569,71 @@ impl Succession {
         }
     }
 
+    fn own_scope<'a>(&self, view: &SuccessionView<'a>) -> Option<&'a str> {
+        ReservedTag::Scope.of(&view.membership.members.get(&self.me)?.tags)
+    }
+
+    /// Keeps the voters' hosts up to date, in a cluster where some agent could use them.
+    fn record_hosts(&mut self, view: &SuccessionView<'_>) {
+        let mut servers = view.membership.active_servers();
+        let is_needed = !self.hosts.is_empty() || servers.any(|host| Readiness::of(host).is_some());
+
+        if is_needed && let Some((_, consensus)) = &self.current {
+            self.hosts.update(&consensus.list().voters, view.membership);
+        }
+    }
+
+    fn inquire_if_due(&mut self, view: &SuccessionView<'_>, now: Instant) {
+        if !self.has_untraceable_voter(view) {
+            self.inquiry = Inquiry::default();
+            return;
+        }
+        if let Some(member) = self.inquiry.poll_member(self.me, view.membership, now) {
+            self.unheld
+                .push((member, Envelope::Inquiry(view.cluster.id)));
+        }
+    }
+
+    /// Returns true if this node could ask the platform about a missing voter, but does not know its host.
+    fn has_untraceable_voter(&self, view: &SuccessionView<'_>) -> bool {
+        let Some(list) = self.consensus().map(Consensus::list) else {
+            return false;
+        };
+
+        let policy = self.policy(list, view);
+        let is_untraceable = |voter| !policy.is_live(voter) && !self.hosts.knows(voter);
+        self.own_scope(view).is_some()
+            && self.may_vote(view)
+            && list.voters.iter().any(is_untraceable)
+    }
+
+    fn answer_inquiry(&mut self, from: NodeId) {
+        if let Some((cluster_id, consensus)) = &self.current {
+            let answer = Envelope::Hosts(*cluster_id, consensus.list().clone(), self.hosts.clone());
+            self.unheld.push((from, answer));
+        }
+    }
+
+    /// Returns the voters of a new list, if this node should try to start one.
+    fn renewed_voters(&self, view: &SuccessionView<'_>) -> Option<Voters> {
+        if !self.intent.is_automatic() || view.has_had_server || !self.may_vote(view) {
+            return None;
+        }
+        self.policy(self.consensus()?.list(), view)
+            .renewed_by(self.me)
+    }
+
+    fn update_renewal(&mut self, view: &SuccessionView<'_>, now: Instant) {
+        if self.renewed_voters(view).is_none() {
+            self.renewal = None;
+            return;
+        }
+        if let Some((_, consensus)) = &self.current {
+            let renewal = self.renewal.get_or_insert_with(|| Renewal::new(now));
+            renewal.update(consensus, &self.hosts, &mut self.rng, now);
+        }
+    }
+
     /// Schedules a ballot if this node wants a change, and starts it once it is due.
     fn propose_if_due(&mut self, view: &SuccessionView<'_>, now: Instant) {
         let Some((voters, earliest)) = self.next_proposal(view, now) else {
@@ -385,14 +643,24 @@ impl Succession {
 
         // The first ballot is scheduled after a random delay that grows with the number of servers, so that waiting
         // hosts rarely compete.
-        let Some(ballot_at) = self.ballot_at else {
-            let servers =
-                u32::try_from(view.membership.active_servers().count()).unwrap_or(u32::MAX);
-            let stagger = STAGGER_PER_SERVER
+        let servers = u32::try_from(view.membership.active_servers().count()).unwrap_or(u32::MAX);
+        let stagger = if voters.len() == target_size(view.cluster) && self.is_voter() {
+            // Only the voters compete to complete a handover.
+            VOTER_STAGGER
+        } else {
+            STAGGER_PER_SERVER
                 .saturating_mul(servers.max(1))
-                .min(MAX_STAGGER);
+                .min(MAX_STAGGER)
+        };
+
+        // A handover cannot wait for a ballot that was scheduled for a later change.
+        let earliest = earliest.max(now);
+        if self.attempts == 0 && self.ballot_at.is_some_and(|at| at > earliest + stagger) {
+            self.ballot_at = None;
+        }
+        let Some(ballot_at) = self.ballot_at else {
             let delay = self.rng.random_range(stagger / 20..=stagger);
-            self.ballot_at = Some(earliest.max(now) + delay);
+            self.ballot_at = Some(earliest + delay);
             return;
         };
         if now < ballot_at {
@@ -419,10 +687,17 @@ impl Succession {
         let state = self.consensus()?.state();
         let policy = self.policy(&state.list, view);
 
-        let request = self.request.filter(|request| now < request.until);
-        let mut proposal = if let Some(request) = request {
+        let request = self.intent.request.filter(|request| now < request.until);
+        let mut proposal = if self.intent.is_stopping {
+            // It might be gone before it has told the others of the result.
+            return None;
+        } else if self.is_voter()
+            && let Some(voters) = policy.without_surplus()
+        {
+            Some((voters, now))
+        } else if let Some(request) = request {
             policy.next_step(request.successor, request.predecessor)
-        } else if self.participation == Participation::Successor {
+        } else if self.intent.is_automatic() {
             policy.next_step(self.me, None)
         } else {
             None

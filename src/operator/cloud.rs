@@ -3,6 +3,7 @@
 #[cfg(feature = "aws")]
 pub(super) mod aws_lifecycle;
 pub(crate) mod endpoint;
+mod inventory;
 pub(super) mod state;
 pub(super) mod statefulset;
 #[cfg(feature = "k8s")]

@@ -200,6 +200,7 @@ impl LoopHooks {
             (ReservedTag::Ejected, &ejection),
             (ReservedTag::KnownEjections, &known_ejections),
             (ReservedTag::Instance, &terminations.instance),
+            (ReservedTag::Scope, &terminations.scope),
             (ReservedTag::Terminated, &terminations.confirmations),
         ];
         machine.set_tags(tags.map(|(tag, value)| (tag, value.as_deref())), now);
@@ -207,6 +208,8 @@ impl LoopHooks {
         state
             .status
             .set_unreachable(machine.gossip().unreachable_members());
+
+        state.cloud.exchange_inventory(machine, now);
 
         // A member whose instance the cloud confirms as terminated is dropped from the member list without waiting for
         // `--reap-failed`. `reap` keeps a voter, and a member that may have voted in an unfinished bootstrap.

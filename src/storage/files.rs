@@ -48,8 +48,10 @@ pub(super) const OUTLIVED: StateFile =
 pub(super) const TURN: StateFile = file("turn.json", Compact(1), Ignore, MoveAside, Fail);
 pub(super) const SUCCESSION: StateFile =
     file("succession.json", Pretty(1), Refuse, MoveAside, Fail);
+pub(super) const VOTER_HOSTS: StateFile =
+    file("voter-hosts.json", Pretty(1), Ignore, MoveAside, Fail);
 pub(super) const EJECTED: StateFile = file("ejected.json", Pretty(1), Ignore, Keep, UseReserve);
-const ALL: [StateFile; 15] = [
+const ALL: [StateFile; 16] = [
     NODE,
     PEERS,
     PEER_IDS,
@@ -64,6 +66,7 @@ const ALL: [StateFile; 15] = [
     OUTLIVED,
     TURN,
     SUCCESSION,
+    VOTER_HOSTS,
     EJECTED,
 ];
 

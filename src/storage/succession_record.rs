@@ -2,10 +2,13 @@
 
 use std::{io, path::Path};
 
-use chronik_core::succession::SuccessionRecord;
+use chronik_core::succession::{SuccessionRecord, VoterHosts};
 use serde::{Deserialize, Serialize};
 
-use super::{files::SUCCESSION, state_dir::StateError};
+use super::{
+    files::{SUCCESSION, VOTER_HOSTS},
+    state_dir::StateError,
+};
 
 #[derive(Serialize, Deserialize)]
 struct Stored {
@@ -14,12 +17,22 @@ struct Stored {
     record: SuccessionRecord,
 }
 
+#[derive(Serialize, Deserialize)]
+struct StoredHosts {
+    version: u32,
+    hosts: VoterHosts,
+}
+
 /// Reads the record, or returns `None` if there is none. An error from the operating system is reported as an I/O
 /// error, and any other as damage to the file.
 pub(crate) fn load(state_dir: &Path) -> Result<Option<SuccessionRecord>, StateError> {
     let path = SUCCESSION.path(state_dir);
     match SUCCESSION.read::<Stored>(state_dir) {
-        Ok(stored) => Ok(stored.map(|stored| stored.record)),
+        Ok(None) => Ok(None),
+        Ok(Some(Stored { mut record, .. })) => {
+            record.hosts = load_hosts(state_dir);
+            Ok(Some(record))
+        }
         Err(error) if error.raw_os_error().is_some() => Err(StateError::Io {
             path,
             action: "read it",
@@ -29,6 +42,14 @@ pub(crate) fn load(state_dir: &Path) -> Result<Option<SuccessionRecord>, StateEr
             path,
             problem: error.to_string(),
         }),
+    }
+}
+
+/// Reads the voters' hosts. If the file is lost, they are learned from the peers again.
+fn load_hosts(state_dir: &Path) -> VoterHosts {
+    match VOTER_HOSTS.read::<StoredHosts>(state_dir) {
+        Ok(Some(stored)) => stored.hosts,
+        Ok(None) | Err(_) => VoterHosts::default(),
     }
 }
 
@@ -45,6 +66,14 @@ pub(crate) fn remove(state_dir: &Path) -> Result<(), StateError> {
 }
 
 pub(crate) fn save(state_dir: &Path, record: SuccessionRecord) -> io::Result<()> {
+    if record.hosts != load_hosts(state_dir) {
+        let stored = StoredHosts {
+            version: VOTER_HOSTS.version(),
+            hosts: record.hosts.clone(),
+        };
+        VOTER_HOSTS.write(state_dir, &stored)?;
+    }
+
     SUCCESSION.write(
         state_dir,
         &Stored {
@@ -57,6 +86,22 @@ pub(crate) fn save(state_dir: &Path, record: SuccessionRecord) -> io::Result<()>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hosts_of_version_1_are_read_and_written_unchanged() {
+        let golden =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/auxiliary-files");
+        let golden_hosts = golden.join("voter-hosts-1");
+        let mut record = load(&golden.join("succession-1")).unwrap().unwrap();
+        record.hosts = load_hosts(&golden_hosts);
+
+        let dir = tempfile::tempdir().unwrap();
+        save(dir.path(), record.clone()).unwrap();
+
+        let text_in = |dir| std::fs::read_to_string(VOTER_HOSTS.path(dir)).unwrap();
+        assert_eq!(text_in(dir.path()), text_in(&golden_hosts).trim_end());
+        assert_eq!(load(dir.path()).unwrap(), Some(record));
+    }
 
     #[test]
     fn version_1_is_read_and_written_unchanged() {

@@ -1,5 +1,7 @@
 //! A cluster without a server, whose hosts are replaced one after another.
 
+mod scaling;
+
 use std::{collections::BTreeSet, time::Duration};
 
 use chronik_core::{
@@ -73,6 +75,7 @@ impl Cluster {
             self.world.run_for(SECOND / 10);
             let is_full = |host: &HostIndex| {
                 self.world.quorum(*host).voters_alive == 3
+                    && self.world.quorum(*host).voters == 3
                     && self.voters_of(*host) == self.voters_of(self.hosts[0])
             };
             let are_running = |host: &HostIndex| {

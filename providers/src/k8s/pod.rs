@@ -17,6 +17,8 @@ pub(super) struct Pod {
     pub(super) host_ip: Option<IpAddr>,
     pub(super) node: Option<String>,
     pub(super) instance: Instance,
+    /// True for a StatefulSet's pod with a persistent volume, whose replacement continues with its state.
+    pub(super) is_stateful: bool,
 }
 
 impl Pod {
@@ -34,7 +36,19 @@ impl From<&DynamicObject> for Pod {
             .pointer("/spec/nodeName")
             .and_then(|name| name.as_str());
 
+        let mut owners = pod.metadata.owner_references.iter().flatten();
+        let is_in_statefulset = owners.any(|owner| owner.kind == "StatefulSet");
+        let volumes = pod
+            .data
+            .pointer("/spec/volumes")
+            .and_then(|volumes| volumes.as_array());
+        let has_claim = volumes
+            .into_iter()
+            .flatten()
+            .any(|volume| volume.get("persistentVolumeClaim").is_some());
+
         Self {
+            is_stateful: is_in_statefulset && has_claim,
             ip: status("podIP").and_then(|ip| ip.parse().ok()),
             host_ip: status("hostIP").and_then(|ip| ip.parse().ok()),
             // The name goes into the URL path of the request for the node's zone, so an unsafe one is dropped.

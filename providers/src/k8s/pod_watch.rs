@@ -4,7 +4,12 @@
 //! then be reported until the next change to a pod.
 
 use std::{
-    collections::BTreeMap, convert::Infallible, path::PathBuf, pin::pin, sync::Arc, time::Duration,
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    path::PathBuf,
+    pin::pin,
+    sync::Arc,
+    time::Duration,
 };
 
 use futures_util::StreamExt as _;
@@ -31,6 +36,8 @@ const WATCH_SECONDS: u32 = 60;
 const WATCH_TIMEOUT: Duration = Duration::from_secs(75);
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(15);
+/// Number of pods in one response when a whole namespace is read.
+const PAGE_SIZE: u32 = 250;
 
 /// The pods to watch, and the credentials to use.
 #[derive(Debug, Clone)]
@@ -52,6 +59,26 @@ impl PodQuery {
             .request(api.list(&params))
             .await?;
         Ok(by_name(&list.items))
+    }
+
+    /// Returns the UIDs of all pods in the namespace, including any that no longer match the selectors.
+    pub(super) async fn all_uids(&self) -> Result<BTreeSet<String>, DiscoverError> {
+        let client = client::connect(self.kubeconfig.as_deref()).await?;
+        let (api, namespace, _) = self.request(&client);
+        let mut params = ListParams::default().limit(PAGE_SIZE);
+        let mut uids = BTreeSet::new();
+
+        loop {
+            let page = pod_access("list", &namespace)
+                .request(api.list_metadata(&params))
+                .await?;
+            uids.extend(page.items.into_iter().filter_map(|pod| pod.metadata.uid));
+
+            params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+            if params.continue_token.is_none() {
+                return Ok(uids);
+            }
+        }
     }
 
     /// Returns the API for the pods, their namespace and their selectors.

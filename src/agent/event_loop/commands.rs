@@ -30,7 +30,7 @@ impl EventLoop {
         match command {
             Command::Leave { reply } => {
                 self.replies.reply_after_leave(reply);
-                self.leave(now);
+                self.stop(now);
             }
             // The agent leaves and then restarts in this process, to change its address or to act on a quarantine's
             // result. A leave that has already begun is not turned into a restart.

@@ -11,7 +11,7 @@ use crate::{
     membership_rpc::AgentStatusReport,
     node::{Endpoints, NodeId, Role, Tags},
     quorum::Quorum,
-    succession::SuccessionMessage,
+    succession::{self, Inventory, SuccessionMessage},
 };
 
 /// Maximum number of servers that an agent pings at once because it must be in direct contact with them to bootstrap.
@@ -270,6 +270,51 @@ impl Machine {
         }
     }
 
+    /// Returns true if this node has a vote that a waiting host can take. After [`Self::begin_handover`], the leave should
+    /// wait for as long as this holds, up to [`succession::HANDOVER_TIMEOUT`].
+    #[doc(hidden)]
+    pub fn can_hand_over(&self) -> bool {
+        let is_duplicate = self.duplicate.is_some();
+        let view = voter_succession::view(
+            &self.bootstrap,
+            &self.gossip,
+            &self.membership,
+            &self.succession,
+            is_duplicate,
+        );
+        view.is_some_and(|view| self.succession.can_hand_over(&view))
+    }
+
+    /// Handles the answer to [`Self::inventory_request`]. One to an earlier request is ignored.
+    #[doc(hidden)]
+    pub fn handle_inventory(&mut self, inventory: &Inventory, now: Instant) {
+        let awaited = self.inventory_request().map(|request| request.number);
+        if awaited != Some(inventory.number) {
+            return;
+        }
+
+        let is_duplicate = self.duplicate.is_some();
+        if let Some(view) = voter_succession::view(
+            &self.bootstrap,
+            &self.gossip,
+            &self.membership,
+            &self.succession,
+            is_duplicate,
+        ) {
+            self.succession.handle_inventory(inventory, &view, now);
+            self.refresh_tracker.mark_outdated();
+        }
+    }
+
+    /// Drops the clusters without a server that have ended with their last host, before they can cause a conflict.
+    pub(super) fn discard_abandoned_clusters(&mut self, now: Instant) {
+        let rivals = self.bootstrap.serverless_rivals();
+        for id in succession::abandoned_clusters(&rivals, &self.membership) {
+            tracing::debug!(cluster = %id, "dropping a cluster that has neither a server nor a voter");
+            self.bootstrap.discard_cluster(id, now);
+        }
+    }
+
     /// Runs the succession, by which the agents replace voters in a cluster that has no server. Sends its messages, and
     /// announces its voter list in a reserved tag.
     pub(super) fn update_succession(&mut self, now: Instant) {
@@ -286,8 +331,13 @@ impl Machine {
         self.succession.update(view.as_ref(), now);
 
         let announcement = self.succession.announcement();
-        if announcement.as_deref() != ReservedTag::Succession.of(&self.gossip.own_metadata().tags) {
-            self.set_tag(ReservedTag::Succession, announcement.as_deref(), now);
+        let tags = [
+            (ReservedTag::Succession, announcement.as_deref()),
+            (ReservedTag::Successor, self.succession.readiness()),
+        ];
+        let published = &self.gossip.own_metadata().tags;
+        if tags.iter().any(|(tag, value)| tag.of(published) != *value) {
+            self.set_tags(tags, now);
         }
 
         while let Some((to, message)) = self.succession.poll_message() {

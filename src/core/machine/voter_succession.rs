@@ -79,5 +79,6 @@ pub(super) fn view<'a>(
         membership,
         has_key: gossip.keyring().is_some(),
         may_change,
+        has_had_server: bootstrap.has_had_server(),
     })
 }

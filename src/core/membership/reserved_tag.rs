@@ -50,6 +50,8 @@ reserved_tags! {
     Position = "chronik.position",
     /// The host's report for a recovery from the store, as JSON.
     Recovery = "chronik.recovery",
+    /// A digest of where an agent with `--replace-voters` looks for hosts, if it finds its own and can list them all.
+    Scope = "chronik.scope",
     /// The public ids of the secrets that the host uses and trusts.
     Secrets = "chronik.secrets",
     /// The digests of the provider specs that share an API quota, each followed by `!` while its provider fails.
@@ -60,6 +62,8 @@ reserved_tags! {
     Settings = "chronik.settings",
     /// The voters that the agents of a cluster without a server have agreed on.
     Succession = "chronik.succession",
+    /// Whether an agent with `--replace-voters` is ready to take a vote, or is stopping.
+    Successor = "chronik.successor",
     /// The digests of the instances that the agent has found to be gone.
     Terminated = "chronik.terminated",
     /// A request for fewer voters. A running voter is removed only if all voters' agents make it, so neither a

@@ -1,10 +1,35 @@
-//! Encodes a voter list as the value of a reserved tag, `CLUSTER_ID:INDEX:ID,ID,…`.
+//! Encodes the succession's reserved tags: an agent's readiness, and a voter list as `CLUSTER_ID:INDEX:ID,ID,…`.
 
 use super::consensus::VoterList;
 use crate::{
     bootstrap::ClusterId,
     membership::{Member, ReservedTag},
 };
+
+/// What an agent that replaces voters says about itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Readiness {
+    /// It takes a vote if one is free.
+    Ready,
+    /// It wants to hand its vote over, and takes none.
+    Stopping,
+}
+
+impl Readiness {
+    pub(super) fn of(member: &Member) -> Option<Self> {
+        let word = ReservedTag::Successor.of(&member.tags)?;
+        [Self::Ready, Self::Stopping]
+            .into_iter()
+            .find(|readiness| readiness.word() == word)
+    }
+
+    pub(super) fn word(self) -> &'static str {
+        match self {
+            Self::Ready => "ready",
+            Self::Stopping => "stopping",
+        }
+    }
+}
 
 pub(super) fn encode(cluster_id: ClusterId, list: &VoterList) -> String {
     let voters: Vec<_> = list.voters.iter().map(ToString::to_string).collect();

@@ -3,6 +3,8 @@
 //! As in Raft's single-server changes, consecutive lists differ in at most one voter, so their majorities overlap. A voter
 //! takes part only in the instance of the list that it has adopted. A majority of each list has therefore adopted it
 //! before the next list exists, and can tell any node that still counts an earlier one.
+//!
+//! A list whose majority is gone for good is closed and renewed instead, with the consent of every host that exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +15,13 @@ use crate::node::NodeId;
 
 pub(super) type Voters = BTreeSet<NodeId>;
 
-/// The voters after `index` changes. The list with the index 0 holds the initial members.
+/// The distance by which closing and renewing a list each raise the index, so that the result outranks any list that
+/// single changes may have made unseen. It allows for 1,000 changes a day over 45 years.
+const INDEX_LEAP: u64 = 1 << 24;
+/// Number of hosts that a roll call waits for at a time, so that a large group does not overflow the queue of dials.
+const ROLL_CALL_WINDOW: usize = 32;
+
+/// The voters, and an `index` that rises with each change. The list with the index 0 holds the initial members.
 #[derive(
     Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Encode, Decode,
 )]
@@ -84,6 +92,11 @@ pub(super) enum Body {
     /// Only tells the recipient the list.
     #[n(5)]
     Learn,
+    /// Asks a host, whether it is a voter or not, to let the sender renew this closed list.
+    #[n(6)]
+    RollCall(#[n(0)] Ballot),
+    #[n(7)]
+    Present(#[n(0)] Ballot),
 }
 
 /// What a node must have stored before it sends a message.
@@ -121,6 +134,11 @@ enum Proposal {
     Accepting {
         vote: Vote,
         accepted_by: Voters,
+    },
+    Calling {
+        ballot: Ballot,
+        electorate: Voters,
+        present: Voters,
     },
 }
 
@@ -195,6 +213,68 @@ impl Consensus {
         self.to_voters(&Body::Prepare(proposed))
     }
 
+    /// Closes the list, and calls the roll of `electorate`, which must be every host that could be a voter. Returns `None`
+    /// if the voters that are not `gone` could still be a majority.
+    ///
+    /// The closed list has the same voters, and so no quorum. Its index makes each host that adopts it give up all others.
+    pub(super) fn close(
+        &mut self,
+        gone: &Voters,
+        electorate: Voters,
+        nonce: u64,
+    ) -> Option<Outgoing> {
+        let list = &self.state.list;
+        if list.has_majority(|voter| !gone.contains(voter)) {
+            return None;
+        }
+
+        let closed = VoterList {
+            index: list
+                .index
+                .checked_add(1)?
+                .checked_next_multiple_of(2 * INDEX_LEAP)?,
+            voters: list.voters.clone(),
+        };
+        self.learn(&closed);
+
+        let ballot = Ballot { round: 0, nonce };
+        let first = electorate.iter().copied().take(ROLL_CALL_WINDOW).collect();
+        let calls = self.to_all(&first, &Body::RollCall(ballot));
+        self.proposal = Some(Proposal::Calling {
+            ballot,
+            electorate,
+            present: Voters::new(),
+        });
+        Some(calls)
+    }
+
+    pub(super) fn is_roll_call_complete(&self) -> bool {
+        let Some(Proposal::Calling {
+            electorate,
+            present,
+            ..
+        }) = &self.proposal
+        else {
+            return false;
+        };
+        electorate.is_subset(present)
+    }
+
+    /// Replaces the closed list with `voters`. `hosts` must have been listed after the roll call was complete. Returns
+    /// `None` if any of them has not answered it.
+    pub(super) fn renew(&mut self, hosts: &Voters, voters: Voters) -> Option<Outgoing> {
+        let Some(Proposal::Calling { present, .. }) = &self.proposal else {
+            return None;
+        };
+        if !hosts.is_subset(present) {
+            return None;
+        }
+
+        let index = self.state.list.index.checked_add(INDEX_LEAP)?;
+        self.learn(&VoterList { index, voters });
+        Some(self.to_voters(&Body::Learn))
+    }
+
     /// Handles a message, and returns the messages to send in response. Call [`Self::learn`] with its list first, if
     /// the sender is trusted. `agrees` says whether this node consents to a proposed list.
     pub(super) fn handle(
@@ -220,6 +300,8 @@ impl Consensus {
             Body::Accept(vote) if self.may_vote_on(&vote) => self.accept(from, vote),
             Body::Promise(ballot, accepted) => self.count_promise(from, ballot, accepted),
             Body::Accepted(ballot) => self.count_acceptance(from, ballot),
+            Body::RollCall(ballot) => self.answer_roll_call(from, ballot),
+            Body::Present(ballot) => self.count_presence(from, ballot),
             // This node's next ballot will have a higher round than the one that has outbid it.
             Body::Outbid(ballot) => {
                 self.round = self.round.max(ballot.round);
@@ -227,6 +309,38 @@ impl Consensus {
             }
             // A request on which this node may not vote, or to which it does not agree, gets no answer.
             Body::Prepare(_) | Body::Accept(_) | Body::Learn => Vec::new(),
+        }
+    }
+
+    /// Answers only the first caller, so that a closed list is renewed at most once.
+    fn answer_roll_call(&mut self, caller: NodeId, ballot: Ballot) -> Outgoing {
+        if self.state.promised.is_some() {
+            return Vec::new();
+        }
+
+        self.state.promised = Some(ballot);
+        self.reply(caller, Body::Present(ballot))
+    }
+
+    /// Records an answer to the roll call, and calls the next host.
+    fn count_presence(&mut self, from: NodeId, answered: Ballot) -> Outgoing {
+        let Some(Proposal::Calling {
+            ballot,
+            electorate,
+            present,
+        }) = &mut self.proposal
+        else {
+            return Vec::new();
+        };
+        if *ballot != answered || !electorate.contains(&from) {
+            return Vec::new();
+        }
+
+        let called = ROLL_CALL_WINDOW + present.len();
+        present.insert(from);
+        match electorate.iter().copied().nth(called) {
+            Some(next) => self.reply(next, Body::RollCall(answered)),
+            None => Vec::new(),
         }
     }
 
@@ -285,7 +399,7 @@ impl Consensus {
         self.to_voters(&Body::Accept(vote))
     }
 
-    /// Records an acceptance. Once a majority has accepted, adopts the new list and tells its voters.
+    /// Records an acceptance. Once a majority has accepted, adopts the new list and tells the old and new voters.
     fn count_acceptance(&mut self, from: NodeId, ballot: Ballot) -> Outgoing {
         let Some(Proposal::Accepting { vote, accepted_by }) = &mut self.proposal else {
             return Vec::new();
@@ -304,8 +418,9 @@ impl Consensus {
             index: self.state.list.index.saturating_add(1),
             voters: vote.voters.clone(),
         };
+        let concerned = &list.voters | &chosen.voters;
         self.learn(&chosen);
-        self.to_voters(&Body::Learn)
+        self.to_all(&concerned, &Body::Learn)
     }
 
     fn reply(&self, to: NodeId, body: Body) -> Outgoing {
@@ -319,11 +434,21 @@ impl Consensus {
     }
 
     fn to_voters(&self, body: &Body) -> Outgoing {
-        self.state
-            .list
-            .voters
+        self.to_all(&self.state.list.voters, body)
+    }
+
+    fn to_all(&self, recipients: &Voters, body: &Body) -> Outgoing {
+        recipients
             .iter()
-            .flat_map(|voter| self.reply(*voter, body.clone()))
+            .flat_map(|to| self.reply(*to, body.clone()))
             .collect()
+    }
+}
+
+/// Lets the model checker inject a violation.
+#[cfg(test)]
+impl Consensus {
+    pub(super) fn forget_promise(&mut self) {
+        self.state.promised = None;
     }
 }

@@ -6,6 +6,8 @@
 //! The second runs a series of changes, each learned by any subset of the nodes. Invariant: however the network is then
 //! split, the two sides never both have a quorum, once each node has heard the announcements on its own side.
 
+mod renewal;
+
 use std::collections::BTreeSet;
 
 use super::consensus::{Body, Consensus, DurableState, Message, VoterList, Voters};
@@ -24,6 +26,14 @@ enum Mutant {
     ReplacesInOneStep,
     /// A node that is no longer a voter stops announcing its list.
     SilentFormerVoter,
+}
+
+/// The order of a replacement's two changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Order {
+    RemoveFirst,
+    /// A voter that is stopping hands over in this order.
+    AddFirst,
 }
 
 fn id(node: usize) -> NodeId {
@@ -181,7 +191,11 @@ fn run_ballot(nodes: &mut [Consensus], proposer: usize, proposed: Voters, reache
 }
 
 /// Returns the states after one more change, or after a node has learned a list.
-fn later_histories(nodes: &[Consensus], mutant: Option<Mutant>) -> Vec<Vec<Consensus>> {
+fn later_histories(
+    nodes: &[Consensus],
+    order: Order,
+    mutant: Option<Mutant>,
+) -> Vec<Vec<Consensus>> {
     const MAX_CHANGES: u64 = 4;
     let mut histories = Vec::new();
 
@@ -205,10 +219,14 @@ fn later_histories(nodes: &[Consensus], mutant: Option<Mutant>) -> Vec<Vec<Conse
     } else {
         3
     };
-    let is_full = list.voters.len() == FOUNDERS;
+    let is_full = match order {
+        Order::RemoveFirst => list.voters.len() == FOUNDERS,
+        Order::AddFirst => list.voters.len() > FOUNDERS,
+    };
     let proposals: Vec<Voters> = match list.index {
         // The founders are interchangeable.
-        0 => vec![voters(&[0, 1])],
+        0 if is_full => vec![voters(&[0, 1])],
+        1 if order == Order::AddFirst => vec![voters(&[0, 1, 3])],
         _ if is_full => list
             .voters
             .iter()
@@ -261,7 +279,7 @@ fn has_quorum(nodes: &[Consensus], side: &[usize], mutant: Option<Mutant>) -> bo
 }
 
 /// Returns true if some history and some partition give both sides a quorum.
-fn has_disjoint_quorums(mutant: Option<Mutant>) -> bool {
+fn has_disjoint_quorums(order: Order, mutant: Option<Mutant>) -> bool {
     let mut search = StateSearch::new(start());
     let mut latest_index = 0;
 
@@ -277,7 +295,7 @@ fn has_disjoint_quorums(mutant: Option<Mutant>) -> bool {
             .iter()
             .map(|node| node.list().index)
             .fold(latest_index, u64::max);
-        for next in later_histories(&nodes, mutant) {
+        for next in later_histories(&nodes, order, mutant) {
             search.push(next, ());
         }
     }
@@ -296,7 +314,12 @@ fn competing_ballots_choose_one_list() {
 
 #[test]
 fn no_partition_has_two_quorums() {
-    assert!(!has_disjoint_quorums(None));
+    assert!(!has_disjoint_quorums(Order::RemoveFirst, None));
+}
+
+#[test]
+fn no_partition_has_two_quorums_during_a_handover() {
+    assert!(!has_disjoint_quorums(Order::AddFirst, None));
 }
 
 #[test]
@@ -305,7 +328,10 @@ fn each_mutant_is_caught() {
         assert!(chooses_two_lists(Some(mutant)), "{mutant:?}");
     }
     for mutant in [Mutant::ReplacesInOneStep, Mutant::SilentFormerVoter] {
-        assert!(has_disjoint_quorums(Some(mutant)), "{mutant:?}");
+        assert!(
+            has_disjoint_quorums(Order::RemoveFirst, Some(mutant)),
+            "{mutant:?}"
+        );
     }
 }
 

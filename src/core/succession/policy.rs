@@ -2,17 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-use super::consensus::{VoterList, Voters};
+use super::{
+    announcement::Readiness,
+    consensus::{VoterList, Voters},
+};
 use crate::{
     bootstrap::{Attestation, Cluster},
-    membership::{Member, MemberStatus, Membership},
+    membership::{Member, MemberStatus, Membership, ReservedTag},
     node::{NodeId, Role},
 };
 
-/// Time after which a voter that has left may be replaced. A voter without a server holds no data, so an early
-/// replacement costs nothing, and a late one risks the quorum during a rolling replacement.
-const LEFT_DELAY: Duration = Duration::from_secs(1);
-/// The same for a voter that has failed. It lets a short network fault pass.
+/// Time after which a voter that has failed may be replaced. It lets a short network fault pass.
 const FAILED_DELAY: Duration = Duration::from_secs(5);
 /// The same for a voter that is not in the member list, counted from this agent's start.
 const UNKNOWN_DELAY: Duration = Duration::from_secs(10);
@@ -58,13 +58,15 @@ pub(super) struct Policy<'a> {
 impl Policy<'_> {
     /// Returns true if this node agrees to `next`, which differs from the list in at most one voter.
     pub(super) fn agrees(&self, proposer: NodeId, next: &Voters, now: Instant) -> bool {
-        let is_full = self.list.voters.len() >= self.target_size;
-
         if let Some(removed) = self.list.voters.difference(next).next() {
-            return is_full && self.replaceable_at(*removed).is_some_and(|at| at <= now);
+            if self.has_surplus() {
+                return self.surplus_voters().contains(removed);
+            }
+            return !self.has_vacancy()
+                && self.replaceable_at(*removed).is_some_and(|at| at <= now);
         }
         if let Some(added) = next.difference(&self.list.voters).next() {
-            return !is_full && self.may_join(*added);
+            return self.has_room() && self.may_join(*added);
         }
         // A voter proposes the same voters again to settle an interrupted ballot.
         self.list.voters.contains(&proposer)
@@ -73,7 +75,7 @@ impl Policy<'_> {
     /// Returns the next list on the way to making `successor` a voter, and the time from which that list may be
     /// proposed.
     ///
-    /// If the list has a vacancy, the step adds `successor`, and is allowed at once. Otherwise it makes a vacancy by
+    /// If the list has room, the step adds `successor`, and is allowed at once. Otherwise it makes a vacancy by
     /// removing a voter that is gone: `predecessor` if one is given, or else the voter that may be replaced first.
     /// Returns `None` if `successor` is already a voter or cannot join, or if there is no voter to remove.
     pub(super) fn next_step(
@@ -84,9 +86,12 @@ impl Policy<'_> {
         if self.list.voters.contains(&successor) || !self.may_join(successor) {
             return None;
         }
+        if let Some(next) = self.without_surplus() {
+            return Some((next, self.started));
+        }
 
         let mut next = self.list.voters.clone();
-        if next.len() < self.target_size {
+        if self.has_room() {
             next.insert(successor);
             return Some((next, self.started));
         }
@@ -101,14 +106,101 @@ impl Policy<'_> {
         Some((next, at))
     }
 
+    /// Returns the list that completes a handover, if one has added a voter and has yet to remove one.
+    pub(super) fn without_surplus(&self) -> Option<Voters> {
+        if !self.has_surplus() {
+            return None;
+        }
+
+        let mut next = self.list.voters.clone();
+        next.remove(self.surplus_voters().first()?);
+        Some(next)
+    }
+
+    /// Returns true if a voter that is stopping can expect to be relieved.
+    pub(super) fn can_relieve(&self) -> bool {
+        let has_successor = self
+            .ready_hosts()
+            .any(|host| self.has_surplus() || !self.list.voters.contains(&host.id));
+        has_successor && self.has_live_majority()
+    }
+
+    /// Returns the voters of a new list, if `me` is the one to start it and there are enough hosts for a quorum.
+    pub(super) fn renewed_by(&self, me: NodeId) -> Option<Voters> {
+        if self.has_live_majority() {
+            return None;
+        }
+
+        // One agent leads, so that the platform is not asked by all.
+        let leader = self
+            .ready_hosts()
+            .find(|host| ReservedTag::Scope.of(&host.tags).is_some())?;
+        if leader.id != me {
+            return None;
+        }
+
+        let survivors = self
+            .list
+            .voters
+            .iter()
+            .copied()
+            .filter(|id| self.may_join(*id));
+        let mut voters: Voters = survivors.collect();
+        for host in self.ready_hosts() {
+            if voters.len() < self.target_size {
+                voters.insert(host.id);
+            }
+        }
+        (voters.len() > self.target_size / 2).then_some(voters)
+    }
+
     pub(super) fn has_live_majority(&self) -> bool {
-        let is_live = |id: &NodeId| {
-            self.membership
-                .members
-                .get(id)
-                .is_some_and(|member| member.status.is_active())
-        };
-        self.list.has_majority(is_live)
+        self.list.has_majority(|id| self.is_live(id))
+    }
+
+    pub(super) fn is_live(&self, id: &NodeId) -> bool {
+        let member = self.membership.members.get(id);
+        member.is_some_and(|member| member.status.is_active())
+    }
+
+    fn is_stopping(&self, id: &NodeId) -> bool {
+        let readiness = self.membership.members.get(id).and_then(Readiness::of);
+        self.is_live(id) && readiness == Some(Readiness::Stopping)
+    }
+
+    fn ready_hosts(&self) -> impl Iterator<Item = &Member> {
+        self.membership
+            .active_servers()
+            .filter(|host| Readiness::of(host) == Some(Readiness::Ready))
+    }
+
+    fn has_vacancy(&self) -> bool {
+        self.list.voters.len() < self.target_size
+    }
+
+    fn has_surplus(&self) -> bool {
+        self.list.voters.len() > self.target_size
+    }
+
+    /// Returns true if a voter may be added. The successor of one that is stopping is added first, because removing a
+    /// live voter would end the quorum if another has failed unnoticed.
+    fn has_room(&self) -> bool {
+        let is_handover_due = self.list.voters.iter().any(|id| self.is_stopping(id));
+        self.has_vacancy() || (is_handover_due && !self.has_surplus())
+    }
+
+    /// Returns the voters that may be removed from a list that is too long, the best choice first. If the one that was
+    /// stopping has restarted, any will do.
+    fn surplus_voters(&self) -> Vec<NodeId> {
+        let voters = self.list.voters.iter().copied();
+        let gone = voters.clone().filter(|id| !self.is_live(id));
+        let stopping = voters.clone().filter(|id| self.is_stopping(id));
+
+        let departing: Vec<_> = gone.chain(stopping).collect();
+        if departing.is_empty() {
+            return voters.collect();
+        }
+        departing
     }
 
     /// Returns the time from which a voter may be removed, or `None` if it is alive.
@@ -119,7 +211,7 @@ impl Policy<'_> {
 
         match member.status {
             MemberStatus::Alive | MemberStatus::Suspect => None,
-            MemberStatus::Left => Some(member.since + LEFT_DELAY),
+            MemberStatus::Left => Some(member.since),
             MemberStatus::Failed => Some(member.since + FAILED_DELAY),
         }
     }
@@ -127,7 +219,9 @@ impl Policy<'_> {
     fn may_join(&self, id: NodeId) -> bool {
         let member = self.membership.members.get(&id);
         member.is_some_and(|member| {
-            member.status == MemberStatus::Alive && member.role == Role::Server
+            member.status == MemberStatus::Alive
+                && member.role == Role::Server
+                && !self.is_stopping(&id)
         })
     }
 }

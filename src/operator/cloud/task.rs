@@ -1,10 +1,10 @@
 //! Runs the watchers of the platforms that this build supports.
 
-use super::{statefulset, termination_watch};
+use super::{inventory, statefulset, termination_watch};
 use crate::handle::{Handle, live_config::LiveConfig};
 
-/// Runs four watchers side by side. They publish a StatefulSet's replicas, let its stuck rollout go on, serve an AWS
-/// Auto Scaling group's hooks and health reports, and ask the cloud whether other members' instances are gone.
+/// Runs the watchers side by side. They publish a StatefulSet's replicas, let its stuck rollout go on, serve an AWS
+/// Auto Scaling group's hooks and health reports, and ask the platform which hosts exist and which are gone.
 pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
     let name = configuration.now().config.flags.statefulset.clone();
     let replicas = statefulset::watch(name, |replicas| {
@@ -26,6 +26,7 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) {
         replicas,
         rollout,
         notices,
+        inventory::serve(handle.clone(), configuration.clone()),
         termination_watch::watch(handle.clone(), configuration)
     );
 }

@@ -36,6 +36,8 @@ const MAX_INSTANCES: usize = 32;
 pub(crate) struct Terminations {
     /// The value of this agent's [`ReservedTag::Instance`].
     pub(crate) instance: Option<String>,
+    /// The value of this agent's [`ReservedTag::Scope`].
+    pub(crate) scope: Option<String>,
     /// The value of this agent's [`ReservedTag::Terminated`].
     pub(crate) confirmations: Option<String>,
     /// The terminated members, each with the start that ran on that instance.

@@ -10,7 +10,10 @@ use std::{
 use chronik_core::membership::Member;
 use chronik_providers::{Discover, Presence};
 
-use super::termination::{self, CloudMember, InstanceChecks, Terminations};
+use super::{
+    inventory,
+    termination::{self, CloudMember, InstanceChecks, Terminations},
+};
 use crate::{
     config::{Config, DEFAULT_GOSSIP_PORT},
     handle::{Handle, live_config::LiveConfig},
@@ -30,6 +33,8 @@ struct OwnCloud {
     provider: Box<dyn Discover>,
     /// This agent's instance, as `PROVIDER:ID`.
     instance: String,
+    /// See [`inventory::scope`]. Of several agents on a host, only the one with the listed port has a scope.
+    scope: Option<String>,
 }
 
 impl OwnCloud {
@@ -58,10 +63,17 @@ impl OwnCloud {
             let Ok(provider) = spec.connect(DEFAULT_GOSSIP_PORT) else {
                 continue;
             };
-            if !provider.confirms_termination() {
+            if !inventory::tracks_hosts(config, spec, &*provider) {
                 unsupported.insert(report.spec.clone());
                 continue;
             }
+
+            let has_listed_port = report.addrs.iter().any(|addr| addr.port() == me.port());
+            let scope = if has_listed_port {
+                inventory::scope(config, snapshot)
+            } else {
+                None
+            };
 
             let name = spec.provider();
             return Some(Self {
@@ -69,6 +81,7 @@ impl OwnCloud {
                 name,
                 provider,
                 instance: format!("{name}:{}", instance.id),
+                scope,
             });
         }
         None
@@ -169,6 +182,7 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
 
         let terminations = Terminations {
             instance: cloud.as_ref().map(|cloud| cloud.instance.clone()),
+            scope: cloud.as_ref().and_then(|cloud| cloud.scope.clone()),
             confirmations: checks.confirmations(),
             members: termination::terminated(&members),
         };
@@ -177,7 +191,10 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
             .cloud
             .state
             .update(|state| state.terminations = terminations);
-        tokio::time::sleep(INTERVAL).await;
+        // The first poll's result is read at once: a voter that dies before it has named its instance leaves no trace.
+        if cloud.is_some() || !members.is_empty() || !checks.is_idle() {
+            tokio::time::sleep(INTERVAL).await;
+        }
 
         // With nothing to check or to expire, wait for a new discovery result or a member that is down.
         let is_in_doubt =

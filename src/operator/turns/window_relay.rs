@@ -24,6 +24,7 @@ impl MaintenanceRelay {
             .update(|window| window.merge(machine.membership(), machine.me().id, now));
         let window = turns.window();
         self.log(window.until(now), now);
+        machine.set_maintenance(window.until(now).is_some());
         machine.set_tag(ReservedTag::Maintenance, window.tag().as_deref(), now);
     }
 

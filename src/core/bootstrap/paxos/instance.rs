@@ -323,6 +323,10 @@ impl PaxosInstance {
         self.record.knowledge.remove_tombstones(id);
     }
 
+    pub(crate) fn remove_certificate(&mut self, id: ClusterId) {
+        self.record.knowledge.foundings.remove(&id);
+    }
+
     /// Applies `change` to the status that this node gossips about its local server.
     pub(crate) fn update_report(&mut self, change: impl FnOnce(&mut Report)) {
         self.record.update_report(change);
