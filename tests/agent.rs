@@ -21,5 +21,6 @@ mod secret_masking;
 pub(crate) mod secret_sources;
 pub(crate) mod server_driver;
 mod state_dir;
+mod succession;
 mod systemd;
 mod watchdog;

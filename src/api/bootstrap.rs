@@ -26,6 +26,9 @@ pub(crate) struct BootstrapResponse {
     pub(crate) cluster_id: Option<ClusterId>,
     /// True once a server has reported that the cluster has formed.
     pub(crate) established: bool,
+    /// True if the cluster has no server, and its agents replace the voters themselves; otherwise absent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) serverless: bool,
     /// The version of the latest known voter list; 0 until a server reports one.
     pub(crate) config_index: u64,
     /// The local server's role in the cluster; absent if the decision is `wait` or `conflict`.
@@ -73,6 +76,12 @@ pub(crate) struct BootstrapResponse {
 }
 
 impl BootstrapResponse {
+    /// Returns true if this host votes in a cluster that has formed. One without a server is never `established`.
+    pub(crate) fn has_vote(&self) -> bool {
+        let has_formed = self.established || self.serverless;
+        has_formed && self.me.as_ref().is_some_and(|me| me.voter)
+    }
+
     /// Returns the messages of all reasons, joined by semicolons.
     pub(crate) fn why(&self) -> String {
         let messages: Vec<&str> = self

@@ -14,8 +14,19 @@ use crate::snapshot::Snapshot;
 pub(crate) struct QuorumResponse {
     #[serde(flatten)]
     pub(crate) quorum: super::Quorum,
+    /// The current voters; empty before the bootstrap.
+    pub(crate) voter_list: Vec<QuorumVoter>,
     /// The datacenters and zones that have voters.
     pub(crate) failure_domains: Vec<FailureDomain>,
+}
+
+/// A voter, whether it is alive or not.
+#[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
+pub(crate) struct QuorumVoter {
+    /// The id of the voter's agent; null if the voter is known only by an endpoint.
+    pub(crate) id: Option<NodeId>,
+    /// The voter's human-readable name, or else its id or endpoint.
+    pub(crate) name: String,
 }
 
 /// A datacenter or a zone that has voters.

@@ -48,7 +48,7 @@ pub struct VotersResponse {
 pub struct Voters {
     /// The change index for long polling. It increases whenever the local server's observed state changes.
     pub index: u64,
-    /// The local server from which the list was read, as given in `--server`.
+    /// The local server from which the list was read, as given in `--server`; empty in a cluster without a server.
     pub server: String,
     /// True if the last poll of the local server succeeded.
     pub answers: bool,

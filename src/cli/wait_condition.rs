@@ -170,9 +170,8 @@ impl Condition {
         }
 
         let must_wait = bootstrap.decision == DecisionName::Wait;
-        let is_voter = bootstrap.established && bootstrap.me.as_ref().is_some_and(|me| me.voter);
         let is_met = match self {
-            Self::Vote => is_voter,
+            Self::Vote => bootstrap.has_vote(),
             Self::Established => bootstrap.established,
             Self::Joined | Self::Members(_) | Self::Quorum | Self::Bootstrap => !must_wait,
         };

@@ -493,7 +493,7 @@ impl Bootstrap {
         by: Author,
         now: Instant,
     ) -> Result<bool, ForgetRefused> {
-        let forgotten = operator::departed_node_checks::build_tombstone(
+        let mut forgotten = operator::departed_node_checks::build_tombstone(
             id,
             last,
             self.paxos.record(),
@@ -505,8 +505,30 @@ impl Bootstrap {
         let at_ms = by.at_ms.max(latest.map_or(0, |at| at.saturating_add(1)));
         let by = Author { at_ms, ..by };
 
+        // A cluster without a server's list ends once all its founders count as gone, also in release 0.6.0. A tombstone
+        // that matches no report only removes the member.
+        if self.is_founder_with_successors(id) {
+            forgotten.report = u64::MAX;
+        }
         self.issue_directive(DirectiveAction::Forgotten(forgotten), by, now);
         Ok(self.inputs.electorate().ids.contains_key(&id))
+    }
+
+    fn is_founder_with_successors(&self, id: NodeId) -> bool {
+        let Some(cluster) = self.cluster() else {
+            return false;
+        };
+        cluster.has_founder(id)
+            && !cluster.established
+            && self.inputs.successors(cluster.id).is_some()
+    }
+
+    /// Makes the decision follow the voters that the agents have chosen for a cluster without a server.
+    pub(crate) fn set_successors(&mut self, cluster_id: ClusterId, voters: &[Voter]) {
+        if self.inputs.successors(cluster_id) != Some(voters) {
+            self.inputs.set_successors(cluster_id, voters.to_vec());
+            self.decide();
+        }
     }
 
     /// Builds fresh persistent state for `bootstrap reset`: a new node id, with no votes and no cluster. The caller

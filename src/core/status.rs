@@ -9,6 +9,7 @@ mod facts;
 mod local_problems;
 mod problem;
 mod reason_advice;
+mod serverless;
 mod situation;
 mod voter_problems;
 mod voters;
@@ -288,6 +289,9 @@ impl Situation<'_> {
             return Some("the latest checks were inconclusive");
         }
         let Some(verdict) = self.facts.verdict else {
+            if self.facts.self_replacing_cluster().is_some() {
+                return None;
+            }
             return Some("no agent has reported whether writes commit and the voters keep up");
         };
 

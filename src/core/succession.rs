@@ -33,7 +33,7 @@ use self::{
 };
 pub use self::{
     inventory::{Inventory, InventoryRequest},
-    policy::{is_serverless, target_size, waiting_hosts},
+    policy::{is_serverless, replaces_voters, target_size, waiting_hosts},
     voter_hosts::VoterHosts,
 };
 use crate::{
@@ -576,7 +576,7 @@ impl Succession {
     /// Keeps the voters' hosts up to date, in a cluster where some agent could use them.
     fn record_hosts(&mut self, view: &SuccessionView<'_>) {
         let mut servers = view.membership.active_servers();
-        let is_needed = !self.hosts.is_empty() || servers.any(|host| Readiness::of(host).is_some());
+        let is_needed = !self.hosts.is_empty() || servers.any(replaces_voters);
 
         if is_needed && let Some((_, consensus)) = &self.current {
             self.hosts.update(&consensus.list().voters, view.membership);

@@ -204,7 +204,7 @@ fn voter_routes() -> Vec<Route> {
         get(
             "/v1/voters",
             "the members of the server cluster and the servers waiting to join it; \
-             requires --server",
+             without a server, the agents that vote",
             repair::endpoint::get,
         )
         .response_body::<api::voters::VotersResponse>()

@@ -134,7 +134,7 @@ def test_voters_replace_by_hand(cluster):
     second.check(f"chronik-agent voters replace {gone} --yes")
     live = [first, second, successor]
     wait_for_voters(live, live)
-    assert "is an initial member" in first.run(f"chronik-agent forget {gone} --yes").text
+    first.check(f"chronik-agent forget {gone} --yes")
 
     # The list survives a restart of all agents, and reaches the founder that was away.
     for host in live:

@@ -111,7 +111,10 @@ pub(crate) async fn leave(
         }
     }
 
-    let removes_server = args.for_good || args.if_scaled_down;
+    // Without a server there is nothing to remove, and any leave hands the vote over.
+    let hands_over =
+        args.for_good && myself.driver.is_none() && client.peek_bootstrap().await?.serverless;
+    let removes_server = (args.for_good && !hands_over) || args.if_scaled_down;
     if removes_server {
         // The driver is the part of the agent that polls the server and changes its membership. It is absent without
         // `--server`, and until its first poll has ended. Both cases get the same message.
@@ -227,7 +230,7 @@ async fn fetch_evidence(client: &Client, what: HealthCheck) -> Result<HealthEvid
         id: myself.id,
         // A surplus server is one that must wait because the cluster has enough voters.
         is_surplus: HealthEvidence::is_surplus(known.decision, reason_codes),
-        is_voter: known.established && known.me.is_some_and(|me| me.voter),
+        is_voter: known.has_vote(),
         report: myself.server,
         voters,
         status,

@@ -10,6 +10,7 @@ pub(crate) mod inputs;
 pub(crate) mod instruction;
 pub(crate) mod reason;
 pub(crate) mod recovery;
+mod replaced_founders;
 pub(crate) mod reused_endpoint;
 pub(crate) mod rollback_guard;
 pub(crate) mod snapshot_restore;
@@ -154,7 +155,10 @@ impl DecisionContext<'_> {
         }
 
         match cluster {
-            Some(cluster) => self.decide_for_cluster(cluster),
+            Some(cluster) => {
+                let decision = self.decide_for_cluster(cluster);
+                replaced_founders::adapt(self.inputs, self.active, cluster, decision)
+            }
             None => Decision::Wait {
                 reasons: self.reasons_without_cluster(waiting),
             },

@@ -349,9 +349,17 @@ impl Machine {
     pub(super) fn refresh(&mut self, now: Instant) {
         let server = self.server.status(now);
         let certificate = self.shared_certificate();
-        // API readers see the voters that the succession has chosen, unless a server has reported its own.
+        // Every reader sees the voters that the succession has chosen, unless a server has reported its own.
         let cluster =
             voter_succession::cluster(&self.bootstrap, &self.succession, &self.membership);
+        if let Some(cluster) = &cluster
+            && self.succession.voters(cluster.id).is_some()
+        {
+            self.bootstrap.set_successors(cluster.id, &cluster.voters);
+        }
+
+        let published_voters = self.founding.cluster.as_ref().map(|known| &known.voters);
+        let has_new_voters = published_voters != cluster.as_ref().map(|known| &known.voters);
         self.founding.update(Status {
             cluster,
             ..Self::status(&self.bootstrap, server, certificate)
@@ -372,7 +380,11 @@ impl Machine {
         quorum.note_unreported_servers(&self.membership);
 
         self.pass_voters_to_gossip(&quorum);
-        self.quorum.update(quorum, now);
+        let has_changed = self.quorum.update(quorum, now);
+        // The API names the voters beside the quorum, under the same index.
+        if has_new_voters && !has_changed {
+            self.quorum.index += 1;
+        }
     }
 
     /// Returns the members that must not count towards the quorum, because this node has not heard from them recently.

@@ -36,6 +36,8 @@ pub const REASONS: &[Entry] = &[
         "Restore them or, if no server has started, run `bootstrap override`"),
     ("founders_not_upgraded", "`--founders` has old node ids that do not each match one upgraded agent",
         "Upgrade and start those agents"),
+    ("founders_replaced", "A server was added after most initial members had been replaced",
+        "Run the `bootstrap override` that `status` shows"),
     ("incompatible_peer", "A seed speaks an incompatible protocol, and may belong to a running cluster",
         "Upgrade the older agent, or remove an unrelated seed"),
     ("join_only", "`--join-only` or `--cluster-id` is set, and the cluster has not been found",

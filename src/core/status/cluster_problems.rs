@@ -1,10 +1,11 @@
 //! Finds the problems of the whole cluster, and decides when advice that loses data is given.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use super::{
     advice::{Advice, LastResort, Task, list, plural},
     problem::{Problem, first_step_for},
+    serverless,
     situation::{Phase, Situation},
     voter_problems::{is_about_voter, scale_up},
     voters::{ServerStatus, VoterState},
@@ -67,6 +68,12 @@ fn slow_servers() -> Problem {
 /// Returns the problem of a cluster in which this host sees no quorum, with the advice that applies.
 fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
     let quorum = situation.facts.quorum;
+    if let Some(cluster) = situation.facts.self_replacing_cluster()
+        && !situation.unseen().is_empty()
+    {
+        return serverless::lost_quorum(situation, cluster);
+    }
+
     // If enough servers run without their agents, the cluster may well work, and only the agents need starting.
     if let Some(majority) = situation.facts.unmanaged_majority()
         && majority.running.len() >= quorum.required
@@ -619,12 +626,18 @@ fn gossip_problem(situation: &Situation<'_>) -> Option<Problem> {
     let membership = situation.facts.membership;
     let outages = datacenter::unreachable(membership);
 
+    // An agent that has restarted without its state leaves a failed member at its own address.
+    let live_addrs: BTreeSet<_> = membership.active().map(|member| member.addr).collect();
+
     // An unreachable datacenter has one problem for all of its members.
     let mut failed = Vec::new();
     for member in membership.members.values() {
         let is_in_outage =
             datacenter::of(&member.tags).is_some_and(|name| outages.contains_key(name));
-        if member.status == MemberStatus::Failed && !is_in_outage {
+        if member.status == MemberStatus::Failed
+            && !is_in_outage
+            && !live_addrs.contains(&member.addr)
+        {
             failed.push(member.name.to_string());
         }
     }

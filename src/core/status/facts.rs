@@ -162,6 +162,17 @@ impl Facts<'_> {
         is_serverless.then_some(cluster)
     }
 
+    /// Returns the cluster, if `--replace-voters` confirms that it has no server, and not just a silent one.
+    pub(super) fn self_replacing_cluster(&self) -> Option<&bootstrap::Cluster> {
+        let cluster = self.serverless_cluster()?;
+        let has_flag = self
+            .membership
+            .members
+            .values()
+            .any(succession::replaces_voters);
+        (has_flag && !cluster.established).then_some(cluster)
+    }
+
     pub(super) fn is_voter(&self) -> bool {
         self.bootstrap
             .cluster

@@ -61,6 +61,9 @@ fn bootstrap_problems(situation: &Situation<'_>) -> Vec<Problem> {
         reasons.extend(bootstrap.decision.reasons());
     }
     reasons.extend(&bootstrap.remarks);
+    if situation.facts.self_replacing_cluster().is_some() {
+        reasons.retain(|reason| **reason != Reason::ServerUnknown);
+    }
     if let Some(fault) = &bootstrap.fault
         && !reasons.contains(&fault)
     {

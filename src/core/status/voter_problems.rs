@@ -4,6 +4,7 @@ use super::{
     advice::{Advice, Platform, Task, list},
     condition::Condition,
     problem::Problem,
+    serverless,
     situation::{Phase, Situation},
     voters::{Progress, ServerStatus, VoterState},
 };
@@ -223,6 +224,15 @@ fn impaired_server(situation: &Situation<'_>, voter: &VoterState) -> Option<Prob
 /// Returns the problem of a voter that is down: its root cause, with advice that suits the cluster's state.
 fn down_server(situation: &Situation<'_>, voter: &VoterState) -> Problem {
     let mut problem = root_cause(situation, voter);
+
+    if let Some(cluster) = situation.facts.self_replacing_cluster() {
+        problem.advice.clear();
+        return problem.with(serverless::missing_voter_advice(
+            situation,
+            cluster,
+            &voter.name,
+        ));
+    }
 
     // A voter may be down during its turn for maintenance. That needs no advice, unless a specific fault is known.
     let has_no_specific_fault = matches!(problem.cause, None | Some(Code::ServerSlow))

@@ -28,6 +28,11 @@ pub fn is_serverless(cluster: &Cluster, membership: &Membership) -> bool {
         && membership.active_servers().all(has_no_server)
 }
 
+/// Returns true if `member` runs with `--replace-voters`, and so expects no server.
+pub fn replaces_voters(member: &Member) -> bool {
+    Readiness::of(member).is_some()
+}
+
 /// Returns the live server agents that are not voters.
 pub fn waiting_hosts<'a>(
     cluster: &'a Cluster,

@@ -12,7 +12,9 @@ use chronik_core::{
         ClusterId, Conflict, DataLoss, Decision, EstablishedReport, GoneTarget, OverrideProposal,
         Reason, ResetRefused, Status, VoterRef, VoterReport, WaitCause,
     },
+    membership::ReservedTag,
     node::check_endpoint,
+    succession,
 };
 
 use crate::{
@@ -301,6 +303,20 @@ fn current_decision_response(api: &Api) -> Response {
     ))
 }
 
+/// Returns true if the agents keep the voters. That no server has reported is not enough, because one may be starting.
+fn is_serverless(bootstrap: &Status, snapshot: &Snapshot) -> bool {
+    let Some(cluster) = &bootstrap.cluster else {
+        return false;
+    };
+
+    let keeps_voters = snapshot.myself().is_some_and(|me| {
+        succession::replaces_voters(me) || ReservedTag::Succession.of(&me.tags).is_some()
+    });
+    keeps_voters
+        && snapshot.server.is_none()
+        && succession::is_serverless(cluster, &snapshot.membership)
+}
+
 /// Converts the bootstrap state to its API form. The local role, founders and voters are set only if the server may
 /// start, and `clusters` only in a conflict. `snapshot` is used to word the reasons.
 pub(crate) fn to_api_bootstrap(
@@ -313,6 +329,7 @@ pub(crate) fn to_api_bootstrap(
         decision: overview.decision,
         cluster_id: overview.cluster_id,
         established: overview.established,
+        serverless: is_serverless(bootstrap, snapshot),
         config_index: overview.config_index,
         me: None,
         founders: None,

@@ -8,7 +8,7 @@ use axum::{
     http::{HeaderMap, StatusCode},
     response::Response,
 };
-use chronik_core::{bootstrap::ForgetRefused, node::NodeId, succession, survivors};
+use chronik_core::{bootstrap::ForgetRefused, node::NodeId, survivors};
 
 use crate::{
     api,
@@ -23,7 +23,6 @@ use crate::{
         },
         state::Api,
     },
-    snapshot::Snapshot,
 };
 
 const JOIN_BODY_HINT: &str = r#"send {"addrs":["10.0.0.1:7946"]}"#;
@@ -54,7 +53,7 @@ pub(crate) async fn leave(State(api): State<Api>) -> Result<Response, Problem> {
 }
 
 /// Removes a failed or left member from every agent's member list. An unknown id gives 404. A live member gives 409, as
-/// does a departed voter or founder without which the agents could lose track of their cluster.
+/// does a departed voter without which the agents could lose track of their cluster.
 pub(crate) async fn forget(
     State(api): State<Api>,
     OperatorFromHeader(by): OperatorFromHeader,
@@ -77,15 +76,6 @@ pub(crate) async fn forget(
             cluster.id
         )));
     }
-    // If only the agents run, and no server has reported to them, other hosts can take the founders' votes. Bootstrap
-    // ignores those successors, and ends the cluster once all its founders are forgotten.
-    if is_succeeded_founder(&snapshot, forgotten) {
-        return Err(Problem::conflict(&format!(
-            "{forgotten} is an initial member, and the cluster would end once all of those \
-             are forgotten: it no longer counts as a voter, and leaves the list after \
-             --reap-failed or --reap-left"
-        )));
-    }
 
     // `counts` is true if the node may have voted in the bootstrap, and so still counts for it.
     match api.handle.forget(forgotten, by).await {
@@ -98,19 +88,6 @@ pub(crate) async fn forget(
         }
         Err(error) => Err(error.into()),
     }
-}
-
-/// Returns true if `id` bootstrapped a cluster without a server, and another host has taken its vote since.
-fn is_succeeded_founder(snapshot: &Snapshot, id: NodeId) -> bool {
-    let Some(cluster) = &snapshot.founding.cluster else {
-        return false;
-    };
-    let is_founder = cluster
-        .founding
-        .as_ref()
-        .is_some_and(|founding| founding.founder(id).is_some());
-
-    is_founder && !cluster.has_voter(id) && succession::is_serverless(cluster, &snapshot.membership)
 }
 
 fn parse_join_addrs(request: &api::JoinRequest) -> Result<Vec<SocketAddr>, Problem> {

@@ -38,10 +38,25 @@ pub(crate) fn cached_body(cache: &ApiResponseCache, snapshot: &Arc<Snapshot>) ->
         let failure_domains = failure_domains::of(snapshot);
         json(&failure_domains::QuorumResponse {
             quorum: quorum(snapshot),
+            voter_list: voter_list(snapshot),
             failure_domains,
         })
     };
     cache.entry(snapshot).quorum.get_or_init(render).clone()
+}
+
+fn voter_list(snapshot: &Snapshot) -> Vec<failure_domains::QuorumVoter> {
+    let cluster = snapshot.founding.cluster.iter();
+    let mut list = Vec::new();
+
+    for voter in cluster.flat_map(|cluster| &cluster.voters) {
+        let agent = snapshot.membership.agent_of(voter);
+        list.push(failure_domains::QuorumVoter {
+            id: agent.map(|agent| agent.id).or(voter.id),
+            name: agent.map_or_else(|| voter.to_string(), |agent| agent.name.to_string()),
+        });
+    }
+    list
 }
 
 fn quorum(snapshot: &Snapshot) -> api::Quorum {

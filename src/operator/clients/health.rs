@@ -60,7 +60,7 @@ pub(crate) fn health_evidence(handle: &Handle, snapshot: &Snapshot) -> HealthEvi
     HealthEvidence {
         id: snapshot.about.id,
         is_surplus: HealthEvidence::is_surplus(known.decision, reason_codes),
-        is_voter: known.established && known.me.is_some_and(|me| me.voter),
+        is_voter: known.has_vote(),
         report: None,
         voters: repair::endpoint::build_voters_response(handle, snapshot).ok(),
         status: Some(handle.status(snapshot)),

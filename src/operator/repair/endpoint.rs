@@ -56,6 +56,16 @@ pub(crate) async fn get(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let query = Query::parse(&uri, &[])?;
+    if api.shared.driver.is_none() && serverless::cluster(&api.handle.snapshot()).is_some() {
+        let snapshot = api
+            .snapshot(&query, |snapshot: &Snapshot| snapshot.quorum.index)
+            .await?;
+        let body = json(&serverless::list(&snapshot));
+        return Ok(
+            IndexedResponse::with_content_etag(snapshot.quorum.index, body).to_response(&headers),
+        );
+    }
+
     let snapshot = api.snapshot(&query, index).await?;
     let voters = build_voters_response(&api.handle, &snapshot)?;
     let response = IndexedResponse::new(&snapshot, index(&snapshot), json(&voters));

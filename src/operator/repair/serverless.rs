@@ -1,6 +1,7 @@
-//! Handles `voters replace` and `voters add` in a cluster without a server, where the agents keep the voter list.
+//! Handles `voters`, `voters replace` and `voters add` in a cluster without a server, where the agents keep the voter list.
 
 use std::{
+    collections::BTreeMap,
     hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
     time::Duration,
 };
@@ -15,7 +16,9 @@ use chronik_core::{
 use tokio::time::timeout;
 
 use crate::{
-    api::voters::{ChangeRequestBody, VoterChangeResponse, VoterChangeStatus},
+    api::voters::{
+        self, ChangeRequestBody, VoterChangeResponse, VoterChangeStatus, Voters, VotersResponse,
+    },
     handle::Handle,
     http::response::problem::Problem,
     os::clock::now,
@@ -38,6 +41,46 @@ pub(super) fn cluster(snapshot: &Snapshot) -> Option<&Cluster> {
     let is_serverless =
         snapshot.server.is_none() && succession::is_serverless(cluster, &snapshot.membership);
     is_serverless.then_some(cluster)
+}
+
+/// Lists the voters in the form of a server's members.
+pub(super) fn list(snapshot: &Snapshot) -> VotersResponse {
+    let cluster = snapshot.founding.cluster.iter();
+    let mut members = Vec::new();
+    for voter in cluster.flat_map(|cluster| &cluster.voters) {
+        let agent = snapshot.membership.agent_of(voter);
+        let is_missing = snapshot
+            .quorum
+            .missing
+            .iter()
+            .any(|missing| missing.id == voter.id);
+        members.push(voters::Member {
+            member: voter.to_string(),
+            name: voter.to_string(),
+            id: voter.id,
+            address: agent.map(|agent| agent.addr.to_string()),
+            votes: true,
+            up: !is_missing,
+        });
+    }
+
+    VotersResponse {
+        voters: Voters {
+            index: snapshot.quorum.index,
+            server: String::new(),
+            answers: true,
+            leader: None,
+            members,
+            waits: Vec::new(),
+        },
+        state: None,
+        troubles: Vec::new(),
+        unknown: BTreeMap::new(),
+        replication_pending: None,
+        data_lost: BTreeMap::new(),
+        versions: BTreeMap::new(),
+        cluster_version: None,
+    }
 }
 
 /// Returns the plan for a request, or carries it out if the request has the plan's ticket. Adding a node that is

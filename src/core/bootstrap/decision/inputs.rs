@@ -15,6 +15,7 @@ use super::{
 use crate::{
     bootstrap::{
         cluster::{
+            Voter,
             founder_expectation::FounderExpectation,
             initial_config::{ClusterId, Founder},
         },
@@ -51,17 +52,25 @@ pub(crate) struct DecisionInputs {
     last_waiting_at: Option<Instant>,
     /// Progress of the check that no initial cluster member's server has data.
     empty_data_check: EmptyDataCheckStatus,
-    /// The cluster that the local server last claimed to belong to, if it differs from this agent's cluster.
-    misreported: Option<ClusterId>,
-    /// The local server's own voter list, kept for comparison with the list that the agents use.
-    server_list: Option<EstablishedReport>,
+    dissent: ServerDissent,
     /// The latest admission status for the local server, from the leader's agent.
     admission_status: AdmissionStatusCache,
     /// True if the local server has had no data since the voter list last lacked it.
     is_empty_since_removal: bool,
     /// The request that the local server recover the cluster as its only voter.
     recovery: Option<PendingRecovery>,
+    /// The voters of this cluster, if it has no server and its agents have changed them.
+    successors: Option<(ClusterId, Vec<Voter>)>,
     storage: StorageHealth,
+}
+
+/// What the local server says that may differ from what the agents know.
+#[derive(Debug, Clone, Default)]
+struct ServerDissent {
+    /// The cluster that the local server last claimed to belong to, if it differs from this agent's cluster.
+    misreported: Option<ClusterId>,
+    /// The local server's own voter list, kept for comparison with the list that the agents use.
+    server_list: Option<EstablishedReport>,
 }
 
 /// The condition of the persistent state.
@@ -106,11 +115,11 @@ impl DecisionInputs {
             is_starting: false,
             last_waiting_at: None,
             empty_data_check: EmptyDataCheckStatus::default(),
-            misreported: None,
-            server_list: None,
+            dissent: ServerDissent::default(),
             admission_status: AdmissionStatusCache::default(),
             is_empty_since_removal: false,
             recovery: None,
+            successors: None,
             storage: StorageHealth::default(),
         };
         // This adds the node itself to the electorate.
@@ -120,6 +129,15 @@ impl DecisionInputs {
 
     pub(crate) fn config(&self) -> &Config {
         &self.config
+    }
+
+    pub(crate) fn successors(&self, cluster_id: ClusterId) -> Option<&[Voter]> {
+        let (id, voters) = self.successors.as_ref()?;
+        (*id == cluster_id).then_some(voters)
+    }
+
+    pub(crate) fn set_successors(&mut self, cluster_id: ClusterId, voters: Vec<Voter>) {
+        self.successors = Some((cluster_id, voters));
     }
 
     pub(crate) fn set_terms(&mut self, expectation: Option<FounderExpectation>) {
@@ -248,22 +266,22 @@ impl DecisionInputs {
 
     /// Returns the cluster that the local server last claimed to belong to, if it differs from this agent's cluster.
     pub(crate) fn misreported(&self) -> Option<ClusterId> {
-        self.misreported
+        self.dissent.misreported
     }
 
     /// Records the cluster that the local server wrongly claimed to belong to, or clears it with `None`.
     pub(crate) fn set_misreported(&mut self, cluster_id: Option<ClusterId>) {
-        self.misreported = cluster_id;
+        self.dissent.misreported = cluster_id;
     }
 
     /// Returns the local server's own voter list, if one was supplied for comparison with the agents' list.
     pub(crate) fn server_list(&self) -> Option<&EstablishedReport> {
-        self.server_list.as_ref()
+        self.dissent.server_list.as_ref()
     }
 
     /// Stores the local server's own voter list.
     pub(crate) fn set_server_list(&mut self, list: Option<EstablishedReport>) {
-        self.server_list = list;
+        self.dissent.server_list = list;
     }
 
     /// Returns the latest message from the leader's agent on whether the local server has been added to the cluster

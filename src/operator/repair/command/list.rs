@@ -61,8 +61,13 @@ pub(super) async fn run(
         return Ok(Outcome::NothingMatched);
     }
 
+    let process = if response.voters.server.is_empty() {
+        "AGENT"
+    } else {
+        "SERVER"
+    };
     let mut rows = vec![
-        ["NAME", "VOTES", "SERVER", "ADDRESS", "MEMBER", "ID"]
+        ["NAME", "VOTES", process, "ADDRESS", "MEMBER", "ID"]
             .map(str::to_owned)
             .to_vec(),
     ];

@@ -88,6 +88,11 @@ impl WaitCause {
         degrades: false,
         sentence: "the agents' replicated state is close to a limit, with {}",
     };
+    pub(crate) const FOUNDERS_REPLACED: Self = Self {
+        code: "founders_replaced",
+        degrades: true,
+        sentence: "most initial members were replaced before the cluster had a server, so none can bootstrap it",
+    };
     /// The state is a copy of another node's.
     pub const STATE_COPIED: Self = Self {
         code: "state_copied",
@@ -145,6 +150,7 @@ impl WaitCause {
         Self::CLUSTER_REPLACED,
         Self::REMOVAL_UNVERIFIED,
         Self::STATE_LIMIT,
+        Self::FOUNDERS_REPLACED,
     ];
 
     /// Returns true if `code` is the cause of an agent that stays away from its cluster because it may be a copy.

@@ -1,0 +1,107 @@
+//! Adapts the decision to a cluster without a server whose agents have replaced some of its initial members.
+//!
+//! This only ever withholds a `bootstrap`. The successors cannot bootstrap without an operator, because a replaced
+//! founder that is out of reach, or runs release 0.6.0, may still do so with the initial configuration.
+
+use super::{
+    inputs::DecisionInputs,
+    instruction::{Decision, Group},
+    reason::{Reason, wait_cause::WaitCause},
+};
+use crate::{
+    bootstrap::{
+        cluster::{Cluster, Voter},
+        config::ServerJoinMethod,
+        peer_view::Attestation,
+        replicated::active_clusters::ActiveClusters,
+    },
+    node::NodeId,
+};
+
+/// Returns `decision`, which was made as if the initial members were still the voters, for the current voters.
+pub(super) fn adapt(
+    inputs: &DecisionInputs,
+    active: &ActiveClusters<'_>,
+    cluster: &Cluster,
+    decision: Decision,
+) -> Decision {
+    let Some(voters) = inputs.successors(cluster.id) else {
+        return decision;
+    };
+    // Once a server has data, the servers' own cluster counts, and that began with the initial members.
+    let has_data = inputs.server_holds_data() || !active.clusters[&cluster.id].reporters.is_empty();
+    if cluster.established || has_data {
+        return decision;
+    }
+
+    let only_lacks_cluster =
+        decision.group().is_some() || decision.reasons() == [Reason::NobodyAdmits];
+    if only_lacks_cluster && cannot_form(inputs, cluster, voters) {
+        let reasons = vec![override_reason(inputs, cluster, voters)];
+        return Decision::Wait { reasons };
+    }
+
+    let is_voter = includes(voters, inputs.own_entry().id);
+    let with_voters = |mut group: Group| {
+        group.voters = voters.to_vec();
+        group.me.voter = is_voter;
+        group
+    };
+    match decision {
+        Decision::Bootstrap(group) if is_voter => Decision::Bootstrap(with_voters(group)),
+        Decision::Bootstrap(_) if inputs.config().entry != ServerJoinMethod::Free => {
+            let reasons = vec![Reason::NobodyAdmits];
+            Decision::Wait { reasons }
+        }
+        Decision::Bootstrap(group) | Decision::Join(group) => Decision::Join(with_voters(group)),
+        Decision::Resume(_) | Decision::Wait { .. } | Decision::Conflict(_) => decision,
+    }
+}
+
+fn includes(voters: &[Voter], id: NodeId) -> bool {
+    voters.iter().any(|voter| voter.id == Some(id))
+}
+
+/// Returns true if the local server waits for a cluster that too few initial members are left to form.
+fn cannot_form(inputs: &DecisionInputs, cluster: &Cluster, voters: &[Voter]) -> bool {
+    let mut voter_ids = voters.iter().filter_map(|voter| voter.id);
+    let founders_left = voter_ids
+        .clone()
+        .filter(|id| cluster.has_founder(*id))
+        .count();
+    if founders_left > cluster.voters.len() / 2 || !inputs.server_is_empty() {
+        return false;
+    }
+
+    // Without a driver, a voter's server may be running without ever reporting to its agent.
+    let has_driver = inputs.config().entry != ServerJoinMethod::Free;
+    let empty = empty_servers(inputs);
+    has_driver || voter_ids.all(|id| empty.contains(&id))
+}
+
+/// Returns this agent, and the live ones whose servers have no data either.
+fn empty_servers(inputs: &DecisionInputs) -> Vec<NodeId> {
+    let peers = inputs.alive_servers();
+    let empty_peers = peers.filter(|peer| peer.attestation == Attestation::Blank);
+
+    let mut ids = vec![inputs.own_entry().id];
+    ids.extend(empty_peers.map(|peer| peer.founder.id));
+    ids
+}
+
+fn override_reason(inputs: &DecisionInputs, cluster: &Cluster, voters: &[Voter]) -> Reason {
+    let size = cluster.voters.len();
+    let mut candidates = empty_servers(inputs);
+    // The voters come first, and every host names the same servers.
+    candidates.sort_by_key(|id| (!includes(voters, *id), *id));
+
+    let remedy = match candidates.get(..size) {
+        Some(founders) => format!(
+            "run `chronik-agent bootstrap override --founders {}`; without a gossip key, run it \
+             on each of those hosts",
+            Vec::from_iter(founders.iter().map(ToString::to_string)).join(",")
+        ),
+        None => format!("add the server to {size} hosts, and check the status again"),
+    };
+    WaitCause::FOUNDERS_REPLACED.reason("", &remedy)
+}

@@ -1,0 +1,73 @@
+//! Advises on a cluster whose agents replace the voters themselves. It has no server, and so no writes or data to lose.
+
+use super::{
+    advice::{Advice, list},
+    problem::Problem,
+    situation::{Phase, Situation},
+};
+use crate::{bootstrap::Cluster, membership::ReservedTag, problem_code::Code, succession};
+
+/// Returns what to do about the missing voter `name`. Without a quorum, [`lost_quorum`] has the advice.
+pub(super) fn missing_voter_advice(
+    situation: &Situation<'_>,
+    cluster: &Cluster,
+    name: &str,
+) -> Option<Advice> {
+    if situation.phase != Phase::Quorate {
+        return None;
+    }
+
+    let mut waiting = succession::waiting_hosts(cluster, situation.facts.membership);
+    let text = if waiting.any(succession::replaces_voters) {
+        "a waiting host takes its place within seconds, unless maintenance mode is on or a voter \
+         runs a release before 0.6.0"
+            .to_owned()
+    } else {
+        format!("start a new host like the others, which takes its place, or bring back {name}")
+    };
+    Some(Advice::Text(text))
+}
+
+pub(super) fn lost_quorum(situation: &Situation<'_>, cluster: &Cluster) -> Problem {
+    let membership = situation.facts.membership;
+    let size = succession::target_size(cluster);
+    let mut hosts: Vec<_> = membership.active_servers().collect();
+    let missing = list(&situation.unseen());
+
+    let mut steps = Vec::new();
+    if hosts.len() < size {
+        steps.push(format!("start new hosts until there are {size}"));
+    }
+    if hosts
+        .iter()
+        .any(|host| ReservedTag::Scope.of(&host.tags).is_some())
+    {
+        steps.push(
+            "the agents choose new voters once the missing ones are terminated and every listed \
+             host has a live agent, unless maintenance mode is on"
+                .to_owned(),
+        );
+    }
+    steps.push(format!(
+        "check the network, and start the agent on any of {missing} that still exists"
+    ));
+
+    // An initial member comes last, because it refuses an override if a program has read its decision.
+    let founding = cluster.founding.as_ref();
+    hosts.sort_by_key(|host| founding.is_some_and(|founding| founding.founder(host.id).is_some()));
+    if let Some(founders) = hosts.get(..size) {
+        let ids = Vec::from_iter(founders.iter().map(|host| host.id.to_string())).join(",");
+        let place = if situation.facts.has_key() {
+            ""
+        } else {
+            " on each of those hosts"
+        };
+        steps.push(format!(
+            "only if this persists, and you have verified that they are gone for good, run \
+             `chronik-agent bootstrap override --founders {ids}`{place}"
+        ));
+    }
+
+    Problem::new(Code::QuorumLost, None, "most voters are out of reach")
+        .with(steps.into_iter().map(Advice::Text))
+}

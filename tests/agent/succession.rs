@@ -1,0 +1,247 @@
+//! Tests that every command and route follows the current voters of a cluster without a server.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::support::{
+    cluster::{addrs, all_list_members, loopback, start, start_trio},
+    process::{AgentProcess, CliOutput, TestDir, run},
+    wait::poll_until,
+};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+const FOUNDERS: [&str; 3] = ["a", "b", "c"];
+const SUCCESSORS: [&str; 3] = ["x", "y", "z"];
+
+#[test]
+fn every_reader_follows_a_handover() {
+    let ([mut founder, ..], [successor, _y, _z]) = replace_founders(&[]);
+
+    assert_eq!(names(&decision(&successor)["voters"]), SUCCESSORS);
+    assert_eq!(decision(&successor)["decision"], "join");
+    assert_eq!(
+        names(&successor.get("/v1/voters").json()["members"]),
+        SUCCESSORS
+    );
+    assert_eq!(successor.get("/readyz?for=vote").status(), 200);
+    for line in ["wait --for vote", "health --for vote", "voters"] {
+        assert_succeeds(&successor, line);
+    }
+
+    founder.restart();
+    assert_eq!(decision(&founder)["decision"], "join");
+    assert_eq!(command(&founder, "health --for vote").code, 1);
+
+    wait_for_voters(&founder, SUCCESSORS);
+    wait_until_ready(&successor, 4);
+    assert_succeeds(&successor, "leave --for-good");
+    wait_for_voters(&founder, ["a", "y", "z"]);
+}
+
+#[test]
+fn cluster_continues_after_all_founders_are_forgotten() {
+    let dir = TestDir::new();
+    let (_, successors) = replace_founders(&["--encrypt-key-file", &dir.gossip_key_file()]);
+    let [successor, ..] = &successors;
+    let cluster_id = decision(successor)["cluster_id"].clone();
+
+    for founder in FOUNDERS {
+        assert_succeeds(successor, &format!("forget {founder} --yes"));
+    }
+
+    let only_successors = SUCCESSORS.map(|name| (name, "alive"));
+    poll_until(TIMEOUT, || all_list_members(&successors, &only_successors));
+    assert_eq!(decision(successor)["cluster_id"], cluster_id);
+}
+
+#[test]
+fn servers_that_are_added_later_bootstrap_as_status_says() {
+    let (_, successors) = replace_founders(&[]);
+    let report_empty_servers = || {
+        for (agent, name) in successors.iter().zip(SUCCESSORS) {
+            let report = format!(r#"{{"server_id":"{name}","has_state":false}}"#);
+            assert_eq!(agent.put("/v1/server", &report).status(), 200);
+        }
+    };
+
+    report_empty_servers();
+    follow_override(&successors);
+
+    for agent in &successors {
+        poll_until(TIMEOUT, || {
+            report_empty_servers();
+            let told = decision(agent);
+            (told["decision"] == "bootstrap")
+                .then_some(())
+                .ok_or(told.to_string())
+        });
+        assert_eq!(names(&decision(agent)["founders"]), SUCCESSORS);
+    }
+}
+
+#[test]
+fn silent_majority_needs_one_command_that_mentions_no_data() {
+    let founders = start_founders(&[]);
+    let successors = SUCCESSORS.map(|name| join(name, &founders[0], &[]));
+    drop(founders);
+
+    let status = wait_for_status(&successors[0], "bootstrap override");
+    for word in ["writes", "snapshot", "--i-will-lose-data", "systemctl"] {
+        assert!(!status.contains(word), "{status}");
+    }
+
+    follow_override(&successors);
+    wait_for_voters(&successors[0], SUCCESSORS);
+}
+
+#[test]
+fn voter_keeps_its_vote_during_maintenance() {
+    let [mut stopped, other, _c] = start_founders(&[]);
+    let spare = join("x", &other, &[]);
+    assert_succeeds(&other, "maintenance on --for 1h");
+    for agent in [&stopped, &spare] {
+        wait_for_status(agent, "maintenance mode is on until");
+    }
+
+    stopped.signal("TERM");
+    stopped.wait_for_exit();
+    let status = wait_for_status(&other, "voter a is unavailable");
+    assert!(!status.contains("--replace-voters"), "{status}");
+    assert!(!status.contains("holds data"), "{status}");
+    assert_ne!(command(&spare, "wait --for vote --timeout 2s").code, 0);
+
+    assert_succeeds(&other, "maintenance off");
+    wait_for_voters(&other, ["b", "c", "x"]);
+}
+
+#[test]
+fn agent_that_restarts_without_its_state_is_no_problem() {
+    let (addrs, seeds) = addrs(3);
+    let flags = ["--join", &seeds];
+    let watcher = start("watcher", &addrs[0], &flags);
+    let _bystander = start("bystander", &addrs[1], &flags);
+    let container = start("container", &addrs[2], &flags);
+    assert_succeeds(&watcher, "wait --for members=3");
+
+    drop(container);
+    wait_for_status(&watcher, "1 agent failed");
+
+    let _restarted = start("container", &addrs[2], &flags);
+    wait_for_status(&watcher, "HEALTHY");
+}
+
+fn start_founders(flags: &[&str]) -> [AgentProcess; 3] {
+    let founders = start_trio(&[flags, &["--replace-voters"]].concat());
+    for founder in &founders {
+        wait_for_voters(founder, FOUNDERS);
+    }
+    founders
+}
+
+fn join(name: &str, seed: &AgentProcess, flags: &[&str]) -> AgentProcess {
+    let seed = seed.get("/v1/self").json();
+    let common = [
+        "--join",
+        seed["addr"].as_str().unwrap(),
+        "--bootstrap-expect=3",
+        "--replace-voters",
+    ];
+
+    let agent = start(name, &loopback().to_string(), &[flags, &common].concat());
+    wait_for_voters(&agent, FOUNDERS);
+    agent
+}
+
+/// Starts three successors, and stops all founders at once. Returns the founders and the successors.
+fn replace_founders(flags: &[&str]) -> ([AgentProcess; 3], [AgentProcess; 3]) {
+    let mut founders = start_founders(flags);
+    let successors = SUCCESSORS.map(|name| join(name, &founders[0], flags));
+    for founder in &founders {
+        wait_until_ready(founder, 6);
+    }
+
+    for founder in &founders {
+        founder.signal("TERM");
+    }
+    for founder in &mut founders {
+        assert_eq!(founder.wait_for_exit(), 0);
+    }
+
+    for successor in &successors {
+        wait_for_voters(successor, SUCCESSORS);
+    }
+    (founders, successors)
+}
+
+/// Runs on each agent the override that the first one's status advises.
+fn follow_override(agents: &[AgentProcess]) {
+    let status = wait_for_status(&agents[0], "bootstrap override");
+    let mut commands = status
+        .split('`')
+        .filter_map(|text| text.strip_prefix("chronik-agent "));
+    let advised = commands.find(|line| line.contains("override")).unwrap();
+
+    for agent in agents {
+        // Until the last agent has accepted, the command reports that the override is pending.
+        command(agent, &format!("{advised} --yes"));
+    }
+}
+
+fn command(agent: &AgentProcess, line: &str) -> CliOutput {
+    run(line.split(' ').chain([agent.http_flag().as_str()]))
+}
+
+#[track_caller]
+fn assert_succeeds(agent: &AgentProcess, line: &str) {
+    let output = command(agent, line);
+    assert_eq!(output.code, 0, "{line}: {output:?}");
+}
+
+fn decision(agent: &AgentProcess) -> Value {
+    agent.get("/v1/bootstrap").json()
+}
+
+fn names(list: &Value) -> Vec<&str> {
+    let entries = list.as_array().unwrap().iter();
+    let mut names: Vec<_> = entries
+        .map(|entry| entry["name"].as_str().unwrap())
+        .collect();
+    names.sort_unstable();
+    names
+}
+
+#[track_caller]
+fn wait_for_voters(agent: &AgentProcess, expected: [&str; 3]) {
+    poll_until(TIMEOUT, || {
+        let quorum = agent.get("/v1/quorum").json();
+        let is_whole = quorum["voters_alive"] == 3 && names(&quorum["voter_list"]) == expected;
+        is_whole.then_some(()).ok_or(quorum.to_string())
+    });
+}
+
+/// Waits until `agent` knows that `count` hosts would take a vote.
+#[track_caller]
+fn wait_until_ready(agent: &AgentProcess, count: usize) {
+    poll_until(TIMEOUT, || {
+        let ready = agent
+            .get("/v1/members?status=alive&tag=chronik.successor=ready")
+            .json();
+        (names(&ready["members"]).len() == count)
+            .then_some(())
+            .ok_or(ready.to_string())
+    });
+}
+
+#[track_caller]
+fn wait_for_status(agent: &AgentProcess, text: &str) -> String {
+    let (status, _) = poll_until(TIMEOUT, || {
+        let status = command(agent, "status").stdout;
+        if status.contains(text) {
+            Ok(status)
+        } else {
+            Err(status)
+        }
+    });
+    status
+}
