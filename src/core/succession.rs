@@ -45,7 +45,7 @@ use crate::{
 
 /// The longest time for which a stopping voter waits to be relieved. With the leave that follows, it fits into the ten
 /// seconds that container runtimes allow.
-pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
+pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(6);
 /// Time allowed for a ballot, to which [`RETRY_BACKOFF`] is added.
 const BALLOT_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
@@ -536,6 +536,10 @@ impl Succession {
             self.deferred = Some((from, message));
             return;
         }
+        // A ballot that advances is not started again, however slow the voters' disks are.
+        if matches!(message.body, Body::Promise(..)) && message.list == list {
+            self.ballot_at = self.ballot_at.max(Some(now + 2 * BALLOT_TIMEOUT));
+        }
         if matches!(message.body, Body::RollCall(_)) && view.has_had_server {
             return;
         }
@@ -691,10 +695,15 @@ impl Succession {
         let mut proposal = if self.intent.is_stopping {
             // It might be gone before it has told the others of the result.
             return None;
-        } else if self.is_voter()
-            && let Some(voters) = policy.without_surplus()
-        {
-            Some((voters, now))
+        } else if let Some(voters) = policy.without_surplus() {
+            // Rival ballots cost writes, so a waiting host steps in only if the voters do not, as when all are stopping.
+            if self.is_voter() {
+                Some((voters, now))
+            } else {
+                self.intent
+                    .is_automatic()
+                    .then_some((voters, now + BALLOT_TIMEOUT))
+            }
         } else if let Some(request) = request {
             policy.next_step(request.successor, request.predecessor)
         } else if self.intent.is_automatic() {

@@ -88,11 +88,9 @@ impl Policy<'_> {
         successor: NodeId,
         predecessor: Option<NodeId>,
     ) -> Option<(Voters, Instant)> {
-        if self.list.voters.contains(&successor) || !self.may_join(successor) {
+        if self.list.voters.contains(&successor) || !self.may_join(successor) || self.has_surplus()
+        {
             return None;
-        }
-        if let Some(next) = self.without_surplus() {
-            return Some((next, self.started));
         }
 
         let mut next = self.list.voters.clone();
