@@ -110,6 +110,7 @@ fn other_responses_have_expected_fields() {
         "missing",
         "stale",
         "reasons",
+        "voter_list",
         "failure_domains",
     ];
     assert_eq!(keys(&quorum), expected);

@@ -38,6 +38,14 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
     let succeeded = || Test("test_voters_replace_by_hand");
     vec![
         ("a cluster without a server keeps its", succeeded()),
+        (
+            "`chronik-agent bootstrap override --founders {ids}`{place}",
+            Test("silent_majority_needs_one_command_that_mentions_no_data"),
+        ),
+        (
+            "`chronik-agent bootstrap override --founders {}`; without a gossip key",
+            Test("servers_that_are_added_later_bootstrap_as_status_says"),
+        ),
         ("a majority of the voters must agree", Informational),
         (
             "is not a voter: `chronik-agent status` lists",
