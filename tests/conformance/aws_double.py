@@ -306,6 +306,18 @@ class Group:
         self.aws.members.pop(self.instance_ids[host], None)
         self.ec2.terminate_instances(InstanceIds=[self.instance_ids[host]])
 
+    def change_address(self, host, ip):
+        """Reboots an instance at another private address, which moto's API cannot set."""
+        from moto.core import DEFAULT_ACCOUNT_ID
+        from moto.ec2.models import ec2_backends
+
+        instance = ec2_backends[DEFAULT_ACCOUNT_ID][REGION].get_instance(self.instance_ids[host])
+        interface = instance.nics[0]
+        interface.private_ip_address = ip
+        interface.private_ip_addresses = [{"Primary": True, "PrivateIpAddress": ip}]
+        self.aws.metadata[ip] = self.aws.metadata.pop(host.ip)
+        host.change_address(ip)
+
     def member(self, host):
         return self.aws.members[self.instance_ids[host]]
 

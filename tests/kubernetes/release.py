@@ -29,6 +29,13 @@ def is_ready(pod: dict[str, Any]) -> bool:
     return conditions.get("Ready") == "True" and "deletionTimestamp" not in pod["metadata"]
 
 
+def enter_namespace(namespace: str) -> None:
+    """Creates the namespace if necessary, and makes it the default of kubectl and helm."""
+    metadata = {"name": namespace, "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}
+    apply({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
+    run("kubectl", "config", "set-context", "--current", f"--namespace={namespace}")
+
+
 @contextlib.contextmanager
 def cordoned() -> Iterator[None]:
     """Keeps new pods pending."""
@@ -54,10 +61,7 @@ class Release:
             thread.start()
 
     def enter_namespace(self) -> None:
-        """Creates the namespace if necessary, and makes it the default of kubectl and helm."""
-        metadata = {"name": self.namespace, "labels": {"pod-security.kubernetes.io/enforce": "restricted"}}
-        apply({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
-        run("kubectl", "config", "set-context", "--current", f"--namespace={self.namespace}")
+        enter_namespace(self.namespace)
 
     def follow_addresses(self) -> None:
         while not self.stopped.wait(0.5):
