@@ -159,6 +159,25 @@ fn older_agent_neither_brings_members_back_nor_syncs_without_end() {
     assert!(bytes_per_second < 20_000, "{bytes_per_second} B/s");
 }
 
+/// As when the confirmation that an instance is terminated reaches only some agents.
+#[test]
+fn member_that_only_one_agent_has_forgotten_causes_no_endless_syncs() {
+    let (mut world, hosts) = cluster(0, 3);
+    let [informed, _, terminated] = hosts[..] else {
+        unreachable!()
+    };
+    let peer = *world.gossip(terminated).me();
+    world.leave(terminated);
+    world.run_for(MINUTE);
+    let before = bytes_in_a_minute(&mut world);
+
+    world.drive_gossip(informed, |gossip, now| gossip.forget(peer, now));
+    world.run_for(2 * MINUTE);
+
+    let after = bytes_in_a_minute(&mut world);
+    assert!(after <= 2 * before, "{after} bytes, and {before} before");
+}
+
 /// The agent that waits for a bootstrap keeps departed members for as long as it has room.
 #[test]
 fn departed_members_make_room_for_the_tags_of_live_ones() {
@@ -219,8 +238,7 @@ struct Cost {
 
 impl Cost {
     fn measure(world: &mut Simulation, seed: HostIndex) -> Self {
-        let bytes_before_idling = world.traffic.bytes;
-        world.run_for(MINUTE);
+        let idle_bytes = bytes_in_a_minute(world);
 
         let bytes_before_join = world.traffic.bytes;
         let reads_before_join = record_cache::reads();
@@ -230,7 +248,7 @@ impl Cost {
         let cost = Self {
             listed: listed(world, seed),
             stored_entries: world.gossip(seed).stored_entries(),
-            idle_bytes: bytes_before_join - bytes_before_idling,
+            idle_bytes,
             join_bytes: world.traffic.bytes - bytes_before_join,
             join_verifications: record_cache::reads() - reads_before_join,
         };
@@ -300,6 +318,12 @@ fn set_large_tags(world: &mut Simulation, host: HostIndex) {
     world.drive_gossip(host, |gossip, now| {
         gossip.set_metadata(metadata, now).unwrap();
     });
+}
+
+fn bytes_in_a_minute(world: &mut Simulation) -> u64 {
+    let before = world.traffic.bytes;
+    world.run_for(MINUTE);
+    world.traffic.bytes - before
 }
 
 fn listed(world: &Simulation, host: HostIndex) -> usize {

@@ -310,9 +310,9 @@ impl MemberTable {
         &mut self.retention
     }
 
-    /// See [`Retention::is_selective`].
+    /// Returns true if peers may list other departed members than this node, however often they sync.
     pub(super) fn is_selective(&self) -> bool {
-        self.retention.is_selective()
+        self.retention.is_selective() || !self.forgotten.is_empty()
     }
 
     /// Returns those of a peer's departed members that this node does not list, and would only remove again.
