@@ -1,6 +1,7 @@
-"""An etcd cluster whose hosts are replaced until the reports of the first ones have expired, while a client writes."""
+"""Clusters whose hosts are replaced until the reports of the first ones have expired."""
 
 import pytest
+from cluster import DOCUMENTED_SEEDS
 from hosts import eventually
 from test_upgrade import released_agent
 
@@ -81,3 +82,46 @@ def test_earlier_release_works_in_a_cluster_whose_reports_have_expired(new_clust
 
     writer.wait_for_progress()
     record_property("writes lost", f"0 of {writer.verify()}")
+
+
+KEYLESS_COMMANDS = f"""
+chronik-agent --bootstrap-expect 3 --endpoint raft=:5001 --retry-join "{DOCUMENTED_SEEDS}"
+chronik-agent exec --attest /var/lib/data -- sh -c 'touch /var/lib/data/log; exec sleep 3600'
+"""
+
+
+def wait_until_started(host):
+    eventually(lambda: host.run("pgrep -fx 'sleep 3600'").ok)
+
+
+def report_voters(voters):
+    flags = " ".join(f"--voter {host.api('/v1/self')['id']}" for host in voters)
+    for host in voters:
+        wait_until_started(host)
+        host.check(f"chronik-agent bootstrap complete {flags}")
+
+
+def test_expired_voter_without_a_key_waits_until_it_is_reset(new_cluster):
+    cluster = new_cluster("api")
+    cluster.agent_flags = ""
+    voters = [cluster.add_host(KEYLESS_COMMANDS).start() for _ in range(3)]
+    for host in voters:
+        wait_until_started(host)
+    report_voters(voters)
+
+    for _ in range(REPLACEMENTS_BEFORE_EXPIRY + 9):
+        voters.append(cluster.add_host(KEYLESS_COMMANDS).start())
+        wait_until_started(voters[-1])
+        voters.pop(0).stop()
+        report_voters(voters)
+
+    returning = cluster.hosts[4].start()
+    eventually(lambda: "bootstrap reset --i-will-lose-data" in " ".join(returning.run("chronik-agent status").text.split()))
+    assert returning.decision()["reasons"][0]["cause"] == "removal_unverified"
+
+    returning.check("mv /var/lib/data /var/lib/data.old")
+    returning.check("chronik-agent bootstrap reset --i-will-lose-data --yes")
+
+    wait_until_started(returning)
+    assert returning.decision()["decision"] == "join"
+    assert {voter["name"] for voter in returning.decision()["voters"]} == {host.name for host in voters}

@@ -46,6 +46,10 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             "`chronik-agent bootstrap override --founders {}`; without a gossip key",
             Test("servers_that_are_added_later_bootstrap_as_status_says"),
         ),
+        (
+            "`chronik-agent bootstrap reset --i-will-lose-data` on this host; otherwise",
+            Test("test_expired_voter_without_a_key_waits_until_it_is_reset"),
+        ),
         ("a majority of the voters must agree", Informational),
         (
             "is not a voter: `chronik-agent status` lists",
