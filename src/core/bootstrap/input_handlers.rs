@@ -17,7 +17,7 @@ use super::{
         inputs::EmptyDataCheckStatus,
         reason::{Reason, wait_cause::WaitCause},
         recovery::{self, CancelRefused, PendingRecovery, RecoveryRequest},
-        reused_endpoint::known_agents,
+        reused_endpoint::{endpoints_to_report, known_agents},
         snapshot_restore,
     },
     expiry::{KEPT_REPORTS, peer_history},
@@ -878,6 +878,11 @@ impl Bootstrap {
             cluster,
             is_guarded,
         );
+        if !is_guarded
+            && let Some(endpoints) = endpoints_to_report(cluster, self.paxos.record(), &self.inputs)
+        {
+            has_report_changed |= self.paxos.report_endpoints(&endpoints);
+        }
         if has_report_changed {
             self.broadcast_state();
         }

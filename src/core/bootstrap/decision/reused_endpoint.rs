@@ -11,6 +11,7 @@ use crate::{
     bootstrap::{
         cluster::{Cluster, Voter, initial_config::InitialConfig},
         config::ServerJoinMethod,
+        replicated::reported_endpoints::ReportedEndpoints,
         server_report::KnownAgent,
         storage::record::BootstrapRecord,
     },
@@ -62,7 +63,7 @@ fn describe_reused_endpoint(
         } else {
             let is_older_than_agents = cluster.founding.is_none();
             is_older_than_agents
-                || has_unknown_data_holder(cluster, record, inputs)
+                || has_unknown_data_holder(cluster, record, inputs, name, address)
                 || known_agents(cluster, record, inputs)
                     .iter()
                     .any(|agent| may_have_run_at(agent, name, address))
@@ -81,23 +82,44 @@ fn may_have_run_at(agent: &KnownAgent<'_>, name: &EndpointName, address: &str) -
     agent.ran_unlisted() && announced.is_none_or(|announced| announced == address)
 }
 
-/// Returns true if a server has held this cluster's data, and neither gossip nor a voter list says at which endpoints.
-/// A new agent can receive that report before gossip tells it of the departed agent that made it.
+/// Returns true if a server that neither gossip nor a voter list shows may have held this cluster's data at the endpoint.
+/// A new agent can receive its report before gossip tells it of the departed agent, or after gossip has dropped that.
 fn has_unknown_data_holder(
     cluster: &Cluster,
     record: &BootstrapRecord,
     inputs: &DecisionInputs,
+    name: &EndpointName,
+    address: &str,
 ) -> bool {
     let state = &record.knowledge;
     let in_gossip = inputs.known_nodes();
 
-    state.reports.keys().any(|&id| {
-        let holds_data = state
-            .data_claim_of(id)
+    state.server_reports().any(|(&id, report)| {
+        let holds_data = report
+            .holds
+            .as_ref()
             .is_some_and(|claim| claim.cluster_id == cluster.id);
         let is_known = state.lists(id) || in_gossip.iter().any(|node| node.id == id);
-        holds_data && !is_known && !state.is_gone(id)
+        let ran_elsewhere = ReportedEndpoints::of(report)
+            .is_some_and(|reported| reported.0.get(name).is_some_and(|other| other != address));
+        holds_data && !is_known && !ran_elsewhere && !state.is_gone(id)
     })
+}
+
+/// Returns the local endpoints if only this node's report can tell later hosts where its server has run.
+pub(crate) fn endpoints_to_report(
+    cluster: Option<&Cluster>,
+    record: &BootstrapRecord,
+    inputs: &DecisionInputs,
+) -> Option<ReportedEndpoints> {
+    let me = inputs.own_entry();
+    let has_joined_later = cluster?.founding.as_ref()?.founder(me.id).is_none();
+    let starts_without_admission = inputs.config().entry == ServerJoinMethod::Free;
+    let has_run = record.own_data_claim().is_some() && inputs.server_holds_data();
+
+    let is_due =
+        has_joined_later && starts_without_admission && has_run && inputs.fault().is_none();
+    is_due.then(|| ReportedEndpoints(me.endpoints.clone()))
 }
 
 /// Returns true if only the voter list can show that the local server is new, so that the list must be up to date.

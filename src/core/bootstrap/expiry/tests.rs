@@ -7,9 +7,9 @@ use super::{
 };
 use crate::{
     bootstrap::{
-        Author, Decision, Directive, DirectiveAction, LastNodeGeneration, NodeTombstone, Report,
-        Retirement,
-        fixture::{founder, id, name, signed},
+        Author, Decision, Directive, DirectiveAction, EstablishedReport, LastNodeGeneration,
+        NodeTombstone, Report, Retirement, VoterRef,
+        fixture::{founder, id, key, name, signed},
     },
     node::Epoch,
 };
@@ -205,6 +205,23 @@ fn forgotten_author_of_a_wrong_list_stays_forgotten() {
 }
 
 #[test]
+fn server_that_gossip_has_dropped_holds_back_only_a_newcomer_at_its_own_endpoint() {
+    let departed = 10;
+    let unused = 11;
+    let mut deployment = deployment_after(0, WITH_KEY);
+    let mut unlisted = Agent::new(departed, WITH_KEY);
+    deployment.inform(&mut unlisted);
+    unlisted.attest(server_with_data(departed, Some(1)));
+    deployment.agents[0].pull(departed, unlisted.state());
+
+    let at_unused = decision_for_voter_at(&mut deployment, unused);
+    let at_departed = decision_for_voter_at(&mut deployment, departed);
+
+    assert!(matches!(at_unused, Decision::Join(_)));
+    assert_eq!(at_departed.reasons()[0].cause(), "endpoint_in_use");
+}
+
+#[test]
 fn limit_is_announced_before_it_is_reached() {
     let deployment = deployment_after(0, WITH_KEY);
     let mut record = deployment.agents[0].record().clone();
@@ -232,6 +249,26 @@ fn deployment_after(replacements: usize, scope: DirectiveScope) -> Deployment {
     let mut deployment = Deployment::start(scope, Turnover::Everyone);
     deployment.replace_voters(replacements);
     deployment
+}
+
+/// Lists a voter by the endpoint of `host`, and returns the decision for a new, empty server there.
+fn decision_for_voter_at(deployment: &mut Deployment, host: usize) -> Decision {
+    let (name, address) = founder(host).endpoints.pop_first().unwrap();
+    let voters = [VoterRef::Id(id(0)), VoterRef::Endpoint(name, address)];
+    let report = EstablishedReport {
+        cluster_id: CLUSTER.id(),
+        config_index: Some(99),
+        voters: voters.map(Into::into).to_vec(),
+        highest_number: None,
+        adopt: false,
+    };
+    let leader = &mut deployment.agents[0];
+    leader.machine.established(&report, leader.now).unwrap();
+
+    let mut newcomer = Agent::restart(host, WITH_KEY, BootstrapRecord::blank(key(OUTSIDER)));
+    newcomer.attest(empty_server(OUTSIDER));
+    deployment.inform(&mut newcomer);
+    newcomer.machine.decision().clone()
 }
 
 fn forget(agent: &mut Agent, host: usize) {

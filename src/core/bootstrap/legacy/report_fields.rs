@@ -65,29 +65,18 @@ impl MigrationOrigin {
         name: &ClusterName,
         report: Report,
     ) -> Signed<Report> {
-        // Encode the report as usual, and read past the header of its map.
-        let plain = minicbor::to_vec(&report).expect("writing to a vector cannot fail");
-        let mut fields = Decoder::new(&plain);
-        let count = fields
-            .map()
-            .ok()
-            .flatten()
-            .expect("a report is a map with a length");
-
-        // Write a header for two more entries, then those entries, then the original ones.
-        let mut bytes = Vec::new();
-        Encoder::new(&mut bytes)
-            .map(count + 2)
+        let mut fields = Vec::new();
+        Encoder::new(&mut fields)
+            .u8(ORIGIN_KEY)
             .and_then(|map| {
-                map.u8(ORIGIN_KEY)?
-                    .encode(self)?
+                map.encode(self)?
                     .u8(INITIAL_CONFIG_KEY)?
                     .encode(initial_config)?
                     .ok()
             })
             .expect("writing to a vector cannot fail");
-        bytes.extend(&plain[fields.position()..]);
 
+        let bytes = report.encode_after(&fields, 2);
         Signed::with_bytes(key, name, report, bytes)
     }
 }

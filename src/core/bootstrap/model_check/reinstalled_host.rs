@@ -20,6 +20,7 @@ use crate::bootstrap::{
     EstablishedReport, Founder, InitialConfig, PeerView, PeerViewEntry, ServerReport, VoterRef,
     VoterReport,
     fixture::{certify, config, founder, id, key, name, peer_entry},
+    replicated::reported_endpoints::ReportedEndpoints,
 };
 
 const FOUNDERS: usize = 3;
@@ -95,6 +96,8 @@ enum Mutant {
     IgnoresEarlierAgents,
     /// The new agent ignores the reports of agents that gossip has not shown to it.
     IgnoresUnknownReporters,
+    /// The report of a server that has run names another endpoint than its own.
+    ReportsOtherEndpoint,
     /// A reported endpoint always stands for the first agent that announced it.
     PrefersRemovedAgent,
 }
@@ -303,6 +306,11 @@ impl World {
                 Ok(())
             };
         }
+        if self.case.mutant == Some(Mutant::ReportsOtherEndpoint) {
+            agent
+                .paxos
+                .report_endpoints(&ReportedEndpoints(founder(9).endpoints));
+        }
         learn(&mut self.leader, agent);
         let had_run = truth
             .member
@@ -506,6 +514,11 @@ fn each_mutant_is_caught() {
         ),
         (
             Mutant::IgnoresUnknownReporters,
+            FOUNDERS,
+            Violation::StartedEmptyAsOldMember,
+        ),
+        (
+            Mutant::ReportsOtherEndpoint,
             FOUNDERS,
             Violation::StartedEmptyAsOldMember,
         ),

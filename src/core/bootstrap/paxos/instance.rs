@@ -30,6 +30,7 @@ use crate::{
             override_reply::OverrideReply,
         },
         replicated::{
+            reported_endpoints::ReportedEndpoints,
             signed_server_report::Report,
             state::{DirectiveScope, ReplicatedState},
         },
@@ -343,6 +344,25 @@ impl PaxosInstance {
         if let Some(name) = self.record.cluster_name.clone() {
             self.record.store_report(&name, report, change);
         }
+    }
+
+    /// Adds `endpoints` to this node's report, and returns true if that has changed it. The report of a migrated node has
+    /// other fields in their place.
+    pub(crate) fn report_endpoints(&mut self, endpoints: &ReportedEndpoints) -> bool {
+        let BootstrapRecord { key, knowledge, .. } = &mut self.record;
+        let Some(own) = knowledge.reports.get_mut(&key.id()) else {
+            return false;
+        };
+        if MigrationOrigin::of(own).is_some()
+            || ReportedEndpoints::of(own).as_ref() == Some(endpoints)
+        {
+            return false;
+        }
+
+        let mut report = Report::clone(own);
+        report.number += 1;
+        *own = endpoints.sign(key, own.cluster(), report);
+        true
     }
 
     /// Applies `change` to the saved record of whether the local server was told to bootstrap, or has started, in this

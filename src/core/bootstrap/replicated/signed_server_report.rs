@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use minicbor::{Decode, Encode};
+use minicbor::{Decode, Decoder, Encode, Encoder};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -238,6 +238,25 @@ impl Statement for Report {
 }
 
 impl Report {
+    /// Encodes the report as a map that begins with `count` further entries, which `extra` holds in encoded form.
+    pub(crate) fn encode_after(&self, extra: &[u8], count: u64) -> Vec<u8> {
+        let plain = minicbor::to_vec(self).expect("writing to a vector cannot fail");
+        let mut fields = Decoder::new(&plain);
+        let own_count = fields
+            .map()
+            .ok()
+            .flatten()
+            .expect("a report is a map with a length");
+
+        let mut bytes = Vec::new();
+        Encoder::new(&mut bytes)
+            .map(own_count + count)
+            .expect("writing to a vector cannot fail");
+        bytes.extend(extra);
+        bytes.extend(&plain[fields.position()..]);
+        bytes
+    }
+
     /// Returns the list in this report if it encodes a checkpoint, and `None` if an agent has made it.
     pub(crate) fn as_checkpoint(&self, signer: NodeId) -> Option<&GroupReport> {
         let mark = ReportRef::checkpoint_mark(signer);

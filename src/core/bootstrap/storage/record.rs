@@ -25,6 +25,7 @@ use crate::{
         replicated::{
             active_clusters::ActiveClusters,
             authoritative_reports::ReportAuthority,
+            reported_endpoints::ReportedEndpoints,
             signed_server_report::{GroupReport, Report, ServerDataClaim},
             state::{DirectiveScope, ReplicatedState, Retirement},
         },
@@ -541,7 +542,10 @@ impl BootstrapRecord {
                 let initial_config = previous.and_then(report_fields::embedded_initial_config);
                 origin.sign(initial_config.as_ref(), &self.key, name, report)
             }
-            None => Signed::new(&self.key, name, report),
+            None => match previous.and_then(ReportedEndpoints::of) {
+                Some(endpoints) => endpoints.sign(&self.key, name, report),
+                None => Signed::new(&self.key, name, report),
+            },
         };
 
         self.knowledge.reports.insert(self.node_id(), signed);
