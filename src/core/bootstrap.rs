@@ -122,6 +122,8 @@ pub struct Bootstrap {
     rollback_guard: RollbackGuard,
     absence_check: AbsenceCheck,
     expiry: Expiry,
+    /// The peers whose addresses a provider lists.
+    seed_peers: BTreeSet<NodeId>,
     /// Every seed address that this agent has seen as unresponsive while it was waiting to bootstrap, including those
     /// that have since answered or are no longer listed.
     ever_unanswered_seeds: BTreeSet<SocketAddr>,
@@ -150,6 +152,7 @@ impl Bootstrap {
             rollback_guard: RollbackGuard::new(&record),
             absence_check: AbsenceCheck::new(&record, &inputs),
             expiry: Expiry::default(),
+            seed_peers: BTreeSet::new(),
             ever_unanswered_seeds: BTreeSet::new(),
             paxos: PaxosInstance::new(record),
             empty_data_check: EmptyDataCheck::default(),

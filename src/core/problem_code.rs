@@ -88,6 +88,8 @@ codes! {
         "Free space, or grow the volume";
     DuplicateAddress = "duplicate_address", "Another live agent advertises this agent's address",
         "Give each host its own `--advertise`, and restart its agent";
+    HostUnlisted = "host_unlisted", "A host can become a voter, but the platform does not list it like the others",
+        "Correct its tags or labels, or its `--retry-join`";
     Fault = "fault", "An agent cannot read or write its state",
         "Repair its state directory";
     FewerReplicas = "fewer_replicas", "A replica group tolerates fewer failures than the voters",

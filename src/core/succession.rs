@@ -33,7 +33,7 @@ use self::{
 };
 pub use self::{
     inventory::{Inventory, InventoryRequest},
-    policy::{is_serverless, replaces_voters, target_size, waiting_hosts},
+    policy::{is_serverless, replaces_voters, target_size, unlisted_hosts, waiting_hosts},
     voter_hosts::VoterHosts,
 };
 use crate::{

@@ -65,6 +65,12 @@ fn servers_that_are_added_later_bootstrap_as_status_says() {
         }
     };
 
+    let first_answer = successors[0].put("/v1/server", r#"{"server_id":"x","has_state":false}"#);
+    assert_eq!(
+        first_answer.json()["reasons"][0]["cause"],
+        "founders_replaced"
+    );
+
     report_empty_servers();
     follow_override(&successors);
 

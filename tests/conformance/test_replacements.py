@@ -115,7 +115,12 @@ def test_expired_voter_without_a_key_waits_until_it_is_reset(new_cluster):
         voters.pop(0).stop()
         report_voters(voters)
 
-    returning = cluster.hosts[4].start()
+    # No seed vouches for the current voters.
+    returning = cluster.hosts[4]
+    (cluster.dir / "old-seeds").write_text(f"{cluster.hosts[5].ip}\n")
+    returning.edit("agent", "/seeds", "/old-seeds")
+    returning.start()
+    eventually(lambda: voters[0].check(f"chronik-agent join {returning.ip}"))
     eventually(lambda: "bootstrap reset --i-will-lose-data" in " ".join(returning.run("chronik-agent status").text.split()))
     assert returning.decision()["reasons"][0]["cause"] == "removal_unverified"
 

@@ -58,6 +58,11 @@ impl Bootstrap {
             self.config().entry != ServerJoinMethod::Free && !has_running_voter;
     }
 
+    /// Stores the peers whose addresses a provider lists.
+    pub(crate) fn set_seed_peers(&mut self, peers: BTreeSet<NodeId>) {
+        self.seed_peers = peers;
+    }
+
     /// Adapts the timeouts to the round-trip time to the farthest server.
     pub(crate) fn adapt_to_link(&mut self, round_trip: Duration) {
         self.timers.adapt_to_link(round_trip);
@@ -275,7 +280,14 @@ impl Bootstrap {
             // Postpone the next sync with every peer, so that the new entries are not forwarded at once.
             self.timers.record_synced(&self.inputs.replica_ids(), now);
         }
-        peer_history::adopt_checkpoints(&mut self.paxos, &self.inputs, from, &response.knowledge);
+        let is_seed = self.seed_peers.contains(&from);
+        peer_history::adopt_checkpoints(
+            &mut self.paxos,
+            &self.inputs,
+            from,
+            is_seed,
+            &response.knowledge,
+        );
 
         // The digest of an agent that expires nothing will never equal this node's.
         if self.expiry.is_active()
@@ -1105,9 +1117,13 @@ impl Bootstrap {
         if record.knowledge.reports.len() > KEPT_REPORTS
             && self.decision().group().is_some()
             && let Some(cluster) = self.cluster()
-            && let Some(reason) = expired_history::unverified_removal(cluster, record, &self.inputs)
         {
-            self.outcome.replace_with_wait(vec![reason]);
+            if let Some(reason) = expired_history::unverified_removal(cluster, record, &self.inputs)
+            {
+                self.outcome.replace_with_wait(vec![reason]);
+            } else if self.absence_check.is_result_unsaved(cluster, record) {
+                self.outcome.replace_with_wait(vec![unsaved_reason.clone()]);
+            }
         }
 
         // The rollback guard may open once the record that the decision follows contains the peers' answers.

@@ -65,6 +65,13 @@ impl Machine {
             .silent
             .extend(protocols.incompatible.keys());
 
+        let seed_peers = self
+            .membership
+            .active()
+            .filter(|member| self.seeds.listed.contains_key(&member.addr));
+        self.bootstrap
+            .set_seed_peers(seed_peers.map(|member| member.id).collect());
+
         // The rollback guard holds the local server back until peers have confirmed that its data is not from an old
         // snapshot. If no voter's server runs, it also waits briefly for silent voters, which may have been recovered.
         // The three setters only store their values; `handle_sightings` acts on them.

@@ -40,6 +40,7 @@ pub(super) fn local_problems(situation: &Situation<'_>, listed: &[Problem]) -> V
     problems.retain(is_new);
 
     problems.extend(duplicate_address(situation));
+    problems.extend(super::serverless::unlisted_hosts(situation));
     problems.extend(repair_off_note(situation));
     problems.extend(gossip_key_notes(situation));
     if let Some(store) = facts.store() {

@@ -28,6 +28,24 @@ pub(super) fn missing_voter_advice(
     Some(Advice::Text(text))
 }
 
+/// Returns a note if some hosts could start a new list of voters without asking others that may hold a vote.
+pub(super) fn unlisted_hosts(situation: &Situation<'_>) -> Option<Problem> {
+    situation.facts.self_replacing_cluster()?;
+    let unlisted = succession::unlisted_hosts(situation.facts.membership);
+    if unlisted.is_empty() {
+        return None;
+    }
+
+    let names = Vec::from_iter(unlisted.iter().map(|host| host.name.as_str())).join(", ");
+    let message = format!(
+        "the platform does not list {names}: the agents cannot replace a lost majority, and \
+         during a partition, both sides could have a quorum"
+    );
+    let fix = "unless they have only just started, give them the tags or labels and the \
+               --retry-join of the other hosts";
+    Some(Problem::note(Code::HostUnlisted, None, message).with_fix(fix))
+}
+
 pub(super) fn lost_quorum(situation: &Situation<'_>, cluster: &Cluster) -> Problem {
     let membership = situation.facts.membership;
     let size = succession::target_size(cluster);
@@ -38,13 +56,16 @@ pub(super) fn lost_quorum(situation: &Situation<'_>, cluster: &Cluster) -> Probl
     if hosts.len() < size {
         steps.push(format!("start new hosts until there are {size}"));
     }
+    if !hosts.iter().all(|host| succession::replaces_voters(host)) {
+        steps.push("run every agent with this release and --replace-voters".to_owned());
+    }
     if hosts
         .iter()
         .any(|host| ReservedTag::Scope.of(&host.tags).is_some())
     {
         steps.push(
             "the agents choose new voters once the missing ones are terminated and every listed \
-             host has a live agent, unless maintenance mode is on"
+             host has a live agent, unless maintenance mode is on; one of them logs what it waits for"
                 .to_owned(),
         );
     }

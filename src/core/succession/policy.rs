@@ -33,6 +33,20 @@ pub fn replaces_voters(member: &Member) -> bool {
     Readiness::of(member).is_some()
 }
 
+/// Returns the hosts that take votes, but have not found themselves on the platform, although others have.
+pub fn unlisted_hosts(membership: &Membership) -> Vec<&Member> {
+    let hosts = membership
+        .active_servers()
+        .filter(|host| replaces_voters(host));
+    let (listed, unlisted): (Vec<_>, Vec<_>) =
+        hosts.partition(|host| ReservedTag::Scope.of(&host.tags).is_some());
+    if listed.is_empty() {
+        Vec::new()
+    } else {
+        unlisted
+    }
+}
+
 /// Returns the live server agents that are not voters.
 pub fn waiting_hosts<'a>(
     cluster: &'a Cluster,

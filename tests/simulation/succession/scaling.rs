@@ -377,6 +377,22 @@ fn maintenance_mode_suspends_every_replacement() {
 }
 
 #[test]
+fn host_that_the_platform_does_not_list_is_pointed_out() {
+    let mut group = Group::start(1);
+
+    let mistagged = group.cluster.add_host();
+    group.run_for(3 * SECOND);
+
+    let world = &group.cluster.world;
+    let unlisted =
+        chronik_core::succession::unlisted_hosts(world.machine(FOUNDERS[0]).membership());
+    assert_eq!(
+        Vec::from_iter(unlisted.iter().map(|host| host.id)),
+        [world.id(mistagged)]
+    );
+}
+
+#[test]
 fn observer_passes_the_cluster_on_to_the_first_host_of_the_morning() {
     for seed in seeds() {
         let mut group = Group::start(seed);

@@ -27,7 +27,7 @@ pub(crate) struct KnownVoters {
     /// The agents as they are listed, and not those that claim to have taken over their servers.
     pub(crate) ids: BTreeSet<NodeId>,
     pub(crate) has_live_majority: bool,
-    version: ListVersion,
+    pub(crate) version: ListVersion,
 }
 
 impl KnownVoters {
@@ -99,6 +99,8 @@ pub(crate) fn unverified_removal(
 pub(crate) struct AbsenceCheck {
     /// The list that this node knew when it started. `None` once the check has ended.
     known_at_start: Option<ListVersion>,
+    /// The cluster in which the check has found that the server may have voted.
+    may_have_voted_in: Option<ClusterId>,
 }
 
 impl AbsenceCheck {
@@ -108,7 +110,14 @@ impl AbsenceCheck {
             .map(|id| KnownVoters::of(record, inputs, id).version);
         Self {
             known_at_start: Some(known.unwrap_or_default()),
+            may_have_voted_in: None,
         }
+    }
+
+    /// Returns true if the `saved` record, which the decision follows, lacks what the check has found.
+    pub(crate) fn is_result_unsaved(&self, cluster: &Cluster, saved: &BootstrapRecord) -> bool {
+        let history = saved.start_history(cluster.id);
+        self.may_have_voted_in == Some(cluster.id) && !history.is_some_and(|history| history.named)
     }
 
     /// Returns true, at most once, if the local data may be that of a former voter whose reports have expired.
@@ -122,6 +131,7 @@ impl AbsenceCheck {
     ) -> bool {
         if inputs.server_is_empty() {
             self.known_at_start = None;
+            self.may_have_voted_in = None;
         }
         let Some(known_at_start) = self.known_at_start else {
             return false;
@@ -143,8 +153,10 @@ impl AbsenceCheck {
                 && !checkpoint.trusted.contains(reporter)
         });
         let may_have_voted = has_missed_history && !is_known_non_voter;
+        self.may_have_voted_in = may_have_voted.then_some(cluster.id);
 
-        let has_heard_voters = !is_guarded && !cluster.voters.is_empty();
+        let has_heard_voters =
+            !is_guarded && KnownVoters::of(record, inputs, cluster.id).has_live_majority;
         if may_have_voted || has_heard_voters {
             self.known_at_start = None;
         }

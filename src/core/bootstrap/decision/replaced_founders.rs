@@ -64,19 +64,9 @@ fn includes(voters: &[Voter], id: NodeId) -> bool {
 
 /// Returns true if the local server waits for a cluster that too few initial members are left to form.
 fn cannot_form(inputs: &DecisionInputs, cluster: &Cluster, voters: &[Voter]) -> bool {
-    let mut voter_ids = voters.iter().filter_map(|voter| voter.id);
-    let founders_left = voter_ids
-        .clone()
-        .filter(|id| cluster.has_founder(*id))
-        .count();
-    if founders_left > cluster.voters.len() / 2 || !inputs.server_is_empty() {
-        return false;
-    }
-
-    // Without a driver, a voter's server may be running without ever reporting to its agent.
-    let has_driver = inputs.config().entry != ServerJoinMethod::Free;
-    let empty = empty_servers(inputs);
-    has_driver || voter_ids.all(|id| empty.contains(&id))
+    let voter_ids = voters.iter().filter_map(|voter| voter.id);
+    let founders_left = voter_ids.filter(|id| cluster.has_founder(*id)).count();
+    founders_left <= cluster.voters.len() / 2 && inputs.server_is_empty()
 }
 
 /// Returns this agent, and the live ones whose servers have no data either.
@@ -94,6 +84,22 @@ fn override_reason(inputs: &DecisionInputs, cluster: &Cluster, voters: &[Voter])
     let mut candidates = empty_servers(inputs);
     // The voters come first, and every host names the same servers.
     candidates.sort_by_key(|id| (!includes(voters, *id), *id));
+
+    // Without a driver, a voter's server may be running without ever reporting to its agent.
+    let has_driver = inputs.config().entry != ServerJoinMethod::Free;
+    let live_voters = voters
+        .iter()
+        .filter_map(|voter| voter.id)
+        .filter(|id| inputs.is_alive(*id));
+    let silent_voters = live_voters.filter(|id| !candidates.contains(id));
+    let silent_names = Vec::from_iter(silent_voters.map(|id| inputs.name_of(id)));
+    if !has_driver && !silent_names.is_empty() {
+        let remedy = format!(
+            "let the servers of {} report to their agents too, and check the status again",
+            silent_names.join(", ")
+        );
+        return WaitCause::FOUNDERS_REPLACED.reason("", &remedy);
+    }
 
     let remedy = match candidates.get(..size) {
         Some(founders) => format!(

@@ -15,10 +15,12 @@ use crate::{
 };
 
 /// Adds the checkpoints in `theirs`, the state of the peer `from`, to this node's own. Merge the rest of that state first.
+/// `is_seed` is true if a provider lists the address at which the peer has answered.
 pub(crate) fn adopt_checkpoints(
     paxos: &mut PaxosInstance,
     inputs: &DecisionInputs,
     from: NodeId,
+    is_seed: bool,
     theirs: &ReplicatedState,
 ) {
     for (signer, list) in theirs.checkpoints() {
@@ -30,7 +32,8 @@ pub(crate) fn adopt_checkpoints(
         let Some(checkpoint) = merged_checkpoint(&record.knowledge, theirs, cluster_id) else {
             continue;
         };
-        if !believes_checkpoint(record, inputs, from, cluster_id) {
+        let is_authentic = record.words == DirectiveScope::Everywhere || is_seed;
+        if !is_authentic && !believes_unlisted_peer(record, inputs, from, cluster_id) {
             continue;
         }
 
@@ -49,9 +52,16 @@ pub(crate) fn may_be_outdated(
     from: NodeId,
     cluster: &Cluster,
 ) -> bool {
-    !cluster.has_voter(from)
-        && Checkpoint::of(&record.knowledge, cluster.id).is_some()
-        && KnownVoters::of(record, inputs, cluster.id).has_live_majority
+    if cluster.has_voter(from) {
+        return false;
+    }
+    let Some(checkpoint) = Checkpoint::of(&record.knowledge, cluster.id) else {
+        return false;
+    };
+
+    // Former voters that return together are a live majority too, but the checkpoint shows that their list has expired.
+    let voters = KnownVoters::of(record, inputs, cluster.id);
+    voters.has_live_majority && checkpoint.expired_through < voters.version
 }
 
 /// Returns the union of both states' checkpoints for a cluster, or `None` if `ours` has no use or no room for it.
@@ -74,7 +84,7 @@ fn merged_checkpoint(
 /// Returns true if `from` is a voter, or if the voters that this node knows cannot be asked.
 ///
 /// Without a gossip key, any host could send a checkpoint during an outage, so a voter believes only other voters.
-fn believes_checkpoint(
+fn believes_unlisted_peer(
     record: &BootstrapRecord,
     inputs: &DecisionInputs,
     from: NodeId,
@@ -83,7 +93,7 @@ fn believes_checkpoint(
     let voters = KnownVoters::of(record, inputs, cluster_id);
     let is_from_voter = voters.ids.contains(&from);
 
-    if record.words == DirectiveScope::Here && voters.ids.contains(&record.node_id()) {
+    if voters.ids.contains(&record.node_id()) {
         return is_from_voter;
     }
     is_from_voter || !voters.has_live_majority

@@ -144,6 +144,42 @@ fn voter_without_a_key_learns_of_its_removal_from_a_former_voter_that_still_runs
 }
 
 #[test]
+fn former_voters_that_return_as_a_majority_learn_of_their_removal_from_a_seed() {
+    for scope in [WITH_KEY, WITHOUT_KEY] {
+        let deployment = deployment_after(50, scope);
+        let before_removal = deployment.snapshots[&(25, Stage::BeforeRemoval)].clone();
+        let mut returning = Agent::restart(25, scope, before_removal);
+        let fellow_voter = 26;
+        let seed = &deployment.agents[0];
+        returning.machine.set_seed_peers([id(seed.host)].into());
+        returning.see(&[fellow_voter, seed.host]);
+        returning.attest(server_with_data(25, None));
+
+        returning.pull(seed.host, seed.state());
+
+        assert_eq!(returning.voters(), [50, 51, 52]);
+        assert_eq!(
+            returning.machine.decision().reasons()[0].code(),
+            "removed_voter"
+        );
+    }
+}
+
+#[test]
+fn voter_that_was_away_for_long_resumes_without_a_key() {
+    let mut deployment = deployment_after(30, WITHOUT_KEY);
+    let before_absence = deployment.snapshots[&(6, Stage::BeforeRemoval)].clone();
+    let mut returning = Agent::restart(6, WITHOUT_KEY, before_absence);
+    deployment.agents[0].report_voters(99, &[6, 30, 31]);
+    returning.machine.set_seed_peers([id(30)].into());
+    returning.attest(server_with_data(6, Some(2)));
+
+    deployment.inform(&mut returning);
+
+    assert!(matches!(returning.machine.decision(), Decision::Resume(_)));
+}
+
+#[test]
 fn stored_checkpoint_still_leads_to_the_voters() {
     let record = serde_json::from_str(include_str!("golden/checkpoint-1.json")).unwrap();
 

@@ -224,10 +224,16 @@ fn run(
                 responded += 1;
             }
         }
-        if has_reported {
-            agent.attest(case.server.clone());
+        if !has_reported {
+            continue;
         }
-        if has_reported && responded > 0 {
+
+        // A request to start is answered before its effects are saved.
+        agent.machine.server_attests(case.server.clone(), agent.now);
+        let first_answer = agent.machine.decision().clone();
+        agent.save();
+        if responded > 0 {
+            check_decision(&first_answer, case)?;
             check_decision(agent.machine.decision(), case)?;
         }
     }
