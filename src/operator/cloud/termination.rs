@@ -118,6 +118,9 @@ pub(crate) struct InstanceChecks {
     schedule: BTreeMap<String, PendingCheck>,
     /// The instances that are gone, each with the last time at which its member was listed.
     gone: BTreeMap<String, Instant>,
+    /// The members that another agent has confirmed, each with the last time at which it was listed. If that agent
+    /// stops before all have reaped them, its successor must ask again, although it no longer lists them.
+    confirmed_by_others: BTreeMap<NodeId, (CloudMember, Instant)>,
     not_before: Option<Instant>,
 }
 
@@ -133,7 +136,8 @@ impl InstanceChecks {
     /// ask the cloud about now, the most overdue first. Returns none during the pause after the last request.
     pub(crate) fn due(&mut self, members: &[CloudMember], me: NodeId, now: Instant) -> Vec<String> {
         self.expire_confirmations(members, now);
-        self.update_schedule(members, me, now);
+        let known = self.with_recently_reaped(members, now);
+        self.update_schedule(&known, me, now);
         if self.not_before.is_some_and(|at| now < at) {
             return Vec::new();
         }
@@ -161,6 +165,27 @@ impl InstanceChecks {
         }
         self.gone
             .retain(|_, listed_at| now < *listed_at + RETENTION);
+    }
+
+    /// Returns `members`, and those that were reaped on another agent's confirmation within [`RETENTION`].
+    fn with_recently_reaped(&mut self, members: &[CloudMember], now: Instant) -> Vec<CloudMember> {
+        for member in members {
+            self.confirmed_by_others.remove(&member.id);
+        }
+        self.confirmed_by_others
+            .retain(|_, (_, listed_at)| now < *listed_at + RETENTION);
+
+        let reaped = self.confirmed_by_others.values().map(|(member, _)| member);
+        let known = members.iter().chain(reaped).cloned().collect();
+
+        let confirmed = terminated(members);
+        for member in members {
+            if confirmed.contains_key(&member.id) && !self.gone.contains_key(&member.instance) {
+                self.confirmed_by_others
+                    .insert(member.id, (member.clone(), now));
+            }
+        }
+        known
     }
 
     /// Schedules exactly the instances in doubt that `me` is responsible for. A new one is due at once.
@@ -306,6 +331,24 @@ mod tests {
             requests(&members[2..], 0, 35).is_empty(),
             "the agent is isolated"
         );
+    }
+
+    #[test]
+    fn next_checker_asks_again_about_a_member_that_it_has_just_reaped() {
+        let mut first_checker = member(0, "aws:a", true);
+        first_checker.confirmations = digest("aws:d");
+        let next_checker = member(1, "aws:b", true);
+        let newcomer = member(2, "aws:c", true);
+        let reaped = member(3, "aws:d", false);
+        let me = next_checker.id;
+        let now = start();
+        let mut checks = InstanceChecks::default();
+        checks.due(&[first_checker, next_checker.clone(), reaped], me, now);
+
+        let remaining = [next_checker, newcomer];
+
+        assert_eq!(checks.due(&remaining, me, now), ["aws:d"]);
+        assert!(checks.due(&remaining, me, now + RETENTION).is_empty());
     }
 
     #[test]
