@@ -38,7 +38,7 @@ pub use self::{
 };
 use crate::{
     backoff::Backoff,
-    bootstrap::{Cluster, ClusterId},
+    bootstrap::{Cluster, ClusterId, DisplayList},
     membership::{Membership, ReservedTag},
     node::NodeId,
 };
@@ -511,7 +511,7 @@ impl Succession {
         if let Some(VoterList { index, voters }) = self.consensus().map(Consensus::list) {
             tracing::info!(
                 index,
-                ?voters,
+                voters = %DisplayList(voters.iter().collect()),
                 "the agents have agreed on a new list of voters"
             );
         }

@@ -118,3 +118,17 @@ def wait_for_quorum(replicas):
         return ask(min(names), "bootstrap")["cluster_id"]
 
     return eventually(f"a quorum among {replicas} pods", check)
+
+
+@pytest.mark.usefixtures("deployment")
+def test_quorum_returns_after_a_night_with_one_pod():
+    """Two voters find no successor, so Kubernetes must confirm that they are gone."""
+    cluster_id = wait_for_quorum(REPLICAS)
+
+    run("kubectl", "scale", f"deployment/{NAME}", "--replicas=1")
+    eventually("a single pod", lambda: len(pods()) == 1)
+    eventually("the end of the quorum", lambda: not ask(pods()[0], "quorum")["has_quorum"])
+
+    run("kubectl", "scale", f"deployment/{NAME}", f"--replicas={VOTERS}")
+    assert wait_for_quorum(VOTERS) == cluster_id
+    eventually("the removal of the deleted pods", lambda: len(ask(pods()[0], "members")["members"]) == VOTERS)
