@@ -121,7 +121,9 @@ def test_expired_voter_without_a_key_waits_until_it_is_reset(new_cluster):
     returning.edit("agent", "/seeds", "/old-seeds")
     returning.start()
     eventually(lambda: voters[0].check(f"chronik-agent join {returning.ip}"))
-    eventually(lambda: "bootstrap reset --i-will-lose-data" in " ".join(returning.run("chronik-agent status").text.split()))
+    eventually(
+        lambda: "bootstrap reset --i-will-lose-data" in " ".join(returning.run("chronik-agent status").text.split())
+    )
     assert returning.decision()["reasons"][0]["cause"] == "removal_unverified"
 
     returning.check("mv /var/lib/data /var/lib/data.old")

@@ -61,6 +61,7 @@ fn ten_years_without_a_server_or_a_key() {
 }
 
 /// `visitors` is the number of short-lived members for each replaced server.
+#[expect(clippy::print_stdout, reason = "the nightly log keeps the costs")]
 fn assert_level_costs(mut fleet: Fleet, replacements: u64, visitors: usize) {
     let early = fleet.costs_after(BASELINE, visitors);
     let late = fleet.costs_after(replacements, visitors);

@@ -157,12 +157,12 @@ pub(crate) enum Turnover {
     AroundLeader,
 }
 
-/// The moments at which each agent's state is copied.
+/// The stages of a server's life. Its agent's state is copied at the end of each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
-    BeforeFirstStart,
-    BeforePromotion,
-    BeforeRemoval,
+    Empty,
+    Learner,
+    Voter,
 }
 
 pub(crate) struct Deployment {
@@ -200,7 +200,7 @@ impl Deployment {
 
             let position = usize::from(self.turnover == Turnover::AroundLeader);
             let removed = self.agents.remove(position);
-            self.take_snapshot(&removed, Stage::BeforeRemoval);
+            self.take_snapshot(&removed, Stage::Voter);
             self.report_voters();
         }
     }
@@ -230,10 +230,10 @@ impl Deployment {
         agent.machine.paxos.store_certificate(CLUSTER.clone());
         agent.attest(empty_server(host));
         self.inform(&mut agent);
-        self.take_snapshot(&agent, Stage::BeforeFirstStart);
+        self.take_snapshot(&agent, Stage::Empty);
 
         agent.attest(server_with_data(host, Some(STARTS_AS_LEARNER)));
-        self.take_snapshot(&agent, Stage::BeforePromotion);
+        self.take_snapshot(&agent, Stage::Learner);
         self.agents.push(agent);
     }
 

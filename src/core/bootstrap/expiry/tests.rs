@@ -133,7 +133,7 @@ fn voter_without_a_key_ignores_the_checkpoint_of_a_stranger_even_when_alone() {
 #[test]
 fn voter_without_a_key_learns_of_its_removal_from_a_former_voter_that_still_runs() {
     let deployment = deployment_after(30, WITHOUT_KEY);
-    let before_removal = deployment.snapshots[&(6, Stage::BeforeRemoval)].clone();
+    let before_removal = deployment.snapshots[&(6, Stage::Voter)].clone();
     let mut returning = Agent::restart(6, WITHOUT_KEY, before_removal);
     let former_voter = 7;
     returning.see(&[former_voter]);
@@ -147,7 +147,7 @@ fn voter_without_a_key_learns_of_its_removal_from_a_former_voter_that_still_runs
 fn former_voters_that_return_as_a_majority_learn_of_their_removal_from_a_seed() {
     for scope in [WITH_KEY, WITHOUT_KEY] {
         let deployment = deployment_after(50, scope);
-        let before_removal = deployment.snapshots[&(25, Stage::BeforeRemoval)].clone();
+        let before_removal = deployment.snapshots[&(25, Stage::Voter)].clone();
         let mut returning = Agent::restart(25, scope, before_removal);
         let fellow_voter = 26;
         let seed = &deployment.agents[0];
@@ -168,7 +168,7 @@ fn former_voters_that_return_as_a_majority_learn_of_their_removal_from_a_seed() 
 #[test]
 fn voter_that_was_away_for_long_resumes_without_a_key() {
     let mut deployment = deployment_after(30, WITHOUT_KEY);
-    let before_absence = deployment.snapshots[&(6, Stage::BeforeRemoval)].clone();
+    let before_absence = deployment.snapshots[&(6, Stage::Voter)].clone();
     let mut returning = Agent::restart(6, WITHOUT_KEY, before_absence);
     deployment.agents[0].report_voters(99, &[6, 30, 31]);
     returning.machine.set_seed_peers([id(30)].into());
@@ -323,9 +323,7 @@ fn forget(agent: &mut Agent, host: usize) {
 /// Returns a state at the limits on reports and directives, in which each of 256 hosts has listed its two successors.
 fn full_state_of_earlier_release() -> ReplicatedState {
     let deployment = deployment_after(1, WITH_KEY);
-    let mut state = deployment.snapshots[&(0, Stage::BeforeRemoval)]
-        .knowledge
-        .clone();
+    let mut state = deployment.snapshots[&(0, Stage::Voter)].knowledge.clone();
     let first_list = state.group_of(id(0)).unwrap().clone();
 
     for host in 0..256 {

@@ -128,9 +128,9 @@ fn find_violation(deployment: &Deployment, mutant: Option<Mutant>) -> Option<Str
 
 fn returns() -> Vec<Return> {
     let agent_states = [
-        Some(Stage::BeforeRemoval),
-        Some(Stage::BeforePromotion),
-        Some(Stage::BeforeFirstStart),
+        Some(Stage::Voter),
+        Some(Stage::Learner),
+        Some(Stage::Empty),
         None,
     ];
 
@@ -139,7 +139,7 @@ fn returns() -> Vec<Return> {
         // A server without a progress counter is not held back by the rollback guard.
         all.push(Return {
             host,
-            agent_state: Some(Stage::BeforeRemoval),
+            agent_state: Some(Stage::Voter),
             server: server_with_data(host, None),
         });
 
