@@ -255,6 +255,24 @@ def test_token_in_a_shortened_entry_is_masked(cloud):
         assert "<redacted>" in warning and token[:12] not in warning
 
 
+@each([HttpSd])
+@pytest.mark.parametrize("token", ["id=Hush1,key=Hush2", "Hush1!x#Hush2", "Hush1.Hush2.Hush3.Hush4", "Hush1"])
+def test_echoed_token_is_neither_split_nor_looked_up(cloud, token):
+    cloud.intercept = lambda request: Reply(f"10.0.0.1\nAuthorization: Bearer {token}\n".encode())
+
+    warnings = " ".join(discover(cloud, cloud.spec(bearer_token=token))["warnings"])
+
+    assert "hush" not in warnings.lower()
+    assert "line 2: `<redacted>`" in warnings
+
+
+@each([HttpSd])
+def test_short_token_may_be_part_of_an_address(cloud):
+    cloud.intercept = lambda request: Reply(["10.0.0.1:29871"])
+
+    assert found(cloud, cloud.spec(bearer_token="29871", port=7946)) == ["10.0.0.1:7946"]
+
+
 @each(PROVIDERS, in_ci=[Azure, HttpSd])
 def test_malformed_replies_fail_the_poll(cloud):
     replies = [

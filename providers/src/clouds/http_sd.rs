@@ -18,6 +18,7 @@ use crate::{
     resolve_hosts::HostNameResolver,
     secret::{Secret, SecretSource},
     spec::{
+        REDACTED,
         error::SpecError,
         keys::{Keys, Schema},
     },
@@ -25,6 +26,8 @@ use crate::{
 
 const NAME: &str = "http";
 const TOKEN_KEY: &str = "bearer_token";
+/// A token of this length does not occur in a host's name by chance.
+const MIN_DISTINCT_TOKEN_BYTES: usize = 20;
 
 /// This provider's entry in the registry.
 pub(crate) const REGISTRATION: Registration = Registration {
@@ -94,15 +97,19 @@ impl Provider {
     /// Downloads the address list and resolves the names in it.
     async fn poll(&self) -> Result<Seeds, ApiError> {
         let api = self.api().await?;
-        let body = api.get(self.spec.url.clone()).await?;
+        let mut body = api.get(self.spec.url.clone()).await?;
 
-        // Problems and warnings quote the response, which may echo the token.
+        // Problems and warnings quote the response, in which a token may appear only after decoding.
         let invalid = |problem: &str| {
             let message = format!("the response {}", api.quote(problem));
             ApiError::new(FailureKind::Unavailable, message)
         };
         if body.len() > address_list::MAX_DOCUMENT_BYTES {
             return Err(invalid("is larger than 4 MiB"));
+        }
+
+        if let Some(token) = &api.token {
+            body = without_token(&body, token.expose());
         }
         let redact = |entry: &str| api.quote(entry);
         let mut seeds = address_list::seeds(&body, self.spec.port, &self.resolver, &redact)
@@ -154,4 +161,24 @@ impl Discover for Provider {
     fn cadence(&self) -> Cadence {
         CADENCE
     }
+}
+
+/// Removes an echoed token from a response, before the parser can split it or look it up as a host name. A token that
+/// could be part of a listed address is removed only where it follows `Bearer`.
+fn without_token(body: &[u8], token: &str) -> Vec<u8> {
+    let is_address_char = |char: char| char.is_ascii_alphanumeric() || "-_.:".contains(char);
+    let may_be_in_address =
+        token.len() < MIN_DISTINCT_TOKEN_BYTES && token.chars().all(is_address_char);
+    let echo = if may_be_in_address {
+        format!("Bearer {token}")
+    } else {
+        token.to_owned()
+    };
+
+    let mut cleaned = Vec::new();
+    for chunk in body.utf8_chunks() {
+        cleaned.extend(chunk.valid().replace(&echo, REDACTED).bytes());
+        cleaned.extend(chunk.invalid());
+    }
+    cleaned
 }
