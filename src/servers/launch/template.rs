@@ -1,6 +1,8 @@
 //! Renders templates from the bootstrap decision. A missing or null variable is an error, because a server started with
 //! an empty argument could bootstrap the wrong cluster.
 
+mod injection;
+
 use std::{
     collections::BTreeSet,
     net::{Ipv4Addr, Ipv6Addr},
@@ -9,14 +11,11 @@ use std::{
 
 use minijinja::{
     Environment, Error, ErrorKind, UndefinedBehavior, Value,
-    value::{Rest, Serde, ValueKind},
+    value::{Rest, Serde},
 };
 use serde_json::{Map, Value as Json};
 
-/// Encloses each unsafe character of a response, together with `MARK_END`. These are control characters, so they survive
-/// joins and most filters, while `tojson` escapes them.
-const MARK_START: char = '\u{1}';
-const MARK_END: char = '\u{2}';
+use self::injection::UnsafeTexts;
 
 /// An error from rendering a template.
 #[derive(Debug, thiserror::Error)]
@@ -55,8 +54,7 @@ pub enum TemplateError {
 pub(crate) struct TemplateRenderer {
     environment: Environment<'static>,
     values: Map<String, Json>,
-    /// The variables from the responses that contain unsafe characters, with those characters marked.
-    marked_values: Map<String, Json>,
+    unsafe_texts: UnsafeTexts,
     variable_names: String,
     decision: String,
     /// True if the local server is already listed as a voter or member.
@@ -83,9 +81,9 @@ impl TemplateRenderer {
         let node = without_nulls(node);
         substitute_own_founder_id(&mut bootstrap, &node);
 
-        let mut unsafe_texts = BTreeSet::new();
-        collect_unsafe(&bootstrap, &mut unsafe_texts);
-        collect_unsafe(&node, &mut unsafe_texts);
+        let mut unsafe_texts = UnsafeTexts::default();
+        unsafe_texts.collect(&bootstrap);
+        unsafe_texts.collect(&node);
 
         let mut values = match bootstrap {
             Json::Object(values) => values,
@@ -95,16 +93,7 @@ impl TemplateRenderer {
         };
         values.insert("node".to_owned(), node);
 
-        let mut marked_values = Map::new();
-        for (key, value) in &values {
-            let marked = with_marks(value);
-            if marked != *value {
-                marked_values.insert(key.clone(), marked);
-            }
-        }
-
         for (key, value) in set {
-            marked_values.remove(key);
             values.insert(key.clone(), number_or_text(value));
         }
 
@@ -115,9 +104,9 @@ impl TemplateRenderer {
         values.entry("running").or_insert_with(|| Map::new().into());
 
         Self {
-            environment: build_environment(unsafe_texts),
+            environment: build_environment(),
             values,
-            marked_values,
+            unsafe_texts,
             variable_names,
             decision,
             is_member,
@@ -133,7 +122,6 @@ impl TemplateRenderer {
 
     /// Defines a template variable, even if the user has set it.
     pub(crate) fn set(&mut self, key: &str, value: Json) {
-        self.marked_values.remove(key);
         self.values.insert(key.to_owned(), value);
     }
 
@@ -169,32 +157,14 @@ impl TemplateRenderer {
             .render_str(text, Value::from(Serde(&self.values)))
             .map_err(|error| self.convert_error(place, text, &error))?;
 
-        match self.find_injection(text) {
+        let values = Json::Object(self.values.clone());
+        let injection = self
+            .unsafe_texts
+            .find_injection(&self.environment, text, &values);
+        match injection {
             Some(error) => Err(self.convert_error(place, text, &error)),
             None => Ok(rendered),
         }
-    }
-
-    /// Renders `text` with the marked values, and returns the error if it prints an unsafe character of a response.
-    /// The marks tell such a character from the template's own, even in a text that was changed or joined to another.
-    /// A slice that ends near the character can hide it, because the marks shift the positions. A marked text also
-    /// equals no literal, so a template cannot filter it out by comparison.
-    fn find_injection(&self, text: &str) -> Option<Error> {
-        if self.marked_values.is_empty() {
-            return None;
-        }
-
-        let mut values = self.values.clone();
-        values.extend(self.marked_values.clone());
-        let error = self
-            .environment
-            .render_str(text, Value::from(Serde(&values)))
-            .err()?;
-
-        // Any other error is caused by the marks, because the template renders without them.
-        let is_injection =
-            std::error::Error::source(&error).is_some_and(|cause| cause.is::<UnsafeText>());
-        is_injection.then_some(error)
     }
 
     /// Converts the template engine's `error` about the template `text`, which comes from `place`, into a message for
@@ -307,112 +277,8 @@ fn without_nulls(value: Json) -> Json {
     }
 }
 
-/// Collects the strings in a response that could break out of a quoted string, list or line in a server's
-/// configuration. Remote nodes control these strings, so they could be used for injection.
-fn collect_unsafe(response: &Json, found: &mut BTreeSet<String>) {
-    match response {
-        Json::String(text) if !text.chars().all(is_safe_char) => {
-            found.insert(text.clone());
-        }
-        Json::Array(items) => items.iter().for_each(|item| collect_unsafe(item, found)),
-        Json::Object(fields) => fields
-            .values()
-            .for_each(|field| collect_unsafe(field, found)),
-        Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_) => {}
-    }
-}
-
-/// Returns true if the character cannot be used for injection into a configuration file, list or shell command. Spaces
-/// are allowed because names may contain them.
-fn is_safe_char(char: char) -> bool {
-    char.is_alphanumeric() || " -_.:/@+%[]".contains(char)
-}
-
-/// Returns a copy of `response` with the unsafe characters in its strings marked.
-fn with_marks(response: &Json) -> Json {
-    match response {
-        Json::String(text) => Json::String(mark_unsafe_chars(text)),
-        Json::Array(items) => items.iter().map(with_marks).collect(),
-        Json::Object(fields) => {
-            let marked = fields
-                .iter()
-                .map(|(key, field)| (key.clone(), with_marks(field)));
-            Json::Object(marked.collect())
-        }
-        Json::Null | Json::Bool(_) | Json::Number(_) => response.clone(),
-    }
-}
-
-fn mark_unsafe_chars(text: &str) -> String {
-    let mut marked = String::new();
-    for char in text.chars() {
-        if is_safe_char(char) {
-            marked.push(char);
-        } else {
-            marked.extend([MARK_START, char, MARK_END]);
-        }
-    }
-    marked
-}
-
-/// Returns what makes `value` unsafe to print. A list or map is as unsafe as its items.
-fn find_unsafe_part(value: &Value, unsafe_texts: &BTreeSet<String>) -> Option<String> {
-    let is_escaped = value.is_safe();
-    if is_escaped {
-        return None;
-    }
-    if let Some(printed) = value.as_str() {
-        return unsafe_part(printed, unsafe_texts);
-    }
-
-    // A map yields its keys.
-    let is_map = value.kind() == ValueKind::Map;
-    for mut item in value.try_iter().ok()? {
-        if is_map {
-            item = value.get_item(&item).ok()?;
-        }
-        if let Some(part) = find_unsafe_part(&item, unsafe_texts) {
-            return Some(part);
-        }
-    }
-    None
-}
-
-/// Returns what makes `printed` unsafe: the one of the `unsafe_texts` that it equals or contains with marks, or else a
-/// marked character. A character that the template has replaced with a safe one or an escape sequence does not count.
-fn unsafe_part(printed: &str, unsafe_texts: &BTreeSet<String>) -> Option<String> {
-    if unsafe_texts.contains(printed) {
-        return Some(printed.to_owned());
-    }
-
-    let chars: Vec<char> = printed.chars().collect();
-    let marked = chars.windows(3).find(|window| {
-        window[0] == MARK_START && !is_safe_char(window[1]) && window[2] == MARK_END
-    })?;
-    let whole_text = unsafe_texts
-        .iter()
-        .find(|text| printed.contains(&mark_unsafe_chars(text)));
-    Some(whole_text.cloned().unwrap_or_else(|| marked[1].to_string()))
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("unsafe text")]
-struct UnsafeText;
-
-/// Builds the template environment, which refuses to print one of the `unsafe_texts` or a marked character unescaped.
-fn build_environment(unsafe_texts: BTreeSet<String>) -> Environment<'static> {
+fn build_environment() -> Environment<'static> {
     let mut environment = Environment::new();
-    environment.set_formatter(move |out, state, value| {
-        if let Some(part) = find_unsafe_part(value, &unsafe_texts) {
-            return Err(invalid_operation(format!(
-                "{part:?} contains characters that could inject settings into the generated \
-                 configuration: append `| tojson` if the output is JSON, TOML or YAML, or give \
-                 that server's agent another --node-name"
-            ))
-            .with_source(UnsafeText));
-        }
-        minijinja::escape_formatter(out, state, value)
-    });
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
     environment.set_debug(true);
 
@@ -765,6 +631,15 @@ mod tests {
             "{{ founders }}",
             "{{ founders[2].name | upper }}",
             "{{ founders[2].name[1:] }}",
+            "{{ founders[2].name[:2] }}",
+            "{{ founders[2].name[3:4] }}",
+            "{{ founders[2].name | reverse }}",
+            "{{ founders[2].name | split(',') | last }}",
+            "{{ founders[2].name[:2] | replace(',', ';') }}",
+            "{{ '$' | replace('$', founders[2].name) }}",
+            "{{ founders | map(attribute='name') | join(',') }}",
+            "{{ founders | map(attribute='name') | select('eq', 'b,c=d') | join | upper }}",
+            "{{ node | tojson(indent=2) }}{{ 1 | replace(1, 2) }}{{ founders[2].name }}",
             "{{ founders[2].name | replace(',', '-') }}",
         ] {
             let error = filler.render("argument 1", text).unwrap_err().to_string();
@@ -784,9 +659,27 @@ mod tests {
                 "id-1,id-2,id-3",
             ),
             ("{{ own }}", "b,c=d;"),
+            ("{{ founders[2].name[2:3] }}", "c"),
+            ("{{ founders[2].name | split(',') | first }}", "b"),
+            (r"{{ founders[2].name[:3] | replace(',', '\\,') }}", r"b\,c"),
+            (
+                "{{ founders | map(attribute='name') | reject('eq', 'b,c=d') | join(',') }}",
+                "box,box",
+            ),
         ] {
             assert_eq!(filler.render("argument 1", text).unwrap(), expected);
         }
+    }
+
+    #[test]
+    fn name_that_is_filtered_out_does_not_hide_another() {
+        let bootstrap = json!({"voters": [server(1, "a"), server(2, "b,c"), server(3, "d,e")]});
+        let renderer = TemplateRenderer::new(bootstrap, server(1, "a"), &[]);
+        let text = "{{ voters | map(attribute='name') | reject('eq', 'b,c') | join(',') | upper }}";
+
+        let error = renderer.render("argument 1", text).unwrap_err().to_string();
+
+        assert!(error.contains("append `| tojson`"), "{error}");
     }
 
     #[test]
