@@ -186,7 +186,11 @@ def test_suggested_commands_repair_the_cluster(cluster):
     cluster.wait_for_voters()
 
     for leaver in (new, second):
-        assert leaver.check("chronik-agent leave --for-good") == "the agent has left and is stopping\n"
+        result = leaver.run("chronik-agent leave --for-good")
+        assert result.ok, result.text
+        assert result.stdout == "the agent has left and is stopping\n"
+        plan, _ = result.stderr.split("is not in the cluster configuration")
+        assert ("warning: this leaves one voter" in plan) == (leaver is second)
         eventually(lambda leaver=leaver: leaver.services["agent"].process.poll() == 0)
         leaver.destroy()
         wait_for_members(cluster)

@@ -200,6 +200,20 @@ def test_voters_that_leave_at_once_wait_for_successors(new_cluster, record_prope
     record_property("writes lost", f"0 of {writer.verify()}")
 
 
+def test_voters_that_leave_at_once_warn_that_one_is_left(new_cluster):
+    cluster = new_cluster("etcd")
+    cluster.agent_flags = "--voters 3"
+    *leavers, last = cluster.bootstrap()
+
+    with ThreadPoolExecutor() as pool:
+        results = list(pool.map(lambda host: host.run("chronik-agent leave --for-good", timeout=120), leavers))
+    assert [result.stdout for result in results] == ["the agent has left and is stopping\n"] * 2
+    assert any("warning: this leaves one voter" in result.stderr for result in results)
+
+    refused = last.run("chronik-agent leave --for-good --timeout 2s")
+    assert "timed out after 2s: the agent keeps running, and its server may still be a member" in refused.stderr
+
+
 @pytest.mark.parametrize("kind", KINDS)
 def test_voter_leaves_while_its_server_is_stopped(new_cluster, kind):
     cluster = new_cluster(kind)

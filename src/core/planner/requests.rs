@@ -15,6 +15,10 @@ use crate::{
     shared_state::history::{ChangeAction, ChangeRecord},
 };
 
+/// Such a removal is not refused: a host that goes without it would take the quorum of two voters with it.
+const ONE_VOTER_WARNING: &str =
+    "warning: this leaves one voter, so the loss of its disk can lose the cluster's data";
+
 /// Returns the change to make now for an operator's request, and the response. There is no change if the request is a
 /// dry run, is refused, cannot proceed yet or is already fulfilled. Only a departure can get `Waits` with a change.
 pub(super) fn answer(
@@ -116,10 +120,32 @@ fn successor_name(
 
 /// Describes a plan, with the data that its first step may lose.
 fn describe_dry_run(decider: &Decider, plan: &Plan, observation: &ClusterObservation) -> String {
-    match decider.data_given_up(&plan.step.change, observation) {
-        Some(data) => format!("{plan}\nThis may lose {data}."),
-        None => plan.to_string(),
+    let mut text = plan.to_string();
+    if let Some(data) = decider.data_given_up(&plan.step.change, observation) {
+        text += &format!("\nThis may lose {data}.");
     }
+    if leaves_one_voter(plan, observation) {
+        text += &format!("\n{ONE_VOTER_WARNING}");
+    }
+    text
+}
+
+fn leaves_one_voter(plan: &Plan, observation: &ClusterObservation) -> bool {
+    let Change::Remove(member, _) = &plan.step.change else {
+        return false;
+    };
+    let is_voter = observation.list.members[&member.id].is_voter;
+    is_voter && plan.then.is_empty() && observation.voters().count() == 2
+}
+
+/// Returns the response to a removal that is complete. It warns by itself, because another voter may have left since the
+/// plan was shown.
+fn removal_done(name: &str, observation: &ClusterObservation) -> ChangeResult {
+    let mut text = format!("{name} is not in the cluster configuration");
+    if observation.voters().count() == 1 {
+        text += &format!("\n{ONE_VOTER_WARNING}");
+    }
+    ChangeResult::of(ChangeResultKind::Done)(text)
 }
 
 /// Returns the cause under which the history records a step of a request.
@@ -395,8 +421,7 @@ fn after_removal(
                 return None;
             }
 
-            let text = format!("{node} is not in the cluster configuration");
-            Some(Err(ChangeResult::of(ChangeResultKind::Done)(text)))
+            Some(Err(removal_done(&removal.name, observation)))
         }
         ChangeOperation::Replace => {
             let replacement = removal.replacement.as_ref()?;
@@ -508,8 +533,7 @@ fn resolve_request(
             ))
         }
         (ChangeOperation::Remove, [], _) if !agents.is_empty() => {
-            let text = format!("{node} is not in the cluster configuration");
-            Err(ChangeResult::of(ChangeResultKind::Done)(text))
+            Err(removal_done(node, observation))
         }
         (ChangeOperation::Replace, [], [] | [_]) if has_all_voters && !agents.is_empty() => {
             refuse(format!(

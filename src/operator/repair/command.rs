@@ -544,8 +544,12 @@ pub(crate) async fn remove_local_server(
         match request.send(None).await {
             Ok(VoterChangeResponse {
                 verdict: VoterChangeStatus::Done,
+                text,
                 ..
-            }) => return Ok(true),
+            }) => {
+                writeln!(output.err, "{text}")?;
+                return Ok(true);
+            }
             Ok(VoterChangeResponse {
                 verdict: VoterChangeStatus::Plan,
                 ticket: Some(ticket),
