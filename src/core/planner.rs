@@ -894,6 +894,7 @@ impl Planner {
             | Safeguard::SpareRoom
             | Safeguard::SecondVoter
             | Safeguard::RemovalIntent
+            | Safeguard::ConfirmedRemoval
             | Safeguard::ResumeGuard => {}
         }
     }

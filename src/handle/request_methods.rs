@@ -42,8 +42,11 @@ impl Handle {
             return Ok(Some(link.stop(&status)));
         }
 
+        let is_confirmed = self.snapshot().founding.admits.is_some() || self.is_removal_recorded();
+        let counts_as_removed = is_removed && !status.refutes_removal(is_confirmed);
+
         tokio::select! {
-            step = link.report(status, is_removed) => step.map_err(HandleError::Refused),
+            step = link.report(status, counts_as_removed) => step.map_err(HandleError::Refused),
             () = self.commands.closed() => Err(Stopped.into()),
         }
     }

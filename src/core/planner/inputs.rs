@@ -243,6 +243,8 @@ pub enum Safeguard {
     SecondVoter,
     /// A running server that is removed with its own tool stays out, and keeps its data.
     RemovalIntent,
+    /// A spare does not take the silence of the leader's agent for its removal.
+    ConfirmedRemoval,
     /// A server such as NATS, which would erase its data after a removal, restarts only in contact with a majority.
     ResumeGuard,
 }

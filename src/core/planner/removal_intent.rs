@@ -39,6 +39,8 @@ pub struct Facts<'a> {
     pub shared: &'a SharedState,
     /// True if the local server responded to the last poll, and named a leader if its kind can.
     pub serves: bool,
+    /// True if the leader's agent has recently said whether the local server is a member.
+    pub has_admission_status: bool,
     pub replace_failed: Option<Duration>,
 }
 
@@ -61,7 +63,18 @@ impl RemovalIntent {
         now: Instant,
     ) -> Option<RecordChange> {
         // The bootstrap decision has a group only if it allows the server to run.
-        let is_in_service = facts.serves && facts.decision.group().is_some();
+        let group = facts.decision.group();
+        if let Some(group) = group {
+            self.service.is_spare = !group.me.voter;
+        }
+
+        // No voter list names a spare. If it was once a voter, the decision therefore calls it removed whenever the
+        // leader's agent is silent.
+        let intent = facts.shared.history.keeps_out(facts.me);
+        let is_unconfirmed =
+            self.service.is_spare && !facts.has_admission_status && intent.is_none();
+
+        let is_in_service = facts.serves && (group.is_some() || is_unconfirmed);
         if is_in_service && is_recorded() {
             self.back_since.get_or_insert(now);
         } else {
@@ -91,7 +104,7 @@ impl RemovalIntent {
         let is_removed = reasons
             .iter()
             .any(|reason| matches!(reason, Reason::RemovedVoter { .. }));
-        if !is_removed {
+        if !is_removed || is_unconfirmed {
             return None;
         }
 
@@ -104,7 +117,7 @@ impl RemovalIntent {
             service.was_running(now, window) && !is_removed_by_recovery(facts) && !was_planned;
 
         // The shared history decides if it records the intent of the removal (`Some`). Otherwise, the timing does.
-        match facts.shared.history.keeps_out(facts.me) {
+        match intent {
             // `Some(true)` means that the server was removed on request while it was running.
             None if seems_requested => Some(RecordChange::Write),
             Some(true) if !is_recorded() => Some(RecordChange::Write),
@@ -151,6 +164,8 @@ fn is_layout_removal_planned(facts: Facts<'_>) -> bool {
 /// The times at which the local server appeared to be in service.
 #[derive(Debug, Default)]
 struct ServiceHistory {
+    /// True if the server had no vote when it was last allowed to run.
+    is_spare: bool,
     last_seen: Option<Instant>,
     last_tick: Option<Instant>,
     /// The end of the last outage that was long enough for the server to be replaced.

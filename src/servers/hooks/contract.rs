@@ -166,6 +166,16 @@ impl ServerStatus {
         self.leader.as_ref() == Some(&self.member)
     }
 
+    /// Returns true if this report outweighs the local agent's finding that the server was removed, which is also what a
+    /// former voter that is now a learner looks like. `is_confirmed` is true if the leader's agent has said so too.
+    pub(crate) fn refutes_removal(&self, is_confirmed: bool) -> bool {
+        let is_learner = self.find(&self.member).is_some_and(|me| !me.votes);
+        let follows_leader = is_learner && self.leader.is_some();
+
+        // A server that joins by itself may also demote itself, as Consul does after a move.
+        follows_leader && (self.joins_itself || !is_confirmed)
+    }
+
     pub(super) fn find(&self, member: &str) -> Option<&ReportedMember> {
         self.members.iter().find(|listed| listed.member == member)
     }

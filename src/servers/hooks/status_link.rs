@@ -99,19 +99,13 @@ impl StatusLink {
     ) -> Result<Option<ServerStep>, StatusRefused> {
         status.check().map_err(StatusRefused::Invalid)?;
 
-        // A server that joins by itself may also demote itself, as Consul does after a move. Only the leader's agent
-        // could confirm that, so such a learner does not count as removed while it has a leader.
-        let is_rejoining = status.joins_itself
-            && status.leader.is_some()
-            && status.find(&status.member).is_some_and(|me| !me.votes);
-        let counts_as_removed = is_removed && !is_rejoining;
         let stop = ServerStep::stop(&status);
 
         // The guard is dropped when this function returns or its future is dropped. It then sets the connection's
         // state, unless a newer call has arrived.
         let at = now();
         let (reply, answer) = oneshot::channel();
-        let mut guard = self.hold(Call { status, at, reply }, counts_as_removed);
+        let mut guard = self.hold(Call { status, at, reply }, is_removed);
 
         let step = match timeout(MAX_HOLD, answer).await {
             Ok(Ok(step)) => step,
@@ -403,5 +397,22 @@ mod tests {
             let (step, _) = tokio::join!(link.report(status("b", "ab"), is_removed), poll);
             assert_eq!(step.unwrap().map(|it| it.action), action);
         }
+    }
+
+    #[test]
+    fn learner_with_a_leader_counts_as_removed_only_once_that_is_confirmed() {
+        let mut report = status("b", "ab");
+        let is_confirmed = true;
+        assert!(!report.refutes_removal(!is_confirmed), "a voter");
+
+        report.members[0].votes = false;
+        assert!(report.refutes_removal(!is_confirmed));
+        assert!(!report.refutes_removal(is_confirmed));
+
+        report.joins_itself = true;
+        assert!(report.refutes_removal(is_confirmed));
+
+        report.leader = None;
+        assert!(!report.refutes_removal(!is_confirmed));
     }
 }

@@ -28,6 +28,8 @@ impl Deployment {
             decision: &machine.founding().decision,
             shared: &shared,
             serves: stored.reconciler.serves,
+            has_admission_status: machine.founding().admits.is_some()
+                || self.setup.mutant == Some(Safeguard::ConfirmedRemoval),
             replace_failed: self.setup.repairs.then_some(LONG_TIMEOUT),
         };
         let change =
@@ -39,6 +41,10 @@ impl Deployment {
             stored.is_removal_recorded = change == RecordChange::Write;
             self.note(format_args!("n{host}: {change:?} the removal record"));
         }
+    }
+
+    pub(crate) fn has_removal_record(&self, host: HostIndex) -> bool {
+        self.hosts[host].is_removal_recorded
     }
 
     /// Removes a member without the agents, as `etcdctl member remove` does.

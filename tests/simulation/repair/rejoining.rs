@@ -29,6 +29,30 @@ fn failed_server_that_is_removed_with_its_own_tool_rejoins() {
 }
 
 #[test]
+fn former_voter_that_is_the_spare_records_no_removal_while_the_agents_are_down() {
+    check_needs(Safeguard::ConfirmedRemoval, &Setup::etcd(3, 1), |run| {
+        let spare = turn_voter_into_spare(run);
+        for voter in run.voters() {
+            run.inject(FaultKind::AgentCrash, voter, 30 * SECOND);
+        }
+
+        let recorded = run.run_until(60 * SECOND, |run| run.has_removal_record(spare));
+        recorded.is_none()
+    });
+}
+
+#[test]
+fn former_voter_that_is_the_spare_records_its_real_removal() {
+    check(&Setup::etcd(3, 1), |run| {
+        let spare = turn_voter_into_spare(run);
+        run.remove_with_server_tool(spare);
+
+        let recorded = run.run_until(15 * SECOND, |run| run.has_removal_record(spare));
+        recorded.is_some()
+    });
+}
+
+#[test]
 fn isolated_server_that_would_erase_its_data_does_not_restart_after_its_removal() {
     check_needs(
         Safeguard::ResumeGuard,
@@ -88,6 +112,17 @@ fn former_voter_without_a_number_becomes_the_second_voter() {
         run.set_voters(1);
         reaches(run, &[0], 5 * LONG_TIMEOUT) && grows_from_one_voter(run)
     });
+}
+
+/// Lets a voter be replaced and return as the spare. Returns its host.
+fn turn_voter_into_spare(run: &mut Deployment) -> usize {
+    let host = 2;
+    run.inject(FaultKind::PowerCut, host, LONG_TIMEOUT);
+    run.run_for(2 * LONG_TIMEOUT);
+
+    assert_eq!(run.voters(), [0, 1, 3], "{}", run.log);
+    assert!(run.is_member(host), "{}", run.log);
+    host
 }
 
 /// The second voter suspends the quorum, so it is added only on request. That must be the only unsafe change.

@@ -60,6 +60,7 @@ pub(crate) async fn watch(handle: Handle, configuration: LiveConfig) -> Infallib
             decision: &snapshot.founding.decision,
             shared: &handle.operator.repair.get().shared,
             serves,
+            has_admission_status: snapshot.founding.admits.is_some(),
             replace_failed: config.replace_failed.0,
         };
         // `observe` says whether to write or clear the record that keeps a removed server from rejoining.
