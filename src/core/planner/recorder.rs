@@ -83,8 +83,9 @@ pub(super) struct Recorder<'a> {
 impl Recorder<'_> {
     /// Records a change that is about to be made, unless an earlier attempt has. Returns its records.
     pub(super) fn begin(&mut self, intended: &Intended) -> Vec<ChangeRecord> {
-        let mut records = Vec::new();
-        for mut record in self.describe_change(&intended.change) {
+        let mut records = self.describe_change(&intended.change);
+        let mut attempts = Vec::new();
+        for record in &mut records {
             record.cause = intended.cause.to_owned();
             record.requester = intended.requester.clone();
             // Each record names the other side of a replacement: a removal names the incoming server, and any other
@@ -95,15 +96,25 @@ impl Recorder<'_> {
                 record.replaces = intended.replaces.clone().map(String::from);
             }
 
-            // A retry keeps the first attempt's record. Some removals begin by stopping the server, so only that record
-            // says whether the server was running.
-            let recorded = match self.earlier_attempt(&record) {
-                Some(earlier) => earlier.clone(),
-                None => self.append(record),
-            };
-            records.push(recorded);
+            // Some removals begin by stopping the server, so only the first attempt knows whether it was running.
+            if let Some(earlier) = self.earlier_attempt(record) {
+                record.was_running = earlier.was_running;
+                attempts.push(earlier.clone());
+            }
+        }
+
+        // A retry keeps the earlier records only if it repeats that whole change. With another successor it gets its
+        // own, because a takeover is recognized by two records from one round.
+        let is_one_round = attempts
+            .windows(2)
+            .all(|pair| pair[0].unix_ms == pair[1].unix_ms);
+        if attempts.len() == records.len() && is_one_round {
+            return attempts;
         }
         records
+            .into_iter()
+            .map(|record| self.append(record))
+            .collect()
     }
 
     /// Returns a record for each member that `change` affects. A takeover is recorded as the removal of the member

@@ -58,6 +58,30 @@ fn takeover_keeps_the_intended_size() {
 }
 
 #[test]
+fn takeover_that_is_retried_with_another_successor_keeps_the_intended_size() {
+    let mut cluster = TestCluster::new(5);
+    assert_eq!(cluster.record_size(), 3);
+
+    cluster.begin(admission(5, 3), Some(5));
+    cluster.begin(admission(6, 3), Some(6));
+    cluster.list(2, 6);
+    assert_eq!(cluster.confirm(), [ChangeAction::AddVoter]);
+
+    assert_eq!(cluster.record_size(), 3);
+}
+
+#[test]
+fn takeover_that_is_retried_with_the_same_successor_keeps_its_records() {
+    let mut cluster = TestCluster::new(3);
+    cluster.begin(admission(3, 3), Some(3));
+    let first_attempt = cluster.history.changes.clone();
+
+    cluster.begin(admission(3, 3), Some(3));
+
+    assert_eq!(cluster.history.changes, first_attempt);
+}
+
+#[test]
 fn addition_after_a_removal_restores_the_intended_size() {
     let mut cluster = TestCluster::new(3);
     assert_eq!(cluster.record_size(), 3);
