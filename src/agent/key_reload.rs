@@ -85,9 +85,7 @@ pub(super) async fn watch_key_file(
         // Disk I/O may be slow, so it runs on a blocking thread.
         let file = path.clone();
         let reload = tokio::task::spawn_blocking(move || {
-            // The version is read first, so that a file which is replaced meanwhile is loaded at the next poll.
-            let version = key_file::version(&file);
-            (version, reload_keyring(&file, change.as_ref()))
+            with_version(&file, || reload_keyring(&file, change.as_ref()))
         });
         let Ok((version, keyring)) = reload.await else {
             continue;
@@ -118,6 +116,13 @@ pub(super) async fn watch_key_file(
     }
 }
 
+/// Returns the file's version and the result of `load`. The version is read first, so that a file which is replaced
+/// meanwhile is loaded at the next poll.
+fn with_version<T>(path: &Path, load: impl FnOnce() -> T) -> (Option<key_file::Version>, T) {
+    let version = key_file::version(path);
+    (version, load())
+}
+
 /// Reads the key file. If a change is given, applies it and writes the file back.
 fn reload_keyring(path: &Path, change: Option<&KeyChange>) -> Result<Keyring, String> {
     let mut keyring = key_file::read(path).map_err(|error| error.to_string())?;
@@ -131,4 +136,24 @@ fn reload_keyring(path: &Path, change: Option<&KeyChange>) -> Result<Keyring, St
         }
     }
     Ok(keyring)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn file_that_is_replaced_during_a_read_still_counts_as_changed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("key");
+        let replacement = dir.path().join("key.new");
+        fs::write(&path, "old").unwrap();
+        fs::write(&replacement, "new").unwrap();
+
+        let (loaded, ()) = with_version(&path, || fs::rename(&replacement, &path).unwrap());
+
+        assert_ne!(loaded, key_file::version(&path));
+    }
 }

@@ -149,6 +149,18 @@ fn second_signal_aborts_graceful_leave() {
 }
 
 #[test]
+fn signal_during_a_reset_stops_the_agent() {
+    // With peers to tell, the leave lasts long enough for the signal to arrive during it.
+    let [_a, mut b, _c] = start_trio(&[]);
+    let reset = b.post("/v1/bootstrap/reset", r#"{"i_will_lose_data":true}"#);
+    assert!(reset.status() < 300, "{}", reset.body);
+
+    b.signal("TERM");
+
+    assert_eq!(b.wait_for_exit(), 0);
+}
+
+#[test]
 fn stalled_agent_does_not_declare_peers_failed() {
     let [a, b, c] = start_trio(&[]);
     b.signal("STOP");

@@ -285,3 +285,43 @@ fn health_is_unconfirmed_until_the_first_result_or_failure() {
         }
     }
 }
+
+#[test]
+fn members_that_agree_are_compared_again_only_if_the_comparison_is_periodic() {
+    for is_periodic in [true, false] {
+        let mut world = World::new(0);
+        world.odd = (0, Damage::None);
+        world.rates = (0.0, 0.0, 0.0);
+        world.has_keys = true;
+
+        let ids = Vec::from_iter((0..MEMBERS).map(member));
+        let start = start();
+        let mut comparator = Comparator::default();
+        let mut hashes = None;
+        let mut last_pass = None;
+        for hour in 0..24 {
+            let subject = Subject {
+                is_voter: true,
+                is_ready: true,
+                applied: Some(hour),
+            };
+            let elapsed = Duration::from_secs(3600 * hour);
+            let request = comparator.advance(&Round {
+                me: &ids[0],
+                members: ids.iter().map(|id| (id, subject)).collect(),
+                commits: true,
+                is_periodic,
+                hashes: hashes.as_ref(),
+                now: start + elapsed,
+                unix_ms: millis(elapsed),
+            });
+
+            hashes = request.map(|request| world.pass(&request));
+            if hashes.is_some() {
+                last_pass = Some(elapsed);
+            }
+        }
+
+        assert_eq!(last_pass.unwrap() >= INTERVAL, is_periodic);
+    }
+}
