@@ -73,8 +73,9 @@ async fn run_check(check: &EndpointCheck, handle: &Handle) {
 }
 
 fn publish(check: &EndpointCheck, state: CheckState, handle: &Handle) {
-    handle.channels.endpoint_checks.send_modify(|results| {
-        results.insert(check.endpoint.clone(), state);
+    handle.channels.endpoint_checks.send_if_modified(|results| {
+        let previous = results.insert(check.endpoint.clone(), state);
+        previous != Some(state)
     });
 }
 
@@ -124,5 +125,25 @@ async fn request(stream: TcpStream, host: &str, path: &str) -> Result<(), String
         Ok(())
     } else {
         Err(format!("status {status}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::fixture;
+
+    #[test]
+    fn only_a_changed_result_wakes_the_watchers() {
+        let (api, ..) = fixture::api();
+        let check = "web=tcp".parse().unwrap();
+        publish(&check, CheckState::Passing, &api.handle);
+        let watcher = api.handle.channels.endpoint_checks.subscribe();
+
+        publish(&check, CheckState::Passing, &api.handle);
+        assert!(!watcher.has_changed().unwrap());
+
+        publish(&check, CheckState::Failing, &api.handle);
+        assert!(watcher.has_changed().unwrap());
     }
 }
