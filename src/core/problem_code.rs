@@ -40,6 +40,8 @@ codes! {
         "Start the agent";
     ApiUnrestricted = "api_unrestricted", "The agent runs as a systemd service, and any local user can make changes",
         "Set `--http-token-file`";
+    AutoScalingFailed = "auto_scaling_failed", "This agent cannot complete a lifecycle hook, read termination notices or exchange health with its Auto Scaling group",
+        "If this persists, check the [hook's name and the instance's role](../how-to/autoscaling.md#use-your-own-group)";
     BackupConflict = "backup_conflict", "The backup store belongs to another cluster of this name, so this one is not backed up",
         "Give this cluster its own `--backup`";
     BackupFailed = "backup_failed", "The backup store cannot be used, or this agent's last backup or deletion of old backups failed",
@@ -90,6 +92,8 @@ codes! {
         "Give each host its own `--advertise`, and restart its agent";
     HostUnlisted = "host_unlisted", "A host can become a voter, but the platform does not list it like the others",
         "Correct its tags or labels, or its `--retry-join`";
+    EndpointFailing = "endpoint_failing", "An endpoint of this agent fails its `--endpoint-check`, so clients are not sent to it",
+        "Start its service, or correct `--endpoint` or `--endpoint-check`";
     Fault = "fault", "An agent cannot read or write its state",
         "Repair its state directory";
     FewerReplicas = "fewer_replicas", "A replica group tolerates fewer failures than the voters",
@@ -140,6 +144,8 @@ codes! {
         "Check whether applications depend on those writes";
     RecoveryBlocked = "recovery_blocked", "`--auto-recover` lacks proof that the old majority cannot return",
         "Bring the voters back, or see [Lost majority](../how-to/runbook.md#lost-majority)";
+    RecoveryCancelled = "recovery_cancelled", "Within the last hour, the agents have cancelled a recovery that could not go on",
+        "Correct the reported cause, and ask again if the recovery is still needed";
     RecoveryUnprepared = "recovery_unprepared", "A host does not share the store or lacks the restore tool, or its server was started before `--backup` was set",
         "Supply what is missing, or restart that server";
     RemovalPlanned = "removal_planned", "A member will be removed for the cause in `next_action`",
@@ -153,7 +159,7 @@ codes! {
     ReplicationPending = "replication_pending", "A stream, queue or replica lacks a current copy",
         "If this persists, read the server's log";
     RestartRequired = "restart_required", "`voters recover` is waiting for a restart of the local server",
-        "Restart it through `exec`";
+        "Restart it through `exec`, or [cancel the recovery](../recovery.md#cancel-a-recovery)";
     RotationUnfinished = "rotation_unfinished", "A rotation of the secrets has begun, and the old ones still work",
         "Run [`secrets continue`](../how-to/secrets.md#rotate-the-secrets)";
     ScaleDown = "scale_down", "A voter will be removed to reach `--voters`",

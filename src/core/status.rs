@@ -7,6 +7,7 @@ mod cluster_problems;
 mod condition;
 mod facts;
 mod local_problems;
+mod pending_recovery;
 mod problem;
 mod reason_advice;
 mod serverless;
@@ -130,6 +131,11 @@ impl Situation<'_> {
         problems.extend(local_problems(self, &problems));
         problems.extend(host_conditions(self, &problems));
 
+        if let Some(recovery) = pending_recovery::problem(self) {
+            problems.retain(|problem| !pending_recovery::explains(problem));
+            problems.push(recovery);
+        }
+
         // Notes go last, and within each group, those marked `is_first` lead.
         problems.sort_by_key(|problem| (!problem.degrades, !problem.is_first));
         problems
@@ -213,6 +219,10 @@ impl Situation<'_> {
     }
 
     fn no_quorum_summary(&self) -> String {
+        if let Some(kept) = pending_recovery::kept_host(self) {
+            return format!("A recovery from the data of {kept} is pending.");
+        }
+
         let count = self.describe_alive_voters();
         let required = self.facts.quorum.required;
 

@@ -92,6 +92,19 @@ def test_launch_hook_survives_a_restart_and_throttling(group):
     group.wait_in_service(group.start(new))
 
 
+def test_status_shows_a_launch_hook_until_it_is_completed(group):
+    group.aws.throttled["CompleteLifecycleAction"] = 10_000
+    host, *_ = group.bootstrap()
+
+    eventually(lambda: "auto_scaling_failed" in host.problems())
+    note = host.problems()["auto_scaling_failed"]
+    assert "cannot complete the launch hook chronik-launch" in note["message"]
+
+    group.aws.throttled.clear()
+    group.wait_in_service(host)
+    eventually(lambda: "auto_scaling_failed" not in host.problems())
+
+
 def test_warm_pool(group):
     old, *_ = group.bootstrap()
     new = group.launch_successor(old)

@@ -212,6 +212,10 @@ def test_pending_recovery_is_cancelled(new_cluster, how):
         host.kill()
     survivor.request_recovery()
 
+    eventually(lambda: "restart_required" in survivor.problems())
+    assert "backup cancel" in survivor.problems()["restart_required"]["fix"]
+    assert "quorum_lost" not in survivor.problems()
+
     if how == "command":
         assert survivor.check("chronik-agent backup cancel") == "the recovery is cancelled\n"
         assert "no recovery is pending" in survivor.run("chronik-agent backup cancel").text

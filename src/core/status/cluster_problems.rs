@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::{
     advice::{Advice, LastResort, Task, list, plural},
+    pending_recovery,
     problem::{Problem, first_step_for},
     serverless,
     situation::{Phase, Situation},
@@ -35,6 +36,7 @@ pub(super) fn cluster_problems(situation: &Situation<'_>, of_voters: &[Problem])
             stalled_bootstrap(situation).or_else(|| hidden_silent_seeds(situation))
         }
         Phase::Unconfirmed => Some(slow_servers()),
+        Phase::NoQuorum if pending_recovery::kept_host(situation).is_some() => None,
         Phase::NoQuorum => Some(lost_quorum(situation, of_voters)),
         Phase::Quorate => vacancy(situation),
         // The verdict's findings, or bootstrap's reasons among the local problems, explain these phases.
@@ -42,7 +44,6 @@ pub(super) fn cluster_problems(situation: &Situation<'_>, of_voters: &[Problem])
     };
 
     let mut problems = old_servers(situation);
-    problems.extend(pending_restart(situation));
     problems.extend(blocked_recovery(situation));
     problems.extend(problem_of_phase);
     problems
@@ -80,12 +81,8 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
     {
         let message = "most voters run without an agent in contact, so this host cannot tell \
                        whether they accept writes";
-        let steps: Vec<Advice> = majority
-            .running
-            .iter()
-            .map(|name| Task::StartAgent.on(name))
-            .collect();
-        return Problem::new(Code::QuorumUnknown, None, message).with(Advice::merge(steps.iter()));
+        let advice = contact_advice(situation, &majority.running);
+        return Problem::new(Code::QuorumUnknown, None, message).with(advice);
     }
 
     // A stale view means that this agent was paused or hears too few peers, so it reports its own lack of contact.
@@ -117,6 +114,22 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
         advice.extend(last_resort_advice(situation, outage));
     }
     problem.with(advice)
+}
+
+/// Returns how to regain contact with the agents of the `running` servers. Another gossip key comes first: only its last
+/// sender is known, so it may explain the others' silence too.
+fn contact_advice(situation: &Situation<'_>, running: &[String]) -> Vec<Advice> {
+    let mut advice = Vec::new();
+    let mut silent = running.to_vec();
+    if let Some(voter) = situation.voters.iter().find(|voter| voter.has_other_key) {
+        advice.push(Task::ShareKey.on(&voter.name));
+        silent.retain(|name| *name != voter.name);
+    }
+
+    if !silent.is_empty() {
+        advice.push(Advice::On(Task::StartAgent, silent));
+    }
+    advice
 }
 
 /// The voters that a lost quorum lacks.
@@ -454,25 +467,6 @@ fn old_servers(situation: &Situation<'_>) -> Vec<Problem> {
         problems.push(problem.with([Task::StopServer.on(name)]));
     }
     problems
-}
-
-/// Returns the problem of a host on which `voters recover` has been run, and whose server must still be restarted for
-/// that to take effect. `--auto-recover` is suspended in the meantime.
-fn pending_restart(situation: &Situation<'_>) -> Option<Problem> {
-    let group = situation.facts.bootstrap.decision.group()?;
-    let server = situation.facts.server.as_ref()?;
-    let awaits_restart = group.recovers && server.recovers_on_start;
-    if !awaits_restart || situation.phase == Phase::Quorate {
-        return None;
-    }
-
-    let me = &situation.own_name;
-    let message =
-        format!("{me} is to continue as the only voter, which takes a restart of its server");
-    let fix = "restart it through `exec`, unless you just have or `exec` is staging the data";
-    let mut problem = Problem::new(Code::RestartRequired, Some(me), message);
-    problem.is_first = true;
-    Some(problem.with_fix(fix))
 }
 
 /// Returns the reason why an unavailable cluster is not recovered automatically, unless a recovery has been ordered.

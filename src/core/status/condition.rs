@@ -28,6 +28,11 @@ impl Condition {
         }
     }
 
+    /// Returns the condition of the host that `voters recover` keeps. Other agents compare it, so it must not change.
+    pub(super) fn pending_recovery() -> Self {
+        Self::new(Code::StartDelayed, "`voters recover` is under way")
+    }
+
     /// Returns the value of the reserved tag.
     pub fn encode(&self) -> String {
         let text = format!("{} {}", self.code.as_str(), self.detail).replace(char::is_control, " ");
@@ -201,8 +206,7 @@ fn delayed_start(facts: &Facts<'_>) -> Option<Condition> {
         return Some(Condition::new(Code::StartDelayed, reason.sentence()));
     }
     if decision.group().is_some_and(|group| group.recovers) {
-        let detail = "`voters recover` is under way";
-        return Some(Condition::new(Code::StartDelayed, detail));
+        return Some(Condition::pending_recovery());
     }
     None
 }

@@ -4,7 +4,7 @@ use super::{
     advice::{Advice, Platform},
     cluster_problems::silent_seeds,
     condition::condition_of,
-    facts::{LocalServer, Probe},
+    facts::{Backups, LocalServer, Probe},
     problem::Problem,
     reason_advice::{DIVERGED_FIX, ReasonContext, degrades},
     situation::{Phase, Situation},
@@ -20,6 +20,8 @@ use crate::{
 
 /// Maximum number of hosts, this one included, whose conditions are listed.
 const MAX_CONDITIONS: usize = 10;
+/// How long a cancelled recovery is shown. The record keeps it until the next recovery.
+const CANCELLATION_NOTE_MS: u64 = 3_600_000;
 const POD_CREDENTIAL_FIX: &str = "put root:PASSWORD under the key `secret` of a Secret, and name \
                                   it in the chart's server.existingSecret";
 
@@ -43,8 +45,9 @@ pub(super) fn local_problems(situation: &Situation<'_>, listed: &[Problem]) -> V
     problems.extend(super::serverless::unlisted_hosts(situation));
     problems.extend(repair_off_note(situation));
     problems.extend(gossip_key_notes(situation));
-    if let Some(store) = facts.store() {
-        problems.extend(store_notes(store));
+    if let Some(backups) = &facts.backups {
+        problems.extend(store_notes(backups.state));
+        problems.extend(cancellation_note(backups));
     }
 
     let standalone = facts.standalone.iter().filter(|problem| is_new(problem));
@@ -394,7 +397,12 @@ fn store_notes(store: &ControllerState) -> Vec<Problem> {
 
     let error = store.store_error.as_ref().or(store.backup_error.as_ref());
     if let Some(error) = error {
-        let message = format!("backups are failing: {error}");
+        // With a working store, the error may concern only the deletion of old backups.
+        let message = if store.store_error.is_some() {
+            format!("backups are failing: {error}")
+        } else {
+            format!("backups need attention: {error}")
+        };
         notes.push(Problem::note(Code::BackupFailed, None, message));
     }
 
@@ -423,4 +431,19 @@ fn store_notes(store: &ControllerState) -> Vec<Problem> {
         notes.push(Problem::note(Code::RecoveryUnprepared, Some(name), message));
     }
     notes
+}
+
+/// Says why the agents have recently given up a recovery.
+fn cancellation_note(backups: &Backups<'_>) -> Option<Problem> {
+    let store = backups.state;
+    let (cancelled_ms, why) = store.record.as_ref()?.given_up.as_ref()?;
+
+    // A replaced host may have asked to be reinstated.
+    let is_of_other_cluster = store.conflict.is_some() && store.hold != Some(Hold::Replaced);
+    if is_of_other_cluster || backups.unix_ms.abs_diff(*cancelled_ms) >= CANCELLATION_NOTE_MS {
+        return None;
+    }
+
+    let message = format!("the last recovery was cancelled: {why}");
+    Some(Problem::note(Code::RecoveryCancelled, None, message))
 }

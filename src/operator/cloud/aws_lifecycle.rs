@@ -57,13 +57,13 @@ async fn watch_termination(handle: Handle, configuration: LiveConfig) {
         return;
     };
 
-    let (instance, notice) = wait_for_notice().await;
+    let (instance, notice) = wait_for_notice(&handle).await;
     tracing::info!(
         ?notice,
         "this instance is about to be terminated; handing over the server's vote"
     );
 
-    let mut has_warned = false;
+    let action = format!("complete the lifecycle hook {hook}");
     loop {
         // Each attempt checks the removal again. `watch_deadline` only publishes the time of a spot interruption, and
         // does not end the wait.
@@ -81,15 +81,7 @@ async fn watch_termination(handle: Handle, configuration: LiveConfig) {
             Err(_) if notice == TerminationNotice::SpotInterruption => break,
             // Auto Scaling starts the hook only after the load balancers have drained the instance, so an early attempt
             // fails and is repeated.
-            Err(error) if !has_warned => {
-                tracing::warn!(
-                    hook,
-                    error,
-                    "cannot complete the lifecycle hook yet; retrying"
-                );
-                has_warned = true;
-            }
-            Err(_) => {}
+            failure @ Err(_) => handle.operator.cloud.record_attempt(&action, &failure),
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -99,27 +91,19 @@ async fn watch_termination(handle: Handle, configuration: LiveConfig) {
 }
 
 /// Polls the instance metadata until it announces the termination. After an error, the client is created again.
-async fn wait_for_notice() -> (Ec2Lifecycle, TerminationNotice) {
+async fn wait_for_notice(handle: &Handle) -> (Ec2Lifecycle, TerminationNotice) {
+    let action = "read termination notices from the EC2 instance metadata";
     let mut cached = None;
-    let mut was_failing = false;
     let mut was_in_service = false;
 
     loop {
-        match poll_notice(cached.take(), &mut was_in_service).await {
+        let result = poll_notice(cached.take(), &mut was_in_service).await;
+        handle.operator.cloud.record_attempt(action, &result);
+
+        match result {
             Ok((instance, Some(notice))) => return (instance, notice),
-            Ok((instance, None)) => {
-                cached = Some(instance);
-                was_failing = false;
-            }
-            Err(error) => {
-                if !was_failing {
-                    tracing::warn!(
-                        error,
-                        "cannot read termination notices from the EC2 instance metadata"
-                    );
-                }
-                was_failing = true;
-            }
+            Ok((instance, None)) => cached = Some(instance),
+            Err(_) => {}
         }
         sleep(POLL_INTERVAL).await;
     }

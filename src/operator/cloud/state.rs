@@ -1,6 +1,10 @@
 //! Holds what the platform says about the hosts.
 
-use std::{collections::BTreeSet, sync::Arc, time::Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Instant,
+};
 
 use chronik_core::{
     admission::VoterCount,
@@ -39,6 +43,26 @@ impl Cloud {
             .update(|request| *request = machine.inventory_request().cloned());
     }
 
+    /// Takes the result of an attempt at `action`, which completes "cannot …". The first failure in a row is logged, and
+    /// the status shows the last one.
+    pub(super) fn record_attempt<T>(&self, action: &str, result: &Result<T, String>) {
+        let Err(error) = result else {
+            self.state.update(|state| {
+                state.group_failures.remove(action);
+            });
+            return;
+        };
+
+        if !self.get().group_failures.contains_key(action) {
+            tracing::warn!(error, "cannot {action}; retrying");
+        }
+        self.state.update(|state| {
+            state
+                .group_failures
+                .insert(action.to_owned(), error.clone());
+        });
+    }
+
     /// Returns the number of voters that the StatefulSet and `limit` (`--voters`) allow.
     pub(crate) fn desired_voters(&self, limit: Option<VoterCount>) -> Option<VoterCount> {
         statefulset::desired_voters(self.get().replicas, limit)
@@ -53,4 +77,6 @@ pub(crate) struct CloudState {
     pub(crate) inventory: Option<Inventory>,
     /// The broken servers whose instances their Auto Scaling group is replacing.
     pub(crate) unhealthy: BTreeSet<NodeId>,
+    /// What this agent fails to do for its Auto Scaling group, each with the last error.
+    pub(crate) group_failures: BTreeMap<String, String>,
 }

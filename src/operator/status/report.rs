@@ -21,6 +21,7 @@ use crate::{
         },
     },
     backup_state::{describe_recovery, timestamp},
+    endpoint_check::{self, CheckState},
     fingerprints::{self, Fingerprints},
     operator::{backup::state::BackupLink, repair::state::RepairState, state::OperatorState},
     os::{clock::now, kubernetes},
@@ -131,7 +132,6 @@ impl Sources<'_> {
         let me = self.own_name();
         let leave_obstacle = state.launch.leave_obstacle(now());
         let maintenance_end = state.turns.window().until(now());
-        let last_recovery = self.last_recovery();
 
         let providers = snapshot.discovery.providers.iter();
         let mut problems: Vec<_> = providers.filter_map(provider_problem).collect();
@@ -145,6 +145,8 @@ impl Sources<'_> {
         problems.extend(state.status.get().notes.clone());
         problems.extend(state.tls.get().tls.problems.clone());
         problems.extend(state.tls.get().secret_notes.clone());
+        problems.extend(self.auto_scaling_notes());
+        problems.extend(self.failing_endpoints());
         problems.extend(self.lagging_hosts());
         problems.extend(self.unreachable_members());
         problems.extend(state.space.defragmenter().notes(&me, now()));
@@ -161,10 +163,50 @@ impl Sources<'_> {
             let fix = "to end it sooner, run `chronik-agent maintenance off`";
             problems.push(Problem::note(Code::Maintenance, None, message).with_fix(fix));
         }
-        if let Some(recovery) = last_recovery {
-            problems.push(Problem::note(Code::Recovered, None, recovery.message));
-        }
+        problems.extend(self.recovered_note());
         problems
+    }
+
+    /// Describes the last recovery, unless another has begun. That one may bring back the writes that the note calls lost.
+    fn recovered_note(self) -> Option<Problem> {
+        let link = self.state.backup.link.as_ref()?;
+        if link.state().record.as_ref()?.order.is_some() {
+            return None;
+        }
+
+        let recovery = self.last_recovery()?;
+        Some(Problem::note(Code::Recovered, None, recovery.message))
+    }
+
+    /// These are only notes, because rollouts wait for a healthy cluster, and one may bring the corrected setting.
+    fn auto_scaling_notes(self) -> Vec<Problem> {
+        let me = self.own_name();
+        let fix = "if this persists, check the --aws-* flags against the group's hooks, and the \
+                   instance's role";
+
+        let mut notes = Vec::new();
+        for (action, error) in &self.state.cloud.get().group_failures {
+            let message = format!("{me} cannot {action}: {error}");
+            notes.push(Problem::note(Code::AutoScalingFailed, Some(&me), message).with_fix(fix));
+        }
+        notes
+    }
+
+    fn failing_endpoints(self) -> Vec<Problem> {
+        let me = self.own_name();
+        let results = self.snapshot.myself().map(endpoint_check::results_of);
+        let fix = "start its service, or correct --endpoint or --endpoint-check";
+
+        let mut notes = Vec::new();
+        for (endpoint, state) in results.unwrap_or_default() {
+            if state == CheckState::Failing {
+                let message = format!(
+                    "the endpoint {endpoint} of {me} fails its check, so clients are not sent to it"
+                );
+                notes.push(Problem::note(Code::EndpointFailing, Some(&me), message).with_fix(fix));
+            }
+        }
+        notes
     }
 
     /// Returns a problem for each member whose messages arrive, but which cannot be reached at its advertised address.

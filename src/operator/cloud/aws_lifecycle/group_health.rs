@@ -71,18 +71,12 @@ pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
         broken_since: BTreeMap::new(),
         objections: BTreeMap::new(),
     };
-    let mut was_failing = false;
+    let action = "exchange the servers' health with the Auto Scaling group";
 
     loop {
         sleep(INTERVAL).await;
         let result = Box::pin(health.exchange(hooks.reports_unhealthy)).await;
-        if !was_failing && let Err(error) = &result {
-            tracing::warn!(
-                error,
-                "cannot exchange the servers' health with the Auto Scaling group; retrying"
-            );
-        }
-        was_failing = result.is_err();
+        handle.operator.cloud.record_attempt(action, &result);
     }
 }
 

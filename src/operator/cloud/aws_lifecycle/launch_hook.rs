@@ -23,8 +23,8 @@ pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
         return;
     };
 
+    let action = format!("complete the launch hook {hook}");
     let mut had_passed = false;
-    let mut has_warned = false;
     let mut interval = INTERVAL;
     loop {
         let evidence = health_evidence(handle, &handle.snapshot());
@@ -35,10 +35,7 @@ pub(super) async fn watch(handle: &Handle, configuration: &LiveConfig) {
         had_passed = passes;
 
         let result = Box::pin(step(hook, is_ready)).await;
-        if !has_warned && let Err(error) = &result {
-            tracing::warn!(hook, error, "cannot complete the launch hook yet; retrying");
-            has_warned = true;
-        }
+        handle.operator.cloud.record_attempt(&action, &result);
 
         interval = match result {
             Ok(Launch::Done) => return,

@@ -139,6 +139,25 @@ fn index_changes_when_a_verdict_arrives_or_expires_but_not_when_it_repeats() {
     assert_eq!(changes, [1, 1, 2, 2]);
 }
 
+#[test]
+fn failed_write_degrades_the_status_until_the_same_fact_is_stored() {
+    let (api, ..) = fixture::api();
+    let repair = &api.handle.operator.repair;
+
+    repair.record_write("one fact", &Err(std::io::Error::other("disk full")));
+    repair.record_write("another fact", &Ok(()));
+    let failing = status(&api, &cluster());
+    assert_eq!(failing.health, Health::Degraded);
+    assert_eq!(codes(&failing), ["state_unsaved"]);
+    assert_eq!(
+        failing.problems[0].message,
+        "node-1 cannot store one fact: disk full"
+    );
+
+    repair.record_write("one fact", &Ok(()));
+    assert_eq!(status(&api, &cluster()).health, Health::Healthy);
+}
+
 fn show(snapshot: &Snapshot, verdict: Verdict) -> ClusterStatus {
     let (api, ..) = fixture::api();
     api.handle.operator.repair.update(|it| {

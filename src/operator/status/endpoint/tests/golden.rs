@@ -4,8 +4,9 @@ use std::fmt::Write as _;
 
 use chronik_core::{
     bootstrap::{Attestation, Decision, Reason, WaitCause},
-    disaster_recovery::{ClusterRecord, ControllerState, Hold, Recovered},
+    disaster_recovery::{ClusterRecord, ControllerState, Hold, Order, Recovered},
     membership::Metadata,
+    wire::{ForeignSender, WireError},
 };
 
 use super::*;
@@ -14,7 +15,7 @@ use crate::{
         backup::state::{BackupLink, Backups},
         state::OperatorState,
     },
-    servers::{LocalServerState, PolledServerStatus},
+    servers::{LocalServerState, PolledServerStatus, launch::data_dir::unix_ms},
 };
 
 /// The view of node-1, one of three voters with etcd and a gossip key.
@@ -23,6 +24,8 @@ struct Case {
     verdict: Option<Verdict>,
     backup: Option<ControllerState>,
     lost: Vec<u8>,
+    /// The peer addresses that answer without an agent.
+    listening: Vec<String>,
 }
 
 impl Case {
@@ -43,6 +46,7 @@ impl Case {
             verdict: Some(verdict(MemberState::Current, None)),
             backup: None,
             lost: vec![],
+            listening: vec![],
         };
         (1..=3).fold(case, |case, node| {
             case.edit(node, |it| it.founding.server_up = Some(true))
@@ -181,6 +185,37 @@ impl Case {
         self.stopped(&[1, 2, 3])
     }
 
+    /// Makes node-3 the only voter, as a pending `voters recover` there does.
+    fn recovery_pending(mut self) -> Self {
+        let bootstrap = Arc::make_mut(&mut self.snapshot.founding);
+        let cluster = bootstrap.cluster.as_mut().unwrap();
+        cluster.voters.retain(|it| it.id == Some(fixture::id(3)));
+        let cluster_id = cluster.id;
+
+        let condition = "start_delayed `voters recover` is under way";
+        self.stopped(&[1, 2, 3])
+            .tag(3, "chronik.condition", condition)
+            .waiting(Reason::RemovedVoter { cluster_id })
+    }
+
+    /// Lets the other voters run with a gossip key that this host lacks.
+    fn locked_out(mut self) -> Self {
+        for node in [2, 3] {
+            let address = format!("10.0.0.{node}:2380");
+            self.listening.push(address.clone());
+            self = self.edit(node, |it| {
+                it.endpoints = [("peer".parse().unwrap(), address)].into()
+            });
+        }
+
+        self.snapshot.encryption.stranger = Some(ForeignSender {
+            from: self.snapshot.membership.members[&fixture::id(3)].addr,
+            why: WireError::UnknownKey("89abcdef".parse().unwrap()),
+            at: self.snapshot.taken,
+        });
+        self.failed(&[2, 3])
+    }
+
     fn keyless(mut self) -> Self {
         self.snapshot.encryption.keys.clear();
         self
@@ -208,6 +243,7 @@ impl Case {
             verdict,
             backup,
             lost,
+            listening,
         } = self;
         let unheard = snapshot
             .quorum
@@ -260,6 +296,10 @@ impl Case {
             .operator
             .repair
             .update(|it| it.verdict.current = verdict.map(|it| (it, snapshot.taken)));
+        api.handle
+            .operator
+            .repair
+            .update(|it| it.absent.unmanaged.listening.extend(listening));
         status(&api, &snapshot)
     }
 }
@@ -270,15 +310,6 @@ fn cases() -> Vec<(&'static str, Case)> {
         nodes.iter().fold(case, |case, node| {
             case.tag(*node, "chronik.condition", text)
         })
-    };
-    let recovered = Recovered {
-        is_local: false,
-        unix_ms: 1_795_360_000_000,
-        requested_at: None,
-        host: "node-1".to_owned(),
-        backup: None,
-        index: None,
-        undo_backup: None,
     };
     let recovering = WaitCause::RECOVERING.reason("", "wait");
     vec![
@@ -438,7 +469,7 @@ fn cases() -> Vec<(&'static str, Case)> {
         ),
         (
             "recovered",
-            new().store(|it| it.record.as_mut().unwrap().last_recovery = Some(recovered)),
+            new().store(|it| it.record.as_mut().unwrap().last_recovery = Some(recovered())),
         ),
         (
             "old cluster runs",
@@ -449,10 +480,51 @@ fn cases() -> Vec<(&'static str, Case)> {
     ]
 }
 
+fn cases_with_one_cause() -> Vec<(&'static str, Case)> {
+    let new = Case::new;
+    let cancelled_at = |unix_ms| {
+        new().store(|it| it.record.as_mut().unwrap().given_up = Some((unix_ms, "(why)".to_owned())))
+    };
+    let recovering_again = new().stopped(&[1, 2, 3]).store(|it| {
+        it.hold = Some(Hold::Recovering);
+        let record = it.record.as_mut().unwrap();
+        record.last_recovery = Some(recovered());
+        record.order = Some(Order::default());
+    });
+
+    vec![
+        ("recovery pending on another host", new().recovery_pending()),
+        ("recovering again", recovering_again),
+        ("recovery cancelled", cancelled_at(unix_ms())),
+        ("recovery cancelled long ago", cancelled_at(0)),
+        ("missed a rotation", new().locked_out()),
+        (
+            "old backups not deleted",
+            new().store(|it| it.backup_error = Some("(error)".to_owned())),
+        ),
+        (
+            "endpoint fails its check",
+            new().tag(1, "chronik.checks", "api=passing,web=failing"),
+        ),
+    ]
+}
+
+fn recovered() -> Recovered {
+    Recovered {
+        is_local: false,
+        unix_ms: 1_795_360_000_000,
+        requested_at: None,
+        host: "node-1".to_owned(),
+        backup: None,
+        index: None,
+        undo_backup: None,
+    }
+}
+
 #[test]
 fn status_matches_the_golden_file() {
     let mut text = String::new();
-    for (name, case) in cases() {
+    for (name, case) in cases().into_iter().chain(cases_with_one_cause()) {
         let ClusterStatus {
             health,
             summary,
