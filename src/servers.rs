@@ -36,7 +36,7 @@ pub(crate) use self::etcd::{
 };
 pub(crate) use self::{
     client::certificate_probe::presented_chain,
-    endpoint_role::EndpointRole,
+    endpoint_role::{EndpointRole, server_addresses},
     etcd::enable_auth::enable_auth as enable_etcd_auth,
     health_check_results::ServerHealth,
     hooks::{

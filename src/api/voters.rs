@@ -133,6 +133,22 @@ pub struct RecoverRequest {
     pub i_will_lose_data: bool,
 }
 
+/// The request body of `POST /v1/voters/recover`.
+// The released `RecoverRequest` cannot gain a field.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "RecoverRequest")]
+pub(crate) struct RecoverRequestBody {
+    /// The id or name of the agent whose server is kept. It must be the agent that receives the request.
+    pub(crate) keep: String,
+    /// True to accept the loss of all writes that were not replicated to the kept server.
+    #[serde(default)]
+    pub(crate) i_will_lose_data: bool,
+    /// True to proceed although unidentified programs answer at the addresses of most voters.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) force: bool,
+}
+
 /// The response to a membership change request that was not refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "WishAnswer")]

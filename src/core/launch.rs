@@ -5,6 +5,7 @@
 
 mod answer;
 mod host_history;
+mod lineage;
 #[cfg(test)]
 mod model_check;
 mod obstacle;
@@ -14,8 +15,9 @@ pub mod successors;
 pub mod volume;
 pub mod without_agent;
 
-pub use answer::Answer;
+pub use answer::{Answer, Reply};
 pub use host_history::{Disk, HostFacts, HostHistory, LaunchStage, Report};
+pub use lineage::EtcdClusterId;
 pub use obstacle::{Obstacle, ObstacleKind};
 
 /// What one round has found. A field is `None` until its [`Check`] has been made.

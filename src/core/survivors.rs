@@ -1,17 +1,21 @@
 //! Decides which server `voters recover` may keep, and finds the servers that a recovery has left behind. Both follow
 //! from gossip, so every host gives the same answer.
 
+mod listener;
 #[cfg(test)]
 mod model_check;
 mod position;
 mod returning_majority;
 mod unmanaged;
+mod unmanaged_majority;
 
 use std::cmp::Reverse;
 
+pub use listener::Listener;
 pub use position::{LocalServer, Outlived, Position};
 pub use returning_majority::MajorityWatch;
-pub use unmanaged::{Ejected, Unmanaged, UnmanagedMajority, addresses_to_check};
+pub use unmanaged::{Ejected, PortCheck, Unmanaged, servers_to_check};
+pub use unmanaged_majority::UnmanagedMajority;
 
 use crate::{
     bootstrap::{Cluster, Status},

@@ -239,7 +239,7 @@ fn voter_routes() -> Vec<Route> {
             "recover from quorum loss by making the local server the only voter",
             backup::voters_recover::post,
         )
-        .request_body::<api::voters::RecoverRequest>()
+        .request_body::<api::voters::RecoverRequestBody>()
         .response_body::<api::voters::VotersResponse>(),
     ]
 }

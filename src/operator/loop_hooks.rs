@@ -155,9 +155,12 @@ impl LoopHooks {
         // These two merge the maintenance window from gossip, and follow the voters whose agents are missing. The
         // second may cancel a pending recovery, if those voters turn out to be running.
         self.maintenance.sync(machine, &state.turns, now);
+        let cloud = state.cloud.get();
+        let terminated = cloud.terminations.current(machine.membership());
+        let terminated = terminated.map(|member| member.id).collect();
         state
             .repair
-            .observe_absent(machine, &mut self.majority, now);
+            .observe_absent(machine, &mut self.majority, terminated, now);
 
         // `ejection` says that `eject` is taking this host's server from its agent, and `known_ejections` confirms that
         // this agent has stored the ejections of others.

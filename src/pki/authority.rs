@@ -27,6 +27,8 @@ const BACKDATING: Duration = Duration::from_hours(30 * 24);
 /// Clients reject much longer chains.
 const MAX_INTERMEDIATES: usize = 4;
 const MAX_COMMON_NAME: usize = 64;
+/// Begins the name of a generated CA. Its family follows and, after a rotation, a hyphen and a random number.
+const CA_NAME: &str = "chronik-agent CA ";
 const PRIVATE_KEY: &str = "PRIVATE KEY";
 
 #[derive(Clone, PartialEq, Eq)]
@@ -65,8 +67,13 @@ impl Authority {
     /// certificates.
     fn create(now: SystemTime, previous: Option<&Self>) -> Result<Self, String> {
         let key = x509::generate_key()?;
+        let random = rand::random::<u32>();
+        let common_name = match previous.and_then(|previous| family(&previous.signer)) {
+            Some(family) => format!("{CA_NAME}{family}-{random:08x}"),
+            None => format!("{CA_NAME}{random:08x}"),
+        };
         let request = Request {
-            common_name: &format!("chronik-agent CA {:08x}", rand::random::<u32>()),
+            common_name: &common_name,
             usage: Usage::Ca,
             names: &[],
             validity: Validity {
@@ -308,6 +315,24 @@ pub(crate) fn find_anchor<'a>(
         .iter()
         .filter(|ca| chain.iter().any(|link| leads_to(link, ca)))
         .max_by_key(|ca| ca.validity.not_after)
+}
+
+/// Returns true if rotations have made one of `issuers` from one of the `trusted` CAs. The signature shows one rotation.
+/// The next retires that signature, and only the family is left to show the descent.
+pub(crate) fn descends_from(issuers: &[Certificate], trusted: &[Certificate]) -> bool {
+    // A company's root also signs the CAs of other deployments, so only a generated CA counts.
+    let mut generated = issuers.iter().filter(|issuer| family(issuer).is_some());
+    generated.any(|issuer| {
+        trusted
+            .iter()
+            .any(|ca| x509::is_signed_by(issuer, ca) || family(ca) == family(issuer))
+    })
+}
+
+/// Returns the random id that a generated CA passes on in each rotation.
+fn family(ca: &Certificate) -> Option<&str> {
+    let (_, ids) = ca.subject.split_once(CA_NAME)?;
+    ids.get(..8)
 }
 
 /// Returns true if `certificate` is one of `ca` itself, or is signed by it.

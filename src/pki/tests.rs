@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{
-    authority::{Authority, find_anchor, parse_certificates, read_certificates},
+    authority::{Authority, descends_from, find_anchor, parse_certificates, read_certificates},
     certificate::system_time,
     finding::Finding,
     host::HostCertificate,
@@ -35,6 +35,22 @@ fn neighbouring_steps_of_a_rotation_accept_each_other() {
     assert!(accepts(&old, &new) && !accepts(&new, &old));
     assert!(accepts(&old, &new.rotate(day(0)).unwrap()));
     assert!(!accepts(&both, &Authority::generate(day(0)).unwrap()));
+}
+
+#[test]
+fn descent_shows_after_each_rotation_and_only_from_the_own_ca() {
+    let first = Authority::generate(day(0)).unwrap();
+    let unrelated = Authority::generate(day(0)).unwrap();
+
+    let mut latest = first.clone();
+    for number in 1..=3 {
+        latest = latest.rotate(day(number)).unwrap().retire_others();
+        let credential = latest.issue_client("app", day(number), None).unwrap();
+        let chain = parse_certificates(&credential.cert).unwrap();
+
+        assert!(descends_from(&chain[1..], first.certificates()));
+        assert!(!descends_from(&chain[1..], unrelated.certificates()));
+    }
 }
 
 #[test]

@@ -36,6 +36,34 @@ impl EndpointRole {
     }
 }
 
+/// Returns the addresses at which a listener may be the server itself. An agent may advertise others, such as an
+/// exporter's. If nothing tells them apart, all count.
+pub(crate) fn server_addresses(kind: Option<Kind>, endpoints: &Endpoints) -> Vec<&str> {
+    let standard = kind.map_or(&[][..], |kind| kind.facts().endpoints);
+    if !standard.is_empty() {
+        // A server that can be identified at its peer port, which is the first, is looked for only there.
+        let count = if kind.is_some_and(|kind| kind.has_peer_inspection()) {
+            1
+        } else {
+            standard.len()
+        };
+        let own = standard.iter().take(count);
+        return own
+            .filter_map(|endpoint| Some(endpoint.of(endpoints)?.1))
+            .collect();
+    }
+
+    let is_for_peers = |name: &str| EndpointRole::Peer.matches(name) || name.contains("raft");
+    let has_peer_port = endpoints
+        .iter()
+        .any(|(name, _)| is_for_peers(name.as_str()));
+    endpoints
+        .iter()
+        .filter(|(name, _)| !has_peer_port || is_for_peers(name.as_str()))
+        .map(|(_, address)| address.as_str())
+        .collect()
+}
+
 /// Returns true if a built-in driver advertises an endpoint of this name.
 fn is_standard(name: &str) -> bool {
     let mut standard = Kind::ALL.iter().flat_map(|kind| kind.facts().endpoints);
@@ -46,13 +74,31 @@ fn is_standard(name: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Returns the name of the endpoint that is chosen among `names`.
-    fn choose(role: EndpointRole, names: &[&str]) -> Option<String> {
-        let endpoints = names
+    /// Returns endpoints whose addresses are their names.
+    fn endpoints(names: &[&str]) -> Endpoints {
+        names
             .iter()
             .map(|name| (name.parse().unwrap(), (*name).to_owned()))
-            .collect();
-        role.address(&endpoints).map(str::to_owned)
+            .collect()
+    }
+
+    /// Returns the name of the endpoint that is chosen among `names`.
+    fn choose(role: EndpointRole, names: &[&str]) -> Option<String> {
+        role.address(&endpoints(names)).map(str::to_owned)
+    }
+
+    #[test]
+    fn exporter_is_not_the_server() {
+        let etcd = endpoints(&["client", "metrics", "peer"]);
+        assert_eq!(server_addresses(Some(Kind::Etcd), &etcd), ["peer"]);
+        assert_eq!(
+            server_addresses(None, &endpoints(&["metrics", "raft"])),
+            ["raft"]
+        );
+        assert_eq!(
+            server_addresses(None, &endpoints(&["db", "metrics"])),
+            ["db", "metrics"]
+        );
     }
 
     #[test]

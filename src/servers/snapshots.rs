@@ -3,7 +3,9 @@
 use std::{ffi::OsString, fmt::Debug, fs::File, io, path::PathBuf, time::Duration};
 
 use bytes::Bytes;
-use chronik_core::{disaster_recovery::LogEnd, node::Endpoints, server_version::MinorVersion};
+use chronik_core::{
+    disaster_recovery::LogEnd, launch::EtcdClusterId, node::Endpoints, server_version::MinorVersion,
+};
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -33,6 +35,8 @@ pub(crate) struct RestoreJob {
     pub(crate) endpoints: Endpoints,
     /// A text that is unique to the new cluster. For hooks, the new cluster id.
     pub(crate) token: String,
+    /// The id that a new etcd cluster gets; `None` for the one that follows from the token.
+    pub(crate) etcd_cluster: Option<EtcdClusterId>,
     /// The amount by which to advance revisions that clients may have seen.
     pub(crate) revision_bump: u64,
     /// The server's command, as given to `exec`.

@@ -1,5 +1,6 @@
 """Voters that restart while their agents are broken, and the evidence that still holds them back."""
 
+import json
 import shutil
 
 import pytest
@@ -199,6 +200,84 @@ def test_no_recovery_begins_beside_a_majority_without_agents(new_cluster, versio
     recover = f"chronik-agent voters recover --keep {kept} --yes --i-will-lose-data --timeout 1s"
     eventually(lambda: "start the agents of" in kept.run(recover).text)
     assert "voters recover" not in kept.run("chronik-agent status").text
+
+
+def start_namesake(host):
+    """Turns the host into one of another deployment, with the same name and address."""
+    host.kill()
+    url = f"http://{host.ip}:2380"
+    host.commands["server"] = (
+        f"etcd --name {host} --data-dir /var/lib/unrelated --listen-peer-urls {url} "
+        f"--initial-advertise-peer-urls {url} --initial-cluster {host}={url}"
+    )
+    host.start("server")
+    eventually(lambda: etcd_cluster_id(host))
+
+
+def etcd_cluster_id(host):
+    [endpoint] = json.loads(host.check("etcdctl endpoint status -w json"))
+    return f"{endpoint['Status']['header']['cluster_id']:x}"
+
+
+def test_namesake_stops_no_majority_even_if_an_earlier_release_has_recorded_it(new_cluster):
+    cluster = new_cluster("etcd")
+    restarted, _, lost = start(cluster)
+    wrong_record = {"version": 1, "cluster": etcd_cluster_id(restarted), "voters": [str(lost)]}
+    successors = record(restarted).with_name(".chronik-successors.json")
+    start_namesake(lost)
+
+    restarted.kill("server")
+    record(restarted).unlink()
+    successors.write_text(json.dumps(wrong_record))
+    restarted.start("server")
+
+    eventually(lambda: cluster.kind.write(restarted, 7))
+    assert not successors.exists()
+
+
+@pytest.mark.parametrize("version", ["system", pytest.param("current", marks=NIGHTLY)])
+def test_recovery_beside_neighbours_needs_force(new_cluster, version):
+    cluster = new_cluster("etcd", version)
+    survivor, namesake, proxy = start(cluster)
+    proxy.kill()
+    start_namesake(namesake)
+    recover = f"chronik-agent voters recover --keep {survivor} --yes --i-will-lose-data"
+
+    with proxy.occupy(2380):
+        eventually(lambda: "another etcd cluster" in survivor.run("chronik-agent status").text)
+        assert f"an unidentified program answers at {proxy.ip}:2380" in survivor.run(recover).text
+
+        survivor.check(recover + " --force")
+        eventually(lambda: cluster.kind.write(survivor, 7))
+
+
+@NIGHTLY
+@pytest.mark.parametrize("version", ["system", "current"])
+def test_descent_shows_after_a_second_recovery_on_another_host(new_cluster, version):
+    cluster = new_cluster("etcd", version)
+    first_survivor, (second_survivor, returning) = recover_from_first(cluster)
+    newcomer = cluster.add_host().start()
+    second_survivor.start()
+    cluster.wait_for_voters([first_survivor, second_survivor, newcomer])
+
+    first_survivor.kill()
+    newcomer.kill()
+    second_survivor.request_recovery()
+    cluster.wait_for_voters([second_survivor])
+
+    returning.start("server")
+    eventually(record(returning).with_name(".chronik-successors.json").exists)
+
+
+def test_exporter_does_not_keep_a_voter_down(new_cluster):
+    cluster = new_cluster("etcd")
+    cluster.agent_flags = "--endpoint metrics=:9100"
+    host, *_ = start(cluster)
+    host.kill()
+
+    with host.occupy(9100):
+        host.start("server")
+        eventually(lambda: ALONE in host.log("server"))
 
 
 @pytest.mark.parametrize("how", ["return", pytest.param("command", marks=NIGHTLY)])

@@ -8,6 +8,7 @@ pub(crate) mod faults;
 mod launcher;
 pub(crate) mod operator;
 pub(crate) mod oracle;
+pub(crate) mod ports;
 pub(crate) mod raft;
 mod reconciler;
 mod recovery;
@@ -124,6 +125,8 @@ struct Host {
     reconciler: Reconciler,
     launcher: Launcher,
     alone: unmanaged::WithoutAgent,
+    /// What answers at the host's address while the host is off or gone.
+    neighbour: Option<ports::Neighbour>,
     space: space::Space,
     recovery: HostRecovery,
     turn: chronik_core::turn::HostTurn,
@@ -488,7 +491,7 @@ impl Deployment {
 fn server_id(member: MemberId) -> ServerId {
     let id = match raft::cluster_of(member) {
         0 => format!("model:cluster/{member}"),
-        cluster => format!("etcd:{cluster}/{member}"),
+        cluster => format!("etcd:{}/{member}", ports::etcd_id(cluster)),
     };
     id.try_into().unwrap()
 }

@@ -244,7 +244,8 @@ impl Hold {
             }
             Self::MemberUnknown { member, .. } => format!(
                 "make sure that the agent on {member} is running, and fix what \
-                 `chronik-agent voters` reports there"
+                 `chronik-agent voters` reports there; if its host is gone and another has its \
+                 address, use `chronik-agent voters remove`"
             ),
             Self::ReplicationPending(_) => {
                 "a running voter can be removed once replication has caught up; check the server's \

@@ -477,7 +477,13 @@ impl Controller {
             self.urgent_until = view.now + URGENT_PERIOD;
         }
 
+        // The copy of a store names a cluster that runs elsewhere.
+        let replaces = match self.records.known() {
+            Some(record) if !self.records.is_from_other_store() => record.etcd_cluster,
+            Some(_) | None => None,
+        };
         self.state.instruction = Instruction {
+            replaces,
             task,
             is_urgent: view.now < self.urgent_until,
             last_backup,

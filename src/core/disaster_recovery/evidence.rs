@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::record::{ClusterRecord, Deployment, Encoding, RecordedMember, Restoration};
-use crate::{bootstrap::ClusterId, node::NodeId};
+use crate::{bootstrap::ClusterId, node::NodeId, survivors::UnmanagedMajority};
 
 /// The time in which a host normally reads a record and stops its server.
 const NORMAL_WAIT: Duration = Duration::from_secs(20);
@@ -180,8 +180,8 @@ pub(super) struct Evidence {
     pub(super) contacts: BTreeSet<NodeId>,
     /// The current generation's voters according to gossip; empty if no agent remembers them.
     pub(super) voters: Vec<RecordedMember>,
-    /// The voters that a recovery could not stop, if they are a majority.
-    pub(super) unmanaged: Option<crate::survivors::UnmanagedMajority>,
+    /// What the ports and the ejections show. [`Self::unmanaged_majority`] weighs it against the census.
+    pub(super) unmanaged: Option<UnmanagedMajority>,
     pub(super) backups: Vec<StoredBackup>,
     pub(super) census: Census,
     pub(super) unix_ms: u64,
@@ -287,6 +287,25 @@ impl Evidence {
             Some(remains) => remains.as_deref(),
             None => Some("no cloud confirms that its data is gone"),
         }
+    }
+
+    /// Returns the voters that a recovery could not stop, if they are a majority. Answers from the address of a
+    /// destroyed voter do not count, nor do unidentified ones if the recovery `is_forced`.
+    pub(super) fn unmanaged_majority(&self, is_forced: bool) -> Option<UnmanagedMajority> {
+        let voters = self.record.members.iter().filter(|member| member.votes);
+        let destroyed: Vec<NodeId> = voters
+            .clone()
+            .filter(|voter| self.remains_of(voter).is_none())
+            .filter_map(|voter| voter.node)
+            .collect();
+        let majority = self.unmanaged.clone()?.without(&destroyed)?;
+
+        // A seed is no particular voter's address. An identified server there may be a member that the record lacks.
+        let is_quorum_destroyed = 2 * destroyed.len() >= voters.count();
+        if is_forced || (majority.is_presumed() && is_quorum_destroyed) {
+            return majority.identified();
+        }
+        Some(majority)
     }
 
     /// Returns the recorded members whose hosts have no live agent.

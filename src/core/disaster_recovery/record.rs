@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{bootstrap::ClusterId, node::NodeId};
+use crate::{bootstrap::ClusterId, launch::EtcdClusterId, node::NodeId};
 
 /// One version of the stored description of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -37,6 +37,10 @@ pub struct ClusterRecord {
     /// When and why the agents gave up the latest recovery.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub given_up: Option<(u64, String)>,
+    /// etcd's id for the cluster that last ran, from which a host without data derives that of its successor. Releases
+    /// up to 0.6.0 write none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub etcd_cluster: Option<EtcdClusterId>,
 }
 
 /// How a snapshot is stored.
@@ -103,6 +107,9 @@ pub struct OrderDetails {
     /// True if the stopped cluster must be backed up before it is replaced.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_undo: bool,
+    /// True if the operator has overridden unidentified answers at the voters' addresses and on the seeds.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_forced: bool,
 }
 
 /// A new cluster to stage beside the existing data.
@@ -159,6 +166,7 @@ impl ClusterRecord {
             deployment: None,
             encoding: Encoding::Plain,
             given_up: None,
+            etcd_cluster: None,
         }
     }
 
@@ -280,6 +288,10 @@ impl Order {
     pub(super) fn overrules(&self, node: NodeId) -> bool {
         let goes_back_to_backup = self.backup.is_some() && self.holders.contains_key(&node);
         self.reinstated().is_some() || goes_back_to_backup
+    }
+
+    pub(super) fn is_forced(&self) -> bool {
+        self.request.is_some_and(|request| request.is_forced)
     }
 
     pub(super) fn needs_undo(&self) -> bool {

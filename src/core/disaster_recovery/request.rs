@@ -18,7 +18,8 @@ pub struct Request {
     pub wanted: Wanted,
     /// The cluster that the operator has named as the one to replace.
     pub replace: Option<ClusterId>,
-    /// True to replace it although the cloud lists a majority of it as running.
+    /// True to override unidentified answers at the voters' addresses and, with `replace`, a cloud that lists a majority
+    /// as running.
     pub force: bool,
     /// True to do without a backup of the present data.
     pub skip_backup: bool,
@@ -131,6 +132,7 @@ impl Request {
             // The recorded members belong to a cluster that this order leaves alone, so the recovery must not wait for
             // them.
             closed.members = Vec::new();
+            closed.etcd_cluster = None;
             closed.deployment = Some(evidence.deployment.clone());
         }
         Ok(Accepted {
@@ -200,6 +202,7 @@ impl Request {
             stops_majority,
             reinstate,
             needs_undo: can_undo && backup.is_some() && !self.skip_backup,
+            is_forced: self.force,
         };
 
         let own_name = peers
@@ -243,7 +246,7 @@ impl Request {
         }
 
         // The cluster that a reinstatement stops may well be running elsewhere. The order reaches it through the store.
-        if reinstates || self.force {
+        if reinstates || (self.force && self.replace.is_some()) {
             return Ok(());
         }
         check_no_running_majority(evidence)
@@ -331,6 +334,15 @@ fn warnings(
     source: &Source<'_>,
 ) -> Result<Vec<String>, String> {
     let mut warnings = warnings_about_old_cluster(evidence, order);
+    if order.is_forced()
+        && let Some(majority) = &evidence.unmanaged
+        && !majority.is_identified()
+    {
+        let answers = majority.describe_answers();
+        warnings.push(format!(
+            "{answers}. If that is this cluster, two clusters will accept writes"
+        ));
+    }
     for peer in evidence.peers.values() {
         warnings.extend(warnings_about_host(peer, &evidence.record)?);
     }
@@ -351,8 +363,8 @@ fn warnings_about_old_cluster(evidence: &Evidence, order: &Order) -> Vec<String>
             "only the disks of the listed hosts are compared, so start all that you have"
                 .to_owned(),
         ];
-        if let Some(majority) = &evidence.unmanaged {
-            let addresses = majority.running.join(", ");
+        if let Some(majority) = evidence.unmanaged_majority(order.is_forced()) {
+            let addresses = majority.answering().join(", ");
             warnings.push(format!(
                 "nothing is restored while a server answers at {addresses}; unless it has an agent \
                  that uses this store, stop it first and keep it stopped"

@@ -80,7 +80,7 @@ impl Evidence {
             || order.request.is_none_or(|request| request.node == self.me);
         let is_reinstatement = order.reinstated().is_some();
         if is_involved
-            && let Some(majority) = &self.unmanaged
+            && let Some(majority) = self.unmanaged_majority(order.is_forced())
             && majority.rules_out_recovery(is_reinstatement)
         {
             return true;
@@ -115,7 +115,8 @@ impl Evidence {
         if self.is_refuted() {
             return Step::End(self.record.with_order(None));
         }
-        if let Some(majority) = &self.unmanaged {
+        let is_forced = self.record.order.as_ref().is_some_and(Order::is_forced);
+        if let Some(majority) = self.unmanaged_majority(is_forced) {
             return Step::Wait(majority.to_string());
         }
 
@@ -285,7 +286,9 @@ impl Evidence {
                 return Err(format!("the server of {name} has not stopped yet{advice}"));
             }
             if report.server == ServerState::CheckingSeeds {
-                let advice = self.advice("; the log of its agent names the server to stop");
+                let advice = self.advice(
+                    "; the log of its agent names the server to stop, or the provider that fails",
+                );
                 return Err(format!(
                     "{name} has not confirmed that the servers on its seeds have stopped{advice}"
                 ));

@@ -70,8 +70,7 @@ pub struct Lookout {
 impl Lookout {
     /// Returns true if the voters must be asked.
     ///
-    /// Once all have been seen, the agent takes over. It hears of a recovery through gossip, and is not misled by an
-    /// unrelated server that inherits a lost voter's address and host name.
+    /// Once all have been seen, the agent takes over. It hears of a recovery through gossip.
     pub fn is_due<'a>(
         &self,
         mut voters: impl Iterator<Item = &'a str>,
@@ -163,6 +162,7 @@ mod tests {
             Answer::Closed,
             Answer::Open,
             Answer::Unrelated,
+            Answer::Namesake,
         ] {
             found.observe(
                 &answers(Answer::ListsServer, answer),
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn supervised_server_is_not_stopped_by_the_heir_of_a_lost_voter() {
+    fn voter_that_was_seen_is_left_to_the_agent() {
         let mut lookout = Lookout::default();
         assert_eq!(
             lookout.observe(&answers(Answer::Closed, Answer::ListsServer), true),

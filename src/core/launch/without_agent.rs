@@ -61,7 +61,7 @@ pub struct Findings {
     pub is_other_host: bool,
     /// True if something accepts connections at the server's own endpoints.
     pub is_running: bool,
-    /// True if another cluster responds at a voter's address, as after a recovery.
+    /// True if a cluster that may have replaced this one responds at a voter's address.
     pub is_replaced: bool,
     /// True if other voters respond, and none of them lists this server.
     pub is_removed: bool,
@@ -109,8 +109,13 @@ impl Findings {
         };
         let reachable = answers.len() - count(Answer::Silent);
 
+        // A namesake may come from a recovery that shows no descent. The server then waits for its agent, unless the
+        // rest of a majority already runs.
+        let completes_majority = is_majority_with_local(count(Answer::ListsServer), answers.len());
+        let is_in_doubt = count(Answer::Namesake) > 0 && !completes_majority;
+
         Self {
-            is_replaced: count(Answer::Successor) + count(Answer::Unrelated) > 0,
+            is_replaced: count(Answer::Successor) > 0 || is_in_doubt,
             is_removed: count(Answer::OmitsServer) > 0 && count(Answer::ListsServer) == 0,
             is_isolated: !is_majority_with_local(reachable, answers.len()),
             ..Self::default()

@@ -704,19 +704,37 @@ fn applied(report: &AgentStatusReport) -> Option<u64> {
     }
 }
 
+/// Returns true if better evidence than the probe shows that a member is down. The cloud's proof of termination outranks
+/// any answer. An unidentified answer is also outranked if the member's agent is absent and the cluster, which knows its
+/// members by their ids, does not hear from it.
+fn is_gone(id: &ServerId, member: &ListedMember, inputs: &Inputs<'_>, evidence: &Evidence) -> bool {
+    let Some(node) = member.node else {
+        return false;
+    };
+    if inputs.terminated.contains(&node) {
+        return true;
+    }
+
+    let is_heard = evidence.acknowledging.get(id).copied().or(member.is_up);
+    evidence.unknown.contains_key(id) && !inputs.is_active(node) && is_heard == Some(false)
+}
+
 /// Returns whether a member responds, or `None` if that is unknown.
 ///
 /// The probe from this host decides, unless it was inconclusive or the server leaves the member's liveness to its
 /// agent. In those two cases, the member's live agent is consulted. If that agent says "up", the member responds,
 /// unless the agent has missed this round's survey and the server does not leave liveness to it. If it has no opinion,
 /// the result is `None`. In every other case, the probe's result stands: `None` if it was inconclusive, and otherwise
-/// `Some(false)`.
+/// `Some(false)`. Whatever answers at the address of a member that [is gone](is_gone) is not that member.
 fn answers(
     id: &ServerId,
     member: &ListedMember,
     inputs: &Inputs<'_>,
     evidence: &Evidence,
 ) -> Option<bool> {
+    if is_gone(id, member, inputs, evidence) {
+        return Some(false);
+    }
     if *id == inputs.server.me || evidence.answering.contains(id) {
         return Some(true);
     }

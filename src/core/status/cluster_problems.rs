@@ -75,14 +75,8 @@ fn lost_quorum(situation: &Situation<'_>, of_voters: &[Problem]) -> Problem {
         return serverless::lost_quorum(situation, cluster);
     }
 
-    // If enough servers run without their agents, the cluster may well work, and only the agents need starting.
-    if let Some(majority) = situation.facts.unmanaged_majority()
-        && majority.running.len() >= quorum.required
-    {
-        let message = "most voters run without an agent in contact, so this host cannot tell \
-                       whether they accept writes";
-        let advice = contact_advice(situation, &majority.running);
-        return Problem::new(Code::QuorumUnknown, None, message).with(advice);
+    if let Some(problem) = unmanaged_voters(situation) {
+        return problem;
     }
 
     // A stale view means that this agent was paused or hears too few peers, so it reports its own lack of contact.
@@ -130,6 +124,41 @@ fn contact_advice(situation: &Situation<'_>, running: &[String]) -> Vec<Advice> 
         advice.push(Advice::On(Task::StartAgent, silent));
     }
     advice
+}
+
+/// Returns the problem of a cluster that may well work, because enough servers may run without their agents.
+fn unmanaged_voters(situation: &Situation<'_>) -> Option<Problem> {
+    let facts = situation.facts;
+    let majority = facts.unmanaged_majority()?;
+    let names: Vec<String> = majority.answering().into_iter().map(String::from).collect();
+    let advice = contact_advice(situation, &names);
+
+    // A host that has missed a rotation cannot identify the voters. It needs their secrets, and no recovery.
+    let has_other_key = situation.voters.iter().any(|voter| voter.has_other_key);
+    if !majority.is_identified() && !has_other_key {
+        let message = format!(
+            "most voters have no agent in contact, and this host cannot tell whether they run: {}",
+            majority.describe_answers()
+        );
+        let command = if facts.can_restore() {
+            "backup restore"
+        } else {
+            "voters recover --keep NODE"
+        };
+        let if_lost = format!(
+            "only if those voters are lost for good and their addresses have been reused, run \
+             `chronik-agent {command} --force`, which can lose writes"
+        );
+        let problem = Problem::new(Code::QuorumUnknown, None, message);
+        return Some(problem.with(advice).with_fix(if_lost));
+    }
+
+    if names.len() < facts.quorum.required {
+        return None;
+    }
+    let message = "most voters run without an agent in contact, so this host cannot tell \
+                   whether they accept writes";
+    Some(Problem::new(Code::QuorumUnknown, None, message).with(advice))
 }
 
 /// The voters that a lost quorum lacks.

@@ -16,6 +16,9 @@ pub struct MajorityWatch {
     /// The request during which the majority has been missing. An operator may also recover beside an intact majority,
     /// as to change its addresses, and that must go ahead.
     lacked_majority: Option<RecoveryRequest>,
+    /// The request during which too few of the voters' ports have answered for a majority. Unidentified answers cancel
+    /// only such a request, because an operator has forced any other in spite of them.
+    lacked_answers: Option<RecoveryRequest>,
 }
 
 impl MajorityWatch {
@@ -37,8 +40,18 @@ impl MajorityWatch {
             self.lacked_majority = Some(request);
         }
 
-        let cause = if unmanaged.majority(&voters, machine.membership()).is_some() {
+        let answering = unmanaged.majority(&voters, machine.membership());
+        if answering.is_none() {
+            self.lacked_answers = Some(request);
+        }
+
+        let cause = if answering
+            .as_ref()
+            .is_some_and(|majority| majority.is_identified())
+        {
             "most voters run without an agent"
+        } else if answering.is_some() && self.lacked_answers == Some(request) {
+            "most voters may run without an agent"
         } else if has_majority && self.lacked_majority == Some(request) {
             "a majority of the voters is back with its data"
         } else {

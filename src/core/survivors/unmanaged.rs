@@ -3,110 +3,141 @@
 //! A missing agent says nothing about its server, which restarts without it. The evidence is the server's own ports, and
 //! the stored ejections. A recovery cannot stop such a server, so none completes beside a majority of them.
 
-use std::{collections::BTreeSet, fmt};
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::{
+    listener::Listener,
+    unmanaged_majority::{AnsweringServer, UnmanagedMajority},
+};
 use crate::{
-    bootstrap::{Attestation, Status, Voter},
+    bootstrap::{Attestation, ClusterId, Status, Voter},
     machine::Machine,
     membership::{Member, MemberStatus, Membership, ReservedTag},
-    node::NodeId,
+    node::{Endpoints, NodeId},
 };
 
 /// What an agent knows about the servers whose agents are not in contact.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Unmanaged {
     pub ejected: Ejected,
-    /// The addresses that accepted a connection at the last check.
-    pub listening: BTreeSet<String>,
+    /// What accepted a connection at the last check, by address.
+    pub listening: BTreeMap<String, Listener>,
+    /// The members whose instances the cloud confirms to be terminated.
+    pub terminated: BTreeSet<NodeId>,
+    pub last_check: PortCheck,
+}
+
+/// What the agent knew when it began a check of the ports. That decides which addresses the check has covered.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PortCheck {
+    /// The token of the store's record, if that ordered a recovery.
+    pub order: Option<u64>,
+    /// The cluster whose voters were checked; `None` if the seeds were.
+    pub cluster: Option<ClusterId>,
+    /// True if the seeds were checked while a provider had no complete result.
+    pub lacks_seeds: bool,
 }
 
 /// The members that `eject` has taken from their agents. Their servers start unchecked, so the set must survive restarts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ejected(BTreeSet<NodeId>);
 
-/// Voters that have a quorum among themselves, and that no agent could stop.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct UnmanagedMajority {
-    pub ejected: Vec<String>,
-    /// The others, whose ports accept connections.
-    pub running: Vec<String>,
-    /// True if the voters are unknown, so that `running` has the addresses of seeds.
-    pub is_presumed: bool,
-}
-
 impl Unmanaged {
-    /// Returns true if the voter's server accepts connections without an agent.
+    /// Returns true if the voter's server is known to run without an agent.
     pub fn is_running(&self, voter: &Voter, membership: &Membership) -> bool {
-        unmanaged_addresses(voter, membership)
-            .iter()
-            .any(|address| self.listening.contains(address))
+        matches!(
+            self.listener_at(voter, membership),
+            Some((_, Listener::Identified))
+        )
+    }
+
+    /// Returns what is left if an operator overrides the unidentified answers.
+    pub fn identified(mut self) -> Self {
+        self.listening
+            .retain(|_, listener| *listener == Listener::Identified);
+        self
     }
 
     pub fn is_ejected(&self, id: NodeId, membership: &Membership) -> bool {
         self.ejected.0.contains(&id) || membership.members.get(&id).is_some_and(announces_ejection)
     }
 
-    /// Returns the voters that are ejected or that run without an agent, if together they are a majority of `voters`.
+    /// Returns the voters that are ejected or that may run without an agent, if together they are a majority of `voters`.
     /// No agent could stop them, so a recovery would make a second cluster beside them.
     pub fn majority(&self, voters: &[Voter], membership: &Membership) -> Option<UnmanagedMajority> {
-        let mut majority = UnmanagedMajority::default();
+        let mut majority = UnmanagedMajority {
+            voters: Some(voters.len()),
+            ..UnmanagedMajority::default()
+        };
         for voter in voters {
             let agent = membership.agent_of(voter);
             let name = agent.map_or_else(|| voter.to_string(), |agent| agent.name.to_string());
-            let id = agent.map(|agent| agent.id).or(voter.id);
-            if id.is_some_and(|id| self.is_ejected(id, membership)) {
+            let node = node_of(voter, membership);
+            if node.is_some_and(|node| self.is_ejected(node, membership)) {
                 majority.ejected.push(name);
-            } else if self.is_running(voter, membership) {
-                majority.running.push(name);
+            } else if let Some((address, listener)) = self.listener_at(voter, membership) {
+                majority.answering.push(AnsweringServer {
+                    node,
+                    name,
+                    address,
+                    listener,
+                });
             }
         }
 
         majority.ejected.sort();
-        majority.running.sort();
-        let count = majority.ejected.len() + majority.running.len();
-        (count > voters.len() / 2).then_some(majority)
+        majority.answering.sort_by(|a, b| a.name.cmp(&b.name));
+        majority.if_enough()
     }
 
     /// Like [`Self::majority`], for an agent that knows only the number of voters, and so has checked its seeds
-    /// instead. The seeds may be only some of the voters, so one listening server is enough to presume a majority.
+    /// instead.
     pub(crate) fn majority_of_seeds(&self, voters: usize) -> Option<UnmanagedMajority> {
-        if voters == 0 || self.listening.is_empty() {
+        if voters == 0 {
             return None;
         }
 
-        let running = self.listening.iter().cloned().collect();
-        Some(UnmanagedMajority {
-            ejected: Vec::new(),
-            running,
-            is_presumed: true,
-        })
+        let mut majority = UnmanagedMajority::default();
+        for (address, listener) in &self.listening {
+            majority.answering.push(AnsweringServer {
+                node: None,
+                name: address.clone(),
+                address: address.clone(),
+                listener: *listener,
+            });
+        }
+        majority.if_enough()
+    }
+
+    /// Returns the strongest sign that the voter runs without an agent, and the address that has given it.
+    fn listener_at(&self, voter: &Voter, membership: &Membership) -> Option<(String, Listener)> {
+        if node_of(voter, membership).is_some_and(|node| self.terminated.contains(&node)) {
+            return None;
+        }
+
+        unmanaged_endpoints(voter, membership)
+            .iter()
+            .flat_map(Endpoints::values)
+            .filter(|address| !is_taken_over(address, membership))
+            .filter_map(|address| Some((address.clone(), *self.listening.get(address)?)))
+            .max_by_key(|(_, listener)| *listener == Listener::Identified)
     }
 }
 
-impl UnmanagedMajority {
-    /// Returns true if a recovery must be refused or cancelled, and false if it may wait for these servers to stop.
-    ///
-    /// Only a reinstatement waits, and only for servers that were found on the seeds. They may belong to the cluster
-    /// that it replaces, whose agents read the order from the store even if gossip does not reach them.
-    pub(crate) fn rules_out_recovery(&self, is_reinstatement: bool) -> bool {
-        let may_obey_order = is_reinstatement && self.is_presumed;
-        !may_obey_order
-    }
-}
-
-/// Returns the addresses to check for [`Unmanaged::listening`]. There are none while most voters have an agent.
-pub fn addresses_to_check(voters: &[Voter], membership: &Membership) -> BTreeSet<String> {
+/// Returns the endpoints of the servers to check for [`Unmanaged::listening`]. There are none while most voters have
+/// an agent.
+pub fn servers_to_check(voters: &[Voter], membership: &Membership) -> Vec<Endpoints> {
     let without_agent = voters
         .iter()
         .filter(|voter| !has_live_agent(voter, membership));
     if without_agent.count() <= voters.len() / 2 {
-        return BTreeSet::new();
+        return Vec::new();
     }
     voters
         .iter()
-        .flat_map(|voter| unmanaged_addresses(voter, membership))
+        .flat_map(|voter| unmanaged_endpoints(voter, membership))
         .collect()
 }
 
@@ -116,25 +147,35 @@ fn has_live_agent(voter: &Voter, membership: &Membership) -> bool {
         .is_some_and(|agent| agent.status.is_active())
 }
 
-/// Returns the known addresses of a voter's server, or none if the voter has a live agent. An address that another live
-/// agent advertises is left out.
-fn unmanaged_addresses(voter: &Voter, membership: &Membership) -> BTreeSet<String> {
+fn node_of(voter: &Voter, membership: &Membership) -> Option<NodeId> {
+    membership
+        .agent_of(voter)
+        .map(|agent| agent.id)
+        .or(voter.id)
+}
+
+/// Returns the endpoints with which a voter is listed, and those that its agent last advertised. Returns none if the
+/// voter has a live agent.
+fn unmanaged_endpoints(voter: &Voter, membership: &Membership) -> Vec<Endpoints> {
     if has_live_agent(voter, membership) {
-        return BTreeSet::new();
+        return Vec::new();
     }
 
-    let mut addresses: BTreeSet<String> = voter.endpoints.values().cloned().collect();
-    if let Some(agent) = membership.agent_of(voter) {
-        addresses.extend(agent.endpoints.values().cloned());
+    let mut known = vec![voter.endpoints.clone()];
+    if let Some(agent) = membership.agent_of(voter)
+        && agent.endpoints != voter.endpoints
+    {
+        known.push(agent.endpoints.clone());
     }
-    // A new host may have taken over the address.
-    for address in membership
+    known
+}
+
+/// Returns true if a live agent advertises the address for its own server.
+fn is_taken_over(address: &str, membership: &Membership) -> bool {
+    membership
         .active_servers()
         .flat_map(|member| member.endpoints.values())
-    {
-        addresses.remove(address);
-    }
-    addresses
+        .any(|advertised| advertised == address)
 }
 
 fn announces_ejection(agent: &Member) -> bool {
@@ -225,39 +266,4 @@ fn is_still_ejected(id: NodeId, membership: &Membership, status: &Status) -> boo
         .cluster
         .as_ref()
         .is_none_or(|cluster| cluster.has_voter(id))
-}
-
-/// The reason why a recovery is refused or waits, with the fix.
-impl fmt::Display for UnmanagedMajority {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let running = self.running.join(", ");
-        let ejected = self.ejected.join(", ");
-        let see_manual = "see \"While other hosts have agents\" in eject.md";
-
-        if self.is_presumed {
-            return write!(
-                f,
-                "a server answers at {running} without an agent in contact, so the cluster may be \
-                 running, and a recovery would make a second one: start the agents on its hosts, \
-                 or stop its servers and keep them stopped"
-            );
-        }
-        if running.is_empty() {
-            return write!(
-                f,
-                "most voters are ejected ({ejected}), and would start again as a second cluster: \
-                 {see_manual}"
-            );
-        }
-        write!(
-            f,
-            "most voters run without an agent that could stop them, so a recovery would make a \
-             second cluster: start the agents of {running}, or stop their servers and keep them \
-             stopped"
-        )?;
-        if !ejected.is_empty() {
-            write!(f, "; for {ejected}, {see_manual}")?;
-        }
-        Ok(())
-    }
 }

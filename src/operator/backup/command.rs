@@ -93,9 +93,6 @@ struct RestoreArgs {
     keys: KeyFlag,
     #[command(flatten)]
     flags: RecoveryFlags,
-    /// With --replace, proceed although the cloud lists a majority of that cluster as running
-    #[arg(long, requires = "replace")]
-    force: bool,
     /// Do not back up the present data first; no backup then undoes the restore
     #[arg(long)]
     skip_backup: bool,
@@ -108,6 +105,9 @@ struct RecoveryFlags {
     /// Replace this cluster although these hosts were never in contact with it; its servers stop
     #[arg(long, value_name = "CLUSTER_ID")]
     replace: Option<ClusterId>,
+    /// Proceed although unidentified programs answer at the voters' addresses or, with --replace, the cloud lists a majority as running
+    #[arg(long)]
+    force: bool,
     /// Accept the loss of the writes that the copy lacks
     #[arg(long)]
     i_will_lose_data: bool,
@@ -272,7 +272,6 @@ fn row(backup: &BackupEntry) -> Vec<String> {
 /// Runs `backup restore`, from the source in `--from` or else from the cluster's own copies and backups.
 async fn restore(args: &RestoreArgs, output: &mut Output<'_>) -> Result<Outcome, Failure> {
     let mut request = RestoreRequest {
-        force: args.force,
         skip_backup: args.skip_backup,
         ..RestoreRequest::default()
     };
@@ -300,6 +299,7 @@ async fn recover(
     let client = flags.at.client()?;
     let mut request = RestoreRequest {
         replace: flags.replace,
+        force: flags.force,
         import: source.is_some(),
         ..request
     };

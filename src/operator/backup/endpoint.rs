@@ -120,7 +120,8 @@ pub(crate) async fn plan(api: &Api, request: Request) -> Result<RecoveryPlan, Pr
     }
 
     // A majority of voters that still run without an agent forbids a recovery, so their ports are checked afresh.
-    Box::pin(port_watch::refresh(&api.handle)).await;
+    let configuration = api.shared.configuration.now();
+    Box::pin(port_watch::refresh(&api.handle, &configuration.config)).await;
     let plan = ask(api, |reply| BackupCommand::Restore(request, reply)).await?;
     Ok(plan.into())
 }
@@ -138,12 +139,12 @@ pub(crate) async fn import(
     let replace = parameter(&query, "replace")?;
     let data = read_upload(&headers, body)?;
 
-    // An unconfirmed request only checks that this agent may restore the snapshot. With `replace`, `force` skips the
-    // check for a running majority in the cloud: the upload stops no server, and the restore has its own check.
+    // An unconfirmed request only checks that this agent may restore the snapshot. `force` skips the checks for a
+    // majority that may be running: the upload stops no server, and the restore has its own checks.
     let request = Request {
         wanted: Wanted::Import,
         replace,
-        force: replace.is_some(),
+        force: true,
         ..Request::default()
     };
     plan(&api, request).await?;

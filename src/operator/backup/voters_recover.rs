@@ -11,7 +11,7 @@ use chronik_core::{
 
 use super::endpoint;
 use crate::{
-    api::voters::RecoverRequest,
+    api::voters::RecoverRequestBody,
     http::{
         request::body::read_json,
         response::{
@@ -38,9 +38,10 @@ pub(crate) async fn post(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let request: RecoverRequest = read_json(&headers, body, RECOVER_BODY_HINT).await?;
+    let request: RecoverRequestBody = read_json(&headers, body, RECOVER_BODY_HINT).await?;
     // A majority of voters that still run without an agent forbids a recovery, so their ports are checked afresh.
-    Box::pin(port_watch::refresh(&api.handle)).await;
+    let configuration = api.shared.configuration.now();
+    Box::pin(port_watch::refresh(&api.handle, &configuration.config)).await;
     let snapshot = api.handle.snapshot();
     let cluster_id =
         check_recoverable(&api, &snapshot, &request).map_err(|why| Problem::conflict(&why))?;
@@ -53,6 +54,7 @@ pub(crate) async fn post(
 
     if is_store_usable(&api, &snapshot) {
         let request = Request {
+            force: request.force,
             is_confirmed: true,
             ..Request::default()
         };
@@ -114,7 +116,7 @@ fn current_voters_response(api: &Api) -> Result<Response, Problem> {
 fn check_recoverable(
     api: &Api,
     snapshot: &Snapshot,
-    request: &RecoverRequest,
+    request: &RecoverRequestBody,
 ) -> Result<ClusterId, String> {
     let me = snapshot.myself().ok_or("this agent is not ready: retry")?;
     // `keep` is a name or a node id. An id that this host had earlier counts too.
@@ -138,11 +140,14 @@ fn check_recoverable(
         &*snapshot.founding,
         &*snapshot.quorum,
     );
-    let repair = api.handle.operator.repair.get();
+    let mut unmanaged = api.handle.operator.repair.get().absent.unmanaged.clone();
+    if request.force {
+        unmanaged = unmanaged.identified();
+    }
     // This fails unless the quorum is lost and the local copy may be kept. `describe_refusal` lists the reasons.
     survivors::choose(
         view,
-        &repair.absent.unmanaged,
+        &unmanaged,
         survivor::support(&api.handle),
         Some(me.id),
     )

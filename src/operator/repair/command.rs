@@ -12,7 +12,7 @@ use crate::{
         self,
         status::ClusterStatus,
         voters::{
-            ChangeRequestBody, Member, RecoverRequest, VoterChangeResponse, VoterChangeStatus,
+            ChangeRequestBody, Member, RecoverRequestBody, VoterChangeResponse, VoterChangeStatus,
             Voters,
         },
     },
@@ -78,6 +78,9 @@ struct RecoverArgs {
     /// Accept the loss of all writes that were not replicated to the kept server
     #[arg(long)]
     i_will_lose_data: bool,
+    /// Proceed although unidentified programs answer at the addresses of most voters
+    #[arg(long)]
+    force: bool,
     /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
@@ -286,8 +289,9 @@ async fn recover(args: RecoverArgs, output: &mut Output<'_>) -> Result<Outcome, 
         return Ok(Outcome::Failed);
     }
 
-    let request = RecoverRequest {
+    let request = RecoverRequestBody {
         keep: args.keep.clone(),
+        force: args.force,
         i_will_lose_data: true,
     };
     let response = client

@@ -1,92 +1,145 @@
 //! Checks the ports of the voters whose agents are not in contact, while those are a majority.
 
-use std::{collections::BTreeSet, convert::Infallible, net::SocketAddr, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    net::SocketAddr,
+    time::Duration,
+};
 
-use chronik_core::survivors::Support;
+use chronik_core::{
+    launch::Reply,
+    node::Endpoints,
+    survivors::{Listener, PortCheck, Support},
+};
 use futures_util::future::join_all;
+use tokio::time::{sleep, timeout};
 
-use crate::{handle::Handle, os::port_check, servers::EndpointRole};
+use crate::{
+    config::Config,
+    handle::Handle,
+    os::port_check,
+    servers::{Kind, server_addresses},
+    snapshot::Snapshot,
+};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a server that accepts the connection may take to identify itself.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most seeds that are checked, so that a wide provider query does not become a port scan.
 const MAX_SEEDS: usize = 64;
 
-pub(crate) async fn watch(handle: Handle) -> Infallible {
+pub(crate) async fn watch(handle: Handle, config: &Config) -> Infallible {
     let mut changes = handle.operator.repair.state.subscribe();
     loop {
-        refresh(&handle).await;
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        Box::pin(refresh(&handle, config)).await;
+        sleep(CHECK_INTERVAL).await;
 
-        // An agent that knows its cluster has nothing to do until the event loop names some addresses.
-        if handle.snapshot().founding.cluster.is_some() {
+        // An agent that knows its cluster has nothing to do until the event loop names some servers. With a store, a
+        // new record may need a check at any time.
+        let has_store = handle.operator.backup.link.is_some();
+        if !has_store && handle.snapshot().founding.cluster.is_some() {
             let has_work = changes.wait_for(|state| {
-                !state.absent.addresses.is_empty() || !state.absent.unmanaged.listening.is_empty()
+                !state.absent.servers.is_empty() || !state.absent.unmanaged.listening.is_empty()
             });
             drop(has_work.await);
         }
     }
 }
 
-/// Checks the ports now. A request for a recovery calls this, so that it is not judged on an earlier check.
-pub(crate) async fn refresh(handle: &Handle) {
-    let addresses = addresses(handle);
-    let answers = join_all(addresses.iter().map(|address| port_check::connect(address))).await;
+/// Checks the ports now, if a recovery is possible. A request for one calls this, so that it is not judged on an earlier
+/// check.
+///
+/// An agent that knows its cluster checks the servers that the event loop has named. One that knows no cluster checks
+/// the seeds, provided that the store records a cluster with members.
+pub(crate) async fn refresh(handle: &Handle, config: &Config) {
+    let repair = &handle.operator.repair;
+    let link = handle.operator.backup.link.as_ref();
+    let store = link.filter(|link| link.snapshots.is_some());
+    if repair.get().copy.support == Support::None && store.is_none() {
+        return;
+    }
 
-    let mut listening = BTreeSet::new();
-    for (address, answer) in addresses.into_iter().zip(answers) {
-        if answer.is_listening() {
-            listening.insert(address);
+    let record = store.and_then(|link| link.state().record.clone());
+    let record = record.as_ref();
+    let snapshot = handle.snapshot();
+    let kind = config.server.as_ref().map(|flag| flag.kind());
+    let mut check = PortCheck {
+        order: record
+            .filter(|record| record.order.is_some())
+            .map(|record| record.token),
+        cluster: snapshot.founding.cluster.as_ref().map(|cluster| cluster.id),
+        lacks_seeds: false,
+    };
+
+    let mut addresses = BTreeSet::new();
+    if check.cluster.is_some() {
+        for endpoints in &repair.get().absent.servers {
+            addresses.extend(
+                server_addresses(kind, endpoints)
+                    .into_iter()
+                    .map(str::to_owned),
+            );
+        }
+    } else if record.is_some_and(|record| !record.members.is_empty()) {
+        addresses = seed_addresses(&snapshot, kind);
+        check.lacks_seeds = lacks_seeds(&snapshot);
+    }
+    let replies = join_all(addresses.iter().map(|address| ask(address, config))).await;
+
+    let recorded = record.and_then(|record| record.generations.last());
+    let mut listening = BTreeMap::new();
+    for (address, reply) in addresses.into_iter().zip(replies) {
+        if let Some(listener) = Listener::of(reply, &config.cluster, &snapshot.founding, recorded) {
+            listening.insert(address, listener);
         }
     }
-    handle
-        .operator
-        .repair
-        .state
-        .update(|state| state.absent.unmanaged.listening = listening);
+    repair.state.update(|state| {
+        state.absent.unmanaged.listening = listening;
+        state.absent.unmanaged.last_check = check;
+    });
 }
 
-/// Returns the addresses whose ports must be checked. There are none unless a recovery is possible, from the local data
-/// or from the backup store. An agent that knows its cluster checks the addresses that the event loop has named. One
-/// that knows no cluster checks the seeds, provided that the store records a cluster with members.
-fn addresses(handle: &Handle) -> BTreeSet<String> {
-    // The check keeps a recovery from replacing a cluster whose majority still runs without agents.
-    let repair = handle.operator.repair.get();
-    let store = handle
-        .operator
-        .backup
-        .link
-        .as_ref()
-        .filter(|link| link.snapshots.is_some());
-    if repair.copy.support == Support::None && store.is_none() {
-        return BTreeSet::new();
+async fn ask(address: &str, config: &Config) -> Reply {
+    let port = port_check::connect(address).await;
+    if !port.is_listening() {
+        return port;
     }
-    if handle.snapshot().founding.cluster.is_some() {
-        return repair.absent.addresses.clone();
-    }
+    ask_for_cluster(address, config).await.unwrap_or(port)
+}
 
-    // This agent knows no cluster, but the store's record may.
-    let is_recorded = store.is_some_and(|link| {
-        link.state()
-            .record
-            .as_ref()
-            .is_some_and(|record| !record.members.is_empty())
-    });
-    if is_recorded {
-        seed_addresses(handle)
-    } else {
-        BTreeSet::new()
-    }
+/// Returns `None` unless this kind of server can be asked, and one responds at the peer port `address`.
+async fn ask_for_cluster(address: &str, config: &Config) -> Option<Reply> {
+    let peers = config
+        .server
+        .as_ref()?
+        .peer_inspection(&config.server_tls)?;
+    let endpoints = Endpoints::from([("peer".parse().ok()?, address.to_owned())]);
+    let request = peers.members_at(&endpoints, &[]);
+    let (cluster, _) = timeout(ANSWER_TIMEOUT, request).await.ok()??;
+
+    // Only the cluster matters to a recovery.
+    Some(Reply::Members {
+        cluster: cluster.parse().ok()?,
+        has_local_server: false,
+        has_voter_name: false,
+    })
+}
+
+/// Returns true unless the last poll of every provider has given a complete result.
+fn lacks_seeds(snapshot: &Snapshot) -> bool {
+    let mut providers = snapshot.discovery.providers.iter();
+    let lacks_result = providers.any(|report| report.answered.is_none() || report.error.is_some());
+    lacks_result || snapshot.discovery.is_partial()
 }
 
 /// Returns the local server's peer port on up to `MAX_SEEDS` seeds that have no live agent. The store's record lists no
 /// addresses, so the other servers are assumed to use the same port. The set is empty if that port is unknown.
-fn seed_addresses(handle: &Handle) -> BTreeSet<String> {
-    let snapshot = handle.snapshot();
-    let Some(endpoints) = snapshot.myself().map(|me| &me.endpoints) else {
+fn seed_addresses(snapshot: &Snapshot, kind: Option<Kind>) -> BTreeSet<String> {
+    let Some(me) = snapshot.myself() else {
         return BTreeSet::new();
     };
-    let first = endpoints.values().next().map(String::as_str);
-    let Some(address) = EndpointRole::Peer.address(endpoints).or(first) else {
+    let Some(address) = server_addresses(kind, &me.endpoints).into_iter().next() else {
         return BTreeSet::new();
     };
     let Some(port) = address

@@ -10,6 +10,7 @@ use std::{
 use chronik_core::{
     admission::RepairCause,
     machine::Machine,
+    node::{Endpoints, NodeId},
     planner::SharedState,
     survivors::{self, Ejected, MajorityWatch, Outlived, Support, Unmanaged},
 };
@@ -89,6 +90,7 @@ impl Repair {
         &self,
         machine: &mut Machine,
         watch: &mut MajorityWatch,
+        terminated: BTreeSet<NodeId>,
         now: Instant,
     ) {
         let last = self.get();
@@ -96,18 +98,23 @@ impl Repair {
         // back.
         watch.review(machine, &last.absent.unmanaged, now);
 
-        // While most voters lack an agent, the ports at these addresses show whether their servers still run.
-        let addresses =
-            survivors::addresses_to_check(&machine.voters_before_recovery(), machine.membership());
+        // While most voters lack an agent, the ports of these servers show whether they still run.
+        let servers =
+            survivors::servers_to_check(&machine.voters_before_recovery(), machine.membership());
         // Ejected members are those that `eject` has made independent of their agents. The set follows gossip, and
         // loses those that an operator has declared gone with `forget`.
         let mut ejected = last.absent.unmanaged.ejected.clone();
         ejected.observe(machine.me().id, machine.membership(), machine.founding());
         ejected.drop_forgotten(machine);
 
-        if addresses != last.absent.addresses || ejected != last.absent.unmanaged.ejected {
+        let known = &last.absent.unmanaged;
+        if servers != last.absent.servers
+            || ejected != known.ejected
+            || terminated != known.terminated
+        {
             self.state.update(|state| {
-                state.absent.addresses = addresses;
+                state.absent.servers = servers;
+                state.absent.unmanaged.terminated = terminated;
                 state.absent.unmanaged.ejected = ejected;
             });
         }
@@ -139,8 +146,8 @@ pub(crate) struct RepairState {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct AbsentAgents {
     pub(crate) unmanaged: Unmanaged,
-    /// The addresses whose ports must be checked.
-    pub(crate) addresses: BTreeSet<String>,
+    /// The servers whose ports must be checked.
+    pub(crate) servers: Vec<Endpoints>,
     /// The ejections that are on disk, unless the file is outdated.
     pub(crate) stored: Option<Ejected>,
     /// True once `eject` is stopping this agent.

@@ -1,4 +1,4 @@
-//! Reads the log entries that a stopped member's database lacks, and adds entries to the log of a restored member.
+//! Reads the log entries that a stopped member's database lacks, and edits the log of a restored member.
 
 use std::{
     fs::{self, File},
@@ -14,9 +14,9 @@ use prost::encoding::{bytes, uint64};
 use super::{
     messages::{DEACTIVATE, NO_SPACE},
     wal::{
-        ENTRY, ENTRY_DATA, ENTRY_INDEX, ENTRY_TERM, ENTRY_TYPE, RECORD_CHECKSUM, RECORD_DATA,
-        SNAPSHOT, SNAPSHOT_INDEX, SNAPSHOT_TERM, field, files, first_index, lengths, number,
-        read_next_record,
+        ENTRY, ENTRY_DATA, ENTRY_INDEX, ENTRY_TERM, ENTRY_TYPE, METADATA, RECORD_CHECKSUM,
+        RECORD_DATA, SNAPSHOT, SNAPSHOT_INDEX, SNAPSHOT_TERM, field, files, first_index, identity,
+        lengths, number, read_next_record,
     },
 };
 use crate::os::atomic_file;
@@ -196,18 +196,53 @@ fn is_greater(field: Option<u64>, other: Option<u64>) -> bool {
     field.is_some_and(|value| other.is_none_or(|other| value > other))
 }
 
+/// Sets the cluster id in the log that the restore tool has just created in `dir`. etcd stores that id nowhere else, and
+/// passes it on to the members that join.
+pub(super) fn set_cluster_id(dir: &Path, cluster: u64) -> io::Result<()> {
+    let ids = identity(dir).map_err(io::Error::other)?;
+    let member = ids.ok_or_else(|| unknown_format(dir))?.member;
+    let file = open_restored(dir)?;
+
+    // Each checksum continues the previous one, so all records are written again.
+    let mut writer = RecordWriter::default();
+    let mut is_log_intact = true;
+    let (end, _) = scan(BufReader::new(&file), |kind, data, is_intact| {
+        is_log_intact &= is_intact();
+        if kind == METADATA {
+            writer.push(kind, message(&[member, cluster], &[]));
+        } else {
+            writer.push(kind, data.to_vec());
+        }
+        true
+    });
+    if !is_log_intact {
+        return Err(unknown_format(dir));
+    }
+
+    // The new records may be shorter than the old ones.
+    let length = writer.log.len().max(end as usize);
+    writer.log.resize(length, 0);
+    file.write_all_at(&writer.log, 0)?;
+    file.sync_all()
+}
+
+/// Opens the only file of the log that the restore tool has just created in `dir`.
+fn open_restored(dir: &Path) -> io::Result<File> {
+    let mut paths = files(dir).map_err(io::Error::other)?;
+    let path = paths.pop().ok_or_else(|| unknown_format(dir))?;
+    File::options().read(true).write(true).open(path)
+}
+
+fn unknown_format(dir: &Path) -> io::Error {
+    io::Error::other(format!(
+        "the restored log in {} has an unknown format",
+        dir.display()
+    ))
+}
+
 /// Adds committed `requests` to the log that the restore tool has just created in `dir`. Returns the last index.
 pub(super) fn append(dir: &Path, requests: &[Vec<u8>]) -> io::Result<u64> {
-    let unknown_format = || {
-        io::Error::other(format!(
-            "the restored log in {} has an unknown format",
-            dir.display()
-        ))
-    };
-    let mut paths = files(dir).map_err(io::Error::other)?;
-    // A new log has only one file, so the paths need no sorting.
-    let path = paths.pop().ok_or_else(unknown_format)?;
-    let file = File::options().read(true).write(true).open(path)?;
+    let file = open_restored(dir)?;
 
     let mut last_state = Vec::new();
     let (end, checksum) = scan(BufReader::new(&file), |kind, data, is_intact| {
@@ -216,9 +251,9 @@ pub(super) fn append(dir: &Path, requests: &[Vec<u8>]) -> io::Result<u64> {
         }
         true
     });
-    let term = number(&last_state, STATE_TERM).ok_or_else(unknown_format)?;
-    let vote = number(&last_state, STATE_VOTE).ok_or_else(unknown_format)?;
-    let mut index = number(&last_state, STATE_COMMIT).ok_or_else(unknown_format)?;
+    let term = number(&last_state, STATE_TERM).ok_or_else(|| unknown_format(dir))?;
+    let vote = number(&last_state, STATE_VOTE).ok_or_else(|| unknown_format(dir))?;
+    let mut index = number(&last_state, STATE_COMMIT).ok_or_else(|| unknown_format(dir))?;
 
     let mut writer = RecordWriter {
         log: Vec::new(),

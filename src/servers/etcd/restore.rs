@@ -80,6 +80,7 @@ pub(super) fn prepare_detached(
         name: "detached".to_owned(),
         endpoints: own.clone(),
         token: format!("detached-{}", unix_ms()),
+        etcd_cluster: None,
         revision_bump: 0,
         command: server.to_vec(),
         set: Vec::new(),
@@ -151,6 +152,9 @@ fn restore_data(
         flags.push("--mark-compacted".to_owned());
     }
     let restored = tools.restore(&source, "restored", &flags)?;
+    if let Some(cluster) = job.etcd_cluster {
+        log_tail::set_cluster_id(&restored.join(LOG), cluster.0)?;
+    }
 
     if let Some(login) = login {
         let result = agent_user::set_password(&restored.join(DATABASE), login);

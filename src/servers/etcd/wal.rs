@@ -17,7 +17,7 @@ use super::super::driver::{DataError, ServerDataDirs};
 
 /// The record types that begin every file of etcd's write-ahead log (WAL).
 const CHECKSUM: u64 = 4;
-const METADATA: u64 = 1;
+pub(super) const METADATA: u64 = 1;
 /// The record types that carry a Raft index: a log entry, and a snapshot that replaces all earlier entries.
 pub(super) const ENTRY: u64 = 2;
 pub(super) const SNAPSHOT: u64 = 5;

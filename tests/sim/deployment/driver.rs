@@ -5,6 +5,7 @@ use std::time::Duration;
 use chronik_core::planner::{Evidence, ListedMember, Safeguard, ServerView, second_voter};
 use chronik_core::{
     bootstrap::{EstablishedReport, ServerReport, VoterRef, VoterReport},
+    launch::Reply,
     membership::Member,
     node::NodeId,
 };
@@ -13,6 +14,7 @@ use super::{
     Deployment, ServerKind,
     faults::{CLUSTER_VERSION, FaultKind},
     launcher::DATA_BYTES,
+    operator::Mutant,
     raft::{self, MemberId, Seat},
     recovery::derived_id,
     server_id,
@@ -225,12 +227,23 @@ impl Deployment {
             Duration::ZERO
         };
         for (id, seat) in self.raft.applied_configuration(host).unwrap().1 {
-            if !self.can_probe(host, seat.host) {
+            if let Some(reply) = self.neighbour_reply(host, seat.host) {
+                if reply.classify(self.etcd_cluster(host)).is_own_cluster() {
+                    evidence.answering.insert(server_id(*id));
+                } else if !matches!(reply, Reply::Members { .. }) {
+                    evidence
+                        .unknown
+                        .insert(server_id(*id), "the reply is not understood".to_owned());
+                }
+            } else if !self.can_probe(host, seat.host) {
                 took = PROBE_TIMEOUT;
             } else if self.raft.runs(*id, seat.host) {
                 evidence.answering.insert(server_id(*id));
             }
-            if asks_leader && self.raft.leader == Some(host) {
+            if asks_leader
+                && self.raft.leader == Some(host)
+                && !self.is_mutant(Mutant::NoAcknowledgements)
+            {
                 evidence
                     .acknowledging
                     .insert(server_id(*id), self.raft.reaches(host, *id, seat.host));

@@ -87,6 +87,8 @@ pub(crate) enum FaultKind {
     GossipBlocked,
     /// A third of the agent's packets are lost.
     PacketLoss,
+    /// The provider that lists other deployments' hosts fails.
+    ProviderOutage,
     /// The host cannot reach the backup store.
     StoreOutage,
     /// Its reads and writes of the record take this many seconds.

@@ -27,6 +27,8 @@ pub(crate) struct Operator {
     /// The cluster that the advised command names with `--replace`.
     named: Option<ClusterId>,
     pub(crate) mutant: Option<Mutant>,
+    /// True if `voters recover` is run with `--force`.
+    pub(crate) forces_recovery: bool,
     /// True if an outage of the store is beyond the operator.
     pub(crate) is_store_lost: bool,
     /// True if `voters recover` cannot stage a new cluster.
@@ -55,6 +57,16 @@ pub(crate) enum Mutant {
     /// A server that rejects the certificate counts as no answer.
     RejectionIsSilence,
     NoCancellation,
+    /// A recovered cluster has a random id, as with release 0.6.0.
+    NoLineage,
+    /// Another cluster with a voter's name counts as a successor.
+    TrustedNames,
+    /// Whatever listens at a voter's address counts as that voter.
+    TrustedPorts,
+    /// The leader does not say which members it hears.
+    NoAcknowledgements,
+    /// The seeds count as checked although a provider fails.
+    IgnoredProviderFailure,
 }
 
 impl Deployment {
@@ -287,10 +299,14 @@ impl Deployment {
             return Err("its agent is down".to_owned());
         }
         self.watch_absent_voters(host);
+        let mut unmanaged = self.hosts[host].alone.unmanaged.clone();
+        if self.operator.forces_recovery {
+            unmanaged = unmanaged.identified();
+        }
         let machine = self.world.machine(host);
         survivors::choose(
             (machine.membership(), machine.founding(), machine.quorum()),
-            &self.hosts[host].alone.unmanaged,
+            &unmanaged,
             Support::Ranked,
             Some(machine.me().id),
         )

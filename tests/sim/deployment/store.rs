@@ -13,6 +13,7 @@ use chronik_core::{
         self, Census, ClusterRecord, Encoding, Hold, Order, StoreHead, StoredBackup,
         imported_cluster,
     },
+    launch::Reply,
 };
 
 use super::{
@@ -52,7 +53,7 @@ pub(crate) struct Site {
     /// The voters that a comparison has found to differ from the majority.
     pub(crate) odd_voters: Vec<HostIndex>,
     /// The addresses among each host's seeds at which another deployment's servers listen.
-    pub(crate) foreign_servers: BTreeMap<HostIndex, BTreeSet<String>>,
+    pub(crate) foreign_servers: BTreeMap<HostIndex, BTreeMap<String, Reply>>,
     pub(crate) mutant: Option<StoreMutant>,
 }
 

@@ -1,20 +1,23 @@
 //! Runs the servers that have no agent: `exec` restarts them alone by the shipped rules, or they are ejected. It also
 //! checks their ports for the agents, as `repair/port_watch` does.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use chronik_core::{
     bootstrap::Decision,
     launch::{
-        self, Answer, Facts, Instruction, Obstacle, ObstacleKind,
+        self, Answer, Facts, Instruction, Obstacle, ObstacleKind, Reply,
         successors::{AGENT_GRACE, Lookout, Successors, VoterAnswer},
         without_agent::{Assessment, Findings},
     },
     membership::ReservedTag,
-    survivors::{self, MajorityWatch, Unmanaged},
+    survivors::{self, Listener, MajorityWatch, PortCheck, Unmanaged},
 };
 
-use super::{Deployment, Recovery, faults::FaultKind, operator::Mutant, raft};
+use super::{Deployment, Recovery, faults::FaultKind, operator::Mutant};
 use crate::sim::{HostIndex, Simulation};
 
 /// `--agent-timeout`.
@@ -47,6 +50,7 @@ pub(super) struct WithoutAgent {
 impl WithoutAgent {
     pub(super) fn restart_agent(&mut self) {
         self.unmanaged.listening.clear();
+        self.unmanaged.last_check = PortCheck::default();
         self.majority = MajorityWatch::default();
     }
 
@@ -108,24 +112,10 @@ impl Deployment {
 
     /// Brings the agent's knowledge of the other servers up to date.
     pub(super) fn watch_absent_voters(&mut self, host: HostIndex) {
+        self.check_ports(host);
+
         let machine = self.world.machine(host);
-        let mut listening =
-            survivors::addresses_to_check(&machine.voters_before_recovery(), machine.membership());
-        listening.retain(|address| {
-            let peer = (0..self.hosts.len())
-                .find(|peer| Simulation::addr_of(*peer).to_string() == *address);
-            !self.is_mutant(Mutant::NoPortChecks)
-                && peer.is_some_and(|peer| self.port(host, peer).is_listening())
-        });
-
-        // An agent that knows no cluster checks its seeds instead.
-        if !self.knows_cluster(host) && !self.is_mutant(Mutant::NoPortChecks) {
-            let servers = self.site.foreign_servers.get(&host);
-            listening.extend(servers.cloned().unwrap_or_default());
-        }
-
         let mut state = std::mem::take(&mut self.hosts[host].alone);
-        state.unmanaged.listening = listening;
         if !self.is_mutant(Mutant::UnstoredEjections) {
             state.unmanaged.ejected.observe(
                 machine.me().id,
@@ -147,6 +137,76 @@ impl Deployment {
             });
         }
         self.hosts[host].alone = state;
+    }
+
+    fn check_ports(&mut self, host: HostIndex) {
+        let machine = self.world.machine(host);
+        let status = machine.founding();
+        let controller = self.hosts[host].recovery.controller.as_ref();
+        let record = controller.and_then(|it| it.state().record.as_ref());
+        let recorded = record.and_then(|it| it.generations.last());
+
+        let mut listening = BTreeMap::new();
+        for (address, reply) in self.replies_to_agent(host) {
+            let Some(mut listener) =
+                Listener::of(reply, &"chronik".parse().unwrap(), status, recorded)
+            else {
+                continue;
+            };
+            if self.is_mutant(Mutant::TrustedPorts) {
+                listener = Listener::Identified;
+            }
+            listening.insert(address, listener);
+        }
+        let check = PortCheck {
+            order: record.filter(|it| it.order.is_some()).map(|it| it.token),
+            cluster: status.cluster.as_ref().map(|it| it.id),
+            lacks_seeds: self.suffers(host, &[FaultKind::ProviderOutage])
+                && !self.is_mutant(Mutant::IgnoredProviderFailure),
+        };
+
+        // An agent that is alone does not ask the cloud, except in the census of a recovery.
+        let agents = machine.membership();
+        let mut terminated = BTreeSet::new();
+        if agents.active().count() > 1 {
+            let ended: Vec<_> = self.terminated().map(Simulation::addr_of).collect();
+            let gone = agents
+                .members
+                .values()
+                .filter(|it| !it.status.is_active() && ended.contains(&it.addr));
+            terminated.extend(gone.map(|it| it.id));
+        }
+
+        let unmanaged = &mut self.hosts[host].alone.unmanaged;
+        unmanaged.listening = listening;
+        unmanaged.last_check = check;
+        unmanaged.terminated = terminated;
+    }
+
+    /// Returns the reply from each address that the agent checks.
+    fn replies_to_agent(&self, host: HostIndex) -> BTreeMap<String, Reply> {
+        let mut replies = BTreeMap::new();
+        if self.is_mutant(Mutant::NoPortChecks) {
+            return replies;
+        }
+
+        let machine = self.world.machine(host);
+        let servers =
+            survivors::servers_to_check(&machine.voters_before_recovery(), machine.membership());
+        for address in servers.iter().flat_map(|endpoints| endpoints.values()) {
+            let peer = (0..self.hosts.len())
+                .find(|peer| Simulation::addr_of(*peer).to_string() == *address);
+            if let Some(peer) = peer {
+                replies.insert(address.clone(), self.reply(host, peer));
+            }
+        }
+
+        // An agent that knows no cluster checks its seeds instead.
+        if !self.knows_cluster(host) && !self.suffers(host, &[FaultKind::ProviderOutage]) {
+            let servers = self.site.foreign_servers.get(&host);
+            replies.extend(servers.cloned().unwrap_or_default());
+        }
+        replies
     }
 
     fn assessment(&self, host: HostIndex) -> Assessment {
@@ -285,38 +345,11 @@ impl Deployment {
     }
 
     fn ask_voter(&self, host: HostIndex, peer: HostIndex) -> Answer {
-        let port = self.port(host, peer);
-        if !port.is_listening() || self.raft.servers[peer].is_hung {
-            return port;
-        }
-        if self.has_other_secrets(host, peer) {
-            let is_newer = self.suffers(host, &[FaultKind::OldSecrets]) && self.raft.answers(peer);
-            return if is_newer && !self.is_mutant(Mutant::RejectionIsSilence) {
-                Answer::Successor
-            } else {
-                port
-            };
-        }
-
-        let me = self.raft.data(host).member;
-        if raft::cluster_of(self.raft.data(peer).member) != raft::cluster_of(me) {
+        let answer = self.reply(host, peer).classify(self.etcd_cluster(host));
+        if answer == Answer::Namesake && self.is_mutant(Mutant::TrustedNames) {
             return Answer::Successor;
         }
-        match self.raft.applied_configuration(peer) {
-            Some((_, members)) if members.contains_key(&me) => Answer::ListsServer,
-            Some(_) => Answer::OmitsServer,
-            None => port,
-        }
-    }
-
-    fn port(&self, host: HostIndex, peer: HostIndex) -> Answer {
-        if !self.hosts_connect(host, peer) {
-            Answer::Silent
-        } else if self.has_server(peer) {
-            Answer::Open
-        } else {
-            Answer::Closed
-        }
+        answer
     }
 
     /// Returns true if the two hosts can reach each other's ports.
@@ -328,7 +361,7 @@ impl Deployment {
         self.suffers(host, &[FaultKind::OldSecrets]) != self.suffers(peer, &[FaultKind::OldSecrets])
     }
 
-    fn is_mutant(&self, mutant: Mutant) -> bool {
+    pub(super) fn is_mutant(&self, mutant: Mutant) -> bool {
         self.operator.mutant == Some(mutant)
     }
 }

@@ -1,8 +1,9 @@
 //! Runs a second deployment beside production, with the same store or a copy of it. Each mutant hides one fact from the agents.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use chronik_core::disaster_recovery::{Hold, Plan, Request, Wanted};
+use chronik_core::launch::Reply;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::{
@@ -56,10 +57,15 @@ impl Pair {
             self.production.run_for(SECOND);
             self.other.run_for(SECOND);
 
-            let servers: BTreeSet<String> = (0..3)
-                .filter(|host| self.other.has_server(*host))
-                .map(|host| format!("other-{host}:2380"))
-                .collect();
+            let mut servers = BTreeMap::new();
+            for host in (0..3).filter(|host| self.other.has_server(*host)) {
+                let reply = Reply::Members {
+                    cluster: self.other.etcd_cluster(host).unwrap(),
+                    has_local_server: false,
+                    has_voter_name: false,
+                };
+                servers.insert(format!("other-{host}:2380"), reply);
+            }
             let seen = &mut self.production.site.foreign_servers;
             for host in &self.hosts_that_see_other {
                 seen.insert(*host, servers.clone());
@@ -83,6 +89,7 @@ impl Pair {
     fn reinstate_production(&mut self) -> Result<Plan, String> {
         let request = Request {
             wanted: Wanted::Replaced,
+            force: false,
             ..self.naming_production()
         };
         self.production.restore(0, request)
@@ -425,6 +432,56 @@ fn reinstatement_waits_for_a_server_that_only_one_host_sees() {
         is_mutant_caught |= !mutant.production.working_voters().is_empty();
     }
     assert!(is_mutant_caught);
+}
+
+#[test]
+fn reinstatement_waits_for_a_provider_that_fails() {
+    let witness = 1;
+    for mutant in [None, Some(Mutant::IgnoredProviderFailure)] {
+        let mut pair = Pair::new(1, same_store);
+        pair.hosts_that_see_other = vec![witness];
+        pair.production.operator.mutant = mutant;
+        pair.replace_production();
+        for host in 0..3 {
+            pair.other.inject(FaultKind::BrokenAgent, host, FOREVER);
+        }
+
+        pair.reinstate_production().unwrap();
+        pair.production
+            .inject(FaultKind::ProviderOutage, witness, FOREVER);
+        pair.production
+            .inject(FaultKind::AgentCrash, witness, SECOND);
+        pair.run_for(2 * A_WHILE);
+
+        let is_reinstated = !pair.production.working_voters().is_empty();
+        assert_eq!(
+            is_reinstated,
+            mutant.is_some(),
+            "{}",
+            pair.production.describe()
+        );
+    }
+}
+
+#[test]
+fn reinstatement_beside_a_proxy_on_a_seed_needs_force() {
+    for force in [false, true] {
+        let mut pair = Pair::new(1, same_store);
+        pair.replace_production();
+        let proxy = BTreeMap::from([("proxy:2380".to_owned(), Reply::Open)]);
+        pair.production.site.foreign_servers.insert(1, proxy);
+
+        let request = Request {
+            wanted: Wanted::Replaced,
+            force,
+            ..pair.naming_production()
+        };
+        pair.production.restore(0, request).unwrap();
+        pair.run_for(2 * A_WHILE);
+
+        let is_reinstated = !pair.production.working_voters().is_empty();
+        assert_eq!(is_reinstated, force, "{}", pair.production.describe());
+    }
 }
 
 #[test]

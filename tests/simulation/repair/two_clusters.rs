@@ -1,6 +1,8 @@
 //! Combines recoveries with servers that run without an agent, ejections, rotated secrets and restarts of the survivor.
 //! `RECOVERY_SEEDS=0..2000` runs more of the random cases.
 
+mod neighbours;
+
 use std::time::Duration;
 
 use chronik_core::disaster_recovery::Request;
@@ -10,6 +12,7 @@ use super::scenarios::{FOREVER, SECOND};
 use crate::{
     sim::deployment::{
         Deployment, Recovery, Setup, faults::FaultKind, operator::Mutant, oracle::Property,
+        ports::Neighbour,
     },
     support::{environment, seed_count},
 };
@@ -103,12 +106,26 @@ fn old_majority_that_has_seen_the_new_cluster_waits_through_its_restart() {
 
 #[test]
 fn old_majority_that_started_alone_stops_when_the_new_cluster_appears() {
-    check_needs(Mutant::NoLookout, Recovery::WithoutStore, |run| {
-        lose_majority_and_recover(run);
-        run.inject(FaultKind::ServerStop, 0, 50 * SECOND);
-        inject_on_old(run, FaultKind::BrokenAgent, FOREVER);
-        run.run_for(90 * SECOND);
+    for mutant in [Mutant::NoLookout, Mutant::NoLineage] {
+        check_needs(mutant, Recovery::WithoutStore, |run| {
+            lose_majority_and_recover(run);
+            run.inject(FaultKind::ServerStop, 0, 50 * SECOND);
+            inject_on_old(run, FaultKind::BrokenAgent, FOREVER);
+            run.run_for(90 * SECOND);
+        });
+    }
+}
+
+#[test]
+fn old_majority_without_agents_waits_beside_a_recovery_that_shows_no_descent() {
+    let mut run = deploy(1, Recovery::WithoutStore, Some(Mutant::NoLineage));
+    lose_majority_and_recover(&mut run);
+    inject_on_old(&mut run, FaultKind::BrokenAgent, FOREVER);
+
+    let started_after = run.run_until(90 * SECOND, |it| {
+        OLD.iter().any(|host| it.has_server(*host))
     });
+    assert_eq!(started_after, None, "{}", run.describe());
 }
 
 #[test]
@@ -224,6 +241,7 @@ fn two_clusters_that_reach_each_other_never_both_write() {
 /// Requests a recovery with every flag that accepts a risk.
 fn request_recovery(run: &mut Deployment, recovery: Recovery) -> Result<(), String> {
     if recovery == Recovery::WithoutStore {
+        run.operator.forces_recovery = true;
         return run.recover(0);
     }
 
@@ -272,6 +290,11 @@ fn random_run(seed: u64) -> Deployment {
     }
     if rng.random_bool(0.3) {
         run.inject(FaultKind::PowerCut, 0, SECOND);
+    }
+    for host in 0..3 {
+        if rng.random_bool(0.3) {
+            run.reuse_address(host, *Neighbour::STRANGERS.choose(rng).unwrap());
+        }
     }
     run.run_for(DETECTION);
 

@@ -22,8 +22,6 @@ const REPORT_TTL: Duration = Duration::from_secs(5);
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long replaced data stays in place while the new cluster has no backup. If its only member is lost, this is the best copy.
 const FIRST_BACKUP_TIMEOUT: Duration = Duration::from_secs(60);
-/// The time in which an agent that has just started polls its providers and checks the ports of its seeds.
-const SEED_CHECK_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct Host {
@@ -318,13 +316,24 @@ pub(super) fn is_checking_seeds(report: &HostReport, records: &Records, view: &V
     let Some(record) = records.known() else {
         return false;
     };
-    let order = record.order.as_ref();
-    let is_reinstatement = order.is_some_and(|order| order.reinstated().is_some());
+    let Some(order) = &record.order else {
+        return false;
+    };
+    let is_reinstatement = order.reinstated().is_some();
     // A host with the current data belongs to the cluster that is being stopped.
     if !is_reinstatement || report.has_current_data(record) {
         return false;
     }
 
-    let may_be_unchecked = records.age(view.now) < SEED_CHECK_TIME;
-    may_be_unchecked || view.unmanaged_majority(record).is_some()
+    let check = &view.unmanaged.last_check;
+    let is_checked = check.order == Some(record.token) && check.cluster == view.cluster_id();
+    if !is_checked {
+        return true;
+    }
+
+    let majority = view.unmanaged_majority(record);
+    if order.is_forced() {
+        return majority.is_some_and(|majority| majority.is_identified());
+    }
+    check.lacks_seeds || majority.is_some()
 }

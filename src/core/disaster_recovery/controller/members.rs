@@ -179,6 +179,7 @@ fn describe_running_cluster(records: &Records, view: &View<'_>) -> Option<Cluste
         next.generations.insert(0, view.replaced());
     }
 
+    next.etcd_cluster = view.etcd_cluster().or(next.etcd_cluster);
     next.encoding = encoding::next(records.encoding().as_ref(), view);
     Some(next)
 }

@@ -15,6 +15,7 @@ use crate::{
         record::{ClusterRecord, Encoding, RecordedMember},
         request::{Plan, Request},
     },
+    launch::EtcdClusterId,
     node::NodeId,
 };
 
@@ -162,6 +163,9 @@ pub struct Instruction {
     pub is_urgent: bool,
     /// The launcher's part in a backup of a stopping or stopped server; null if it has none.
     pub last_backup: Option<LastBackup>,
+    /// The etcd cluster that a staged one replaces, if the backup store records it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<EtcdClusterId>,
 }
 
 /// The launcher's part in a backup of a stopping or stopped server.

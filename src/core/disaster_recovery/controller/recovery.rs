@@ -109,8 +109,13 @@ impl Recovery {
             return;
         }
 
-        // A leader, or a majority that is intact or runs without agents, can refute the order. That needs no survey.
-        if evidence.is_refuted() {
+        // A leader or an intact majority refutes the order without a survey. Answers at the voters' ports need one,
+        // because the cloud's proof outranks them.
+        let without_ports = Evidence {
+            unmanaged: None,
+            ..evidence.clone()
+        };
+        if without_ports.is_refuted() {
             tracing::warn!("cancelling the recovery, because a majority of the voters is back");
             records.write(evidence.record.with_order(None), out.token(), view, out);
             return;

@@ -11,6 +11,7 @@ use crate::{
         evidence::{HostReport, Peer},
         record::{ClusterRecord, Deployment, RecordedMember},
     },
+    launch::EtcdClusterId,
     membership::{Member, MemberStatus, Membership, ReservedTag},
     node::{ClusterName, NodeId},
     quorum::Quorum,
@@ -120,6 +121,11 @@ impl View<'_> {
             .as_ref()
             .filter(|server| server.report.has_state)?;
         ClusterId::of_server_data(&self.settings.cluster, &server.report.server_id)
+    }
+
+    pub(super) fn etcd_cluster(&self) -> Option<EtcdClusterId> {
+        let server = self.bootstrap.server.as_ref()?;
+        EtcdClusterId::of_server(&server.report.server_id)
     }
 
     pub(super) fn own_keys(&self) -> &[String] {

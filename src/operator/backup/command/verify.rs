@@ -241,6 +241,7 @@ impl Scratch {
             name: "verify".to_owned(),
             endpoints,
             token: uuid::Uuid::from_bytes(rand::random()).to_string(),
+            etcd_cluster: None,
             revision_bump: 0,
             command: Vec::new(),
             set: Vec::new(),

@@ -9,10 +9,7 @@ use std::{
     time::Duration,
 };
 
-use chronik_core::launch::{
-    Answer,
-    successors::{Lookout, VoterAnswer},
-};
+use chronik_core::launch::{Answer, successors::Lookout};
 use tokio::{
     sync::watch,
     task::spawn_blocking,
@@ -91,8 +88,7 @@ async fn check_voters(
     view: &AgentView,
     lookout: &mut Lookout,
 ) -> Option<String> {
-    let mut answers = voter_check::ask(server, Some(me), &view.voters).await;
-    disregard_former_members(server, &view.voters, &mut answers);
+    let answers = voter_check::ask(server, Some(me), &view.voters).await;
     // While the agent supervises the server, this ignores a voter that was already seen in this cluster, because the
     // agent would hear of its recovery through gossip.
     let successor = lookout.observe(&answers, view.is_supervised);
@@ -124,32 +120,6 @@ async fn check_voters(
         write(move || keep_data(&dir, must_keep)).await;
     }
     None
-}
-
-/// Changes a `Successor` answer to `Unrelated` if the server's own data does not list that voter as a member. Without
-/// an agent, `voters` may be outdated, and a host that has since been removed may serve any other cluster. If no
-/// members can be read from the data, the answers stand.
-fn disregard_former_members(
-    server: &LocalServer,
-    voters: &[OtherVoter],
-    answers: &mut [VoterAnswer],
-) {
-    for (voter, found) in voters.iter().zip(answers) {
-        if found.answer != Answer::Successor {
-            continue;
-        }
-
-        let members = server
-            .peer_inspection()
-            .map(|peers| peers.stored_members(&server.dirs))
-            .unwrap_or_default();
-        let is_member = members
-            .iter()
-            .any(|(_, endpoints)| voter_check::share_address(endpoints, &voter.endpoints));
-        if !members.is_empty() && !is_member {
-            found.answer = Answer::Unrelated;
-        }
-    }
 }
 
 /// Sets or removes the marker that keeps the data from being moved aside.

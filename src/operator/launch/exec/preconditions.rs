@@ -315,7 +315,7 @@ async fn check_successors(
         return Ok(());
     };
     Err(Refused.because(format!(
-        "{name} was seen in another etcd cluster or with newer certificates, as after a \
+        "{name} was seen in a newer etcd cluster or with newer certificates, as after a \
          recovery, so this server could cause a split brain: see \"A newer cluster\" in \
          restart-without-agent.md, which says when to delete {}",
         file.display()

@@ -14,7 +14,7 @@ use std::{
 use chronik_core::{
     bootstrap::ClusterId,
     disaster_recovery::{Instruction, LastBackup, Restoration, Shutdown, Staged, Task},
-    launch::{Obstacle, ObstacleKind},
+    launch::{EtcdClusterId, Obstacle, ObstacleKind},
 };
 use futures_util::StreamExt as _;
 use tokio::time::timeout;
@@ -69,6 +69,8 @@ pub(super) struct Restorer {
     /// Whether the agent's last instruction was urgent, as it is around a recovery or a shutdown; `None` before the
     /// first.
     is_urgent: Option<bool>,
+    /// The cluster that a staged one replaces, according to the agent's last instruction.
+    replaces: Option<EtcdClusterId>,
     has_exported: bool,
     /// The number of attempts to stage that took longer than [`LONG_ATTEMPT`].
     long_attempts: u32,
@@ -124,6 +126,7 @@ impl Restorer {
             snapshots,
             failure: None,
             is_urgent: None,
+            replaces: None,
             has_exported: false,
             long_attempts: 0,
             failed_attempts: 0,
@@ -166,6 +169,7 @@ impl Restorer {
         // An agent that does not respond counts as having no task.
         let instruction = send(client, &report).await.unwrap_or_default();
         self.is_urgent = Some(instruction.is_urgent);
+        self.replaces = instruction.replaces;
 
         // The agent wants a backup of the stopped server's data. That is tried once, and changes no data.
         if instruction.last_backup == Some(LastBackup::Export) && !self.has_exported {
@@ -355,6 +359,7 @@ impl Restorer {
             return false;
         };
         self.is_urgent = Some(instruction.is_urgent);
+        self.replaces = instruction.replaces;
 
         // Without a task, no recovery is in progress. With a store, whatever an earlier one has staged is removed once
         // the agent's instruction is no longer urgent.
@@ -689,6 +694,9 @@ impl Restorer {
             name: self.server.info.config.node_name.to_string(),
             endpoints: node.endpoints.clone(),
             token: token.to_string(),
+            etcd_cluster: self
+                .predecessor(&restoration)
+                .map(|id| id.successor(rand::random())),
             // Clients may have seen later revisions than the copy has, in each generation since it was current.
             revision_bump: REVISION_BUMP * u64::from(restoration.generations),
             command: self.server.command.clone(),
@@ -715,6 +723,20 @@ impl Restorer {
         Ok(format!(
             "staged the restored data as the cluster {cluster_id}"
         ))
+    }
+
+    /// Returns the etcd cluster that `restoration` replaces: the store's, or else that of the local data.
+    fn predecessor(&self, restoration: &Restoration) -> Option<EtcdClusterId> {
+        let identity = self.server.data.identity();
+        let Some(local) = identity.and_then(|me| me.group.parse::<EtcdClusterId>().ok()) else {
+            return self.replaces;
+        };
+        let recorded = self.replaces.unwrap_or(local);
+
+        // Either may be outdated. A store that takes no part in the recovery may also belong to another cluster.
+        let is_record_wrong =
+            local.succeeds(recorded) || (restoration.is_local() && !recorded.succeeds(local));
+        Some(if is_record_wrong { local } else { recorded })
     }
 
     /// Moves any data aside, and returns the end of a sentence that says where it went. The text is empty if there was

@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use chronik_core::node::Endpoints;
+use chronik_core::{launch::Reply, node::Endpoints};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::{
@@ -19,7 +19,7 @@ use crate::{
     api::bootstrap::DecisionName,
     cli::{api_flags::ApiFlags, output::Output},
     pki::{
-        authority::{find_anchor, read_certificates},
+        authority::{descends_from, find_anchor, read_certificates},
         certificate::{Certificate, HOST_NAME, key_ids},
         finding::{Finding, TlsReport},
         host::{HostCertificate, server_names},
@@ -328,28 +328,22 @@ async fn still_needed(
         .collect()
 }
 
-/// Returns true if the voter serves clients under a CA from a rotation that this host has missed, and rejects this host.
+/// Returns [`Reply::NewerCa`] if a server with the voter's name serves clients under a later CA, and rejects this host.
 ///
 /// Its cluster cannot be read then. That it serves at all shows that it has found a quorum without this host, because etcd
 /// completes no handshake on its client port before that.
-pub(super) async fn serves_under_newer_ca(
+pub(super) async fn find_newer_ca(
     server: &LocalServer,
     name: &str,
     endpoints: &Endpoints,
-) -> bool {
-    let Some(own) = host_certificate(server, &Endpoints::new()) else {
-        return false;
-    };
-    let Some(peers) = server.peer_inspection() else {
-        return false;
-    };
+) -> Option<Reply> {
+    let own = host_certificate(server, &Endpoints::new())?;
+    let peers = server.peer_inspection()?;
 
     let [ca, cert, key] = own.files();
     let mut trusted = configured_cas(server);
     trusted.extend(read_certificates(&ca));
-    let Some(newest) = trusted.iter().map(|ca| ca.validity.not_before).max() else {
-        return false;
-    };
+    let newest = trusted.iter().map(|ca| ca.validity.not_before).max()?;
 
     let own_name = server.info.config.node_name.as_str();
     // If this host's own certificate lacks its name, the voter's cannot be expected to have one either.
@@ -363,16 +357,10 @@ pub(super) async fn serves_under_newer_ca(
         secret: None,
     };
 
-    let Some(address) = EndpointRole::Client.address(endpoints) else {
-        return false;
-    };
+    let address = EndpointRole::Client.address(endpoints)?;
     let has_greeting = false;
-    let chain = presented_chain(address, &files, has_greeting)
-        .await
-        .unwrap_or_default();
-    let Some((leaf, issuers)) = chain.split_first() else {
-        return false;
-    };
+    let chain = presented_chain(address, &files, has_greeting).await?;
+    let (leaf, issuers) = chain.split_first()?;
 
     // `HOST_NAME` is the CommonName of every host's certificate. A rotated CA is always in the chain, signed by its
     // predecessor.
@@ -380,11 +368,14 @@ pub(super) async fn serves_under_newer_ca(
         && issuers
             .iter()
             .any(|issuer| issuer.validity.not_before > newest);
-    // An unrelated deployment that has taken over the address has another host name.
     let is_same_host = !is_named_after_host || leaf.has_name(name);
 
     // In the middle of a rotation, the voter still accepts this host.
-    is_newer && is_same_host && peers.rejects_certificate(endpoints, &files).await
+    let excludes_this_host =
+        is_newer && is_same_host && peers.rejects_certificate(endpoints, &files).await;
+    excludes_this_host.then(|| Reply::NewerCa {
+        is_descendant: descends_from(issuers, &trusted),
+    })
 }
 
 async fn reload(script: &str, pid: u32) -> Result<(), String> {

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fs, io, path::Path, time::Duration};
 
 use chronik_core::{
     launch::{
-        Answer,
+        Reply,
         successors::{Successors, VoterAnswer},
     },
     node::Endpoints,
@@ -16,14 +16,16 @@ use tokio::time::timeout;
 use super::{decision::Decision, local_server::LocalServer, resume_record::ResumeRecord, tls};
 use crate::{
     os::{atomic_file, port_check},
-    servers::{Identity, launch::data_dir::SUCCESSORS_FILE},
+    servers::{Identity, launch::data_dir::SUCCESSORS_FILE, server_addresses},
 };
 
 /// How long a voter may take to answer before its ports are checked. etcd logs each of those bare connections.
 const PORT_CHECK_DELAY: Duration = Duration::from_millis(300);
 /// How long a voter that accepts the connection may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
+/// The version of release 0.6.0, which stored any server that had a voter's name.
+const UNIDENTIFIED_VERSION: u32 = 1;
 const MODE: u32 = 0o600;
 
 #[derive(Debug, Clone)]
@@ -90,25 +92,29 @@ pub(super) async fn ask(
     let requests = voters
         .iter()
         .map(|voter| Box::pin(ask_voter(server, me, voter)));
-    let answers = join_all(requests).await;
+    let replies = join_all(requests).await;
+    let own_cluster = me.and_then(|me| me.group.parse().ok());
 
     voters
         .iter()
-        .zip(answers)
-        .map(|(voter, answer)| VoterAnswer {
+        .zip(replies)
+        .map(|(voter, reply)| VoterAnswer {
             name: voter.name.clone(),
-            answer,
+            answer: reply.classify(own_cluster),
         })
         .collect()
 }
 
+/// Connects to those of `endpoints` at which this kind of server listens.
+pub(super) async fn check_ports(server: &LocalServer, endpoints: &Endpoints) -> Reply {
+    let kind = server.flag().map(|flag| flag.kind());
+    port_check::check(server_addresses(kind, endpoints)).await
+}
+
 /// Asks one voter's server for its cluster and members, and compares them with `me`, the identity in the local data. If
 /// there is no such identity, or this kind of server cannot be asked, only the voter's ports are checked.
-///
-/// A voter in another cluster is a `Successor` if that cluster lists it under its known name, and otherwise
-/// `Unrelated`. A voter that listens but gives no list is `Open`, unless it serves under a newer CA.
-async fn ask_voter(server: &LocalServer, me: Option<&Identity>, voter: &OtherVoter) -> Answer {
-    let check_port = || port_check::check(voter.endpoints.values());
+async fn ask_voter(server: &LocalServer, me: Option<&Identity>, voter: &OtherVoter) -> Reply {
+    let check_port = || check_ports(server, &voter.endpoints);
     let Some(me) = me else {
         return check_port().await;
     };
@@ -136,40 +142,31 @@ async fn ask_voter(server: &LocalServer, me: Option<&Identity>, voter: &OtherVot
     }
 
     let Some((cluster, members)) = listed else {
-        let has_newer_ca = tls::serves_under_newer_ca(server, &voter.name, &voter.endpoints).await;
-        return if has_newer_ca {
-            Answer::Successor
-        } else {
-            Answer::Open
-        };
+        let newer_ca = tls::find_newer_ca(server, &voter.name, &voter.endpoints).await;
+        return newer_ca.unwrap_or(Reply::Open);
     };
 
-    if cluster == me.group {
-        let lists_server = members.iter().any(|listed| listed.member == me.member);
-        return if lists_server {
-            Answer::ListsServer
-        } else {
-            Answer::OmitsServer
-        };
-    }
-
-    // The name must match too, because an unrelated deployment may have taken over the address. An adopted server
-    // keeps its own name, which need not be its agent's.
+    // An adopted server keeps its own name, which need not be its agent's. Names matter only in another cluster.
     let mut names = vec![voter.name.clone()];
-    for (name, endpoints) in peers.stored_members(&server.dirs) {
-        if share_address(&endpoints, &voter.endpoints) {
-            names.push(name);
+    if cluster != me.group {
+        for (name, endpoints) in peers.stored_members(&server.dirs) {
+            if share_address(&endpoints, &voter.endpoints) {
+                names.push(name);
+            }
         }
     }
-    let is_same_voter = members.iter().any(|listed| names.contains(&listed.name));
-    if is_same_voter {
-        Answer::Successor
-    } else {
-        Answer::Unrelated
+
+    let Ok(cluster) = cluster.parse() else {
+        return Reply::Open;
+    };
+    Reply::Members {
+        cluster,
+        has_local_server: members.iter().any(|listed| listed.member == me.member),
+        has_voter_name: members.iter().any(|listed| names.contains(&listed.name)),
     }
 }
 
-pub(super) fn share_address(one: &Endpoints, other: &Endpoints) -> bool {
+fn share_address(one: &Endpoints, other: &Endpoints) -> bool {
     one.values()
         .any(|address| other.values().any(|candidate| candidate == address))
 }
@@ -184,6 +181,11 @@ pub(super) fn load(dir: &Path, cluster: &str) -> io::Result<Successors> {
     };
 
     let stored: Stored = serde_json::from_slice(&bytes)?;
+    // Such a file may be about a neighbour. The resume record was deleted when it was written, so the server still
+    // waits for its agent's decision.
+    if stored.version == UNIDENTIFIED_VERSION {
+        return Ok(Successors::default());
+    }
     if stored.version != VERSION {
         return Err(io::Error::other(format!(
             "it has the unknown version {}",
@@ -211,10 +213,14 @@ pub(super) fn remember(
     let mut voters = stored.clone();
     voters.observe(answers, agreeing);
 
-    // This comes first, because it needs no free space.
-    if voters.first().is_some() {
-        ResumeRecord::revoke(dir);
+    if voters.first().is_none() {
+        // A file that cannot be deleted is judged again before the next start.
+        fs::remove_file(dir.join(SUCCESSORS_FILE)).ok();
+        return Ok(voters);
     }
+
+    // This comes first, because it needs no free space.
+    ResumeRecord::revoke(dir);
     if voters != stored {
         let record = Stored {
             version: VERSION,
@@ -235,9 +241,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn file_of_version_1_applies_only_to_its_cluster() {
+    fn file_of_version_1_holds_no_server_back() {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("tests/golden/state/auxiliary-files/successors-1");
+
+        assert_eq!(load(&dir, "cdf818194e3a8c32").unwrap().first(), None);
+    }
+
+    #[test]
+    fn file_of_version_2_applies_only_to_its_cluster() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("tests/golden/state/auxiliary-files/successors-2");
 
         assert_eq!(load(&dir, "cdf818194e3a8c32").unwrap().first(), Some("h3"));
         assert_eq!(load(&dir, "1f").unwrap().first(), None);

@@ -21,7 +21,6 @@ use super::{
 use crate::{
     api,
     cli::{error::CliError, output::wait_progress::WaitProgress},
-    os::port_check,
     servers::launch::{error::ExecError, setting_origin::config_error},
 };
 
@@ -189,7 +188,7 @@ impl RecordedServer {
         let me = self.server.data.identity();
         let voters = voter_check::other_voters(&self.server, &self.decision);
         let (own_port, answers) = tokio::join!(
-            port_check::check(self.node.endpoints.values()),
+            voter_check::check_ports(&self.server, &self.node.endpoints),
             voter_check::ask(&self.server, me.as_ref(), &voters)
         );
         // If something listens on the server's own ports, the server counts as already running.

@@ -6,6 +6,7 @@ use chronik_core::{
     bootstrap::{Attestation, Decision, Reason, WaitCause},
     disaster_recovery::{ClusterRecord, ControllerState, Hold, Order, Recovered},
     membership::Metadata,
+    survivors::Listener,
     wire::{ForeignSender, WireError},
 };
 
@@ -25,7 +26,7 @@ struct Case {
     backup: Option<ControllerState>,
     lost: Vec<u8>,
     /// The peer addresses that answer without an agent.
-    listening: Vec<String>,
+    listening: Vec<(String, Listener)>,
 }
 
 impl Case {
@@ -202,7 +203,7 @@ impl Case {
     fn locked_out(mut self) -> Self {
         for node in [2, 3] {
             let address = format!("10.0.0.{node}:2380");
-            self.listening.push(address.clone());
+            self.listening.push((address.clone(), Listener::Identified));
             self = self.edit(node, |it| {
                 it.endpoints = [("peer".parse().unwrap(), address)].into()
             });
