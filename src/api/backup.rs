@@ -108,10 +108,13 @@ pub(crate) struct RestoreRequest {
     /// The id of the cluster to replace. Required on hosts that were never in contact with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) replace: Option<ClusterId>,
-    /// True to proceed although unidentified programs answer at the voters' addresses or, with `replace`, although the
+    /// True to proceed although unidentified programs answer at the voters' addresses, or although the
     /// cloud lists a majority of the voters as running.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) force: bool,
+    /// Like `force`, but only for the unidentified programs.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) ignore_unidentified: bool,
     /// True to skip the backup of the present data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) skip_backup: bool,

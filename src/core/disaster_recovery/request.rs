@@ -18,9 +18,10 @@ pub struct Request {
     pub wanted: Wanted,
     /// The cluster that the operator has named as the one to replace.
     pub replace: Option<ClusterId>,
-    /// True to override unidentified answers at the voters' addresses and, with `replace`, a cloud that lists a majority
-    /// as running.
+    /// True to override unidentified answers at the voters' addresses, and a cloud that lists a majority as running.
     pub force: bool,
+    /// True to override only the unidentified answers.
+    pub ignore_unidentified: bool,
     /// True to do without a backup of the present data.
     pub skip_backup: bool,
     /// False for a plan.
@@ -63,6 +64,10 @@ pub(super) struct Accepted<'a> {
 }
 
 impl Request {
+    pub(super) fn overrides_answers(&self) -> bool {
+        self.force || self.ignore_unidentified
+    }
+
     /// Adds the snapshot that is about to be imported to the backups, under an empty id.
     pub(super) fn anticipate_import(&self, evidence: &mut Evidence) {
         if self.wanted != Wanted::Import {
@@ -202,7 +207,7 @@ impl Request {
             stops_majority,
             reinstate,
             needs_undo: can_undo && backup.is_some() && !self.skip_backup,
-            is_forced: self.force,
+            is_forced: self.overrides_answers(),
         };
 
         let own_name = peers
@@ -246,7 +251,7 @@ impl Request {
         }
 
         // The cluster that a reinstatement stops may well be running elsewhere. The order reaches it through the store.
-        if reinstates || (self.force && self.replace.is_some()) {
+        if reinstates || self.force {
             return Ok(());
         }
         check_no_running_majority(evidence)

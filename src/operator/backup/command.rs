@@ -299,7 +299,8 @@ async fn recover(
     let client = flags.at.client()?;
     let mut request = RestoreRequest {
         replace: flags.replace,
-        force: flags.force,
+        force: flags.force && flags.replace.is_some(),
+        ignore_unidentified: flags.force && flags.replace.is_none(),
         import: source.is_some(),
         ..request
     };

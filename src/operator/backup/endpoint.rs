@@ -69,6 +69,7 @@ pub(crate) async fn restore(
         i_will_lose_data,
         replace,
         force,
+        ignore_unidentified,
         skip_backup,
         reinstate,
         import,
@@ -98,6 +99,7 @@ pub(crate) async fn restore(
         wanted,
         replace,
         force,
+        ignore_unidentified,
         skip_backup,
         is_confirmed: i_will_lose_data,
     };
@@ -139,12 +141,13 @@ pub(crate) async fn import(
     let replace = parameter(&query, "replace")?;
     let data = read_upload(&headers, body)?;
 
-    // An unconfirmed request only checks that this agent may restore the snapshot. `force` skips the checks for a
+    // An unconfirmed request only checks that this agent may restore the snapshot. It skips the checks for a
     // majority that may be running: the upload stops no server, and the restore has its own checks.
     let request = Request {
         wanted: Wanted::Import,
         replace,
-        force: true,
+        force: replace.is_some(),
+        ignore_unidentified: true,
         ..Request::default()
     };
     plan(&api, request).await?;

@@ -45,6 +45,7 @@ impl Cloud {
 
     /// Takes the result of an attempt at `action`, which completes "cannot …". The first failure in a row is logged, and
     /// the status shows the last one.
+    #[cfg(feature = "aws")]
     pub(super) fn record_attempt<T>(&self, action: &str, result: &Result<T, String>) {
         let Err(error) = result else {
             self.state.update(|state| {

@@ -255,7 +255,7 @@ impl Command {
         // may have opened or closed during the survey.
         evidence.unmanaged = view.unmanaged_majority(&evidence.record);
         let is_reinstatement = request.wanted == Wanted::Replaced;
-        if let Some(majority) = evidence.unmanaged_majority(request.force)
+        if let Some(majority) = evidence.unmanaged_majority(request.overrides_answers())
             && majority.rules_out_recovery(is_reinstatement)
         {
             return Err(majority.to_string());
