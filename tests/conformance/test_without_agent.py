@@ -202,6 +202,22 @@ def test_no_recovery_begins_beside_a_majority_without_agents(new_cluster, versio
     assert "voters recover" not in kept.run("chronik-agent status").text
 
 
+@pytest.mark.parametrize("version", ["system", pytest.param("current", marks=NIGHTLY)])
+def test_majority_behind_blocked_peer_ports_cannot_be_overridden(new_cluster, version):
+    cluster = new_cluster("etcd", version)
+    isolated, *majority = start(cluster)
+    isolated.drop("tcp dport 2380")
+    isolated.drop("tcp dport 2380", hook="output")
+    for host in majority:
+        host.kill("agent")
+    eventually(lambda: len(isolated.api("/v1/members?status=failed")["members"]) == 2)
+
+    result = isolated.run(f"chronik-agent voters recover --keep {isolated} --yes --i-will-lose-data --force")
+
+    assert "most voters run without an agent" in result.text
+    assert not result.ok
+
+
 def start_namesake(host):
     """Turns the host into one of another deployment, with the same name and address."""
     host.kill()

@@ -12,14 +12,14 @@ use chronik_core::{
     node::Endpoints,
     survivors::{Listener, PortCheck, Support},
 };
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use tokio::time::{sleep, timeout};
 
 use crate::{
     config::Config,
     handle::Handle,
     os::port_check,
-    servers::{Kind, server_addresses},
+    servers::{EndpointRole, Kind, server_addresses},
     snapshot::Snapshot,
 };
 
@@ -73,6 +73,7 @@ pub(crate) async fn refresh(handle: &Handle, config: &Config) {
     };
 
     let mut addresses = BTreeSet::new();
+    let mut client_addresses = BTreeSet::new();
     if check.cluster.is_some() {
         for endpoints in &repair.get().absent.servers {
             addresses.extend(
@@ -80,16 +81,28 @@ pub(crate) async fn refresh(handle: &Handle, config: &Config) {
                     .into_iter()
                     .map(str::to_owned),
             );
+            // A firewall may hide the peer ports of a majority that still serves its clients.
+            if kind.is_some_and(|kind| kind.has_peer_inspection()) {
+                client_addresses.extend(EndpointRole::Client.address(endpoints).map(str::to_owned));
+            }
         }
     } else if record.is_some_and(|record| !record.members.is_empty()) {
         addresses = seed_addresses(&snapshot, kind);
         check.lacks_seeds = lacks_seeds(&snapshot);
     }
-    let replies = join_all(addresses.iter().map(|address| ask(address, config))).await;
+
+    let peer_requests = addresses.iter().map(|address| ask(address, config));
+    let client_requests = client_addresses
+        .iter()
+        .map(|address| ask_client_port(address, config, &snapshot));
+    let (peer_replies, client_replies) =
+        join(join_all(peer_requests), join_all(client_requests)).await;
+    let addresses = addresses.into_iter().chain(client_addresses);
+    let replies = peer_replies.into_iter().chain(client_replies);
 
     let recorded = record.and_then(|record| record.generations.last());
     let mut listening = BTreeMap::new();
-    for (address, reply) in addresses.into_iter().zip(replies) {
+    for (address, reply) in addresses.zip(replies) {
         if let Some(listener) = Listener::of(reply, &config.cluster, &snapshot.founding, recorded) {
             listening.insert(address, listener);
         }
@@ -118,7 +131,44 @@ async fn ask_for_cluster(address: &str, config: &Config) -> Option<Reply> {
     let request = peers.members_at(&endpoints, &[]);
     let (cluster, _) = timeout(ANSWER_TIMEOUT, request).await.ok()??;
 
-    // Only the cluster matters to a recovery.
+    member_of(&cluster)
+}
+
+async fn ask_client_port(address: &str, config: &Config, snapshot: &Snapshot) -> Reply {
+    let port = port_check::connect(address).await;
+    if !port.is_listening() {
+        return port;
+    }
+    ask_for_identity(address, config, snapshot)
+        .await
+        .unwrap_or(port)
+}
+
+/// Returns `None` unless a server responds at the client port `address`, and it has no live agent. A proxy at a lost
+/// voter's address may lead to a survivor.
+async fn ask_for_identity(address: &str, config: &Config, snapshot: &Snapshot) -> Option<Reply> {
+    let server = config.server.as_ref()?;
+    let peers = server.peer_inspection(&config.server_tls)?;
+    let identity = timeout(ANSWER_TIMEOUT, peers.identity_at(address))
+        .await
+        .ok()??;
+
+    let agent = snapshot
+        .founding
+        .holders
+        .get(&identity.server_id(server.kind())?);
+    if snapshot
+        .membership
+        .active()
+        .any(|member| Some(&member.id) == agent)
+    {
+        return None;
+    }
+    member_of(&identity.group)
+}
+
+/// Returns the reply of a member of `cluster`. Nothing else about it matters to a recovery.
+fn member_of(cluster: &str) -> Option<Reply> {
     Some(Reply::Members {
         cluster: cluster.parse().ok()?,
         has_local_server: false,

@@ -9,11 +9,17 @@ use chronik_core::{
 use futures_util::future::BoxFuture;
 
 use super::{
-    PEER, hashes::EtcdHashes, merge_user_config, peer_scheme, restore, shared_port, stored_members,
+    PEER,
+    authenticated_client::Session,
+    hashes::EtcdHashes,
+    local_member::READ_TIMEOUT,
+    merge_user_config,
+    messages::{Empty, STATUS, Status},
+    peer_scheme, restore, shared_port, stored_members,
 };
 use crate::servers::{
     capabilities::{ManagedTls, PeerInspection, PeerSchemes, StartingMember},
-    client::{tls::TlsFiles, url::Url},
+    client::{http::Client, tls::TlsFiles, url::Url},
     driver::{Identity, ServerDataDirs, ServerMember, ServerRequestError},
 };
 
@@ -38,6 +44,20 @@ impl PeerInspection for EtcdAccess {
             }
             let files = merge_user_config::peer_tls_files(&restore::command_line(server))?;
             peer_scheme::members_at(voter, &files).await
+        })
+    }
+
+    fn identity_at<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Option<Identity>> {
+        Box::pin(async move {
+            let url = Url {
+                is_secure: self.url.is_secure || self.tls.cert.is_some(),
+                ..Url::of_port(address).ok()?
+            };
+            let session = Session::new(Client::new(url, self.tls.clone()));
+            let status: Status = Box::pin(session.send(STATUS, &Empty {}, READ_TIMEOUT))
+                .await
+                .ok()?;
+            status.header.identity()
         })
     }
 
