@@ -50,6 +50,14 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             "`chronik-agent bootstrap reset --i-will-lose-data` on this host; otherwise",
             Test("test_expired_voter_without_a_key_waits_until_it_is_reset"),
         ),
+        (
+            "to keep the former voters instead, run",
+            Test("test_pending_recovery_is_cancelled"),
+        ),
+        (
+            "their addresses have been reused, run",
+            Test("test_recovery_beside_neighbours_needs_force"),
+        ),
         ("a majority of the voters must agree", Informational),
         (
             "is not a voter: `chronik-agent status` lists",
