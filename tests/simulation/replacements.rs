@@ -96,7 +96,7 @@ struct Costs {
     entries_per_input: usize,
     /// The traffic of all hosts while a new server joins.
     join_bytes: u64,
-    /// The traffic of all hosts in ten quiet seconds.
+    /// The traffic of all hosts in ten quiet minutes, which include many of the periodic syncs.
     idle_bytes: u64,
 }
 
@@ -174,7 +174,7 @@ impl Fleet {
         self.world.run_for(20 * SECOND);
         self.assert_one_digest();
         let sent_before = self.world.traffic.bytes;
-        self.world.run_for(10 * SECOND);
+        self.world.run_for(600 * SECOND);
 
         let stored_bytes = self.hosts().map(|host| self.stored_bytes(host)).max();
         let entries = self.hosts().map(|host| self.entries(host)).max();
