@@ -33,6 +33,21 @@ fn drained_host_is_unlisted_across_a_crash_until_cancelled() {
 }
 
 #[test]
+fn repeated_drain_is_confirmed_although_it_changes_nothing() {
+    let (addrs, seeds) = addrs(2);
+    let flags = ["--join", &seeds, "--drain-time", "1s"];
+    let _proxy = start("proxy", &addrs[0], &flags);
+    let web = start("web", &addrs[1], &flags);
+    wait_for_servers(&web, &["proxy", "web"]);
+
+    for attempt in 1..=4 {
+        let response = web.post("/v1/drain", r#"{"draining":true}"#);
+
+        assert_eq!(response.status, 200, "attempt {attempt}");
+    }
+}
+
+#[test]
 fn host_with_a_server_is_referred_to_its_maintenance_turn() {
     let (addrs, _) = addrs(1);
     let server = format!("etcd=http://{}:2379", addrs[0]);

@@ -31,6 +31,7 @@ use crate::{
 const BODY_HINT: &str = r#"send {"draining":true} or {"draining":false}"#;
 /// Time for a message from any member to show in a snapshot. It covers several probes of the slowest profile.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
+const CONTACT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Number of failed members that a warning names.
 const MAX_NAMES: usize = 5;
 
@@ -118,10 +119,10 @@ async fn wait_for_clients(
 ) -> Result<(), Problem> {
     let is_complete = || handle.view().is_complete();
 
-    let contact = handle.wait_for(|next| is_complete() && has_contact_since(next, announced_at));
+    let contact = wait_for_contact(handle, announced_at);
     timeout(CONTACT_TIMEOUT, contact)
         .await
-        .map_err(|_| no_contact())??;
+        .map_err(|_| no_contact())?;
 
     let interruption = handle.wait_for(|next| !shows_drain(next) || !is_complete());
     let Ok(interrupted) = timeout(drain_time, interruption).await else {
@@ -140,8 +141,17 @@ fn shows_drain(snapshot: &Snapshot) -> bool {
     snapshot.myself().is_some_and(endpoint_check::is_draining)
 }
 
+/// Waits until the view is complete, and shows contact with the members after `since`.
+pub(super) async fn wait_for_contact(handle: &Handle, since: Instant) {
+    // Contact is not a change, so it neither causes a snapshot nor wakes those who wait for one.
+    while !handle.view().is_complete() || !has_contact_since(&handle.snapshot(), since) {
+        handle.channels.refresh.notify_one();
+        tokio::time::sleep(CONTACT_POLL_INTERVAL).await;
+    }
+}
+
 /// Returns true if a member has been heard after `since`, or there is none.
-pub(super) fn has_contact_since(snapshot: &Snapshot, since: Instant) -> bool {
+fn has_contact_since(snapshot: &Snapshot, since: Instant) -> bool {
     let others = || {
         snapshot
             .membership

@@ -9,7 +9,7 @@ use axum::{
     response::Response,
 };
 
-use super::drain::has_contact_since;
+use super::drain::wait_for_contact;
 use crate::{
     api::notices::SendEventRequest,
     handle::user_event_link::SendRefused,
@@ -52,9 +52,7 @@ pub(crate) async fn send(
     let event = sending.await.map_err(|refused| refusal(&refused))?;
 
     // A loss of contact takes some seconds to show in the view.
-    let contact = api
-        .handle
-        .wait_for(|next| api.handle.view().is_complete() && has_contact_since(next, sent_at));
+    let contact = wait_for_contact(&api.handle, sent_at);
     if tokio::time::timeout(CONTACT_TIMEOUT, contact)
         .await
         .is_err()
