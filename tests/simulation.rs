@@ -16,6 +16,7 @@ mod long_running;
 mod mass_failure;
 mod observers;
 mod partition_recovery;
+mod probe_interval;
 mod reaping;
 mod rediscovery;
 mod repair;

@@ -97,7 +97,9 @@ pub(super) fn timing(config: &Config) -> Timing {
         Profile::Lan => Timing::LAN,
         Profile::Wan => Timing::WAN,
     };
+    let probe_interval = config.flags.member.probe_interval;
     Timing {
+        probe_period: probe_interval.unwrap_or(timing.probe_period),
         reap_failed: config.reap_failed.0,
         reap_left: config.reap_left.0,
         ..timing

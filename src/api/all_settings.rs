@@ -39,6 +39,7 @@ pub(crate) struct AllSettings {
 pub(crate) struct MemberFlags {
     pub(crate) persist_tags: bool,
     pub(crate) endpoint_check: Vec<String>,
+    pub(crate) probe_interval: Option<String>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]

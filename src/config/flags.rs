@@ -572,6 +572,20 @@ pub const FLAGS: &[Flag] = &[
         show: |flags| to_strings([flags.profile.word()]),
     },
     Flag {
+        name: "probe-interval",
+        arity: FlagArity::One("DURATION"),
+        help: "Time between this agent's probes, from 300ms, as in the `lan` profile, to 1s. A longer one saves traffic, \
+               and detects failures later",
+        default: None,
+        set: |flags, given| {
+            given.store_optional(
+                &mut flags.member.probe_interval,
+                parse_value::probe_interval,
+            )
+        },
+        show: |flags| to_strings(flags.member.probe_interval.map(humantime::format_duration)),
+    },
+    Flag {
         name: "reap-failed",
         arity: FlagArity::One("DURATION"),
         help: "How long a failed member stays in the member list; use the same value on every node",
@@ -832,6 +846,7 @@ mod tests {
         ("encrypt-key-file", &["/k"]),
         ("require-encryption", &["true"]),
         ("profile", &["wan"]),
+        ("probe-interval", &["1s"]),
         ("reap-failed", &["2h"]),
         ("reap-left", &["10m"]),
         ("log-format", &["json"]),

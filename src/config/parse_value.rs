@@ -176,6 +176,14 @@ pub(super) fn statefulset(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
+/// Parses `--probe-interval`.
+pub(super) fn probe_interval(text: &str) -> Result<std::time::Duration, String> {
+    let interval = humantime::parse_duration(text)
+        .ok()
+        .filter(|interval| (300..=1000).contains(&interval.as_millis()));
+    interval.ok_or_else(|| "is not a duration from 300ms to 1s: write 1s, for example".to_owned())
+}
+
 /// Parses `--server-timeout` and `--drain-time`.
 pub(super) fn short_duration(text: &str) -> Result<std::time::Duration, String> {
     let timeout = humantime::parse_duration(text)

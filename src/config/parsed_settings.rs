@@ -172,12 +172,13 @@ pub(crate) struct ParsedFlags {
     other_hooks: Vec<AnyEventHook>,
 }
 
-/// How the agent maintains its own entry in the member list.
+/// How the agent maintains its own entry in the member list, and checks the others.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MemberSettings {
     pub(crate) endpoint_checks: Vec<EndpointCheck>,
     pub(crate) persists_tags: bool,
     pub(super) drain_time: Option<Duration>,
+    pub(crate) probe_interval: Option<Duration>,
 }
 
 /// What the agent does for its Auto Scaling group.

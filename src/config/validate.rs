@@ -6,6 +6,7 @@ use chronik_core::node::{MAX_ENDPOINTS, MAX_TAGS, Role};
 
 use super::{
     address::HttpAddr,
+    enums::Profile,
     error::ConfigError,
     parsed_settings::{ConfigBuilder, ParsedFlags},
 };
@@ -19,6 +20,7 @@ pub(super) fn check(flags: &ParsedFlags) -> Result<(), ConfigError> {
     check_server(flags)?;
     check_replace_voters(flags)?;
     check_auto_replace(flags)?;
+    check_probe_interval(flags)?;
     check_encryption(flags)?;
     check_ports(flags)?;
     check_optional_ports(flags)?;
@@ -174,6 +176,20 @@ fn check_auto_replace(flags: &ParsedFlags) -> Result<(), ConfigError> {
         return conflict_error(
             "--auto-replace contradicts --replace-failed never: leave one of them out",
         );
+    }
+    Ok(())
+}
+
+/// Rejects `--probe-interval` with the `wan` profile, whose round trips need a longer one than the flag allows.
+fn check_probe_interval(flags: &ParsedFlags) -> Result<(), ConfigError> {
+    if let Some(interval) = flags.member.probe_interval
+        && flags.profile == Profile::Wan
+    {
+        return conflict_error(format!(
+            "--probe-interval {} is too short for --profile wan, which probes every 2s: \
+             leave out one of them",
+            humantime::format_duration(interval)
+        ));
     }
     Ok(())
 }

@@ -31,7 +31,7 @@ pub fn plan(config: &Config, advertised: &Result<Advertised, AdvertiseError>) ->
         ("http token", http_token(config)),
         ("state", config.state_dir.display().to_string()),
         ("encryption", encryption(config)),
-        ("profile", config.profile.word().to_owned()),
+        ("profile", describe_profile(config)),
         ("bootstrap", describe_bootstrap(config)),
         ("endpoints", join_or_none(config.endpoints.iter())),
         ("tags", join_or_none(tags)),
@@ -142,6 +142,17 @@ fn encryption(config: &Config) -> String {
             }
             Err(error) => error.to_string(),
         },
+    }
+}
+
+fn describe_profile(config: &Config) -> String {
+    let profile = config.profile.word();
+    match config.flags.member.probe_interval {
+        Some(interval) => format!(
+            "{profile}, with a probe every {}",
+            humantime::format_duration(interval)
+        ),
+        None => profile.to_owned(),
     }
 }
 

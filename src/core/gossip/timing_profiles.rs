@@ -104,8 +104,10 @@ impl Timing {
     /// Returns how long a node must receive no messages at all before it considers itself cut off from the other
     /// members. It is eight probe periods: even at 50% packet loss, so long a silence happens by chance only once in a
     /// thousand.
+    ///
+    /// With a longer probe period than the profile's, it is as few as three, so that the quorum is not wrong for longer.
     pub(super) fn isolation_timeout(&self) -> Duration {
-        self.probe_period * 8
+        (self.suspicion * 3).clamp(self.probe_period * 3, self.probe_period * 8)
     }
 
     /// Returns the length of a process pause above which this node may have missed acks.

@@ -189,6 +189,10 @@ fn all_settings(public: api::Settings, config: &Config) -> AllSettings {
         no_periodic_comparison: flags.no_periodic_comparison,
         replace_voters: flags.replace_voters,
         member: MemberFlags {
+            probe_interval: flags
+                .member
+                .probe_interval
+                .map(|interval| humantime::format_duration(interval).to_string()),
             persist_tags: flags.member.persists_tags,
             endpoint_check: flags
                 .member
