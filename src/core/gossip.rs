@@ -106,7 +106,7 @@ impl Gossip {
     /// Fails if the encoded metadata exceeds the size limit.
     pub fn new(settings: Settings, now: Instant) -> Result<Self, MetadataTooLarge> {
         let (mut components, metadata) = settings.assemble(now);
-        components.write_metadata(metadata)?;
+        components.store_metadata(metadata)?;
         components.dispatch(now);
         components.finish_input(now);
         components.start_timers(now);

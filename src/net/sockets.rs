@@ -17,7 +17,7 @@ use crate::os::fd_limit;
 
 /// TCP maximum segment size: the minimum IPv6 MTU (1280) less 60 bytes of headers. Datagrams are limited for the same
 /// reason: a tunnel that silently drops larger packets would let members probe each other but never sync their state.
-pub(crate) const TCP_MSS: u32 = 1_220;
+const TCP_MSS: u32 = 1_220;
 /// Requested size of the UDP receive buffer; the kernel doubles it for bookkeeping. It holds 1,365 small datagrams. The
 /// default holds 277, which is only 3 ms of a flood of 100,000 per second, less than the scheduling delay on a busy
 /// CPU. A much larger buffer would delay probe responses during a flood.
@@ -92,9 +92,7 @@ pub async fn bind(addr: SocketAddr) -> Result<Sockets, BindError> {
     };
 
     let tcp = TcpListener::bind(addr).await.map_err(failed("TCP"))?;
-    SockRef::from(&tcp)
-        .set_tcp_mss(TCP_MSS)
-        .map_err(failed("TCP"))?;
+    set_tcp_options(&SockRef::from(&tcp)).map_err(failed("TCP"))?;
 
     let bound = tcp.local_addr().map_err(failed("TCP"))?;
     let datagrams = Datagrams::bind(bound).map_err(failed("UDP"))?;
@@ -103,6 +101,18 @@ pub async fn bind(addr: SocketAddr) -> Result<Sockets, BindError> {
         tcp,
         addr: bound,
     })
+}
+
+/// Prepares a socket for gossip. Accepted connections inherit the options of their listener.
+pub(super) fn set_tcp_options(socket: &SockRef<'_>) -> io::Result<()> {
+    socket.set_tcp_mss(TCP_MSS)?;
+    socket.set_tcp_nodelay(true)?;
+
+    // A frame is answered at once, so its acknowledgement can travel with the answer.
+    if let Err(error) = socket.set_tcp_quickack(false) {
+        tracing::trace!(%error, "cannot delay TCP acknowledgements");
+    }
+    Ok(())
 }
 
 /// A UDP socket registered for read readiness only. Tokio's own also watches for write readiness, which would wake the

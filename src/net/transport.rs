@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use crate::{
-    net::{send_errors::SendErrorLog, sockets::TCP_MSS},
+    net::{send_errors::SendErrorLog, sockets::set_tcp_options},
     os::{
         accept_loop::{AcceptFailures, EvictionQueue},
         fd_limit,
@@ -256,7 +256,7 @@ async fn answer(
         }
 
         let Ok(response) = answered.await else { return };
-        if let Err(error) = write_frame(&mut stream, &response.frame).await {
+        if let Err(error) = write_response(&mut stream, &response).await {
             return tracing::debug!(%from, %error, "answer not sent");
         }
         // Only a challenge or an identity is followed by another request.
@@ -329,7 +329,6 @@ pub(crate) async fn send_request(
             .map_err(|_| DialError::Unreached(dial.connect_within))?
             .inspect_err(|error| quotas.log_send_error(dial.to, error))
             .map_err(classify_error)?;
-        stream.set_nodelay(true).map_err(classify_error)?;
         exchange_frames(stream, &dial, &quotas).await
     };
 
@@ -379,7 +378,7 @@ async fn connect(to: SocketAddr, source: IpAddr) -> io::Result<TcpStream> {
     } else {
         TcpSocket::new_v6()?
     };
-    SockRef::from(&socket).set_tcp_mss(TCP_MSS)?;
+    set_tcp_options(&SockRef::from(&socket))?;
     // The kernel chooses the source if none is configured, or if it is of the other IP family.
     if !source.is_unspecified() && source.is_ipv4() == to.is_ipv4() {
         socket.bind(SocketAddr::new(source, 0))?;
@@ -405,6 +404,17 @@ fn classify_error(error: io::Error) -> DialError {
 
 fn failed(why: impl Into<String>) -> DialError {
     DialError::Failed(why.into())
+}
+
+async fn write_response(stream: &mut TcpStream, response: &TcpResponse) -> io::Result<()> {
+    if response.expects_follow_up {
+        return write_frame(stream, &response.frame).await;
+    }
+
+    // The last response waits for the shutdown, so that one packet carries both. Without the option, it takes two.
+    SockRef::from(&*stream).set_tcp_cork(true).ok();
+    write_frame(stream, &response.frame).await?;
+    stream.shutdown().await
 }
 
 async fn write_frame(stream: &mut TcpStream, frame: &[u8]) -> io::Result<()> {

@@ -726,16 +726,17 @@ impl GossipComponents {
     /// of an active one. A known member's restart and a change in a server's health are gossiped, because the quorum
     /// depends on them.
     pub(super) fn should_relay(&self, owner: &Peer, record: &Record) -> bool {
-        // Relaying is less redundant than gossip. It needs a large cluster, no sign of packet loss or mass failure, and
-        // a record that fits in a datagram.
-        let can_relay = self.swim.size() > MAX_UNRELAYED_SIZE
+        // Relaying is less redundant than gossip. It needs no sign of packet loss or mass failure, and a record that fits
+        // in a datagram. A small cluster uses it only for a new observer, on which no quorum depends.
+        let is_newcomer = !self.members.contains(&owner.id);
+        let is_new_observer = is_newcomer && record.metadata().role == Role::Observer;
+        let can_relay = (self.swim.size() > MAX_UNRELAYED_SIZE || is_new_observer)
             && self.detector.is_delivery_reliable()
             && record.bytes().len() <= MAX_RUMOUR;
         if !can_relay {
             return false;
         }
 
-        let is_newcomer = !self.members.contains(&owner.id);
         is_newcomer || self.is_minor_change(owner, record.metadata())
     }
 
@@ -839,6 +840,11 @@ impl GossipComponents {
         let before = self.own_metadata().clone();
         self.store_metadata(metadata.clone())?;
 
+        // The state exchange by which this node meets another carries the record, and its recipient passes that on.
+        if self.swim.is_alone() {
+            return Ok(());
+        }
+
         // The pacer returns a time if the change is minor and closely follows the last announcement.
         match self.anti_entropy.pacer().delay(&before, &metadata, now) {
             Some(due) => self.timers.schedule(due, TimerEvent::Announce),
@@ -855,7 +861,7 @@ impl GossipComponents {
     }
 
     /// Signs `metadata` as the next version of this node's record, and stores it.
-    fn store_metadata(&mut self, metadata: Metadata) -> Result<(), MetadataTooLarge> {
+    pub(super) fn store_metadata(&mut self, metadata: Metadata) -> Result<(), MetadataTooLarge> {
         let me = self.swim.me();
         let version = self
             .members

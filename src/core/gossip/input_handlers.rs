@@ -706,7 +706,11 @@ impl Gossip {
         let reply: Reply = cbor::read(&opened.payload).map_err(|error| error.to_string())?;
 
         match reply {
-            Reply::Same | Reply::Ack => Ok(()),
+            Reply::Ack => Ok(()),
+            Reply::Same => {
+                self.parts.anti_entropy.record_match(&self.parts.timing);
+                Ok(())
+            }
             Reply::Declined => Err(DECLINED_ERROR.to_owned()),
             // `end_dial` handles the requests that have these replies, so here they answer the wrong request.
             Reply::Keys(_) | Reply::Proof(_) => Err(WireError::Foreign.to_string()),
@@ -876,10 +880,8 @@ impl Gossip {
             None => {}
         }
 
-        // The new members hear of this node at once, and an early sync fetches what this state lacked.
-        if is_joining {
-            self.run_actions([Action::Gossip, Action::SyncSoon], now);
-        } else if is_selective && has_changed {
+        // An early sync fetches what this state lacked, and delivers a change that this node has made since its request.
+        if is_joining || (is_selective && has_changed) {
             self.run_actions([Action::SyncSoon], now);
         }
         Ok(())
@@ -897,10 +899,11 @@ impl Gossip {
         now: Instant,
     ) {
         // If each side lacks the same small number of entries, those are probably two versions of the same members'
-        // entries, whose changes are still being spread. A large cluster nearly always has some, so they do not bring
-        // the next sync forward.
+        // entries, whose changes are still being spread. One more is a join that is being relayed. A large cluster nearly
+        // always has some, so they do not bring the next sync forward.
+        let relayed_joins = usize::from(self.parts.detector.is_delivery_reliable());
         let are_changes_in_flight = self.parts.swim.size() > MAX_UNRELAYED_SIZE
-            && lacking.len() == wanted.len()
+            && lacking.len().abs_diff(wanted.len()) <= relayed_joins
             && wanted.len() <= MAX_RELAYED_PER_MERGE;
         // Nor does a difference that may lie in the departed members alone, unless the reply brings news.
         let members = &self.parts.members;

@@ -206,7 +206,7 @@ fn members_with_egress_loss_stay_marked_degraded() {
 fn degraded_flag_is_prompt_and_stable_in_the_mean() {
     for (count, seeds, max_after, max_lapses) in [
         (3, 8, 4.5, 0.5),
-        (10, 8, 7.0, 0.5),
+        (10, 40, 7.0, 0.5),
         (32, 8, 9.0, 0.5),
         (64, 4, 11.0, 0.5),
     ] {

@@ -532,7 +532,7 @@ impl GossipComponents {
                 continue;
             };
             // Relaying sends a record to a few chosen members instead of gossiping it. `should_relay` allows that only
-            // in a large cluster without signs of loss, and only for a new member or a minor change.
+            // without signs of loss, and only for a new member or a minor change.
             if owner.status == SwimStatus::Alive && self.should_relay(&owner.peer, record) {
                 relayed.push(owner);
             }
@@ -620,11 +620,22 @@ impl GossipComponents {
         // The sender's new record is gossiped unless it is relayed. If the rumour queue is full, it is left to syncs.
         let is_sender_relayed = relayed.iter().any(|member| member.peer == sender);
         out.extend(relayed.into_iter().map(Action::Relay));
-        if has_sender_record && !is_sender_relayed && spare_rumour_capacity(self.swim.backlog()) > 0
-        {
-            out.push(Action::BroadcastMetadata(sender));
+        let sender_entry = MemberState::alive(sender);
+        match dissemination {
+            Dissemination::Gossiped => {
+                let has_room = spare_rumour_capacity(self.swim.backlog()) > 0;
+                if has_sender_record && !is_sender_relayed && has_room {
+                    out.push(Action::BroadcastMetadata(sender));
+                }
+                out.push(Action::AddMember(sender_entry));
+            }
+            // The members that this node is joining know the sender already.
+            Dissemination::LocalOnly => {
+                if self.members.has_room_for(&sender.id) {
+                    out.push(Action::Apply(vec![sender_entry], dissemination));
+                }
+            }
         }
-        out.push(Action::AddMember(MemberState::alive(sender)));
 
         let mut members = state.members;
         let own_entry = members.iter().copied().find(|member| member.peer.id == me);

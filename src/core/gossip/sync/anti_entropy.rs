@@ -39,6 +39,8 @@ const MIN_FETCH_DELAY: Duration = Duration::from_millis(250);
 /// Maximum delay between requests for missing metadata records, similar to the retry interval of a join whose seeds do
 /// not respond.
 const MAX_FETCH_DELAY: Duration = Duration::from_secs(2);
+/// Factor by which a sync without a difference lengthens the interval, in addition to the doubling.
+const MATCH_BACKOFF: u32 = 8;
 
 /// The schedule of anti-entropy syncs and of requests for missing metadata records.
 #[derive(Debug)]
@@ -163,6 +165,12 @@ impl AntiEntropy {
             after,
             schedule_id: self.schedule_id,
         }
+    }
+
+    /// Lengthens the interval after a sync that has found no difference. The sync that is already scheduled stays, in case
+    /// both nodes lack the same entry.
+    pub(crate) fn record_match(&mut self, timing: &Timing) {
+        self.interval = (self.interval * MATCH_BACKOFF).min(timing.compare_period);
     }
 
     /// Restarts the schedule with short intervals and returns its first sync. Used after joining or after a difference

@@ -1,7 +1,7 @@
 //! Spreads members' records through a large cluster at a quarter of the cost of a rumour.
 //!
 //! A rumour goes to random members, so each node must send it at least 12 times for all to get it. A relayed record goes
-//! to the node's two neighbours in id order, which reaches everyone even if one of them is down, and to one or two random
+//! to the node's two neighbours in id order, which reaches everyone even if one of them is down, and to up to two random
 //! members, which makes it fast. Recipients of any release read it as a rumour.
 
 use std::{collections::VecDeque, time::Instant};
@@ -22,7 +22,7 @@ use crate::{
     wire::MAX_PAYLOAD,
 };
 
-/// The largest cluster in which all records are rumours, whose redundancy costs little there.
+/// The largest cluster in which all records but a new observer's are rumours, whose redundancy costs little there.
 pub(crate) const MAX_UNRELAYED_SIZE: usize = 10;
 /// Maximum number of new members in one member list that are relayed. More indicate a mass join, which syncs spread.
 pub(crate) const MAX_RELAYED_PER_MERGE: usize = 5;
@@ -53,6 +53,20 @@ struct WaitingRecord {
     is_newcomer: bool,
     /// The last members that sent this node the record, and so do not need it. Unused places hold the owner's id.
     senders: [NodeId; 3],
+}
+
+impl WaitingRecord {
+    /// Returns true if the record starts at this node, or has come from just one of the `neighbours`. From any other
+    /// member, it already goes on in two directions. If it has come twice, most members have it.
+    fn needs_random_recipient(&self, neighbours: &[Peer]) -> bool {
+        let senders = Vec::from_iter(self.senders.iter().filter(|id| **id != self.owner));
+
+        match senders[..] {
+            [] => true,
+            [sender] => neighbours.iter().any(|peer| peer.id == *sender),
+            _ => false,
+        }
+    }
 }
 
 impl RecordRelay {
@@ -140,8 +154,8 @@ impl RecordRelay {
         self.next_round = Some(next_round);
         out.push(Action::ScheduleAt(next_round, TimerEvent::Relay));
 
-        let owners: Vec<_> = batch.iter().map(|(record, _)| record.owner).collect();
-        for to in recipients(&owners, newcomers, context, rng) {
+        let records: Vec<_> = batch.iter().map(|(record, _)| record).collect();
+        for to in recipients(&records, newcomers, context, rng) {
             let mut message = SwimMessage::header();
             for (record, item) in &batch {
                 let has_record = record.owner == to.id || record.senders.contains(&to.id);
@@ -187,9 +201,9 @@ impl RecordRelay {
 }
 
 /// Returns the neighbours and the random recipients. If a neighbour is suspect, runs an earlier release or is one of
-/// the `owners` of the records, it may not relay every record, so the next one is included.
+/// the owners of the `records`, it may not relay every record, so the next one is included.
 fn recipients(
-    owners: &[NodeId],
+    records: &[&WaitingRecord],
     newcomers: usize,
     context: &GossipContext<'_>,
     rng: &mut StdRng,
@@ -205,14 +219,21 @@ fn recipients(
     ring.rotate_left(successor);
 
     // From each end, take the members up to and including the first that will pass the records on.
+    let owners: Vec<_> = records.iter().map(|record| record.owner).collect();
     let mut chosen = Vec::new();
     for _direction in 0..2 {
         let first_relay = ring
             .iter()
-            .position(|peer| will_relay(peer, owners, context));
+            .position(|peer| will_relay(peer, &owners, context));
         let count = first_relay.map_or(ring.len(), |index| index + 1);
         chosen.extend(ring.drain(..count.min(MAX_PER_DIRECTION)));
         ring.reverse();
+    }
+
+    if let [record] = records
+        && !record.needs_random_recipient(&chosen)
+    {
+        return chosen;
     }
 
     let random_count = newcomers.clamp(1, MAX_RANDOM_RECIPIENTS);
