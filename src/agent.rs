@@ -26,6 +26,7 @@ mod reload;
 mod seed_listings;
 mod seed_polling;
 mod snapshot_diff;
+mod snapshot_schedule;
 mod succession_store;
 mod timerfd;
 mod user_events;

@@ -295,22 +295,26 @@ impl EventLoop {
             }
 
             let now = now();
-            let stopwatch = CpuStopwatch::start();
+            let mut stopwatch = CpuStopwatch::start();
             self.handle_input_and_timers(wake, &mut intake, now);
-            let input_time = stopwatch.elapsed();
+            let input_time = now.elapsed();
 
-            self.persist(now).await;
+            self.start_writes(now);
+            if self.machine.awaits_save() {
+                // After the wait for the disk, this task may run on another thread, which has another CPU clock.
+                self.cpu_limiter.record_iteration(stopwatch.elapsed());
+                self.wait_for_epoch(now).await;
+                stopwatch = CpuStopwatch::start();
+            }
 
             // An iteration that is already long starts only one TCP request.
-            let stopwatch = CpuStopwatch::start();
             let dial_time = if input_time > INPUT_TIME_PER_ITERATION * 2 {
                 Duration::ZERO
             } else {
                 DIAL_TIME_PER_ITERATION
             };
             self.flush_output(dial_time, now);
-            self.cpu_limiter
-                .record_iteration(input_time + stopwatch.elapsed());
+            self.cpu_limiter.record_iteration(stopwatch.elapsed());
         }
 
         // The leave has been announced or has timed out. Pending writes end before the clients that asked for it get
@@ -548,7 +552,6 @@ impl EventLoop {
                 .provider_updates
                 .record_rescan(after_rescan - before_rescan, now + after_rescan);
         }
-        self.publisher.refresh(now);
     }
 
     fn handle_server_report(&mut self, report: ServerReport, now: Instant) {
@@ -617,7 +620,6 @@ impl EventLoop {
         self.machine
             .set_seed_listings(self.publisher.seed_listings(), now);
         self.machine.set_seeds(self.publisher.seeds(), now);
-        self.publisher.refresh(now);
     }
 
     /// Passes received datagrams to the state machine, until the socket is empty or `time_limit` has passed since
@@ -736,13 +738,14 @@ impl EventLoop {
     }
 
     /// Starts writing any changed persistent state to disk.
-    ///
-    /// It waits for the write only if the node's epoch (start counter) has changed, because that must be on disk before
-    /// anything is sent. Otherwise a slow disk does not block gossip: the bootstrap protocol itself holds back the
-    /// messages that depend on unsaved state.
-    async fn persist(&mut self, now: Instant) {
+    fn start_writes(&mut self, now: Instant) {
         self.inputs.succession_store.start_write(&self.machine, now);
+        self.persister.start_next_write(&mut self.machine, now);
+    }
 
+    /// Waits for the write of the node's changed epoch (start counter), which must be on disk before anything is sent.
+    /// No other write blocks gossip: the bootstrap protocol itself holds back the messages that depend on unsaved state.
+    async fn wait_for_epoch(&mut self, now: Instant) {
         loop {
             let is_writing = self.persister.start_next_write(&mut self.machine, now);
             if !is_writing || !self.machine.awaits_save() {
@@ -766,6 +769,11 @@ impl EventLoop {
     }
 
     fn flush_replies(&mut self) {
+        // The outcome compares the whole state with the stored one, which most iterations can skip.
+        if !self.replies.needs_flush() {
+            return;
+        }
+
         self.replies
             .flush(self.persister.outcome(&self.machine).as_ref());
     }
@@ -794,6 +802,11 @@ impl EventLoop {
         if !is_leaving {
             self.publisher.apply_results(&mut self.machine, now);
         }
+        let needs_snapshot = self.publisher.begin_refresh(&self.machine, now);
+        if !needs_snapshot {
+            return;
+        }
+
         // This updates the members' last contact and round-trip times, which change without a new membership index.
         self.machine.refresh_contact();
 

@@ -115,6 +115,10 @@ impl PendingReplies {
             }
         }
     }
+
+    pub(super) fn needs_flush(&self) -> bool {
+        !self.deferred.is_empty() || !self.durable.is_empty()
+    }
 }
 
 fn send<T>(reply: oneshot::Sender<T>, answer: T) {

@@ -20,6 +20,7 @@ use super::{
     event_hooks::dispatch::Dispatcher,
     seed_listings::SeedListingTracker,
     snapshot_diff::SnapshotDiffer,
+    snapshot_schedule::SnapshotSchedule,
     view_tracker::{PROBE_INTERVAL, ViewTracker},
     wait_reason_log::ReasonLog,
 };
@@ -38,7 +39,7 @@ use crate::{
     },
 };
 
-/// Interval at which the agent's state is published even if nothing has changed, to keep `last_heard` current.
+/// Interval at which the other tasks' results are collected, and a snapshot is taken unless the fleet is large and at rest.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Time by which the periodic publication of the agent's state may be delayed, so that it can share a wake-up with
 /// other work such as a probe.
@@ -67,6 +68,7 @@ pub(super) struct Publisher {
     reasons: ReasonLog,
     pub(super) handlers: Dispatcher,
     refresh_at: Instant,
+    schedule: SnapshotSchedule,
 }
 
 impl Publisher {
@@ -110,6 +112,7 @@ impl Publisher {
             reasons: ReasonLog::default(),
             handlers: Dispatcher::default(),
             refresh_at: now,
+            schedule: SnapshotSchedule::new(now),
         };
         (publisher, receiver)
     }
@@ -122,6 +125,7 @@ impl Publisher {
     /// Forces the agent's state to be published in this loop iteration.
     pub(super) fn refresh(&mut self, now: Instant) {
         self.refresh_at = now;
+        self.schedule.record_activity(now);
     }
 
     /// Passes the other tasks' latest results to the state machine: the gossip tags for a detach and for the endpoint
@@ -285,11 +289,34 @@ impl Publisher {
 
     /// Returns true if the agent's state has changed since it was last published, or a periodic refresh is due.
     pub(super) fn is_due(&self, machine: &Machine, now: Instant) -> bool {
+        now >= self.refresh_at || self.is_outdated(machine) || self.has_discovery_news()
+    }
+
+    /// Schedules the next refresh, and returns true if this one needs a snapshot.
+    pub(super) fn begin_refresh(&mut self, machine: &Machine, now: Instant) -> bool {
+        self.refresh_at = now + REFRESH_INTERVAL;
+
+        // The operator's rules, and the rule that completes the view, tell the time by the snapshots.
+        let has_server = self.server.is_some() || machine.founding().server.is_some();
+        if has_server || !self.view.current().is_complete() || self.is_outdated(machine) {
+            self.schedule.record_activity(now);
+        }
+
+        let taken = self.snapshots.borrow().taken;
+        let members = machine.membership().members.len();
+        self.has_discovery_news() || self.schedule.is_due(taken, members, now)
+    }
+
+    /// A provider's poll gets a snapshot, but does not end the fleet's rest.
+    fn has_discovery_news(&self) -> bool {
+        self.snapshots.borrow().discovery.index != self.discovery.index
+    }
+
+    fn is_outdated(&self, machine: &Machine) -> bool {
         let last = self.snapshots.borrow();
         last.membership.index != machine.membership().index + self.completeness_changes
             || last.founding.index != machine.founding().index
             || last.quorum.index != machine.quorum().index
-            || now >= self.refresh_at
     }
 
     /// Publishes the agent's state and logs what has changed since the last time. `leave_by` is the leave deadline, if
@@ -302,8 +329,6 @@ impl Publisher {
         leave_by: Option<Instant>,
         now: Instant,
     ) {
-        self.refresh_at = now + REFRESH_INTERVAL;
-
         quotas.extend(dial_usage(machine.gossip().dial_use()));
         let last = self.snapshots.borrow().clone();
         let server = self.server.clone();
@@ -361,6 +386,9 @@ impl Publisher {
 
         // A reader that waits for a change is not woken for a refresh.
         let wakes_readers = has_new_view || has_assessment_changed || has_changed(&last, &next);
+        if has_new_view || has_assessment_changed {
+            self.schedule.record_activity(now);
+        }
         self.snapshots.send_if_modified(|current| {
             *current = next;
             wakes_readers

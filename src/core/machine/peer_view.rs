@@ -183,14 +183,16 @@ impl PeerViewBuilder<'_> {
             .any(|other| other.status.is_active() || other.epoch > member.epoch)
     }
 
-    /// Returns true if `bootstrap`'s view of the peers is out of date: a member's state (heard directly, known
+    /// Returns true if `bootstrap`'s view of the peers is out of date: a server's state (heard directly, known
     /// second-hand, or gone) or the set of unresponsive seeds has changed. Both can change with time alone, without any
     /// membership event.
     pub(super) fn has_aged(&self, bootstrap: &Bootstrap, now: Instant) -> bool {
         let view = bootstrap.peer_view();
         let me = self.gossip.me().id;
 
-        for member in self.membership.members.values() {
+        // Only a ballot needs direct contact, and only with servers.
+        let members = self.membership.members.values();
+        for member in members.filter(|member| member.role == Role::Server) {
             let contact_in_view = view.nodes.get(&member.id).map(|node| node.contact);
             if member.id != me && contact_in_view != Some(self.contact(member, now)) {
                 return true;
