@@ -26,7 +26,7 @@ from wan import WanBench
 ADAPTERS = {adapter.name: adapter for adapter in (ChronikAdapter, EquippedAdapter, SerfAdapter)}
 ALL = ["start", "join", "crash", "crash_host", "crash_server", "leave", "steady", "api", "partition", "pause", "loss",
        "busy", "wan_bootstrap", "wan_crash", "wan_crash_host", "wan_baseline", "wan_baseline_host", "wan_partition",
-       "wan_soak", "server_list", "fleet_join", "fleet_growth", "fleet_loss"]
+       "wan_soak", "server_list", "fleet_join", "fleet_growth", "fleet_loss", "fleet_replacements"]
 UNSUPPORTED = {"production": [], "serf": ["crash_server", "server_list"],
                "bare": ["crash_server", "server_list", *(x for x in ALL if x.startswith("wan_"))]}
 
@@ -40,6 +40,8 @@ def options():
                                 formatter_class=argparse.RawDescriptionHelpFormatter)
     p.add_argument("--agent", required=True, choices=sorted(ADAPTERS))
     p.add_argument("--bin", help="the agent's program; from the PATH otherwise")
+    p.add_argument("--label", help="the agent's name in the results; that of --agent otherwise")
+    p.add_argument("--probe-interval", help="passed to chronik-agent")
     p.add_argument("--baseline", help="another build, whose idle traffic server_list measures first")
     p.add_argument("--scenarios", type=lambda s: s.split(","), help=",".join(ALL))
     p.add_argument("--sizes", type=ints, default=[60], help="members, for join")

@@ -147,6 +147,8 @@ class ChronikAdapter(Adapter):
         a = [self.bin, "--node-name", node, "--bind", f"{ip}:{Net.PORT}", "--http",
              f"127.0.0.1:{self.api_port}", "--state-dir", data,
              "--log-level", "info,chronik_agent::members=debug"]
+        if self.opt.probe_interval:
+            a += ["--probe-interval", self.opt.probe_interval]
         return a + (["--join", ",".join(f"{s}:{Net.PORT}" for s in seeds)] if seeds else [])
 
     def client(self, sock):

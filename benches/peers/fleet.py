@@ -1,7 +1,8 @@
-"""The fleet_* scenarios: discovery alone, while a fleet grows and when most of it is lost."""
+"""The fleet_* scenarios: discovery alone, while a fleet grows, is replaced, or loses most of its hosts."""
 
 import statistics
 import time
+from collections.abc import Sequence
 
 from agents import UP, EquippedAdapter
 from cluster import Cluster
@@ -10,8 +11,15 @@ from scenarios import Bench
 
 now = time.monotonic
 SEEDS = range(3)
-# The members, and how many start per second. Two cores cannot start 200 of either agent faster.
-GROWTH = ((50, 10), (200, 2))
+STARTS_PER_S = 10
+SMALL_SIZE = 50
+SMALL_RUNS = 5
+LARGE_SIZE = 200
+# Two cores cannot start 200 of either agent faster.
+LARGE_STARTS_PER_S = 2
+REPLACED_SIZE = 20
+REPLACEMENTS = 300
+REPLACEMENTS_PER_S = 2
 IDLE_S = 30
 LOSS_SIZE = 60
 LOSS_CAP_S = 30
@@ -41,29 +49,55 @@ class FleetBench:
 
     def fleet_growth(self) -> None:
         """Measures the costs per member until one second after the last start, and then at rest."""
-        for size, rate in GROWTH:
-            noise = self.bench.noise()
-            with Cluster(self.adapter, size) as cluster:
-                grow(cluster, rate)
-                time.sleep(1)
-                joined = costs(cluster)
+        self._grow_small_fleet()
+        self._grow_large_fleet()
+
+    def _grow_small_fleet(self) -> None:
+        noise = self.bench.noise()
+        hosts = range(SMALL_SIZE)
+
+        runs = []
+        for _ in range(SMALL_RUNS):
+            with Cluster(self.adapter, SMALL_SIZE) as cluster:
+                runs.append(growth_costs(cluster, hosts, STARTS_PER_S))
                 cluster.converge()
-                time.sleep(IDLE_S)
-                before, began = costs(cluster), now()
-                time.sleep(IDLE_S)
-                sent, cpu = ((new - old) / (now() - began) for old, new in zip(before, costs(cluster), strict=True))
-                self.bench.emit(
-                    "fleet_growth",
-                    size,
-                    noise,
-                    starts_per_s=rate,
-                    join_bytes=round(joined[0]),
-                    join_cpu_s=rnd(joined[1]),
-                    idle_Bps=round(sent),
-                    idle_cpu_s_per_min=rnd(cpu * 60),
-                    private_dirty_kB=statistics.median(cluster.mem(host)[2] for host in range(size)),
-                    false_failed=len(cluster.log_events([0] * size)[0]),
-                )
+
+        self.bench.emit("fleet_growth", SMALL_SIZE, noise, starts_per_s=STARTS_PER_S, reps=runs)
+
+    def _grow_large_fleet(self) -> None:
+        noise = self.bench.noise()
+        hosts = range(LARGE_SIZE)
+
+        with Cluster(self.adapter, LARGE_SIZE) as cluster:
+            figures = growth_costs(cluster, hosts, LARGE_STARTS_PER_S)
+            cluster.converge()
+            figures |= idle_costs(cluster, hosts)
+            figures["false_failed"] = len(cluster.log_events([0] * LARGE_SIZE)[0])
+
+        self.bench.emit("fleet_growth", LARGE_SIZE, noise, starts_per_s=LARGE_STARTS_PER_S, **figures)
+
+    def fleet_replacements(self) -> None:
+        """Measures the costs at rest before and after many members have left for successors at new addresses."""
+        noise = self.bench.noise()
+        hosts = list(range(REPLACED_SIZE))
+
+        with Cluster(self.adapter, REPLACED_SIZE + REPLACEMENTS) as cluster:
+            grow(cluster, hosts, STARTS_PER_S)
+            before = idle_costs(cluster, hosts)
+
+            for successor in range(REPLACED_SIZE, cluster.n):
+                oldest = hosts.pop(len(SEEDS))
+                self.adapter.leave(cluster, oldest)
+                grow(cluster, [successor], REPLACEMENTS_PER_S)
+                hosts.append(successor)
+
+            after = idle_costs(cluster, hosts)
+            listed = active(cluster, SEEDS[0])
+            if listed != {cluster.names[host] for host in hosts}:
+                message = f"after the replacements, the first seed lists {sorted(listed)}"
+                raise RuntimeError(message)
+
+        self.bench.emit("fleet_replacements", REPLACED_SIZE, noise, before=before, after=after)
 
     def fleet_loss(self) -> None:
         """Measures the time until the seeds list only each other, after all other members crash or fall silent."""
@@ -74,7 +108,7 @@ class FleetBench:
     def _lose(self, *, is_silent: bool) -> float | None:
         lost = range(len(SEEDS), LOSS_SIZE)
         with Cluster(self.adapter, LOSS_SIZE) as cluster:
-            grow(cluster, 10)
+            grow(cluster, range(LOSS_SIZE), STARTS_PER_S)
             cluster.converge()
             time.sleep(self.bench.opt.settle_short)
             began = now()
@@ -89,16 +123,42 @@ class FleetBench:
         return None
 
 
-def grow(cluster: Cluster, rate: float) -> None:
-    for host in range(cluster.n):
+def grow(cluster: Cluster, hosts: Sequence[int], rate: float) -> None:
+    for host in hosts:
         started = cluster.start(host, [cluster.net.ip(seed) for seed in SEEDS if seed != host])
         time.sleep(max(0, started + 1 / rate - now()))
 
 
-def costs(cluster: Cluster) -> tuple[float, float]:
+def growth_costs(cluster: Cluster, hosts: Sequence[int], rate: float) -> dict[str, float]:
+    grow(cluster, hosts, rate)
+    time.sleep(1)
+
+    sent, cpu = costs(cluster, hosts)
+    return {"join_bytes": round(sent), "join_cpu_s": rnd(cpu)}
+
+
+def idle_costs(cluster: Cluster, hosts: Sequence[int]) -> dict[str, float]:
+    """Lets the members settle, and then measures them at rest."""
+    time.sleep(IDLE_S)
+    sent_before, cpu_before = costs(cluster, hosts)
+    began = now()
+
+    time.sleep(IDLE_S)
+    sent, cpu = costs(cluster, hosts)
+    seconds = now() - began
+
+    return {
+        "idle_Bps": round((sent - sent_before) / seconds),
+        "idle_cpu_s_per_min": rnd((cpu - cpu_before) / seconds * 60, 4),
+        "private_dirty_kB": statistics.median(cluster.mem(host)[2] for host in hosts),
+    }
+
+
+def costs(cluster: Cluster, hosts: Sequence[int]) -> tuple[float, float]:
     """Returns the bytes that the average member has sent, and its seconds of CPU time."""
-    sent = statistics.fmean(counters[0] for counters in cluster.net.counters())
-    return sent, statistics.fmean(cluster.cpu(host)[1] for host in range(cluster.n))
+    counters = cluster.net.counters()
+    sent = statistics.fmean(counters[host][0] for host in hosts)
+    return sent, statistics.fmean(cluster.cpu(host)[1] for host in hosts)
 
 
 def active(cluster: Cluster, host: int) -> set[str]:

@@ -35,11 +35,11 @@ class Net:
 
     @staticmethod
     def ip(i):
-        return f"10.77.0.{10 + i}"
+        return f"10.77.{i // 240}.{10 + i % 240}"
 
     @staticmethod
     def mac(i):
-        return f"02:77:00:00:00:{10 + i:02x}"
+        return f"02:77:00:00:{i // 240:02x}:{10 + i % 240:02x}"
 
     def _keep_ns(self):
         """Turns IPv6 off in the current namespace, and returns a descriptor that keeps it alive."""

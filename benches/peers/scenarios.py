@@ -29,7 +29,7 @@ class Bench:
     def __init__(self, opt, adapter):
         self.opt = opt
         self.ad = adapter
-        self.base = {"suite": "peers", "agent": self.ad.name, "version": self.ad.version()}
+        self.base = {"suite": "peers", "agent": opt.label or self.ad.name, "version": self.ad.version()}
         self.machine = machine()
 
     def emit(self, scenario, n, noise, **kw):

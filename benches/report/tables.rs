@@ -7,8 +7,9 @@ use super::{
     samples::{Sample, Summary, format_number},
 };
 
+const PRODUCTION: &str = "production";
 /// The agents that are compared, as `benches/peers` names them.
-const AGENTS: [&str; 2] = ["production", "serf"];
+const AGENTS: [&str; 2] = [PRODUCTION, "serf"];
 
 /// Lists the machines, each with the short name that the figures give.
 pub(super) fn machines(rows: &[Row]) -> String {
@@ -47,12 +48,12 @@ fn machine_names<'a>(runs: impl Iterator<Item = &'a Row>) -> String {
 /// Compares the production configuration with Serf.
 pub(super) fn comparison(rows: &[Row]) -> String {
     let metrics = [
-        ("Join (s)", "join", 60, "/all_s", 1.0),
+        ("Join (s)", "join", 60, "/from_first_s", 1.0),
         (
             "Join with a key and a bootstrap, but without etcd (s)",
             "fleet_join",
             60,
-            "/all_s",
+            "/from_first_s",
             1.0,
         ),
         ("Process crash (s)", "crash", 60, "/all_s", 1.0),
@@ -110,7 +111,7 @@ pub(super) fn comparison(rows: &[Row]) -> String {
         ("Startup (ms)", "start", 1, "/ms/median", 1.0),
         ("Binary size (MB)", "start", 1, "/binary_bytes", 1e6),
     ];
-    compare(rows, "Median / worst", &metrics)
+    compare(rows, PRODUCTION, &metrics)
 }
 
 /// Compares the growth of a fleet, and the loss of most of it, with Serf's.
@@ -174,15 +175,75 @@ pub(super) fn fleets(rows: &[Row]) -> String {
             1024.0,
         ),
     ];
-    compare(rows, "One run", &metrics)
+    compare(rows, PRODUCTION, &metrics)
+}
+
+/// Compares `--probe-interval 1s` with Serf.
+pub(super) fn slow_probes(rows: &[Row]) -> String {
+    let metrics = [
+        (
+            "Idle traffic sent (bytes/s)",
+            "steady",
+            60,
+            "/out_Bps/median",
+            1.0,
+        ),
+        ("Process crash (s)", "crash", 60, "/all_s", 1.0),
+        ("Unresponsive host (s)", "crash_host", 60, "/all_s", 1.0),
+    ];
+    compare(rows, "slow-probes", &metrics)
+}
+
+/// Compares the build of `cargo install` with Serf.
+pub(super) fn installed_build(rows: &[Row]) -> String {
+    let metrics = [
+        (
+            "200 idle: CPU (s/min)",
+            "fleet_growth",
+            200,
+            "/idle_cpu_s_per_min",
+            1.0,
+        ),
+        (
+            "200 idle: private memory (MiB)",
+            "fleet_growth",
+            200,
+            "/private_dirty_kB",
+            1024.0,
+        ),
+    ];
+    compare(rows, "installed", &metrics)
+}
+
+/// Compares the costs before and after many replacements with Serf's.
+pub(super) fn replacements(rows: &[Row]) -> String {
+    let metrics = [
+        ("Traffic before (bytes/s)", "/before/idle_Bps", 1.0),
+        ("Traffic after (bytes/s)", "/after/idle_Bps", 1.0),
+        ("CPU before (s/min)", "/before/idle_cpu_s_per_min", 1.0),
+        ("CPU after (s/min)", "/after/idle_cpu_s_per_min", 1.0),
+        (
+            "Private memory before (MiB)",
+            "/before/private_dirty_kB",
+            1024.0,
+        ),
+        (
+            "Private memory after (MiB)",
+            "/after/private_dirty_kB",
+            1024.0,
+        ),
+    ];
+    let metrics = metrics
+        .map(|(label, pointer, divisor)| (label, "fleet_replacements", 20, pointer, divisor));
+    compare(rows, PRODUCTION, &metrics)
 }
 
 /// A metric has a label, a scenario, a cluster size, a JSON pointer, and the divisor that converts to the label's unit.
-fn compare(rows: &[Row], heading: &str, metrics: &[(&str, &str, u64, &str, f64)]) -> String {
+fn compare(rows: &[Row], our_agent: &str, metrics: &[(&str, &str, u64, &str, f64)]) -> String {
     let lines = metrics
         .iter()
         .map(|&(label, scenario, size, pointer, divisor)| {
-            let [ours, serf] = AGENTS.map(|agent| {
+            let [ours, serf] = [our_agent, "serf"].map(|agent| {
                 let runs = peers(rows, scenario, agent).filter(|row| row.members() == size);
                 let samples = runs.flat_map(|row| row.samples(pointer));
                 Summary::of(samples.map(|sample| Sample {
@@ -202,10 +263,10 @@ fn compare(rows: &[Row], heading: &str, metrics: &[(&str, &str, u64, &str, f64)]
         });
     table(
         &[
-            heading,
-            "Production",
+            "Median / worst",
+            "chronik-agent",
             "Serf",
-            "Serf ÷ production",
+            "Serf ÷ chronik-agent",
             "Machine",
         ],
         lines,
@@ -217,7 +278,7 @@ pub(super) fn bare_join(rows: &[Row]) -> String {
     let [production, bare] = ["production", "bare"].map(|agent| {
         summarise(
             peers(rows, "join", agent).filter(|row| row.members() == 60),
-            "/all_s",
+            "/from_first_s",
         )
     });
     format!(
