@@ -21,7 +21,7 @@ services:
     build:
       context: .
       args:
-        CARGO_FLAGS: --no-default-features
+        CARGO_FLAGS: --no-default-features --config deploy/build/trial.toml
     hostname: agent-1
     volumes: ["agent-1:/var/lib/chronik-agent"]
   agent-2:
