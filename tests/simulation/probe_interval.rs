@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use chronik_core::{gossip::Timing, membership::MemberStatus::Failed};
+use chronik_core::{
+    gossip::Timing,
+    membership::{MemberStatus::Failed, ReservedTag},
+};
 
 use crate::{
     sim::{HostIndex, Simulation},
@@ -24,7 +27,15 @@ struct Fleet {
 impl Fleet {
     fn all_mixes() -> Vec<Self> {
         let mut fleets = Vec::new();
-        for (members, slow_members) in [(3, 1), (3, 3), (20, 1), (20, 10), (20, 19), (20, 20)] {
+        for (members, slow_members) in [
+            (3, 1),
+            (3, 3),
+            (20, 0),
+            (20, 1),
+            (20, 10),
+            (20, 19),
+            (20, 20),
+        ] {
             for seed in 0..seed_count::scaled(10) {
                 fleets.push(Self {
                     members,
@@ -34,6 +45,15 @@ impl Fleet {
             }
         }
         fleets
+    }
+
+    /// Returns the length of an outage that is too short for the first voter to be declared failed.
+    fn unnoticed_outage(self) -> Duration {
+        if self.slow_members == self.members {
+            SECOND
+        } else {
+            SECOND / 2
+        }
     }
 
     fn start(self) -> (Simulation, Vec<HostIndex>) {
@@ -108,5 +128,26 @@ fn packet_loss_causes_no_failure_and_no_loss_of_quorum() {
 
         assert_eq!(quorum_lost_after, None, "{fleet:?}");
         assert_eq!(world.history.failures().next(), None, "{fleet:?}");
+    }
+}
+
+#[test]
+fn tag_that_is_set_in_a_short_outage_spreads_soon_after_it() {
+    for fleet in Fleet::all_mixes() {
+        let (mut world, hosts) = fleet.start();
+
+        world.cut(&[FIRST_VOTER], &hosts[1..]);
+        world.drive_machine(FIRST_VOTER, |machine, now| {
+            machine.set_tag(ReservedTag::Checks, Some("web=failing"), now);
+        });
+        world.run_for(fleet.unnoticed_outage());
+        world.heal();
+        world.run_for(4 * SECOND);
+
+        for host in hosts {
+            let voter = world.member(host, FIRST_VOTER).unwrap();
+            let checks = ReservedTag::Checks.of(&voter.tags);
+            assert_eq!(checks, Some("web=failing"), "host {host}, {fleet:?}");
+        }
     }
 }

@@ -845,6 +845,12 @@ impl GossipComponents {
             return Ok(());
         }
 
+        // An outage that no probe notices can swallow every copy of a rumour, such as that of a drain. A sync outlasts it,
+        // because TCP retransmits.
+        if metadata.tags != before.tags {
+            self.actions.push_front([Action::SyncSoon]);
+        }
+
         // The pacer returns a time if the change is minor and closely follows the last announcement.
         match self.anti_entropy.pacer().delay(&before, &metadata, now) {
             Some(due) => self.timers.schedule(due, TimerEvent::Announce),
