@@ -43,7 +43,7 @@ fn repeated_drain_is_confirmed_although_it_changes_nothing() {
     for attempt in 1..=4 {
         let response = web.post("/v1/drain", r#"{"draining":true}"#);
 
-        assert_eq!(response.status, 200, "attempt {attempt}");
+        assert_eq!(response.status(), 200, "attempt {attempt}");
     }
 }
 
