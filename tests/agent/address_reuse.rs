@@ -32,12 +32,10 @@ fn await_dials(agent: &AgentProcess) {
 }
 
 /// Returns two members and their addresses. The second has no seeds, and has saved its peer cache.
-fn pair() -> (AgentProcess, AgentProcess, Vec<String>) {
+fn start_a_and_seedless_b() -> (AgentProcess, AgentProcess, Vec<String>) {
     let (addrs, _) = addrs(2);
-    let (a, b) = (
-        start("a", &addrs[0], &["--join", &addrs[1]]),
-        start("b", &addrs[1], &[]),
-    );
+    let a = start("a", &addrs[0], &["--join", &addrs[1]]);
+    let b = start("b", &addrs[1], &[]);
     poll_until(TIMEOUT, || {
         all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
     });
@@ -45,14 +43,18 @@ fn pair() -> (AgentProcess, AgentProcess, Vec<String>) {
     (a, b, addrs)
 }
 
+/// After a restart, `b` dials the cached address of `a`, and must join only if `a` is the one that answers.
 #[test]
 fn peer_cache_finds_the_remembered_member_and_no_other() {
-    let (mut a, mut b, addrs) = pair();
+    let (mut a, mut b, addrs) = start_a_and_seedless_b();
     a.kill();
     b.kill();
+
+    // An unrelated agent takes over the address of `a`.
     let unknown = start("unknown", &addrs[0], &[]);
     b.restart();
     await_dials(&unknown);
+
     assert_eq!(all_list_members([&b], &[("b", "alive")]), Ok(()));
     assert_eq!(
         all_list_members([&unknown], &[("unknown", "alive")]),
@@ -71,21 +73,26 @@ fn peer_cache_finds_the_remembered_member_and_no_other() {
         "local",
     ];
     let a = AgentProcess::launch(a.dir.clone(), &flags);
+
     poll_until(TIMEOUT, || {
         all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
     });
 }
 
+/// Earlier releases cached addresses without `peer-ids.json`, so any agent at a cached address is accepted.
 #[test]
 fn peer_cache_of_an_earlier_release_still_connects_agents_without_seeds() {
-    let (a, mut b, addrs) = pair();
+    let (a, mut b, addrs) = start_a_and_seedless_b();
     b.kill();
     drop(a);
     fs::remove_file(b.dir.0.join("state/peer-ids.json")).unwrap();
-    let c = start("c", &addrs[0], &[]);
+
+    // The newcomer takes over the address of `a`, which `b` has cached.
+    let newcomer = start("newcomer", &addrs[0], &[]);
     b.restart();
+
     poll_until(TIMEOUT, || {
-        all_list_members([&b, &c], &[("b", "alive"), ("c", "alive")])
+        all_list_members([&b, &newcomer], &[("b", "alive"), ("newcomer", "alive")])
     });
 }
 
@@ -93,27 +100,46 @@ fn peer_cache_of_an_earlier_release_still_connects_agents_without_seeds() {
 #[cfg(feature = "file")]
 #[test]
 fn provider_is_polled_again_before_a_seed_introduces_the_next_holder_of_its_address() {
-    let ((addrs, _), dir) = (addrs(2), crate::support::process::TestDir::new());
+    let (addrs, _) = addrs(2);
+    let dir = crate::support::process::TestDir::new();
     let path = dir.file("seeds", &addrs.join("\n"));
-    let a = start(
-        "a",
+    let watcher = start(
+        "watcher",
         &addrs[0],
         &["--retry-join", &format!("provider=file path={path}")],
     );
-    let b = start("b", &addrs[1], &[]);
+    let member = start("member", &addrs[1], &[]);
     poll_until(TIMEOUT, || {
-        all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
+        all_list_members(
+            [&watcher, &member],
+            &[("watcher", "alive"), ("member", "alive")],
+        )
     });
-    a.signal("STOP");
-    drop(b);
-    let c = start("c", &addrs[1], &[]);
-    fs::rename(dir.file("next", &addrs[0]), &path).unwrap();
-    a.signal("CONT");
-    await_dials(&c);
-    assert_eq!(all_list_members([&c], &[("c", "alive")]), Ok(()));
 
+    // While the watcher is paused, a stranger takes the member's address, and the file stops listing it.
+    watcher.signal("STOP");
+    drop(member);
+    let stranger = start("stranger", &addrs[1], &[]);
+    fs::rename(dir.file("next", &addrs[0]), &path).unwrap();
+    watcher.signal("CONT");
+
+    await_dials(&stranger);
+    assert_eq!(
+        all_list_members([&stranger], &[("stranger", "alive")]),
+        Ok(())
+    );
+
+    // Once the file lists the address again, the stranger is a legitimate seed.
     fs::rename(dir.file("next", &addrs.join("\n")), &path).unwrap();
+
     poll_until(TIMEOUT, || {
-        all_list_members([&a], &[("a", "alive"), ("b", "failed"), ("c", "alive")])
+        all_list_members(
+            [&watcher],
+            &[
+                ("watcher", "alive"),
+                ("member", "failed"),
+                ("stranger", "alive"),
+            ],
+        )
     });
 }

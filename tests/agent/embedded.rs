@@ -49,13 +49,17 @@ async fn embedded_server_awaits_decision_as_rust_value() {
         .await
         .unwrap();
     let handle = agent.handle();
+
+    // There is no decision until the agent runs.
     assert!(matches!(
         handle.snapshot().founding.decision,
         Decision::Wait { .. }
     ));
+
     let mut tasks = JoinSet::new();
     tasks.spawn(agent.run(std::future::pending()));
     let decision = timeout(TIMEOUT, handle.decision()).await.unwrap();
+
     let Ok(Decision::Bootstrap(group)) = decision else {
         panic!("{decision:?}")
     };
@@ -64,10 +68,8 @@ async fn embedded_server_awaits_decision_as_rust_value() {
         .iter()
         .map(|founder| founder.name.as_str())
         .collect();
-    assert_eq!(
-        (founders.as_slice(), group.me.ordinal),
-        (&["only"][..], Some(1))
-    );
+    assert_eq!(founders, ["only"]);
+    assert_eq!(group.me.ordinal, Some(1));
 }
 
 #[tokio::test]
@@ -76,7 +78,9 @@ async fn stopped_agent_returns_no_decision() {
     let config = Config::new(on_free_ports(&dir), &Host::here()).unwrap();
     let agent = Agent::bind(config).await.unwrap();
     let handle = agent.handle();
+
     drop(agent);
+
     assert_eq!(
         timeout(TIMEOUT, handle.decision()).await.unwrap(),
         Err(HandleError::Stopped(Stopped))
@@ -87,7 +91,8 @@ async fn stopped_agent_returns_no_decision() {
 /// must not be reported as a bug in that task.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopped_agents_shut_down_cleanly() {
-    let (addrs, seeds) = addrs(16);
+    const AGENTS: usize = 16;
+    let (addrs, seeds) = addrs(AGENTS);
     let mut agents = Vec::new();
     for addr in addrs {
         let dir = TestDir::new();
@@ -100,28 +105,32 @@ async fn stopped_agents_shut_down_cleanly() {
         let agent = Agent::bind(Config::new(builder, &Host::here()).unwrap())
             .await
             .unwrap();
-        let (handle, (stop, stopped)) = (agent.handle(), oneshot::channel::<()>());
+        let handle = agent.handle();
+        let (stop, stopped) = oneshot::channel::<()>();
         let mut tasks = JoinSet::new();
         tasks.spawn(agent.run(async move { drop(stopped.await) }));
         agents.push((handle, stop, tasks, dir));
     }
+
     for (handle, ..) in &agents {
-        let is_joined = |snapshot: &Snapshot| snapshot.membership.active().count() == 16;
+        let is_joined = |snapshot: &Snapshot| snapshot.membership.active().count() == AGENTS;
         timeout(TIMEOUT, handle.wait_for(is_joined))
             .await
             .unwrap()
             .unwrap();
+
         // Wait until the provider task is idle, waiting for the agent to become isolated or stop. An isolated agent
         // polls sooner.
-        let is_content = handle.wait_for(|snapshot| {
+        let provider_is_idle = handle.wait_for(|snapshot| {
             let provider = &snapshot.discovery.providers[0];
             provider
                 .answered
                 .zip(provider.next)
                 .is_some_and(|(answered, next)| next - answered > JOINED_POLL_DELAY)
         });
-        timeout(TIMEOUT, is_content).await.unwrap().unwrap();
+        timeout(TIMEOUT, provider_is_idle).await.unwrap().unwrap();
     }
+
     for (handle, stop, mut tasks, dir) in agents {
         // Add several waiters, like API clients. The last one woken runs on the event loop's thread, the others on any
         // free thread.
@@ -130,12 +139,14 @@ async fn stopped_agents_shut_down_cleanly() {
             let handle = handle.clone();
             waiting.spawn(async move { drop(handle.wait_for(|_| false).await) });
         }
+
         drop(stop);
         let ended = timeout(TIMEOUT, tasks.join_next())
             .await
             .unwrap()
             .unwrap()
             .unwrap();
+
         assert!(
             matches!(ended, Ok(AgentExit::Left)),
             "{}: {ended:?}",
@@ -144,6 +155,8 @@ async fn stopped_agents_shut_down_cleanly() {
     }
 }
 
+/// In the example, three servers bootstrap and write `colour=blue`. The leader crashes, the survivors write
+/// `colour=green`, and `n4` replaces the leader. Each server prints a line for each of its steps.
 #[tokio::test(flavor = "multi_thread")]
 async fn example_bootstraps_raft_group_and_replaces_dead_leader() {
     let mut output = Vec::new();
@@ -152,25 +165,20 @@ async fn example_bootstraps_raft_group_and_replaces_dead_leader() {
     let output = String::from_utf8(output).unwrap();
     println!("{output}");
     ended.unwrap();
-    let count = |what: &str| output.lines().filter(|line| line.contains(what)).count();
-    assert_eq!(
-        (
-            count(": `bootstrap` cluster "),
-            count("n4: `join` cluster "),
-            count("Raft id 4")
-        ),
-        (3, 1, 1)
-    );
-    assert_eq!((count("all 3 voters are alive"), count(", n4")), (6, 3));
-    assert_eq!(
-        (count("reads colour=blue"), count("reads colour=green")),
-        (3, 5)
-    );
-    assert_eq!(
-        (
-            count("crashed without a leave message"),
-            count("left the cluster")
-        ),
-        (1, 3)
-    );
+
+    let lines_with = |what: &str| output.lines().filter(|line| line.contains(what)).count();
+    assert_eq!(lines_with(": `bootstrap` cluster "), 3);
+    assert_eq!(lines_with("n4: `join` cluster "), 1);
+    assert_eq!(lines_with("Raft id 4"), 1);
+
+    // Three servers list the voters before the crash, and three after `n4` has joined.
+    assert_eq!(lines_with("all 3 voters are alive"), 6);
+    assert_eq!(lines_with(", n4"), 3);
+
+    // Green is read by the two survivors, and again by all three after the replacement.
+    assert_eq!(lines_with("reads colour=blue"), 3);
+    assert_eq!(lines_with("reads colour=green"), 5);
+
+    assert_eq!(lines_with("crashed without a leave message"), 1);
+    assert_eq!(lines_with("left the cluster"), 3);
 }

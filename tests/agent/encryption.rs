@@ -14,11 +14,13 @@ use crate::{
     agent::malicious_packets::assert_none_declared_failed,
     support::{
         cluster::{addrs, all_list_members, loopback},
-        process::{AgentProcess, CliOutput, TestDir, run},
+        process::{AgentProcess, TestDir, run},
         wait::poll_until,
     },
 };
 
+/// Exit code for an invalid command line or configuration.
+const EXIT_USAGE: i32 = 64;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A generated gossip key and its id.
@@ -28,11 +30,9 @@ struct GeneratedKey {
 }
 
 fn keygen() -> GeneratedKey {
-    let CliOutput {
-        code, stdout: key, ..
-    } = run(["keygen"]);
-    assert_eq!(code, 0);
-    let text = key.trim().to_owned();
+    let output = run(["keygen"]);
+    assert_eq!(output.code, 0);
+    let text = output.stdout.trim().to_owned();
     let id = wire::Key::parse(&text)
         .expect("keygen prints keys")
         .id()
@@ -109,142 +109,113 @@ fn all_have_keys(agent: &AgentProcess, keys: &[&str]) -> Result<(), String> {
 
 #[test]
 fn key_rotation_causes_no_failures() {
-    let GeneratedKey {
-        text: one,
-        id: first,
-    } = keygen();
-    let GeneratedKey {
-        text: two,
-        id: second,
-    } = keygen();
-    let ([a, b, mut c], ..) = start_encrypted_trio(&one);
-    let keys = |args: &[&str]| run([&["keys"], args, &[&a.http_flag()]].concat());
-    let fresh = TestDir::new();
-    let file = fresh.file("new", &two);
-    let CliOutput {
-        code,
-        stdout: table,
-        stderr: error,
-    } = keys(&["install", &file]);
-    assert_eq!((code, error.as_str()), (0, ""), "{table}");
-    all_have_keys(&a, &[&first, &second]).unwrap();
+    let old = keygen();
+    let new = keygen();
+    let ([a, b, mut c], ..) = start_encrypted_trio(&old.text);
+    let run_keys = |args: &[&str]| run([&["keys"], args, &[&a.http_flag()]].concat());
+    let dir = TestDir::new();
+    let file = dir.file("new", &new.text);
+
+    let installed = run_keys(&["install", &file]);
+    assert_eq!(installed.code, 0, "{installed:?}");
+    assert_eq!(installed.stderr, "", "{installed:?}");
+    all_have_keys(&a, &[&old.id, &new.id]).unwrap();
+
     // Every member must have a key before it is used, so switching to a key that is not installed is refused.
-    let CliOutput {
-        code,
-        stdout: table,
-        ..
-    } = keys(&["use", "00000000"]);
+    let use_unknown = run_keys(&["use", "00000000"]);
+    let refusal = "key 00000000 is not in the keyring: install it first";
+    let refusing_members = use_unknown.stdout.matches(refusal).count();
+    assert_eq!(use_unknown.code, 1, "{use_unknown:?}");
+    assert_eq!(refusing_members, 3, "{use_unknown:?}");
+
+    let use_new = run_keys(&["use", &new.id]);
+    assert_eq!(use_new.code, 0, "{use_new:?}");
+
+    let remove_primary = run_keys(&["remove", &new.id]);
+    assert_eq!(remove_primary.code, 1, "{remove_primary:?}");
     assert!(
-        code == 1
-            && table
-                .matches("key 00000000 is not in the keyring: install it first")
-                .count()
-                == 3,
-        "{table}"
+        remove_primary
+            .stdout
+            .contains("is the primary key, used for sending: make another key primary first"),
+        "{remove_primary:?}"
     );
-    let CliOutput {
-        code,
-        stdout: table,
-        ..
-    } = keys(&["use", &second]);
-    assert_eq!(code, 0, "{table}");
-    let CliOutput {
-        code,
-        stdout: table,
-        ..
-    } = keys(&["remove", &second]);
-    assert!(
-        code == 1
-            && table
-                .contains("is the primary key, used for sending: make another key primary first"),
-        "{table}"
-    );
+
     // A member that is down is reported, and takes part in the rotation again once it is back.
     c.kill();
-    let CliOutput {
-        code,
-        stdout: table,
-        ..
-    } = keys(&["list"]);
+    let listed = run_keys(&["list"]);
+    assert_eq!(listed.code, 1, "{listed:?}");
     assert!(
-        code == 1 && table.contains("connection refused: nothing listens there"),
-        "{table}"
+        listed
+            .stdout
+            .contains("connection refused: nothing listens there"),
+        "{listed:?}"
     );
     c.restart();
     poll_until(TIMEOUT, || all_list_members([&a, &b, &c], &ALL_ALIVE));
-    let CliOutput {
-        code,
-        stdout: table,
-        ..
-    } = keys(&["remove", &first]);
-    assert_eq!(code, 0, "{table}");
-    all_have_keys(&b, &[&second]).unwrap();
+
+    let remove_old = run_keys(&["remove", &old.id]);
+    assert_eq!(remove_old.code, 0, "{remove_old:?}");
+    all_have_keys(&b, &[&new.id]).unwrap();
+
+    // Every key file holds only the new key, and neither key has leaked.
     for agent in [&a, &b, &c] {
         let on_disk = fs::read_to_string(agent.dir.0.join("keys")).unwrap();
-        assert_eq!(on_disk.trim(), two);
-        for secret in [&one, &two] {
+        assert_eq!(on_disk.trim(), new.text, "on {}", agent.http);
+        for secret in [&old.text, &new.text] {
             assert!(
                 !agent.log().contains(secret.as_str()),
-                "a key is in the log"
+                "a key is in the log of {}",
+                agent.http
             );
         }
         for path in ["/v1/info", "/v1/keys", "/metrics", "/v1/self"] {
             let body = agent.get(path).body;
-            assert!(
-                !body.contains(&one) && !body.contains(&two),
-                "a key is in {path}"
-            );
+            assert!(!body.contains(&old.text), "a key is in {path}");
+            assert!(!body.contains(&new.text), "a key is in {path}");
         }
     }
 }
 
 #[test]
 fn member_with_unwritable_key_file_reports_error_and_stays() {
-    let GeneratedKey {
-        text: one,
-        id: first,
-    } = keygen();
-    let GeneratedKey {
-        text: two,
-        id: second,
-    } = keygen();
-    let ([a, b, c], ..) = start_encrypted_trio(&one);
-    // A directory in the way of the new file stops even root from writing it.
-    fs::create_dir(c.dir.0.join(".keys.chronik-agent")).unwrap();
-    let answer = a
-        .post("/v1/keys/install", &format!("{{\"key\":\"{two}\"}}"))
-        .json();
+    let old = keygen();
+    let new = keygen();
+    let install_request = format!("{{\"key\":\"{}\"}}", new.text);
+    let ([a, b, unwritable], ..) = start_encrypted_trio(&old.text);
+    // A directory in the way of the new file stops even root from writing it. This member is called `c`.
+    fs::create_dir(unwritable.dir.0.join(".keys.chronik-agent")).unwrap();
+
+    let answer = a.post("/v1/keys/install", &install_request).json();
+
     assert_eq!(answer["done"], false);
     let rows = answer["members"].as_array().unwrap();
     let row = |name| rows.iter().find(|row| row["name"] == name).unwrap();
     let error = row("c")["error"].as_str().unwrap();
-    assert!(
-        error.starts_with("--encrypt-key-file ") && error.contains("/keys: "),
-        "{error}"
-    );
-    assert_eq!(row("b")["keys"], serde_json::json!([first, second]));
-    assert_eq!(row("c")["keys"], serde_json::json!([first]));
-    fs::remove_dir(c.dir.0.join(".keys.chronik-agent")).unwrap();
-    let answer = a
-        .post("/v1/keys/install", &format!("{{\"key\":\"{two}\"}}"))
-        .json();
+    assert!(error.starts_with("--encrypt-key-file "), "{error}");
+    assert!(error.contains("/keys: "), "{error}");
+    assert_eq!(row("b")["keys"], serde_json::json!([old.id, new.id]));
+    assert_eq!(row("c")["keys"], serde_json::json!([old.id]));
+
+    fs::remove_dir(unwritable.dir.0.join(".keys.chronik-agent")).unwrap();
+    let answer = a.post("/v1/keys/install", &install_request).json();
+
     assert_eq!(answer["done"], true, "{answer}");
-    assert_none_declared_failed(&[&a, &b, &c]);
+    assert_none_declared_failed(&[&a, &b, &unwritable]);
 }
 
 #[test]
 fn key_mismatch_is_reported_by_both_sides_and_fixed_via_file() {
-    let GeneratedKey {
-        text: one,
-        id: first,
-    } = keygen();
-    let GeneratedKey {
-        text: two,
-        id: second,
-    } = keygen();
-    let ([a, b, c], _, seeds) = start_encrypted_trio(&one);
-    let d = start("d", &loopback().to_string(), &seeds, &[&two]);
-    let sees = |agent: &AgentProcess, id: &str| {
+    let cluster_key = keygen();
+    let wrong_key = keygen();
+    let ([a, b, c], _, seeds) = start_encrypted_trio(&cluster_key.text);
+    let outsider = start(
+        "outsider",
+        &loopback().to_string(),
+        &seeds,
+        &[&wrong_key.text],
+    );
+
+    let reports_wrong_key = |agent: &AgentProcess, id: &str| {
         let last = agent.get("/v1/info").json()["encryption"]["last_undecryptable"].clone();
         let error = last["error"].as_str().unwrap_or_default();
         let wanted = format!("wrong key: it is encrypted under key {id}");
@@ -254,23 +225,28 @@ fn key_mismatch_is_reported_by_both_sides_and_fixed_via_file() {
             Err(format!("{last}"))
         }
     };
-    poll_until(TIMEOUT, || sees(&a, &second));
-    let CliOutput {
-        code, stdout: text, ..
-    } = run(["join", &d.http_flag(), seeds.split(',').next().unwrap()]);
+    poll_until(TIMEOUT, || reports_wrong_key(&a, &wrong_key.id));
+
+    let join = run([
+        "join",
+        &outsider.http_flag(),
+        seeds.split(',').next().unwrap(),
+    ]);
+    assert_eq!(join.code, 1, "{join:?}");
     assert!(
-        code == 1 && text.contains("wrong key, or no chronik-agent there"),
-        "{text}"
+        join.stdout.contains("wrong key, or no chronik-agent there"),
+        "{join:?}"
     );
     assert_none_declared_failed(&[&a, &b, &c]);
-    all_list_members([&d], &[("d", "alive")]).unwrap();
+    all_list_members([&outsider], &[("outsider", "alive")]).unwrap();
+
     // A bad file changes nothing; a good one lets it join, without a restart.
-    write_keys(&d.dir, &["nonsense"]);
-    d.signal("HUP");
-    let problem = || {
-        let trouble = d.get("/v1/info").json()["encryption"]["trouble"].clone();
-        let text = trouble.as_str().unwrap_or_default();
-        if text.ends_with(
+    write_keys(&outsider.dir, &["nonsense"]);
+    outsider.signal("HUP");
+    let reports_invalid_file = || {
+        let trouble = outsider.get("/v1/info").json()["encryption"]["trouble"].clone();
+        let message = trouble.as_str().unwrap_or_default();
+        if message.ends_with(
             "line 1 is not a valid key: write the base64 of 32 bytes, as `chronik-agent keygen` prints it",
         ) {
             Ok(())
@@ -278,27 +254,33 @@ fn key_mismatch_is_reported_by_both_sides_and_fixed_via_file() {
             Err(format!("{trouble}"))
         }
     };
-    poll_until(TIMEOUT, problem);
-    write_keys(&d.dir, &[&one]);
+    poll_until(TIMEOUT, reports_invalid_file);
+
+    write_keys(&outsider.dir, &[&cluster_key.text]);
     poll_until(TIMEOUT, || {
         all_list_members(
-            [&a, &b, &c, &d],
-            &[&ALL_ALIVE[..], &[("d", "alive")]].concat(),
+            [&a, &b, &c, &outsider],
+            &[&ALL_ALIVE[..], &[("outsider", "alive")]].concat(),
         )
     });
-    assert_eq!(d.get("/v1/info").json()["encryption"]["sends"], first);
     assert_eq!(
-        d.get("/v1/info").json()["encryption"]["trouble"],
+        outsider.get("/v1/info").json()["encryption"]["sends"],
+        cluster_key.id
+    );
+    assert_eq!(
+        outsider.get("/v1/info").json()["encryption"]["trouble"],
         serde_json::Value::Null
     );
 }
 
 #[test]
 fn peer_without_key_gets_no_response() {
-    let one = keygen().text;
-    let ([a, b, c], addrs, _) = start_encrypted_trio(&one);
+    let key = keygen().text;
+    let ([a, b, c], addrs, _) = start_encrypted_trio(&key);
     let to: SocketAddr = format!("{}:7946", addrs[0]).parse().unwrap();
     let socket = UdpSocket::bind((loopback(), 0)).unwrap();
+
+    // The frames are garbage, every kind of plaintext packet, and packets that only claim to be encrypted.
     let cluster = "chronik".parse().unwrap();
     let mut frames = vec![b"GET / HTTP/1.1\r\n\r\n".to_vec(), vec![0xC7; 200]];
     for kind in [
@@ -317,9 +299,11 @@ fn peer_without_key_gets_no_response() {
         sealed[1] = 2;
         frames.push(sealed);
     }
-    let before = a.get("/v1/info").json()["counters"]["refused"]
+    let refused_before = a.get("/v1/info").json()["counters"]["refused"]
         .as_u64()
         .unwrap();
+
+    // Each frame is sent twice: over UDP and over TCP.
     for frame in &frames {
         socket.send_to(frame, to).unwrap();
         let mut stream = TcpStream::connect(to).unwrap();
@@ -328,19 +312,21 @@ fn peer_without_key_gets_no_response() {
             .write_all(&u32::try_from(frame.len()).unwrap().to_be_bytes())
             .unwrap();
         stream.write_all(frame).unwrap();
+
         let mut answer = Vec::new();
         let ended = stream.read_to_end(&mut answer);
-        assert!(
-            ended.is_ok() || ended.is_err_and(|error| error.kind() == ErrorKind::ConnectionReset)
-        );
+        if let Err(error) = ended {
+            assert_eq!(error.kind(), ErrorKind::ConnectionReset, "{frame:?}");
+        }
         assert!(answer.is_empty(), "{frame:?} was answered {answer:?}");
     }
+
     // Wait until all frames have been read, by which time any reply would have been sent.
     poll_until(TIMEOUT, || {
         let refused = a.get("/v1/info").json()["counters"]["refused"]
             .as_u64()
             .unwrap()
-            - before;
+            - refused_before;
         if refused >= 2 * frames.len() as u64 {
             Ok(())
         } else {
@@ -359,41 +345,35 @@ fn peer_without_key_gets_no_response() {
 #[test]
 fn encrypting_agent_does_not_start_without_valid_key() {
     let dir = TestDir::new();
-    let check = |more: &[&str]| {
-        let CliOutput {
-            code,
-            stderr: error,
-            ..
-        } = run([
-            &["--check", "--bind", "127.0.0.1:0", "--http", "127.0.0.1:0"],
-            more,
-        ]
-        .concat());
-        (code, error)
+    let check = |flags: &[&str]| {
+        let base = ["--check", "--bind", "127.0.0.1:0", "--http", "127.0.0.1:0"];
+        let output = run([&base[..], flags].concat());
+        (output.code, output.stderr)
     };
+
+    // No key file is given.
     let (code, error) = check(&["--require-encryption"]);
-    assert!(
-        code == 64
-            && error.contains("--require-encryption")
-            && error.contains("--encrypt-key-file"),
-        "{error}"
-    );
+    assert_eq!(code, EXIT_USAGE, "{error}");
+    assert!(error.contains("--require-encryption"), "{error}");
+    assert!(error.contains("--encrypt-key-file"), "{error}");
+
+    // The file is readable by everyone.
     let path = dir.file("keys", "x\n");
     fs::set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
     let (code, error) = check(&["--encrypt-key-file", &path]);
-    assert!(
-        code == 64 && error.contains(&format!("chmod 600 {path}")),
-        "{error}"
-    );
+    assert_eq!(code, EXIT_USAGE, "{error}");
+    assert!(error.contains(&format!("chmod 600 {path}")), "{error}");
+
+    // The file is private, but holds no key.
     fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
     let (code, error) = check(&["--encrypt-key-file", &path]);
-    assert!(
-        code == 64 && error.contains("line 1 is not a valid key"),
-        "{error}"
-    );
+    assert_eq!(code, EXIT_USAGE, "{error}");
+    assert!(error.contains("line 1 is not a valid key"), "{error}");
+
     let (code, error) = check(&["--encrypt-key-file", "/nowhere/keys"]);
+    assert_eq!(code, EXIT_USAGE, "{error}");
     assert!(
-        code == 64 && error.contains("--encrypt-key-file /nowhere/keys: No such file"),
+        error.contains("--encrypt-key-file /nowhere/keys: No such file"),
         "{error}"
     );
 }
@@ -401,14 +381,16 @@ fn encrypting_agent_does_not_start_without_valid_key() {
 #[test]
 fn keys_endpoint_explains_how_to_enable_encryption() {
     let agent = AgentProcess::start(&[]);
+
     let (status, detail) = agent.get("/v1/keys").problem();
+
+    assert_eq!(status, 409);
     assert_eq!(
-        (status, detail.as_str()),
-        (
-            409,
-            "this agent was started without gossip keys: give every agent --encrypt-key-file first"
-        )
+        detail,
+        "this agent was started without gossip keys: give every agent --encrypt-key-file first"
     );
+
+    // A malformed request is rejected without echoing the key.
     for (path, body, wanted) in [
         (
             "/v1/keys/install",
@@ -418,11 +400,11 @@ fn keys_endpoint_explains_how_to_enable_encryption() {
         ("/v1/keys/use", r#"{"id":"12"}"#, "`id`: invalid key id: "),
     ] {
         let (status, detail) = agent.post(path, body).problem();
-        assert!(
-            status == 400 && detail.starts_with(wanted) && !detail.contains("c2VjcmV0"),
-            "{detail}"
-        );
+        assert_eq!(status, 400, "{path}: {detail}");
+        assert!(detail.starts_with(wanted), "{path}: {detail}");
+        assert!(!detail.contains("c2VjcmV0"), "{path}: {detail}");
     }
+
     // An agent that binds to loopback alone needs no warning.
     assert!(
         !agent.log().contains("gossip is not encrypted"),

@@ -10,23 +10,30 @@ use crate::support::{
 
 #[test]
 fn replacing_seeds_file_discovers_new_member() {
-    let (addrs, dir) = (addrs(2).0, TestDir::new());
+    let addrs = addrs(2).0;
+    let dir = TestDir::new();
     let path = dir.file("seeds", &addrs[0]);
     let spec = format!("provider=file path={path}");
-    let a = start(
-        "a",
+    let reader = start(
+        "reader",
         &addrs[0],
         &["--retry-join", &spec, "--bootstrap-expect", "2"],
     );
-    // `b` has no seeds: only `a` can find it.
-    let b = start("b", &addrs[1], &[]);
-    assert_eq!(all_list_members([&a], &[("a", "alive")]), Ok(()));
+    // The newcomer has no seeds: only the file's reader can find it.
+    let newcomer = start("newcomer", &addrs[1], &[]);
+    assert_eq!(all_list_members([&reader], &[("reader", "alive")]), Ok(()));
+
     fs::rename(dir.file("next", &addrs.join("\n")), &path).unwrap();
+
     poll_until(Duration::from_secs(20), || {
-        all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
+        all_list_members(
+            [&reader, &newcomer],
+            &[("reader", "alive"), ("newcomer", "alive")],
+        )
     });
 }
 
+/// The provider fails first because its file is empty, and then because the file is missing.
 #[test]
 fn failure_is_logged_once_although_its_message_changes() {
     let dir = TestDir::new();

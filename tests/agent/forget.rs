@@ -25,27 +25,33 @@ fn forget(agent: &AgentProcess, node: &str) -> CliOutput {
     run(["forget", node, "--yes", &agent.http_flag()])
 }
 
+/// With a gossip key, `forget` on one agent applies to the whole cluster.
 #[test]
 fn forgotten_member_vanishes_everywhere_and_can_rejoin() {
     let dir = crate::support::process::TestDir::new();
     let key = dir.gossip_key_file();
     let [mut a, b, mut c] = start_three(&["--encrypt-key-file", &key]);
+
+    // A live member cannot be forgotten.
     let refused = forget(&a, "c");
     assert_eq!(refused.code, 1);
     let remedy =
         "is alive: stop its agent first, with `chronik-agent leave` on its host, and then retry";
     assert!(refused.stderr.contains(remedy), "{refused:?}");
-    let asked = run(["forget", "c", &a.http_flag()]);
-    assert_eq!(asked.code, 1);
-    assert!(asked.stderr.contains("pass --yes"), "{asked:?}");
+
+    let unconfirmed = run(["forget", "c", &a.http_flag()]);
+    assert_eq!(unconfirmed.code, 1);
+    assert!(unconfirmed.stderr.contains("pass --yes"), "{unconfirmed:?}");
+
     c.kill();
     poll_until(Duration::from_secs(30), || {
         all_list_members([&a, &b], &[("a", "alive"), ("b", "alive"), ("c", "failed")])
     });
     let forgotten = forget(&a, "c");
+
+    assert!(forgotten.stdout.starts_with("c ("), "{forgotten:?}");
     assert!(
-        forgotten.stdout.starts_with("c (")
-            && forgotten.stdout.ends_with(" is forgotten on every node\n"),
+        forgotten.stdout.ends_with(" is forgotten on every node\n"),
         "{forgotten:?}"
     );
     let began = now();
@@ -57,12 +63,15 @@ fn forgotten_member_vanishes_everywhere_and_can_rejoin() {
         took < Duration::from_secs(1),
         &format!("forgotten after {took:?}"),
     );
+
     // The removal survives a restart, and anti-entropy does not undo it.
     a.kill();
     a.restart();
     poll_until(Duration::from_secs(30), || {
         all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
     });
+
+    // The forgotten member rejoins when it runs again.
     c.restart();
     poll_until(Duration::from_secs(30), || {
         all_list_members(
@@ -75,13 +84,16 @@ fn forgotten_member_vanishes_everywhere_and_can_rejoin() {
 /// The process is paused, not killed. On resuming, it learns that it was declared failed and renews its identity.
 #[test]
 fn forgotten_member_reappears_after_pause() {
-    let [a, b, c] = start_three(&[]);
-    c.signal("STOP");
+    let [a, b, paused] = start_three(&[]);
+    paused.signal("STOP");
     poll_until(Duration::from_secs(30), || {
         all_list_members([&a, &b], &[("a", "alive"), ("b", "alive"), ("c", "failed")])
     });
+
+    // Without a gossip key, each agent must be told separately.
     for agent in [&a, &b] {
         let forgotten = forget(agent, "c");
+
         assert!(
             forgotten.stdout.contains(
                 "without --encrypt-key-file run the same command on every other node too: "
@@ -92,10 +104,12 @@ fn forgotten_member_reappears_after_pause() {
             all_list_members([agent], &[("a", "alive"), ("b", "alive")])
         });
     }
-    c.signal("CONT");
+
+    paused.signal("CONT");
+
     poll_until(Duration::from_secs(60), || {
         all_list_members(
-            [&a, &b, &c],
+            [&a, &b, &paused],
             &[("a", "alive"), ("b", "alive"), ("c", "alive")],
         )
     });
@@ -104,11 +118,14 @@ fn forgotten_member_reappears_after_pause() {
 #[test]
 fn forget_rejects_unknown_node() {
     let agent = AgentProcess::start(&[]);
+
     let unknown = forget(&agent, "nobody");
     let error =
         "no member is called \"nobody\": `chronik-agent members` lists their names and ids\n";
     assert_eq!(unknown, CliOutput::failed(1, error));
-    let send = |path: &str| {
+
+    // The API refuses an unknown id, a name in place of an id, and the agent's own id.
+    let delete = |path: &str| {
         agent
             .send(
                 &format!("DELETE {path} HTTP/1.1\r\nHost: localhost\r\n"),
@@ -116,23 +133,26 @@ fn forget_rejects_unknown_node() {
             )
             .problem()
     };
-    let (status, detail) = send("/v1/members/00000000-0000-0000-0000-000000000009");
+
+    let (status, detail) = delete("/v1/members/00000000-0000-0000-0000-000000000009");
     assert_eq!(status, 404);
     assert!(
         detail.ends_with("is known here: `chronik-agent members` lists the known nodes"),
         "{detail}"
     );
-    let (status, detail) = send("/v1/members/box");
+
+    let (status, detail) = delete("/v1/members/box");
     assert_eq!(status, 400);
     assert!(
         detail.ends_with("`chronik-agent members` lists the ids"),
         "{detail}"
     );
-    let me = agent.get("/v1/self").json()["id"]
+
+    let own_id = agent.get("/v1/self").json()["id"]
         .as_str()
         .unwrap()
         .to_owned();
-    let (status, detail) = send(&format!("/v1/members/{me}"));
+    let (status, detail) = delete(&format!("/v1/members/{own_id}"));
     assert_eq!(status, 409);
     assert!(detail.contains("run `chronik-agent leave`"), "{detail}");
 }

@@ -17,8 +17,9 @@ use crate::support::{
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Starts an agent that logs to `log`, and waits until its API socket exists.
-fn agent_with(log: Stdio, dir: &TestDir, format: &str) -> Child {
-    let (addr, socket) = (loopback().to_string(), dir.0.join("api"));
+fn start_logging_to(log: Stdio, dir: &TestDir, format: &str) -> Child {
+    let addr = loopback().to_string();
+    let socket = dir.0.join("api");
     let http = format!("unix:{}", socket.display());
     let state = dir.0.join("state").display().to_string();
     let flags = [
@@ -53,7 +54,10 @@ fn assert_responds_and_exits(mut agent: Child, dir: &TestDir) {
         crate::support::process::request_over_unix(&socket, "GET /v1/self HTTP/1.1\r\nHost: x\r\n")
             .status()
     };
-    (0..20).for_each(|_| assert_eq!(answers(), 200));
+    for request in 0..20 {
+        assert_eq!(answers(), 200, "request {request}");
+    }
+
     rustix::process::kill_process(
         rustix::process::Pid::from_child(&agent),
         rustix::process::Signal::TERM,
@@ -71,21 +75,21 @@ fn assert_responds_and_exits(mut agent: Child, dir: &TestDir) {
 #[test]
 fn agent_survives_unwritable_log() {
     for format in ["text", "json"] {
-        let full = || -> Stdio {
-            OpenOptions::new()
-                .write(true)
-                .open("/dev/full")
-                .unwrap()
-                .into()
-        };
-        let gone = || -> Stdio {
-            let (reader, writer): (PipeReader, PipeWriter) = pipe().unwrap();
-            drop(reader);
-            writer.into()
-        };
-        for log in [full(), gone(), File::open("/dev/null").unwrap().into()] {
+        let full_disk = OpenOptions::new().write(true).open("/dev/full").unwrap();
+        let (reader, broken_pipe): (PipeReader, PipeWriter) = pipe().unwrap();
+        drop(reader);
+        let read_only = File::open("/dev/null").unwrap();
+
+        for (case, log) in [
+            ("a full disk", Stdio::from(full_disk)),
+            ("a broken pipe", Stdio::from(broken_pipe)),
+            ("a read-only file", Stdio::from(read_only)),
+        ] {
+            println!("logging {format} to {case}");
             let dir = TestDir::new();
-            assert_responds_and_exits(agent_with(log, &dir, format), &dir);
+            let agent = start_logging_to(log, &dir, format);
+
+            assert_responds_and_exits(agent, &dir);
         }
     }
 }
@@ -93,32 +97,47 @@ fn agent_survives_unwritable_log() {
 /// A full pipe blocks the writer, as happens with a hung supervisor or a stopped terminal.
 #[test]
 fn agent_survives_full_log_pipe() {
+    const PIPE_BYTES: usize = 4096;
     let (mut reader, writer) = pipe().unwrap();
     let dir = TestDir::new();
-    rustix::pipe::fcntl_setpipe_size(&writer, 4096).unwrap();
-    let agent = agent_with(writer.into(), &dir, "text");
+    rustix::pipe::fcntl_setpipe_size(&writer, PIPE_BYTES).unwrap();
+
+    // Nothing reads the pipe while the agent runs.
+    let agent = start_logging_to(writer.into(), &dir, "text");
+
     assert_responds_and_exits(agent, &dir);
     let mut log = String::new();
     reader.read_to_string(&mut log).unwrap();
-    assert!(log.len() <= 4096, "the pipe was full");
+    assert!(log.len() <= PIPE_BYTES, "the pipe was full");
 }
 
+/// A later second signal aborts the graceful leave, but one that follows at once must not.
 #[test]
 fn duplicate_stop_signal_counts_as_one() {
-    let (peer, mine) = (loopback().to_string(), loopback().to_string());
-    let peer_agent = start("peer", &peer, &[]);
-    let mut agent = start("n", &mine, &["--join", &peer]);
+    let peer_addr = loopback().to_string();
+    let own_addr = loopback().to_string();
+    let peer = start("peer", &peer_addr, &[]);
+    let mut agent = start("n", &own_addr, &["--join", &peer_addr]);
+
     for (first, second) in [("TERM", "TERM"), ("INT", "TERM"), ("TERM", "INT")] {
         // The peer lists the agent first. Until the agent lists the peer too, it has nobody to notify.
         poll_until(10 * SECOND, || {
-            all_list_members([&peer_agent, &agent], &[("peer", "alive"), ("n", "alive")])
+            all_list_members([&peer, &agent], &[("peer", "alive"), ("n", "alive")])
         });
+
         agent.signal(first);
         agent.signal(second);
-        assert_eq!(agent.wait_for_exit(), 0, "{}", agent.log());
+
+        assert_eq!(
+            agent.wait_for_exit(),
+            0,
+            "{first} then {second}: {}",
+            agent.log()
+        );
         poll_until(limits::timeout(2 * SECOND), || {
-            all_list_members([&peer_agent], &[("peer", "alive"), ("n", "left")])
+            all_list_members([&peer], &[("peer", "alive"), ("n", "left")])
         });
+
         agent.restart();
     }
 }
@@ -133,13 +152,11 @@ fn unreachable_member_does_not_flap_and_is_logged_once() {
         &addrs[0],
         &["--join", &seeds, "--advertise", &nowhere],
     );
-    let others = ["b", "c"].map(|name| {
-        start(
-            name,
-            &addrs[usize::from(name == "c") + 1],
-            &["--join", &seeds],
-        )
-    });
+    let others = [
+        start("b", &addrs[1], &["--join", &seeds]),
+        start("c", &addrs[2], &["--join", &seeds]),
+    ];
+
     let warnings = |agent: &AgentProcess| {
         let lines = agent.log();
         lines
@@ -153,7 +170,7 @@ fn unreachable_member_does_not_flap_and_is_logged_once() {
         let last = log.lines().rfind(|line| line.contains("name=mute "));
         warnings(agent) == 1 && last.is_some_and(|line| line.contains("status=alive"))
     };
-    let settle = || {
+    let wait_until_warned_and_alive = || {
         poll_until(20 * SECOND, || {
             others
                 .iter()
@@ -162,49 +179,46 @@ fn unreachable_member_does_not_flap_and_is_logged_once() {
                 .ok_or_else(|| others[0].log())
         });
     };
-    let sent = |agent: &AgentProcess| {
+    let datagrams_sent = |agent: &AgentProcess| {
         agent.get("/v1/info").json()["counters"]["datagrams_out"]
             .as_u64()
             .unwrap()
     };
-    settle();
+
+    wait_until_warned_and_alive();
 
     // Until its own warning, each agent suspected the member, and the other may still have to hear of that.
     for agent in &others {
-        let enough = sent(agent) + 30;
+        let enough = datagrams_sent(agent) + 30;
         poll_until(30 * SECOND, || {
-            (sent(agent) >= enough)
+            (datagrams_sent(agent) >= enough)
                 .then_some(())
                 .ok_or_else(|| agent.log())
         });
     }
-    settle();
+    wait_until_warned_and_alive();
 
-    let suspicions = |agent: &AgentProcess| agent.log().matches("name=mute ").count();
+    let status_changes = |agent: &AgentProcess| agent.log().matches("name=mute ").count();
     let before = others
         .each_ref()
-        .map(|agent| (sent(agent), suspicions(agent)));
+        .map(|agent| (datagrams_sent(agent), status_changes(agent)));
+
     // Dozens of probes later nothing has changed.
-    for (agent, (sent_before, lines)) in others.iter().zip(before) {
-        poll_until(30 * SECOND, || match sent(agent) - sent_before {
+    for (agent, (sent_before, changes_before)) in others.iter().zip(before) {
+        poll_until(30 * SECOND, || match datagrams_sent(agent) - sent_before {
             100.. => Ok(()),
             few => Err(format!("{few} datagrams")),
         });
-        assert_eq!(
-            (suspicions(agent), warnings(agent)),
-            (lines, 1),
-            "{}",
-            agent.log()
-        );
+        assert_eq!(status_changes(agent), changes_before, "{}", agent.log());
+        assert_eq!(warnings(agent), 1, "{}", agent.log());
         let wanted = [("mute", "alive"), ("b", "alive"), ("c", "alive")];
         poll_until(limits::timeout(SECOND), || {
             all_list_members([agent], &wanted)
         });
     }
+
     let status = others[0].get("/v1/status").json();
-    assert_eq!(
-        (&status["health"], &status["problems"][0]["code"]),
-        (&"degraded".into(), &"member_unreachable".into())
-    );
+    assert_eq!(status["health"], "degraded");
+    assert_eq!(status["problems"][0]["code"], "member_unreachable");
     drop(mute);
 }

@@ -32,12 +32,14 @@ fn large_seed_config(real: &str) -> String {
     text
 }
 
+/// The configuration lists `SEED_COUNT` addresses, and only the one in the middle has an agent.
 #[test]
 fn finds_live_seed_among_ten_thousand() {
     let (addrs, _) = addrs(1);
-    let a = start("a", &addrs[0], &["--bootstrap-expect", "2"]);
+    let live_seed = start("a", &addrs[0], &["--bootstrap-expect", "2"]);
     let dir = TestDir::new();
     let config = dir.file("config.toml", &large_seed_config(&addrs[0]));
+
     let begin = now();
     let bind = loopback().to_string();
     let flags = [
@@ -50,22 +52,25 @@ fn finds_live_seed_among_ten_thousand() {
         "--config",
         &config,
     ];
-    let b = AgentProcess::launch(dir, &flags);
+    let joiner = AgentProcess::launch(dir, &flags);
+
     let (_, waited) = poll_until(Duration::from_secs(180), || {
-        all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
+        all_list_members([&live_seed, &joiner], &[("a", "alive"), ("b", "alive")])
     });
     let joined = begin.elapsed();
     limits::check(
         waited < Duration::from_secs(60),
         &format!("joined after {waited:?}"),
     );
+
+    // No address was dropped from the list.
     poll_until(Duration::from_secs(20), || {
-        let discovery = b.get("/v1/discovery").json();
+        let discovery = joiner.get("/v1/discovery").json();
         let listed = discovery["providers"]
             .as_array()
             .unwrap()
             .iter()
-            .map(|p| p["addrs"].as_array().unwrap().len());
+            .map(|provider| provider["addrs"].as_array().unwrap().len());
         let listed: usize = listed.sum();
         if listed == SEED_COUNT {
             Ok(())
@@ -73,19 +78,23 @@ fn finds_live_seed_among_ten_thousand() {
             Err(format!("{listed} addresses"))
         }
     });
-    let p99 = p99(&b, 300);
-    let response = b.get("/v1/bootstrap");
+
+    // The long list neither slows the API down nor takes much memory.
+    let requests = 300;
+    let p99 = p99(&joiner, requests);
+    let response = joiner.get("/v1/bootstrap");
     eprintln!(
         "{SEED_COUNT} addresses: joined after {joined:.2?}, p99 of the API {p99:.2?}, {} MB at the peak, {} bytes of reasons",
-        rss_mb(&b),
+        rss_mb(&joiner),
         response.body.len()
     );
     limits::check(p99 < Duration::from_millis(500), &format!("p99 {p99:?}"));
-    check_peak_memory(&b);
+    check_peak_memory(&joiner);
+
     // A message that lists ten thousand addresses would be unusable.
     assert!(response.body.len() < 4_096, "{}", response.body);
     assert!(
-        b.log().lines().all(|line| line.len() < 16_384),
+        joiner.log().lines().all(|line| line.len() < 16_384),
         "a line of the log is too long"
     );
 }

@@ -7,10 +7,12 @@ use chronik_agent::config::FLAGS;
 
 use crate::support::process::{AgentProcess, CliOutput, TestDir, agent_command, run};
 
+/// Exit code for an invalid command line or configuration.
+const EXIT_USAGE: i32 = 64;
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
 /// `--check` in `dir`, which is also the home directory. The variables are defaults that flags override.
-fn check(dir: &TestDir, words: &str) -> Command {
+fn check_command(dir: &TestDir, words: &str) -> Command {
     let mut command = agent_command();
     command
         .current_dir(&dir.0)
@@ -29,32 +31,25 @@ fn run_to_completion(command: &mut Command) -> CliOutput {
     command.output().unwrap().into()
 }
 
+/// Asserts that `--check` succeeds without a warning, and returns the plan that it prints.
 #[track_caller]
 fn plan(command: &mut Command) -> String {
-    let CliOutput {
-        code,
-        stdout: out,
-        stderr: error,
-    } = run_to_completion(command);
-    assert_eq!((code, error.as_str()), (0, ""), "{command:?}");
-    out
+    let output = run_to_completion(command);
+    assert_eq!(output.code, 0, "{command:?}: {output:?}");
+    assert_eq!(output.stderr, "", "{command:?}");
+    output.stdout
 }
 
 #[track_caller]
 fn assert_rejected(command: &mut Command, cause: &str) {
-    let CliOutput {
-        code,
-        stderr: error,
-        ..
-    } = run_to_completion(command);
-    assert!(
-        code == 64 && error.contains(cause) && error.len() < 8192,
-        "{command:?}: {code} {error}"
-    );
+    let output = run_to_completion(command);
+    assert_eq!(output.code, EXIT_USAGE, "{command:?}: {output:?}");
+    assert!(output.stderr.contains(cause), "{command:?}: {output:?}");
+    assert!(output.stderr.len() < 8192, "{command:?}: {output:?}");
 }
 
 /// The same text as other editors and systems save it.
-fn variants(text: &str) -> [Vec<u8>; 5] {
+fn encodings_and_line_endings(text: &str) -> [Vec<u8>; 5] {
     let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
     [
         windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
@@ -65,10 +60,12 @@ fn variants(text: &str) -> [Vec<u8>; 5] {
     ]
 }
 
+/// `--check` prints the same plan however an editor has saved the file.
 #[test]
 fn files_accept_common_encodings_and_line_endings() {
     let dir = TestDir::new();
     let key = format!("# current\n{}", run(["keygen"]).stdout);
+
     for (words, text) in [
         ("--config input", "cluster = 'blue'\n[tag]\nzone = 'a'\n"),
         ("--encrypt-key-file input", &key),
@@ -79,10 +76,15 @@ fn files_accept_common_encodings_and_line_endings() {
         ),
     ] {
         let path = dir.private_file("input", text);
-        let expected = plan(&mut check(&dir, words));
-        for variant in variants(text) {
+        let expected = plan(&mut check_command(&dir, words));
+
+        for variant in encodings_and_line_endings(text) {
             fs::write(&path, &variant).unwrap();
-            assert_eq!(plan(&mut check(&dir, words)), expected, "{variant:?}");
+            assert_eq!(
+                plan(&mut check_command(&dir, words)),
+                expected,
+                "{words}: {variant:?}"
+            );
         }
     }
 }
@@ -94,15 +96,14 @@ fn api_accepts_token_and_body_with_byte_order_mark() {
         "--http-token-file",
         &dir.private_file("token", &format!("\u{feff}{TOKEN}\r\n\r\n")),
     ]);
+
     let head = format!(
         "POST /v1/config/set HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nAuthorization: Bearer {TOKEN}\r\n"
     );
-    assert_eq!(
-        agent
-            .send(&head, "\u{feff}{\"tags\": {\"zone\": \"a\"}}\r\n")
-            .status(),
-        200
-    );
+    let response = agent.send(&head, "\u{feff}{\"tags\": {\"zone\": \"a\"}}\r\n");
+    assert_eq!(response.status(), 200);
+
+    // A client whose file holds the same token without the mark is accepted too.
     dir.private_file("client", TOKEN);
     let mut client = agent_command();
     client
@@ -115,10 +116,12 @@ fn api_accepts_token_and_body_with_byte_order_mark() {
         ])
         .env("HOME", &dir.0);
     assert_eq!(run_to_completion(&mut client).code, 0);
+
     let tags = &agent.get("/v1/members").json()["members"][0]["tags"];
     assert_eq!(*tags, serde_json::json!({"rack": "7", "zone": "a"}));
 }
 
+/// Every flag that takes a file is given a missing file, a directory and a 1 GiB file. `~` is the test's directory.
 #[test]
 fn check_opens_every_file() {
     let dir = TestDir::new();
@@ -129,6 +132,7 @@ fn check_opens_every_file() {
         .unwrap()
         .set_len(1 << 30)
         .unwrap();
+
     let flags = FLAGS
         .iter()
         .map(|flag| flag.name)
@@ -139,6 +143,7 @@ fn check_opens_every_file() {
         })
         .filter(|name| cfg!(feature = "tls") || *name != "tls-ca-file")
         .filter(|name| cfg!(feature = "backup") || *name != "backup-key-file");
+
     for flag in flags.chain(["config"]) {
         for (file, cause) in [
             ("absent", "No such file"),
@@ -152,22 +157,29 @@ fn check_opens_every_file() {
                 "tls-ca-file" => format!("--server etcd --{flag} ~/{file}"),
                 _ => format!("--{flag} ~/{file}"),
             };
-            let CliOutput {
-                code,
-                stderr: error,
-                ..
-            } = run_to_completion(&mut check(&dir, &words));
+
+            let output = run_to_completion(&mut check_command(&dir, &words));
+
             let named = format!("--{flag} {}/{file}", dir.0.display());
-            let is_named = error
+            let is_named = output
+                .stderr
                 .lines()
                 .any(|line| line.contains(&named) && line.contains(cause));
-            assert!(code == 64 && is_named, "{words}: {error}");
+            assert_eq!(output.code, EXIT_USAGE, "{words}: {output:?}");
+            assert!(is_named, "{words}: {output:?}");
         }
     }
+}
+
+#[test]
+fn check_rejects_unusable_files_and_oversized_values() {
+    let dir = TestDir::new();
     dir.file("public", "password");
     fs::set_permissions(dir.0.join("public"), fs::Permissions::from_mode(0o644)).unwrap();
     dir.private_file("password", "password");
+    // A hook without permission to execute. `~` is the test's directory.
     dir.file("members", "#!/bin/sh\n");
+
     for (words, cause) in [
         ("--config /dev/zero", "larger than the limit of 256 KiB"),
         ("--encrypt-key-file /dev/zero", "a device, not a file"),
@@ -190,11 +202,12 @@ fn check_opens_every_file() {
             "shorten the tags",
         ),
     ] {
-        assert_rejected(&mut check(&dir, words), cause);
+        assert_rejected(&mut check_command(&dir, words), cause);
     }
+
     if cfg!(feature = "file") {
         assert_rejected(
-            check(&dir, "--retry-join").arg("provider=file path=~/absent"),
+            check_command(&dir, "--retry-join").arg("provider=file path=~/absent"),
             "No such file",
         );
     }
@@ -204,9 +217,11 @@ fn check_opens_every_file() {
 fn alternative_flag_and_variable_spellings_give_same_plan() {
     let dir = TestDir::new();
     let clean = "--join 10.0.0.1,10.0.0.2 --join-only --profile wan --tag a=1 --tag b=2";
-    let expected = plan(&mut check(&dir, clean));
+    let expected = plan(&mut check_command(&dir, clean));
+
     let one_dash = "-join=10.0.0.1,10.0.0.2, -join-only=YES -profile WAN -tag a=1 -tag=b=2";
-    assert_eq!(plan(&mut check(&dir, one_dash)), expected);
+    assert_eq!(plan(&mut check_command(&dir, one_dash)), expected);
+
     let variables = [
         ("CHRONIK_AGENT_JOIN", "\"10.0.0.1, 10.0.0.2\"\r"),
         ("CHRONIK_AGENT_JOIN_ONLY", "True"),
@@ -214,12 +229,12 @@ fn alternative_flag_and_variable_spellings_give_same_plan() {
         ("CHRONIK_AGENT_TAG", "\"a=1,b=2\""),
         ("CHRONIK_AGENT_STATE_DIR", "\"state\""),
     ];
-    assert_eq!(plan(check(&dir, "").envs(variables)), expected);
+    assert_eq!(plan(check_command(&dir, "").envs(variables)), expected);
 }
 
 #[test]
 fn consul_flag_is_rejected_with_equivalent() {
-    for (words, equivalent) in [
+    for (consul_args, equivalent) in [
         ("health -http-addr=127.0.0.1:1", "'--http ADDR:PORT'"),
         ("keys list -token-file /t", "'--http-token-file FILE'"),
         ("-data-dir /d", "'--state-dir DIR'"),
@@ -230,19 +245,23 @@ fn consul_flag_is_rejected_with_equivalent() {
         ("operator raft list-peers", "'voters'"),
         ("members -detailed", "'members --format wide'"),
     ] {
-        assert_rejected(agent_command().args(words.split(' ')), equivalent);
+        assert_rejected(agent_command().args(consul_args.split(' ')), equivalent);
     }
 }
 
+/// `~` expands to the home directory, here the test's, unless that would abandon an existing state directory.
 #[test]
 fn state_in_a_directory_literally_named_tilde_stays_in_use() {
     let dir = TestDir::new();
-    let state = || plan(&mut check(&dir, "--state-dir=~/state"));
-    assert!(state().contains(&format!("state       {}/state\n", dir.0.display())));
+    let current_plan = || plan(&mut check_command(&dir, "--state-dir=~/state"));
+    assert!(current_plan().contains(&format!("state       {}/state\n", dir.0.display())));
+
     fs::create_dir_all(dir.0.join("~/state")).unwrap();
-    assert!(state().contains("state       ~/state\n"));
+
+    assert!(current_plan().contains("state       ~/state\n"));
 }
 
+/// If the example ended in a TOML table such as `[tag]`, an appended setting would become part of that table.
 #[test]
 fn example_config_is_safe_to_append_to() {
     let dir = TestDir::new();
@@ -251,29 +270,29 @@ fn example_config_is_safe_to_append_to() {
         "agent.toml",
         &format!("{example}encrypt-key-file = '{}'\n", dir.gossip_key_file()),
     );
-    let plan = plan(&mut check(&dir, "--config agent.toml"));
-    assert!(
-        plan.contains("encryption  keys ") && plan.contains("tags        zone=eu-west-1a\n"),
-        "{plan}"
-    );
+
+    let plan = plan(&mut check_command(&dir, "--config agent.toml"));
+
+    assert!(plan.contains("encryption  keys "), "{plan}");
+    assert!(plan.contains("tags        zone=eu-west-1a\n"), "{plan}");
 }
 
 #[test]
 fn check_fails_for_non_local_bind_address() {
-    let CliOutput {
-        code,
-        stderr: error,
-        ..
-    } = run_to_completion(&mut check(&TestDir::new(), "--bind 192.0.2.1"));
+    let output = run_to_completion(&mut check_command(&TestDir::new(), "--bind 192.0.2.1"));
+
+    assert_eq!(output.code, 1, "{output:?}");
     assert!(
-        code == 1 && error.contains("this host has no such address"),
-        "{error}"
+        output.stderr.contains("this host has no such address"),
+        "{output:?}"
     );
 }
 
+/// An empty configuration file and a misspelt variable may both be deliberate. `OTHER` is an unrelated variable.
 #[test]
 fn check_only_warns_about_possibly_intended_settings() {
     let dir = TestDir::new();
+
     for (words, variable, warning) in [
         ("--config /dev/null", "OTHER", "the file is empty"),
         (
@@ -282,15 +301,14 @@ fn check_only_warns_about_possibly_intended_settings() {
             "CHRONIK_AGENT_BIN (did you mean `CHRONIK_AGENT_BIND`?)",
         ),
     ] {
-        let CliOutput {
-            code,
-            stderr: error,
-            ..
-        } = run_to_completion(check(&dir, words).env(variable, "x"));
+        let output = run_to_completion(check_command(&dir, words).env(variable, "x"));
+
+        assert_eq!(output.code, 0, "{warning}: {output:?}");
         assert!(
-            code == 0 && error.starts_with("chronik-agent: warning: ") && error.contains(warning),
-            "{error}"
+            output.stderr.starts_with("chronik-agent: warning: "),
+            "{warning}: {output:?}"
         );
+        assert!(output.stderr.contains(warning), "{warning}: {output:?}");
     }
 }
 
@@ -298,8 +316,8 @@ fn check_only_warns_about_possibly_intended_settings() {
 fn from_each_source(dir: &TestDir, flag: &str, value: &str) -> [Command; 3] {
     let variable = format!("CHRONIK_AGENT_{}", flag.replace('-', "_").to_uppercase());
     dir.file("agent.toml", &format!("{flag} = '{value}'\n"));
-    let mut commands =
-        [&format!("--{flag}={value}"), "", "--config agent.toml"].map(|words| check(dir, words));
+    let mut commands = [&format!("--{flag}={value}"), "", "--config agent.toml"]
+        .map(|words| check_command(dir, words));
     for command in &mut commands {
         command.arg("--skip-store").env_remove(&variable);
     }
@@ -307,16 +325,19 @@ fn from_each_source(dir: &TestDir, flag: &str, value: &str) -> [Command; 3] {
     commands
 }
 
+/// In each row, every flag takes every value, on the command line, in a variable and in a file. The plan that `--check`
+/// prints must show the canonical form.
 #[test]
 #[cfg(all(feature = "dns", feature = "backup"))]
 fn addresses_and_paths_take_ordinary_spellings_from_every_source() {
     let dir = TestDir::new();
     let home = dir.0.display();
-    let local = "localhost:8601 LOCALHOST:8601 http://127.0.0.1:8601/ TCP://localhost:8601 \"127.0.0.1:8601\"";
-    for (flags, values, expected) in [
+    let loopback_spellings = "localhost:8601 LOCALHOST:8601 http://127.0.0.1:8601/ TCP://localhost:8601 \"127.0.0.1:8601\"";
+
+    for (flags, values, canonical) in [
         (
             "bind advertise join http metrics dns",
-            local,
+            loopback_spellings,
             "127.0.0.1:8601",
         ),
         ("bind metrics dns", ":8601 *:8601", "0.0.0.0:8601"),
@@ -343,10 +364,17 @@ fn addresses_and_paths_take_ordinary_spellings_from_every_source() {
             for mut command in from_each_source(&dir, flag, value) {
                 // The plan is printed even if a port is in use.
                 let ended = run_to_completion(&mut command);
-                assert!(ended.stdout.contains(expected), "{command:?}: {ended:?}");
+                assert!(ended.stdout.contains(canonical), "{command:?}: {ended:?}");
             }
         }
     }
+}
+
+#[test]
+#[cfg(all(feature = "dns", feature = "backup"))]
+fn invalid_stores_and_listen_addresses_are_rejected() {
+    let dir = TestDir::new();
+
     for (words, cause) in [
         ("--backup s3:/b", "is not a store"),
         ("--backup none", "is not a store"),
@@ -356,7 +384,7 @@ fn addresses_and_paths_take_ordinary_spellings_from_every_source() {
         ("--bind :8601 --dns 8601", "use the same port"),
         ("--http 8601 --metrics :8601", "use the same port"),
     ] {
-        assert_rejected(&mut check(&dir, words), cause);
+        assert_rejected(&mut check_command(&dir, words), cause);
     }
 }
 
@@ -365,6 +393,7 @@ fn addresses_and_paths_take_ordinary_spellings_from_every_source() {
 fn backup_is_refused_for_a_server_without_snapshots() {
     let dir = TestDir::new();
     fs::create_dir(dir.0.join("store")).unwrap();
+
     for server in [
         "chronik",
         "nats",
@@ -373,17 +402,26 @@ fn backup_is_refused_for_a_server_without_snapshots() {
         "api --endpoint peer=1",
     ] {
         let words = format!("--server {server} --backup ./store");
-        assert_rejected(&mut check(&dir, &words), "cannot back up");
-        let accepted = plan(&mut check(&dir, &format!("{words} --backup-record-only")));
+        assert_rejected(&mut check_command(&dir, &words), "cannot back up");
+
+        let accepted = plan(&mut check_command(
+            &dir,
+            &format!("{words} --backup-record-only"),
+        ));
         assert!(
-            accepted.contains("no backups are taken") && !accepted.contains("every 5m"),
-            "{accepted}"
+            accepted.contains("no backups are taken"),
+            "{server}: {accepted}"
         );
+        assert!(!accepted.contains("every 5m"), "{server}: {accepted}");
     }
+
+    // etcd has snapshots, so it may not settle for `--backup-record-only`.
     assert_rejected(
-        &mut check(&dir, "--server etcd --backup ./store --backup-record-only"),
+        &mut check_command(&dir, "--server etcd --backup ./store --backup-record-only"),
         "this one can",
     );
+
+    // A real start is refused just as `--check` is.
     let mut start = agent_command();
     start
         .current_dir(&dir.0)
@@ -397,6 +435,7 @@ fn backup_is_refused_for_a_server_without_snapshots() {
 #[test]
 fn doubtful_settings_are_accepted_with_a_warning() {
     let dir = TestDir::new();
+
     for (flag, value, warning) in [
         ("backup-interval", "1m", "add --backup URL"),
         ("backup-interval", "5M", "is read as 5m:"),
@@ -406,34 +445,41 @@ fn doubtful_settings_are_accepted_with_a_warning() {
     ] {
         for mut command in from_each_source(&dir, flag, value) {
             let ended = run_to_completion(&mut command);
-            assert!(
-                ended.code == 0 && ended.stderr.contains(warning),
-                "{command:?}: {ended:?}"
-            );
+
+            assert_eq!(ended.code, 0, "{command:?}: {ended:?}");
+            assert!(ended.stderr.contains(warning), "{command:?}: {ended:?}");
         }
     }
 }
 
+/// Without quotes, the shell splits a provider's specification into several arguments.
 #[test]
 fn provider_spec_needs_no_quotes() {
     let dir = TestDir::new();
+
     for flag in ["--retry-join ", "-retry-join="] {
         let words = format!("{flag}provider=static addrs=127.0.0.2 --tag a=b");
-        assert!(plan(&mut check(&dir, &words)).ends_with("provider=static addrs=127.0.0.2\n"));
+        let printed = plan(&mut check_command(&dir, &words));
+        assert!(
+            printed.ends_with("provider=static addrs=127.0.0.2\n"),
+            "{words}: {printed}"
+        );
     }
+
     let found = run([
         "discover",
         "provider=static",
         "addrs=127.0.0.2, \"127.0.0.3\"",
     ]);
+    assert_eq!(found.code, 0);
     assert_eq!(
-        (found.code, found.stdout),
-        (0, run(["discover", "127.0.0.2,127.0.0.3"]).stdout)
+        found.stdout,
+        run(["discover", "127.0.0.2,127.0.0.3"]).stdout
     );
+
+    // A `key=value` that follows no provider is refused, and not echoed because it may be a secret.
     let stray = run(["--check", "--retry-join", "host-1", "api_token=hush"]);
-    assert!(
-        stray.code == 64
-            && stray.stderr.contains("quote a value")
-            && !stray.stderr.contains("hush")
-    );
+    assert_eq!(stray.code, EXIT_USAGE);
+    assert!(stray.stderr.contains("quote a value"));
+    assert!(!stray.stderr.contains("hush"));
 }

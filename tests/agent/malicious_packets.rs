@@ -97,7 +97,8 @@ pub(crate) fn tapped_trio(more: &[&str]) -> ([AgentProcess; 3], Vec<Vec<u8>>) {
         &addrs[0],
         &[&flags[..], &["--advertise", &tap_addr]].concat(),
     );
-    let (b, c) = (start("b", &addrs[1], &flags), start("c", &addrs[2], &flags));
+    let b = start("b", &addrs[1], &flags);
+    let c = start("c", &addrs[2], &flags);
     let to = gossip_addr(&a);
     // The forwarding threads end with the test process.
     std::thread::spawn(move || forward_streams(streams, to));
@@ -148,38 +149,44 @@ pub(crate) fn datagram(rng: &mut StdRng, packets: &[Vec<u8>]) -> Vec<u8> {
     real
 }
 
+/// The datagrams are random bytes, or captured gossip that is truncated, corrupted or labelled for another cluster.
 #[test]
 fn hundred_thousand_malicious_datagrams_have_no_effect() {
     let seed = 20_261_122;
     println!("seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed);
-    let ([a, b, c], packets) = tapped_trio(&[]);
-    let before = refused(&a);
+    let ([a, b, c], captured) = tapped_trio(&[]);
+    let refused_before = refused(&a);
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let targets = [&a, &b, &c].map(gossip_addr);
+
     let begin = now();
     for n in 0..DATAGRAMS {
         socket
-            .send_to(&datagram(&mut rng, &packets), targets[n as usize % 3])
+            .send_to(&datagram(&mut rng, &captured), targets[n as usize % 3])
             .unwrap();
         // The kernel drops datagrams that arrive faster than the agents read them, so an occasional request paces the
         // sender.
         if n % 300 == 0 {
-            assert_eq!(a.get("/livez").status(), 200);
+            assert_eq!(a.get("/livez").status(), 200, "after datagram {n}");
         }
     }
     println!("{DATAGRAMS} datagrams sent in {:?}", begin.elapsed());
+
     poll_until(limits::timeout(Duration::from_secs(5)), || {
         all_list_members([&a, &b, &c], &ALL_ALIVE)
     });
+
+    // `a` was sent a third of the datagrams, and must have refused more than half of those.
     // The counters are published once a second.
     let refused = poll_until(limits::timeout(Duration::from_secs(5)), || {
-        let refused = refused(&a) - before;
+        let refused = refused(&a) - refused_before;
         (refused > u64::from(DATAGRAMS) / 6)
             .then_some(refused)
             .ok_or_else(|| format!("{refused} refused"))
     });
     println!("refused by the first: {refused:?} of {}", DATAGRAMS / 3);
+
     for agent in [&a, &b, &c] {
         println!("peak of resident memory: {} MB", rss_mb(agent));
         check_peak_memory(agent);
@@ -189,13 +196,14 @@ fn hundred_thousand_malicious_datagrams_have_no_effect() {
 
 #[test]
 fn api_responds_during_datagram_flood() {
-    let [a, b, c] = start_trio(&[]);
-    let to = gossip_addr(&a);
+    let [flooded, b, c] = start_trio(&[]);
+    let to = gossip_addr(&flooded);
     let stop = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
     // The most expensive kind of garbage: it is read completely before it is rejected.
     let rubbish = wire::seal(&"chronik".parse().unwrap(), wire::Kind::Swim, &[0xC7; 1100]);
     let flood = |_| {
-        let (stop, rubbish) = (stop.clone(), rubbish.clone());
+        let stop = stop.clone();
+        let rubbish = rubbish.clone();
         std::thread::spawn(move || {
             let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
             while !stop.load(std::sync::atomic::Ordering::Relaxed) {
@@ -204,22 +212,25 @@ fn api_responds_during_datagram_flood() {
             }
         })
     };
+
     let floods: Vec<_> = (0..2).map(flood).collect();
-    let taken_in = || {
-        a.get("/v1/info").json()["counters"]["datagrams_in"]
+    let datagrams_received = || {
+        flooded.get("/v1/info").json()["counters"]["datagrams_in"]
             .as_u64()
             .unwrap()
     };
-    let pouring = || {
-        Some(taken_in())
+    let flood_has_begun = || {
+        Some(datagrams_received())
             .filter(|count| *count > 10_000)
             .ok_or_else(|| "no flood".to_owned())
     };
-    let (before, _) = poll_until(limits::timeout(Duration::from_secs(10)), pouring);
-    for _ in 0..5 {
+    let (before, _) = poll_until(limits::timeout(Duration::from_secs(10)), flood_has_begun);
+
+    // A join needs the flooded event loop. Nothing listens at the address, so the answer should be immediate.
+    for attempt in 0..5 {
         let begin = now();
-        let response = a.post("/v1/join", "{\"addrs\":[\"127.0.0.1:1\"]}");
-        assert_eq!(response.status(), 200);
+        let response = flooded.post("/v1/join", "{\"addrs\":[\"127.0.0.1:1\"]}");
+        assert_eq!(response.status(), 200, "join {attempt}");
         let took = begin.elapsed();
         println!("a join was answered in {took:?}");
         limits::check(
@@ -227,17 +238,20 @@ fn api_responds_during_datagram_flood() {
             &format!("a join took {took:?}"),
         );
     }
+
+    // The flood must still have been arriving during the joins.
     // The counters are published once a second.
-    let more = || {
-        Some(taken_in())
+    let flood_continues = || {
+        Some(datagrams_received())
             .filter(|count| *count > before)
             .ok_or_else(|| "no flood".to_owned())
     };
-    let (after, _) = poll_until(limits::timeout(Duration::from_secs(5)), more);
+    let (after, _) = poll_until(limits::timeout(Duration::from_secs(5)), flood_continues);
+
     stop.store(true, std::sync::atomic::Ordering::Relaxed);
     floods.into_iter().for_each(|flood| flood.join().unwrap());
     println!("{} datagrams meanwhile", after - before);
-    assert_none_declared_failed(&[&a, &b, &c]);
+    assert_none_declared_failed(&[&flooded, &b, &c]);
 }
 
 /// Opens a TCP connection from the given loopback address.
@@ -270,47 +284,54 @@ fn is_closed(stream: &mut TcpStream) -> bool {
 
 #[test]
 fn untrusted_connections_are_closed_cheaply() {
+    const GREEDY_CONNECTIONS: usize = 300;
+    const ACCEPTED_PER_SOURCE: usize = 24;
     let seed = 20_261_123;
     println!("seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed);
     let [a, mut b, c] = start_trio(&["--log-level", "info,chronik_agent=debug"]);
     let to = gossip_addr(&a);
-    let before = refused(&a);
+    let refused_before = refused(&a);
+
+    // A frame starts with its length, which is at most 8 MiB. A connection that sends no valid frame is closed at once.
     let mut random = vec![0; 4096];
     rng.fill_bytes(&mut random);
-    let mut short = 100_u32.to_be_bytes().to_vec();
-    short.extend(&random[..100]);
+    let mut framed_garbage = 100_u32.to_be_bytes().to_vec();
+    framed_garbage.extend(&random[..100]);
     let payloads: [&[u8]; 6] = [
         b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
         &u32::MAX.to_be_bytes(),
         &(9_u32 << 20).to_be_bytes(),
         &random,
-        &short,
+        &framed_garbage,
         &[0, 0, 0, 0],
     ];
+
     for payload in payloads {
         let mut stream = TcpStream::connect(to).unwrap();
         stream.write_all(payload).unwrap();
-        let end = || {
+        let has_closed = || {
             is_closed(&mut stream)
                 .then_some(())
                 .ok_or_else(|| format!("open after {payload:?}"))
         };
-        let (_, took) = poll_until(EXCHANGE_TIMEOUT / 2, end);
+        let (_, took) = poll_until(EXCHANGE_TIMEOUT / 2, has_closed);
         limits::check(
             took < Duration::from_secs(2),
             &format!("closed after {took:?}"),
         );
     }
+
     // The counters are published once a second.
-    let counted = || match refused(&a) - before {
+    let counted = || match refused(&a) - refused_before {
         count if count == payloads.len() as u64 => Ok(()),
         count => Err(format!("{count} of {} refused", payloads.len())),
     };
     poll_until(limits::timeout(Duration::from_secs(3)), counted);
+
     // Slow connections announce a maximum-size frame, send a few bytes and stay open. Without a per-source limit, one
     // host would use up all connection slots.
-    let slow = |host, count: usize| -> Vec<_> {
+    let open_slow = |host, count: usize| -> Vec<_> {
         (0..count)
             .map(|_| {
                 let mut stream = connect_from(host, to);
@@ -321,20 +342,29 @@ fn untrusted_connections_are_closed_cheaply() {
             })
             .collect()
     };
-    let (one, other) = (loopback(), loopback());
-    let mut greedy = slow(one, 300);
-    let mut end = || {
-        greedy
+    let greedy_host = loopback();
+    let other_host = loopback();
+    let mut greedy = open_slow(greedy_host, GREEDY_CONNECTIONS);
+    poll_until(Duration::from_secs(5), || {
+        let closed = greedy
             .iter_mut()
-            .filter_map(|stream| is_closed(stream).then_some(()))
-            .count()
-    };
-    poll_until(Duration::from_secs(5), || match end() {
-        276 => Ok(()),
-        count => Err(format!("{count} of 300 streams of one host are closed")),
+            .map(is_closed)
+            .filter(|closed| *closed)
+            .count();
+        if closed == GREEDY_CONNECTIONS - ACCEPTED_PER_SOURCE {
+            Ok(())
+        } else {
+            Err(format!(
+                "{closed} of {GREEDY_CONNECTIONS} streams of one host are closed"
+            ))
+        }
     });
     let opened = now();
-    let slow: Vec<_> = greedy.into_iter().chain(slow(other, 64)).collect();
+    let slow: Vec<_> = greedy
+        .into_iter()
+        .chain(open_slow(other_host, 64))
+        .collect();
+
     // Meanwhile the cluster still detects a crash, and a rejoin, which needs a TCP connection.
     b.kill();
     let gone = [("a", "alive"), ("b", "failed"), ("c", "alive")];
@@ -349,34 +379,39 @@ fn untrusted_connections_are_closed_cheaply() {
         opened.elapsed() < EXCHANGE_TIMEOUT,
         "the member rejoined only after the slow streams timed out"
     );
+
     println!(
         "peak of resident memory after {} slow streams: {} MB",
         slow.len(),
         rss_mb(&a)
     );
     check_peak_memory(&a);
+
+    // In the end, every slow connection times out.
     for mut stream in slow {
-        let end = || {
+        let has_closed = || {
             is_closed(&mut stream)
                 .then_some(())
                 .ok_or_else(|| "a slow stream is open".to_owned())
         };
-        poll_until(Duration::from_secs(15), end);
+        poll_until(Duration::from_secs(15), has_closed);
     }
 }
 
 #[test]
 fn maximum_size_frames_do_not_exhaust_memory() {
-    let [a, b, c] = start_trio(&[]);
-    let to = gossip_addr(&a);
+    let [target, b, c] = start_trio(&[]);
+    let to = gossip_addr(&target);
+
+    // As many connections as one host may open each announce an 8 MiB frame, send 7 MiB and stay open.
     let senders: Vec<_> = (0..24)
         .map(|_| {
             std::thread::spawn(move || {
                 let mut stream = TcpStream::connect(to).unwrap();
                 stream.write_all(&(8_u32 << 20).to_be_bytes()).unwrap();
-                let piece = vec![0xC7; 1 << 20];
+                let mebibyte = vec![0xC7; 1 << 20];
                 // The last byte is never sent; the agent may close before.
-                (0..7).try_for_each(|_| stream.write_all(&piece)).ok();
+                (0..7).try_for_each(|_| stream.write_all(&mebibyte)).ok();
                 stream
             })
         })
@@ -385,11 +420,12 @@ fn maximum_size_frames_do_not_exhaust_memory() {
         .into_iter()
         .map(|sender| sender.join().unwrap())
         .collect();
+
     println!(
         "peak of resident memory with {} long frames: {} MB",
         streams.len(),
-        rss_mb(&a)
+        rss_mb(&target)
     );
-    check_peak_memory(&a);
-    assert_none_declared_failed(&[&a, &b, &c]);
+    check_peak_memory(&target);
+    assert_none_declared_failed(&[&target, &b, &c]);
 }

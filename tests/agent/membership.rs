@@ -24,6 +24,7 @@ fn three_agents_converge_in_any_start_order() {
         for n in &order[..2] {
             agents.push(start(names[*n], &addrs[*n], &flags));
         }
+
         // The first two have met before the last one starts.
         poll_until(limits::timeout(5 * SECOND), || {
             match statuses(&agents[0]).len() {
@@ -32,12 +33,12 @@ fn three_agents_converge_in_any_start_order() {
             }
         });
         let quorum = agents[0].get("/v1/quorum").json();
-        assert_eq!(
-            (&quorum["expect_met"], &quorum["voters_alive"]),
-            (&json!(false), &json!(2))
-        );
+        assert_eq!(quorum["expect_met"], false, "order {order:?}");
+        assert_eq!(quorum["voters_alive"], 2, "order {order:?}");
+
         let begin = now();
         agents.push(start(names[order[2]], &addrs[order[2]], &flags));
+
         poll_until(
             limits::timeout(SECOND.saturating_sub(begin.elapsed())),
             || all_list_members(&agents, &ALL_ALIVE),
@@ -47,104 +48,115 @@ fn three_agents_converge_in_any_start_order() {
             begin.elapsed()
         );
         let quorum = agents[0].get("/v1/quorum").json();
-        assert_eq!(
-            (&quorum["expect_met"], &quorum["status"]),
-            (&json!(true), &json!("forming"))
-        );
+        assert_eq!(quorum["expect_met"], true, "order {order:?}");
+        assert_eq!(quorum["status"], "forming", "order {order:?}");
     }
 }
 
 #[test]
 fn crash_and_rejoin_with_same_id_are_detected() {
-    let [a, mut b, c] = start_trio(&[]);
+    let [a, mut crashing, c] = start_trio(&[]);
     let id =
         |agent: &crate::support::process::AgentProcess| agent.get("/v1/self").json()["id"].clone();
-    let before = id(&b);
-    b.kill();
+    let id_before = id(&crashing);
+
+    crashing.kill();
+
     let gone = [("a", "alive"), ("b", "failed"), ("c", "alive")];
     let (_, took) = poll_until(limits::timeout(3 * SECOND), || {
         all_list_members([&a, &c], &gone)
     });
     println!("all agents detected the crash after {took:?}");
+
     let begin = now();
-    b.restart();
+    crashing.restart();
+
     poll_until(
         limits::timeout(SECOND.saturating_sub(begin.elapsed())),
-        || all_list_members([&a, &b, &c], &ALL_ALIVE),
+        || all_list_members([&a, &crashing, &c], &ALL_ALIVE),
     );
     println!(
         "all agents list it again {:?} after its restart",
         begin.elapsed()
     );
-    assert_eq!(id(&b), before);
+    assert_eq!(id(&crashing), id_before);
 }
 
 #[test]
 fn sigterm_leaves_without_failure() {
-    let [a, mut b, c] = start_trio(&[]);
-    b.signal("TERM");
+    let [a, mut leaver, c] = start_trio(&[]);
+
+    leaver.signal("TERM");
     let begin = now();
-    assert_eq!(b.wait_for_exit(), 0);
+
+    assert_eq!(leaver.wait_for_exit(), 0);
     let took = begin.elapsed();
     limits::check(took < 3 * SECOND, &format!("the leave took {took:?}"));
     let (_, more) = poll_until(limits::timeout(SECOND), || {
         all_list_members([&a, &c], &[("a", "alive"), ("b", "left"), ("c", "alive")])
     });
     println!("exited {took:?} after the signal; listed as left by all {more:?} later");
-    for agent in [&a, &c] {
-        assert!(
-            !ever_logged_status(agent, "b", "failed") && !ever_logged_status(agent, "b", "suspect")
-        );
+    for (name, peer) in [("a", &a), ("c", &c)] {
+        assert!(!ever_logged_status(peer, "b", "failed"), "on {name}");
+        assert!(!ever_logged_status(peer, "b", "suspect"), "on {name}");
     }
-    b.restart();
+
+    leaver.restart();
+
     poll_until(limits::timeout(2 * SECOND), || {
-        all_list_members([&a, &b, &c], &ALL_ALIVE)
+        all_list_members([&a, &leaver, &c], &ALL_ALIVE)
     });
 }
 
 #[test]
 fn api_leave_is_graceful() {
-    let [a, mut b, c] = start_trio(&[]);
-    let response = b.post("/v1/leave", "");
-    assert_eq!(
-        (response.status(), response.body.as_str()),
-        (200, "{\"left\":true}\n")
-    );
-    assert_eq!(b.wait_for_exit(), 0);
+    let [a, mut leaver, c] = start_trio(&[]);
+
+    let response = leaver.post("/v1/leave", "");
+
+    assert_eq!(response.status(), 200);
+    assert_eq!(response.body, "{\"left\":true}\n");
+    assert_eq!(leaver.wait_for_exit(), 0);
     poll_until(limits::timeout(SECOND), || {
         all_list_members([&a, &c], &[("a", "alive"), ("b", "left"), ("c", "alive")])
     });
-    assert!(!ever_logged_status(&a, "b", "failed") && !ever_logged_status(&c, "b", "failed"));
+    assert!(!ever_logged_status(&a, "b", "failed"));
+    assert!(!ever_logged_status(&c, "b", "failed"));
 }
 
 #[test]
 fn second_signal_aborts_graceful_leave() {
-    let [_a, mut b, _c] = start_trio(&[]);
-    b.signal("TERM");
+    let [_a, mut leaver, _c] = start_trio(&[]);
+    leaver.signal("TERM");
     // The first signal must have been caught, or the second would count as the first.
     poll_until(limits::timeout(SECOND), || {
-        b.log()
+        leaver
+            .log()
             .contains("leaving the cluster")
             .then_some(())
-            .ok_or_else(|| b.log())
+            .ok_or_else(|| leaver.log())
     });
+
     let begin = now();
     // Signals that immediately follow the first one count as the same stop request.
     poll_until(limits::timeout(SECOND), || {
-        b.signal("INT");
-        b.log()
+        leaver.signal("INT");
+        leaver
+            .log()
             .contains("stopped by a second signal")
             .then_some(())
-            .ok_or_else(|| b.log())
+            .ok_or_else(|| leaver.log())
     });
-    assert_eq!(b.wait_for_exit(), 1);
+
+    assert_eq!(leaver.wait_for_exit(), 1);
     let took = begin.elapsed();
     limits::check(took < SECOND, &format!("the exit took {took:?}"));
     assert!(
-        b.log()
+        leaver
+            .log()
             .contains("stopped by a second signal before the leave was announced"),
         "{}",
-        b.log()
+        leaver.log()
     );
 }
 
@@ -160,59 +172,63 @@ fn signal_during_a_reset_stops_the_agent() {
     assert_eq!(b.wait_for_exit(), 0);
 }
 
+/// A paused agent hears from nobody, and must not blame its peers for that when it resumes.
 #[test]
 fn stalled_agent_does_not_declare_peers_failed() {
-    let [a, b, c] = start_trio(&[]);
-    b.signal("STOP");
+    let [a, paused, c] = start_trio(&[]);
+
+    paused.signal("STOP");
     let begin = now();
     let gone = [("a", "alive"), ("b", "failed"), ("c", "alive")];
     poll_until(limits::timeout(3 * SECOND), || {
         all_list_members([&a, &c], &gone)
     });
+
+    // The pause lasts five seconds in all.
     poll_until(6 * SECOND, || match begin.elapsed() {
         passed if passed >= 5 * SECOND => Ok(()),
         passed => Err(format!("only {passed:?} have passed")),
     });
-    b.signal("CONT");
+    paused.signal("CONT");
+
     let (_, took) = poll_until(limits::timeout(3 * SECOND), || {
-        all_list_members([&a, &b, &c], &ALL_ALIVE)
+        all_list_members([&a, &paused, &c], &ALL_ALIVE)
     });
     println!("all agents list three members {took:?} after it resumed");
-    for (observer, healthy) in [(&a, "c"), (&b, "a"), (&b, "c"), (&c, "a")] {
+    for (observer, healthy) in [(&a, "c"), (&paused, "a"), (&paused, "c"), (&c, "a")] {
         assert!(
             !ever_logged_status(observer, healthy, "failed"),
-            "{}",
+            "{healthy} was declared failed: {}",
             observer.log()
         );
     }
 }
 
+/// The third member is an observer, which does not count towards `--bootstrap-expect`.
 #[test]
 fn two_of_three_expected_servers_are_not_enough() {
     let (addrs, seeds) = addrs(3);
     let flags = ["--join", &seeds, "--bootstrap-expect", "3"];
     let agents = [start("a", &addrs[0], &flags), start("b", &addrs[1], &flags)];
     let observer = start("o", &addrs[2], &["--join", &seeds, "--role", "observer"]);
-    let there = [("a", "alive"), ("b", "alive"), ("o", "alive")];
+    let all_alive = [("a", "alive"), ("b", "alive"), ("o", "alive")];
     poll_until(limits::timeout(3 * SECOND), || {
-        all_list_members([&agents[0], &agents[1], &observer], &there)
+        all_list_members([&agents[0], &agents[1], &observer], &all_alive)
     });
-    for agent in &agents {
+
+    for (name, agent) in ["a", "b"].into_iter().zip(&agents) {
         let quorum = agent.get("/v1/quorum").json();
-        let fields = [
-            "status",
-            "voters",
-            "voters_alive",
-            "expect_met",
-            "has_quorum",
-        ]
-        .map(|key| quorum[key].clone());
-        assert_eq!(json!(fields), json!(["forming", 3, 2, false, false]));
+        assert_eq!(quorum["status"], "forming", "on {name}");
+        assert_eq!(quorum["voters"], 3, "on {name}");
+        assert_eq!(quorum["voters_alive"], 2, "on {name}");
+        assert_eq!(quorum["expect_met"], false, "on {name}");
+        assert_eq!(quorum["has_quorum"], false, "on {name}");
         assert_eq!(
-            quorum["reasons"][0],
-            "waiting for hosts: 2 of 3 expected are alive"
+            quorum["reasons"][0], "waiting for hosts: 2 of 3 expected are alive",
+            "on {name}"
         );
     }
+
     let servers = observer.get("/v1/members?role=server").json();
     assert_eq!(servers["members"].as_array().unwrap().len(), 2);
 }
@@ -228,18 +244,21 @@ fn endpoints_and_tags_propagate_to_peers() {
         "--tag",
         "zone=a",
     ];
-    let a = start("a", &addrs[0], &flags);
-    let b = start("b", &addrs[1], &["--join", &seeds]);
+
+    let tagged = start("tagged", &addrs[0], &flags);
+    let peer = start("peer", &addrs[1], &["--join", &seeds]);
+
+    // An endpoint without a host gets the agent's own address.
     let raft = format!("{}:5001", addrs[0]);
     poll_until(limits::timeout(2 * SECOND), || {
-        let members = b.get("/v1/members?tag=zone=a").json();
+        let members = peer.get("/v1/members?tag=zone=a").json();
         let endpoints = &members["members"][0]["endpoints"];
         let wanted = json!({"kafka": "db1:9092", "raft": raft});
         (*endpoints == wanted)
             .then_some(())
             .ok_or_else(|| members.to_string())
     });
-    drop(a);
+    drop(tagged);
 }
 
 #[test]
@@ -247,8 +266,10 @@ fn long_poll_wakes_when_member_fails() {
     let [a, mut b, c] = start_trio(&[]);
     // The first change is the suspicion, the last the failure.
     let mut index = a.get("/v1/members").header("x-chronik-index").to_owned();
+
     b.kill();
     let killed = now();
+
     let wait = 10 * SECOND;
     let statuses = loop {
         let response = a.get(&format!(
@@ -268,6 +289,7 @@ fn long_poll_wakes_when_member_fails() {
                 member["status"].as_str().unwrap().to_owned()
             })
         };
+
         let woken = killed.elapsed();
         println!("woken {woken:?} after the crash: it is {}", status("b"));
         assert!(
@@ -279,25 +301,30 @@ fn long_poll_wakes_when_member_fails() {
         }
         limits::check(woken < 3 * SECOND, &format!("not failed after {woken:?}"));
     };
+
     assert_eq!(statuses, ["alive", "failed", "alive"]);
     drop(c);
 }
 
 #[test]
 fn agent_without_seeds_can_be_joined_manually() {
-    let a = start("a", &loopback().to_string(), &[]);
+    let joiner = start("joiner", &loopback().to_string(), &[]);
     let addr = loopback().to_string();
-    let b = start("b", &addr, &[]);
-    let answer = a
+    let peer = start("peer", &addr, &[]);
+
+    // Only the first of the two addresses has an agent.
+    let answer = joiner
         .post(
             "/v1/join",
             &format!("{{\"addrs\":[\"{addr}\",\"127.0.0.1:1\"]}}"),
         )
         .json();
+
     assert_eq!(answer["joined"], 1, "{answer}");
     poll_until(limits::timeout(SECOND), || {
-        all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
+        all_list_members([&joiner, &peer], &[("joiner", "alive"), ("peer", "alive")])
     });
+
     let refused = answer["results"]
         .as_array()
         .unwrap()
@@ -311,14 +338,14 @@ fn agent_without_seeds_can_be_joined_manually() {
 
 #[test]
 fn joining_api_port_is_diagnosed() {
-    let a = start("a", &loopback().to_string(), &[]);
-    let b = start("b", &loopback().to_string(), &[]);
-    let answer = a
-        .post("/v1/join", &format!("{{\"addrs\":[\"{}\"]}}", b.http))
+    let joiner = start("joiner", &loopback().to_string(), &[]);
+    let peer = start("peer", &loopback().to_string(), &[]);
+
+    let answer = joiner
+        .post("/v1/join", &format!("{{\"addrs\":[\"{}\"]}}", peer.http))
         .json();
+
     let why = "the response is not gossip: use the peer's --bind port, not its --http port";
-    assert_eq!(
-        (&answer["joined"], &answer["results"][0]["error"]),
-        (&json!(0), &json!(why))
-    );
+    assert_eq!(answer["joined"], 0);
+    assert_eq!(answer["results"][0]["error"], why);
 }

@@ -33,39 +33,44 @@ fn serve_newer(listener: &TcpListener) {
     }
 }
 
+/// Three servers are enough to bootstrap, but the fourth seed cannot be asked whether it already has a cluster.
 #[test]
 fn seed_with_newer_protocol_blocks_bootstrap_until_declared_gone() {
     let places = agent_slots(4);
-    let newer = &places[3].gossip;
-    let listener = TcpListener::bind(newer).unwrap();
+    let newer_addr = &places[3].gossip;
+    let listener = TcpListener::bind(newer_addr).unwrap();
     thread::spawn(move || serve_newer(&listener));
     let agents: Vec<_> = places[..3]
         .iter()
         .map(|place| place.start_server(&seeds(&places)))
         .collect();
-    let expected = format!("incompatible agent at {newer} (newer protocol version)");
+
+    let expected = format!("incompatible agent at {newer_addr} (newer protocol version)");
     for agent in &agents {
         let answer = wait_until(agent, PEEK_DECISION_PATH, |answer| {
             answer["reasons"][0]["code"] == "not_admitted"
                 && answer["reasons"][0]["cause"] == "incompatible_peer"
         });
+
         let reason = answer["reasons"][0].to_string();
-        assert!(
-            reason.contains(&expected) && reason.contains("upgrade this agent"),
-            "{reason}"
-        );
+        assert!(reason.contains(&expected), "{reason}");
+        assert!(reason.contains("upgrade this agent"), "{reason}");
     }
+
+    // The operator vouches that the incompatible seed is gone.
     for agent in &agents {
         let ended = run([
             "bootstrap",
             "vouch",
             "--gone",
-            newer,
+            newer_addr,
             "--yes",
             &agent.http_flag(),
         ]);
         assert_eq!(ended.code, 0, "{ended:?}");
     }
+
+    // The three bootstrap without it, and each has warned only once.
     for agent in &agents {
         wait_until(agent, PEEK_DECISION_PATH, |answer| {
             answer["cluster_id"].is_string()
@@ -75,15 +80,23 @@ fn seed_with_newer_protocol_blocks_bootstrap_until_declared_gone() {
                 .log()
                 .matches("cannot gossip with an incompatible agent")
                 .count(),
-            1
+            1,
+            "{}",
+            agent.log()
         );
+
         let members = agent.get("/v1/members").json();
         let versions: Vec<_> = members["members"]
             .as_array()
             .unwrap()
             .iter()
-            .map(|it| &it["version"])
+            .map(|member| &member["version"])
             .collect();
-        assert_eq!(versions, [env!("CARGO_PKG_VERSION"); 3]);
+        assert_eq!(
+            versions,
+            [env!("CARGO_PKG_VERSION"); 3],
+            "on {}",
+            agent.http
+        );
     }
 }

@@ -12,7 +12,7 @@ use crate::support::{
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts an agent with the given configuration file contents.
-fn start(file: &str) -> (AgentProcess, Rc<TestDir>) {
+fn start_with_config(file: &str) -> (AgentProcess, Rc<TestDir>) {
     let dir = Rc::new(TestDir::new());
     dir.file("agent.toml", file);
     (
@@ -26,7 +26,7 @@ fn start(file: &str) -> (AgentProcess, Rc<TestDir>) {
 
 /// Waits for a line of the log.
 #[track_caller]
-fn line(agent: &AgentProcess, text: &str) -> String {
+fn await_log_line(agent: &AgentProcess, text: &str) -> String {
     let find = || {
         let log = agent.log();
         log.lines()
@@ -66,9 +66,12 @@ fn change_tags(agent: &AgentProcess, args: &[&str]) -> CliOutput {
     run([&["tags"], args, &[&agent.http_flag()]].concat())
 }
 
+/// Accepted changes to `release` and `rack` outlive the crash. The refused `notes` does not, and `env` comes from the
+/// file.
 #[test]
 fn persistent_tags_override_the_configuration_after_a_crash() {
-    let (mut agent, dir) = start("persist-tags = true\n[tag]\nrelease = 'v1'\nrack = '7'\n");
+    let (mut agent, dir) =
+        start_with_config("persist-tags = true\n[tag]\nrelease = 'v1'\nrack = '7'\n");
     assert_eq!(change_tags(&agent, &["set", "release=v2"]).code, 0);
     assert_eq!(change_tags(&agent, &["unset", "rack"]).code, 0);
     let too_large = format!("notes={}", "x".repeat(17_000));
@@ -84,9 +87,10 @@ fn persistent_tags_override_the_configuration_after_a_crash() {
     assert_eq!(own_tags(&agent), json!({"env": "prod", "release": "v2"}));
 }
 
+/// Setting a tag back to its configured value removes the override.
 #[test]
 fn persistent_tag_follows_the_configuration_once_they_have_agreed() {
-    let (mut agent, dir) = start("persist-tags = true\n[tag]\nrelease = 'v1'\n");
+    let (mut agent, dir) = start_with_config("persist-tags = true\n[tag]\nrelease = 'v1'\n");
     assert_eq!(change_tags(&agent, &["set", "release=v2"]).code, 0);
     assert_eq!(change_tags(&agent, &["set", "release=v1"]).code, 0);
 
@@ -99,23 +103,26 @@ fn persistent_tag_follows_the_configuration_once_they_have_agreed() {
 
 #[test]
 fn sighup_applies_reloadable_settings_and_lists_those_needing_restart() {
-    let (other, _) = start("node-name = 'other'");
-    let (agent, dir) = start("node-name = 'box'\nprofile = 'lan'\n[tag]\nzone = 'a'\n");
-    let at = other.get("/v1/self").json()["addr"]
+    let (other, _) = start_with_config("node-name = 'other'");
+    let (agent, dir) = start_with_config("node-name = 'box'\nprofile = 'lan'\n[tag]\nzone = 'a'\n");
+    let other_addr = other.get("/v1/self").json()["addr"]
         .as_str()
         .unwrap()
         .to_owned();
-    let next = format!(
-        "node-name = 'box'\nprofile = 'wan'\njoin = '{at}'\n[tag]\nzone = 'b'\n[endpoint]\nraft = ':5001'\n"
+
+    let new_config = format!(
+        "node-name = 'box'\nprofile = 'wan'\njoin = '{other_addr}'\n[tag]\nzone = 'b'\n[endpoint]\nraft = ':5001'\n"
     );
-    dir.file("agent.toml", &next);
+    dir.file("agent.toml", &new_config);
     agent.signal("HUP");
-    assert!(line(&agent, "--tag is zone=b, and was zone=a").contains(" INFO "));
-    let waits = line(
+
+    assert!(await_log_line(&agent, "--tag is zone=b, and was zone=a").contains(" INFO "));
+    let needs_restart = await_log_line(
         &agent,
         "--profile stays lan until a restart, and is wan then: run `systemctl restart",
     );
-    assert!(waits.contains(" WARN "), "{waits}");
+    assert!(needs_restart.contains(" WARN "), "{needs_restart}");
+
     // The new seed is contacted immediately, and the other agent sees the updated metadata.
     poll_until(TIMEOUT, || {
         let members = other.get("/v1/members").json();
@@ -131,13 +138,16 @@ fn sighup_applies_reloadable_settings_and_lists_those_needing_restart() {
             .map(|_| ())
             .ok_or_else(|| members.to_string())
     });
+
     assert_eq!(setting(&agent, "profile")["after_restart"], json!(["wan"]));
     assert_eq!(setting(&agent, "profile")["values"], json!(["lan"]));
-    let from = setting(&agent, "tag")["origin"]
+
+    // Each setting names its origin. The test's launcher sets `--bind` and the log level's variable.
+    let tag_origin = setting(&agent, "tag")["origin"]
         .as_str()
         .unwrap()
         .to_owned();
-    assert!(from.ends_with("/agent.toml"), "{from}");
+    assert!(tag_origin.ends_with("/agent.toml"), "{tag_origin}");
     assert_eq!(setting(&agent, "bind")["origin"], "the command line");
     assert_eq!(
         setting(&agent, "log-level")["origin"],
@@ -153,10 +163,14 @@ fn sighup_applies_reloadable_settings_and_lists_those_needing_restart() {
     );
 }
 
+/// Each invalid file also holds a valid change of `zone`, which must not be applied either.
 #[test]
 fn invalid_config_file_changes_nothing() {
-    let (agent, dir) = start("[tag]\nzone = 'a'\n");
-    for (wrong, why) in [
+    const SHOWN: bool = true;
+    const HIDDEN: bool = false;
+    let (agent, dir) = start_with_config("[tag]\nzone = 'a'\n");
+
+    for (invalid_config, cause) in [
         (
             "tagg = 'x'\n[tag]\nzone = 'b'\n",
             "unknown key `tagg`: did you mean `tag`?",
@@ -170,29 +184,30 @@ fn invalid_config_file_changes_nothing() {
             "--bootstrap-expect 1 bootstraps",
         ),
     ] {
-        dir.file("agent.toml", wrong);
-        let CliOutput {
-            code,
-            stdout: out,
-            stderr: error,
-        } = run(["config", "reload", &agent.http_flag()]);
-        assert_eq!((code, out.as_str()), (1, ""), "{error}");
-        assert!(error.contains(why), "{error}");
-        line(
+        dir.file("agent.toml", invalid_config);
+        let reload = run(["config", "reload", &agent.http_flag()]);
+
+        assert_eq!(reload.code, 1, "{cause}: {reload:?}");
+        assert_eq!(reload.stdout, "", "{cause}: {reload:?}");
+        assert!(reload.stderr.contains(cause), "{cause}: {reload:?}");
+        await_log_line(
             &agent,
             "cannot apply the new configuration; keeping the current one: ",
         );
-        await_rejection_note(&agent, true);
-        assert_eq!(own_tags(&agent), json!({"zone": "a"}));
+        await_rejection_note(&agent, SHOWN);
+        assert_eq!(own_tags(&agent), json!({"zone": "a"}), "{cause}");
     }
+
+    // A valid file is applied, and clears the note in the status.
     dir.file("agent.toml", "[tag]\nzone = 'b'\n");
     let output = run(["config", "reload", &agent.http_flag()]);
+
     assert_eq!(
         output,
         CliOutput::succeeded("--tag is zone=b, and was zone=a\n")
     );
     assert_eq!(own_tags(&agent), json!({"zone": "b"}));
-    await_rejection_note(&agent, false);
+    await_rejection_note(&agent, HIDDEN);
     assert_eq!(
         run(["config", "reload", &agent.http_flag()]),
         CliOutput::succeeded("nothing has changed\n")
@@ -201,26 +216,30 @@ fn invalid_config_file_changes_nothing() {
 
 #[test]
 fn file_that_would_fail_the_next_start_is_reported_without_a_reload() {
-    let (agent, dir) = start("");
-    for (text, is_reported) in [("auto-recovery = true\n", true), ("", false)] {
-        dir.file("agent.toml", text);
-        poll_until(TIMEOUT, || {
-            let body = agent.get("/v1/status").body;
-            let found =
-                ["next_start_fails", "unknown key `auto-recovery`"].map(|it| body.contains(it));
-            if found == [is_reported; 2] {
-                Ok(())
-            } else {
-                Err(body)
-            }
-        });
-    }
+    let (agent, dir) = start_with_config("");
+    let report = ["next_start_fails", "unknown key `auto-recovery`"];
+
+    dir.file("agent.toml", "auto-recovery = true\n");
+
+    poll_until(TIMEOUT, || {
+        let status = agent.get("/v1/status").body;
+        let is_reported = report.iter().all(|text| status.contains(*text));
+        if is_reported { Ok(()) } else { Err(status) }
+    });
+
+    dir.file("agent.toml", "");
+
+    poll_until(TIMEOUT, || {
+        let status = agent.get("/v1/status").body;
+        let is_cleared = report.iter().all(|text| !status.contains(*text));
+        if is_cleared { Ok(()) } else { Err(status) }
+    });
 }
 
 #[test]
 fn secret_that_is_no_regular_file_would_fail_the_next_start() {
     let agents = ["http-token-file", "encrypt-key-file"].map(|key| {
-        let (agent, dir) = start("");
+        let (agent, dir) = start_with_config("");
         dir.file("agent.toml", &format!("{key} = '/usr'\n"));
         agent
     });
@@ -239,11 +258,12 @@ fn secret_that_is_no_regular_file_would_fail_the_next_start() {
 
 #[test]
 fn runtime_tags_and_log_level_override_config_file() {
-    let (agent, dir) = start("profile = 'lan'\n[tag]\nzone = 'a'\nrack = '7'\n");
+    let (agent, dir) = start_with_config("profile = 'lan'\n[tag]\nzone = 'a'\nrack = '7'\n");
     dir.file(
         "agent.toml",
         "profile = 'wan'\n[tag]\nzone = 'c'\nrack = '7'\n",
     );
+
     let output = run(["tags", "set", "draining=true", "zone=b", &agent.http_flag()]);
     let expected = "--tag is draining=true, rack=7, zone=b, and was rack=7, zone=a\n";
     assert_eq!(
@@ -251,56 +271,69 @@ fn runtime_tags_and_log_level_override_config_file() {
         CliOutput::succeeded(expected),
         "the changed file is not read"
     );
+
     assert_eq!(run(["tags", "unset", "rack", &agent.http_flag()]).code, 0);
     assert_eq!(own_tags(&agent), json!({"draining": "true", "zone": "b"}));
     assert_eq!(
         setting(&agent, "tag")["origin"],
         "said to the running agent"
     );
-    let level = |level: &str| run(["config", "set", "--log-level", level, &agent.http_flag()]);
-    assert_eq!(level("info,chronik_agent::http=trace").code, 0);
-    line(
+
+    let set_level = |level: &str| run(["config", "set", "--log-level", level, &agent.http_flag()]);
+    assert_eq!(set_level("info,chronik_agent::http=trace").code, 0);
+    await_log_line(
         &agent,
         "--log-level is chronik_agent::http=trace,info, and was ",
     );
-    let wrong = level("loud");
+
+    let wrong = set_level("loud");
+    assert_eq!(wrong.code, 1, "{}", wrong.stderr);
     assert!(
-        wrong.code == 1
-            && wrong
-                .stderr
-                .contains("--log-level \"loud\" has an invalid level `loud`"),
+        wrong
+            .stderr
+            .contains("--log-level \"loud\" has an invalid level `loud`"),
         "{}",
         wrong.stderr
     );
-    assert_eq!(level("configured").code, 0);
+
+    // `configured` returns to the level that the agent started with, which came from a variable.
+    assert_eq!(set_level("configured").code, 0);
     let shown = run(["config", "show", &agent.http_flag()]).stdout;
+    let mut rows = shown.lines().filter(|row| row.starts_with("log-level "));
     assert!(
-        shown.lines().any(|line| line.starts_with("log-level ") && line.ends_with("CHRONIK_AGENT_LOG_LEVEL"))
+        rows.any(|row| row.ends_with("CHRONIK_AGENT_LOG_LEVEL")),
+        "{shown}"
     );
 }
 
 #[test]
 fn new_token_applies_after_reload() {
+    const OLD_TOKEN: &str = "0123456789abcdef";
+    const NEW_TOKEN: &str = "fedcba9876543210";
+    // A join without addresses is a bad request, which the agent says only once it has accepted the token.
+    const TOKEN_ACCEPTED: u16 = 400;
+    const TOKEN_REFUSED: u16 = 401;
+
     let dir = Rc::new(TestDir::new());
-    let write = |token: &str| dir.private_file("token", token);
-    let file = write("0123456789abcdef\n");
-    let own = ["--bind", "127.0.0.1:0", "--http-token-file", &file];
-    let agent = AgentProcess::launch(dir.clone(), &own);
+    let write_token = |token: &str| dir.private_file("token", &format!("{token}\n"));
+    let file = write_token(OLD_TOKEN);
+    let flags = ["--bind", "127.0.0.1:0", "--http-token-file", &file];
+    let agent = AgentProcess::launch(dir.clone(), &flags);
     let join = |token: &str| {
         let head = format!(
             "POST /v1/join HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nAuthorization: Bearer {token}\r\n"
         );
         agent.send(&head, r#"{"addrs":[]}"#).status()
     };
-    assert_eq!(
-        [join("0123456789abcdef"), join("fedcba9876543210")],
-        [400, 401]
-    );
-    write("fedcba9876543210\n");
+    assert_eq!(join(OLD_TOKEN), TOKEN_ACCEPTED);
+    assert_eq!(join(NEW_TOKEN), TOKEN_REFUSED);
+
+    write_token(NEW_TOKEN);
     agent.signal("HUP");
-    poll_until(TIMEOUT, || match join("fedcba9876543210") {
-        400 => Ok(()),
+
+    poll_until(TIMEOUT, || match join(NEW_TOKEN) {
+        TOKEN_ACCEPTED => Ok(()),
         status => Err(status.to_string()),
     });
-    assert_eq!(join("0123456789abcdef"), 401);
+    assert_eq!(join(OLD_TOKEN), TOKEN_REFUSED);
 }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use crate::support::{
-    process::{AgentProcess, CliOutput, TestDir, request, run},
+    process::{AgentProcess, TestDir, request, run},
     wait::poll_until,
 };
 
@@ -90,6 +90,8 @@ fn assert_no_secret(place: &str, message: &str) {
     }
 }
 
+/// The agent has an API token, and AWS credentials both inline and in files. A mock EC2 rejects the credentials, so
+/// that error messages are covered too.
 #[test]
 fn no_output_contains_a_secret() {
     let dir = TestDir::new();
@@ -101,19 +103,23 @@ fn no_output_contains_a_secret() {
     ] {
         write_secret(&dir, name, secret);
     }
-    let (place, ec2) = (dir.0.display().to_string(), start_rejecting_ec2());
+    let place = dir.0.display().to_string();
+    let ec2 = start_rejecting_ec2();
     let common = format!(
         "provider=aws tag_key=chronik tag_value=server region=us-east-1 endpoint=http://{ec2}"
     );
-    let given =
+    let inline_spec =
         format!("{common} access_key_id={ID} secret_access_key={KEY} session_token={SESSION}");
-    let filed = format!(
+    let file_spec = format!(
         "{common} access_key_id=file:{place}/id secret_access_key=file:{place}/key session_token=file:{place}/session"
     );
     dir.file(
         "config.toml",
-        &format!("retry-join = [{given:?}, {filed:?}]\nhttp-token-file = \"{place}/token\"\n"),
+        &format!(
+            "retry-join = [{inline_spec:?}, {file_spec:?}]\nhttp-token-file = \"{place}/token\"\n"
+        ),
     );
+
     let config = format!("{place}/config.toml");
     let flags = [
         "--bind",
@@ -129,17 +135,19 @@ fn no_output_contains_a_secret() {
     poll_until(Duration::from_secs(60), || {
         let discovery = agent.get("/v1/discovery").json();
         let refused = |provider: &serde_json::Value| provider["failures"].as_u64().unwrap() > 1;
-        let all = discovery["providers"]
+        let all_refused = discovery["providers"]
             .as_array()
             .unwrap()
             .iter()
             .all(refused);
-        if all {
+        if all_refused {
             Ok(())
         } else {
             Err(discovery.to_string())
         }
     });
+
+    // API responses, with no token, the right one and a wrong one.
     for path in PATHS {
         assert_no_secret(path, &agent.get(path).body);
         for token in [TOKEN, WRONG_TOKEN] {
@@ -158,6 +166,8 @@ fn no_output_contains_a_secret() {
             assert_no_secret("the answer to a join", &response.body);
         }
     }
+
+    // The output of commands.
     let token = format!("--http-token-file={place}/token");
     let bind = "127.0.0.1:0";
     let commands: [&[&str]; 8] = [
@@ -167,7 +177,7 @@ fn no_output_contains_a_secret() {
             "--bind",
             bind,
             "--retry-join",
-            &given,
+            &inline_spec,
             "--http-token-file",
             &format!("{place}/id"),
         ],
@@ -176,10 +186,10 @@ fn no_output_contains_a_secret() {
             "--bind",
             bind,
             "--retry-join",
-            &format!("{given} nonsense=1"),
+            &format!("{inline_spec} nonsense=1"),
         ],
-        &["discover", &given],
-        &["discover", &filed],
+        &["discover", &inline_spec],
+        &["discover", &file_spec],
         &["info", &agent.http_flag(), &token],
         &["discovery", &agent.http_flag(), &token, "--format", "json"],
         &[
@@ -192,14 +202,12 @@ fn no_output_contains_a_secret() {
         ],
     ];
     for command in commands {
-        let CliOutput {
-            stdout: out,
-            stderr: error,
-            ..
-        } = run(command);
-        assert_no_secret(command[0], &out);
-        assert_no_secret(command[0], &error);
+        let output = run(command);
+        assert_no_secret(command[0], &output.stdout);
+        assert_no_secret(command[0], &output.stderr);
     }
+
+    // What `ps` shows.
     let process = format!("/proc/{}", agent.pid());
     for file in ["cmdline", "comm"] {
         assert_no_secret(
@@ -207,13 +215,13 @@ fn no_output_contains_a_secret() {
             &fs::read_to_string(format!("{process}/{file}")).unwrap(),
         );
     }
+
+    // The log and the state directory.
     agent.signal("TERM");
     agent.wait_for_exit();
     let log = agent.log();
-    assert!(
-        log.contains("DEBUG") && log.contains("AuthFailure"),
-        "the provider was not polled, or nothing was logged"
-    );
+    assert!(log.contains("DEBUG"), "nothing was logged");
+    assert!(log.contains("AuthFailure"), "the provider was not polled");
     assert_no_secret("the log", &log);
     for file in ["node.json", "lock"] {
         assert_no_secret(

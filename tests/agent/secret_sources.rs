@@ -10,6 +10,8 @@ use crate::support::{
     wait::poll_until,
 };
 
+/// Exit code for an invalid command line or configuration.
+const EXIT_USAGE: i32 = 64;
 pub(crate) const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 /// `exec` must not take it for a template.
 pub(crate) const ADMIN_KEY: &str = "admin{{key}}{%";
@@ -24,7 +26,7 @@ pub(crate) const CHRONIK: [&str; 8] = [
     "box",
 ];
 
-fn command(dir: &TestDir, words: &str, variables: &[(&str, &str)]) -> CliOutput {
+fn run_in(dir: &TestDir, words: &str, variables: &[(&str, &str)]) -> CliOutput {
     let mut command = agent_command();
     command
         .current_dir(&dir.0)
@@ -34,7 +36,7 @@ fn command(dir: &TestDir, words: &str, variables: &[(&str, &str)]) -> CliOutput 
 }
 
 fn check(dir: &TestDir, words: &str, variables: &[(&str, &str)]) -> CliOutput {
-    command(
+    run_in(
         dir,
         &format!("--check --bind 127.0.0.1:0 --http 127.0.0.1:0 --state-dir state {words}"),
         variables,
@@ -43,15 +45,15 @@ fn check(dir: &TestDir, words: &str, variables: &[(&str, &str)]) -> CliOutput {
 
 #[track_caller]
 pub(crate) fn assert_fails(ended: &CliOutput, cause: &str) {
-    assert!(
-        ended.code != 0 && ended.stderr.contains(cause),
-        "{cause}: {ended:?}"
-    );
+    assert_ne!(ended.code, 0, "{cause}: {ended:?}");
+    assert!(ended.stderr.contains(cause), "{cause}: {ended:?}");
 }
 
+/// The gossip key, the API token and the server's admin key are all given as `env:NAME`.
 #[test]
 fn agent_and_exec_run_on_variables_alone_and_show_none() {
-    let (dir, key) = (TestDir::new(), run(["keygen"]).stdout);
+    let dir = TestDir::new();
+    let key = run(["keygen"]).stdout;
     let variables = [
         ("KEY", key.trim()),
         ("CHRONIK_AGENT_TOKEN", TOKEN),
@@ -74,38 +76,48 @@ fn agent_and_exec_run_on_variables_alone_and_show_none() {
     ];
     let agent =
         AgentProcess::launch_wrapped(&wrapper.concat(), dir, &[&CHRONIK[..], &flags].concat());
-    let at = format!(
+    let client_flags = format!(
         "{} --http-token-file env:CHRONIK_AGENT_TOKEN",
         agent.http_flag()
     );
 
+    // The API requires the token.
     assert_eq!(agent.post("/v1/config/set", "{}").status(), 401);
     assert_eq!(
-        command(&agent.dir, &format!("config reload {at}"), &variables).code,
+        run_in(
+            &agent.dir,
+            &format!("config reload {client_flags}"),
+            &variables
+        )
+        .code,
         0
     );
+
+    // `exec` needs the token and the admin key in its own environment, and passes the admin key to the server.
     agent
         .dir
         .file("server", "echo \"$CHRONIK_ADMIN_API_KEY $ADMIN\" \"$@\"");
-    let exec = format!("exec {at} --timeout 30s --attest data -- sh server");
+    let without_admin_key = &variables[..2];
+    let exec = format!("exec {client_flags} --timeout 30s --attest data -- sh server");
     assert_fails(
-        &command(&agent.dir, &exec, &[]),
+        &run_in(&agent.dir, &exec, &[]),
         "env:CHRONIK_AGENT_TOKEN: the environment variable is not set",
     );
     assert_fails(
-        &command(&agent.dir, &exec, &variables[..2]),
+        &run_in(&agent.dir, &exec, without_admin_key),
         "env:ADMIN: the environment variable is not set",
     );
-    let started = command(&agent.dir, &exec, &variables);
+    let started = run_in(&agent.dir, &exec, &variables);
     assert_eq!(
         started.stdout,
         format!("{ADMIN_KEY} {ADMIN_KEY} --config data/cluster.toml\n"),
         "{started:?}"
     );
 
-    let bundle = command(
+    // Diagnostics name the variables, but never show their values.
+    let bundle = run_in(
         &agent.dir,
-        &format!("debug bundle --output - {at}"),
+        &format!("debug bundle --output - {client_flags}"),
         &variables,
     )
     .stdout;
@@ -113,24 +125,27 @@ fn agent_and_exec_run_on_variables_alone_and_show_none() {
         bundle.contains("\"encrypt_key_file\": \"env:KEY\""),
         "{bundle}"
     );
+
     let shown = bundle + &agent.log() + &started.stderr;
-    assert!(
-        variables.iter().all(|(_, secret)| !shown.contains(secret)),
-        "{shown}"
-    );
+    for (name, secret) in variables {
+        assert!(!shown.contains(secret), "{name} is in {shown}");
+    }
     assert!(!shown.contains("unknown environment variable"), "{shown}");
 }
 
 #[test]
 fn keys_in_a_variable_join_those_in_a_file_and_cannot_be_changed() {
-    let ((addrs, seeds), dir) = (addrs(2), TestDir::new());
-    let [key, new] = [(); 2].map(|()| run(["keygen"]).stdout);
-    let start = |at: usize, name, source: &str| {
+    const KEY_IN_VARIABLE: usize = 0;
+    const KEY_IN_FILE: usize = 1;
+    let (addrs, seeds) = addrs(2);
+    let dir = TestDir::new();
+    let [key, new_key] = [(); 2].map(|()| run(["keygen"]).stdout);
+    let start = |host: usize, name, source: &str| {
         let flags = [
             "--node-name",
             name,
             "--bind",
-            &addrs[at],
+            &addrs[host],
             "--join",
             &seeds,
             "--encrypt-key-file",
@@ -139,34 +154,40 @@ fn keys_in_a_variable_join_those_in_a_file_and_cannot_be_changed() {
         AgentProcess::launch_wrapped(&["env", &format!("KEY={key}")], TestDir::new(), &flags)
     };
     let agents = [
-        start(0, "a", "env:KEY"),
-        start(1, "b", &dir.private_file("key", &key)),
+        start(KEY_IN_VARIABLE, "a", "env:KEY"),
+        start(KEY_IN_FILE, "b", &dir.private_file("key", &key)),
     ];
     poll_until(Duration::from_secs(30), || {
         all_list_members(&agents, &[("a", "alive"), ("b", "alive")])
     });
-    let install = |at: usize| {
-        command(
+    let install_through = |host: usize| {
+        run_in(
             &dir,
-            &format!("keys install env:NEW {}", agents[at].http_flag()),
-            &[("NEW", &new)],
+            &format!("keys install env:NEW {}", agents[host].http_flag()),
+            &[("NEW", &new_key)],
         )
     };
     let cause = "--encrypt-key-file env:KEY: the agent cannot change an environment variable";
 
-    assert_fails(&install(0), cause);
+    // The agent whose key is in a variable refuses, and does not pass the new key on.
+    assert_fails(&install_through(KEY_IN_VARIABLE), cause);
     assert_eq!(fs::read_to_string(dir.0.join("key")).unwrap(), key);
-    let partly = install(1);
-    assert!(
-        partly.code == 1 && partly.stdout.contains(cause),
-        "{partly:?}"
+
+    // The other agent updates its own file, and reports its peer's refusal.
+    let partly = install_through(KEY_IN_FILE);
+    assert_eq!(partly.code, 1, "{partly:?}");
+    assert!(partly.stdout.contains(cause), "{partly:?}");
+    assert_eq!(
+        fs::read_to_string(dir.0.join("key")).unwrap(),
+        key + &new_key
     );
-    assert_eq!(fs::read_to_string(dir.0.join("key")).unwrap(), key + &new);
 }
 
 #[test]
 fn every_file_flag_names_a_missing_variable_and_hides_a_misplaced_secret() {
-    let (dir, key) = (TestDir::new(), run(["keygen"]).stdout);
+    let dir = TestDir::new();
+    let key = run(["keygen"]).stdout;
+
     for flag in FLAGS
         .iter()
         .map(|flag| flag.name)
@@ -196,14 +217,18 @@ fn every_file_flag_names_a_missing_variable_and_hides_a_misplaced_secret() {
             (&key, "\"***\" looks like the secret itself"),
         ] {
             let ended = check(&dir, &format!("--{flag} {value}"), &[("BLANK", " \n")]);
+
+            assert_eq!(ended.code, EXIT_USAGE, "--{flag} {value}: {ended:?}");
             assert!(
-                ended.code == 64 && ended.stderr.contains(&format!("--{flag} {cause}")),
-                "{ended:?}"
+                ended.stderr.contains(&format!("--{flag} {cause}")),
+                "--{flag} {value}: {ended:?}"
             );
         }
     }
+
+    // Client commands hide a misplaced secret too.
     assert_fails(
-        &command(&dir, &format!("members --http-token-file {TOKEN}"), &[]),
+        &run_in(&dir, &format!("members --http-token-file {TOKEN}"), &[]),
         "***: looks like the secret",
     );
 }
@@ -212,41 +237,51 @@ fn every_file_flag_names_a_missing_variable_and_hides_a_misplaced_secret() {
 fn existing_file_named_like_a_variable_stays_a_file() {
     let dir = TestDir::new();
     dir.private_file("env:KEY", &run(["keygen"]).stdout);
-    let [file, named] = ["./env:KEY", "env:KEY"]
-        .map(|it| check(&dir, &format!("--encrypt-key-file {it}"), &[("KEY", "x")]));
+    let variables = [("KEY", "x")];
+
+    let explicit_path = check(&dir, "--encrypt-key-file ./env:KEY", &variables);
+    let ambiguous = check(&dir, "--encrypt-key-file env:KEY", &variables);
+
+    // The variable holds no valid key, so success means that the file was read.
+    assert_eq!(ambiguous.code, 0);
     assert_eq!(
-        (named.code, named.stdout),
-        (0, file.stdout.replace("./env:", "env:"))
+        ambiguous.stdout,
+        explicit_path.stdout.replace("./env:", "env:")
     );
 }
 
+/// `ALL` holds the bundle that `secrets create` writes, which includes a certificate authority and a backup key.
 #[cfg(all(feature = "tls", feature = "backup"))]
 #[test]
 fn certificates_and_backup_keys_come_from_variables() {
     let dir = TestDir::new();
     let read = |name| fs::read_to_string(dir.0.join(name)).unwrap();
-    assert_eq!(command(&dir, "secrets create all", &[]).code, 0);
+    assert_eq!(run_in(&dir, "secrets create all", &[]).code, 0);
     let all = read("all");
     assert_eq!(
-        command(&dir, "tls issue app --ca-file env:ALL", &[("ALL", &all)]).code,
+        run_in(&dir, "tls issue app --ca-file env:ALL", &[("ALL", &all)]).code,
         0
     );
     let [ca, cert, key] = ["ca.crt", "app.crt", "app.key"].map(read);
     let variables = [("ALL", &*all), ("CA", &ca), ("CERT", &cert), ("KEY", &key)];
-    let own = "--server etcd=https://127.0.0.1:1 --server-ca-file env:CA --server-cert-file env:CERT --server-key-file";
+
+    // `--check` reads the variables, and notices a key that does not match its certificate.
+    let flags_up_to_key = "--server etcd=https://127.0.0.1:1 --server-ca-file env:CA --server-cert-file env:CERT --server-key-file";
     for words in [
-        &format!("{own} env:KEY"),
+        &format!("{flags_up_to_key} env:KEY"),
         "--server etcd --tls-ca-file env:ALL --backup-key-file env:ALL",
     ] {
         let ended = check(&dir, words, &variables);
-        assert_eq!(ended.code, 0, "{ended:?}");
+        assert_eq!(ended.code, 0, "{words}: {ended:?}");
     }
     assert_fails(
-        &check(&dir, &format!("{own} env:ALL"), &variables),
+        &check(&dir, &format!("{flags_up_to_key} env:ALL"), &variables),
         "env:ALL: it is not a valid key for env:CERT",
     );
+
+    // Commands can read a variable, but cannot write to one.
     assert_eq!(
-        command(&dir, "secrets create second --ca-file env:ALL", &variables).code,
+        run_in(&dir, "secrets create second --ca-file env:ALL", &variables).code,
         0
     );
     for words in [
@@ -255,10 +290,11 @@ fn certificates_and_backup_keys_come_from_variables() {
         "tls retire --ca-file",
         "secrets create",
     ] {
-        let ended = command(&dir, &format!("{words} env:ALL"), &variables);
+        let ended = run_in(&dir, &format!("{words} env:ALL"), &variables);
         assert_fails(&ended, "cannot write to the environment variable ALL");
     }
-    let setup = command(
+
+    let setup = run_in(
         &dir,
         "setup --dry-run --secrets env:ALL --server-secret-file env:CA",
         &variables,
@@ -267,6 +303,8 @@ fn certificates_and_backup_keys_come_from_variables() {
         &setup,
         "--server-secret-file: the units do not get setup's environment",
     );
+
+    // A running agent shows the variable's name in place of a path.
     let flags = ["--bind", "127.0.0.1:0", "--backup-key-file", "env:ALL"];
     let agent = AgentProcess::launch_wrapped(&["env", &format!("ALL={all}")], dir, &flags);
     assert_eq!(

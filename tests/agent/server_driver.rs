@@ -41,16 +41,20 @@ pub(crate) fn adopt(agent: &AgentProcess, index: u32, members: &[String]) {
 
 #[test]
 fn invalid_server_responses_change_nothing_and_suggest_fix() {
+    const ADOPTED_INDEX: u32 = 1;
+    const SERVER_INDEX: u32 = 7;
+    const RECOVERED_INDEX: u32 = 9;
     let place = &agent_slots(1)[0];
     let stub = EtcdStub::start();
-    let own = peer(place);
-    stub.set_members(7, &[&own]);
+    let peer_addr = peer(place);
+    stub.set_members(SERVER_INDEX, &[&peer_addr]);
     let agent = place.start(&["--server", &stub.flag()]);
-    let troubles = |wanted: &str| {
+    let wait_for_trouble = |wanted: &str| {
         wait_until(&agent, "/v1/self", |answer| {
             answer["driver"]["troubles"].to_string().contains(wanted)
         })
     };
+
     // The cluster has not been adopted yet.
     wait_until(&agent, "/v1/self", |answer| {
         answer["driver"]["answers"] == true
@@ -60,22 +64,23 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
         Value::Null,
         "a cluster must not be adopted automatically"
     );
-    adopt(&agent, 1, std::slice::from_ref(&own));
+
+    // Once it is adopted, the agent follows the server's member list.
+    adopt(&agent, ADOPTED_INDEX, std::slice::from_ref(&peer_addr));
     let before = wait_until(&agent, PEEK_DECISION_PATH, |answer| {
-        answer["config_index"] == 7
+        answer["config_index"] == SERVER_INDEX
     });
-    assert_eq!(
-        (&before["decision"], &before["established"]),
-        (&json!("resume"), &json!(true))
-    );
+    assert_eq!(before["decision"], "resume");
+    assert_eq!(before["established"], true);
     let up = wait_until(&agent, "/v1/members", |answer| {
         answer["members"][0]["server"] == "up"
     });
     assert_eq!(
         up["members"][0]["endpoints"],
-        json!({"client": own.replace("2380", "2379"), "peer": own})
+        json!({"client": peer_addr.replace("2380", "2379"), "peer": peer_addr})
     );
 
+    // Each invalid response is reported with its cause.
     let huge = "x".repeat(300_000);
     for (response, wanted) in [
         (
@@ -98,17 +103,19 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
         ),
     ] {
         stub.set_status_response(response);
-        let report = troubles(wanted);
+        let report = wait_for_trouble(wanted);
         assert!(
             report["driver"]["troubles"][0]
                 .as_str()
                 .unwrap()
-                .starts_with(&format!("etcd at {}", stub.url))
+                .starts_with(&format!("etcd at {}", stub.url)),
+            "{wanted}: {report}"
         );
-        assert_eq!(report["driver"]["answers"], false);
+        assert_eq!(report["driver"]["answers"], false, "{wanted}");
     }
+
     stub.stop_responding();
-    troubles("gave no answer within");
+    wait_for_trouble("gave no answer within");
     assert_eq!(
         agent.get("/v1/voters").json()["state"],
         "down",
@@ -117,6 +124,8 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
     wait_until(&agent, "/v1/members", |answer| {
         answer["members"][0]["server"] == "silent"
     });
+
+    // None of this has changed the decision or flooded the log.
     let after = agent.get(PEEK_DECISION_PATH).json();
     for field in [
         "decision",
@@ -139,15 +148,18 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
         agent.log()
     );
 
-    stub.set_members(9, &[&own]);
+    // The server recovers.
+    stub.set_members(RECOVERED_INDEX, &[&peer_addr]);
     wait_until(&agent, "/v1/self", |answer| {
         answer["driver"]["troubles"] == json!([])
     });
     wait_until(&agent, "/v1/members", |answer| {
         answer["members"][0]["server"] == "up"
     });
+
+    // A timeout with no error before it does not show that the server is down.
     stub.stop_responding();
-    troubles("gave no answer within");
+    wait_for_trouble("gave no answer within");
     assert_eq!(agent.get("/v1/voters").json()["state"], "unknown");
 }
 
@@ -155,8 +167,11 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
 fn server_at_unadvertised_address_is_not_treated_as_local() {
     let place = &agent_slots(1)[0];
     let stub = EtcdStub::start();
-    stub.set_members(7, &["10.9.9.9:2380"]);
+    let config_index = 7;
+    stub.set_members(config_index, &["10.9.9.9:2380"]);
+
     let agent = place.start(&["--server", &stub.flag()]);
+
     let report = wait_until(&agent, "/v1/self", |answer| {
         answer["driver"]["troubles"]
             .as_array()
@@ -175,18 +190,21 @@ fn server_at_unadvertised_address_is_not_treated_as_local() {
     );
 }
 
+/// A two-member etcd cluster predates its agents. Only the first agent can reach its server, so the second learns of
+/// the adoption by gossip.
 #[test]
 fn existing_cluster_is_adopted_under_servers_cluster_id() {
     let places = agent_slots(2);
-    let all = seeds(&places);
+    let seed_list = seeds(&places);
     let stub = EtcdStub::start();
     let peers = [peer(&places[0]), peer(&places[1])];
-    stub.set_members(7, &[&peers[0], &peers[1]]);
+    let config_index = 7;
+    stub.set_members(config_index, &[&peers[0], &peers[1]]);
     let servers = [stub.flag(), "etcd=http://127.0.0.1:1".to_owned()];
     let start = |(place, server): (&AgentSlot, &String)| {
         place.start(&[
             "--join",
-            &all,
+            &seed_list,
             "--bootstrap-expect",
             "2",
             "--server",
@@ -194,20 +212,25 @@ fn existing_cluster_is_adopted_under_servers_cluster_id() {
         ])
     };
     let agents: Vec<AgentProcess> = places.iter().zip(&servers).map(start).collect();
-    let reason = |answer: &Value| answer["reasons"].to_string().contains("server_holds_data");
-    wait_until(&agents[0], PEEK_DECISION_PATH, reason);
+
+    // The server's data blocks a new bootstrap.
+    let is_blocked_by_data =
+        |answer: &Value| answer["reasons"].to_string().contains("server_holds_data");
+    wait_until(&agents[0], PEEK_DECISION_PATH, is_blocked_by_data);
     wait_until(&agents[0], "/v1/members", |answer| {
         answer["members"]
             .as_array()
-            .is_some_and(|all| all.len() == 2)
+            .is_some_and(|members| members.len() == 2)
     });
+
     assert_eq!(
         run(["bootstrap", "adopt", &agents[0].http_flag(), "--yes"]).code,
         0
     );
+
     // The driver keeps reporting: the member list has its own index.
     let answer = wait_until(&agents[1], PEEK_DECISION_PATH, |answer| {
-        answer["config_index"] == 7
+        answer["config_index"] == config_index
     });
     assert_eq!(answer["cluster_id"], json!(adopted_cluster_id()));
     assert_eq!(answer["voters"].as_array().map(Vec::len), Some(2));
@@ -232,47 +255,51 @@ fn start_with_hook(script: &str) -> (AgentProcess, String) {
 }
 
 fn write_hook(hooks: &Path, name: &str, script: &str) {
-    let (new, program) = (hooks.join("new"), hooks.join(name));
+    let new = hooks.join("new");
+    let program = hooks.join(name);
     fs::write(&new, format!("#!/bin/sh\n{script}\n")).unwrap();
     fs::set_permissions(&new, fs::Permissions::from_mode(0o755)).unwrap();
     fs::rename(new, program).unwrap();
 }
 
+/// The `members` hook fails until the server has started, and then lists it as the only member and the leader.
 #[test]
 fn hooks_can_report_any_server() {
     let list = r#"{"member": "m1", "leader": "m1", "index": 9, "members": [{"member": "m1", "address": "OWN"}]}"#;
-    // The hook answers only if its input contains the agent's advertised endpoint.
-    let (agent, own) = start_with_hook("exit 1");
+    let (agent, peer_addr) = start_with_hook("exit 1");
     wait_until(&agent, PEEK_DECISION_PATH, |answer| {
         answer["decision"] == "bootstrap"
     });
-    let script = format!("grep -q '\"raft\":\"OWN\"' && echo '{list}'").replace("OWN", &own);
+
+    // The hook answers only if its input contains the agent's advertised endpoint.
+    let script = format!("grep -q '\"raft\":\"OWN\"' && echo '{list}'").replace("OWN", &peer_addr);
     write_hook(&agent.dir.0.join("hooks"), "members", &script);
+
     let answer = wait_until(&agent, PEEK_DECISION_PATH, |answer| {
         answer["established"] == true
     });
-    assert_eq!(
-        (&answer["decision"], &answer["config_index"]),
-        (&json!("resume"), &json!(9))
-    );
-    assert_eq!(answer["voters"][0]["endpoints"], json!({"raft": own}));
+    assert_eq!(answer["decision"], "resume");
+    assert_eq!(answer["config_index"], 9);
+    assert_eq!(answer["voters"][0]["endpoints"], json!({"raft": peer_addr}));
+
     // The driver's status is published after its report.
     wait_until(&agent, "/v1/self", |answer| {
         let driver = &answer["driver"];
-        (&driver["leader"]["name"], &driver["troubles"]) == (&json!("node-1"), &json!([]))
+        driver["leader"]["name"] == "node-1" && driver["troubles"] == json!([])
     });
 }
 
+/// The `members` hook fails at first. Its first member list then makes the agent write `membership.json`.
 #[test]
 fn history_that_cannot_be_saved_is_reported() {
-    let (agent, own) = start_with_hook("exit 1");
+    let (agent, peer_addr) = start_with_hook("exit 1");
     wait_until(&agent, PEEK_DECISION_PATH, |answer| {
         answer["decision"] == "bootstrap"
     });
 
     // A file cannot replace a directory, whichever user the test runs as.
     fs::create_dir(agent.dir.0.join("state/membership.json")).unwrap();
-    let members = json!([{"member": "m1", "address": own}]);
+    let members = json!([{"member": "m1", "address": peer_addr}]);
     let list = json!({"member": "m1", "leader": "m1", "index": 9, "members": members});
     let script = format!("echo '{list}'");
     write_hook(&agent.dir.0.join("hooks"), "members", &script);
@@ -288,20 +315,24 @@ fn history_that_cannot_be_saved_is_reported() {
 
 #[test]
 fn follower_with_stale_member_list_is_reported() {
+    const LEADER: usize = 0;
+    const FOLLOWER: usize = 1;
+    const NEWCOMER: usize = 2;
     let places = agent_slots(3);
-    let all = seeds(&places[..2]);
-    let lists = |at: usize, members: &[&str]| {
+    let seed_list = seeds(&places[..2]);
+    let set_member_list = |host: usize, members: &[&str]| {
         let member = |(number, address): (usize, &&str)| json!({"member": format!("m{number}"), "address": address});
         let members: Vec<Value> = (1..).zip(members).map(member).collect();
         // A member list without an index cannot be ordered against another list.
-        let list = json!({"member": format!("m{}", at + 1), "leader": "m1", "members": members});
-        write_hook(&places[at].dir.0, "members", &format!("echo '{list}'"));
+        let list = json!({"member": format!("m{}", host + 1), "leader": "m1", "members": members});
+        write_hook(&places[host].dir.0, "members", &format!("echo '{list}'"));
     };
-    let [one, two, third] = [0, 1, 2].map(|at| peer(&places[at]));
+    let [leader, follower, newcomer] = [LEADER, FOLLOWER, NEWCOMER].map(|host| peer(&places[host]));
+
     // Servers that do not run yet.
-    places
-        .iter()
-        .for_each(|place| write_hook(&place.dir.0, "members", "exit 1"));
+    for place in &places {
+        write_hook(&place.dir.0, "members", "exit 1");
+    }
     let agents = places[..2].iter().map(|place| {
         let server = format!("hooks={}", place.dir.0.display());
         let flags = [
@@ -312,28 +343,40 @@ fn follower_with_stale_member_list_is_reported() {
             "--server",
             &server,
             "--join",
-            &all,
+            &seed_list,
         ];
         place.start(&flags)
     });
     let agents: Vec<AgentProcess> = agents.collect();
-    agents.iter().for_each(|agent| {
-        drop(wait_until(agent, PEEK_DECISION_PATH, |answer| {
+    for agent in &agents {
+        wait_until(agent, PEEK_DECISION_PATH, |answer| {
             answer["decision"] == "bootstrap"
-        }))
-    });
-    [0, 1].into_iter().for_each(|at| lists(at, &[&one, &two]));
+        });
+    }
+
+    // Both servers start, and agree on the members.
+    set_member_list(LEADER, &[&leader, &follower]);
+    set_member_list(FOLLOWER, &[&leader, &follower]);
     let is_healthy =
         |answer: &Value| answer["established"] == true && answer["reasons"] == json!([]);
-    agents
-        .iter()
-        .for_each(|agent| drop(wait_until(agent, PEEK_DECISION_PATH, is_healthy)));
-    let _third = places[2].start(&["--join-only", "--endpoint", "raft=:2380", "--join", &all]);
-    wait_until(&agents[0], "/v1/members", |answer| {
+    for agent in &agents {
+        wait_until(agent, PEEK_DECISION_PATH, is_healthy);
+    }
+
+    // A third server joins, but only the leader lists it.
+    let _newcomer_agent = places[NEWCOMER].start(&[
+        "--join-only",
+        "--endpoint",
+        "raft=:2380",
+        "--join",
+        &seed_list,
+    ]);
+    wait_until(&agents[LEADER], "/v1/members", |answer| {
         answer["members"].as_array().map(Vec::len) == Some(3)
     });
-    lists(0, &[&one, &two, &third]);
-    let lags = wait_until(&agents[1], PEEK_DECISION_PATH, |answer| {
+    set_member_list(LEADER, &[&leader, &follower, &newcomer]);
+
+    let lags = wait_until(&agents[FOLLOWER], PEEK_DECISION_PATH, |answer| {
         answer["reasons"][0]["code"] == "members_differ"
     });
     assert!(
@@ -343,14 +386,17 @@ fn follower_with_stale_member_list_is_reported() {
         "{lags}"
     );
     poll_until(Duration::from_secs(20), || {
-        let log = agents[1].log();
+        let log = agents[FOLLOWER].log();
         let is_logged = log
             .lines()
             .any(|line| line.contains(" WARN ") && line.contains("members_differ"));
         if is_logged { Ok(()) } else { Err(log) }
     });
-    lists(1, &[&one, &two, &third]);
-    wait_until(&agents[1], PEEK_DECISION_PATH, is_healthy);
+
+    // The follower catches up.
+    set_member_list(FOLLOWER, &[&leader, &follower, &newcomer]);
+
+    wait_until(&agents[FOLLOWER], PEEK_DECISION_PATH, is_healthy);
 }
 
 /// Three hooks that imitate a server with numbered members, whose member list is a file.
@@ -367,34 +413,41 @@ echo "{\"member\": \"1\", \"leader\": \"1\", \"members\": [$(paste -sd, $(dirnam
     ("remove", "exit 1"),
 ];
 
+/// The hooks imitate a server with numbered members: `members` prints the file `list`, and `admit` appends to it.
 #[test]
 fn joining_server_gets_ordinal_on_admission() {
+    const EXIT_TIMED_OUT: i32 = 3;
     let places = agent_slots(2);
     let hooks = places[0].dir.0.join("hooks");
     fs::create_dir(&hooks).unwrap();
-    let own = peer(&places[0]);
-    let first = format!("{{\"member\": \"1\", \"address\": \"{own}\", \"number\": 1}}\n");
-    ORDINAL_HOOKS
-        .iter()
-        .for_each(|(name, script)| write_hook(&hooks, name, &script.replace("OWN", &own)));
+    let founder_addr = peer(&places[0]);
+    let founder_entry =
+        format!("{{\"member\": \"1\", \"address\": \"{founder_addr}\", \"number\": 1}}\n");
+    for (name, script) in ORDINAL_HOOKS {
+        write_hook(&hooks, name, &script.replace("OWN", &founder_addr));
+    }
+
+    // The founder bootstraps alone, as number 1.
     let server = format!("hooks={}", hooks.display());
     let flags = ["--endpoint", "raft=:2380", "--server", &server];
-    let agent = places[0].start(&[&flags[..], &["--bootstrap-expect", "1"]].concat());
-    wait_until(&agent, PEEK_DECISION_PATH, |answer| {
+    let founder = places[0].start(&[&flags[..], &["--bootstrap-expect", "1"]].concat());
+    wait_until(&founder, PEEK_DECISION_PATH, |answer| {
         answer["decision"] == "bootstrap"
     });
-    fs::write(hooks.join("list"), first).unwrap();
-    wait_until(&agent, PEEK_DECISION_PATH, |answer| {
+    fs::write(hooks.join("list"), founder_entry).unwrap();
+    wait_until(&founder, PEEK_DECISION_PATH, |answer| {
         answer["established"] == true
     });
-    let other =
+
+    // The newcomer's server waits for admission, and then prints its ordinal.
+    let newcomer =
         places[1].start(&[&flags[..], &["--join-only", "--join", &places[0].gossip]].concat());
     let data = places[1].dir.0.join("data").display().to_string();
-    let at = other.http_flag();
+    let http_flag = newcomer.http_flag();
     let server = thread::spawn(move || {
         run([
             "exec",
-            &at,
+            &http_flag,
             "--attest",
             &data,
             "--",
@@ -402,6 +455,7 @@ fn joining_server_gets_ordinal_on_admission() {
             "{{ me.ordinal }}",
         ])
     });
+
     // A single voter needs an explicit `voters add`, which in turn needs a waiting server. The server started here
     // never becomes a voter, so the command times out.
     poll_until(Duration::from_secs(20), || {
@@ -412,65 +466,65 @@ fn joining_server_gets_ordinal_on_admission() {
             "--yes",
             "--timeout",
             "1s",
-            &agent.http_flag(),
+            &founder.http_flag(),
         ]);
-        if ended.code == 3 {
+        if ended.code == EXIT_TIMED_OUT {
             Ok(())
         } else {
             Err(format!("{ended:?}"))
         }
     });
+
     let started = server.join().unwrap();
-    assert_eq!(
-        (started.code, started.stdout.as_str()),
-        (0, "2\n"),
-        "{started:?}"
-    );
-    let answer = wait_until(&agent, PEEK_DECISION_PATH, |answer| {
+    assert_eq!(started.code, 0, "{started:?}");
+    assert_eq!(started.stdout, "2\n", "{started:?}");
+    let answer = wait_until(&founder, PEEK_DECISION_PATH, |answer| {
         answer["voters"].as_array().map(Vec::len) == Some(2)
     });
-    assert_eq!(
-        [
-            &answer["voters"][0]["ordinal"],
-            &answer["voters"][1]["ordinal"]
-        ],
-        [1, 2]
-    );
+    assert_eq!(answer["voters"][0]["ordinal"], 1);
+    assert_eq!(answer["voters"][1]["ordinal"], 2);
 }
 
 #[test]
 fn hanging_flooding_or_failing_hook_is_harmless_and_killed() {
     let (agent, _) = start_with_hook("echo no such server >&2; exit 3");
-    let troubles = |wanted: &str| {
+    let wait_for_trouble = |wanted: &str| {
         wait_until(&agent, "/v1/self", |answer| {
             answer["driver"]["troubles"].to_string().contains(wanted)
         });
     };
     let hooks = agent.dir.0.join("hooks");
-    troubles("/members failed (exit status: 3: no such server): run it by hand");
+    wait_for_trouble("/members failed (exit status: 3: no such server): run it by hand");
+
+    // The hook prints without end.
     write_hook(&hooks, "members", "yes");
-    troubles("answered with more than 262144 bytes");
+    wait_for_trouble("answered with more than 262144 bytes");
+
+    // Only the last line of a long error output is reported.
     write_hook(&hooks, "members", "seq 50000 >&2; exit 4");
-    troubles("/members failed (exit status: 4: 50000)");
+    wait_for_trouble("/members failed (exit status: 4: 50000)");
+
     write_hook(&hooks, "members", "echo '{}'");
-    troubles("gave no usable reply (missing field `member`");
+    wait_for_trouble("gave no usable reply (missing field `member`");
+
     // The hook hangs, as does its child, whose pid it writes to a file.
     write_hook(
         &hooks,
         "members",
         "sleep 1000 & echo $! >$(dirname $0)/child; wait",
     );
-    troubles("it ran longer than --server-timeout 3s");
-    let child = fs::read_to_string(hooks.join("child")).unwrap();
-    let state = format!("/proc/{}/stat", child.trim());
+    wait_for_trouble("it ran longer than --server-timeout 3s");
+    let child_pid = fs::read_to_string(hooks.join("child")).unwrap();
+    let stat_path = format!("/proc/{}/stat", child_pid.trim());
     poll_until(Duration::from_secs(10), || {
-        match fs::read_to_string(&state) {
+        match fs::read_to_string(&stat_path) {
             // A zombie is dead, but not yet reaped by its new parent.
             Ok(stat) if !stat.contains(") Z ") => Err(stat),
             _ => Ok(()),
         }
     });
     assert_eq!(agent.get(PEEK_DECISION_PATH).json()["established"], false);
+
     fs::remove_file(hooks.join("members")).unwrap();
-    troubles("/members gave no usable reply (No such file or directory");
+    wait_for_trouble("/members gave no usable reply (No such file or directory");
 }

@@ -34,16 +34,16 @@ fn state(agent: &AgentProcess) -> String {
 #[test]
 fn state_directory_is_locked_by_one_agent() {
     let agent = start("a", &loopback().to_string(), &[]);
-    let CliOutput {
-        code, stderr: log, ..
-    } = run_failing_agent(&["--state-dir", &state(&agent)]);
+
+    let second = run_failing_agent(&["--state-dir", &state(&agent)]);
+
     let expected = format!(
         "--state-dir {} is in use by another agent (process {}); stop that one, or give this one a directory of its own",
         state(&agent),
         agent.pid()
     );
-    assert_eq!(code, 1);
-    assert!(log.contains(&expected), "{log}");
+    assert_eq!(second.code, 1);
+    assert!(second.stderr.contains(&expected), "{second:?}");
 }
 
 #[test]
@@ -52,53 +52,49 @@ fn port_in_use_error_suggests_fix() {
     let _agent = start("a", &bind, &[]);
     let dir = TestDir::new();
     let state = dir.0.join("other");
-    let output = agent_command()
-        .args(["--bind", &bind, "--http", "127.0.0.1:0", "--state-dir"])
-        .arg(&state)
-        .output()
-        .unwrap();
-    let CliOutput {
-        code, stderr: log, ..
-    } = output.into();
-    assert_eq!(code, 1);
+    let start_at = |addr: &str| -> CliOutput {
+        agent_command()
+            .args(["--bind", addr, "--http", "127.0.0.1:0", "--state-dir"])
+            .arg(&state)
+            .output()
+            .unwrap()
+            .into()
+    };
+
+    let tcp_taken = start_at(&bind);
+
+    assert_eq!(tcp_taken.code, 1);
     let expected = format!("--bind {bind}:7946: cannot listen on TCP: ");
+    assert!(tcp_taken.stderr.contains(&expected), "{tcp_taken:?}");
     assert!(
-        log.contains(&expected) && log.contains("choose another --bind"),
-        "{log}"
+        tcp_taken.stderr.contains("choose another --bind"),
+        "{tcp_taken:?}"
     );
+
     // A port that is in use only for UDP is also reported.
     let udp = std::net::UdpSocket::bind((loopback(), 7946)).unwrap();
     let addr = udp.local_addr().unwrap();
-    let output = agent_command()
-        .args([
-            "--bind",
-            &addr.to_string(),
-            "--http",
-            "127.0.0.1:0",
-            "--state-dir",
-        ])
-        .arg(&state)
-        .output()
-        .unwrap();
-    let CliOutput {
-        code, stderr: log, ..
-    } = output.into();
-    assert_eq!(code, 1);
+    let udp_taken = start_at(&addr.to_string());
+
+    assert_eq!(udp_taken.code, 1);
     assert!(
-        log.contains(&format!("--bind {addr}: cannot listen on UDP: ")),
-        "{log}"
+        udp_taken
+            .stderr
+            .contains(&format!("--bind {addr}: cannot listen on UDP: ")),
+        "{udp_taken:?}"
     );
 }
 
 #[test]
 fn unwritable_state_directory_is_reported() {
     let dir = TestDir::new();
-    let closed = dir.0.join("closed");
-    fs::create_dir(&closed).unwrap();
-    fs::set_permissions(&closed, fs::Permissions::from_mode(0o555)).unwrap();
+    let read_only = dir.0.join("closed");
+    fs::create_dir(&read_only).unwrap();
+    fs::set_permissions(&read_only, fs::Permissions::from_mode(0o555)).unwrap();
     fs::set_permissions(&dir.0, fs::Permissions::from_mode(0o755)).unwrap();
+
     let binary = agent_command().get_program().to_owned();
-    let state = closed.join("state").display().to_string();
+    let state = read_only.join("state").display().to_string();
     let args = [
         "--bind",
         "127.0.0.1:0",
@@ -120,15 +116,17 @@ fn unwritable_state_directory_is_reported() {
     } else {
         std::process::Command::new(binary)
     };
-    let CliOutput {
-        code, stderr: log, ..
-    } = command.args(args).output().unwrap().into();
-    assert_eq!(code, 1, "{log}");
+
+    let output: CliOutput = command.args(args).output().unwrap().into();
+
+    assert_eq!(output.code, 1, "{output:?}");
     let expected = format!("--state-dir {state}: cannot make the directory: Permission denied");
+    assert!(output.stderr.contains(&expected), "{output:?}");
     assert!(
-        log.contains(&expected)
-            && log.contains("give the agent's user a directory it may write to"),
-        "{log}"
+        output
+            .stderr
+            .contains("give the agent's user a directory it may write to"),
+        "{output:?}"
     );
 }
 
@@ -138,13 +136,20 @@ fn corrupt_identity_is_reported_preserved_and_blocks_voting() {
     agent.kill();
     let file = agent.dir.0.join("state/node.json");
     let whole = fs::read(&file).unwrap();
-    for damaged in [&whole[..whole.len() / 2], b"", b"{}"] {
+    let cases: [(&str, &[u8]); 3] = [
+        ("truncated", &whole[..whole.len() / 2]),
+        ("empty", b""),
+        ("without fields", b"{}"),
+    ];
+
+    for (case, damaged) in cases {
         fs::write(&file, damaged).unwrap();
         agent.restart();
+
         assert_eq!(
             agent.get("/livez").status(),
             200,
-            "the agent must keep running"
+            "{case}: the agent must keep running"
         );
         let log = agent.log();
         for message in [
@@ -152,15 +157,21 @@ fn corrupt_identity_is_reported_preserved_and_blocks_voting() {
             "this agent cannot take part in bootstrapping a cluster",
             "to start as a new node",
         ] {
-            assert!(log.contains(message), "{message:?} is not in\n{log}");
+            assert!(
+                log.contains(message),
+                "{case}: {message:?} is not in\n{log}"
+            );
         }
+
         agent.kill();
         assert_eq!(
             fs::read(&file).unwrap(),
             damaged,
-            "the corrupt file must not be modified"
+            "{case}: the corrupt file must not be modified"
         );
     }
+
+    // The agent also starts once the file is restored.
     fs::write(&file, whole).unwrap();
     agent.restart();
 }
@@ -170,7 +181,9 @@ fn corrupt_peer_cache_does_not_block_startup() {
     let mut agent = start("a", &loopback().to_string(), &[]);
     agent.kill();
     fs::write(agent.dir.0.join("state/peers.json"), "garbage").unwrap();
+
     agent.restart();
+
     assert!(
         agent.log().contains("ignoring an unreadable state file"),
         "{}",
@@ -178,6 +191,7 @@ fn corrupt_peer_cache_does_not_block_startup() {
     );
 }
 
+/// `b` has voted, so a twin with a copy of its identity cannot simply take a new node id.
 #[test]
 fn copied_state_directory_is_reported_by_both_and_copy_stops() {
     let [a, b, c] = start_trio(&[]);
@@ -190,6 +204,7 @@ fn copied_state_directory_is_reported_by_both_and_copy_stops() {
         }
     };
     poll_until(Duration::from_secs(10), || has_decided(&b));
+
     let copy = TestDir::new();
     fs::create_dir(copy.0.join("state")).unwrap();
     fs::copy(
@@ -197,34 +212,35 @@ fn copied_state_directory_is_reported_by_both_and_copy_stops() {
         copy.0.join("state/node.json"),
     )
     .unwrap();
-    let (bind, seed) = (
-        loopback().to_string(),
-        a.get("/v1/self").json()["addr"]
-            .as_str()
-            .unwrap()
-            .to_owned(),
-    );
-    let original = b.get("/v1/self").json()["addr"]
+    let bind = loopback().to_string();
+    let seed = a.get("/v1/self").json()["addr"]
         .as_str()
         .unwrap()
         .to_owned();
-    let seeds = format!("{seed},{original}");
+    let original_addr = b.get("/v1/self").json()["addr"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    let seeds = format!("{seed},{original_addr}");
     let twin = AgentProcess::launch(
         copy,
         &["--node-name", "twin", "--bind", &bind, "--join", &seeds],
     );
-    let conflict = |agent: &AgentProcess, other: &str| {
+
+    let reports_conflict_with = |agent: &AgentProcess, other: &str| {
         let quorum = agent.get("/v1/quorum").json();
         let reason = format!(
             "the agent at {other} has this node's id: a state directory was copied; stop one of the two agents and \
              move its state directory aside"
         );
-        let so = quorum["status"] == "conflict" && quorum["reasons"][0] == reason;
-        so.then_some(()).ok_or_else(|| quorum.to_string())
+        let is_reported = quorum["status"] == "conflict" && quorum["reasons"][0] == reason;
+        is_reported.then_some(()).ok_or_else(|| quorum.to_string())
     };
     let timeout = Duration::from_secs(10);
-    poll_until(timeout, || conflict(&twin, &original));
-    poll_until(timeout, || conflict(&b, &format!("{bind}:7946")));
+    poll_until(timeout, || reports_conflict_with(&twin, &original_addr));
+    poll_until(timeout, || {
+        reports_conflict_with(&b, &format!("{bind}:7946"))
+    });
     for agent in [&b, &twin] {
         assert!(
             agent
@@ -234,10 +250,12 @@ fn copied_state_directory_is_reported_by_both_and_copy_stops() {
             agent.log()
         );
     }
+
     // The members that the cluster knew stay, at their addresses.
-    let all = [("a", "alive"), ("b", "alive"), ("c", "alive")];
-    poll_until(timeout, || all_list_members([&a, &b, &c], &all));
-    let at = |agent: &AgentProcess| {
+    let all_alive = [("a", "alive"), ("b", "alive"), ("c", "alive")];
+    poll_until(timeout, || all_list_members([&a, &b, &c], &all_alive));
+
+    let listed_addr_of_b = |agent: &AgentProcess| {
         let members = agent.get("/v1/members").json();
         let listed = members["members"].as_array().unwrap();
         listed
@@ -246,16 +264,16 @@ fn copied_state_directory_is_reported_by_both_and_copy_stops() {
             .map(|member| member["addr"].clone())
     };
     // Peers may have seen the copy first; the original then starts a new generation once the copy has stopped.
-    let is_there = |agent: &AgentProcess| {
-        let found = at(agent);
-        if found == Some(original.clone().into()) {
+    let lists_original_addr = |agent: &AgentProcess| {
+        let found = listed_addr_of_b(agent);
+        if found == Some(original_addr.clone().into()) {
             Ok(())
         } else {
             Err(format!("b is at {found:?}"))
         }
     };
-    poll_until(timeout, || is_there(&a));
-    poll_until(timeout, || is_there(&c));
+    poll_until(timeout, || lists_original_addr(&a));
+    poll_until(timeout, || lists_original_addr(&c));
 }
 
 /// Covers host images and cloned volumes. An agent that has never voted can safely take a new node id.
@@ -271,9 +289,9 @@ fn copied_directory_without_vote_gets_new_node_id() {
             .to_owned()
     };
     let mut image = places[0].start(&flags);
-    let before = id(&image);
+    let image_id = id(&image);
     image.kill();
-    let copied = |place: &AgentSlot, files: &[&str]| {
+    let start_copy = |place: &AgentSlot, files: &[&str]| {
         let state = place.dir.0.join("state");
         fs::create_dir(&state).unwrap();
         for file in files {
@@ -281,41 +299,49 @@ fn copied_directory_without_vote_gets_new_node_id() {
         }
         place.start(&flags)
     };
+
     // With `home.json`, which records the directory's location, a copy is detected at startup; without it, the two
     // copies detect each other.
-    let noted = copied(&places[1], &["node.json", "home.json"]);
-    assert_ne!(id(&noted), before);
-    let pair = [
-        copied(&places[2], &["node.json"]),
-        copied(&places[3], &["node.json"]),
+    let with_home = start_copy(&places[1], &["node.json", "home.json"]);
+    assert_ne!(id(&with_home), image_id);
+
+    let without_home = [
+        start_copy(&places[2], &["node.json"]),
+        start_copy(&places[3], &["node.json"]),
     ];
     poll_until(Duration::from_secs(10), || {
-        pair.iter().try_for_each(|agent| has_new_id(agent, &before))
+        without_home
+            .iter()
+            .try_for_each(|agent| has_new_id(agent, &image_id))
     });
-    let all = ["node-2", "node-3", "node-4"];
-    let alive = |agent: &AgentProcess| {
+
+    // The three copies end up as three distinct live members.
+    let copy_names = ["node-2", "node-3", "node-4"];
+    let lists_all_copies = |agent: &AgentProcess| {
         let listed = statuses(agent);
         let is_alive = |name: &&str| listed.get(*name).is_some_and(|status| status == "alive");
-        if all.iter().all(is_alive) {
+        if copy_names.iter().all(is_alive) {
             Ok(())
         } else {
             Err(format!("{listed:?}"))
         }
     };
-    let [one, other] = &pair;
+    let [one, other] = &without_home;
     poll_until(Duration::from_secs(10), || {
-        [&noted, one, other].into_iter().try_for_each(alive)
+        [&with_home, one, other]
+            .into_iter()
+            .try_for_each(lists_all_copies)
     });
-    let ids: BTreeSet<String> = [&noted, one, other].into_iter().map(id).collect();
+    let ids: BTreeSet<String> = [&with_home, one, other].into_iter().map(id).collect();
     assert_eq!(ids.len(), 3);
 }
 
 /// An operator who has changed a provider's addresses does not have to wait for the next poll.
 #[test]
 fn sighup_polls_providers_again() {
-    let [a, ..] = start_trio(&[]);
-    let asked = |field: &str| {
-        a.get("/v1/discovery").json()["providers"][0][field]
+    let [agent, ..] = start_trio(&[]);
+    let provider_field = |field: &str| {
+        agent.get("/v1/discovery").json()["providers"][0][field]
             .as_str()
             .unwrap()
             .to_owned()
@@ -323,7 +349,8 @@ fn sighup_polls_providers_again() {
     let time = |text: &str| text.parse::<Timestamp>().unwrap();
     // A settled agent polls a static list at most every 15 s.
     let settled = || {
-        let (answered, next) = (asked("answered"), asked("next"));
+        let answered = provider_field("answered");
+        let next = provider_field("next");
         let wait = time(&next).duration_since(time(&answered));
         if wait.as_secs() >= 10 {
             Ok((answered, next))
@@ -331,18 +358,20 @@ fn sighup_polls_providers_again() {
             Err(format!("the next poll is in {wait:?}"))
         }
     };
-    let ((before, scheduled), _) = poll_until(Duration::from_secs(30), settled);
-    a.signal("HUP");
-    let again = || {
-        if asked("answered") == before {
+    let ((last_answered, scheduled), _) = poll_until(Duration::from_secs(30), settled);
+
+    agent.signal("HUP");
+
+    let polled_again = || {
+        if provider_field("answered") == last_answered {
             Err("the provider has not been polled again".to_owned())
         } else {
             Ok(())
         }
     };
-    poll_until(limits::timeout(Duration::from_secs(3)), again);
+    poll_until(limits::timeout(Duration::from_secs(3)), polled_again);
     assert!(
-        time(&asked("answered")) < time(&scheduled),
+        time(&provider_field("answered")) < time(&scheduled),
         "the provider was not polled ahead of schedule"
     );
 }

@@ -14,6 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const FOUNDERS: [&str; 3] = ["a", "b", "c"];
 const SUCCESSORS: [&str; 3] = ["x", "y", "z"];
 
+/// The founders `a`, `b` and `c` have stopped, and handed their votes to the successors `x`, `y` and `z`.
 #[test]
 fn every_reader_follows_a_handover() {
     let ([mut founder, ..], [successor, _y, _z]) = replace_founders(&[]);
@@ -29,16 +30,19 @@ fn every_reader_follows_a_handover() {
         assert_succeeds(&successor, line);
     }
 
+    // Founder `a` returns without a vote.
     founder.restart();
     assert_eq!(decision(&founder)["decision"], "join");
     assert_eq!(command(&founder, "health --for vote").code, 1);
 
+    // It gets one back when successor `x` leaves for good.
     wait_for_voters(&founder, SUCCESSORS);
-    wait_until_ready(&successor, 4);
+    wait_for_ready_hosts(&successor, 4);
     assert_succeeds(&successor, "leave --for-good");
     wait_for_voters(&founder, ["a", "y", "z"]);
 }
 
+/// The founders have stopped and handed their votes over. With a gossip key, one `forget` applies to every agent.
 #[test]
 fn cluster_continues_after_all_founders_are_forgotten() {
     let dir = TestDir::new();
@@ -55,13 +59,15 @@ fn cluster_continues_after_all_founders_are_forgotten() {
     assert_eq!(decision(successor)["cluster_id"], cluster_id);
 }
 
+/// The founders of a cluster without servers have handed their votes over. Empty servers on the successors can
+/// bootstrap only after the override that `status` advises.
 #[test]
 fn servers_that_are_added_later_bootstrap_as_status_says() {
     let (_, successors) = replace_founders(&[]);
     let report_empty_servers = || {
         for (agent, name) in successors.iter().zip(SUCCESSORS) {
             let report = format!(r#"{{"server_id":"{name}","has_state":false}}"#);
-            assert_eq!(agent.put("/v1/server", &report).status(), 200);
+            assert_eq!(agent.put("/v1/server", &report).status(), 200, "on {name}");
         }
     };
 
@@ -82,10 +88,17 @@ fn servers_that_are_added_later_bootstrap_as_status_says() {
                 .then_some(())
                 .ok_or(told.to_string())
         });
-        assert_eq!(names(&decision(agent)["founders"]), SUCCESSORS);
+        assert_eq!(
+            names(&decision(agent)["founders"]),
+            SUCCESSORS,
+            "on {}",
+            agent.http
+        );
     }
 }
 
+/// All founders crash before they can hand their votes over. The cluster has no server, so the advice in `status` must
+/// not warn of data loss.
 #[test]
 fn silent_majority_needs_one_command_that_mentions_no_data() {
     let founders = start_founders(&[]);
@@ -94,13 +107,15 @@ fn silent_majority_needs_one_command_that_mentions_no_data() {
 
     let status = wait_for_status(&successors[0], "bootstrap override");
     for word in ["writes", "snapshot", "--i-will-lose-data", "systemctl"] {
-        assert!(!status.contains(word), "{status}");
+        assert!(!status.contains(word), "{word:?} is in {status}");
     }
 
     follow_override(&successors);
     wait_for_voters(&successors[0], SUCCESSORS);
 }
 
+/// The voters are `a`, `b` and `c`, with `--replace-voters`. The spare takes the vote of the stopped `a` only when
+/// maintenance ends.
 #[test]
 fn voter_keeps_its_vote_during_maintenance() {
     let [mut stopped, other, _c] = start_founders(&[]);
@@ -121,6 +136,7 @@ fn voter_keeps_its_vote_during_maintenance() {
     wait_for_voters(&other, ["b", "c", "x"]);
 }
 
+/// The container returns with the same name and address, but an empty state directory and thus a new node id.
 #[test]
 fn agent_that_restarts_without_its_state_is_no_problem() {
     let (addrs, seeds) = addrs(3);
@@ -164,7 +180,7 @@ fn replace_founders(flags: &[&str]) -> ([AgentProcess; 3], [AgentProcess; 3]) {
     let mut founders = start_founders(flags);
     let successors = SUCCESSORS.map(|name| join(name, &founders[0], flags));
     for founder in &founders {
-        wait_until_ready(founder, 6);
+        wait_for_ready_hosts(founder, 6);
     }
 
     for founder in &founders {
@@ -228,7 +244,7 @@ fn wait_for_voters(agent: &AgentProcess, expected: [&str; 3]) {
 
 /// Waits until `agent` knows that `count` hosts would take a vote.
 #[track_caller]
-fn wait_until_ready(agent: &AgentProcess, count: usize) {
+fn wait_for_ready_hosts(agent: &AgentProcess, count: usize) {
     poll_until(TIMEOUT, || {
         let ready = agent
             .get("/v1/members?status=alive&tag=chronik.successor=ready")

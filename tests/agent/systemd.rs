@@ -18,6 +18,7 @@ fn notifies_systemd_of_ready_watchdog_and_stopping() {
         let length = socket.recv(&mut buffer).unwrap();
         String::from_utf8(buffer[..length].to_vec()).unwrap()
     };
+
     let mut child = agent_command()
         .args([
             "--bind",
@@ -33,9 +34,12 @@ fn notifies_systemd_of_ready_watchdog_and_stopping() {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
+
     assert_eq!(receive(), "READY=1\nWATCHDOG=1\n");
     assert_eq!(receive(), "WATCHDOG=1\n");
+
     send_signal(child.id(), "TERM");
+
     // A watchdog keep-alive may have been sent before the signal arrived.
     let last = std::iter::repeat_with(receive).find(|heard| heard != "WATCHDOG=1\n");
     assert_eq!(last.as_deref(), Some("STOPPING=1\nWATCHDOG=1\n"));

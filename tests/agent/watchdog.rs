@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crate::support::{
     cluster::{addrs, start},
-    process::{CliOutput, run},
+    process::run,
     wait::poll_until,
 };
 
@@ -16,14 +16,12 @@ fn agent_stalled_on_disk_exits_and_bootstraps_after_restart() {
     let mut stuck = start("stuck", &addrs[0], &flags);
     // The thread that next writes the state file blocks on this pipe, which has no reader.
     let pipe = stuck.dir.0.join("state/.node.json.chronik-agent");
-    assert!(
-        Command::new("mkfifo")
-            .arg(&pipe)
-            .status()
-            .unwrap()
-            .success()
-    );
+    let mkfifo = Command::new("mkfifo").arg(&pipe).status().unwrap();
+    assert!(mkfifo.success());
+
+    // With the second server, the bootstrap begins, and the first must save its vote.
     let other = start("other", &addrs[1], &flags);
+
     assert_eq!(
         stuck.wait_for_exit(),
         1,
@@ -34,17 +32,17 @@ fn agent_stalled_on_disk_exits_and_bootstraps_after_restart() {
         log.contains("the agent's event loop has been stalled for 8 s"),
         "{log}"
     );
+
     std::fs::remove_file(pipe).unwrap();
     stuck.restart();
+
     for agent in [&stuck, &other] {
         poll_until(std::time::Duration::from_secs(30), || {
-            let CliOutput {
-                stdout: message, ..
-            } = run(["bootstrap", &agent.http_flag(), "--format", "json"]);
-            if message.contains("\"bootstrap\"") {
+            let decision = run(["bootstrap", &agent.http_flag(), "--format", "json"]);
+            if decision.stdout.contains("\"bootstrap\"") {
                 Ok(())
             } else {
-                Err(message)
+                Err(decision.stdout)
             }
         });
     }
