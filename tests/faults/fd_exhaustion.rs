@@ -38,55 +38,70 @@ fn cpu_ticks(agent: &AgentProcess) -> u64 {
 fn agent_keeps_gossiping_and_recovers_from_fd_exhaustion() {
     let (addrs, seeds) = addrs(3);
     let flags = ["--join", &seeds, "--bootstrap-expect", "3"];
-    let (a, b) = (start("a", &addrs[0], &flags), start("b", &addrs[1], &flags));
-    let limited = format!("ulimit -n {FD_LIMIT}; exec \"$0\" \"$@\"");
+    let a = start("a", &addrs[0], &flags);
+    let b = start("b", &addrs[1], &flags);
+    let ulimit_script = format!("ulimit -n {FD_LIMIT}; exec \"$0\" \"$@\"");
     let own = ["--node-name", "c", "--bind", &addrs[2]];
-    let c = AgentProcess::launch_wrapped(
-        &["sh", "-c", &limited],
+    let starved = AgentProcess::launch_wrapped(
+        &["sh", "-c", &ulimit_script],
         TestDir::new(),
         &[&own, &flags[..]].concat(),
     );
     poll_until(Duration::from_secs(10), || {
-        all_list_members([&a, &b, &c], &ALL_ALIVE)
+        all_list_members([&a, &b, &starved], &ALL_ALIVE)
     });
-    let gossip: std::net::SocketAddr = c.get("/v1/self").json()["bound"]
+    let gossip: std::net::SocketAddr = starved.get("/v1/self").json()["bound"]
         .as_str()
         .unwrap()
         .parse()
         .unwrap();
-    let quiet = count_open_fds(&c);
+    let idle_fds = count_open_fds(&starved);
+
+    // Idle connections to both ports use up the descriptors.
     let clients: Vec<_> = (0..60)
-        .flat_map(|_| [c.http, gossip])
+        .flat_map(|_| [starved.http, gossip])
         .map(|at| TcpStream::connect(at).unwrap())
         .collect();
     let used_up = || {
-        let is_logged = c.log().contains("Too many open files");
+        let is_logged = starved.log().contains("Too many open files");
         if is_logged {
             Ok(())
         } else {
-            Err(format!("{} of {FD_LIMIT} are open", count_open_fds(&c)))
+            Err(format!(
+                "{} of {FD_LIMIT} are open",
+                count_open_fds(&starved)
+            ))
         }
     };
     poll_until(Duration::from_secs(10), used_up);
-    let (before, begin) = (cpu_ticks(&c), now());
+
+    // The agent stays a member, and neither spins nor floods its log.
+    let ticks_before = cpu_ticks(&starved);
+    let begin = now();
     while begin.elapsed() < OBSERVATION_TIME {
         // Gossip needs no new descriptor: datagrams share one.
         poll_until(limits::timeout(Duration::from_secs(2)), || {
             all_list_members([&a, &b], &ALL_ALIVE)
         });
     }
-    let share = (cpu_ticks(&c) - before) as f64 / begin.elapsed().as_secs_f64();
-    let lines = c.log().matches("cannot accept").count();
+    let cpu_percent = (cpu_ticks(&starved) - ticks_before) as f64 / begin.elapsed().as_secs_f64();
+    let accept_errors = starved.log().matches("cannot accept").count();
     eprintln!(
-        "{quiet} descriptors when quiet, {} of {FD_LIMIT} with {} clients: {share:.1} % of a processor, {lines} lines in the log",
-        count_open_fds(&c),
+        "{idle_fds} descriptors when quiet, {} of {FD_LIMIT} with {} clients: {cpu_percent:.1} % of a processor, {accept_errors} lines in the log",
+        count_open_fds(&starved),
         clients.len()
     );
-    limits::check(share < 30.0, &format!("a busy loop: {share:.1} %"));
-    assert!(lines <= 2, "{}", c.log());
+    limits::check(
+        cpu_percent < 30.0,
+        &format!("a busy loop: {cpu_percent:.1} %"),
+    );
+    assert!(accept_errors <= 2, "{}", starved.log());
+
     drop(clients);
+
     poll_until(Duration::from_secs(15), || {
-        let answers = TcpStream::connect(c.http).is_ok() && c.get("/livez").status() == 200;
+        let answers =
+            TcpStream::connect(starved.http).is_ok() && starved.get("/livez").status() == 200;
         if answers {
             Ok(())
         } else {
@@ -94,17 +109,18 @@ fn agent_keeps_gossiping_and_recovers_from_fd_exhaustion() {
         }
     });
     poll_until(limits::timeout(Duration::from_secs(5)), || {
-        all_list_members([&a, &b, &c], &ALL_ALIVE)
+        all_list_members([&a, &b, &starved], &ALL_ALIVE)
     });
     // Bootstrap votes could not be saved without a free descriptor; now they can.
     poll_until(Duration::from_secs(60), || {
-        let response = c.get("/v1/bootstrap").json();
+        let response = starved.get("/v1/bootstrap").json();
         if response["decision"] == "bootstrap" {
             Ok(())
         } else {
             Err(response.to_string())
         }
     });
+
     for agent in [&a, &b] {
         assert!(!ever_logged_status(agent, "c", "failed"), "{}", agent.log());
     }

@@ -71,82 +71,97 @@ fn datagrams_received(agent: &AgentProcess) -> u64 {
         .unwrap()
 }
 
+/// One of three agents without a gossip key is flooded with corrupt and replayed datagrams. Its API must respond, its
+/// memory must stay bounded, and no member may be declared failed.
 #[test]
 fn datagram_flood_causes_no_failures() {
-    flood(&[]);
+    assert_cluster_survives_flood(&[]);
 }
 
+/// One of three agents is flooded with corrupt and replayed datagrams by senders that lack the gossip key.
 #[test]
 fn encrypted_agent_does_not_answer_flood() {
     let dir = TestDir::new();
-    let answered = flood(&["--encrypt-key-file", &dir.gossip_key_file()]);
+
+    let answered = assert_cluster_survives_flood(&["--encrypt-key-file", &dir.gossip_key_file()]);
+
     assert_eq!(answered, 0, "answers to senders without the key");
 }
 
 /// Floods one of three agents with these flags; returns how many datagrams the senders got back.
-fn flood(flags: &[&str]) -> u64 {
+fn assert_cluster_survives_flood(flags: &[&str]) -> u64 {
     let seconds = environment::number("FLOOD_SECONDS", SECONDS);
     let seed = 20_261_126;
     eprintln!("seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed);
-    let ([a, b, c], packets) = tapped_trio(flags);
-    let to = gossip_addr(&a);
+    let ([flooded, b, c], packets) = tapped_trio(flags);
+    let to = gossip_addr(&flooded);
+
     // Generate the datagrams in advance, since that costs more than sending them. A quarter are replays.
-    let mut many = |_| match rng.random_range(0..4) {
+    let mut next_datagram = |_| match rng.random_range(0..4) {
         0 => packets[rng.random_range(0..packets.len())].clone(),
         _ => datagram(&mut rng, &packets),
     };
-    let datagrams: Vec<_> = (0..20_000).map(&mut many).collect();
-    let (stop, sent) = (
-        Arc::new(AtomicBool::new(false)),
-        Arc::new(AtomicU64::new(0)),
-    );
+    let datagrams: Vec<_> = (0..20_000).map(&mut next_datagram).collect();
+
+    let stop = Arc::new(AtomicBool::new(false));
+    let sent = Arc::new(AtomicU64::new(0));
     let senders: Vec<_> = (0..SENDERS)
         .map(|_| {
-            let (datagrams, stop, sent) = (datagrams.clone(), stop.clone(), sent.clone());
+            let datagrams = datagrams.clone();
+            let stop = stop.clone();
+            let sent = sent.clone();
             thread::spawn(move || send_flood(to, datagrams, stop, sent))
         })
         .collect();
-    let (before, begin) = (datagrams_received(&a), now());
-    let mut took = Vec::new();
+
+    let before = datagrams_received(&flooded);
+    let begin = now();
+    let mut latencies = Vec::new();
     while begin.elapsed() < Duration::from_secs(seconds) {
         let asked = now();
-        assert_eq!(a.get("/v1/members").status(), 200);
-        took.push(asked.elapsed());
+        assert_eq!(flooded.get("/v1/members").status(), 200);
+        latencies.push(asked.elapsed());
     }
-    let after = datagrams_received(&a);
+    let after = datagrams_received(&flooded);
     let elapsed = begin.elapsed().as_secs_f64();
+
     stop.store(true, Ordering::Relaxed);
     let answered = senders
         .into_iter()
         .map(|sender| sender.join().unwrap())
         .sum();
-    took.sort();
-    let at = |share: f64| took[((took.len() - 1) as f64 * share) as usize];
+
+    latencies.sort();
+    let percentile = |share: f64| latencies[((latencies.len() - 1) as f64 * share) as usize];
     eprintln!(
         "{:.0} datagrams sent and {:.0} received per second, for {seconds} s; {} answers of the API: median {:.2?}, p99 {:.2?}; \
          {} MB resident at the peak",
         sent.load(Ordering::Relaxed) as f64 / elapsed,
         (after - before) as f64 / elapsed,
-        took.len(),
-        at(0.5),
-        at(0.99),
-        rss_mb(&a)
+        latencies.len(),
+        percentile(0.5),
+        percentile(0.99),
+        rss_mb(&flooded)
     );
+
     let received = after - before;
     assert!(received > 1_000, "no flood: {received} datagrams");
     limits::check(
         received > 10_000 * seconds,
         &format!("only {received} datagrams were received"),
     );
-    limits::check(at(0.99) < MAX_LATENCY, &format!("p99 {:?}", at(0.99)));
-    check_peak_memory(&a);
+    limits::check(
+        percentile(0.99) < MAX_LATENCY,
+        &format!("p99 {:?}", percentile(0.99)),
+    );
+    check_peak_memory(&flooded);
     poll_until(limits::timeout(Duration::from_secs(5)), || {
         all_list_members(
-            [&a, &b, &c],
+            [&flooded, &b, &c],
             &[("a", "alive"), ("b", "alive"), ("c", "alive")],
         )
     });
-    assert_none_declared_failed(&[&a, &b, &c]);
+    assert_none_declared_failed(&[&flooded, &b, &c]);
     answered
 }

@@ -17,6 +17,8 @@ use crate::support::{
     wait::poll_until,
 };
 
+/// Exit code for an invalid command line or configuration.
+const EXIT_USAGE: i32 = 64;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// TCP segment size that fits every path: the minimum IPv6 MTU minus the headers.
 const SAFE_SEGMENT_SIZE: u32 = 1_220;
@@ -27,22 +29,24 @@ fn gossip_port(addr: &str) -> SocketAddr {
 
 /// Reported in <https://github.com/netbirdio/netbird/issues/3800>: a tunnel drops large packets, so connections open
 /// but carry no data.
+///
+/// The agent therefore limits its TCP segments to a size that fits every path.
 #[test]
 fn tcp_works_where_large_packets_are_dropped() {
-    let (here, seed) = (
-        loopback().to_string(),
-        TcpListener::bind((loopback(), 7946)).unwrap(),
-    );
+    let agent_addr = loopback().to_string();
+    let seed = TcpListener::bind((loopback(), 7946)).unwrap();
     let agent = start(
         "n",
-        &here,
+        &agent_addr,
         &["--join", &seed.local_addr().unwrap().to_string()],
     );
-    let (asked, _) = seed.accept().unwrap();
-    let asking = TcpStream::connect(gossip_port(&here)).unwrap();
+
+    let (from_agent, _) = seed.accept().unwrap();
+    let to_agent = TcpStream::connect(gossip_port(&agent_addr)).unwrap();
+
     for (stream, what) in [
-        (asked, "outgoing connection"),
-        (asking, "incoming connection"),
+        (from_agent, "outgoing connection"),
+        (to_agent, "incoming connection"),
     ] {
         let segment = SockRef::from(&stream).tcp_mss().unwrap();
         assert!(segment <= SAFE_SEGMENT_SIZE, "{what}: {segment}");
@@ -56,6 +60,7 @@ fn tcp_works_where_large_packets_are_dropped() {
 fn unroutable_bind_address_is_diagnosed() {
     // TEST-NET-1: this host has no address in it.
     let agent = start("n", &loopback().to_string(), &["--join", "192.0.2.7"]);
+
     poll_until(TIMEOUT, || {
         let log = agent.log();
         let is_logged = log.contains("other hosts cannot be reached from the --bind address");
@@ -68,12 +73,13 @@ fn unroutable_bind_address_is_diagnosed() {
 #[test]
 fn kubernetes_secret_mount_is_read_or_rejected_with_fix() {
     let dir = TestDir::new();
+    // Kubernetes mounts a secret behind two symbolic links.
     fs::create_dir(dir.0.join("..2026")).unwrap();
     let file = dir.file("..2026/key", &run(["keygen"]).stdout);
     symlink("..2026", dir.0.join("..data")).unwrap();
     symlink("..data/key", dir.0.join("key")).unwrap();
     let key = dir.0.join("key").display().to_string();
-    let check = |mode| {
+    let check_with_mode = |mode| {
         fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
         run([
             "--check",
@@ -85,12 +91,16 @@ fn kubernetes_secret_mount_is_read_or_rejected_with_fix() {
             &key,
         ])
     };
-    let refused = check(0o644);
+
+    let refused = check_with_mode(0o644);
+    assert_eq!(refused.code, EXIT_USAGE, "{refused:?}");
     assert!(
-        refused.code == 64 && refused.stderr.contains("`defaultMode: 0400`"),
+        refused.stderr.contains("`defaultMode: 0400`"),
         "{refused:?}"
     );
-    assert_eq!(check(0o440).code, 0);
+
+    // A mount that only the owner and the group can read is accepted.
+    assert_eq!(check_with_mode(0o440).code, 0);
 }
 
 /// Reported in <https://github.com/nulab/backlog-mcp-server/issues/214>: the `Host` check rejects load balancer health
@@ -98,7 +108,7 @@ fn kubernetes_secret_mount_is_read_or_rejected_with_fix() {
 #[test]
 fn health_check_accepts_any_host_header() {
     let agent = AgentProcess::start(&[]);
-    let ask = |path: &str| {
+    let status_of = |path: &str| {
         agent
             .send(
                 &format!("GET {path} HTTP/1.1\r\nHost: lb-17.elb.example\r\n"),
@@ -106,10 +116,13 @@ fn health_check_accepts_any_host_header() {
             )
             .status()
     };
-    assert_eq!(
-        ["/livez", "/readyz", "/v1/self", "/metrics"].map(ask),
-        [200, 200, 421, 421]
-    );
+
+    assert_eq!(status_of("/livez"), 200);
+    assert_eq!(status_of("/readyz"), 200);
+
+    // Other routes still answer an unknown host with 421 Misdirected Request.
+    assert_eq!(status_of("/v1/self"), 421);
+    assert_eq!(status_of("/metrics"), 421);
 }
 
 /// Reported in <https://github.com/hashicorp/consul/issues/2113>: a rebuilt host cannot reuse its name for three days.
@@ -117,9 +130,9 @@ fn health_check_accepts_any_host_header() {
 fn rebuilt_host_reuses_its_name_immediately() {
     let (addrs, seeds) = addrs(2);
     let flags = ["--join", &seeds, "--profile", "local"];
-    let here = start("here", &addrs[0], &flags);
-    let ids = || -> Vec<(String, String)> {
-        let members = here.get("/v1/members").json();
+    let watcher = start("watcher", &addrs[0], &flags);
+    let web_members = || -> Vec<(String, String)> {
+        let members = watcher.get("/v1/members").json();
         let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
         let webs = members["members"]
             .as_array()
@@ -130,53 +143,54 @@ fn rebuilt_host_reuses_its_name_immediately() {
             .collect()
     };
     let count = |status: &str| {
-        ids()
+        web_members()
             .iter()
-            .filter(|(message, _)| message == status)
+            .filter(|(listed, _)| listed == status)
             .count()
     };
-    for before in 0..2 {
+
+    // Two hosts called `web` start and crash in turn, each with a new node id.
+    for earlier_failures in 0..2 {
         let web = start("web", &addrs[1], &flags);
         poll_until(TIMEOUT, || {
             (count("alive") == 1)
                 .then_some(())
-                .ok_or_else(|| format!("{:?}", ids()))
+                .ok_or_else(|| format!("{:?}", web_members()))
         });
         drop(web);
         poll_until(TIMEOUT, || {
-            (count("failed") > before)
+            (count("failed") > earlier_failures)
                 .then_some(())
-                .ok_or_else(|| format!("{:?}", ids()))
+                .ok_or_else(|| format!("{:?}", web_members()))
         });
     }
+
+    // The third is admitted at once, and the name refers to it.
     let _web = start("web", &addrs[1], &flags);
     poll_until(TIMEOUT, || {
         (count("alive") == 1)
             .then_some(())
-            .ok_or_else(|| format!("{:?}", ids()))
+            .ok_or_else(|| format!("{:?}", web_members()))
     });
-    let alive = ids()
+    let alive_id = web_members()
         .into_iter()
         .find(|(status, _)| status == "alive")
         .unwrap()
         .1;
-    let rtt = here.get("/v1/rtt?to=web");
-    assert_eq!(
-        (rtt.status(), rtt.json()["to"]["id"].as_str()),
-        (200, Some(alive.as_str()))
-    );
-    let forgotten = run(["forget", "web", "--yes", &here.http_flag()]);
-    assert_eq!(
-        (forgotten.code, forgotten.stdout.lines().count()),
-        (0, 2),
-        "{forgotten:?}"
-    );
+    let rtt = watcher.get("/v1/rtt?to=web");
+    assert_eq!(rtt.status(), 200);
+    assert_eq!(rtt.json()["to"]["id"].as_str(), Some(alive_id.as_str()));
+
+    // Forgetting the name removes the two failed members, with a line for each, and keeps the live one.
+    let forgotten = run(["forget", "web", "--yes", &watcher.http_flag()]);
+    assert_eq!(forgotten.code, 0, "{forgotten:?}");
+    assert_eq!(forgotten.stdout.lines().count(), 2, "{forgotten:?}");
     poll_until(TIMEOUT, || {
-        (ids().len() == 1)
+        (web_members().len() == 1)
             .then_some(())
-            .ok_or_else(|| format!("{:?}", ids()))
+            .ok_or_else(|| format!("{:?}", web_members()))
     });
-    assert_eq!(ids(), [("alive".to_owned(), alive)]);
+    assert_eq!(web_members(), [("alive".to_owned(), alive_id)]);
 }
 
 /// Reported in <https://github.com/kubernetes/kubernetes/issues/5128>: etcd exits at boot because its address is not
@@ -185,6 +199,7 @@ fn rebuilt_host_reuses_its_name_immediately() {
 fn not_yet_assigned_address_is_diagnosed() {
     let dir = TestDir::new();
     let state = dir.0.join("state").display().to_string();
+
     let ended = run([
         "--bind",
         "192.0.2.9",
@@ -193,6 +208,7 @@ fn not_yet_assigned_address_is_diagnosed() {
         "--state-dir",
         &state,
     ]);
+
     // Not exit code 64, so that the systemd unit restarts the agent.
     assert_eq!(ended.code, 1);
     assert!(
@@ -205,29 +221,31 @@ fn not_yet_assigned_address_is_diagnosed() {
 /// Reported in <https://github.com/hashicorp/consul/issues/598>: health checks on the gossip port flood the log.
 #[test]
 fn gossip_port_probes_are_not_logged() {
-    let here = loopback().to_string();
-    let agent = start("n", &here, &[]);
-    let before = agent.log();
+    let addr = loopback().to_string();
+    let agent = start("n", &addr, &[]);
+    let log_before = agent.log();
     let datagrams = UdpSocket::bind((loopback(), 0)).unwrap();
-    let hello = [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &[7; 300]].concat();
+    let tls_client_hello = [&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..], &[7; 300]].concat();
+
     for probe in [
         &b""[..],
         b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
-        &hello,
+        &tls_client_hello,
         b"\0\0\0\x04ping",
         b"\0",
     ]
     .repeat(20)
     {
-        let mut stream = TcpStream::connect(gossip_port(&here)).unwrap();
+        let mut stream = TcpStream::connect(gossip_port(&addr)).unwrap();
         // The agent may close the connection early.
         stream.write_all(probe).ok();
         stream.shutdown(Shutdown::Write).ok();
         stream.read_to_end(&mut Vec::new()).ok();
-        datagrams.send_to(probe, gossip_port(&here)).unwrap();
+        datagrams.send_to(probe, gossip_port(&addr)).unwrap();
     }
+
     assert_eq!(agent.get("/livez").status(), 200);
-    assert_eq!(agent.log(), before);
+    assert_eq!(agent.log(), log_before);
 }
 
 /// Reported in <https://github.com/grafana/mimir/issues/6187>: a pod reuses the address of another cluster's member,
@@ -236,38 +254,40 @@ fn gossip_port_probes_are_not_logged() {
 fn address_reused_by_other_cluster_does_not_merge_clusters() {
     let (addrs, seeds) = addrs(2);
     let flags = ["--join", &seeds, "--profile", "local"];
-    let (ours, gone) = (
-        start("ours", &addrs[0], &flags),
-        start("gone", &addrs[1], &flags),
-    );
+    let ours = start("ours", &addrs[0], &flags);
+    let gone = start("gone", &addrs[1], &flags);
     poll_until(TIMEOUT, || {
         all_list_members([&ours, &gone], &[("ours", "alive"), ("gone", "alive")])
     });
+
     drop(gone);
     let theirs = start(
         "theirs",
         &addrs[1],
         &["--cluster", "theirs", "--profile", "local"],
     );
+
     poll_until(TIMEOUT, || {
         let metrics = theirs.get("/metrics").body;
-        let met = !metrics.contains("\nchronik_agent_foreign_total 0\n");
-        met.then_some(())
+        let has_foreign_packet = !metrics.contains("\nchronik_agent_foreign_total 0\n");
+        has_foreign_packet
+            .then_some(())
             .ok_or_else(|| "no packet from the other cluster has arrived".to_owned())
     });
     poll_until(TIMEOUT, || {
         all_list_members([&ours], &[("ours", "alive"), ("gone", "failed")])
     });
-    assert_eq!(statuses(&theirs).len(), 1);
+    assert_eq!(statuses(&theirs).len(), 1, "it must list only itself");
 }
 
 /// Forwards TCP but not UDP, like a container whose port is published without `/udp`.
-fn relay(from: &TcpListener, to: SocketAddr) {
+fn relay_tcp_only(from: &TcpListener, to: SocketAddr) {
     for mut outside in from.incoming().flatten() {
         let Ok(mut inside) = TcpStream::connect(to) else {
             continue;
         };
-        let (mut answers, mut back) = (inside.try_clone().unwrap(), outside.try_clone().unwrap());
+        let mut answers = inside.try_clone().unwrap();
+        let mut back = outside.try_clone().unwrap();
         thread::spawn(move || {
             forward(&mut answers, &mut back);
         });
@@ -294,10 +314,11 @@ fn member_reachable_only_over_tcp_stays_alive() {
     let published = outside.local_addr().unwrap().to_string();
     let inside = gossip_port(&addrs[1]);
     // The thread ends with the process, since a connection may arrive at any time.
-    thread::spawn(move || relay(&outside, inside));
-    let here = start("here", &addrs[0], &["--profile", "local"]);
-    let boxed = start(
-        "boxed",
+    thread::spawn(move || relay_tcp_only(&outside, inside));
+
+    let peer = start("peer", &addrs[0], &["--profile", "local"]);
+    let container = start(
+        "container",
         &addrs[1],
         &[
             "--join",
@@ -308,21 +329,23 @@ fn member_reachable_only_over_tcp_stays_alive() {
             "local",
         ],
     );
+
     poll_until(TIMEOUT, || {
-        let members = here.get("/v1/members").json();
-        let reach = members["members"]
+        let members = peer.get("/v1/members").json();
+        let listed = members["members"]
             .as_array()
             .unwrap()
             .iter()
-            .find(|member| member["name"] == "boxed");
-        let is_reached = reach.is_some_and(|member| member["reach"] == "stream");
+            .find(|member| member["name"] == "container");
+        let is_reached = listed.is_some_and(|member| member["reach"] == "stream");
         is_reached.then_some(()).ok_or_else(|| members.to_string())
     });
     poll_until(TIMEOUT, || {
-        all_list_members([&here, &boxed], &[("here", "alive"), ("boxed", "alive")])
+        all_list_members(
+            [&peer, &container],
+            &[("peer", "alive"), ("container", "alive")],
+        )
     });
-    assert!(
-        !ever_logged_status(&here, "boxed", "suspect")
-            && !ever_logged_status(&here, "boxed", "failed")
-    );
+    assert!(!ever_logged_status(&peer, "container", "suspect"));
+    assert!(!ever_logged_status(&peer, "container", "failed"));
 }

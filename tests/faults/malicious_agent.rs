@@ -47,7 +47,10 @@ fn signed<T: DeserializeOwned>(kind: &str, content: &impl minicbor::Encode<()>) 
 
 /// Returns a bootstrap certificate for the given founders, optionally with an operator override, that only the
 /// malicious agent has accepted.
-fn certificate(founders: Vec<Founder>, operator: Option<Override>) -> (ClusterId, Certificate) {
+fn forge_certificate(
+    founders: Vec<Founder>,
+    operator: Option<Override>,
+) -> (ClusterId, Certificate) {
     let ballot = Ballot {
         round: 0,
         node: attacker_id(),
@@ -105,7 +108,7 @@ fn start_attacker(
     place.start(&["--join-only", "--join", seeds])
 }
 
-fn entry(agent: &AgentProcess) -> Founder {
+fn founder_entry(agent: &AgentProcess) -> Founder {
     let me = agent.get("/v1/self").json();
     serde_json::from_value(json!({
         "id": me["id"], "name": me["name"], "addr": me["addr"], "endpoints": {}
@@ -118,32 +121,40 @@ fn entry(agent: &AgentProcess) -> Founder {
 #[test]
 fn malicious_agent_cannot_make_waiting_servers_bootstrap() {
     let places = agent_slots(4);
-    let all = seeds(&places);
-    let start = |place: &AgentSlot| place.start(&["--bootstrap-expect", "4", "--join", &all]);
+    let seed_list = seeds(&places);
+    let start = |place: &AgentSlot| place.start(&["--bootstrap-expect", "4", "--join", &seed_list]);
     let agents: Vec<AgentProcess> = places[..3].iter().map(start).collect();
+
     let forged: BTreeMap<_, _> = agents
         .iter()
-        .map(|agent| certificate(vec![entry(agent)], None))
+        .map(|agent| forge_certificate(vec![founder_entry(agent)], None))
         .collect();
-    let ids: Vec<String> = forged.keys().map(ToString::to_string).collect();
+    let forged_ids: Vec<String> = forged.keys().map(ToString::to_string).collect();
     let mut attacker = start_attacker(
         &places[3],
-        &all,
+        &seed_list,
         forged,
         &Report {
             number: 1,
             ..Report::default()
         },
     );
+
     for agent in &agents {
         let answer = wait_until(agent, PEEK_DECISION_PATH, |answer| {
             answer["decision"] == "conflict"
         });
-        assert_eq!(answer["reasons"][0]["code"], "two_clusters");
+        assert_eq!(
+            answer["reasons"][0]["code"], "two_clusters",
+            "on {}",
+            agent.http
+        );
     }
+
+    // Once the operator has discarded the forged clusters, the servers wait again.
     attacker.kill();
     for agent in &agents {
-        for id in &ids {
+        for id in &forged_ids {
             let ended = run([
                 "bootstrap",
                 "reset",
@@ -152,7 +163,7 @@ fn malicious_agent_cannot_make_waiting_servers_bootstrap() {
                 "--yes",
                 &agent.http_flag(),
             ]);
-            assert_eq!(ended.code, 0, "{ended:?}");
+            assert_eq!(ended.code, 0, "cluster {id}: {ended:?}");
         }
         wait_until(agent, PEEK_DECISION_PATH, |answer| {
             answer["decision"] == "wait"
@@ -166,36 +177,41 @@ fn malicious_agent_cannot_make_waiting_servers_bootstrap() {
 fn malicious_agent_cannot_block_server_restart() {
     let places = agent_slots(4);
     let (mut agents, answer) = establish_cluster(&places[..3]);
-    let known: ClusterId = serde_json::from_value(answer["cluster_id"].clone()).unwrap();
-    let attest = |agent: &AgentProcess, at: usize| {
-        let server = json!({"server_id": format!("s{at}"), "has_state": true, "cluster_id": known, "starts": 3});
+    let real_cluster: ClusterId = serde_json::from_value(answer["cluster_id"].clone()).unwrap();
+    let attest = |agent: &AgentProcess, host: usize| {
+        let server = json!({"server_id": format!("s{host}"), "has_state": true, "cluster_id": real_cluster, "starts": 3});
         agent.put("/v1/server", &server.to_string()).json()
     };
-    agents
-        .iter()
-        .enumerate()
-        .for_each(|(at, agent)| assert_eq!(attest(agent, at)["decision"], "resume"));
-    let entries: Vec<Founder> = agents.iter().map(entry).collect();
+    for (host, agent) in agents.iter().enumerate() {
+        assert_eq!(attest(agent, host)["decision"], "resume", "server {host}");
+    }
+
+    // One forged override per voter makes that voter the only founder.
+    let entries: Vec<Founder> = agents.iter().map(founder_entry).collect();
     let operator = || Override {
-        overrides: [known].into(),
+        overrides: [real_cluster].into(),
         forced: true,
         by: Author::default(),
     };
     let forged: BTreeMap<_, _> = entries
         .iter()
-        .map(|founder| certificate(vec![founder.clone()], Some(operator())))
+        .map(|founder| forge_certificate(vec![founder.clone()], Some(operator())))
         .collect();
     let replies = forged
         .keys()
         .map(|id| (*id, OverrideReply::Accepted))
         .collect();
+
+    // A far higher start count would make the data of server `s1` look rolled back.
     let holds = ServerDataClaim {
         server_id: "s1".to_owned().try_into().unwrap(),
-        cluster_id: known,
+        cluster_id: real_cluster,
         starts: Some(1 << 40),
     };
+
+    // The newest possible voter list names only the attacker.
     let group = GroupReport {
-        cluster_id: known,
+        cluster_id: real_cluster,
         index: ListIndex {
             is_given: true,
             value: u64::MAX,
@@ -208,6 +224,7 @@ fn malicious_agent_cannot_block_server_restart() {
         generation: chronik_agent::bootstrap::VoterListGeneration::default(),
         highest_number: Some(u16::MAX),
     };
+
     let report = Report {
         number: 1,
         holds: Some(holds),
@@ -222,27 +239,26 @@ fn malicious_agent_cannot_block_server_restart() {
                 .is_some_and(|all| all.len() == 3)
         });
     }
-    for restarted in [false, true] {
-        if restarted {
-            agents.iter_mut().for_each(AgentProcess::kill);
-            agents.iter_mut().for_each(AgentProcess::restart);
-        }
-        for (at, agent) in agents.iter().enumerate() {
-            let mut answer = attest(agent, at);
-            if restarted {
-                // The rollback guard first needs answers from the other voters' agents.
-                answer = wait_until(agent, PEEK_DECISION_PATH, |answer| {
-                    answer["decision"] != "wait"
-                });
-            }
-            assert_eq!(
-                (
-                    &answer["decision"],
-                    answer["voters"].as_array().unwrap().len()
-                ),
-                (&json!("resume"), 3),
-                "{answer}"
-            );
-        }
+
+    // The forgeries have arrived, but every server may still resume with all three voters.
+    for (host, agent) in agents.iter().enumerate() {
+        let answer = attest(agent, host);
+        assert_eq!(answer["decision"], "resume", "server {host}: {answer}");
+        let voters = answer["voters"].as_array().unwrap();
+        assert_eq!(voters.len(), 3, "server {host}: {answer}");
+    }
+
+    agents.iter_mut().for_each(AgentProcess::kill);
+    agents.iter_mut().for_each(AgentProcess::restart);
+
+    for (host, agent) in agents.iter().enumerate() {
+        attest(agent, host);
+        // The rollback guard first needs answers from the other voters' agents.
+        let answer = wait_until(agent, PEEK_DECISION_PATH, |answer| {
+            answer["decision"] != "wait"
+        });
+        assert_eq!(answer["decision"], "resume", "server {host}: {answer}");
+        let voters = answer["voters"].as_array().unwrap();
+        assert_eq!(voters.len(), 3, "server {host}: {answer}");
     }
 }

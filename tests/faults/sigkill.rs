@@ -134,9 +134,13 @@ fn run_round(addrs: &[String], seeds: &str, rng: &mut StdRng) -> u32 {
         .zip(addrs)
         .map(|(name, addr)| KillTarget::start(name, addr, seeds))
         .collect();
-    let (begin, mut kills, mut index) = (now(), 0, 0);
+
+    let begin = now();
+    let mut kills = 0;
+    let mut index = 0;
     while begin.elapsed() < ROUND_DURATION {
-        let (turn, pause) = (now(), Duration::from_millis(rng.random_range(0..400)));
+        let turn = now();
+        let pause = Duration::from_millis(rng.random_range(0..400));
         while turn.elapsed() < pause {
             for victim in &mut victims {
                 victim.check();
@@ -149,16 +153,21 @@ fn run_round(addrs: &[String], seeds: &str, rng: &mut StdRng) -> u32 {
         victims[chosen].kill_and_restart();
         kills += 1;
     }
+
+    // All agents end up in the same cluster.
     poll_until(RECOVERY_TIMEOUT, || {
         let clusters: Vec<_> = victims.iter_mut().map(KillTarget::check).collect();
         match &clusters[..] {
             [Some(one), Some(two), Some(three)] => {
-                assert!(one == two && two == three, "split brain: {clusters:?}");
+                assert_eq!(one, two, "split brain: {clusters:?}");
+                assert_eq!(two, three, "split brain: {clusters:?}");
                 Ok(())
             }
             _ => Err(format!("not bootstrapped: {clusters:?}")),
         }
     });
+
+    // The highest acknowledged report reaches every agent.
     let max = victims
         .iter()
         .map(|victim| victim.acknowledged)
@@ -174,17 +183,18 @@ fn run_round(addrs: &[String], seeds: &str, rng: &mut StdRng) -> u32 {
             }
         })
     });
+
     for victim in &victims {
         let log = victim.agent.log();
-        let symptoms = ["panicked", "bug in the agent", "report this bug"];
-        assert!(
-            !symptoms.iter().any(|symptom| log.contains(symptom)),
-            "{log}"
-        );
+        for symptom in ["panicked", "bug in the agent", "report this bug"] {
+            assert!(!log.contains(symptom), "{symptom:?} is in {log}");
+        }
     }
     kills
 }
 
+/// In each round, three new agents bootstrap while they are killed and restarted at random. The round asserts that they
+/// form one cluster, and that none loses its id, its promise or a report that it has acknowledged.
 #[test]
 fn random_sigkill_loses_no_state() {
     let seconds = environment::number("KILLING_SECONDS", SECONDS);
@@ -192,14 +202,18 @@ fn random_sigkill_loses_no_state() {
     println!("seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed);
     let (addrs, seeds) = addrs(3);
-    let (begin, mut kills, mut rounds) = (now(), 0, 0);
+
+    let begin = now();
+    let mut kills = 0;
+    let mut rounds = 0;
     while begin.elapsed() < Duration::from_secs(seconds) {
         kills += run_round(&addrs, &seeds, &mut rng);
         rounds += 1;
     }
+
     eprintln!(
         "{kills} kills, as many restarts, {rounds} clusters in {:.0?}",
         begin.elapsed()
     );
-    assert!(kills > rounds);
+    assert!(kills > rounds, "too few kills to prove anything");
 }
