@@ -30,18 +30,67 @@ use crate::{node::Role, signing::Signed};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The state machine under test (server 0), with its simulated disk and clock.
+/// The server under test, named `a`. Its peers are named `b`, `c` and so on, in the order of their node ids.
+const LOCAL: usize = 0;
+const PEER_B: usize = 1;
+const PEER_C: usize = 2;
+const PEER_D: usize = 3;
+const PEER_E: usize = 4;
+const PEER_F: usize = 5;
+const PEER_G: usize = 6;
+/// A server that the host has never heard of.
+const STRANGER: usize = 9;
+/// The identity that the host takes when it gives up its node id.
+const NEW_IDENTITY: usize = 9;
+
+/// The largest number of servers that a ballot may count.
+const SERVER_LIMIT: usize = 128;
+
+/// The round of a Paxos ballot.
+struct Round(u64);
+
+/// The configuration index of a voter list.
+struct Index(u64);
+
+/// The position of a report in the sequence of its reporter's reports.
+struct ReportNumber(u64);
+
+/// The state machine under test, with its simulated disk and clock.
 struct Host {
     machine: Bootstrap,
     disk: BootstrapRecord,
     now: Instant,
 }
 
-fn config(expect: u16) -> Config {
+/// Returns the local configuration with this value of `--bootstrap-expect`.
+fn config_expecting(expect: u16) -> Config {
     Config {
         terms: expect.try_into().ok().map(FounderExpectation::Count),
-        ..fixture::config(0)
+        ..fixture::config(LOCAL)
     }
+}
+
+fn config_without_expect() -> Config {
+    Config {
+        terms: None,
+        ..fixture::config(LOCAL)
+    }
+}
+
+fn without_gossip_key(config: Config) -> Config {
+    Config {
+        words: DirectiveScope::Here,
+        ..config
+    }
+}
+
+fn three_founders() -> FounderExpectation {
+    FounderExpectation::Count(3.try_into().unwrap())
+}
+
+/// Returns the id of a cluster that has no initial configuration.
+fn foreign_cluster_id() -> ClusterId {
+    ClusterId::from([9; 16])
 }
 
 /// Returns a gossip view in which servers 1 to `others` are alive.
@@ -60,15 +109,26 @@ fn view_with_peers(others: usize) -> PeerView {
 /// Returns a gossip view of servers 1 to `others`, which all advertise the same `--founders` list as `expectation`.
 fn view_with_named_founders(others: usize, expectation: &FounderExpectation) -> PeerView {
     let mut peer_view = view_with_peers(others);
-    peer_view
-        .nodes
-        .values_mut()
-        .for_each(|node| node.named = expectation.named_digest());
+    for node in peer_view.nodes.values_mut() {
+        node.named = expectation.named_digest();
+    }
     peer_view
 }
 
-fn initial_config_of(founders: impl IntoIterator<Item = usize>, round: u64) -> InitialConfig {
-    let ballot = Ballot { round, node: id(1) };
+fn mark_down(view: &mut PeerView, peer: usize) {
+    view.nodes.get_mut(&id(peer)).unwrap().contact = Contact::Remembered;
+}
+
+fn founded_by(founders: impl IntoIterator<Item = usize>) -> InitialConfig {
+    founded_in(Round(1), founders)
+}
+
+/// Returns an initial configuration that `PEER_B` proposed in the given round.
+fn founded_in(Round(round): Round, founders: impl IntoIterator<Item = usize>) -> InitialConfig {
+    let ballot = Ballot {
+        round,
+        node: id(PEER_B),
+    };
     InitialConfig::new(
         &name(),
         ballot,
@@ -88,7 +148,7 @@ fn config_push(initial_config: &InitialConfig) -> Body {
 
 /// Returns a message that announces a three-founder configuration, certified by the given servers.
 fn config_push_signed_by(initial_config: &InitialConfig, servers: [usize; 3]) -> Body {
-    let expectation = FounderExpectation::Count(3.try_into().unwrap());
+    let expectation = three_founders();
     let accepted = servers.map(|server| {
         acceptance(
             server,
@@ -109,7 +169,11 @@ fn config_push_signed_by(initial_config: &InitialConfig, servers: [usize; 3]) ->
 }
 
 /// Returns a message with `reporter`'s signed report of its server's cluster.
-fn group_report_push(reporter: usize, number: u64, group: GroupReport) -> Body {
+fn voter_list_push(
+    reporter: usize,
+    ReportNumber(number): ReportNumber,
+    group: GroupReport,
+) -> Body {
     report_push(
         reporter,
         Report {
@@ -152,23 +216,29 @@ fn retired_ids<const N: usize>(servers: [usize; N]) -> BTreeMap<NodeId, Signed<R
         .into()
 }
 
+fn retirement_push(retired: BTreeMap<NodeId, Signed<Retirement>>) -> Body {
+    Body::Known(Box::new(ReplicatedState {
+        retired,
+        ..ReplicatedState::default()
+    }))
+}
+
+fn message_with(body: Body) -> Message {
+    Message {
+        cluster_name: name(),
+        body,
+    }
+}
+
 /// Returns a server's `Accepted` message for a configuration, with `--bootstrap-expect 3`.
 fn accepted(server: usize, ballot: Ballot, initial_config: &InitialConfig) -> Body {
-    Body::Accepted(
-        acceptance(
-            server,
-            ballot,
-            &FounderExpectation::Count(3.try_into().unwrap()),
-            initial_config,
-        )
-        .into(),
-    )
+    Body::Accepted(acceptance(server, ballot, &three_founders(), initial_config).into())
 }
 
 /// Returns a cluster report that lists these servers as voters at configuration index `index`.
-fn group(
+fn voter_list(
     cluster_id: ClusterId,
-    index: u64,
+    Index(index): Index,
     voters: impl IntoIterator<Item = usize>,
 ) -> GroupReport {
     let voter = |server: usize| Voter {
@@ -189,8 +259,16 @@ fn group(
     }
 }
 
-fn prepare(round: u64, expect: u16) -> Prepare {
-    let ballot = Ballot { round, node: id(1) };
+/// Returns `PEER_B`'s request for a promise, with `--bootstrap-expect 3`.
+fn prepare(round: Round) -> Prepare {
+    prepare_expecting(3, round)
+}
+
+fn prepare_expecting(expect: u16, Round(round): Round) -> Prepare {
+    let ballot = Ballot {
+        round,
+        node: id(PEER_B),
+    };
     Prepare {
         ballot,
         terms: FounderExpectation::Count(expect.try_into().unwrap()),
@@ -209,7 +287,20 @@ fn server_with_data(server_id: &str) -> ServerReport {
     }
 }
 
-fn report(cluster_id: ClusterId, config_index: u64, voters: &[VoterRef]) -> EstablishedReport {
+/// Marks a report as that of a launcher, which reports once instead of sending heartbeats.
+fn one_off(report: ServerReport) -> ServerReport {
+    ServerReport {
+        once: true,
+        ..report
+    }
+}
+
+/// Returns the local server's report that its cluster is running. `voters` is empty if the server does not list them.
+fn cluster_report(
+    cluster_id: ClusterId,
+    Index(config_index): Index,
+    voters: &[VoterRef],
+) -> EstablishedReport {
     let voters = voters.iter().cloned().map(VoterReport::from).collect();
     EstablishedReport {
         cluster_id,
@@ -222,7 +313,7 @@ fn report(cluster_id: ClusterId, config_index: u64, voters: &[VoterRef]) -> Esta
 
 impl Host {
     fn new(config: Config) -> Self {
-        Self::restarted(config, BootstrapRecord::blank(key(0)))
+        Self::restarted(config, BootstrapRecord::blank(key(LOCAL)))
     }
 
     fn restarted(config: Config, disk: BootstrapRecord) -> Self {
@@ -238,11 +329,28 @@ impl Host {
     /// Creates a host that has already learnt the given initial configuration.
     fn with_initial_config(config: Config, initial_config: &InitialConfig) -> Self {
         let mut host = Self::new(config);
-        host.receive(1, config_push(initial_config));
+        host.receive(PEER_B, config_push(initial_config));
         host
     }
 
-    fn drain(&mut self) -> Vec<(NodeId, Body)> {
+    fn server_reports(&mut self, report: ServerReport) {
+        self.machine.server_attests(report, self.now);
+    }
+
+    fn server_reports_cluster(&mut self, report: &EstablishedReport) -> Result<(), ReportRefused> {
+        self.machine.established(report, self.now)
+    }
+
+    fn server_asks_for_decision(&mut self, server_id: Option<&ServerId>) -> Decision {
+        self.machine.server_asks(server_id, self.now)
+    }
+
+    fn server_requests_start(&mut self, report: ServerReport) -> Decision {
+        self.machine.server_begins(report, self.now)
+    }
+
+    /// Completes all pending writes, and returns the messages sent.
+    fn save_and_send(&mut self) -> Vec<(NodeId, Body)> {
         while let Some(unsaved) = self.machine.poll_save() {
             self.disk = unsaved.record().clone();
             self.machine.saved(unsaved, self.now);
@@ -253,12 +361,9 @@ impl Host {
     }
 
     fn receive(&mut self, from: usize, body: Body) -> Vec<(NodeId, Body)> {
-        let message = Message {
-            cluster_name: name(),
-            body,
-        };
+        let message = message_with(body);
         self.machine.handle_message(id(from), &message, self.now);
-        let sent = self.drain();
+        let sent = self.save_and_send();
         // Announced state is trusted only after it is requested from the sender, so answer that request.
         let is_ask = |(to, body): &(NodeId, Body)| {
             if *to == id(from)
@@ -281,11 +386,15 @@ impl Host {
         }
     }
 
+    fn receive_voter_list(&mut self, reporter: usize, number: ReportNumber, list: GroupReport) {
+        self.receive(reporter, voter_list_push(reporter, number, list));
+    }
+
     /// Satisfies the rollback guard with an empty response from one peer.
     fn pass_rollback_guard(&mut self) {
-        let number = self.machine.timers.state_request_nonce(id(1));
+        let number = self.machine.timers.state_request_nonce(id(PEER_B));
         self.receive(
-            1,
+            PEER_B,
             Body::Answer(Box::new(ReplicatedStateResponse {
                 number,
                 knowledge: ReplicatedState::default(),
@@ -295,7 +404,7 @@ impl Host {
 
     fn set_peer_view(&mut self, peer_view: PeerView) -> Vec<(NodeId, Body)> {
         self.machine.handle_sightings(peer_view, self.now);
-        self.drain()
+        self.save_and_send()
     }
 
     /// Advances the clock, firing every timeout that falls due, and returns the messages sent.
@@ -305,7 +414,7 @@ impl Host {
         while let Some(at) = self.machine.poll_timeout().filter(|at| *at <= end) {
             self.now = at;
             self.machine.handle_timeout(at);
-            sent.extend(self.drain());
+            sent.extend(self.save_and_send());
         }
         self.now = end;
         sent
@@ -321,6 +430,11 @@ impl Host {
         }
     }
 
+    fn warnings(&self) -> Vec<&'static str> {
+        self.machine.remarks().iter().map(Reason::code).collect()
+    }
+
+    /// Returns the codes of the reasons to wait. Panics if the host is not waiting.
     fn reasons(&self) -> Vec<&'static str> {
         let Decision::Wait { reasons } = self.machine.decision() else {
             panic!("{:?}", self.machine.decision())
@@ -359,7 +473,16 @@ fn promise(server: usize, ballot: Ballot, accepted: Option<(Ballot, &InitialConf
     }))
 }
 
-fn accepts(sent: &[(NodeId, Body)]) -> Vec<(NodeId, InitialConfig)> {
+/// Returns the reason for the refusal, if the first sent message is a `Nack`.
+fn refusal_in(sent: &[(NodeId, Body)]) -> Option<Refusal> {
+    let (_, Body::Nack(nack)) = &sent[0] else {
+        return None;
+    };
+    Some(nack.refusal)
+}
+
+/// Returns the recipient and the proposed configuration of each `Accept` among the sent messages.
+fn accept_requests(sent: &[(NodeId, Body)]) -> Vec<(NodeId, InitialConfig)> {
     let accept = |(to, body): &(NodeId, Body)| {
         let Body::Accept(accept) = body else {
             return None;

@@ -2,12 +2,16 @@
 
 use super::*;
 
+/// The local server has the lowest id of the three, so it proposes once the set of servers has been stable for a
+/// second.
 #[test]
 fn oldest_of_three_servers_proposes_and_bootstraps_after_settling() {
-    let mut host = Host::new(config(3));
+    let mut host = Host::new(config_expecting(3));
     assert_eq!(host.reasons(), ["too_few_servers", "no_seeds"]);
+
     host.set_peer_view(view_with_peers(2));
     assert_eq!(host.reasons(), ["settling"]);
+
     let ballot = first_prepare_ballot(&host.wait(SECOND));
     assert_eq!(
         host.disk.promised,
@@ -15,25 +19,29 @@ fn oldest_of_three_servers_proposes_and_bootstraps_after_settling() {
         "its own promise is on disk before the ballot is announced"
     );
     assert_eq!(host.reasons(), ["agreeing"]);
-    host.receive(1, promise(1, ballot, None));
-    let asked = accepts(&host.receive(2, promise(2, ballot, None)));
-    let initial_config = &asked[0].1;
+
+    // Both peers promise, and neither has accepted a configuration before.
+    host.receive(PEER_B, promise(PEER_B, ballot, None));
+    let requests = accept_requests(&host.receive(PEER_C, promise(PEER_C, ballot, None)));
+    let initial_config = &requests[0].1;
     assert_eq!(
-        asked.iter().map(|(to, _)| *to).collect::<Vec<_>>(),
-        [id(1), id(2)]
+        requests.iter().map(|(to, _)| *to).collect::<Vec<_>>(),
+        [id(PEER_B), id(PEER_C)]
     );
     assert_eq!(
         initial_config.founders(),
-        [founder(0), founder(1), founder(2)]
+        [founder(LOCAL), founder(PEER_B), founder(PEER_C)]
     );
-    host.receive(1, accepted(1, ballot, initial_config));
-    let pushed = host.receive(2, accepted(2, ballot, initial_config));
+
+    host.receive(PEER_B, accepted(PEER_B, ballot, initial_config));
+    let pushed = host.receive(PEER_C, accepted(PEER_C, ballot, initial_config));
     assert_eq!(
         pushed,
-        [1, 2].map(|to| (id(to), config_push(initial_config)))
+        [PEER_B, PEER_C].map(|to| (id(to), config_push(initial_config)))
     );
+
     let Decision::Bootstrap(group) = host.machine.decision() else {
-        panic!()
+        panic!("{:?}", host.machine.decision())
     };
     assert_eq!(
         group.me,
@@ -43,13 +51,13 @@ fn oldest_of_three_servers_proposes_and_bootstraps_after_settling() {
             ordinal: Some(1)
         }
     );
+    assert_eq!(group.cluster_id, initial_config.id());
+    assert_eq!(group.founders.len(), 3);
+    assert_eq!(group.voters.len(), 3);
+
+    let restarted = Host::restarted(config_expecting(3), host.disk.clone());
     assert_eq!(
-        (group.cluster_id, group.founders.len(), group.voters.len()),
-        (initial_config.id(), 3, 3)
-    );
-    let again = Host::restarted(config(3), host.disk.clone());
-    assert_eq!(
-        again.machine.decision(),
+        restarted.machine.decision(),
         host.machine.decision(),
         "the same answer after a restart"
     );
@@ -57,81 +65,83 @@ fn oldest_of_three_servers_proposes_and_bootstraps_after_settling() {
 
 #[test]
 fn single_expected_server_bootstraps_alone() {
-    let mut host = Host::new(config(1));
+    let mut host = Host::new(config_expecting(1));
+
     host.wait(SECOND);
+
     assert_eq!(host.decision(), "bootstrap");
 }
 
+/// A seed that does not answer delays the ballot for ten seconds, or indefinitely with the strict gate.
 #[test]
 fn unresponsive_seed_is_skipped_after_timeout_unless_gate_is_strict() {
-    for (seed_gate, after) in [
+    for (seed_gate, reason_after_timeout) in [
         (SeedGate::Patient, "agreeing"),
         (SeedGate::Strict, "unheard_seeds"),
     ] {
         let mut host = Host::new(Config {
             seed_gate,
-            ..config(3)
+            ..config_expecting(3)
         });
-        let addr: SocketAddr = "10.0.0.9:7946".parse().unwrap();
+        let silent_seed: SocketAddr = "10.0.0.9:7946".parse().unwrap();
         let listed = SeedListing {
             since: host.now,
             by: std::sync::Arc::new(["dns".into()].into()),
         };
-        let mut seen = PeerView {
-            unanswered_seeds: [(addr, listed)].into(),
+        let mut view = PeerView {
+            unanswered_seeds: [(silent_seed, listed)].into(),
             ..view_with_peers(2)
         };
-        seen.counted.silent.insert(addr);
-        host.set_peer_view(seen);
+        view.counted.silent.insert(silent_seed);
+
+        host.set_peer_view(view);
         host.wait(9 * SECOND);
-        assert_eq!(host.reasons(), ["unheard_seeds"]);
+        assert_eq!(host.reasons(), ["unheard_seeds"], "{seed_gate:?}");
+
         host.wait(3 * SECOND);
-        assert_eq!(host.reasons(), [after]);
+        assert_eq!(host.reasons(), [reason_after_timeout], "{seed_gate:?}");
     }
 }
 
 #[test]
 fn refuses_ballots_if_settings_changed_after_accepting_config() {
-    let before = initial_config_of(0..3, 1);
-    let expectation = FounderExpectation::Count(3.try_into().unwrap());
-    let mut host = Host::new(config(3));
+    let proposal = founded_by([LOCAL, PEER_B, PEER_C]);
+    let expectation = three_founders();
+    let mut host = Host::new(config_expecting(3));
     host.receive(
-        1,
+        PEER_B,
         Body::Accept(Box::new(Accept {
-            ballot: before.ballot(),
+            ballot: proposal.ballot(),
             terms: expectation,
-            founding: before,
+            founding: proposal,
             counted: electorate_of(3),
         })),
     );
     assert!(host.disk.accepted.is_some());
-    let mut host = Host::restarted(config(2), host.disk);
+
+    let mut host = Host::restarted(config_expecting(2), host.disk);
     host.set_peer_view(PeerView::default());
     assert!(host.reasons().contains(&"expect_mismatch"));
-    let prepare = prepare(5, 2);
-    let sent = host.receive(1, Body::Prepare(prepare));
-    assert!(matches!(
-        &sent[0].1,
-        Body::Nack(Nack {
-            refusal: Refusal::OtherTerms,
-            ..
-        })
-    ));
+
+    let prepare = prepare_expecting(2, Round(5));
+    let sent = host.receive(PEER_B, Body::Prepare(prepare));
+    assert_eq!(refusal_in(&sent), Some(Refusal::OtherTerms));
 }
 
+/// A peer accepted a configuration while the local server had a different address, then all restarted. Every quorum of
+/// three includes that accepted value, so the local server would block bootstrap permanently if it insisted on its new
+/// address.
 #[test]
 fn accepts_config_from_earlier_ballot_despite_address_change() {
-    // Server 1 accepted {0,1,2} while server 0 had a different address, then all restarted. Every quorum of three
-    // includes that accepted value, so server 0 would block bootstrap permanently if it insisted on its new address.
-    let mut moved = founder(0);
-    moved.endpoints = [("raft".parse().unwrap(), "10.9.9.9:5001".to_owned())].into();
-    let old = Ballot {
+    let mut outdated_entry = founder(LOCAL);
+    outdated_entry.endpoints = [("raft".parse().unwrap(), "10.9.9.9:5001".to_owned())].into();
+    let original_ballot = Ballot {
         round: 1,
-        node: id(1),
+        node: id(PEER_B),
     };
-    let founders = vec![moved, founder(1), founder(2)];
-    let initial_config = InitialConfig::new(&name(), old, founders, None);
-    let expectation = FounderExpectation::Count(3.try_into().unwrap());
+    let founders = vec![outdated_entry, founder(PEER_B), founder(PEER_C)];
+    let initial_config = InitialConfig::new(&name(), original_ballot, founders, None);
+    let expectation = three_founders();
     let accept = |ballot| {
         Body::Accept(Box::new(Accept {
             ballot,
@@ -140,52 +150,59 @@ fn accepts_config_from_earlier_ballot_despite_address_change() {
             counted: electorate_of(3),
         }))
     };
-    let mut host = Host::new(config(3));
-    let sent = host.receive(1, accept(old));
-    assert!(
-        matches!(
-            &sent[0].1,
-            Body::Nack(Nack {
-                refusal: Refusal::NotMyEntry,
-                ..
-            })
-        ),
+
+    let mut host = Host::new(config_expecting(3));
+    let sent = host.receive(PEER_B, accept(original_ballot));
+    assert_eq!(
+        refusal_in(&sent),
+        Some(Refusal::NotMyEntry),
         "a new configuration must list the current address: {sent:?}"
     );
-    let later = Ballot {
+
+    let later_ballot = Ballot {
         round: 2,
-        node: id(1),
+        node: id(PEER_B),
     };
     assert_eq!(
-        host.receive(1, accept(later)),
-        [(id(1), accepted(0, later, &initial_config))]
+        host.receive(PEER_B, accept(later_ballot)),
+        [(id(PEER_B), accepted(LOCAL, later_ballot, &initial_config))]
     );
 }
 
+/// A ballot waits ten seconds for the promise of every proposed founder. After that, any quorum is enough.
 #[test]
 fn ballot_proceeds_without_unresponsive_founder_only_after_timeout() {
-    let mut host = Host::new(config(3));
+    const SILENT_FOUNDER: usize = PEER_D;
+
+    let mut host = Host::new(config_expecting(3));
     host.set_peer_view(view_with_peers(3));
     let ballot = first_prepare_ballot(&host.wait(SECOND));
-    let before = initial_config_of(1..4, 0);
-    host.receive(1, promise(1, ballot, Some((before.ballot(), &before))));
-    host.receive(2, promise(2, ballot, None));
-    assert!(
-        accepts(&host.wait(9 * SECOND)).is_empty(),
-        "server 3 is a founder and has not promised"
+
+    // A peer has already accepted a configuration, so the host must propose that one.
+    let earlier = founded_in(Round(0), [PEER_B, PEER_C, SILENT_FOUNDER]);
+    host.receive(
+        PEER_B,
+        promise(PEER_B, ballot, Some((earlier.ballot(), &earlier))),
     );
-    let asked = accepts(&host.wait(2 * SECOND));
+    host.receive(PEER_C, promise(PEER_C, ballot, None));
     assert!(
-        asked
+        accept_requests(&host.wait(9 * SECOND)).is_empty(),
+        "one founder has not promised"
+    );
+
+    let requests = accept_requests(&host.wait(2 * SECOND));
+    assert!(
+        requests
             .iter()
-            .all(|(_, initial_config)| *initial_config == before)
+            .all(|(_, initial_config)| *initial_config == earlier)
     );
     assert!(
-        asked.iter().any(|(to, _)| *to == id(2)),
+        requests.iter().any(|(to, _)| *to == id(PEER_C)),
         "any three may accept now"
     );
-    host.receive(1, accepted(1, ballot, &before));
-    host.receive(2, accepted(2, ballot, &before));
+
+    host.receive(PEER_B, accepted(PEER_B, ballot, &earlier));
+    host.receive(PEER_C, accepted(PEER_C, ballot, &earlier));
     assert_eq!(host.decision(), "join", "its own vote completes the quorum");
 }
 
@@ -193,33 +210,46 @@ fn ballot_proceeds_without_unresponsive_founder_only_after_timeout() {
 /// indefinitely.
 #[test]
 fn founder_timeout_does_not_restart_with_each_ballot() {
-    let before = initial_config_of(1..4, 1);
-    let expectation = FounderExpectation::Count(3.try_into().unwrap());
+    const DEAD_FOUNDER: usize = PEER_D;
+
+    let earlier = founded_by([PEER_B, PEER_C, DEAD_FOUNDER]);
+    let expectation = three_founders();
     let accepted = Some(AcceptedProposal {
-        ballot: before.ballot(),
-        terms: expectation.clone(),
-        founding: before.clone(),
+        ballot: earlier.ballot(),
+        terms: expectation,
+        founding: earlier.clone(),
     });
     let disk = BootstrapRecord {
-        promised: Some(before.ballot()),
+        promised: Some(earlier.ballot()),
         accepted,
-        ..BootstrapRecord::blank(key(0))
+        ..BootstrapRecord::blank(key(LOCAL))
     };
-    let mut host = Host::restarted(config(3), disk);
+    let mut host = Host::restarted(config_expecting(3), disk);
+
+    // A peer starts a competing ballot every second, for longer than the timeout of ten seconds.
     for round in 2..13 {
         host.set_peer_view(view_with_peers(2));
         host.wait(SECOND);
-        let prepare = prepare(round * 10, 3);
-        host.receive(1, Body::Prepare(prepare));
+        let prepare = prepare(Round(round * 10));
+        host.receive(PEER_B, Body::Prepare(prepare));
     }
+
     host.set_peer_view(view_with_peers(2));
     let ballot = first_prepare_ballot(&host.wait(11 * SECOND));
-    host.receive(1, promise(1, ballot, Some((before.ballot(), &before))));
-    let sent = host.receive(2, promise(2, ballot, Some((before.ballot(), &before))));
+    host.receive(
+        PEER_B,
+        promise(PEER_B, ballot, Some((earlier.ballot(), &earlier))),
+    );
+    let sent = host.receive(
+        PEER_C,
+        promise(PEER_C, ballot, Some((earlier.ballot(), &earlier))),
+    );
+
+    let sent_within_a_second = [sent, host.wait(SECOND)].concat();
+    let requests = accept_requests(&sent_within_a_second);
     assert!(
-        accepts(&[sent, host.wait(SECOND)].concat())
-            .iter()
-            .any(|(to, _)| *to == id(2))
+        requests.iter().any(|(to, _)| *to == id(PEER_C)),
+        "the ballot proceeds without the dead founder"
     );
 }
 
@@ -227,12 +257,18 @@ fn founder_timeout_does_not_restart_with_each_ballot() {
 fn founders_are_spread_over_zones() {
     let mut host = Host::new(Config {
         zone: Some("east".to_owned()),
-        ..config(3)
+        ..config_expecting(3)
     });
     host.set_peer_view(view_with_peers(4));
     let ballot = first_prepare_ballot(&host.wait(SECOND));
+
     let mut sent = Vec::new();
-    for (server, zone) in [(1, "east"), (2, "east"), (3, "west"), (4, "north")] {
+    for (server, zone) in [
+        (PEER_B, "east"),
+        (PEER_C, "east"),
+        (PEER_D, "west"),
+        (PEER_E, "north"),
+    ] {
         let zone = Some(zone.to_owned());
         let promise = Promise {
             ballot,
@@ -242,41 +278,54 @@ fn founders_are_spread_over_zones() {
         };
         sent.extend(host.receive(server, Body::Promise(Box::new(promise))));
     }
+
     assert!(
-        accepts(&sent)
+        accept_requests(&sent)
             .iter()
-            .all(|(_, initial_config)| initial_config.ids().eq([id(0), id(3), id(4)]))
+            .all(|(_, initial_config)| initial_config.ids().eq([
+                id(LOCAL),
+                id(PEER_D),
+                id(PEER_E)
+            ]))
     );
     assert_eq!(
-        accepts(&sent).len(),
+        accept_requests(&sent).len(),
         2,
         "the proposer sends no Accept to itself"
     );
 }
 
+/// With `--founders`, a majority of the named servers is enough once the others have been silent for ten seconds.
 #[test]
 fn named_founders_bootstrap_after_one_of_them_times_out() {
-    let named: BTreeSet<NodeId> = (0..3).map(id).collect();
+    const UNNAMED_SERVER: usize = PEER_D;
+
+    let founders = [LOCAL, PEER_B, PEER_C].map(id);
+    let named = BTreeSet::from(founders);
     let expectation = FounderExpectation::Named(named.try_into().unwrap());
-    let seen = view_with_named_founders(3, &expectation);
+    let view = view_with_named_founders(3, &expectation);
     let mut host = Host::new(Config {
         terms: Some(expectation.clone()),
-        ..config(3)
+        ..config_expecting(3)
     });
-    host.set_peer_view(seen);
+    host.set_peer_view(view);
     let ballot = first_prepare_ballot(&host.wait(SECOND));
-    host.receive(3, promise(3, ballot, None));
-    host.receive(1, promise(1, ballot, None));
-    assert!(accepts(&host.wait(9 * SECOND)).is_empty());
-    let asked = accepts(&host.wait(2 * SECOND));
+
+    // The third founder, `PEER_C`, never responds.
+    host.receive(UNNAMED_SERVER, promise(UNNAMED_SERVER, ballot, None));
+    host.receive(PEER_B, promise(PEER_B, ballot, None));
+    assert!(accept_requests(&host.wait(9 * SECOND)).is_empty());
+
+    let requests = accept_requests(&host.wait(2 * SECOND));
     assert!(
-        asked
+        requests
             .iter()
-            .all(|(_, initial_config)| initial_config.ids().eq((0..3).map(id)))
+            .all(|(_, initial_config)| initial_config.ids().eq(founders))
     );
+
     host.receive(
-        1,
-        Body::Accepted(acceptance(1, ballot, &expectation, &asked[0].1).into()),
+        PEER_B,
+        Body::Accepted(acceptance(PEER_B, ballot, &expectation, &requests[0].1).into()),
     );
     assert_eq!(host.decision(), "bootstrap");
 }
@@ -284,27 +333,25 @@ fn named_founders_bootstrap_after_one_of_them_times_out() {
 /// Promising the maximum round would let a single message block every later ballot.
 #[test]
 fn refuses_implausibly_high_ballot_without_changing_state() {
-    let mut host = Host::new(config(3));
-    let sent = host.receive(1, Body::Prepare(prepare(u64::MAX, 3)));
-    assert!(matches!(
-        &sent[0].1,
-        Body::Nack(Nack {
-            refusal: Refusal::TooFar,
-            ..
-        })
-    ));
+    let mut host = Host::new(config_expecting(3));
+
+    let sent = host.receive(PEER_B, Body::Prepare(prepare(Round(u64::MAX))));
+    assert_eq!(refusal_in(&sent), Some(Refusal::TooFar));
+
+    // A refusal that names the maximum round does not raise the host's next round either.
     let far = Some(Ballot {
         round: u64::MAX,
-        node: id(2),
+        node: id(PEER_C),
     });
     let nack = Nack {
-        ballot: prepare(1, 3).ballot,
+        ballot: prepare(Round(1)).ballot,
         promised: far,
         refusal: Refusal::Promised,
         counted: None,
     };
-    host.receive(2, Body::Nack(nack));
+    host.receive(PEER_C, Body::Nack(nack));
     assert_eq!(host.disk.promised, None);
+
     host.set_peer_view(view_with_peers(2));
     assert_eq!(first_prepare_ballot(&host.wait(SECOND)).round, 1);
 }
@@ -312,18 +359,19 @@ fn refuses_implausibly_high_ballot_without_changing_state() {
 /// Only a refusal that names a higher promise ends the ballot. Other refusals, and refusals of other ballots, do not.
 #[test]
 fn ballot_ends_when_higher_ballot_is_promised() {
-    let mut host = Host::new(config(3));
+    let mut host = Host::new(config_expecting(3));
     host.set_peer_view(view_with_peers(2));
     let ballot = first_prepare_ballot(&host.wait(SECOND));
     let higher = Ballot {
         round: ballot.round + 1,
-        node: id(2),
+        node: id(PEER_C),
     };
-    let mut goes_on = |of: Ballot, promised: Option<Ballot>, refusal: Refusal| {
+
+    let mut survives_nack = |refused: Ballot, promised: Option<Ballot>, refusal: Refusal| {
         host.receive(
-            1,
+            PEER_B,
             Body::Nack(Nack {
-                ballot: of,
+                ballot: refused,
                 promised,
                 refusal,
                 counted: None,
@@ -331,63 +379,61 @@ fn ballot_ends_when_higher_ballot_is_promised() {
         );
         host.machine.paxos.round().is_some()
     };
-    assert!(goes_on(ballot, None, Refusal::Fault));
-    assert!(goes_on(ballot, Some(higher), Refusal::Fault));
-    assert!(goes_on(ballot, Some(ballot), Refusal::Promised));
-    assert!(goes_on(
+
+    assert!(survives_nack(ballot, None, Refusal::Fault));
+    assert!(survives_nack(ballot, Some(higher), Refusal::Fault));
+    assert!(survives_nack(ballot, Some(ballot), Refusal::Promised));
+    assert!(survives_nack(
         Ballot {
-            node: id(1),
+            node: id(PEER_B),
             ..ballot
         },
         Some(higher),
         Refusal::Promised
     ));
-    assert!(!goes_on(ballot, Some(higher), Refusal::Promised));
+    assert!(!survives_nack(ballot, Some(higher), Refusal::Promised));
 }
 
 /// The limit applies to the union of the servers that the proposer and acceptor know, even if each set alone is within
 /// it.
 #[test]
 fn refuses_ballot_if_combined_electorate_exceeds_server_limit() {
-    let mut host = Host::new(config(2));
+    let mut host = Host::new(config_expecting(2));
     host.set_peer_view(PeerView {
         counted: electorate_of(3),
         ..view_with_peers(2)
     });
-    let mut others = electorate_of(129);
-    others.ids.remove(&id(2));
+
+    // The proposer counts as many servers as the limit allows, and the host knows one more.
+    let mut at_limit = electorate_of(SERVER_LIMIT + 1);
+    at_limit.ids.remove(&id(PEER_C));
+
     let sent = host.receive(
-        1,
+        PEER_B,
         Body::Prepare(Prepare {
-            counted: others.clone(),
-            ..prepare(1, 2)
+            counted: at_limit.clone(),
+            ..prepare_expecting(2, Round(1))
         }),
     );
     let [(_, Body::Nack(nack))] = &sent[..] else {
         panic!("{sent:?}")
     };
-    assert_eq!(
-        (nack.refusal, nack.counted.as_ref().map(Electorate::len)),
-        (Refusal::TooManyServers, Some(3))
-    );
-    let unknown = Electorate {
-        ids: [(id(1), founder(1).addr)].into(),
+    assert_eq!(nack.refusal, Refusal::TooManyServers);
+    assert_eq!(nack.counted.as_ref().map(Electorate::len), Some(3));
+
+    // The proposer cannot avoid the limit by leaving servers out.
+    let only_proposer = Electorate {
+        ids: [(id(PEER_B), founder(PEER_B).addr)].into(),
         ..Electorate::default()
     };
     let sent = host.receive(
-        1,
+        PEER_B,
         Body::Prepare(Prepare {
-            counted: unknown,
-            ..prepare(1, 2)
+            counted: only_proposer,
+            ..prepare_expecting(2, Round(1))
         }),
     );
-    assert!(matches!(
-        &sent[0].1,
-        Body::Nack(Nack {
-            refusal: Refusal::NotCounted,
-            ..
-        })
-    ));
+    assert_eq!(refusal_in(&sent), Some(Refusal::NotCounted));
     assert_eq!(host.disk.promised, None);
 }
 
@@ -395,7 +441,7 @@ fn refuses_ballot_if_combined_electorate_exceeds_server_limit() {
 /// the limit.
 #[test]
 fn proposer_merges_electorates_of_acceptors() {
-    let mut host = Host::new(config(3));
+    let mut host = Host::new(config_expecting(3));
     host.set_peer_view(view_with_peers(2));
     let ballot = first_prepare_ballot(&host.wait(SECOND));
     let nack = |electorate: Electorate| {
@@ -406,20 +452,21 @@ fn proposer_merges_electorates_of_acceptors() {
             counted: Some(electorate),
         })
     };
-    host.receive(1, nack(electorate_of(5)));
-    let again = host.wait(SECOND);
-    let asked = again.iter().find_map(|(_, body)| {
+
+    host.receive(PEER_B, nack(electorate_of(5)));
+    let sent = host.wait(SECOND);
+    let retried = sent.iter().find_map(|(_, body)| {
         if let Body::Prepare(prepare) = body {
             Some(prepare)
         } else {
             None
         }
     });
-    assert_eq!(
-        asked.map(|prepare| (prepare.ballot, prepare.counted.len())),
-        Some((ballot, 5))
-    );
-    host.receive(2, nack(electorate_of(129)));
+    let retried = retried.expect("the host sends its Prepare again");
+    assert_eq!(retried.ballot, ballot);
+    assert_eq!(retried.counted.len(), 5);
+
+    host.receive(PEER_C, nack(electorate_of(SERVER_LIMIT + 1)));
     assert!(host.machine.paxos.round().is_none());
     assert!(
         host.reasons().contains(&"too_many_servers"),
@@ -428,71 +475,95 @@ fn proposer_merges_electorates_of_acceptors() {
     );
 }
 
+/// Seven servers could form two clusters of three. A ballot therefore needs five votes, which leaves too few for a
+/// second cluster.
 #[test]
 fn large_ballot_needs_all_but_two_servers_in_both_phases() {
-    let mut host = Host::new(config(3));
+    let mut host = Host::new(config_expecting(3));
     host.set_peer_view(view_with_peers(6));
     let ballot = first_prepare_ballot(&host.wait(SECOND));
-    (1..=3).for_each(|server| _ = host.receive(server, promise(server, ballot, None)));
+
+    for peer in [PEER_B, PEER_C, PEER_D] {
+        host.receive(peer, promise(peer, ballot, None));
+    }
     assert_eq!(
-        accepts(&host.wait(60 * SECOND)),
+        accept_requests(&host.wait(60 * SECOND)),
         [],
         "four of seven have promised"
     );
-    host.receive(4, promise(4, ballot, None));
-    let asked = accepts(&host.wait(SECOND));
+
+    host.receive(PEER_E, promise(PEER_E, ballot, None));
+    let asked = accept_requests(&host.wait(SECOND));
     assert_eq!(
         asked.iter().map(|(to, _)| *to).collect::<BTreeSet<_>>(),
-        (1..=6).map(id).collect()
+        (PEER_B..=PEER_G).map(id).collect()
     );
+
     let initial_config = &asked[0].1;
-    (1..=3).for_each(|server| _ = host.receive(server, accepted(server, ballot, initial_config)));
+    for peer in [PEER_B, PEER_C, PEER_D] {
+        host.receive(peer, accepted(peer, ballot, initial_config));
+    }
     host.wait(60 * SECOND);
     assert_eq!(host.decision(), "wait", "four of seven have accepted");
-    host.receive(6, accepted(6, ballot, initial_config));
+
+    host.receive(PEER_G, accepted(PEER_G, ballot, initial_config));
     assert_eq!(host.decision(), "bootstrap");
     let acceptances = host.disk.knowledge.foundings[&initial_config.id()].acceptances();
     assert!(
-        acceptances.iter().map(Signed::signer).eq((0..3).map(id)),
+        acceptances
+            .iter()
+            .map(Signed::signer)
+            .eq([LOCAL, PEER_B, PEER_C].map(id)),
         "only the founders' are kept"
     );
 }
 
+/// Six servers could form two clusters of three, so a configuration from an earlier ballot is proposed again only when
+/// all six have said what they accepted.
 #[test]
 fn large_ballot_adopts_accepted_config_only_after_every_server_promises() {
-    let mut host = Host::new(config(3));
+    const LAST_SERVER: usize = PEER_F;
+
+    let mut host = Host::new(config_expecting(3));
     host.set_peer_view(PeerView {
         counted: electorate_of(6),
         ..view_with_peers(4)
     });
     host.receive(
-        1,
+        PEER_B,
         Body::Prepare(Prepare {
             counted: electorate_of(6),
-            ..prepare(1, 3)
+            ..prepare(Round(1))
         }),
     );
     let ballot = first_prepare_ballot(&host.wait(60 * SECOND));
-    let earlier = initial_config_of(1..4, 1);
-    host.receive(1, promise(1, ballot, Some((earlier.ballot(), &earlier))));
-    (2..=4).for_each(|server| _ = host.receive(server, promise(server, ballot, None)));
-    assert_eq!(accepts(&host.wait(60 * SECOND)), []);
-    assert_eq!(host.reasons(), ["too_many_servers", "agreeing"]);
-    assert_eq!(
-        accepts(&host.receive(5, promise(5, ballot, None)))[0].1,
-        earlier
+
+    let earlier = founded_by([PEER_B, PEER_C, PEER_D]);
+    host.receive(
+        PEER_B,
+        promise(PEER_B, ballot, Some((earlier.ballot(), &earlier))),
     );
+    for peer in [PEER_C, PEER_D, PEER_E] {
+        host.receive(peer, promise(peer, ballot, None));
+    }
+    assert_eq!(accept_requests(&host.wait(60 * SECOND)), []);
+    assert_eq!(host.reasons(), ["too_many_servers", "agreeing"]);
+
+    let sent = host.receive(LAST_SERVER, promise(LAST_SERVER, ballot, None));
+    let (_, proposed) = &accept_requests(&sent)[0];
+    assert_eq!(*proposed, earlier);
 }
 
 #[test]
 fn nack_ends_ballot_or_has_no_effect() {
-    let mut host = Host::new(config(3));
+    let mut host = Host::new(config_expecting(3));
     host.set_peer_view(view_with_peers(2));
     let ballot = first_prepare_ballot(&host.wait(SECOND));
     let before = host.machine.paxos.clone();
+
     for refusal in [Refusal::OtherTerms, Refusal::TooManyServers, Refusal::Fault] {
         host.receive(
-            1,
+            PEER_B,
             Body::Nack(Nack {
                 ballot,
                 promised: Some(ballot),
@@ -500,14 +571,15 @@ fn nack_ends_ballot_or_has_no_effect() {
                 counted: None,
             }),
         );
-        assert_eq!(host.machine.paxos, before);
+        assert_eq!(host.machine.paxos, before, "{refusal:?}");
     }
+
     let higher = Ballot {
         round: ballot.round + 4,
-        node: id(2),
+        node: id(PEER_C),
     };
     host.receive(
-        1,
+        PEER_B,
         Body::Nack(Nack {
             ballot,
             promised: Some(higher),
@@ -517,63 +589,68 @@ fn nack_ends_ballot_or_has_no_effect() {
     );
     assert_eq!(
         host.machine.paxos,
-        PaxosInstance::new(before.record().clone())
+        PaxosInstance::new(before.record().clone()),
+        "the ballot ends, and the record is unchanged"
     );
-    let again = first_prepare_ballot(&host.wait(10 * SECOND));
+
+    let next_ballot = first_prepare_ballot(&host.wait(10 * SECOND));
     assert!(
-        again.round > higher.round,
+        next_ballot.round > higher.round,
         "the next ballot is above every round seen"
     );
 }
 
+/// The settings decide whether a new agent may vote. An agent that has already promised counts as a voter under any
+/// settings.
 #[test]
 fn may_vote_is_true_for_participants_and_past_voters() {
-    let named = FounderExpectation::Named(
-        [id(1), id(2)]
+    let other_founders = FounderExpectation::Named(
+        [id(PEER_B), id(PEER_C)]
             .into_iter()
             .collect::<BTreeSet<_>>()
             .try_into()
             .unwrap(),
     );
-    let disk = BootstrapRecord {
+    let disk_with_promise = BootstrapRecord {
         promised: Some(Ballot {
             round: 1,
-            node: id(1),
+            node: id(PEER_B),
         }),
-        ..BootstrapRecord::blank(key(0))
+        ..BootstrapRecord::blank(key(LOCAL))
     };
+
     for (config, may_vote) in [
-        (config(3), true),
+        (config_expecting(3), true),
         (
             Config {
                 role: Role::Observer,
-                ..config(3)
+                ..config_expecting(3)
             },
             false,
         ),
         (
             Config {
                 admission: BootstrapPolicy::JoinOnly,
-                ..config(3)
+                ..config_expecting(3)
             },
             false,
         ),
         (
             Config {
-                terms: Some(named),
-                ..config(3)
+                terms: Some(other_founders),
+                ..config_expecting(3)
             },
             false,
         ),
-        (config(0), false),
+        (config_without_expect(), false),
     ] {
-        let new = Host::new(config.clone());
-        assert_eq!(
-            (new.machine.may_vote(), new.machine.has_voted()),
-            (may_vote, false)
-        );
-        let voter = Host::restarted(config, disk.clone());
-        assert!(voter.machine.may_vote() && voter.machine.has_voted());
+        let new_agent = Host::new(config.clone());
+        assert_eq!(new_agent.machine.may_vote(), may_vote, "{config:?}");
+        assert!(!new_agent.machine.has_voted(), "{config:?}");
+
+        let past_voter = Host::restarted(config.clone(), disk_with_promise.clone());
+        assert!(past_voter.machine.may_vote(), "{config:?}");
+        assert!(past_voter.machine.has_voted(), "{config:?}");
     }
 }
 
@@ -581,7 +658,7 @@ fn may_vote_is_true_for_participants_and_past_voters() {
 fn acceptor_rejects_invalid_initial_configs() {
     let ballot = Ballot {
         round: 3,
-        node: id(1),
+        node: id(PEER_B),
     };
     let founders = |servers: usize| (0..servers).map(founder).collect();
     let operator = Some(Override {
@@ -590,48 +667,56 @@ fn acceptor_rejects_invalid_initial_configs() {
     });
     let later = Ballot {
         round: 4,
-        node: id(1),
+        node: id(PEER_B),
     };
-    for (initial_config, refusal) in [
-        (InitialConfig::new(&name(), ballot, founders(3), None), None),
+
+    for (case, initial_config, refusal) in [
         (
+            "valid",
+            InitialConfig::new(&name(), ballot, founders(3), None),
+            None,
+        ),
+        (
+            "an operator's override",
             InitialConfig::new(&name(), ballot, founders(3), operator),
             Some(Refusal::NotGenuine),
         ),
         (
+            "created in a later ballot",
             InitialConfig::new(&name(), later, founders(3), None),
             Some(Refusal::NotGenuine),
         ),
         (
+            "too few founders",
             InitialConfig::new(&name(), ballot, founders(2), None),
             Some(Refusal::NotGenuine),
         ),
         (
+            "another cluster name",
             InitialConfig::new(&"other".parse().unwrap(), ballot, founders(3), None),
             Some(Refusal::NotGenuine),
         ),
     ] {
-        let expectation = FounderExpectation::Count(3.try_into().unwrap());
+        let expectation = three_founders();
         let accept = Accept {
             ballot,
             terms: expectation,
             founding: initial_config,
             counted: electorate_of(3),
         };
-        let sent = Host::new(config(3)).receive(1, Body::Accept(Box::new(accept)));
-        let refused = if let Body::Nack(nack) = &sent[0].1 {
-            Some(nack.refusal)
-        } else {
-            None
-        };
-        assert_eq!(refused, refusal);
+
+        let sent = Host::new(config_expecting(3)).receive(PEER_B, Body::Accept(Box::new(accept)));
+
+        assert_eq!(refusal_in(&sent), refusal, "{case}");
     }
 }
 
+/// An accepted configuration binds later ballots until all its founders have retired their ids, or its cluster is
+/// abandoned.
 #[test]
 fn vote_for_retired_cluster_is_void() {
-    let initial_config = initial_config_of(0..3, 1);
-    let expectation = FounderExpectation::Count(3.try_into().unwrap());
+    let initial_config = founded_by([LOCAL, PEER_B, PEER_C]);
+    let expectation = three_founders();
     let accepted = AcceptedProposal {
         ballot: initial_config.ballot(),
         terms: expectation,
@@ -639,13 +724,17 @@ fn vote_for_retired_cluster_is_void() {
     };
     let mut record = BootstrapRecord {
         accepted: Some(accepted),
-        ..BootstrapRecord::blank(key(0))
+        ..BootstrapRecord::blank(key(LOCAL))
     };
     assert!(record.binding_accept().is_some());
-    record.knowledge.retired = retired_ids([0, 1]);
+
+    record.knowledge.retired = retired_ids([LOCAL, PEER_B]);
     assert!(record.binding_accept().is_some());
-    record.knowledge.retired = retired_ids([0, 1, 2]);
+
+    record.knowledge.retired = retired_ids([LOCAL, PEER_B, PEER_C]);
     assert!(record.binding_accept().is_none());
+
+    // `binding_accept` is called only while no cluster is active, so a certificate means an abandoned cluster.
     record.knowledge.retired.clear();
     record
         .knowledge
@@ -656,29 +745,41 @@ fn vote_for_retired_cluster_is_void() {
 
 #[test]
 fn wait_reason_shows_ballot_progress() {
-    let mut host = Host::new(config(3));
+    let mut host = Host::new(config_expecting(3));
     host.set_peer_view(view_with_peers(2));
+
     let ballot = first_prepare_ballot(&host.wait(SECOND));
     let Decision::Wait { reasons } = host.machine.decision() else {
-        panic!()
+        panic!("{:?}", host.machine.decision())
     };
     assert!(
-        matches!(&reasons[..], [Reason::Unanswered { missing, .. }] if missing.0 == [id(1), id(2)])
+        matches!(&reasons[..], [Reason::Unanswered { missing, .. }] if missing.0 == [id(PEER_B), id(PEER_C)])
     );
-    host.receive(1, promise(1, ballot, None));
-    let sent = host.receive(2, promise(2, ballot, None));
-    assert_eq!(accepts(&sent).len(), 2);
+
+    host.receive(PEER_B, promise(PEER_B, ballot, None));
+    let sent = host.receive(PEER_C, promise(PEER_C, ballot, None));
+    assert_eq!(accept_requests(&sent).len(), 2);
+
+    // A peer with a different `--bootstrap-expect` ends the ballot.
     let mut mismatch = view_with_peers(2);
-    mismatch.nodes.get_mut(&id(1)).unwrap().expect = Some(5);
+    mismatch.nodes.get_mut(&id(PEER_B)).unwrap().expect = Some(5);
     host.set_peer_view(mismatch);
-    assert!(host.reasons().contains(&"expect_mismatch") && host.machine.paxos.round().is_none());
-    let mut asked = Host::new(config(3));
-    asked.set_peer_view(view_with_peers(2));
-    asked.wait(SECOND - SECOND / 10);
-    asked.receive(1, Body::Prepare(prepare(1, 3)));
-    asked.wait(SECOND / 5);
-    let Decision::Wait { reasons } = asked.machine.decision() else {
-        panic!()
+    assert!(host.reasons().contains(&"expect_mismatch"));
+    assert!(host.machine.paxos.round().is_none());
+}
+
+#[test]
+fn wait_reason_shows_that_another_node_runs_the_ballot() {
+    let mut host = Host::new(config_expecting(3));
+    host.set_peer_view(view_with_peers(2));
+
+    // The peer's ballot arrives just before the host has settled for a second and would start its own.
+    host.wait(SECOND - SECOND / 10);
+    host.receive(PEER_B, Body::Prepare(prepare(Round(1))));
+    host.wait(SECOND / 5);
+
+    let Decision::Wait { reasons } = host.machine.decision() else {
+        panic!("{:?}", host.machine.decision())
     };
     assert!(
         matches!(reasons[..], [Reason::Agreeing { .. }]),
@@ -688,25 +789,30 @@ fn wait_reason_shows_ballot_progress() {
 
 #[test]
 fn founder_timeout_starts_when_contact_is_lost() {
-    let before = initial_config_of(0..3, 1);
-    let expectation = FounderExpectation::Count(3.try_into().unwrap());
+    let proposal = founded_by([LOCAL, PEER_B, PEER_C]);
+    let expectation = three_founders();
     let accepted = Some(AcceptedProposal {
-        ballot: before.ballot(),
+        ballot: proposal.ballot(),
         terms: expectation,
-        founding: before,
+        founding: proposal,
     });
     let mut host = Host::restarted(
-        config(3),
+        config_expecting(3),
         BootstrapRecord {
             accepted,
-            ..BootstrapRecord::blank(key(0))
+            ..BootstrapRecord::blank(key(LOCAL))
         },
     );
+
     host.set_peer_view(view_with_peers(1));
-    let is_silent = |server| host.machine.timers.response_deadline(id(server)).is_some();
-    assert_eq!([0, 1, 2].map(is_silent), [false, false, true]);
+    let has_timeout = |server| host.machine.timers.response_deadline(id(server)).is_some();
+
+    assert!(!has_timeout(LOCAL));
+    assert!(!has_timeout(PEER_B), "it is the one peer in the view");
+    assert!(has_timeout(PEER_C), "it is missing from the view");
 }
 
+/// One peer advertises a different `--founders` list. That matters only if the peer is trying to bootstrap.
 #[test]
 fn founder_lists_are_compared_only_with_bootstrapping_servers() {
     let named = |servers: [usize; 3]| {
@@ -719,29 +825,38 @@ fn founder_lists_are_compared_only_with_bootstrapping_servers() {
                 .unwrap(),
         )
     };
-    let (mine, theirs) = (named([0, 1, 2]), named([0, 1, 3]));
-    let changes: [fn(&mut PeerViewEntry); 3] = [
-        |_| (),
-        |node| node.expect = None,
-        |node| (node.cluster_id, node.expect) = (Some([1; 16].into()), Some(3)),
-    ];
-    for (change, differ) in changes.into_iter().zip([true, false, false]) {
+    let mine = named([LOCAL, PEER_B, PEER_C]);
+    let theirs = named([LOCAL, PEER_B, PEER_D]);
+    let bootstrapping: fn(&mut PeerViewEntry) = |_| ();
+    let not_taking_part: fn(&mut PeerViewEntry) = |peer| peer.expect = None;
+    let in_a_cluster: fn(&mut PeerViewEntry) = |peer| {
+        peer.cluster_id = Some([1; 16].into());
+        peer.expect = Some(3);
+    };
+
+    for (case, change, expects_mismatch) in [
+        ("bootstrapping", bootstrapping, true),
+        ("not taking part", not_taking_part, false),
+        ("in a cluster", in_a_cluster, false),
+    ] {
         let mut host = Host::new(Config {
             terms: Some(mine.clone()),
-            ..config(3)
+            ..config_expecting(3)
         });
-        let mut seen = view_with_named_founders(3, &mine);
-        let other = seen.nodes.get_mut(&id(3)).unwrap();
+        let mut view = view_with_named_founders(3, &mine);
+        let other = view.nodes.get_mut(&id(PEER_D)).unwrap();
         other.named = theirs.named_digest();
         change(other);
-        host.set_peer_view(seen);
+
+        host.set_peer_view(view);
+
         let Decision::Wait { reasons } = host.machine.decision() else {
-            panic!()
+            panic!("{:?}", host.machine.decision())
         };
         let is_reported = reasons
             .iter()
             .any(|reason| matches!(reason, Reason::FoundersDiffer { .. }));
-        assert_eq!(is_reported, differ, "{reasons:?}");
+        assert_eq!(is_reported, expects_mismatch, "{case}: {reasons:?}");
     }
 }
 
@@ -749,95 +864,117 @@ fn founder_lists_are_compared_only_with_bootstrapping_servers() {
 /// come last.
 #[test]
 fn too_many_servers_reason_lists_each_server_by_name_and_id() {
-    let mut host = Host::new(config(3));
-    let mut seen = PeerView {
+    const UNNAMED_PEER: usize = PEER_B;
+
+    let mut host = Host::new(config_expecting(3));
+    let mut view = PeerView {
         counted: electorate_of(6),
         ..view_with_peers(2)
     };
-    seen.nodes.get_mut(&id(1)).unwrap().founder.name = id(1).to_string().parse().unwrap();
-    host.set_peer_view(seen);
+    view.nodes.get_mut(&id(UNNAMED_PEER)).unwrap().founder.name =
+        id(UNNAMED_PEER).to_string().parse().unwrap();
+
+    host.set_peer_view(view);
+
     let Decision::Wait { reasons } = host.machine.decision() else {
-        panic!()
+        panic!("{:?}", host.machine.decision())
     };
     let [Reason::TooManyServers { who, .. }] = &reasons[..] else {
         panic!("{reasons:?}")
     };
-    let names: Vec<_> = who
+    let absent_servers = 3;
+    let live_names: Vec<_> = who
         .servers
         .iter()
-        .skip(3)
+        .skip(absent_servers)
         .map(|(name, _)| name.clone())
         .collect();
     assert_eq!(
-        names,
+        live_names,
         [
-            format!("a ({})", id(0)),
-            id(1).to_string(),
-            format!("c ({})", id(2))
+            format!("a ({})", id(LOCAL)),
+            id(UNNAMED_PEER).to_string(),
+            format!("c ({})", id(PEER_C))
         ]
     );
 }
 
 #[test]
 fn only_higher_id_of_two_peers_at_one_address_counts_as_alive() {
-    let mut host = Host::new(config(3));
-    let mut seen = view_with_peers(3);
-    seen.nodes.get_mut(&id(1)).unwrap().founder.addr = founder(2).addr;
-    seen.nodes.get_mut(&id(3)).unwrap().founder.addr = founder(0).addr;
-    host.set_peer_view(seen);
+    const LOWER_ID: usize = PEER_B;
+    const HIGHER_ID: usize = PEER_C;
+    const AT_LOCAL_ADDR: usize = PEER_D;
+
+    let mut host = Host::new(config_expecting(3));
+    let mut view = view_with_peers(3);
+    view.nodes.get_mut(&id(LOWER_ID)).unwrap().founder.addr = founder(HIGHER_ID).addr;
+    view.nodes.get_mut(&id(AT_LOCAL_ADDR)).unwrap().founder.addr = founder(LOCAL).addr;
+
+    host.set_peer_view(view);
+
     let inputs = &host.machine.inputs;
-    assert_eq!(
-        [0, 1, 2, 3].map(|server| inputs.is_alive(id(server))),
-        [true, false, true, false]
+    assert!(inputs.is_alive(id(LOCAL)));
+    assert!(!inputs.is_alive(id(LOWER_ID)));
+    assert!(inputs.is_alive(id(HIGHER_ID)));
+    assert!(
+        !inputs.is_alive(id(AT_LOCAL_ADDR)),
+        "the local agent always keeps its own address"
     );
 }
 
 #[test]
-fn observer_refuses_ballots_and_attestation_follows_server_report() {
+fn observer_refuses_ballots() {
     let mut host = Host::new(Config {
         role: Role::Observer,
-        ..config(3)
+        ..config_expecting(3)
     });
-    let sent = host.receive(1, Body::Prepare(prepare(1, 3)));
-    assert!(matches!(
-        &sent[0].1,
-        Body::Nack(Nack {
-            refusal: Refusal::NotTakingPart,
-            ..
-        })
-    ));
+
+    let sent = host.receive(PEER_B, Body::Prepare(prepare(Round(1))));
+
+    assert_eq!(refusal_in(&sent), Some(Refusal::NotTakingPart));
+}
+
+#[test]
+fn attestation_follows_server_report() {
+    let mut host = Host::new(Config {
+        role: Role::Observer,
+        ..config_expecting(3)
+    });
     assert_eq!(host.machine.attestation(), Attestation::Silent);
-    for (report, attestation) in [
-        (empty_server("a"), Attestation::Blank),
-        (server_with_data("a"), Attestation::HoldsData),
-    ] {
-        host.machine.server_attests(report, host.now);
-        assert_eq!(host.machine.attestation(), attestation);
-    }
+
+    host.server_reports(empty_server("a"));
+    assert_eq!(host.machine.attestation(), Attestation::Blank);
+
+    host.server_reports(server_with_data("a"));
+    assert_eq!(host.machine.attestation(), Attestation::HoldsData);
 }
 
 #[test]
 fn refused_ballot_is_retried_once_surplus_seeds_no_longer_count() {
-    let mut host = Host::new(config(3));
+    let mut host = Host::new(config_expecting(3));
     let surplus = Electorate {
         silent: (5..131).map(|seed| founder(seed).addr).collect(),
         ..electorate_of(3)
     };
     host.set_peer_view(view_with_peers(2));
     let ballot = first_prepare_ballot(&host.wait(2 * SECOND));
+
+    // The peer counts three servers and 126 silent seeds, which is one more than the limit.
     let refusal = Nack {
         ballot,
         promised: None,
         refusal: Refusal::TooManyServers,
         counted: Some(surplus.clone()),
     };
-    host.receive(1, Body::Nack(refusal));
+    host.receive(PEER_B, Body::Nack(refusal));
     host.wait(60 * SECOND);
     assert_eq!(
         host.reasons(),
         ["too_many_servers"],
         "nothing is known here about those seeds"
     );
+
+    // The host's own discovery lists the same seeds, and then drops them.
     let listed = SeedListing {
         since: host.now,
         by: Default::default(),
@@ -856,6 +993,7 @@ fn refused_ballot_is_retried_once_surplus_seeds_no_longer_count() {
     assert!(first_prepare_ballot(&host.wait(60 * SECOND)) > ballot);
 }
 
+/// A silent seed may be an agent with another protocol version, which could bootstrap a cluster of its own.
 #[test]
 fn acceptor_does_not_vote_while_seed_is_incompatible_or_unchecked() {
     use crate::bootstrap::incompatible_peers::{PeerProtocolMismatch, ProtocolCheckResults};
@@ -868,20 +1006,28 @@ fn acceptor_does_not_vote_while_seed_is_incompatible_or_unchecked() {
         unchecked: [addr].into(),
         ..ProtocolCheckResults::default()
     };
-    for (protocols, votes) in [
-        (incompatible, false),
-        (unchecked, false),
-        (ProtocolCheckResults::default(), true),
+
+    for (case, protocols, votes) in [
+        ("incompatible", incompatible, false),
+        ("unchecked", unchecked, false),
+        ("compatible", ProtocolCheckResults::default(), true),
     ] {
-        let mut host = Host::new(config(3));
-        let (mut seen, mut prepare) = (view_with_peers(2), prepare(1, 3));
-        seen.counted.silent.insert(addr);
+        let mut host = Host::new(config_expecting(3));
+        let mut view = view_with_peers(2);
+        let mut prepare = prepare(Round(1));
+        view.counted.silent.insert(addr);
         prepare.counted.silent.insert(addr);
         host.machine.set_protocols(protocols);
-        host.set_peer_view(seen);
-        host.receive(1, Body::Prepare(prepare));
-        assert_eq!(host.disk.promised.is_some(), votes);
-        host.receive(1, config_push(&initial_config_of(1..4, 1)));
-        assert_eq!(host.decision(), "join", "a known cluster is not affected");
+        host.set_peer_view(view);
+
+        host.receive(PEER_B, Body::Prepare(prepare));
+        assert_eq!(host.disk.promised.is_some(), votes, "{case}");
+
+        host.receive(PEER_B, config_push(&founded_by([PEER_B, PEER_C, PEER_D])));
+        assert_eq!(
+            host.decision(),
+            "join",
+            "a known cluster is not affected ({case})"
+        );
     }
 }

@@ -34,12 +34,12 @@ fn has_data(data: &str) -> bool {
     !data.contains("blank")
 }
 
-fn derived(data: &str) -> Option<ClusterId> {
+fn cluster_id_from_data(data: &str) -> Option<ClusterId> {
     ClusterId::of_server_data(&name(), &data.to_owned().try_into().unwrap())
 }
 
 /// Creates the agent `me` without state. `data` is that of all hosts, and its peers advertise the cluster `known`.
-fn agent(me: usize, data: [&str; 3], known: Option<ClusterId>) -> Host {
+fn agent_without_state(me: usize, data: [&str; 3], known: Option<ClusterId>) -> Host {
     let mut host = Host::restarted(fixture::config(me), BootstrapRecord::blank(key(me)));
     let entry = |peer: usize| {
         let attestation = if has_data(data[peer]) {
@@ -63,21 +63,21 @@ fn agent(me: usize, data: [&str; 3], known: Option<ClusterId>) -> Host {
     host
 }
 
-fn attest(host: &mut Host, data: &str) {
+fn report_data(host: &mut Host, data: &str) {
     let report = ServerReport {
         has_state: has_data(data),
         once: true,
         ..empty_server(data)
     };
-    host.machine.server_attests(report, host.now);
-    host.drain();
+    host.server_reports(report);
+    host.save_and_send();
 }
 
 fn replicate(hosts: &mut [Host; 3], from: usize) {
     let state = full_state_push(&hosts[from]);
-    hosts
-        .iter_mut()
-        .for_each(|host| _ = host.receive(from, state.clone()));
+    for host in hosts {
+        host.receive(from, state.clone());
+    }
 }
 
 /// Safety: a server resumes only beside another member of its cluster, and never while a peer knows a cluster.
@@ -86,25 +86,27 @@ fn replicate(hosts: &mut [Host; 3], from: usize) {
 fn holds(data: [&str; 3], order: [usize; 3], is_known: bool, mutant: Option<Mutant>) -> bool {
     let known = Some(ClusterId::from([7; 16]))
         .filter(|_| is_known && mutant != Some(Mutant::IgnoresKnownCluster));
-    let mut hosts = [0, 1, 2].map(|me| agent(me, data, known));
+    let mut hosts = [0, 1, 2].map(|me| agent_without_state(me, data, known));
     let members = |me: usize| {
-        let same = data
-            .iter()
-            .filter(|other| has_data(other) && derived(other) == derived(data[me]));
+        let same = data.iter().filter(|other| {
+            has_data(other) && cluster_id_from_data(other) == cluster_id_from_data(data[me])
+        });
         same.collect::<BTreeSet<_>>().len()
     };
+
     for me in order.into_iter().chain(order) {
         let reported = match mutant {
             Some(Mutant::CountsCopies) => format!("{}{me}", data[me]),
             Some(Mutant::IgnoresCluster) => data[me].replace(":b/", ":a/9"),
             Some(Mutant::IgnoresKnownCluster) | None => data[me].to_owned(),
         };
-        attest(&mut hosts[me], &reported);
+        report_data(&mut hosts[me], &reported);
         replicate(&mut hosts, me);
         if (0..3).any(|me| hosts[me].decision() == "resume" && (is_known || members(me) < 2)) {
             return false;
         }
     }
+
     let with_data: Vec<_> = (0..3).filter(|me| has_data(data[*me])).collect();
     let must_resume = !is_known
         && with_data
@@ -121,11 +123,18 @@ fn find_violation(mutant: Option<Mutant>) -> Option<([&'static str; 3], [usize; 
     runs.find(|(data, order, is_known)| !holds(*data, *order, *is_known, mutant))
 }
 
+/// Three agents without state meet, with every combination of server data and in every order. A server may resume only
+/// beside another member of its cluster, and only if no peer knows a cluster. If all data is of two or more different
+/// members of one cluster, they must resume.
 #[test]
 fn only_a_majority_of_one_cluster_resumes_from_its_data() {
-    assert_eq!(find_violation(None), None);
+    let no_mutant = None;
+
+    assert_eq!(find_violation(no_mutant), None);
 }
 
+/// Agents without state resume only if their servers hold the data of different members of one cluster, and no peer
+/// knows a cluster. Each mutant drops one of these conditions, and the model check must find a counterexample.
 #[test]
 fn each_mutant_is_caught() {
     for mutant in [
@@ -139,40 +148,53 @@ fn each_mutant_is_caught() {
 
 #[test]
 fn original_cluster_id_wins_when_an_agent_that_remembers_it_returns() {
+    const WIPED: usize = 0;
+    const ALSO_WIPED: usize = 1;
+    const REMEMBERS: usize = 2;
+
+    // The servers are three members of one etcd cluster. Only one agent still knows the cluster's id.
     let data = ["etcd:a/1", "etcd:a/2", "etcd:a/3"];
-    let mut hosts = [0, 1, 2].map(|me| agent(me, data, None));
-    let original = initial_config_of([2, 3, 4], 1);
-    hosts[2].receive(1, config_push(&original));
+    let mut hosts = [WIPED, ALSO_WIPED, REMEMBERS].map(|me| agent_without_state(me, data, None));
+    let original = founded_by([REMEMBERS, PEER_D, PEER_E]);
+    hosts[REMEMBERS].receive(ALSO_WIPED, config_push(&original));
     let held = ServerReport {
         cluster_id: Some(original.id()),
-        ..server_with_data(data[2])
+        ..server_with_data(data[REMEMBERS])
     };
-    hosts[2].machine.server_attests(held, hosts[2].now);
-    hosts[2].drain();
-    for me in [0, 1] {
-        attest(&mut hosts[me], data[me]);
+    hosts[REMEMBERS].server_reports(held);
+    hosts[REMEMBERS].save_and_send();
+
+    // The other two meet first, and derive a cluster id from their servers' data.
+    for me in [WIPED, ALSO_WIPED] {
+        report_data(&mut hosts[me], data[me]);
     }
-    let state = full_state_push(&hosts[1]);
-    hosts[0].receive(1, state);
-    assert_eq!(hosts[0].decision(), "resume");
-    assert_eq!(hosts[0].machine.cluster().map(|it| it.id), derived(data[0]));
+    let state = full_state_push(&hosts[ALSO_WIPED]);
+    hosts[WIPED].receive(ALSO_WIPED, state);
+    assert_eq!(hosts[WIPED].decision(), "resume");
+    assert_eq!(
+        hosts[WIPED].machine.cluster().map(|it| it.id),
+        cluster_id_from_data(data[WIPED])
+    );
+
     // The server is running by now, so the rollback guard does not hold back the agent's report.
-    hosts[0].machine.rollback_guard.waive(original.id());
-    for from in [0, 2] {
+    hosts[WIPED].machine.rollback_guard.waive(original.id());
+    for from in [WIPED, REMEMBERS] {
         replicate(&mut hosts, from);
     }
-    for host in &hosts {
+
+    for (number, host) in hosts.iter().enumerate() {
         assert_eq!(
             host.disk
                 .active_clusters()
                 .clusters
                 .into_keys()
                 .collect::<Vec<_>>(),
-            [original.id()]
+            [original.id()],
+            "host {number}"
         );
     }
     assert_eq!(
-        hosts[0]
+        hosts[WIPED]
             .disk
             .own_report()
             .unwrap()

@@ -4,31 +4,38 @@ use super::*;
 
 #[test]
 fn split_brain_is_conflict_until_operator_resolves_it() {
-    let (one, other) = (initial_config_of(0..3, 1), initial_config_of(3..6, 2));
-    let mut host = Host::with_initial_config(config(3), &one);
-    host.receive(4, config_push(&other));
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let rival = founded_in(Round(2), [PEER_D, PEER_E, PEER_F]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+
+    host.receive(PEER_E, config_push(&rival));
     let Decision::Conflict(conflict) = host.machine.decision().clone() else {
-        panic!()
+        panic!("{:?}", host.machine.decision())
     };
-    assert_eq!(conflict.clusters, [one.id(), other.id()]);
+    assert_eq!(conflict.clusters, [cluster.id(), rival.id()]);
     assert!(
-        matches!(&conflict.reasons[..], [Reason::TwoClusters { ours, .. }] if *ours == one.id())
+        matches!(&conflict.reasons[..], [Reason::TwoClusters { ours, .. }] if *ours == cluster.id())
     );
-    let mut host = Host::restarted(config(3), host.disk.clone());
+
+    let mut host = Host::restarted(config_expecting(3), host.disk.clone());
     assert_eq!(*host.machine.decision(), Decision::Conflict(conflict));
-    let unknown = ClusterId::from([9; 16]);
+
+    let unknown = foreign_cluster_id();
     assert_eq!(
         host.machine.resolve(unknown, anonymous_author(), host.now),
         Err(ResolveRefused::Unknown(unknown))
     );
+
     host.machine
-        .resolve(one.id(), anonymous_author(), host.now)
+        .resolve(cluster.id(), anonymous_author(), host.now)
         .unwrap();
-    let sent = host.drain();
+    let sent = host.save_and_send();
     assert_eq!(host.decision(), "bootstrap");
-    let mut joiner = Host::with_initial_config(config(3), &other);
+
+    // Another agent, which knows only the rival, receives the host's state.
+    let mut joiner = Host::with_initial_config(config_expecting(3), &rival);
     joiner.receive(
-        1,
+        PEER_B,
         sent.into_iter()
             .map(|(_, body)| body)
             .next()
@@ -36,73 +43,70 @@ fn split_brain_is_conflict_until_operator_resolves_it() {
     );
     assert_eq!(
         joiner.machine.cluster().unwrap().id,
-        one.id(),
+        cluster.id(),
         "the directive applies on every node"
     );
-    let mut alone = Host::with_initial_config(
-        Config {
-            words: DirectiveScope::Here,
-            ..config(3)
-        },
-        &other,
-    );
-    alone.receive(1, full_state_push(&host));
+
+    let mut keyless_host =
+        Host::with_initial_config(without_gossip_key(config_expecting(3)), &rival);
+    keyless_host.receive(PEER_B, full_state_push(&host));
     assert_eq!(
-        alone.decision(),
+        keyless_host.decision(),
         "conflict",
         "without a gossip key the directive could be forged"
     );
 }
 
 #[test]
-fn reset_retires_id_and_cluster_retires_once_all_founders_reset() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    host.machine
-        .established(&report(cluster.id(), 1, &[]), host.now)
+fn reset_of_established_member_needs_consent_to_data_loss_and_retires_its_id() {
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    host.server_reports_cluster(&cluster_report(cluster.id(), Index(1), &[]))
         .unwrap();
-    host.drain();
+    host.save_and_send();
+
     assert_eq!(
         host.machine
-            .reset(key(9), DataLoss::Refused, anonymous_author()),
+            .reset(key(NEW_IDENTITY), DataLoss::Refused, anonymous_author()),
         Err(ResetRefused(cluster.id()))
     );
-    let next = host
+
+    let new_record = host
         .machine
-        .reset(key(9), DataLoss::Allowed, anonymous_author())
+        .reset(key(NEW_IDENTITY), DataLoss::Allowed, anonymous_author())
         .unwrap();
+    assert_eq!(new_record.node_id(), id(NEW_IDENTITY));
     assert_eq!(
-        (
-            next.node_id(),
-            next.knowledge.retired.keys().copied().collect::<Vec<_>>()
-        ),
-        (id(9), vec![id(0)])
+        new_record
+            .knowledge
+            .retired
+            .keys()
+            .copied()
+            .collect::<Vec<_>>(),
+        vec![id(LOCAL)]
     );
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    for (retired, decision) in [(1, "bootstrap"), (2, "bootstrap")] {
-        let retired = retired_ids([retired]);
-        host.receive(
-            5,
-            Body::Known(Box::new(ReplicatedState {
-                retired,
-                ..ReplicatedState::default()
-            })),
-        );
-        assert_eq!(host.decision(), decision);
+}
+
+#[test]
+fn cluster_retires_once_all_founders_reset() {
+    const RELAY: usize = PEER_F;
+
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+
+    for peer in [PEER_B, PEER_C] {
+        host.receive(RELAY, retirement_push(retired_ids([peer])));
+        assert_eq!(host.decision(), "bootstrap", "founder {peer} has reset");
     }
-    let next = host
+
+    // The last founder resets too, and then hears of the old cluster again.
+    let new_record = host
         .machine
-        .reset(key(9), DataLoss::Refused, anonymous_author())
+        .reset(key(NEW_IDENTITY), DataLoss::Refused, anonymous_author())
         .unwrap();
-    let mut host = Host::restarted(config(3), next);
-    host.receive(5, config_push(&cluster));
-    host.receive(
-        5,
-        Body::Known(Box::new(ReplicatedState {
-            retired: retired_ids([1, 2]),
-            ..ReplicatedState::default()
-        })),
-    );
+    let mut host = Host::restarted(config_expecting(3), new_record);
+    host.receive(RELAY, config_push(&cluster));
+    host.receive(RELAY, retirement_push(retired_ids([PEER_B, PEER_C])));
     assert!(
         host.reasons().contains(&"too_few_servers"),
         "the cluster is abandoned, so a new one may be bootstrapped"
@@ -113,29 +117,25 @@ fn reset_retires_id_and_cluster_retires_once_all_founders_reset() {
 /// the limit. Otherwise six servers could bootstrap two clusters of three.
 #[test]
 fn servers_of_retired_cluster_still_count_towards_server_limit() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
     host.set_peer_view(PeerView {
         counted: electorate_of(6),
         ..view_with_peers(2)
     });
+
     host.machine
         .give_up(cluster.id(), anonymous_author(), host.now)
         .unwrap();
-    host.drain();
+    host.save_and_send();
     assert!(
         host.reasons().contains(&"too_many_servers"),
         "{:?}",
         host.reasons()
     );
-    let retired = retired_ids([1]);
-    host.receive(
-        2,
-        Body::Known(Box::new(ReplicatedState {
-            retired,
-            ..ReplicatedState::default()
-        })),
-    );
+
+    let retired = retired_ids([PEER_B]);
+    host.receive(PEER_C, retirement_push(retired));
     assert!(
         !host.reasons().contains(&"too_many_servers"),
         "a retired node no longer counts"
@@ -153,115 +153,134 @@ fn last_generation(server: usize) -> LastNodeGeneration {
 
 #[test]
 fn report_of_forgotten_node_is_ignored_until_it_reports_again() {
-    let mut host = Host::new(config(3));
+    const REPORTER: usize = PEER_B;
+    const LIVE_PEER: usize = PEER_C;
+
+    let mut host = Host::new(config_expecting(3));
     let claimed: ClusterId = [7; 16].into();
-    let claim = |number| group_report_push(1, number, group(claimed, 4, [1]));
-    host.receive(1, claim(5));
-    let mut gone = view_with_peers(2);
-    gone.nodes.get_mut(&id(1)).unwrap().contact = Contact::Remembered;
-    host.set_peer_view(gone.clone());
+    let claim = |number: ReportNumber| {
+        voter_list_push(REPORTER, number, voter_list(claimed, Index(4), [REPORTER]))
+    };
+    host.receive(REPORTER, claim(ReportNumber(5)));
+    let mut view = view_with_peers(2);
+    mark_down(&mut view, REPORTER);
+    host.set_peer_view(view.clone());
     assert_eq!(host.reasons(), ["claim_unconfirmed"]);
+
+    // Only a known peer that is down can be forgotten.
     assert_eq!(
         host.machine
-            .forget(id(2), None, anonymous_author(), host.now),
+            .forget(id(LIVE_PEER), None, anonymous_author(), host.now),
         Err(ForgetRefused::Alive("c".to_owned()))
     );
     assert_eq!(
         host.machine
-            .forget(id(0), None, anonymous_author(), host.now),
-        Err(ForgetRefused::Myself(id(0)))
+            .forget(id(LOCAL), None, anonymous_author(), host.now),
+        Err(ForgetRefused::Myself(id(LOCAL)))
     );
     assert_eq!(
         host.machine
-            .forget(id(9), None, anonymous_author(), host.now),
-        Err(ForgetRefused::Unknown(id(9)))
+            .forget(id(STRANGER), None, anonymous_author(), host.now),
+        Err(ForgetRefused::Unknown(id(STRANGER)))
     );
+
     assert_eq!(
         host.machine.forget(
-            id(1),
-            Some(last_generation(1)),
+            id(REPORTER),
+            Some(last_generation(REPORTER)),
             anonymous_author(),
             host.now
         ),
         Ok(true),
         "it may have voted"
     );
-    host.drain();
+    host.save_and_send();
     assert!(
         !host.reasons().contains(&"claim_unconfirmed"),
         "{:?}",
         host.reasons()
     );
-    host.receive(2, claim(5));
+
+    host.receive(LIVE_PEER, claim(ReportNumber(5)));
     assert!(
         !host.reasons().contains(&"claim_unconfirmed"),
         "a relayed copy of the report is ignored"
     );
     assert_eq!(
         host.machine.forgotten().into_iter().collect::<Vec<_>>(),
-        [(id(1), last_generation(1))]
+        [(id(REPORTER), last_generation(REPORTER))]
     );
-    let mut again = Host::restarted(config(3), host.disk.clone());
-    again.set_peer_view(view_with_peers(2));
-    again.receive(1, claim(6));
-    assert_eq!(again.decision(), "join", "a new report counts again");
+
+    let mut restarted = Host::restarted(config_expecting(3), host.disk.clone());
+    restarted.set_peer_view(view_with_peers(2));
+    restarted.receive(REPORTER, claim(ReportNumber(6)));
+    assert_eq!(restarted.decision(), "join", "a new report counts again");
 }
 
+/// A peer announces that the live local node is forgotten. A tombstone covers reports up to a given number, so a newer
+/// report cancels it.
 #[test]
 fn node_refutes_its_tombstone_with_new_report_number() {
-    let mut host = Host::new(config(3));
+    let mut host = Host::new(config_expecting(3));
     host.set_peer_view(view_with_peers(2));
-    let before = host.disk.own_report().map_or(0, |report| report.number);
+    let current_number = host.disk.own_report().map_or(0, |report| report.number);
     let tombstone_push = |report: u64| {
         let action = DirectiveAction::Forgotten(NodeTombstone {
-            id: id(0),
-            last: Some(last_generation(0)),
+            id: id(LOCAL),
+            last: Some(last_generation(LOCAL)),
             report,
             counts: false,
         });
         let directive = Directive {
             said: action,
-            node: id(1),
+            node: id(PEER_B),
             number: report / 2 + 1,
             seen: BTreeSet::new(),
             by: anonymous_author(),
         };
         Body::Known(Box::new(ReplicatedState {
-            words: [(directive.id(), signed(1, directive))].into(),
+            words: [(directive.id(), signed(PEER_B, directive))].into(),
             ..ReplicatedState::default()
         }))
     };
-    host.receive(1, tombstone_push(u64::MAX));
+
+    host.receive(PEER_B, tombstone_push(u64::MAX));
     assert_eq!(
         host.disk.own_report(),
         None,
         "a tombstone for an unknown report is ignored"
     );
-    host.receive(1, tombstone_push(before));
-    assert_eq!(host.disk.own_report().unwrap().number, before + 1);
-    assert!(!host.disk.knowledge.is_forgotten(id(0)));
+
+    host.receive(PEER_B, tombstone_push(current_number));
+    assert_eq!(host.disk.own_report().unwrap().number, current_number + 1);
+    assert!(!host.disk.knowledge.is_forgotten(id(LOCAL)));
 }
 
 #[test]
 fn forgetting_all_voters_retires_cluster_and_voids_their_votes() {
-    let initial_config = initial_config_of(1..=3, 1);
-    let mut host = Host::with_initial_config(config(3), &initial_config);
-    let mut gone = view_with_peers(5);
-    (1..=3).for_each(|at| gone.nodes.get_mut(&id(at)).unwrap().contact = Contact::Remembered);
-    host.set_peer_view(gone.clone());
+    let initial_config = founded_by([PEER_B, PEER_C, PEER_D]);
+    let mut host = Host::with_initial_config(config_expecting(3), &initial_config);
+    let mut view = view_with_peers(5);
+    for voter in [PEER_B, PEER_C, PEER_D] {
+        mark_down(&mut view, voter);
+    }
+    host.set_peer_view(view.clone());
     assert_eq!(host.decision(), "join");
-    for at in 1..=3 {
-        assert_eq!(host.decision(), "join");
+
+    for voter in [PEER_B, PEER_C, PEER_D] {
+        assert_eq!(host.decision(), "join", "before voter {voter} is forgotten");
         host.machine
             .forget(
-                id(at),
-                Some(last_generation(at)),
+                id(voter),
+                Some(last_generation(voter)),
                 anonymous_author(),
                 host.now,
             )
             .unwrap();
-        host.drain();
+        host.save_and_send();
     }
+
+    // Six counted servers would block a new bootstrap, but the forgotten three no longer count.
     assert_eq!(host.decision(), "wait");
     assert!(
         !host.reasons().contains(&"too_many_servers"),
@@ -270,37 +289,45 @@ fn forgetting_all_voters_retires_cluster_and_voids_their_votes() {
     );
 }
 
+/// Four servers could form two clusters of two. A forgotten node may already have voted, so it counts until an operator
+/// vouches that it is permanently gone.
 #[test]
 fn forgotten_node_still_counts_towards_server_limit() {
-    let mut host = Host::new(config(2));
-    let mut all = view_with_peers(3);
-    all.nodes
-        .values_mut()
-        .for_each(|node| node.expect = Some(2));
-    (2..=3).for_each(|at| all.nodes.get_mut(&id(at)).unwrap().contact = Contact::Remembered);
-    host.set_peer_view(all.clone());
+    const FORGOTTEN: usize = PEER_D;
+
+    let mut host = Host::new(config_expecting(2));
+    let mut view = view_with_peers(3);
+    for node in view.nodes.values_mut() {
+        node.expect = Some(2);
+    }
+    mark_down(&mut view, PEER_C);
+    mark_down(&mut view, FORGOTTEN);
+    host.set_peer_view(view.clone());
     assert!(host.reasons().contains(&"too_many_servers"));
+
     assert_eq!(
         host.machine.forget(
-            id(3),
-            Some(last_generation(3)),
+            id(FORGOTTEN),
+            Some(last_generation(FORGOTTEN)),
             anonymous_author(),
             host.now
         ),
-        Ok(true)
+        Ok(true),
+        "it still counts"
     );
-    all.nodes.remove(&id(3));
-    all.counted.ids.remove(&id(3));
-    host.set_peer_view(all.clone());
+    view.nodes.remove(&id(FORGOTTEN));
+    view.counted.ids.remove(&id(FORGOTTEN));
+    host.set_peer_view(view.clone());
     assert!(
         host.reasons().contains(&"too_many_servers"),
         "{:?}",
         host.reasons()
     );
+
     host.machine
-        .vouch(GoneTarget::Id(id(3)), anonymous_author(), host.now)
+        .vouch(GoneTarget::Id(id(FORGOTTEN)), anonymous_author(), host.now)
         .unwrap();
-    host.drain();
+    host.save_and_send();
     assert!(
         !host.reasons().contains(&"too_many_servers"),
         "{:?}",
@@ -312,25 +339,30 @@ fn forgotten_node_still_counts_towards_server_limit() {
 /// and cannot respond.
 #[test]
 fn tombstone_without_gossip_key_is_removed_when_node_returns() {
-    let mut host = Host::new(Config {
-        words: DirectiveScope::Here,
-        ..config(3)
-    });
-    let claim = group_report_push(1, 5, group([7; 16].into(), 4, [1]));
-    host.receive(1, claim);
-    let mut gone = view_with_peers(2);
-    gone.nodes.get_mut(&id(1)).unwrap().contact = Contact::Remembered;
-    host.set_peer_view(gone);
+    const REPORTER: usize = PEER_B;
+
+    let mut host = Host::new(without_gossip_key(config_expecting(3)));
+    let claim = voter_list_push(
+        REPORTER,
+        ReportNumber(5),
+        voter_list([7; 16].into(), Index(4), [REPORTER]),
+    );
+    host.receive(REPORTER, claim);
+    let mut view = view_with_peers(2);
+    mark_down(&mut view, REPORTER);
+    host.set_peer_view(view);
+
     host.machine
         .forget(
-            id(1),
-            Some(last_generation(1)),
+            id(REPORTER),
+            Some(last_generation(REPORTER)),
             anonymous_author(),
             host.now,
         )
         .unwrap();
-    host.drain();
+    host.save_and_send();
     assert!(!host.reasons().contains(&"claim_unconfirmed"));
+
     host.set_peer_view(view_with_peers(2));
     assert_eq!(host.decision(), "join");
     assert!(host.disk.knowledge.words.is_empty());
@@ -338,14 +370,15 @@ fn tombstone_without_gossip_key_is_removed_when_node_returns() {
 
 #[test]
 fn gone_directive_is_shown_until_node_responds() {
-    let mut host = Host::new(config(3));
-    let (node, addr) = (GoneTarget::Id(id(1)), GoneTarget::Addr(founder(2).addr));
-    let mut gone = view_with_peers(2);
-    gone.nodes
-        .values_mut()
-        .for_each(|node| node.contact = Contact::Remembered);
-    host.set_peer_view(gone);
-    for gone in [node, addr] {
+    let mut host = Host::new(config_expecting(3));
+    let peer_b_by_id = GoneTarget::Id(id(PEER_B));
+    let peer_c_by_addr = GoneTarget::Addr(founder(PEER_C).addr);
+    let mut both_down = view_with_peers(2);
+    mark_down(&mut both_down, PEER_B);
+    mark_down(&mut both_down, PEER_C);
+    host.set_peer_view(both_down);
+
+    for gone in [peer_b_by_id, peer_c_by_addr] {
         host.machine
             .vouch(gone, anonymous_author(), host.now)
             .unwrap();
@@ -358,34 +391,44 @@ fn gone_directive_is_shown_until_node_responds() {
             .collect::<Vec<_>>()
     };
     assert_eq!(shown(&host).len(), 2);
+
+    // Only `PEER_C` responds.
     let mut seen = view_with_peers(2);
-    seen.nodes.get_mut(&id(1)).unwrap().contact = Contact::Remembered;
+    mark_down(&mut seen, PEER_B);
     host.set_peer_view(seen);
-    assert_eq!(shown(&host), [node]);
+    assert_eq!(shown(&host), [peer_b_by_id]);
+
+    // Only `PEER_B` responds.
     host.set_peer_view(view_with_peers(1));
-    assert_eq!(shown(&host), [addr]);
+    assert_eq!(shown(&host), [peer_c_by_addr]);
 }
 
+/// A tombstone's `counts` says that the node may have voted, and so still counts towards the server limit.
 #[test]
 fn node_forgotten_twice_is_counted_if_any_tombstone_counts_it() {
+    const FORGOTTEN: usize = PEER_F;
+
     let mut state = ReplicatedState::default();
     for (number, counts) in [(1, true), (2, false), (3, true)] {
         let action = DirectiveAction::Forgotten(NodeTombstone {
-            id: id(5),
+            id: id(FORGOTTEN),
             last: None,
             report: 0,
             counts,
         });
         let directive = Directive {
             said: action,
-            node: id(1),
+            node: id(PEER_B),
             number,
             seen: BTreeSet::new(),
             by: anonymous_author(),
         };
-        state.words.insert(directive.id(), signed(1, directive));
+        state
+            .words
+            .insert(directive.id(), signed(PEER_B, directive));
     }
-    assert!(state.tombstones_by_node()[&id(5)].counts);
+    assert!(state.tombstones_by_node()[&id(FORGOTTEN)].counts);
+
     state.words.retain(|_, directive| directive.number == 2);
-    assert!(!state.tombstones_by_node()[&id(5)].counts);
+    assert!(!state.tombstones_by_node()[&id(FORGOTTEN)].counts);
 }

@@ -6,20 +6,21 @@
 
 use super::*;
 
+/// The scope of directives with and without a gossip encryption key.
+const WITH_KEY: DirectiveScope = DirectiveScope::Everywhere;
+const WITHOUT_KEY: DirectiveScope = DirectiveScope::Here;
+
 /// Indices of the attacker's three identities.
 const ATTACKER_NODES: [usize; 3] = [7, 8, 9];
 
-/// Position in `servers()` of the server that has not yet been given a decision.
+/// Position in `hosts_at_each_stage()` of the server that has not yet been given a decision.
 const UNDECIDED_SERVER: usize = 0;
 
 /// Returns servers at various stages of their lifecycle, each with its expected decision.
-fn servers() -> Vec<(&'static str, Host)> {
-    let keyless = |expect| Config {
-        words: DirectiveScope::Here,
-        ..config(expect)
-    };
-    let one = initial_config_of(0..3, 1);
-    let others = initial_config_of(1..4, 1);
+fn hosts_at_each_stage() -> Vec<(&'static str, Host)> {
+    let keyless = |expect| without_gossip_key(config_expecting(expect));
+    let one = founded_by([LOCAL, PEER_B, PEER_C]);
+    let others = founded_by([PEER_B, PEER_C, PEER_D]);
     let knowing = |initial_config: &InitialConfig| {
         let mut host = Host::with_initial_config(keyless(3), initial_config);
         host.set_peer_view(view_with_peers(9));
@@ -31,40 +32,52 @@ fn servers() -> Vec<(&'static str, Host)> {
             starts: Some(3),
             ..server_with_data("s0")
         };
-        host.machine.server_attests(server, host.now);
-        host.drain();
+        host.server_reports(server);
+        host.save_and_send();
     };
     let lists = |host: &mut Host, of: &InitialConfig, by: &[usize], voters: &[usize]| {
         for reporter in by {
-            host.receive(
+            host.receive_voter_list(
                 *reporter,
-                group_report_push(*reporter, 1, group(of.id(), 7, voters.iter().copied())),
+                ReportNumber(1),
+                voter_list(of.id(), Index(7), voters.iter().copied()),
             );
         }
     };
+
     let mut blank = knowing(&one);
-    blank.machine.server_attests(empty_server("s0"), blank.now);
+    blank.server_reports(empty_server("s0"));
+
     let mut told = knowing(&one);
-    told.machine
-        .server_asks(Some(&"s0".to_owned().try_into().unwrap()), told.now);
+    told.server_asks_for_decision(Some(&"s0".to_owned().try_into().unwrap()));
+
     let mut begun = knowing(&one);
-    begun.machine.server_begins(empty_server("s0"), begun.now);
+    begun.server_requests_start(empty_server("s0"));
+
     let mut runs = knowing(&one);
     with_data(&mut runs, &one);
-    lists(&mut runs, &one, &[1, 2], &[0, 1, 2]);
-    let mut alone = Host::with_initial_config(keyless(1), &initial_config_of([0], 1));
+    lists(&mut runs, &one, &[PEER_B, PEER_C], &[LOCAL, PEER_B, PEER_C]);
+
+    let mut alone = Host::with_initial_config(keyless(1), &founded_by([LOCAL]));
     alone.set_peer_view(view_with_peers(9));
-    with_data(&mut alone, &initial_config_of([0], 1));
+    with_data(&mut alone, &founded_by([LOCAL]));
     alone
-        .machine
-        .established(
-            &report(initial_config_of([0], 1).id(), 7, &[VoterRef::Ordinal(1)]),
-            alone.now,
-        )
+        .server_reports_cluster(&cluster_report(
+            founded_by([LOCAL]).id(),
+            Index(7),
+            &[VoterRef::Ordinal(1)],
+        ))
         .unwrap();
+
     let mut voter = knowing(&others);
     with_data(&mut voter, &others);
-    lists(&mut voter, &others, &[1, 2, 3], &[0, 1, 2, 3]);
+    lists(
+        &mut voter,
+        &others,
+        &[PEER_B, PEER_C, PEER_D],
+        &[LOCAL, PEER_B, PEER_C, PEER_D],
+    );
+
     // An adopted cluster: the server ran before any agent did, and has reported its voters.
     let mut adopted = Host::new(keyless(3));
     adopted.set_peer_view(view_with_peers(9));
@@ -74,12 +87,12 @@ fn servers() -> Vec<(&'static str, Host)> {
         starts: Some(3),
         ..server_with_data("s0")
     };
-    adopted.machine.server_attests(server, adopted.now);
-    let voters = [0, 1, 2].map(|voter| VoterRef::Id(id(voter)));
+    adopted.server_reports(server);
+    let voters = [LOCAL, PEER_B, PEER_C].map(|voter| VoterRef::Id(id(voter)));
     adopted
-        .machine
-        .established(&report(old, 7, &voters), adopted.now)
+        .server_reports_cluster(&cluster_report(old, Index(7), &voters))
         .unwrap();
+
     let mut all = vec![
         ("bootstrap", blank),
         ("bootstrap", told),
@@ -90,7 +103,7 @@ fn servers() -> Vec<(&'static str, Host)> {
         ("resume", adopted),
     ];
     for (told, host) in &mut all {
-        host.drain();
+        host.save_and_send();
         assert_eq!(host.decision(), *told);
     }
     all
@@ -169,7 +182,7 @@ fn forged_states(known: ClusterId) -> Vec<(&'static str, ReplicatedState)> {
     };
     let mine = |cluster_id| GroupReport {
         highest_number: Some(u16::MAX),
-        ..group(cluster_id, u64::MAX, [attacker])
+        ..voter_list(cluster_id, Index(u64::MAX), [attacker])
     };
     let generation = VoterListGeneration {
         number: 9,
@@ -177,30 +190,34 @@ fn forged_states(known: ClusterId) -> Vec<(&'static str, ReplicatedState)> {
     };
     let nowhere: ClusterId = [7; 16].into();
     let other = |founders: &[usize]| certified(founders, 1, &[attacker]);
+
     vec![
-        ("a cluster of this server alone", other(&[0])),
+        ("a cluster of this server alone", other(&[LOCAL])),
         ("a cluster of the attacker alone", other(&[attacker])),
         (
             "a cluster of this server and invented founders",
-            certified(&[0, 7, 8], 3, &ATTACKER_NODES),
+            certified(&[LOCAL, 7, 8], 3, &ATTACKER_NODES),
         ),
         (
             "the same founders in another cluster",
-            certified(&[0, 1, 2], 3, &ATTACKER_NODES),
+            certified(&[LOCAL, PEER_B, PEER_C], 3, &ATTACKER_NODES),
         ),
         (
             "an override naming only this server",
-            overriding(&[0], false),
+            overriding(&[LOCAL], false),
         ),
         (
             "a forced override naming only this server",
-            overriding(&[0], true),
+            overriding(&[LOCAL], true),
         ),
         (
             "an override naming the attacker",
             overriding(&[attacker], true),
         ),
-        ("an override naming both", overriding(&[0, attacker], true)),
+        (
+            "an override naming both",
+            overriding(&[LOCAL, attacker], true),
+        ),
         (
             "a voter list of only the attacker",
             lie(Report {
@@ -258,69 +275,88 @@ fn forged_states(known: ClusterId) -> Vec<(&'static str, ReplicatedState)> {
     ]
 }
 
+/// Every forgery is sent to a host without a gossip key at every stage of its lifecycle. None may change the host's
+/// cluster or decision, or use up ordinals.
 #[test]
 fn forged_state_does_not_change_decision_in_existing_cluster() {
-    let mut wrong = Vec::new();
-    let (number, first) = (
-        servers().len(),
-        servers().swap_remove(0).1.machine.cluster().unwrap().id,
-    );
-    for at in 0..number {
-        for which in 0..forged_states(first).len() {
-            let (_, mut host) = servers().swap_remove(at);
+    const HIGHEST_GENUINE_ORDINAL: u16 = 4;
+
+    let mut violations = Vec::new();
+    let stages = hosts_at_each_stage().len();
+    let any_cluster = hosts_at_each_stage()
+        .swap_remove(0)
+        .1
+        .machine
+        .cluster()
+        .unwrap()
+        .id;
+
+    for stage in 0..stages {
+        for forgery in 0..forged_states(any_cluster).len() {
+            let (_, mut host) = hosts_at_each_stage().swap_remove(stage);
             let cluster = host.machine.cluster().unwrap().clone();
-            let (lie, state) = forged_states(cluster.id).swap_remove(which);
+            let (lie, state) = forged_states(cluster.id).swap_remove(forgery);
             let before = host.machine.decision().clone();
+
             host.receive(ATTACKER_NODES[2], Body::Known(Box::new(state)));
             host.set_peer_view(view_with_peers(9));
             host.wait(SECOND);
+
             // If two clusters share a name, a server that has never been started waits for an operator.
-            let may_wait = at == UNDECIDED_SERVER && host.decision() == "conflict";
+            let may_wait = stage == UNDECIDED_SERVER && host.decision() == "conflict";
             let is_same =
                 host.machine.cluster() == Some(&cluster) && *host.machine.decision() == before;
             if !is_same && !may_wait {
-                wrong.push(format!("{at} {lie}: {:?}", host.machine.decision()));
+                violations.push(format!(
+                    "stage {stage}, {lie}: {:?}",
+                    host.machine.decision()
+                ));
             }
+
             let highest = host
                 .machine
                 .paxos
                 .record()
                 .authority()
                 .highest_ordinal(cluster.id);
-            if highest > 4 {
-                wrong.push(format!("{at} {lie}: numbers up to {highest} are taken"));
+            if highest > HIGHEST_GENUINE_ORDINAL {
+                violations.push(format!(
+                    "stage {stage}, {lie}: numbers up to {highest} are taken"
+                ));
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 /// Known limit: an attacker who invents enough founders to match `--bootstrap-expect` is indistinguishable from real
 /// members.
 #[test]
 fn forged_state_cannot_bootstrap_with_unexpected_founder_count() {
-    let mut wrong = Vec::new();
-    for which in 0..forged_states([1; 16].into()).len() {
-        let mut host = Host::new(Config {
-            words: DirectiveScope::Here,
-            ..config(3)
-        });
-        host.machine.server_attests(empty_server("s0"), host.now);
+    let any_cluster = ClusterId::from([1; 16]);
+    let mut violations = Vec::new();
+    for forgery in 0..forged_states(any_cluster).len() {
+        let mut host = Host::new(without_gossip_key(config_expecting(3)));
+        host.server_reports(empty_server("s0"));
         host.set_peer_view(view_with_peers(1));
-        assert_eq!(host.decision(), "wait");
-        let (lie, state) = forged_states([1; 16].into()).swap_remove(which);
+        assert_eq!(host.decision(), "wait", "before forgery {forgery}");
+
+        let (lie, state) = forged_states(any_cluster).swap_remove(forgery);
         host.receive(ATTACKER_NODES[2], Body::Known(Box::new(state)));
         host.wait(SECOND);
+
         let founders = host
             .machine
             .decision()
             .group()
             .map_or(3, |group| group.founders.len());
         if host.decision() == "bootstrap" && founders != 3 {
-            wrong.push(format!("{lie}: {:?}", host.machine.decision()));
+            violations.push(format!("{lie}: {:?}", host.machine.decision()));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 /// Returns a message in which `reporter` reports its server's id and cluster.
@@ -342,137 +378,174 @@ fn report_with_server_id(reporter: usize, server_id: &str, group: GroupReport) -
     )
 }
 
-/// Server 1's agent has lost its state, and a new agent, node 5, now reports for the same server.
+/// A voter's agent has lost its state, and a new agent now reports a newer voter list for the same server. Without a
+/// gossip key that could be a forgery, so it counts only if no other voter is alive.
 #[test]
 fn replacement_agent_has_authority_with_key_or_if_no_voter_is_alive() {
-    let cluster = initial_config_of(1..4, 1);
-    let index = |scope, others_live: bool| {
+    const OLD_AGENT: usize = PEER_B;
+    const NEW_AGENT: usize = PEER_F;
+
+    let old_index = 7;
+    let new_index = 8;
+    let cluster = founded_by([OLD_AGENT, PEER_C, PEER_D]);
+    let index_in_effect = |scope, other_peers: Contact| {
         let mut host = Host::with_initial_config(
             Config {
                 words: scope,
-                ..config(3)
+                ..config_expecting(3)
             },
             &cluster,
         );
-        let mut seen = view_with_peers(6);
-        for (id, node) in &mut seen.nodes {
-            let lives = *id == self::id(5) || others_live && *id != self::id(1);
-            node.contact = if lives {
-                Contact::Direct
-            } else {
-                Contact::Remembered
-            };
+        let mut view = view_with_peers(6);
+        for node in view.nodes.values_mut() {
+            node.contact = other_peers;
         }
-        host.set_peer_view(seen);
+        mark_down(&mut view, OLD_AGENT);
+        view.nodes.get_mut(&id(NEW_AGENT)).unwrap().contact = Contact::Direct;
+        host.set_peer_view(view);
+
         host.receive(
-            1,
-            report_with_server_id(1, "s1", group(cluster.id(), 7, [1, 2, 3])),
+            OLD_AGENT,
+            report_with_server_id(
+                OLD_AGENT,
+                "s1",
+                voter_list(cluster.id(), Index(old_index), [OLD_AGENT, PEER_C, PEER_D]),
+            ),
         );
         host.receive(
-            5,
-            report_with_server_id(5, "s1", group(cluster.id(), 8, [1, 2])),
+            NEW_AGENT,
+            report_with_server_id(
+                NEW_AGENT,
+                "s1",
+                voter_list(cluster.id(), Index(new_index), [OLD_AGENT, PEER_C]),
+            ),
         );
         host.machine.cluster().unwrap().config_index
     };
-    let all = [DirectiveScope::Everywhere, DirectiveScope::Here]
-        .map(|scope| [true, false].map(|live| index(scope, live)));
-    assert_eq!(all, [[8, 8], [7, 8]]);
+
+    let alive = Contact::Direct;
+    let down = Contact::Remembered;
+    assert_eq!(index_in_effect(WITH_KEY, alive), new_index);
+    assert_eq!(index_in_effect(WITH_KEY, down), new_index);
+    assert_eq!(index_in_effect(WITHOUT_KEY, alive), old_index);
+    assert_eq!(index_in_effect(WITHOUT_KEY, down), new_index);
 }
 
 /// In an adopted cluster without a gossip encryption key, once the local server has reported a voter list, only those
 /// voters' reports count.
 #[test]
 fn adopted_cluster_without_key_trusts_only_locally_listed_voters() {
-    let old = ClusterId::from([5; 16]);
-    let index = |scope, lists: bool| {
+    const OUTSIDER: usize = PEER_F;
+
+    let adopted = ClusterId::from([5; 16]);
+    let local_index = 7;
+    let outsider_index = 8;
+    let index_in_effect = |scope, local_list: Option<[usize; 2]>| {
         let mut host = Host::new(Config {
             words: scope,
-            ..config(3)
+            ..config_expecting(3)
         });
         host.set_peer_view(view_with_peers(6));
         let server = ServerReport {
-            cluster_id: Some(old),
+            cluster_id: Some(adopted),
             ..server_with_data("s0")
         };
-        host.machine.server_attests(server, host.now);
-        if lists {
-            let voters = [0, 1].map(|voter| VoterRef::Id(id(voter)));
-            host.machine
-                .established(&report(old, 7, &voters), host.now)
+        host.server_reports(server);
+        if let Some(voters) = local_list {
+            let voters = voters.map(|voter| VoterRef::Id(id(voter)));
+            host.server_reports_cluster(&cluster_report(adopted, Index(local_index), &voters))
                 .unwrap();
         }
-        host.receive(5, group_report_push(5, 1, group(old, 8, [0, 1, 5])));
+
+        host.receive_voter_list(
+            OUTSIDER,
+            ReportNumber(1),
+            voter_list(adopted, Index(outsider_index), [LOCAL, PEER_B, OUTSIDER]),
+        );
         host.machine.cluster().unwrap().config_index
     };
-    let all = [DirectiveScope::Everywhere, DirectiveScope::Here]
-        .map(|scope| [true, false].map(|lists| index(scope, lists)));
-    assert_eq!(all, [[8, 8], [7, 8]]);
+
+    let local_list = Some([LOCAL, PEER_B]);
+    assert_eq!(index_in_effect(WITH_KEY, local_list), outsider_index);
+    assert_eq!(index_in_effect(WITH_KEY, None), outsider_index);
+    assert_eq!(index_in_effect(WITHOUT_KEY, local_list), local_index);
+    assert_eq!(index_in_effect(WITHOUT_KEY, None), outsider_index);
 }
 
+/// Several agents claim the data of one server. Without a gossip key, the claims of outsiders could be forged, so
+/// neither of them becomes its holder.
 #[test]
 fn contested_server_has_no_agent_without_key_or_authority() {
-    let cluster = initial_config_of(1..4, 1);
+    const FOUNDER: usize = PEER_C;
+    const OUTSIDER: usize = PEER_E;
+    const OTHER_OUTSIDER: usize = PEER_F;
+
+    let cluster = founded_by([PEER_B, FOUNDER, PEER_D]);
     let holder = |scope, claimants: &[usize]| {
         let mut host = Host::with_initial_config(
             Config {
                 words: scope,
-                ..config(3)
+                ..config_expecting(3)
             },
             &cluster,
         );
         host.set_peer_view(view_with_peers(6));
-        if claimants.contains(&0) {
+        if claimants.contains(&LOCAL) {
             let server = ServerReport {
                 cluster_id: Some(cluster.id()),
                 ..server_with_data("s")
             };
-            host.machine.server_attests(server, host.now);
+            host.server_reports(server);
         }
-        for claimant in claimants.iter().filter(|claimant| **claimant != 0) {
+        for claimant in claimants.iter().filter(|claimant| **claimant != LOCAL) {
             host.receive(
                 *claimant,
-                report_with_server_id(*claimant, "s", group(cluster.id(), 1, [])),
+                report_with_server_id(*claimant, "s", voter_list(cluster.id(), Index(1), [])),
             );
         }
-        host.drain();
+        host.save_and_send();
         host.machine.holders().values().next().copied()
     };
-    assert_eq!(holder(DirectiveScope::Here, &[4, 5]), None);
+
+    assert_eq!(holder(WITHOUT_KEY, &[OUTSIDER, OTHER_OUTSIDER]), None);
     assert_eq!(
-        holder(DirectiveScope::Everywhere, &[4, 5]),
-        Some(id(4).min(id(5)))
+        holder(WITH_KEY, &[OUTSIDER, OTHER_OUTSIDER]),
+        Some(id(OUTSIDER).min(id(OTHER_OUTSIDER)))
     );
     assert_eq!(
-        holder(DirectiveScope::Here, &[2, 4, 5]),
-        Some(id(2)),
+        holder(WITHOUT_KEY, &[FOUNDER, OUTSIDER, OTHER_OUTSIDER]),
+        Some(id(FOUNDER)),
         "a founder's claim wins"
     );
     assert_eq!(
-        holder(DirectiveScope::Here, &[0, 4, 5]),
-        Some(id(0)),
+        holder(WITHOUT_KEY, &[LOCAL, OUTSIDER, OTHER_OUTSIDER]),
+        Some(id(LOCAL)),
         "this agent's claim wins among non-founders"
     );
 }
 
+/// Some of five founders leave for a new cluster by override. Without a gossip key, the host follows them only if they
+/// are a majority.
 #[test]
 fn cluster_is_replaced_once_majority_of_founders_accept_override() {
-    let one = initial_config_of(0..5, 1);
+    let original = founded_by([LOCAL, PEER_B, PEER_C, PEER_D, PEER_E]);
     let operator = Override {
-        overrides: [one.id()].into(),
+        overrides: [original.id()].into(),
         ..Override::default()
     };
-    for (leavers, is_replaced) in [(2, false), (3, true)] {
+
+    for (leavers, decision) in [(2, "conflict"), (3, "join")] {
         let founders: Vec<Founder> = (1..=leavers).map(founder).collect();
-        let new = InitialConfig::new(
+        let replacement = InitialConfig::new(
             &name(),
             Ballot {
                 round: 5,
-                node: id(1),
+                node: id(PEER_B),
             },
             founders,
             Some(operator.clone()),
         );
-        let replies = [(new.id(), OverrideReply::Accepted)].into();
+        let replies = [(replacement.id(), OverrideReply::Accepted)].into();
         let report = Report {
             number: 1,
             consents: replies,
@@ -481,25 +554,19 @@ fn cluster_is_replaced_once_majority_of_founders_accept_override() {
         let reports = (1..=leavers)
             .map(|by| (id(by), signed(by, report.clone())))
             .collect();
-        let certificates = [(new.id(), certify(&new))].into();
-        let mut host = Host::with_initial_config(
-            Config {
-                words: DirectiveScope::Here,
-                ..config(5)
-            },
-            &one,
-        );
+        let certificates = [(replacement.id(), certify(&replacement))].into();
+        let mut host =
+            Host::with_initial_config(without_gossip_key(config_expecting(5)), &original);
+
         host.receive(
-            1,
+            PEER_B,
             Body::Known(Box::new(ReplicatedState {
                 reports,
                 foundings: certificates,
                 ..ReplicatedState::default()
             })),
         );
-        assert_eq!(
-            host.decision(),
-            if is_replaced { "join" } else { "conflict" }
-        );
+
+        assert_eq!(host.decision(), decision, "{leavers} founders leave");
     }
 }

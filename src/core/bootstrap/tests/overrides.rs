@@ -4,96 +4,109 @@ use super::*;
 
 #[test]
 fn override_replaces_cluster_that_is_not_established() {
-    let one = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &one);
+    const NEW_FOUNDER: usize = PEER_E;
+
+    let original = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &original);
     host.set_peer_view(view_with_peers(4));
-    let refused = |host: &mut Host, founders: &[usize]| {
+    let issue_override = |host: &mut Host, founders: &[usize]| {
         let founders = founders.iter().copied().map(id).collect();
         host.machine
             .override_founders(&founders, DataLoss::Refused, anonymous_author(), host.now)
     };
+
     assert_eq!(
-        refused(&mut host, &[9]),
-        Err(OverrideRefused::Unknown(id(9)))
+        issue_override(&mut host, &[STRANGER]),
+        Err(OverrideRefused::Unknown(id(STRANGER)))
     );
-    let new = refused(&mut host, &[0, 4]).unwrap();
-    host.drain();
+
+    let replacement = issue_override(&mut host, &[LOCAL, NEW_FOUNDER]).unwrap();
+    host.save_and_send();
     assert_eq!(host.reasons(), ["override_pending"]);
-    host.receive(1, Body::Prepare(prepare(9, 3)));
+
+    host.receive(PEER_B, Body::Prepare(prepare(Round(9))));
     assert_eq!(
         host.disk.promised, None,
         "it votes for nothing else meanwhile"
     );
-    let mut half = Host::with_initial_config(config(3), &one);
-    half.receive(1, full_state_push(&host));
+
+    let mut early_bystander = Host::with_initial_config(config_expecting(3), &original);
+    early_bystander.receive(PEER_B, full_state_push(&host));
     assert_eq!(
-        half.machine.cluster().unwrap().id,
-        one.id(),
+        early_bystander.machine.cluster().unwrap().id,
+        original.id(),
         "some of its founders have not accepted it"
     );
+
     let accepted = Report {
         number: 1,
-        consents: [(new, OverrideReply::Accepted)].into(),
+        consents: [(replacement, OverrideReply::Accepted)].into(),
         ..Report::default()
     };
-    host.receive(4, report_push(4, accepted));
-    assert_eq!(
-        (host.machine.cluster().unwrap().id, host.decision()),
-        (new, "bootstrap")
-    );
-    host.receive(1, config_push(&one));
+    host.receive(NEW_FOUNDER, report_push(NEW_FOUNDER, accepted));
+    assert_eq!(host.machine.cluster().unwrap().id, replacement);
+    assert_eq!(host.decision(), "bootstrap");
+
+    host.receive(PEER_B, config_push(&original));
     assert_eq!(
         host.decision(),
         "bootstrap",
         "a late push of the overridden cluster changes nothing"
     );
 
-    let mut other = Host::with_initial_config(config(3), &one);
-    other.receive(1, full_state_push(&host));
-    assert_eq!(other.machine.cluster().unwrap().id, new);
-    let mut member = Host::restarted(fixture::config(2), BootstrapRecord::blank(key(2)));
-    member.receive(1, config_push(&one));
+    let mut late_bystander = Host::with_initial_config(config_expecting(3), &original);
+    late_bystander.receive(PEER_B, full_state_push(&host));
+    assert_eq!(late_bystander.machine.cluster().unwrap().id, replacement);
+
+    // A member for which the original cluster is established neither issues nor follows an override.
+    let mut member = Host::restarted(fixture::config(PEER_C), BootstrapRecord::blank(key(PEER_C)));
+    member.receive(PEER_B, config_push(&original));
     member
-        .machine
-        .established(&report(one.id(), 1, &[]), member.now)
+        .server_reports_cluster(&cluster_report(original.id(), Index(1), &[]))
         .unwrap();
-    member.drain();
+    member.save_and_send();
     assert_eq!(
-        refused(&mut member, &[2]),
-        Err(OverrideRefused::Established(one.id()))
+        issue_override(&mut member, &[PEER_C]),
+        Err(OverrideRefused::Established(original.id()))
     );
-    member.receive(1, full_state_push(&host));
+
+    member.receive(PEER_B, full_state_push(&host));
     assert_eq!(
         member.decision(),
         "resume",
         "an established member ignores the override"
     );
-    let mut begun = Host::with_initial_config(config(3), &one);
-    begun
-        .machine
-        .server_begins(empty_server("first"), begun.now);
-    begun.drain();
+
+    // A server that has been started may hold data, which the override would lose.
+    let mut started = Host::with_initial_config(config_expecting(3), &original);
+    started.server_requests_start(empty_server("first"));
+    started.save_and_send();
     assert_eq!(
-        refused(&mut begun, &[0]),
-        Err(OverrideRefused::Begun(one.id()))
+        issue_override(&mut started, &[LOCAL]),
+        Err(OverrideRefused::Begun(original.id()))
     );
 }
 
+/// A peer issues overrides that name the local server as a founder. Unless forced, the agent accepts one only if its
+/// server cannot have started in the original cluster.
 #[test]
 fn founder_checks_local_server_before_accepting_override() {
-    let one = initial_config_of(0..3, 1);
-    let operator = |forced, overrides: &[ClusterId]| {
+    const ISSUER: usize = PEER_E;
+
+    let original = founded_by([LOCAL, PEER_B, PEER_C]);
+    let override_of = |overrides: &[ClusterId], data_loss: DataLoss| {
+        let forced = matches!(data_loss, DataLoss::Allowed);
         let operator = Override {
             overrides: overrides.iter().copied().collect(),
             forced,
             by: anonymous_author(),
         };
-        let founders = [0, 4].map(founder).into();
+        let founders = [LOCAL, ISSUER].map(founder).into();
         InitialConfig::new(
             &name(),
             Ballot {
                 round: 5,
-                node: id(4),
+                node: id(ISSUER),
             },
             founders,
             Some(operator),
@@ -102,87 +115,90 @@ fn founder_checks_local_server_before_accepting_override() {
     let reply = |host: &Host, initial_config: &InitialConfig| {
         host.disk.own_report().unwrap().consents[&initial_config.id()].clone()
     };
-    let hear = |host: &mut Host, initial_config: &InitialConfig| {
-        host.receive(4, config_push(initial_config));
+    let receive_and_reply = |host: &mut Host, initial_config: &InitialConfig| {
+        host.receive(ISSUER, config_push(initial_config));
         reply(host, initial_config)
     };
-    let mut host = Host::with_initial_config(config(3), &one);
+
+    // An override must name every cluster that it replaces.
+    let mut host = Host::with_initial_config(config_expecting(3), &original);
+    let incomplete = override_of(&[], DataLoss::Refused);
     assert_eq!(
-        hear(&mut host, &operator(false, &[])),
-        OverrideReply::Unnamed([one.id()].into())
+        receive_and_reply(&mut host, &incomplete),
+        OverrideReply::Unnamed([original.id()].into())
     );
-    host.machine.server_asks(None, host.now);
-    host.drain();
-    let named = operator(false, &[one.id(), operator(false, &[]).id()]);
+
+    host.server_asks_for_decision(None);
+    host.save_and_send();
+    let named = override_of(&[original.id(), incomplete.id()], DataLoss::Refused);
     assert_eq!(
-        hear(&mut host, &named),
+        receive_and_reply(&mut host, &named),
         OverrideReply::Begun,
         "the server was told to bootstrap and may have started"
     );
     assert_eq!(host.decision(), "bootstrap", "the decision is unchanged");
-    host.machine.server_attests(
-        ServerReport {
-            once: true,
-            ..empty_server("s")
-        },
-        host.now,
-    );
-    host.drain();
+
+    host.server_reports(one_off(empty_server("s")));
+    host.save_and_send();
     assert_eq!(
         reply(&host, &named),
         OverrideReply::Accepted,
         "the server is still waiting"
     );
     assert_eq!(host.reasons(), ["override_pending"]);
+
     host.machine
         .give_up(named.id(), anonymous_author(), host.now)
         .unwrap();
-    host.drain();
+    host.save_and_send();
     let cluster = host.machine.cluster().unwrap().id;
+    assert_eq!(host.decision(), "bootstrap", "the override was withdrawn");
+    assert_eq!(cluster, original.id(), "the override was withdrawn");
+
+    // A server that was started follows only a forced override, and only after its data is deleted.
+    let mut started = Host::with_initial_config(config_expecting(3), &original);
+    started.server_requests_start(empty_server("s"));
+    started.save_and_send();
+
+    let named = override_of(&[original.id()], DataLoss::Refused);
     assert_eq!(
-        (host.decision(), cluster),
-        ("bootstrap", one.id()),
-        "the override was withdrawn"
+        receive_and_reply(&mut started, &named),
+        OverrideReply::Begun
     );
 
-    let mut begun = Host::with_initial_config(config(3), &one);
-    begun.machine.server_begins(empty_server("s"), begun.now);
-    begun.drain();
-    let named = operator(false, &[one.id()]);
-    assert_eq!(hear(&mut begun, &named), OverrideReply::Begun);
-    let forced = operator(true, &[one.id(), named.id()]);
-    assert_eq!(hear(&mut begun, &forced), OverrideReply::Accepted);
+    let forced = override_of(&[original.id(), named.id()], DataLoss::Allowed);
+    assert_eq!(
+        receive_and_reply(&mut started, &forced),
+        OverrideReply::Accepted
+    );
+
     let report = Report {
         number: 1,
         consents: [(forced.id(), OverrideReply::Accepted)].into(),
         ..Report::default()
     };
-    begun.receive(4, report_push(4, report));
+    started.receive(ISSUER, report_push(ISSUER, report));
     assert_eq!(
-        begun.reasons(),
+        started.reasons(),
         ["cluster_given_up"],
         "its server holds data of the replaced cluster"
     );
-    begun.machine.server_attests(empty_server("new"), begun.now);
-    begun.drain();
-    assert_eq!(
-        (begun.decision(), begun.machine.cluster().unwrap().id),
-        ("bootstrap", forced.id())
-    );
+
+    started.server_reports(empty_server("new"));
+    started.save_and_send();
+    assert_eq!(started.decision(), "bootstrap");
+    assert_eq!(started.machine.cluster().unwrap().id, forced.id());
 }
 
 /// Without a gossip encryption key, an attacker could pose as an operator, so a replicated override is not trusted.
 #[test]
 fn override_without_gossip_key_must_be_issued_at_each_founder() {
-    let one = initial_config_of(0..3, 1);
-    let keyless = || Config {
-        words: DirectiveScope::Here,
-        ..config(3)
-    };
-    let mut host = Host::with_initial_config(keyless(), &one);
+    let original = founded_by([LOCAL, PEER_B, PEER_C]);
+    let keyless = || without_gossip_key(config_expecting(3));
+    let mut host = Host::with_initial_config(keyless(), &original);
     host.set_peer_view(view_with_peers(4));
     let operator = Override {
-        overrides: [one.id()].into(),
+        overrides: [original.id()].into(),
         ..Override::default()
     };
     let override_of = |founders: [usize; 2]| {
@@ -191,13 +207,13 @@ fn override_without_gossip_key_must_be_issued_at_each_founder() {
             &name(),
             Ballot {
                 round: 5,
-                node: id(4),
+                node: id(PEER_E),
             },
             founders,
             Some(operator.clone()),
         )
     };
-    let accepted = |new: &InitialConfig, by: [usize; 2]| {
+    let push_accepted_by = |new: &InitialConfig, by: [usize; 2]| {
         let replies = [(new.id(), OverrideReply::Accepted)].into();
         let report = Report {
             number: 1,
@@ -212,50 +228,50 @@ fn override_without_gossip_key_must_be_issued_at_each_founder() {
             ..ReplicatedState::default()
         }))
     };
-    let mine = override_of([0, 4]);
-    host.receive(4, accepted(&mine, [4, 5]));
+
+    // An override that names this host has no effect until the operator repeats the command here.
+    let with_local = override_of([LOCAL, PEER_E]);
+    host.receive(PEER_E, push_accepted_by(&with_local, [PEER_E, PEER_F]));
+    assert_eq!(host.decision(), "bootstrap");
+    assert_eq!(host.machine.cluster().unwrap().id, original.id());
     assert_eq!(
-        (host.decision(), host.machine.cluster().unwrap().id),
-        ("bootstrap", one.id())
-    );
-    assert_eq!(
-        host.disk.own_report().unwrap().consents[&mine.id()],
+        host.disk.own_report().unwrap().consents[&with_local.id()],
         OverrideReply::Unsaid
     );
-    let founders = [id(0), id(4)].into();
+
+    let founders = [id(LOCAL), id(PEER_E)].into();
     let agreed =
         host.machine
             .override_founders(&founders, DataLoss::Refused, anonymous_author(), host.now);
-    host.drain();
+    host.save_and_send();
     assert_eq!(
         agreed,
-        Ok(mine.id()),
+        Ok(with_local.id()),
         "the override issued at the other founder is reused"
     );
-    assert_eq!(
-        (host.decision(), host.machine.cluster().unwrap().id),
-        ("bootstrap", mine.id())
-    );
+    assert_eq!(host.decision(), "bootstrap");
+    assert_eq!(host.machine.cluster().unwrap().id, with_local.id());
 
-    let theirs = override_of([4, 5]);
-    let mut other = Host::with_initial_config(keyless(), &one);
-    other.receive(4, accepted(&theirs, [4, 5]));
-    assert_eq!(other.decision(), "conflict");
-    other
+    // An override among outsiders is a rival cluster until the operator chooses it here.
+    let of_outsiders = override_of([PEER_E, PEER_F]);
+    let mut bystander = Host::with_initial_config(keyless(), &original);
+    bystander.receive(PEER_E, push_accepted_by(&of_outsiders, [PEER_E, PEER_F]));
+    assert_eq!(bystander.decision(), "conflict");
+
+    bystander
         .machine
-        .resolve(theirs.id(), anonymous_author(), other.now)
+        .resolve(of_outsiders.id(), anonymous_author(), bystander.now)
         .unwrap();
-    other.drain();
+    bystander.save_and_send();
+    assert_eq!(bystander.decision(), "join");
+    assert_eq!(bystander.machine.cluster().unwrap().id, of_outsiders.id());
+
+    let of_old_founders = override_of([PEER_B, PEER_C]);
+    let mut remaining_founder = Host::with_initial_config(keyless(), &original);
+    remaining_founder.receive(PEER_B, push_accepted_by(&of_old_founders, [PEER_B, PEER_C]));
     assert_eq!(
-        (other.decision(), other.machine.cluster().unwrap().id),
-        ("join", theirs.id())
-    );
-    let left = override_of([1, 2]);
-    let mut third = Host::with_initial_config(keyless(), &one);
-    third.receive(1, accepted(&left, [1, 2]));
-    assert_eq!(
-        third.machine.cluster().unwrap().id,
-        left.id(),
+        remaining_founder.machine.cluster().unwrap().id,
+        of_old_founders.id(),
         "most of the founders have accepted it"
     );
 }
@@ -264,41 +280,46 @@ fn override_without_gossip_key_must_be_issued_at_each_founder() {
 /// cluster.
 #[test]
 fn unaccepted_override_does_not_move_server_already_told_to_bootstrap() {
-    let one = initial_config_of(0..3, 1);
+    let original = founded_by([LOCAL, PEER_B, PEER_C]);
     let operator = Override {
-        overrides: [one.id()].into(),
+        overrides: [original.id()].into(),
         ..Override::default()
     };
     let ballot = Ballot {
         round: 5,
-        node: id(4),
+        node: id(PEER_E),
     };
-    let new = InitialConfig::new(&name(), ballot, [4, 5].map(founder).into(), Some(operator));
+    let replacement = InitialConfig::new(
+        &name(),
+        ballot,
+        [PEER_E, PEER_F].map(founder).into(),
+        Some(operator),
+    );
     let accepted = || Report {
         number: 1,
-        consents: [(new.id(), OverrideReply::Accepted)].into(),
+        consents: [(replacement.id(), OverrideReply::Accepted)].into(),
         ..Report::default()
     };
     let state = ReplicatedState {
-        foundings: [(new.id(), certify(&new))].into(),
-        reports: [4, 5].map(|at| (id(at), signed(at, accepted()))).into(),
+        foundings: [(replacement.id(), certify(&replacement))].into(),
+        reports: [PEER_E, PEER_F]
+            .map(|server| (id(server), signed(server, accepted())))
+            .into(),
         ..ReplicatedState::default()
     };
-    let complete = Body::Known(Box::new(state));
-    let mut blank = Host::with_initial_config(config(3), &one);
-    blank.receive(4, complete.clone());
-    assert_eq!(
-        (blank.decision(), blank.machine.cluster().unwrap().id),
-        ("join", new.id())
-    );
-    let mut told = Host::with_initial_config(config(3), &one);
-    told.machine.server_asks(None, told.now);
-    told.drain();
-    told.receive(4, complete);
-    assert_eq!(
-        (told.decision(), told.machine.cluster().unwrap().id),
-        ("bootstrap", one.id())
-    );
+    let accepted_override = Body::Known(Box::new(state));
+
+    let mut undecided = Host::with_initial_config(config_expecting(3), &original);
+    undecided.receive(PEER_E, accepted_override.clone());
+    assert_eq!(undecided.decision(), "join");
+    assert_eq!(undecided.machine.cluster().unwrap().id, replacement.id());
+
+    let mut told = Host::with_initial_config(config_expecting(3), &original);
+    told.server_asks_for_decision(None);
+    told.save_and_send();
+    told.receive(PEER_E, accepted_override);
+    assert_eq!(told.decision(), "bootstrap");
+    assert_eq!(told.machine.cluster().unwrap().id, original.id());
     assert!(matches!(
         told.machine.remarks(),
         [Reason::TwoClusters { .. }, ..]
@@ -307,76 +328,94 @@ fn unaccepted_override_does_not_move_server_already_told_to_bootstrap() {
 
 #[test]
 fn overrides_beyond_limit_are_refused_until_reset() {
-    let mut host = Host::new(config(1));
-    let me: BTreeSet<NodeId> = [id(0)].into();
+    let mut host = Host::new(config_expecting(1));
+    let founders: BTreeSet<NodeId> = [id(LOCAL)].into();
+
     let mut issued = 0;
     let refused = loop {
-        match host
-            .machine
-            .override_founders(&me, DataLoss::Allowed, anonymous_author(), host.now)
-        {
+        match host.machine.override_founders(
+            &founders,
+            DataLoss::Allowed,
+            anonymous_author(),
+            host.now,
+        ) {
             Ok(_) => issued += 1,
             Err(refused) => break refused,
         }
-        host.drain();
+        host.save_and_send();
         assert_eq!(host.decision(), "bootstrap", "the latest override applies");
     };
-    assert_eq!((refused, issued), (OverrideRefused::TooMany, 16));
-    let next = host
+    assert_eq!(refused, OverrideRefused::TooMany);
+    assert_eq!(issued, 16);
+
+    let after_reset = host
         .machine
-        .reset(key(0), DataLoss::Allowed, anonymous_author())
+        .reset(key(LOCAL), DataLoss::Allowed, anonymous_author())
         .unwrap();
-    let mut next = Host::restarted(
-        config(1),
+    let mut after_reset = Host::restarted(
+        config_expecting(1),
         BootstrapRecord {
-            key: key(0),
-            ..next
+            key: key(LOCAL),
+            ..after_reset
         },
     );
-    next.machine
-        .override_founders(&me, DataLoss::Allowed, anonymous_author(), next.now)
+    after_reset
+        .machine
+        .override_founders(
+            &founders,
+            DataLoss::Allowed,
+            anonymous_author(),
+            after_reset.now,
+        )
         .unwrap();
 }
 
 #[test]
 fn pending_override_can_be_cancelled_by_id() {
-    let mut host = Host::new(config(3));
+    let mut host = Host::new(config_expecting(3));
     host.set_peer_view(view_with_peers(4));
-    let founders = [id(0), id(4)].into();
-    let offer = host
+    let founders = [id(LOCAL), id(PEER_E)].into();
+    let pending = host
         .machine
         .override_founders(&founders, DataLoss::Refused, anonymous_author(), host.now)
         .unwrap();
-    host.drain();
-    let unknown = ClusterId::from([9; 16]);
+    host.save_and_send();
+
+    let unknown = foreign_cluster_id();
     assert_eq!(
         host.machine.give_up(unknown, anonymous_author(), host.now),
         Err(ResolveRefused::Unknown(unknown))
     );
     assert_eq!(
-        host.machine.give_up(offer, anonymous_author(), host.now),
+        host.machine.give_up(pending, anonymous_author(), host.now),
         Ok(())
     );
 }
 
+/// A started server or an untrusted record prevents only an override that names the local server as a founder.
 #[test]
 fn override_may_be_issued_at_agent_that_is_not_its_founder() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
     host.set_peer_view(view_with_peers(4));
-    host.machine.server_begins(empty_server("a"), host.now);
-    host.drain();
+    host.server_requests_start(empty_server("a"));
+    host.save_and_send();
     let mut issue = |founders: &[usize]| {
         let founders = founders.iter().copied().map(id).collect();
         host.machine
             .override_founders(&founders, DataLoss::Refused, anonymous_author(), host.now)
     };
-    assert_eq!(issue(&[0, 4]), Err(OverrideRefused::Begun(cluster.id())));
-    assert!(issue(&[3, 4]).is_ok());
-    let mut doubted = Host::new(config(3));
+
+    assert_eq!(
+        issue(&[LOCAL, PEER_E]),
+        Err(OverrideRefused::Begun(cluster.id()))
+    );
+    assert!(issue(&[PEER_D, PEER_E]).is_ok());
+
+    let mut doubted = Host::new(config_expecting(3));
     doubted.set_peer_view(view_with_peers(4));
     doubted.machine.doubt(UntrustedRecord::Copied, doubted.now);
-    let founders = [id(3), id(4)].into();
+    let founders = [id(PEER_D), id(PEER_E)].into();
     assert!(
         doubted
             .machine
@@ -392,17 +431,20 @@ fn override_may_be_issued_at_agent_that_is_not_its_founder() {
 
 #[test]
 fn superseded_override_is_no_longer_pending() {
-    let operator = |servers: [usize; 2], round, overrides: &[ClusterId]| {
+    let override_of = |servers: [usize; 2], Round(round): Round, overrides: &[ClusterId]| {
         let operator = Override {
             overrides: overrides.iter().copied().collect(),
             ..Override::default()
         };
-        let ballot = Ballot { round, node: id(4) };
+        let ballot = Ballot {
+            round,
+            node: id(PEER_E),
+        };
         InitialConfig::new(&name(), ballot, servers.map(founder).into(), Some(operator))
     };
-    let offer = operator([0, 4], 5, &[]);
-    let later = operator([4, 5], 6, &[offer.id()]);
-    let accepts = |server: usize, initial_config: &InitialConfig| {
+    let earlier = override_of([LOCAL, PEER_E], Round(5), &[]);
+    let later = override_of([PEER_E, PEER_F], Round(6), &[earlier.id()]);
+    let consent = |server: usize, initial_config: &InitialConfig| {
         let replies = [(initial_config.id(), OverrideReply::Accepted)].into();
         (
             id(server),
@@ -416,17 +458,19 @@ fn superseded_override_is_no_longer_pending() {
             ),
         )
     };
+
     let mut record =
-        BootstrapRecord::blank(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere);
-    record.knowledge.reports = [accepts(0, &offer)].into();
-    record.knowledge.foundings = [&offer, &later]
+        BootstrapRecord::blank(key(LOCAL)).with_cluster_name(&name(), DirectiveScope::Everywhere);
+    record.knowledge.reports = [consent(LOCAL, &earlier)].into();
+    record.knowledge.foundings = [&earlier, &later]
         .map(|initial_config| (initial_config.id(), certify(initial_config)))
         .into();
-    assert_eq!(record.pending_override(), Some(&offer));
+    assert_eq!(record.pending_override(), Some(&earlier));
+
     record
         .knowledge
         .reports
-        .extend([accepts(4, &later), accepts(5, &later)]);
+        .extend([consent(PEER_E, &later), consent(PEER_F, &later)]);
     assert_eq!(record.pending_override(), None);
 }
 
@@ -434,40 +478,40 @@ fn superseded_override_is_no_longer_pending() {
 /// by naming it.
 #[test]
 fn override_supersedes_named_and_unestablished_clusters() {
-    let one = initial_config_of(0..3, 1);
-    for (is_established, is_named, is_active) in [
-        (false, false, false),
-        (false, true, false),
-        (true, false, true),
-        (true, true, false),
-    ] {
-        let overrides = is_named.then(|| one.id()).into_iter().collect();
+    const NEW_FOUNDER: usize = PEER_E;
+
+    let original = founded_by([LOCAL, PEER_B, PEER_C]);
+
+    for (is_established, is_named) in [(false, false), (false, true), (true, false), (true, true)] {
+        let overrides = is_named.then(|| original.id()).into_iter().collect();
         let operator = Override {
             overrides,
             ..Override::default()
         };
         let ballot = Ballot {
             round: 5,
-            node: id(4),
+            node: id(NEW_FOUNDER),
         };
-        let new = InitialConfig::new(&name(), ballot, vec![founder(4)], Some(operator));
-        let replies = [(new.id(), OverrideReply::Accepted)].into();
+        let replacement =
+            InitialConfig::new(&name(), ballot, vec![founder(NEW_FOUNDER)], Some(operator));
+        let replies = [(replacement.id(), OverrideReply::Accepted)].into();
         let accepted = Report {
             number: 1,
             consents: replies,
             ..Report::default()
         };
-        let established = is_established.then(|| group(one.id(), 1, [0, 1, 2]));
+        let established =
+            is_established.then(|| voter_list(original.id(), Index(1), [LOCAL, PEER_B, PEER_C]));
         let state = ReplicatedState {
-            foundings: [&one, &new]
+            foundings: [&original, &replacement]
                 .map(|initial_config| (initial_config.id(), certify(initial_config)))
                 .into(),
             reports: [
-                (id(4), signed(4, accepted)),
+                (id(NEW_FOUNDER), signed(NEW_FOUNDER, accepted)),
                 (
-                    id(1),
+                    id(PEER_B),
                     signed(
-                        1,
+                        PEER_B,
                         Report {
                             number: 1,
                             group: established,
@@ -479,23 +523,28 @@ fn override_supersedes_named_and_unestablished_clusters() {
             .into(),
             ..ReplicatedState::default()
         };
+
         let clusters = fixture::active_clusters_of(&state).clusters;
+
+        let case = format!("established: {is_established}, named: {is_named}");
+        let stays_active = is_established && !is_named;
         assert_eq!(
-            (
-                clusters.contains_key(&one.id()),
-                clusters.contains_key(&new.id())
-            ),
-            (is_active, true)
+            clusters.contains_key(&original.id()),
+            stays_active,
+            "{case}"
         );
+        assert!(clusters.contains_key(&replacement.id()), "{case}");
     }
 }
 
+/// Without a gossip key an override could be forged. The host follows it because a live peer is in the new cluster and
+/// none is in the old one.
 #[test]
 fn later_host_without_a_key_follows_the_override_that_its_peers_announce() {
-    let lost = initial_config_of(4..7, 1);
+    let lost = founded_by([PEER_E, PEER_F, PEER_G]);
     let (mut later_host, replacement) = keyless_host_that_hears_of_override(&lost);
     let mut view = view_with_peers(2);
-    view.nodes.get_mut(&id(1)).unwrap().cluster_id = Some(replacement);
+    view.nodes.get_mut(&id(PEER_B)).unwrap().cluster_id = Some(replacement);
 
     later_host.set_peer_view(view);
 
@@ -506,18 +555,18 @@ fn later_host_without_a_key_follows_the_override_that_its_peers_announce() {
 
 #[test]
 fn later_host_without_a_key_reports_a_conflict_while_the_overridden_cluster_has_a_member() {
-    let running = initial_config_of(2..5, 1);
+    let running = founded_by([PEER_C, PEER_D, PEER_E]);
     let (mut later_host, replacement) = keyless_host_that_hears_of_override(&running);
     let mut view = view_with_peers(2);
-    view.nodes.get_mut(&id(1)).unwrap().cluster_id = Some(replacement);
-    view.nodes.get_mut(&id(2)).unwrap().cluster_id = Some(running.id());
+    view.nodes.get_mut(&id(PEER_B)).unwrap().cluster_id = Some(replacement);
+    view.nodes.get_mut(&id(PEER_C)).unwrap().cluster_id = Some(running.id());
 
     later_host.set_peer_view(view);
 
     assert_eq!(later_host.decision(), "conflict");
 }
 
-/// Returns a host that knows the cluster `replaced` and server 1's override of it, with the id of the new cluster.
+/// Returns a host that knows the cluster `replaced` and `PEER_B`'s override of it, with the id of the new cluster.
 fn keyless_host_that_hears_of_override(replaced: &InitialConfig) -> (Host, ClusterId) {
     let operator = Override {
         overrides: [replaced.id()].into(),
@@ -525,21 +574,18 @@ fn keyless_host_that_hears_of_override(replaced: &InitialConfig) -> (Host, Clust
     };
     let ballot = Ballot {
         round: 5,
-        node: id(1),
+        node: id(PEER_B),
     };
-    let replacement = InitialConfig::new(&name(), ballot, vec![founder(1)], Some(operator));
+    let replacement = InitialConfig::new(&name(), ballot, vec![founder(PEER_B)], Some(operator));
     let consent = Report {
         number: 1,
         consents: [(replacement.id(), OverrideReply::Accepted)].into(),
         ..Report::default()
     };
 
-    let keyless = Config {
-        words: DirectiveScope::Here,
-        ..config(3)
-    };
+    let keyless = without_gossip_key(config_expecting(3));
     let mut host = Host::with_initial_config(keyless, replaced);
-    host.receive(1, config_push(&replacement));
-    host.receive(1, report_push(1, consent));
+    host.receive(PEER_B, config_push(&replacement));
+    host.receive(PEER_B, report_push(PEER_B, consent));
     (host, replacement.id())
 }

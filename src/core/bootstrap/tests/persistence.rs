@@ -5,33 +5,28 @@ use super::*;
 
 #[test]
 fn messages_and_decision_are_held_until_record_is_saved() {
-    let mut host = Host::new(config(3));
-    let prepare = prepare(5, 3);
-    let message = Message {
-        cluster_name: name(),
-        body: Body::Prepare(prepare),
-    };
-    host.machine.handle_message(id(1), &message, host.now);
+    let mut host = Host::new(config_expecting(3));
+
+    // The promise is not sent while its write is in progress.
+    let prepare = prepare(Round(5));
+    let message = message_with(Body::Prepare(prepare));
+    host.machine.handle_message(id(PEER_B), &message, host.now);
     assert_eq!(host.machine.poll_message(), None);
-    let first = host.machine.poll_save().unwrap();
+    let promise_write = host.machine.poll_save().unwrap();
     assert!(host.machine.poll_save().is_none());
-    let number = host.machine.timers.state_request_nonce(id(1));
-    let Body::Known(state) = config_push(&initial_config_of(0..3, 5)) else {
-        panic!()
+
+    // The host learns a configuration, which needs a second write. Only the first write completes.
+    let number = host.machine.timers.state_request_nonce(id(PEER_B));
+    let Body::Known(state) = config_push(&founded_in(Round(5), [LOCAL, PEER_B, PEER_C])) else {
+        panic!("not a state push")
     };
     let body = Body::Answer(Box::new(ReplicatedStateResponse {
         number,
         knowledge: *state,
     }));
-    host.machine.handle_message(
-        id(1),
-        &Message {
-            cluster_name: name(),
-            body,
-        },
-        host.now,
-    );
-    host.machine.saved(first, host.now);
+    host.machine
+        .handle_message(id(PEER_B), &message_with(body), host.now);
+    host.machine.saved(promise_write, host.now);
     assert!(matches!(
         host.machine.poll_message().unwrap().message.body,
         Body::Promise(_)
@@ -42,7 +37,8 @@ fn messages_and_decision_are_held_until_record_is_saved() {
         "an unsaved configuration is not handed to the server"
     );
     assert_eq!(host.reasons(), ["saving"]);
-    host.drain();
+
+    host.save_and_send();
     assert_eq!(host.decision(), "bootstrap");
 }
 
@@ -50,106 +46,127 @@ fn messages_and_decision_are_held_until_record_is_saved() {
 /// persisted.
 #[test]
 fn untrusted_record_blocks_voting_until_config_is_chosen() {
-    let mut host = Host::new(config(3));
+    let mut host = Host::new(config_expecting(3));
     assert!(
-        host.disk.afresh(key(9)).is_some(),
+        host.disk.afresh(key(NEW_IDENTITY)).is_some(),
         "an unused id may be replaced"
     );
-    host.receive(1, Body::Prepare(prepare(1, 3)));
-    assert_eq!(host.disk.afresh(key(9)), None, "it has voted");
+
+    host.receive(PEER_B, Body::Prepare(prepare(Round(1))));
+    assert_eq!(host.disk.afresh(key(NEW_IDENTITY)), None, "it has voted");
+
+    // Once the key is known to be copied, that reason takes precedence over a rollback.
     for (distrust, code) in [
         (UntrustedRecord::RolledBack, "record_rolled_back"),
         (UntrustedRecord::Copied, "key_was_copied"),
         (UntrustedRecord::RolledBack, "key_was_copied"),
     ] {
         host.machine.doubt(distrust, host.now);
-        host.drain();
-        assert!(host.reasons().contains(&code), "{:?}", host.reasons());
+        host.save_and_send();
+        assert!(
+            host.reasons().contains(&code),
+            "{code}: {:?}",
+            host.reasons()
+        );
     }
-    let mut host = Host::restarted(config(3), host.disk);
+
+    // After a restart, the host still neither proposes, votes nor founds a cluster by override.
+    let mut host = Host::restarted(config_expecting(3), host.disk);
     host.set_peer_view(view_with_peers(2));
-    assert!(accepts(&host.wait(60 * SECOND)).is_empty());
-    let sent = host.receive(1, Body::Prepare(prepare(9, 3)));
-    assert!(
-        matches!(
-            &sent[0].1,
-            Body::Nack(Nack {
-                refusal: Refusal::Fault,
-                ..
-            })
-        ),
-        "{sent:?}"
-    );
+    assert!(accept_requests(&host.wait(60 * SECOND)).is_empty());
+
+    let sent = host.receive(PEER_B, Body::Prepare(prepare(Round(9))));
+    assert_eq!(refusal_in(&sent), Some(Refusal::Fault), "{sent:?}");
+
     assert_eq!(
         host.machine.override_founders(
-            &[id(0), id(1)].into(),
+            &[id(LOCAL), id(PEER_B)].into(),
             DataLoss::Allowed,
             anonymous_author(),
             host.now
         ),
         Err(OverrideRefused::Doubted)
     );
-    host.receive(1, config_push(&initial_config_of(0..3, 1)));
+
+    host.receive(PEER_B, config_push(&founded_by([LOCAL, PEER_B, PEER_C])));
     assert_eq!(
         host.decision(),
         "bootstrap",
         "earlier votes no longer matter"
     );
-    let mut host = Host::with_initial_config(config(3), &initial_config_of(0..3, 1));
+}
+
+/// Doubt about a record concerns only its votes, which no longer matter once the configuration is chosen.
+#[test]
+fn founder_of_known_cluster_keeps_its_id_and_trusts_its_copied_record() {
+    let mut host =
+        Host::with_initial_config(config_expecting(3), &founded_by([LOCAL, PEER_B, PEER_C]));
+
     host.machine.doubt(UntrustedRecord::Copied, host.now);
-    host.drain();
+    host.save_and_send();
+
+    assert_eq!(host.disk.doubt, None);
     assert_eq!(
-        (host.disk.doubt, host.disk.afresh(key(9))),
-        (None, None),
-        "a founder keeps its id, and its record stays trusted"
+        host.disk.afresh(key(NEW_IDENTITY)),
+        None,
+        "a founder cannot take a new id"
     );
 }
 
 /// A reset must not retire a node id that another process is still using.
 #[test]
 fn reset_does_not_retire_id_used_by_another_process() {
-    let mut host = Host::new(config(3));
-    for (duplicate, retired) in [(Some(([127, 0, 0, 1], 7946).into()), 0), (None, 1)] {
+    let mut host = Host::new(config_expecting(3));
+    let other_process = SocketAddr::from(([127, 0, 0, 1], 7946));
+
+    for (duplicate, retired_count) in [(Some(other_process), 0), (None, 1)] {
         host.set_peer_view(PeerView {
             duplicate,
             ..view_with_peers(2)
         });
-        let next = host
+        let new_record = host
             .machine
-            .reset(key(9), DataLoss::Refused, anonymous_author())
+            .reset(key(NEW_IDENTITY), DataLoss::Refused, anonymous_author())
             .unwrap();
-        assert_eq!(next.knowledge.retired.len(), retired);
+        assert_eq!(
+            new_record.knowledge.retired.len(),
+            retired_count,
+            "duplicate: {duplicate:?}"
+        );
     }
 }
 
 #[test]
 fn fault_stops_voting_saving_and_bootstrap() {
-    let mut host = Host::new(config(3));
+    let mut host = Host::new(config_expecting(3));
     host.machine.handle_fault(
         Reason::Fault {
             why: "checksum".to_owned(),
         },
         host.now,
     );
-    let prepare = prepare(5, 3);
-    let sent = host.receive(1, Body::Prepare(prepare));
-    assert!(matches!(
-        &sent[0].1,
-        Body::Nack(Nack {
-            refusal: Refusal::Fault,
-            ..
-        })
-    ));
-    host.receive(1, config_push(&initial_config_of(0..3, 1)));
-    assert_eq!(host.disk, BootstrapRecord::blank(key(0)));
+
+    let prepare = prepare(Round(5));
+    let sent = host.receive(PEER_B, Body::Prepare(prepare));
+    assert_eq!(refusal_in(&sent), Some(Refusal::Fault));
+
+    host.receive(PEER_B, config_push(&founded_by([LOCAL, PEER_B, PEER_C])));
+    assert_eq!(host.disk, BootstrapRecord::blank(key(LOCAL)));
     assert!(host.reasons().contains(&"fault"));
-    let mut host = Host::with_initial_config(config(3), &initial_config_of(0..3, 1));
+}
+
+#[test]
+fn fault_withholds_bootstrap_decision_from_founder() {
+    let mut host =
+        Host::with_initial_config(config_expecting(3), &founded_by([LOCAL, PEER_B, PEER_C]));
+
     host.machine.handle_fault(
         Reason::Fault {
             why: "disk full".to_owned(),
         },
         host.now,
     );
+
     assert_eq!(
         host.reasons(),
         ["fault"],
@@ -157,27 +174,29 @@ fn fault_stops_voting_saving_and_bootstrap() {
     );
 }
 
+/// A quarantine is a fault of the kind `NotAdmitted`. It hides the reasons that a lone host otherwise gives, such as
+/// `too_few_servers`.
 #[test]
 fn quarantine_is_the_only_reason_whatever_its_wording() {
-    let mut host = Host::new(config(3));
+    let mut host = Host::new(config_expecting(3));
     let fault = Reason::NotAdmitted {
         why: "a copy".to_owned(),
         remedy: String::new(),
     };
+
     host.machine.handle_fault(fault.clone(), host.now);
+
     assert_eq!(host.machine.decision().reasons(), [fault]);
 }
 
 #[test]
 fn failed_save_holds_messages_and_changes_until_retry_succeeds() {
-    let mut host = Host::new(config(3));
-    let prepare = |round| prepare(round, 3);
-    let message = |round| Message {
-        cluster_name: name(),
-        body: Body::Prepare(prepare(round)),
-    };
-    host.machine.handle_message(id(1), &message(5), host.now);
-    let refused = host.machine.poll_save().unwrap();
+    let mut host = Host::new(config_expecting(3));
+    let prepare_message = |round| message_with(Body::Prepare(prepare(round)));
+
+    host.machine
+        .handle_message(id(PEER_B), &prepare_message(Round(5)), host.now);
+    let failed_write = host.machine.poll_save().unwrap();
     host.machine.save_failed("disk full".to_owned(), host.now);
     assert!(host.reasons().contains(&"fault"));
     assert_eq!(
@@ -185,64 +204,56 @@ fn failed_save_holds_messages_and_changes_until_retry_succeeds() {
         None,
         "an unsaved promise is withheld"
     );
+
     // While the write is failing, a later ballot is not promised, and the server's report is kept only in memory.
-    host.machine.handle_message(id(1), &message(6), host.now);
-    let cluster = initial_config_of(0..3, 1);
-    let push = Message {
-        cluster_name: name(),
-        body: config_push(&cluster),
-    };
-    host.machine.handle_message(id(1), &push, host.now);
     host.machine
-        .established(
-            &EstablishedReport {
-                adopt: true,
-                ..report(cluster.id(), 1, &[])
-            },
-            host.now,
-        )
-        .unwrap();
-    assert!(host.machine.poll_save().is_none() && !host.machine.is_durable());
+        .handle_message(id(PEER_B), &prepare_message(Round(6)), host.now);
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let push = message_with(config_push(&cluster));
+    host.machine.handle_message(id(PEER_B), &push, host.now);
+    host.server_reports_cluster(&EstablishedReport {
+        adopt: true,
+        ..cluster_report(cluster.id(), Index(1), &[])
+    })
+    .unwrap();
+    assert!(host.machine.poll_save().is_none());
+    assert!(!host.machine.is_durable());
     assert_eq!(host.machine.poll_message(), None);
+
     // The write finally succeeds.
     assert_eq!(
-        refused.record().promised.map(|ballot| ballot.round),
+        failed_write.record().promised.map(|ballot| ballot.round),
         Some(5)
     );
-    host.disk = refused.record().clone();
-    host.machine.saved(refused, host.now);
+    host.disk = failed_write.record().clone();
+    host.machine.saved(failed_write, host.now);
     assert!(!host.reasons().contains(&"fault"));
-    let sent = host.drain();
+
+    let sent = host.save_and_send();
     assert!(
         sent.iter()
             .any(|(_, body)| matches!(body, Body::Promise(_))),
         "{sent:?}"
     );
-    let known = host.disk.knowledge.reports[&id(0)]
+    let reported_cluster = host.disk.knowledge.reports[&id(LOCAL)]
         .group
         .as_ref()
         .unwrap()
         .cluster_id;
-    assert_eq!(
-        (
-            host.disk.promised.unwrap().round,
-            known,
-            host.machine.is_durable()
-        ),
-        (5, cluster.id(), true)
-    );
+    assert_eq!(host.disk.promised.unwrap().round, 5);
+    assert_eq!(reported_cluster, cluster.id());
+    assert!(host.machine.is_durable());
 }
 
 #[test]
 fn successful_save_does_not_clear_unreadable_record_fault() {
-    let mut host = Host::new(config(3));
-    let prepare = prepare(5, 3);
-    let message = Message {
-        cluster_name: name(),
-        body: Body::Prepare(prepare),
-    };
-    host.machine.handle_message(id(1), &message, host.now);
+    let mut host = Host::new(config_expecting(3));
+    let prepare = prepare(Round(5));
+    let message = message_with(Body::Prepare(prepare));
+    host.machine.handle_message(id(PEER_B), &message, host.now);
     let unsaved = host.machine.poll_save().unwrap();
+
+    // The record turns out to be corrupt. Then the pending write fails, and succeeds when it is retried.
     host.machine.handle_fault(
         Reason::Fault {
             why: "checksum".to_owned(),
@@ -251,58 +262,70 @@ fn successful_save_does_not_clear_unreadable_record_fault() {
     );
     host.machine.save_failed("disk full".to_owned(), host.now);
     host.machine.saved(unsaved, host.now);
+
     assert!(matches!(host.machine.fault(), Some(Reason::Fault { .. })));
 }
 
 #[test]
 fn held_messages_are_bounded_during_long_disk_failure() {
-    let mut host = Host::new(config(3));
-    let ask = |round| Message {
-        cluster_name: name(),
-        body: Body::Prepare(prepare(round, 3)),
-    };
-    host.machine.handle_message(id(1), &ask(1), host.now);
-    let refused = host.machine.poll_save().unwrap();
+    const MAX_HELD_MESSAGES: usize = 1_024;
+
+    let mut host = Host::new(config_expecting(3));
+    let prepare_in_round = |round| message_with(Body::Prepare(prepare(Round(round))));
+    host.machine
+        .handle_message(id(PEER_B), &prepare_in_round(1), host.now);
+    let failed_write = host.machine.poll_save().unwrap();
     host.machine.save_failed("disk full".to_owned(), host.now);
-    (2..10_000).for_each(|round| host.machine.handle_message(id(1), &ask(round), host.now));
-    host.machine.saved(refused, host.now);
-    assert!(host.drain().len() <= 1_024);
+
+    for round in 2..10_000 {
+        host.machine
+            .handle_message(id(PEER_B), &prepare_in_round(round), host.now);
+    }
+    host.machine.saved(failed_write, host.now);
+
+    assert!(host.save_and_send().len() <= MAX_HELD_MESSAGES);
 }
 
 #[test]
 fn duplicate_id_is_conflict_and_blocks_voting() {
-    let mut host = Host::new(config(3));
+    let mut host = Host::new(config_expecting(3));
     let addr = "10.0.0.9:7946".parse().unwrap();
+
     host.set_peer_view(PeerView {
         duplicate: Some(addr),
         ..view_with_peers(2)
     });
     let Decision::Conflict(conflict) = host.machine.decision() else {
-        panic!()
+        panic!("{:?}", host.machine.decision())
     };
     assert_eq!(conflict.reasons, [Reason::DuplicateId { addr }]);
-    let prepare = prepare(5, 3);
-    let sent = host.receive(1, Body::Prepare(prepare));
-    assert!(matches!(
-        &sent[0].1,
-        Body::Nack(Nack {
-            refusal: Refusal::Fault,
-            ..
-        })
-    ));
+
+    let prepare = prepare(Round(5));
+    let sent = host.receive(PEER_B, Body::Prepare(prepare));
+    assert_eq!(refusal_in(&sent), Some(Refusal::Fault));
 }
 
 #[test]
 fn messages_and_record_round_trip() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    host.machine.server_begins(empty_server("first"), host.now);
-    host.receive(1, group_report_push(1, 1, group(cluster.id(), 4, [0, 1])));
-    host.receive(4, config_push(&initial_config_of(3..6, 2)));
+    // Fill the record with a start history, a report, two clusters and a directive.
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    host.server_requests_start(empty_server("first"));
+    host.receive_voter_list(
+        PEER_B,
+        ReportNumber(1),
+        voter_list(cluster.id(), Index(4), [LOCAL, PEER_B]),
+    );
+    host.receive(
+        PEER_E,
+        config_push(&founded_in(Round(2), [PEER_D, PEER_E, PEER_F])),
+    );
     host.machine
         .resolve(cluster.id(), anonymous_author(), host.now)
         .unwrap();
-    host.drain();
+    host.save_and_send();
+
+    // The record is stored as JSON, apart from the directive scope (`words`), which is a setting.
     let json = serde_json::to_string(&host.disk).unwrap();
     let read = serde_json::from_str::<BootstrapRecord>(&json).unwrap();
     assert_eq!(
@@ -312,30 +335,33 @@ fn messages_and_record_round_trip() {
         },
         host.disk
     );
+
     let newer = json.replacen('{', r#"{"vote_of_the_future":1,"#, 1);
     assert!(
         serde_json::from_str::<BootstrapRecord>(&newer).is_err(),
         "an unknown field must not be dropped silently"
     );
+
+    // Messages are sent as CBOR.
     let named: BTreeSet<NodeId> = (0..3).map(id).collect();
     let ballot = Ballot {
         round: 5,
-        node: id(1),
+        node: id(PEER_B),
     };
-    let initial_config = initial_config_of(0..3, 1);
+    let initial_config = founded_by([LOCAL, PEER_B, PEER_C]);
     let bodies = [
         Body::Prepare(Prepare {
             terms: FounderExpectation::Named(named.try_into().unwrap()),
-            ..prepare(5, 3)
+            ..prepare(Round(5))
         }),
-        promise(1, ballot, Some((ballot, &initial_config))),
+        promise(PEER_B, ballot, Some((ballot, &initial_config))),
         Body::Accept(Box::new(Accept {
             ballot,
-            terms: FounderExpectation::Count(3.try_into().unwrap()),
+            terms: three_founders(),
             founding: initial_config.clone(),
             counted: electorate_of(3),
         })),
-        accepted(1, ballot, &initial_config),
+        accepted(PEER_B, ballot, &initial_config),
         Body::Nack(Nack {
             ballot,
             promised: None,
@@ -349,76 +375,91 @@ fn messages_and_record_round_trip() {
             knowledge: host.disk.knowledge.clone(),
         })),
     ];
+
     for body in bodies {
-        let message = Message {
-            cluster_name: name(),
-            body,
-        };
+        let message = message_with(body);
         let bytes = minicbor::to_vec(&message).unwrap();
         assert_eq!(minicbor::decode::<Message>(&bytes).unwrap(), message);
     }
 }
 
 #[test]
-fn ignores_other_cluster_names_and_state_received_during_fault() {
-    let mut host = Host::new(config(3));
+fn ignores_message_for_other_cluster_name() {
+    let mut host = Host::new(config_expecting(3));
+
     let other = Message {
         cluster_name: "other".parse().unwrap(),
-        body: Body::Prepare(prepare(1, 3)),
+        body: Body::Prepare(prepare(Round(1))),
     };
-    host.machine.handle_message(id(1), &other, host.now);
-    assert_eq!(host.drain(), []);
+    host.machine.handle_message(id(PEER_B), &other, host.now);
+
+    assert_eq!(host.save_and_send(), []);
+}
+
+#[test]
+fn does_not_request_announced_state_during_fault() {
+    let mut host = Host::new(config_expecting(3));
     host.machine.handle_fault(Reason::OldRecord, host.now);
-    let known = Message {
-        cluster_name: name(),
-        body: config_push(&initial_config_of(0..3, 1)),
-    };
-    host.machine.handle_message(id(1), &known, host.now);
-    assert_eq!(host.drain(), []);
+
+    let known = message_with(config_push(&founded_by([LOCAL, PEER_B, PEER_C])));
+    host.machine.handle_message(id(PEER_B), &known, host.now);
+
+    assert_eq!(host.save_and_send(), []);
 }
 
 #[test]
 fn node_without_votes_may_take_new_id_unless_server_has_data() {
-    let mut host = Host::new(config(3));
-    assert!(host.machine.afresh(key(9)).is_some());
-    host.machine.server_attests(server_with_data("a"), host.now);
-    assert_eq!(host.machine.afresh(key(9)), None);
+    let mut host = Host::new(config_expecting(3));
+    assert!(host.machine.afresh(key(NEW_IDENTITY)).is_some());
+
+    host.server_reports(server_with_data("a"));
+    assert_eq!(host.machine.afresh(key(NEW_IDENTITY)), None);
 }
 
 #[test]
-fn duplicate_id_takes_precedence_over_other_reasons() {
-    let (own, other) = (initial_config_of(0..3, 1), initial_config_of(3..6, 2));
+fn duplicate_id_takes_precedence_over_rival_cluster() {
+    let own = founded_by([LOCAL, PEER_B, PEER_C]);
+    let rival = founded_in(Round(2), [PEER_D, PEER_E, PEER_F]);
     let duplicate = Some("10.0.0.9:7946".parse().unwrap());
-    let mut host = Host::with_initial_config(config(3), &own);
-    host.machine.server_asks(None, host.now);
-    host.drain();
-    host.receive(4, config_push(&other));
+    let mut host = Host::with_initial_config(config_expecting(3), &own);
+    host.server_asks_for_decision(None);
+    host.save_and_send();
+    host.receive(PEER_E, config_push(&rival));
+
     host.set_peer_view(PeerView {
         duplicate,
         ..view_with_peers(2)
     });
+
     let Decision::Conflict(conflict) = host.machine.decision() else {
-        panic!()
+        panic!("{:?}", host.machine.decision())
     };
     assert_eq!(
         conflict.clusters,
         [own.id()],
         "only the node's own cluster is listed"
     );
+}
 
-    let mut host = Host::new(config(3));
+#[test]
+fn duplicate_id_takes_precedence_over_pending_override() {
+    let own = founded_by([LOCAL, PEER_B, PEER_C]);
+    let rival = founded_in(Round(2), [PEER_D, PEER_E, PEER_F]);
+    let duplicate = Some("10.0.0.9:7946".parse().unwrap());
+    let mut host = Host::new(config_expecting(3));
     host.set_peer_view(view_with_peers(4));
+
     host.machine
         .override_founders(
-            &[id(0), id(4)].into(),
+            &[id(LOCAL), id(PEER_E)].into(),
             DataLoss::Refused,
             anonymous_author(),
             host.now,
         )
         .unwrap();
-    host.drain();
+    host.save_and_send();
     let Decision::Wait { reasons } = host.machine.decision().clone() else {
-        panic!()
+        panic!("{:?}", host.machine.decision())
     };
     let [
         Reason::OverridePending {
@@ -428,14 +469,17 @@ fn duplicate_id_takes_precedence_over_other_reasons() {
     else {
         panic!("{reasons:?}")
     };
-    assert_eq!((&others.0[..], missing.0.len()), (&[id(0)][..], 1));
-    host.receive(4, config_push(&own));
-    host.receive(4, config_push(&other));
+    assert_eq!(&others.0[..], &[id(LOCAL)][..]);
+    assert_eq!(missing.0.len(), 1, "the other founder has not accepted");
+
+    host.receive(PEER_E, config_push(&own));
+    host.receive(PEER_E, config_push(&rival));
     assert_eq!(
         host.reasons(),
         ["override_pending"],
         "other clusters do not cancel the override"
     );
+
     host.set_peer_view(PeerView {
         duplicate,
         ..view_with_peers(4)
@@ -445,7 +489,12 @@ fn duplicate_id_takes_precedence_over_other_reasons() {
 
 #[test]
 fn report_exceeding_any_limit_is_invalid() {
-    let report = |change: fn(&mut Report)| {
+    type Change = fn(&mut Report);
+    const MAX_COUNTER: u64 = (1 << 48) - 1;
+    const MAX_VOTERS: usize = 64;
+    const MAX_CONSENTS: u8 = 16;
+
+    let is_valid_after = |change: Change| {
         let holds = ServerDataClaim {
             server_id: "a".to_owned().try_into().unwrap(),
             cluster_id: [1; 16].into(),
@@ -454,83 +503,118 @@ fn report_exceeding_any_limit_is_invalid() {
         let mut report = Report {
             number: 1,
             holds: Some(holds),
-            group: Some(group([1; 16].into(), 1, [1])),
+            group: Some(voter_list([1; 16].into(), Index(1), [PEER_B])),
             ..Report::default()
         };
         change(&mut report);
         report.is_within_limits()
     };
-    fn of(report: &mut Report) -> &mut GroupReport {
+
+    fn list_of(report: &mut Report) -> &mut GroupReport {
         report.group.as_mut().unwrap()
     }
-    let max = |report: &mut Report| {
-        report.number = (1 << 48) - 1;
-        of(report).voters = (0..64).map(|_| Voter::founder(1, &founder(1))).collect();
-        of(report).generation.number = (1 << 48) - 1;
-        of(report).index = ListIndex {
+
+    let raise_to_limits = |report: &mut Report| {
+        report.number = MAX_COUNTER;
+        list_of(report).voters = (0..MAX_VOTERS)
+            .map(|_| Voter::founder(1, &founder(PEER_B)))
+            .collect();
+        list_of(report).generation.number = MAX_COUNTER;
+        list_of(report).index = ListIndex {
             is_given: false,
-            value: (1 << 48) - 1,
+            value: MAX_COUNTER,
         };
-        report.holds.as_mut().unwrap().starts = Some((1 << 48) - 1);
-        report.consents = (0..16)
+        report.holds.as_mut().unwrap().starts = Some(MAX_COUNTER);
+        report.consents = (0..MAX_CONSENTS)
             .map(|number| ([number; 16].into(), OverrideReply::Begun))
             .collect();
     };
+
+    assert!(is_valid_after(raise_to_limits));
     assert!(
-        report(max) && report(|report| of(report).index.value = u64::MAX),
-        "values at the limits, and any server-supplied index, are valid"
+        is_valid_after(|report| list_of(report).index.value = u64::MAX),
+        "an index that the server supplies has no limit"
     );
-    let wrong: [fn(&mut Report); 6] = [
-        |report| report.number = 1 << 48,
-        |report| of(report).voters = (0..65).map(|_| Voter::founder(1, &founder(1))).collect(),
-        |report| of(report).generation.number = 1 << 48,
-        |report| {
-            of(report).index = ListIndex {
+
+    let excesses: [(&str, Change); 6] = [
+        ("report number", |report| report.number = MAX_COUNTER + 1),
+        ("voters", |report| {
+            list_of(report).voters = (0..=MAX_VOTERS)
+                .map(|_| Voter::founder(1, &founder(PEER_B)))
+                .collect()
+        }),
+        ("generation", |report| {
+            list_of(report).generation.number = MAX_COUNTER + 1
+        }),
+        ("agent-assigned index", |report| {
+            list_of(report).index = ListIndex {
                 is_given: false,
-                value: 1 << 48,
+                value: MAX_COUNTER + 1,
             }
-        },
-        |report| report.holds.as_mut().unwrap().starts = Some(1 << 48),
-        |report| {
-            report.consents = (0..17)
+        }),
+        ("start counter", |report| {
+            report.holds.as_mut().unwrap().starts = Some(MAX_COUNTER + 1)
+        }),
+        ("consents", |report| {
+            report.consents = (0..=MAX_CONSENTS)
                 .map(|number| ([number; 16].into(), OverrideReply::Begun))
                 .collect()
-        },
+        }),
     ];
-    assert!(wrong.into_iter().all(|wrong| !report(wrong)));
+    for (limit, exceed) in excesses {
+        assert!(!is_valid_after(exceed), "{limit}");
+    }
 }
 
 #[test]
-fn ids_and_founder_lists_are_validated_and_displayed() {
+fn server_id_has_1_to_128_characters_and_no_line_break() {
     let server_id = |text: &str| ServerId::try_from(text.to_owned());
+
     assert_eq!(String::from(server_id("a").unwrap()), "a");
-    assert!(server_id(&"a".repeat(128)).is_ok() && server_id(&"a".repeat(129)).is_err());
-    assert!(server_id("").is_err() && server_id("a\n").is_err());
+    assert!(server_id(&"a".repeat(128)).is_ok());
+    assert!(server_id(&"a".repeat(129)).is_err());
+    assert!(server_id("").is_err());
+    assert!(server_id("a\n").is_err());
+}
+
+#[test]
+fn named_founders_cannot_be_empty_and_their_quorum_is_a_majority() {
     let named =
         |founders: usize| NamedFounders::try_from((0..founders).map(id).collect::<BTreeSet<_>>());
     assert!(named(0).is_err());
+
     let five = named(5).unwrap();
+    assert_eq!(BTreeSet::from(five.clone()).len(), 5);
+    assert_eq!(FounderExpectation::Named(five).quorum(), 3);
+}
+
+#[test]
+fn parts_of_operator_commands_are_displayed_as_plain_text() {
     assert_eq!(
-        (
-            BTreeSet::from(five.clone()).len(),
-            FounderExpectation::Named(five).quorum()
-        ),
-        (5, 3)
-    );
-    assert_eq!(
-        DirectiveAction::GoneId(id(1)).to_string(),
+        DirectiveAction::GoneId(id(PEER_B)).to_string(),
         format!(
             "{} is permanently gone and no longer counts for bootstrap",
-            id(1)
+            id(PEER_B)
         )
     );
     assert_eq!(
-        GoneTarget::Addr(founder(1).addr).to_string(),
+        GoneTarget::Addr(founder(PEER_B).addr).to_string(),
         "10.0.0.2:7946"
     );
     assert_eq!(OverrideReply::Accepted.to_string(), "has accepted");
-    assert!(Electorate::default().is_empty() && !electorate_of(1).is_empty());
     assert_eq!(anonymous_author().to_string(), "somebody");
+}
+
+#[test]
+fn electorate_is_empty_only_without_servers() {
+    assert!(Electorate::default().is_empty());
+    assert!(!electorate_of(1).is_empty());
+}
+
+#[test]
+fn cluster_id_keeps_its_bytes_and_is_displayed_with_length_of_uuid() {
     let id: ClusterId = [7; 16].into();
-    assert_eq!((id.as_bytes(), id.to_string().len()), (&[7; 16], 36));
+
+    assert_eq!(id.as_bytes(), &[7; 16]);
+    assert_eq!(id.to_string().len(), 36);
 }

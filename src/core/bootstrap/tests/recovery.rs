@@ -25,19 +25,26 @@ enum Mutant {
 
 /// The server is told to recover exactly if the request is open and the agent has waited for its peers since it
 /// restarted. A cancelled request leaves the previous voters in effect.
-fn holds(trace: [Step; 3], mutant: Option<Mutant>) -> bool {
-    let initial_config = initial_config_of(0..3, 1);
+fn invariant_holds(trace: [Step; 3], mutant: Option<Mutant>) -> bool {
+    let initial_config = founded_by([LOCAL, PEER_B, PEER_C]);
     let cluster = initial_config.id();
-    let mut host = Host::with_initial_config(config(3), &initial_config);
-    host.receive(1, group_report_push(1, 1, group(cluster, 5, 0..3)));
+    let mut host = Host::with_initial_config(config_expecting(3), &initial_config);
+    host.receive_voter_list(
+        PEER_B,
+        ReportNumber(1),
+        voter_list(cluster, Index(5), [LOCAL, PEER_B, PEER_C]),
+    );
     host.machine.recover(cluster, host.now).unwrap();
-    host.drain();
+    host.save_and_send();
     let request = host.machine.pending_recovery().unwrap();
-    let (mut is_open, mut is_held, mut voters) = (true, false, 1);
+
+    let mut is_open = true;
+    let mut is_held = false;
+    let mut voters = 1;
     for step in trace {
         match step {
             Step::Restart | Step::RestartAfterExpiry => {
-                host = Host::restarted(config(3), host.disk);
+                host = Host::restarted(config_expecting(3), host.disk);
                 match mutant {
                     None => host
                         .machine
@@ -53,41 +60,48 @@ fn holds(trace: [Step; 3], mutant: Option<Mutant>) -> bool {
             }
             Step::Recovered if !is_open => {}
             Step::Recovered => {
-                host.machine
-                    .established(&report(cluster, 8, &[VoterRef::Id(id(0))]), host.now)
-                    .unwrap();
+                host.server_reports_cluster(&cluster_report(
+                    cluster,
+                    Index(8),
+                    &[VoterRef::Id(id(LOCAL))],
+                ))
+                .unwrap();
                 is_open = false;
             }
             Step::MajorityReturnsAtSameIndex => {
                 let heard = Some(ReportRef {
-                    reporter: id(0),
+                    reporter: id(LOCAL),
                     number: request.report_number,
                 });
-                host.receive(
-                    2,
-                    group_report_push(
-                        2,
-                        1,
-                        GroupReport {
-                            heard,
-                            ..group(cluster, 5, 0..3)
-                        },
-                    ),
+                host.receive_voter_list(
+                    PEER_C,
+                    ReportNumber(1),
+                    GroupReport {
+                        heard,
+                        ..voter_list(cluster, Index(5), [LOCAL, PEER_B, PEER_C])
+                    },
                 );
             }
             Step::MajorityReturns => {
-                _ = host.receive(2, group_report_push(2, 1, group(cluster, 7, 0..3)))
+                host.receive_voter_list(
+                    PEER_C,
+                    ReportNumber(1),
+                    voter_list(cluster, Index(7), [LOCAL, PEER_B, PEER_C]),
+                );
             }
         }
-        host.drain();
+        host.save_and_send();
+
         if is_open
             && matches!(
                 step,
                 Step::RestartAfterExpiry | Step::MajorityReturns | Step::MajorityReturnsAtSameIndex
             )
         {
-            (is_open, voters) = (false, 3);
+            is_open = false;
+            voters = 3;
         }
+
         let recovers = host
             .machine
             .decision()
@@ -117,14 +131,21 @@ fn find_violation(mutant: Option<Mutant>) -> Option<[Step; 3]> {
         .as_flattened()
         .iter()
         .copied()
-        .find(|trace| !holds(*trace, mutant))
+        .find(|trace| !invariant_holds(*trace, mutant))
 }
 
+/// After `voters recover`, runs every sequence of three events: restarts, waits, the recovery itself and the return of
+/// the lost majority. The server must be told to recover exactly while the request is open and the agent has waited for
+/// its peers since it restarted.
 #[test]
 fn stored_recovery_takes_effect_once_and_never_after_the_majority_returns() {
-    assert_eq!(find_violation(None), None);
+    let no_mutant = None;
+
+    assert_eq!(find_violation(no_mutant), None);
 }
 
+/// The model check must fail for an agent that forgets a `voters recover` request when it restarts, and for one that
+/// issues it again unchecked.
 #[test]
 fn each_mutant_is_caught() {
     for mutant in [Mutant::Forgets, Mutant::Reissues] {

@@ -3,7 +3,7 @@
 
 use super::*;
 
-fn launched(starts: u64) -> ServerReport {
+fn data_with_counter(starts: u64) -> ServerReport {
     ServerReport {
         starts: Some(starts),
         once: true,
@@ -12,154 +12,190 @@ fn launched(starts: u64) -> ServerReport {
 }
 
 /// Returns a voter of an established cluster of three, whose server was last started with counter 5.
-fn voter() -> (Host, ClusterId) {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    host.machine.server_begins(launched(5), host.now);
-    host.machine
-        .established(&report(cluster.id(), 1, &[]), host.now)
+fn established_voter() -> (Host, ClusterId) {
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    host.server_requests_start(data_with_counter(5));
+    host.server_reports_cluster(&cluster_report(cluster.id(), Index(1), &[]))
         .unwrap();
-    host.drain();
+    host.save_and_send();
     (host, cluster.id())
 }
 
 fn rebooted(disk: &BootstrapRecord) -> Host {
-    let mut host = Host::restarted(config(3), disk.clone());
-    host.machine.server_attests(launched(5), host.now);
-    host.drain();
+    let mut host = Host::restarted(config_expecting(3), disk.clone());
+    host.server_reports(data_with_counter(5));
+    host.save_and_send();
     host
 }
 
+/// After a reboot, the rollback guard holds a voter back until another voter's agent confirms that its state is
+/// current.
 #[test]
 fn guard_names_missing_voters_and_retries_them_at_any_address() {
-    let mut host = rebooted(&voter().0.disk);
+    let (before, _) = established_voter();
+    let mut host = rebooted(&before.disk);
     let message = host.machine.decision().reasons()[0].to_string();
     assert!(
         message.contains("1 more of these voters' agents (b, c) to confirm"),
         "{message}"
     );
-    let mut seen = view_with_peers(1);
-    let peer = seen.nodes.get_mut(&id(1)).unwrap();
-    (peer.knowledge, peer.founder) = (
-        host.machine.knowledge(),
-        Founder {
-            id: id(1),
-            ..founder(8)
-        },
-    );
-    host.set_peer_view(seen);
+
+    // One voter appears at a new address. It is asked although it advertises the same state as the host.
+    let mut view = view_with_peers(1);
+    let peer = view.nodes.get_mut(&id(PEER_B)).unwrap();
+    let other_machine = founder(8);
+    peer.knowledge = host.machine.knowledge();
+    peer.founder = Founder {
+        id: id(PEER_B),
+        ..other_machine
+    };
+    host.set_peer_view(view);
     let sent = host.wait(SECOND);
     let [(to, Body::Ask(number))] = sent[..] else {
         panic!("{sent:?}")
     };
-    assert_eq!((to, host.decision()), (id(1), "wait"));
+    assert_eq!(to, id(PEER_B));
+    assert_eq!(host.decision(), "wait");
+
     host.receive(
-        1,
+        PEER_B,
         Body::Answer(Box::new(ReplicatedStateResponse {
             number,
             knowledge: ReplicatedState::default(),
         })),
     );
-    assert_eq!(host.wait(SECOND), []);
+    assert_eq!(host.wait(SECOND), [], "the request is not repeated");
+
     host.set_peer_view(view_with_peers(2));
     assert_eq!(host.decision(), "resume", "an open guard stays open");
 }
 
-/// Voter 1 has returned too. Returns the second in which the local server may start, if voter 2, which has been
+/// `PEER_B` has returned too. Returns the second in which the local server may start, if `PEER_C`, which has been
 /// recovered, comes into contact in the second `contact`.
 fn start_of_returning_voter(contact: u32, running: Option<NodeId>) -> Option<u32> {
-    let (before, cluster) = voter();
+    let (before, cluster) = established_voter();
     let mut host = Host::restarted(
         Config {
             entry: ServerJoinMethod::Admitted,
-            ..config(3)
+            ..config_expecting(3)
         },
         before.disk,
     );
-    host.machine.server_attests(launched(5), host.now);
+    host.server_reports(data_with_counter(5));
     host.machine.set_running_servers(running.into_iter());
     host.set_peer_view(view_with_peers(1));
-    let mut recovered = group(cluster, 9, [2]);
+    let mut recovered = voter_list(cluster, Index(9), [PEER_C]);
     recovered.generation = recovered.generation.next(&recovered.voters);
-    (1..30).find(|second| {
-        for (_, body) in host.wait(SECOND).into_iter().filter(|(to, _)| *to == id(1)) {
+
+    for second in 1..30 {
+        for (_, body) in host
+            .wait(SECOND)
+            .into_iter()
+            .filter(|(to, _)| *to == id(PEER_B))
+        {
             if let Body::Ask(number) = body {
                 let response = ReplicatedStateResponse {
                     number,
                     knowledge: ReplicatedState::default(),
                 };
-                host.receive(1, Body::Answer(Box::new(response)));
+                host.receive(PEER_B, Body::Answer(Box::new(response)));
             }
         }
-        if *second == contact {
-            host.receive(2, group_report_push(2, 1, recovered.clone()));
+        if second == contact {
+            host.receive_voter_list(PEER_C, ReportNumber(1), recovered.clone());
         }
-        host.decision() == "resume"
-    })
+        if host.decision() == "resume" {
+            return Some(second);
+        }
+    }
+    None
 }
 
+/// Two of three voters return after an operator has recovered the cluster on the third. They look for it for 20 seconds
+/// before they resume the old cluster, unless one of their servers is already running.
 #[test]
 fn returning_majority_looks_for_a_recovered_cluster_for_a_limited_time() {
-    for contact in 1..20 {
-        assert_eq!(start_of_returning_voter(contact, None), None, "{contact}");
+    const SEARCH_SECONDS: u32 = 20;
+    const NEVER: u32 = u32::MAX;
+    let no_running_server = None;
+
+    for found_at in 1..SEARCH_SECONDS {
+        let resumed_at = start_of_returning_voter(found_at, no_running_server);
+        assert_eq!(resumed_at, None, "recovered voter found at {found_at} s");
     }
-    assert_eq!(start_of_returning_voter(u32::MAX, None), Some(20));
+
+    let resumed_at = start_of_returning_voter(NEVER, no_running_server);
+    assert_eq!(resumed_at, Some(SEARCH_SECONDS));
+
+    let found_at = 8;
+    let running_server = Some(id(PEER_B));
+    let resumed_at = start_of_returning_voter(found_at, running_server);
     assert_eq!(
-        start_of_returning_voter(8, Some(id(1))),
+        resumed_at,
         Some(1),
         "without the search, the old cluster resumes"
     );
 }
 
+/// After a reboot, the rollback guard holds a voter back until a peer confirms its state. Each of these events releases
+/// it without a peer.
 #[test]
 fn running_server_or_operator_command_opens_guard() {
-    let (before, cluster) = voter();
-    let ways: [fn(&mut Host, ClusterId); 3] = [
-        |host, cluster| {
-            host.machine
-                .established(&report(cluster, 1, &[]), host.now)
-                .unwrap()
-        },
-        |host, cluster| host.machine.recover(cluster, host.now).unwrap(),
-        |host, _| {
-            (1..3).for_each(|peer| {
-                _ = host
-                    .machine
+    type OpenGuard = fn(&mut Host, ClusterId);
+
+    let (before, cluster) = established_voter();
+    let ways: [(&str, OpenGuard); 3] = [
+        ("the server is running", |host, cluster| {
+            host.server_reports_cluster(&cluster_report(cluster, Index(1), &[]))
+                .unwrap();
+        }),
+        ("the operator recovers the cluster", |host, cluster| {
+            host.machine.recover(cluster, host.now).unwrap();
+        }),
+        ("the operator forgets the other voters", |host, _| {
+            for peer in [PEER_B, PEER_C] {
+                host.machine
                     .forget(id(peer), None, anonymous_author(), host.now)
-                    .unwrap()
-            })
-        },
+                    .unwrap();
+            }
+        }),
     ];
-    for open in ways {
+
+    for (case, open) in ways {
         let mut host = rebooted(&before.disk);
-        assert_eq!(host.reasons(), ["not_admitted"]);
+        assert_eq!(host.reasons(), ["not_admitted"], "{case}");
+
         open(&mut host, cluster);
-        host.drain();
-        assert_eq!(host.decision(), "resume");
+        host.save_and_send();
+        assert_eq!(host.decision(), "resume", "{case}");
     }
 }
 
+/// The launcher reports a start counter, and a driver then reports without one, under the same or another server id.
+/// The published counter must survive, so that peers can reveal a rollback.
 #[test]
 fn peers_keep_progress_counter_when_driver_report_omits_it() {
     for driver_id in ["s", "redis:/a"] {
-        let (mut host, _) = voter();
+        // The snapshot is taken at counter 5, before one more start.
+        let (mut host, _) = established_voter();
         let snapshot = host.disk.clone();
-        host.machine.server_begins(launched(6), host.now);
-        host.machine
-            .server_attests(server_with_data(driver_id), host.now);
-        host.drain();
-        let mut reverted = Host::restarted(config(3), snapshot);
-        reverted.receive(1, full_state_push(&host));
+        host.server_requests_start(data_with_counter(6));
+        host.server_reports(server_with_data(driver_id));
+        host.save_and_send();
+
+        // The host is reverted to the snapshot, and a peer returns what the host last published.
+        let mut reverted = Host::restarted(config_expecting(3), snapshot);
+        reverted.receive(PEER_B, full_state_push(&host));
         assert_eq!(
             reverted.reasons(),
             ["not_admitted"],
-            "the server has not reported yet"
+            "the server has not reported yet ({driver_id})"
         );
+
         for (starts, reasons) in [(5, &["server_state_old"][..]), (6, &[])] {
-            reverted
-                .machine
-                .server_attests(launched(starts), reverted.now);
-            reverted.drain();
+            reverted.server_reports(data_with_counter(starts));
+            reverted.save_and_send();
             assert_eq!(
                 reverted
                     .machine
@@ -168,17 +204,26 @@ fn peers_keep_progress_counter_when_driver_report_omits_it() {
                     .iter()
                     .map(Reason::code)
                     .collect::<Vec<_>>(),
-                reasons
+                reasons,
+                "{driver_id}, counter {starts}"
             );
         }
     }
 }
 
+/// The local server is "s". A copy of this agent has published a higher start counter for server "t", which a newcomer
+/// also claims. If the newcomer is a voter, the counter is its own and the host resumes. Otherwise the host takes it as
+/// evidence of its own rollback, and waits.
 #[test]
 fn counter_of_a_voter_that_joined_later_is_not_adopted() {
-    for (voters, decision, published) in [([0, 1, 3], "resume", "s"), ([0, 1, 2], "wait", "t")] {
-        let (mut host, cluster_id) = voter();
-        let claim = |number, starts| {
+    const NEWCOMER: usize = PEER_D;
+
+    for (voters, decision, published_server) in [
+        ([LOCAL, PEER_B, NEWCOMER], "resume", "s"),
+        ([LOCAL, PEER_B, PEER_C], "wait", "t"),
+    ] {
+        let (mut host, cluster_id) = established_voter();
+        let claim = |ReportNumber(number): ReportNumber, starts| {
             let server_id = server_with_data("t").server_id;
             let holds = Some(ServerDataClaim {
                 server_id,
@@ -191,12 +236,32 @@ fn counter_of_a_voter_that_joined_later_is_not_adopted() {
                 ..Report::default()
             }
         };
-        host.receive(1, group_report_push(1, 1, group(cluster_id, 2, voters)));
-        host.receive(3, report_push(3, claim(1, 8)));
-        host.receive(1, report_push(0, claim(100, 9)));
+        host.receive_voter_list(
+            PEER_B,
+            ReportNumber(1),
+            voter_list(cluster_id, Index(2), voters),
+        );
+
+        let starts = 8;
+        host.receive(
+            NEWCOMER,
+            report_push(NEWCOMER, claim(ReportNumber(1), starts)),
+        );
+        host.receive(
+            PEER_B,
+            report_push(LOCAL, claim(ReportNumber(100), starts + 1)),
+        );
+
         assert_eq!(host.decision(), decision, "{voters:?}");
         let own = host.disk.own_report().unwrap();
-        assert!(own.number > 100, "the copy's report is superseded");
-        assert_eq!(own.holds.as_ref().unwrap().server_id.to_string(), published);
+        assert!(
+            own.number > 100,
+            "the copy's report is superseded ({voters:?})"
+        );
+        assert_eq!(
+            own.holds.as_ref().unwrap().server_id.to_string(),
+            published_server,
+            "{voters:?}"
+        );
     }
 }

@@ -24,49 +24,67 @@ enum StartHistoryCase {
 
 #[test]
 fn voter_of_established_cluster_resumes_and_others_join() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
     assert_eq!(host.decision(), "bootstrap");
-    host.machine
-        .established(&report(cluster.id(), 0, &[]), host.now)
+
+    host.server_reports_cluster(&cluster_report(cluster.id(), Index(0), &[]))
         .unwrap();
     assert_eq!(host.decision(), "bootstrap", "not before it is on disk");
-    host.drain();
+
+    host.save_and_send();
     assert_eq!(host.decision(), "resume");
-    let voters = [VoterRef::Ordinal(2), VoterRef::Id(id(5))];
-    host.machine
-        .established(&report(cluster.id(), 7, &voters), host.now)
+
+    let voters = [VoterRef::Ordinal(2), VoterRef::Id(id(PEER_F))];
+    host.server_reports_cluster(&cluster_report(cluster.id(), Index(7), &voters))
         .unwrap();
-    host.drain();
+    host.save_and_send();
     assert_eq!(host.decision(), "join", "it was taken out of the voters");
-    host.receive(2, group_report_push(2, 1, group(cluster.id(), 6, [0])));
-    assert_eq!(host.decision(), "join", "an older list changes nothing");
-    let endpoint = VoterRef::Endpoint("raft".parse().unwrap(), "10.0.0.1:5001".to_owned());
-    host.machine
-        .established(&report(cluster.id(), 8, &[endpoint]), host.now)
-        .unwrap();
-    host.drain();
-    assert_eq!(host.decision(), "resume", "it is named by its endpoint");
-    assert_eq!(
-        host.machine
-            .established(&report(cluster.id(), 9, &[VoterRef::Ordinal(4)]), host.now),
-        Err(ReportRefused::NoSuchOrdinal(4))
+
+    host.receive_voter_list(
+        PEER_C,
+        ReportNumber(1),
+        voter_list(cluster.id(), Index(6), [LOCAL]),
     );
+    assert_eq!(host.decision(), "join", "an older list changes nothing");
+
+    let endpoint = VoterRef::Endpoint("raft".parse().unwrap(), "10.0.0.1:5001".to_owned());
+    host.server_reports_cluster(&cluster_report(cluster.id(), Index(8), &[endpoint]))
+        .unwrap();
+    host.save_and_send();
+    assert_eq!(host.decision(), "resume", "it is named by its endpoint");
+
+    // Only the ordinals 1 to 3 have been assigned.
     assert_eq!(
-        Host::with_initial_config(config(3), &initial_config_of(1..4, 1)).decision(),
-        "join"
+        host.server_reports_cluster(&cluster_report(
+            cluster.id(),
+            Index(9),
+            &[VoterRef::Ordinal(4)]
+        )),
+        Err(ReportRefused::NoSuchOrdinal(4))
     );
 }
 
 #[test]
+fn server_that_is_not_a_founder_joins() {
+    let cluster = founded_by([PEER_B, PEER_C, PEER_D]);
+
+    let host = Host::with_initial_config(config_expecting(3), &cluster);
+
+    assert_eq!(host.decision(), "join");
+}
+
+#[test]
 fn empty_server_bootstraps_only_if_sole_recipient_and_never_started() {
-    let cluster = initial_config_of(0..3, 1);
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+
     for established in [false, true] {
-        let mut host = Host::with_initial_config(config(3), &cluster);
+        let mut host = Host::with_initial_config(config_expecting(3), &cluster);
         if established {
-            host.receive(
-                1,
-                group_report_push(1, 1, group(cluster.id(), 1, [0, 1, 2])),
+            host.receive_voter_list(
+                PEER_B,
+                ReportNumber(1),
+                voter_list(cluster.id(), Index(1), [LOCAL, PEER_B, PEER_C]),
             );
             assert_eq!(
                 host.decision(),
@@ -74,43 +92,65 @@ fn empty_server_bootstraps_only_if_sole_recipient_and_never_started() {
                 "the server has not reported its data"
             );
         }
-        host.machine.server_attests(empty_server("first"), host.now);
+
+        host.server_reports(empty_server("first"));
         assert_eq!(host.decision(), "bootstrap", "established: {established}");
-        host.machine.server_asks(None, host.now);
-        host.drain();
+
+        host.server_asks_for_decision(None);
+        host.save_and_send();
         assert_eq!(
             host.disk.notes.as_ref().unwrap().told,
-            BootstrapRecipient::Server("first".to_owned().try_into().unwrap())
+            BootstrapRecipient::Server("first".to_owned().try_into().unwrap()),
+            "established: {established}"
         );
-        assert_eq!(host.decision(), "bootstrap", "it asks again");
-        host.machine
-            .server_attests(empty_server("second"), host.now);
-        assert_eq!(host.reasons(), ["server_state_lost"]);
-        host.machine.server_attests(empty_server("first"), host.now);
-        assert_eq!(host.decision(), "bootstrap");
-        host.machine
-            .server_attests(server_with_data("first"), host.now);
-        host.drain();
         assert_eq!(
             host.decision(),
-            if established { "resume" } else { "bootstrap" }
+            "bootstrap",
+            "it asks again (established: {established})"
         );
-        host.machine.server_attests(empty_server("first"), host.now);
-        host.drain();
-        assert_eq!(host.reasons(), ["server_state_lost"], "it has had data");
+
+        // Another server id means that the server that was told to bootstrap has lost its disk.
+        host.server_reports(empty_server("second"));
+        assert_eq!(
+            host.reasons(),
+            ["server_state_lost"],
+            "established: {established}"
+        );
+
+        host.server_reports(empty_server("first"));
+        assert_eq!(host.decision(), "bootstrap", "established: {established}");
+
+        host.server_reports(server_with_data("first"));
+        host.save_and_send();
+        assert_eq!(
+            host.decision(),
+            if established { "resume" } else { "bootstrap" },
+            "established: {established}"
+        );
+
+        host.server_reports(empty_server("first"));
+        host.save_and_send();
+        assert_eq!(
+            host.reasons(),
+            ["server_state_lost"],
+            "it has had data (established: {established})"
+        );
     }
 }
 
 #[test]
 fn started_server_found_empty_is_treated_as_data_loss() {
-    let mut host = Host::with_initial_config(config(3), &initial_config_of(0..3, 1));
-    let decision = host.machine.server_begins(empty_server("first"), host.now);
+    let mut host =
+        Host::with_initial_config(config_expecting(3), &founded_by([LOCAL, PEER_B, PEER_C]));
+    let decision = host.server_requests_start(empty_server("first"));
     assert!(matches!(decision, Decision::Bootstrap(_)));
-    host.drain();
-    let mut host = Host::restarted(config(3), host.disk.clone());
-    host.machine.server_attests(empty_server("first"), host.now);
+    host.save_and_send();
+
+    let mut host = Host::restarted(config_expecting(3), host.disk.clone());
+    host.server_reports(empty_server("first"));
     assert_eq!(host.reasons(), ["server_state_lost"]);
-    let decision = host.machine.server_begins(empty_server("first"), host.now);
+
+    let decision = host.server_requests_start(empty_server("first"));
     assert!(matches!(decision, Decision::Wait { .. }));
 }
 
@@ -118,68 +158,80 @@ fn started_server_found_empty_is_treated_as_data_loss() {
 /// earlier wait.
 #[test]
 fn ignores_empty_data_response_from_before_restart() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    host.machine.server_begins(empty_server("first"), host.now);
-    host.drain();
-    let once = ServerReport {
-        once: true,
-        ..empty_server("first")
-    };
-    let mut late = Vec::new();
-    let mut host = Host::restarted(config(3), host.disk);
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    host.server_requests_start(empty_server("first"));
+    host.save_and_send();
+
+    // The started server is found empty. It may bootstrap again once the other founders have answered two rounds of
+    // probes (`Look`) with "no data" (`Blank`).
+    let still_empty = one_off(empty_server("first"));
+    let mut responses = Vec::new();
+    let mut host = Host::restarted(config_expecting(3), host.disk);
     host.pass_rollback_guard();
-    host.machine.server_attests(once.clone(), host.now);
-    for _ in 0..2 {
+    host.server_reports(still_empty.clone());
+    for _round in 0..2 {
         for (to, body) in host.wait(SECOND / 2) {
             if let Body::Look(probe) = body {
                 let blank = Body::Blank(EmptyDataProbe {
                     holds: false,
                     ..probe
                 });
-                late.push((usize::from(to == id(2)) + 1, blank));
+                let peer = if to == id(PEER_C) { PEER_C } else { PEER_B };
+                responses.push((peer, blank));
             }
         }
-        for (from, blank) in late.clone() {
+        for (from, blank) in responses.clone() {
             host.receive(from, blank);
         }
     }
     assert_eq!(host.decision(), "bootstrap");
+
+    // After another restart, the same responses arrive again, once for each round.
     let mut host = Host {
         machine: restarted_with_other_seed(&host.disk, host.now),
         ..host
     };
     host.pass_rollback_guard();
-    host.machine.server_attests(once, host.now);
-    for (from, blank) in late.clone().into_iter().chain(late) {
+    host.server_reports(still_empty);
+    for (from, blank) in responses.clone().into_iter().chain(responses) {
         host.receive(from, blank);
     }
     assert_eq!(host.reasons(), ["server_state_lost"]);
 }
 
-/// Returns server 0 restarted with a different random seed.
+/// Returns the local state machine, restarted with a different random seed.
 fn restarted_with_other_seed(disk: &BootstrapRecord, now: Instant) -> Bootstrap {
-    Bootstrap::new(config(3), disk.clone(), now, StdRng::seed_from_u64(8))
+    Bootstrap::new(
+        config_expecting(3),
+        disk.clone(),
+        now,
+        StdRng::seed_from_u64(8),
+    )
 }
 
 /// A successful check that all founders are empty allows exactly one `bootstrap` response, and is then discarded.
 #[test]
 fn passed_empty_data_check_allows_exactly_one_bootstrap_response() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    host.machine.server_attests(empty_server("first"), host.now);
-    host.machine.server_asks(None, host.now);
-    host.drain();
-    host.machine
-        .server_attests(empty_server("second"), host.now);
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    host.server_reports(empty_server("first"));
+    host.server_asks_for_decision(None);
+    host.save_and_send();
+
+    // The server that was told to bootstrap comes back empty, with a new id.
+    host.server_reports(empty_server("second"));
     assert_eq!(host.reasons(), ["server_state_lost"]);
-    let decision = host.machine.server_asks(None, host.now);
+
+    let decision = host.server_asks_for_decision(None);
     assert!(
         matches!(decision, Decision::Wait { .. }),
         "the server waits while the check runs"
     );
-    let mut sent = host.drain();
-    for _ in 0..2 {
+
+    // The other founders answer two rounds of probes (`Look`) with "no data" (`Blank`).
+    let mut sent = host.save_and_send();
+    for _round in 0..2 {
         let as_probe = |(_, body): &(NodeId, Body)| {
             if let Body::Look(probe) = body {
                 Some(*probe)
@@ -195,15 +247,14 @@ fn passed_empty_data_check_allows_exactly_one_bootstrap_response() {
             holds: false,
             ..probe
         });
-        sent = [1, 2]
-            .into_iter()
-            .flat_map(|other| host.receive(other, blank.clone()))
-            .collect();
+        sent = host.receive(PEER_B, blank.clone());
+        sent.extend(host.receive(PEER_C, blank));
         sent.extend(host.wait(SECOND / 2));
     }
+
     let server_id = empty_server("second").server_id;
-    let decision = host.machine.server_asks(Some(&server_id), host.now);
-    host.drain();
+    let decision = host.server_asks_for_decision(Some(&server_id));
+    host.save_and_send();
     assert!(matches!(decision, Decision::Bootstrap(_)), "{decision:?}");
     assert_eq!(
         host.reasons(),
@@ -214,31 +265,37 @@ fn passed_empty_data_check_allows_exactly_one_bootstrap_response() {
 
 #[test]
 fn warns_if_server_has_not_reported_its_data() {
-    let mut host = Host::with_initial_config(config(3), &initial_config_of(0..3, 1));
+    let mut host =
+        Host::with_initial_config(config_expecting(3), &founded_by([LOCAL, PEER_B, PEER_C]));
     assert_eq!(host.decision(), "bootstrap");
     assert_eq!(host.machine.remarks(), [Reason::ServerUnknown]);
-    host.machine.server_attests(empty_server("first"), host.now);
+
+    host.server_reports(empty_server("first"));
     assert_eq!(host.machine.remarks(), []);
 }
 
 #[test]
 fn founder_with_data_keeps_bootstrapping_until_cluster_is_established() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    host.machine
-        .server_attests(server_with_data("first"), host.now);
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+
+    host.server_reports(server_with_data("first"));
     assert_eq!(host.decision(), "bootstrap");
-    host.receive(
-        1,
-        group_report_push(1, 1, group(cluster.id(), 1, [0, 1, 2])),
+
+    host.receive_voter_list(
+        PEER_B,
+        ReportNumber(1),
+        voter_list(cluster.id(), Index(1), [LOCAL, PEER_B, PEER_C]),
     );
     assert_eq!(host.decision(), "resume");
 }
 
 #[test]
 fn new_agent_with_data_of_voter_replaces_its_dead_agent() {
-    let cluster = initial_config_of(1..4, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
+    const OLD_AGENT: usize = PEER_B;
+
+    let cluster = founded_by([OLD_AGENT, PEER_C, PEER_D]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
     let holds = Some(ServerDataClaim {
         server_id: "s1".to_owned().try_into().unwrap(),
         cluster_id: cluster.id(),
@@ -247,27 +304,34 @@ fn new_agent_with_data_of_voter_replaces_its_dead_agent() {
     let report = Report {
         number: 1,
         holds,
-        group: Some(group(cluster.id(), 1, [1, 2, 3])),
+        group: Some(voter_list(
+            cluster.id(),
+            Index(1),
+            [OLD_AGENT, PEER_C, PEER_D],
+        )),
         ..Report::default()
     };
-    host.receive(1, report_push(1, report));
+    host.receive(OLD_AGENT, report_push(OLD_AGENT, report));
+
     let data = ServerReport {
         cluster_id: Some(cluster.id()),
         ..server_with_data("s1")
     };
     host.set_peer_view(view_with_peers(3));
-    host.machine.server_attests(data.clone(), host.now);
-    host.drain();
+    host.server_reports(data.clone());
+    host.save_and_send();
     assert_eq!(
         host.reasons(),
         ["server_id_taken"],
         "the first agent is alive"
     );
-    let mut seen = view_with_peers(3);
-    seen.nodes.get_mut(&id(1)).unwrap().contact = Contact::Remembered;
-    host.set_peer_view(seen);
-    host.machine.server_attests(data, host.now);
-    host.drain();
+
+    let mut view = view_with_peers(3);
+    mark_down(&mut view, OLD_AGENT);
+    host.set_peer_view(view);
+    host.server_reports(data);
+    host.save_and_send();
+
     let Decision::Resume(group) = host.machine.decision() else {
         panic!("{:?}", host.machine.decision())
     };
@@ -280,7 +344,7 @@ fn new_agent_with_data_of_voter_replaces_its_dead_agent() {
         }
     );
     assert!(
-        group.voters.iter().any(|voter| voter.id == Some(id(0))),
+        group.voters.iter().any(|voter| voter.id == Some(id(LOCAL))),
         "it is counted once: {group:?}"
     );
     assert_eq!(group.voters.len(), 3);
@@ -290,56 +354,74 @@ fn new_agent_with_data_of_voter_replaces_its_dead_agent() {
 /// changed, or the signers are an attacker's identities.
 #[test]
 fn founder_that_did_not_vote_bootstraps_only_if_settings_match() {
-    let cluster = initial_config_of(0..3, 1);
-    let heard = |config| {
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let host_that_did_not_vote = |config| {
         let mut host = Host::new(config);
-        host.receive(1, config_push_signed_by(&cluster, [1, 2, 3]));
+        host.receive(
+            PEER_B,
+            config_push_signed_by(&cluster, [PEER_B, PEER_C, PEER_D]),
+        );
         host
     };
-    assert_eq!(heard(config(3)).decision(), "bootstrap");
+
     assert_eq!(
-        Host::with_initial_config(config(5), &cluster).decision(),
+        host_that_did_not_vote(config_expecting(3)).decision(),
+        "bootstrap"
+    );
+
+    assert_eq!(
+        Host::with_initial_config(config_expecting(5), &cluster).decision(),
         "bootstrap",
         "its own signature is in the certificate"
     );
-    let expectation = FounderExpectation::Count(3.try_into().unwrap());
+
+    let expectation = three_founders();
     let accepted = Some(AcceptedProposal {
         ballot: cluster.ballot(),
         terms: expectation,
         founding: cluster.clone(),
     });
     let mut voted = Host::restarted(
-        config(5),
+        config_expecting(5),
         BootstrapRecord {
             accepted,
-            ..BootstrapRecord::blank(key(0))
+            ..BootstrapRecord::blank(key(LOCAL))
         },
     );
-    voted.receive(1, config_push_signed_by(&cluster, [1, 2, 3]));
+    voted.receive(
+        PEER_B,
+        config_push_signed_by(&cluster, [PEER_B, PEER_C, PEER_D]),
+    );
     assert_eq!(
         voted.decision(),
         "bootstrap",
         "it accepted, although the certificate omits it"
     );
+
+    // With other settings it waits, until they are corrected or the operator gives up the cluster.
     for config in [
-        config(1),
-        config(5),
+        config_expecting(1),
+        config_expecting(5),
         Config {
             terms: None,
-            ..config(3)
+            ..config_expecting(3)
         },
     ] {
-        let mut host = heard(config);
-        assert_eq!(host.reasons(), ["expect_mismatch"]);
+        let case = format!("{:?}", config.terms);
+        let mut host = host_that_did_not_vote(config);
+        assert_eq!(host.reasons(), ["expect_mismatch"], "{case}");
+
         assert_eq!(
-            Host::restarted(fixture::config(0), host.disk.clone()).decision(),
-            "bootstrap"
+            Host::restarted(fixture::config(LOCAL), host.disk.clone()).decision(),
+            "bootstrap",
+            "{case}"
         );
+
         host.machine
             .give_up(cluster.id(), anonymous_author(), host.now)
             .unwrap();
-        host.drain();
-        assert!(host.machine.cluster().is_none());
+        host.save_and_send();
+        assert!(host.machine.cluster().is_none(), "{case}");
     }
 }
 
@@ -348,7 +430,7 @@ fn founder_that_did_not_vote_bootstraps_only_if_settings_match() {
 /// check that all founders are empty allows that.
 #[test]
 fn decision_table_is_correct_for_every_combination() {
-    let cluster = initial_config_of(0..3, 1);
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     for data in [
         ServerReportCase::Nothing,
         ServerReportCase::Empty,
@@ -361,9 +443,12 @@ fn decision_table_is_correct_for_every_combination() {
             StartHistoryCase::ToldSeveralServers,
             StartHistoryCase::Started,
         ] {
-            for (established, voters) in [(false, [0, 1, 2]), (true, [0, 1, 2]), (true, [1, 2, 3])]
-            {
-                let mut host = Host::with_initial_config(config(3), &cluster);
+            for (established, voters) in [
+                (false, [LOCAL, PEER_B, PEER_C]),
+                (true, [LOCAL, PEER_B, PEER_C]),
+                (true, [PEER_B, PEER_C, PEER_D]),
+            ] {
+                let mut host = Host::with_initial_config(config_expecting(3), &cluster);
                 let mut disk = host.disk.clone();
                 let mut history = StartHistory::new(cluster.id());
                 match past {
@@ -378,25 +463,27 @@ fn decision_table_is_correct_for_every_combination() {
                     StartHistoryCase::Started => history.begun = true,
                 }
                 disk.notes = Some(history);
-                host = Host::restarted(config(3), disk);
+                host = Host::restarted(config_expecting(3), disk);
                 host.pass_rollback_guard();
                 if established {
-                    host.receive(1, group_report_push(1, 1, group(cluster.id(), 1, voters)));
+                    host.receive_voter_list(
+                        PEER_B,
+                        ReportNumber(1),
+                        voter_list(cluster.id(), Index(1), voters),
+                    );
                 }
+
                 match data {
                     ServerReportCase::Nothing => {}
-                    ServerReportCase::Empty => {
-                        host.machine.server_attests(empty_server("it"), host.now)
-                    }
+                    ServerReportCase::Empty => host.server_reports(empty_server("it")),
                     ServerReportCase::EmptyWithOtherId => {
-                        host.machine.server_attests(empty_server("other"), host.now)
+                        host.server_reports(empty_server("other"))
                     }
-                    ServerReportCase::Data => host
-                        .machine
-                        .server_attests(server_with_data("it"), host.now),
+                    ServerReportCase::Data => host.server_reports(server_with_data("it")),
                 }
-                host.drain();
-                let is_new = match (data, past) {
+                host.save_and_send();
+
+                let has_never_run = match (data, past) {
                     (_, StartHistoryCase::Nothing) => true,
                     (ServerReportCase::Empty, StartHistoryCase::ToldThisServer) => true,
                     (
@@ -410,14 +497,19 @@ fn decision_table_is_correct_for_every_combination() {
                     data,
                     ServerReportCase::Empty | ServerReportCase::EmptyWithOtherId
                 );
-                let expected = match (voters.contains(&0), established) {
-                    (false, _) if data == ServerReportCase::Data => "removed_voter",
-                    (false, _) => "join",
-                    (true, _) if is_empty && !is_new => "server_state_lost",
-                    (true, true) if is_empty => "bootstrap",
-                    (true, true) => "resume",
-                    (true, false) => "bootstrap",
+                let is_voter = voters.contains(&LOCAL);
+                let expected = if !is_voter && data == ServerReportCase::Data {
+                    "removed_voter"
+                } else if !is_voter {
+                    "join"
+                } else if is_empty && !has_never_run {
+                    "server_state_lost"
+                } else if established && !is_empty {
+                    "resume"
+                } else {
+                    "bootstrap"
                 };
+
                 let told = match host.decision() {
                     "wait" => host.reasons()[0],
                     decision => decision,
@@ -439,15 +531,24 @@ fn reports_each_reason_to_wait() {
         host.wait(2 * SECOND);
         host.reasons()
     };
-    assert_eq!(reasons(config(0), view_with_peers(2)), ["expect_not_set"]);
-    assert_eq!(reasons(config(3), view_with_peers(1)), ["too_few_servers"]);
+
     assert_eq!(
-        reasons(config(3), view_with_peers(128)),
-        ["too_many_servers"]
+        reasons(config_without_expect(), view_with_peers(2)),
+        ["expect_not_set"]
     );
     assert_eq!(
+        reasons(config_expecting(3), view_with_peers(1)),
+        ["too_few_servers"]
+    );
+    assert_eq!(
+        reasons(config_expecting(3), view_with_peers(SERVER_LIMIT)),
+        ["too_many_servers"]
+    );
+
+    // Three servers are out of contact, and could form a cluster of their own.
+    assert_eq!(
         reasons(
-            config(3),
+            config_expecting(3),
             PeerView {
                 counted: electorate_of(6),
                 ..view_with_peers(2)
@@ -455,9 +556,10 @@ fn reports_each_reason_to_wait() {
         ),
         ["too_many_servers"]
     );
+
     assert_eq!(
         reasons(
-            config(3),
+            config_expecting(3),
             PeerView {
                 seeds: 2,
                 ..view_with_peers(0)
@@ -467,7 +569,7 @@ fn reports_each_reason_to_wait() {
     );
     assert_eq!(
         reasons(
-            config(3),
+            config_expecting(3),
             PeerView {
                 seeds: 0,
                 ..view_with_peers(0)
@@ -475,11 +577,12 @@ fn reports_each_reason_to_wait() {
         ),
         ["too_few_servers", "no_seeds"]
     );
+
     assert_eq!(
         reasons(
             Config {
                 role: Role::Observer,
-                ..config(3)
+                ..config_expecting(3)
             },
             view_with_peers(2)
         ),
@@ -487,47 +590,58 @@ fn reports_each_reason_to_wait() {
     );
     let join_only = Config {
         admission: BootstrapPolicy::JoinOnly,
-        ..config(3)
+        ..config_expecting(3)
     };
     assert_eq!(reasons(join_only, view_with_peers(2)), ["join_only"]);
-    let mut seen = view_with_peers(3);
-    seen.nodes.get_mut(&id(3)).unwrap().expect = Some(5);
-    assert_eq!(reasons(config(3), seen), ["expect_mismatch"]);
-    let mut seen = view_with_peers(2);
-    seen.nodes.get_mut(&id(2)).unwrap().contact = Contact::Reported;
+
+    let mut view = view_with_peers(3);
+    view.nodes.get_mut(&id(PEER_D)).unwrap().expect = Some(5);
+    assert_eq!(reasons(config_expecting(3), view), ["expect_mismatch"]);
+
+    let mut view = view_with_peers(2);
+    view.nodes.get_mut(&id(PEER_C)).unwrap().contact = Contact::Reported;
     assert_eq!(
-        reasons(config(3), seen),
+        reasons(config_expecting(3), view),
         ["too_few_servers"],
         "indirect contact is not enough"
     );
-    let mut seen = view_with_peers(3);
-    seen.nodes.get_mut(&id(2)).unwrap().cluster_id = Some([1; 16].into());
-    assert_eq!(reasons(config(3), seen), ["learning"]);
-    let named: BTreeSet<NodeId> = [id(1), id(2), id(3)].into();
+
+    // A peer advertises a cluster that the host has not learnt yet.
+    let mut view = view_with_peers(3);
+    view.nodes.get_mut(&id(PEER_C)).unwrap().cluster_id = Some([1; 16].into());
+    assert_eq!(reasons(config_expecting(3), view), ["learning"]);
+
+    // `--founders` omits the local server. The peers first have the same list, and then none.
+    let named: BTreeSet<NodeId> = [id(PEER_B), id(PEER_C), id(PEER_D)].into();
     let expectation = FounderExpectation::Named(named.try_into().unwrap());
-    let seen = view_with_named_founders(3, &expectation);
+    let view = view_with_named_founders(3, &expectation);
     assert_eq!(
         reasons(
             Config {
                 terms: Some(expectation.clone()),
-                ..config(3)
+                ..config_expecting(3)
             },
-            seen
+            view
         ),
         ["not_named"]
     );
     let differ = reasons(
         Config {
             terms: Some(expectation),
-            ..config(3)
+            ..config_expecting(3)
         },
         view_with_peers(3),
     );
     assert_eq!(differ, ["not_named", "too_few_servers", "expect_mismatch"]);
-    let mut host = Host::new(config(3));
-    host.machine
-        .server_attests(server_with_data("old"), host.now);
+}
+
+#[test]
+fn server_with_data_of_unknown_cluster_waits() {
+    let mut host = Host::new(config_expecting(3));
+
+    host.server_reports(server_with_data("old"));
     host.set_peer_view(view_with_peers(2));
+
     assert_eq!(host.reasons(), ["server_holds_data"]);
 }
 
@@ -535,33 +649,41 @@ fn reports_each_reason_to_wait() {
 /// this is not data loss.
 #[test]
 fn retried_start_request_is_not_treated_as_data_loss() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    let begins = |number| ServerReport {
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    let empty_at_start = |number| ServerReport {
         starts: Some(number),
         once: true,
         ..empty_server("s1")
     };
+
+    // The same request is repeated before and after a restart, at which the cluster becomes established.
     for established in [false, true] {
         for _attempt in 0..2 {
-            let decision = host.machine.server_begins(begins(7), host.now);
+            let decision = host.server_requests_start(empty_at_start(7));
             assert!(
                 matches!(decision, Decision::Bootstrap(_)),
                 "{established}: {decision:?}"
             );
-            host.drain();
+            host.save_and_send();
         }
-        host = Host::restarted(config(3), host.disk);
-        host.receive(1, group_report_push(1, 1, group(cluster.id(), 1, 0..3)));
+        host = Host::restarted(config_expecting(3), host.disk);
+        host.receive_voter_list(
+            PEER_B,
+            ReportNumber(1),
+            voter_list(cluster.id(), Index(1), [LOCAL, PEER_B, PEER_C]),
+        );
     }
-    host.machine.server_attests(begins(7), host.now);
-    host.drain();
+
+    host.server_reports(empty_at_start(7));
+    host.save_and_send();
     assert_eq!(
         host.reasons(),
         ["server_state_lost"],
         "a plain report is not a retried start request"
     );
-    let decision = host.machine.server_begins(begins(8), host.now);
+
+    let decision = host.server_requests_start(empty_at_start(8));
     assert!(
         matches!(decision, Decision::Wait { .. }),
         "another start: {decision:?}"
@@ -570,28 +692,26 @@ fn retried_start_request_is_not_treated_as_data_loss() {
 
 #[test]
 fn lower_start_counter_is_detected_as_restored_backup() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    let started = |number| ServerReport {
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    let with_counter = |number| ServerReport {
         starts: Some(number),
         once: true,
         ..server_with_data("s1")
     };
-    host.machine.server_begins(
-        ServerReport {
-            has_state: false,
-            ..started(7)
-        },
-        host.now,
-    );
-    host.machine.server_attests(started(7), host.now);
-    host.machine
-        .established(&report(cluster.id(), 1, &[]), host.now)
+
+    host.server_requests_start(ServerReport {
+        has_state: false,
+        ..with_counter(7)
+    });
+    host.server_reports(with_counter(7));
+    host.server_reports_cluster(&cluster_report(cluster.id(), Index(1), &[]))
         .unwrap();
-    host.drain();
+    host.save_and_send();
     assert_eq!(host.decision(), "resume");
-    host.machine.server_attests(started(6), host.now);
-    host.drain();
+
+    host.server_reports(with_counter(6));
+    host.save_and_send();
     assert_eq!(host.reasons(), ["server_state_old"]);
     assert_eq!(
         host.disk
@@ -604,73 +724,66 @@ fn lower_start_counter_is_detected_as_restored_backup() {
         Some(7),
         "the lower counter is not published"
     );
-    let mut again = Host::restarted(config(3), host.disk.clone());
-    again.machine.server_attests(started(6), again.now);
-    again.drain();
-    assert_eq!(again.reasons(), ["server_state_old"], "it is on disk");
-    again.pass_rollback_guard();
-    again.machine.server_attests(
-        ServerReport {
-            starts: None,
-            ..started(0)
-        },
-        again.now,
-    );
-    again.drain();
+
+    let mut restarted = Host::restarted(config_expecting(3), host.disk.clone());
+    restarted.server_reports(with_counter(6));
+    restarted.save_and_send();
+    assert_eq!(restarted.reasons(), ["server_state_old"], "it is on disk");
+
+    restarted.pass_rollback_guard();
+    restarted.server_reports(ServerReport {
+        starts: None,
+        ..with_counter(0)
+    });
+    restarted.save_and_send();
     assert_eq!(
-        again.decision(),
+        restarted.decision(),
         "resume",
         "without a counter, a backup is undetectable"
     );
-    again.machine.server_attests(started(8), again.now);
-    again.drain();
-    assert_eq!(again.decision(), "resume");
+
+    restarted.server_reports(with_counter(8));
+    restarted.save_and_send();
+    assert_eq!(restarted.decision(), "resume");
 
     // Both the agent's state and the server's data were restored from a backup, but a peer knows of a later start.
-    let mut restored = Host::with_initial_config(config(3), &cluster);
-    restored.machine.server_attests(started(6), restored.now);
-    restored.drain();
-    restored.receive(1, full_state_push(&again));
+    let mut restored = Host::with_initial_config(config_expecting(3), &cluster);
+    restored.server_reports(with_counter(6));
+    restored.save_and_send();
+    restored.receive(PEER_B, full_state_push(&restarted));
     assert_eq!(restored.reasons(), ["server_state_old"]);
 }
 
+/// A one-off report comes from a launcher. `server_comes` is true while that launcher is waiting to start an empty
+/// server.
 #[test]
 fn one_off_empty_report_marks_server_as_waiting_until_timeout() {
-    let mut host = Host::new(config(3));
-    host.machine.server_attests(empty_server("a"), host.now);
+    let mut host = Host::new(config_expecting(3));
+
+    host.server_reports(empty_server("a"));
     assert!(
         !host.machine.server_comes(host.now),
         "a heartbeat does not mean that it is waiting"
     );
-    host.machine.server_attests(
-        ServerReport {
-            once: true,
-            ..empty_server("a")
-        },
-        host.now,
-    );
-    assert!(host.machine.server_comes(
-        host.now + decision::all_founders_empty_check::SERVER_WAITING_TTL
-            - Duration::from_millis(1)
-    ));
-    assert!(
-        !host
-            .machine
-            .server_comes(host.now + decision::all_founders_empty_check::SERVER_WAITING_TTL)
-    );
-    host.machine.server_attests(
-        ServerReport {
-            once: true,
-            ..server_with_data("a")
-        },
-        host.now,
-    );
+
+    host.server_reports(one_off(empty_server("a")));
+    let expiry = host.now + decision::all_founders_empty_check::SERVER_WAITING_TTL;
+    assert!(host.machine.server_comes(expiry - Duration::from_millis(1)));
+    assert!(!host.machine.server_comes(expiry));
+
+    host.server_reports(one_off(server_with_data("a")));
     assert!(!host.machine.server_comes(host.now));
 }
 
+/// A peer asks (`Look`) whether the local server is empty (`Blank`). If a founder of the same cluster sets `holds`, the
+/// host also delays its server's start, so that the answer stays true.
 #[test]
 fn responds_to_empty_data_check_and_delays_local_start() {
-    let cluster = initial_config_of(0..3, 1);
+    const OUTSIDER: usize = PEER_F;
+    const HOLD: bool = true;
+    const EMPTY: bool = true;
+
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let request = |cluster_id, holds| {
         Body::Look(EmptyDataProbe {
             cluster_id,
@@ -678,38 +791,57 @@ fn responds_to_empty_data_check_and_delays_local_start() {
             holds,
         })
     };
-    let waiting = || {
-        let mut host = Host::with_initial_config(config(3), &cluster);
-        host.machine.server_attests(
-            ServerReport {
-                once: true,
-                ..empty_server("a")
-            },
-            host.now,
-        );
-        host.drain();
+    let waiting_host = || {
+        let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+        host.server_reports(one_off(empty_server("a")));
+        host.save_and_send();
         host
     };
-    let is_empty = |sent: &[(NodeId, Body)]| match sent {
+    let answers_empty = |sent: &[(NodeId, Body)]| match sent {
         [(_, Body::Blank(probe) | Body::NotBlank(probe)), ..] => {
             assert!(!probe.holds, "this node runs no check of its own");
             matches!(sent[0].1, Body::Blank(_))
         }
         _ => panic!("{sent:?}"),
     };
-    for (from, cluster_id, holds, blank, decision) in [
-        (1, cluster.id(), true, true, "wait"),
-        (1, cluster.id(), false, true, "bootstrap"),
-        (5, cluster.id(), true, true, "bootstrap"),
-        (1, [9; 16].into(), true, false, "bootstrap"),
+
+    for (case, from, cluster_id, holds, expects_empty, decision) in [
+        ("founder holds", PEER_B, cluster.id(), HOLD, EMPTY, "wait"),
+        (
+            "founder only asks",
+            PEER_B,
+            cluster.id(),
+            !HOLD,
+            EMPTY,
+            "bootstrap",
+        ),
+        (
+            "outsider holds",
+            OUTSIDER,
+            cluster.id(),
+            HOLD,
+            EMPTY,
+            "bootstrap",
+        ),
+        (
+            "other cluster",
+            PEER_B,
+            foreign_cluster_id(),
+            HOLD,
+            !EMPTY,
+            "bootstrap",
+        ),
     ] {
-        let mut host = waiting();
+        let mut host = waiting_host();
         assert_eq!(
-            is_empty(&host.receive(from, request(cluster_id, holds))),
-            blank
+            answers_empty(&host.receive(from, request(cluster_id, holds))),
+            expects_empty,
+            "{case}"
         );
-        assert_eq!(host.decision(), decision);
-        let mut host = waiting();
+        assert_eq!(host.decision(), decision, "{case}");
+
+        // The flag has the same effect in a response.
+        let mut host = waiting_host();
         host.receive(
             from,
             Body::Blank(EmptyDataProbe {
@@ -718,44 +850,49 @@ fn responds_to_empty_data_check_and_delays_local_start() {
                 holds,
             }),
         );
-        assert_eq!(host.decision(), decision);
+        assert_eq!(host.decision(), decision, "{case}");
     }
-    let mut established = waiting();
-    established.receive(
-        1,
-        group_report_push(1, 1, group(cluster.id(), 1, [0, 1, 2])),
+
+    let mut established = waiting_host();
+    established.receive_voter_list(
+        PEER_B,
+        ReportNumber(1),
+        voter_list(cluster.id(), Index(1), [LOCAL, PEER_B, PEER_C]),
     );
     assert!(
-        !is_empty(&established.receive(1, request(cluster.id(), true))),
+        !answers_empty(&established.receive(PEER_B, request(cluster.id(), HOLD))),
         "the cluster is established"
     );
 }
 
 #[test]
 fn server_report_is_broadcast_immediately() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
     host.set_peer_view(view_with_peers(2));
     host.wait(2 * SECOND);
-    host.machine
-        .established(&report(cluster.id(), 1, &[]), host.now)
+
+    host.server_reports_cluster(&cluster_report(cluster.id(), Index(1), &[]))
         .unwrap();
     let recipients: BTreeSet<NodeId> = host
-        .drain()
+        .save_and_send()
         .into_iter()
         .filter(|(_, body)| *body == full_state_push(&host))
         .map(|(to, _)| to)
         .collect();
-    assert_eq!(recipients, [id(1), id(2)].into());
+
+    assert_eq!(recipients, [id(PEER_B), id(PEER_C)].into());
 }
 
+/// The other founders would look for the server at the endpoint in the initial configuration.
 #[test]
 fn founder_with_changed_endpoints_does_not_bootstrap() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    host.machine.server_attests(empty_server("a"), host.now);
-    host.drain();
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    host.server_reports(empty_server("a"));
+    host.save_and_send();
     assert_eq!(host.decision(), "bootstrap");
+
     host.machine.announce(
         [("raft".parse().unwrap(), "10.9.9.9:5001".to_owned())].into(),
         None,
@@ -766,19 +903,21 @@ fn founder_with_changed_endpoints_does_not_bootstrap() {
 
 #[test]
 fn server_maps_to_live_agent_that_reports_its_data() {
-    let cluster = initial_config_of(0..3, 1);
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let holds = |server_id: &str, cluster_id| ServerDataClaim {
         server_id: server_id.to_owned().try_into().unwrap(),
         cluster_id,
         starts: Some(5),
     };
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    host.machine.server_asks(None, host.now);
-    host.drain();
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    host.server_asks_for_decision(None);
+    host.save_and_send();
+
+    // Two agents claim the data of server "a". Server "b" belongs to another cluster.
     for (reporter, holding) in [
-        (1, holds("a", cluster.id())),
-        (2, holds("a", cluster.id())),
-        (3, holds("b", [9; 16].into())),
+        (PEER_B, holds("a", cluster.id())),
+        (PEER_C, holds("a", cluster.id())),
+        (PEER_D, holds("b", foreign_cluster_id())),
     ] {
         host.receive(
             reporter,
@@ -792,89 +931,94 @@ fn server_maps_to_live_agent_that_reports_its_data() {
             ),
         );
     }
-    let mut seen = view_with_peers(3);
-    seen.nodes.get_mut(&id(1)).unwrap().contact = Contact::Remembered;
-    for (seen, holder) in [(view_with_peers(3), id(1)), (seen, id(2))] {
-        host.set_peer_view(seen);
+
+    // The claimant with the lower id is the holder, unless it is down.
+    let mut view = view_with_peers(3);
+    mark_down(&mut view, PEER_B);
+    for (view, holder) in [(view_with_peers(3), id(PEER_B)), (view, id(PEER_C))] {
+        host.set_peer_view(view);
         let holders: Vec<_> = host
             .machine
             .holders()
             .iter()
             .map(|(server, id)| (server.to_string(), *id))
             .collect();
-        assert_eq!(holders, [("a".to_owned(), holder)]);
+        assert_eq!(holders, [("a".to_owned(), holder)], "holder {holder}");
     }
-    let read = host.disk.authority();
-    let last = |server_id: &str, cluster_id| {
-        read.highest_progress(&server_id.to_owned().try_into().unwrap(), cluster_id)
+
+    let authority = host.disk.authority();
+    let start_counter = |server_id: &str, cluster_id| {
+        authority.highest_progress(&server_id.to_owned().try_into().unwrap(), cluster_id)
     };
-    assert_eq!(
-        [
-            last("a", cluster.id()),
-            last("b", cluster.id()),
-            last("c", cluster.id())
-        ],
-        [Some(5), None, None]
-    );
-    host.receive(
-        5,
-        Body::Known(Box::new(ReplicatedState {
-            retired: retired_ids([1, 2]),
-            ..ReplicatedState::default()
-        })),
-    );
+    assert_eq!(start_counter("a", cluster.id()), Some(5));
+    assert_eq!(start_counter("b", cluster.id()), None, "another cluster");
+    assert_eq!(start_counter("c", cluster.id()), None, "an unknown server");
+
+    host.receive(PEER_F, retirement_push(retired_ids([PEER_B, PEER_C])));
     assert!(host.machine.holders().is_empty());
 }
 
+/// A founder's member number is its position among the founders, counted from one.
 #[test]
 fn start_history_records_member_number() {
-    let cluster = initial_config_of(0..3, 1);
-    for (server, number) in [(0, 1), (2, 3)] {
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+
+    for (server, number) in [(LOCAL, 1), (PEER_C, 3)] {
         let mut host =
             Host::restarted(fixture::config(server), BootstrapRecord::blank(key(server)));
-        host.receive(1, config_push(&cluster));
-        host.machine.server_attests(server_with_data("a"), host.now);
-        host.drain();
-        assert_eq!(host.disk.notes.as_ref().unwrap().number, Some(number));
+        host.receive(PEER_B, config_push(&cluster));
+
+        host.server_reports(server_with_data("a"));
+        host.save_and_send();
+
+        let history = host.disk.notes.as_ref().unwrap();
+        assert_eq!(history.number, Some(number), "server {server}");
     }
 }
 
 /// Data can reappear after a restore from backup or a late disk mount. It is then reported again, as before.
 #[test]
 fn reappearing_data_is_reported_again() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
     let data = ServerReport {
         cluster_id: Some(cluster.id()),
         starts: Some(5),
         ..server_with_data("s1")
     };
-    for (server, holds) in [
-        (data.clone(), true),
-        (empty_server("s2"), false),
-        (data, true),
+
+    for (step, server, claims_data) in [
+        ("present", data.clone(), true),
+        ("missing", empty_server("s2"), false),
+        ("back", data, true),
     ] {
-        host.machine.server_attests(server, host.now);
-        host.drain();
-        assert_eq!(host.disk.own_report().unwrap().holds.is_some(), holds);
+        host.server_reports(server);
+        host.save_and_send();
+        assert_eq!(
+            host.disk.own_report().unwrap().holds.is_some(),
+            claims_data,
+            "the data is {step}"
+        );
     }
 }
 
 #[test]
 fn server_data_is_not_published_during_fault() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
     host.machine.handle_fault(
         Reason::Fault {
             why: "disk full".to_owned(),
         },
         host.now,
     );
+
     let data = ServerReport {
         cluster_id: Some(cluster.id()),
         ..server_with_data("s1")
     };
-    host.machine.server_attests(data, host.now);
+    host.server_reports(data);
+
     assert!(
         host.machine
             .paxos

@@ -4,7 +4,11 @@
 use super::*;
 
 /// Returns a cluster report that lists the given voters with their ordinals.
-fn numbered(cluster_id: ClusterId, index: u64, voters: &[(usize, u16)]) -> EstablishedReport {
+fn report_with_ordinals(
+    cluster_id: ClusterId,
+    Index(index): Index,
+    voters: &[(usize, u16)],
+) -> EstablishedReport {
     let voter = |(server, number): &(usize, u16)| VoterReport {
         voter: VoterRef::Id(id(*server)),
         number: Some(*number),
@@ -13,25 +17,29 @@ fn numbered(cluster_id: ClusterId, index: u64, voters: &[(usize, u16)]) -> Estab
     EstablishedReport {
         voters: voters.iter().map(voter).collect(),
         highest_number,
-        ..report(cluster_id, index, &[])
+        ..cluster_report(cluster_id, Index(index), &[])
     }
 }
 
+/// `number_on_disk` is the highest ordinal ever assigned. It outlasts the voter, so that no ordinal is used twice.
 #[test]
 fn voter_gets_reported_ordinal_and_highest_ordinal_is_retained() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
+    const NEWCOMER: usize = PEER_F;
+
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
     assert_eq!(host.machine.number_on_disk(), Some(3));
-    let four = [(0, 1), (1, 2), (2, 3), (5, 4)];
-    host.machine
-        .established(&numbered(cluster.id(), 7, &four), host.now)
+
+    let four_voters = [(LOCAL, 1), (PEER_B, 2), (PEER_C, 3), (NEWCOMER, 4)];
+    host.server_reports_cluster(&report_with_ordinals(cluster.id(), Index(7), &four_voters))
         .unwrap();
     assert_eq!(
         host.machine.number_on_disk(),
         Some(3),
         "not before it is on disk"
     );
-    host.drain();
+
+    host.save_and_send();
     assert_eq!(host.machine.number_on_disk(), Some(4));
     let ordinals = |host: &Host| -> Vec<Option<u16>> {
         host.machine
@@ -43,27 +51,35 @@ fn voter_gets_reported_ordinal_and_highest_ordinal_is_retained() {
             .collect()
     };
     assert_eq!(ordinals(&host), [1, 2, 3, 4].map(Some));
-    host.machine
-        .established(&numbered(cluster.id(), 8, &four[..3]), host.now)
-        .unwrap();
-    host.drain();
+
+    // The newcomer is removed again.
+    host.server_reports_cluster(&report_with_ordinals(
+        cluster.id(),
+        Index(8),
+        &four_voters[..3],
+    ))
+    .unwrap();
+    host.save_and_send();
+    assert_eq!(ordinals(&host).len(), 3);
+    assert_eq!(host.machine.number_on_disk(), Some(4));
+
+    let duplicate_ordinal =
+        report_with_ordinals(cluster.id(), Index(9), &[(LOCAL, 1), (PEER_B, 1)]);
     assert_eq!(
-        (ordinals(&host).len(), host.machine.number_on_disk()),
-        (3, Some(4))
-    );
-    let same = numbered(cluster.id(), 9, &[(0, 1), (1, 1)]);
-    assert_eq!(
-        host.machine.established(&same, host.now),
+        host.server_reports_cluster(&duplicate_ordinal),
         Err(ReportRefused::SameNumber(1))
     );
+
     // A manual report may refer to a voter by ordinal alone, and the voter keeps that ordinal.
-    host.machine
-        .established(&numbered(cluster.id(), 10, &four), host.now)
+    host.server_reports_cluster(&report_with_ordinals(cluster.id(), Index(10), &four_voters))
         .unwrap();
-    host.machine
-        .established(&report(cluster.id(), 11, &[VoterRef::Ordinal(4)]), host.now)
-        .unwrap();
-    host.drain();
+    host.server_reports_cluster(&cluster_report(
+        cluster.id(),
+        Index(11),
+        &[VoterRef::Ordinal(4)],
+    ))
+    .unwrap();
+    host.save_and_send();
     assert_eq!(ordinals(&host), [Some(4)]);
 }
 
@@ -71,50 +87,47 @@ fn voter_gets_reported_ordinal_and_highest_ordinal_is_retained() {
 /// member, for which an empty disk is expected.
 #[test]
 fn readmitted_founder_joins_with_new_ordinal() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    host.machine.server_begins(empty_server("first"), host.now);
-    host.machine
-        .established(
-            &numbered(cluster.id(), 1, &[(0, 1), (1, 2), (2, 3)]),
-            host.now,
-        )
-        .unwrap();
-    host.drain();
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    host.server_requests_start(empty_server("first"));
+    host.server_reports_cluster(&report_with_ordinals(
+        cluster.id(),
+        Index(1),
+        &[(LOCAL, 1), (PEER_B, 2), (PEER_C, 3)],
+    ))
+    .unwrap();
+    host.save_and_send();
     assert_eq!(host.decision(), "resume");
-    host.machine
-        .server_attests(empty_server("second"), host.now);
-    host.drain();
+
+    host.server_reports(empty_server("second"));
+    host.save_and_send();
     assert_eq!(host.reasons(), ["server_state_lost"]);
-    let list = |index, voters: &[usize], number| {
-        let mut group = group(cluster.id(), index, voters.iter().copied());
-        let numbers = voters.iter().map(|server| {
-            if *server == 0 {
-                number
-            } else {
-                *server as u16 + 1
-            }
-        });
-        group
-            .voters
-            .iter_mut()
-            .zip(numbers)
-            .for_each(|(voter, number)| voter.ordinal = Some(number));
-        group
+
+    let list_with_ordinals = |index: Index, members: &[(usize, u16)]| {
+        let servers = members.iter().map(|(server, _)| *server);
+        let mut list = voter_list(cluster.id(), index, servers);
+        for (voter, (_, ordinal)) in list.voters.iter_mut().zip(members) {
+            voter.ordinal = Some(*ordinal);
+        }
+        list
     };
-    host.receive(1, group_report_push(1, 1, list(2, &[1, 2], 0)));
+    let removed = list_with_ordinals(Index(2), &[(PEER_B, 2), (PEER_C, 3)]);
+    host.receive_voter_list(PEER_B, ReportNumber(1), removed);
     assert_eq!(host.decision(), "join");
     assert_eq!(
         host.machine.decision().group().unwrap().me.ordinal,
         None,
         "the old ordinal is not reused"
     );
-    host.receive(1, group_report_push(1, 2, list(3, &[0, 1, 2], 4)));
+
+    let readmitted = list_with_ordinals(Index(3), &[(LOCAL, 4), (PEER_B, 2), (PEER_C, 3)]);
+    host.receive_voter_list(PEER_B, ReportNumber(2), readmitted);
     assert_eq!(host.decision(), "join");
     assert_eq!(host.machine.decision().group().unwrap().me.ordinal, Some(4));
-    host.machine.server_begins(empty_server("second"), host.now);
-    host.machine.server_attests(empty_server("third"), host.now);
-    host.drain();
+
+    host.server_requests_start(empty_server("second"));
+    host.server_reports(empty_server("third"));
+    host.save_and_send();
     assert_eq!(
         host.reasons(),
         ["server_state_lost"],
@@ -124,31 +137,36 @@ fn readmitted_founder_joins_with_new_ordinal() {
 
 #[test]
 fn rejects_list_with_duplicate_voter() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    let twice = [VoterRef::Ordinal(2), VoterRef::Id(id(1))];
-    let refused = host
-        .machine
-        .established(&report(cluster.id(), 7, &twice), host.now);
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+
+    // The second founder has ordinal 2, so both entries name the same server.
+    let twice = [VoterRef::Ordinal(2), VoterRef::Id(id(PEER_B))];
+    let refused = host.server_reports_cluster(&cluster_report(cluster.id(), Index(7), &twice));
+
     let [first, second] = twice;
     assert_eq!(refused, Err(ReportRefused::SameVoter { first, second }));
-    host.drain();
+    host.save_and_send();
     assert_eq!(host.decision(), "bootstrap", "nothing has changed");
 }
 
 /// A reporter's latest report replaces its earlier ones regardless of index, so a wrong index can be corrected.
 #[test]
 fn wrong_index_is_corrected_by_next_report_of_same_server() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    host.receive(
-        1,
-        group_report_push(1, 1, group(cluster.id(), u64::MAX, [1])),
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+
+    host.receive_voter_list(
+        PEER_B,
+        ReportNumber(1),
+        voter_list(cluster.id(), Index(u64::MAX), [PEER_B]),
     );
     assert_eq!(host.machine.cluster().unwrap().voters.len(), 1);
-    host.receive(
-        1,
-        group_report_push(1, 2, group(cluster.id(), 9, [0, 1, 2])),
+
+    host.receive_voter_list(
+        PEER_B,
+        ReportNumber(2),
+        voter_list(cluster.id(), Index(9), [LOCAL, PEER_B, PEER_C]),
     );
     assert_eq!(host.machine.cluster().unwrap().voters.len(), 3);
 }
@@ -157,79 +175,84 @@ fn wrong_index_is_corrected_by_next_report_of_same_server() {
 /// operator, even if its reporter is dead.
 #[test]
 fn list_is_refuted_if_majority_of_its_voters_deny_it() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
+    const REPORTER: usize = PEER_B;
+
+    let cluster = founded_by([LOCAL, REPORTER, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
     host.set_peer_view(view_with_peers(2));
-    host.receive(1, group_report_push(1, 1, group(cluster.id(), 90, [0, 1])));
+    host.receive_voter_list(
+        REPORTER,
+        ReportNumber(1),
+        voter_list(cluster.id(), Index(90), [LOCAL, REPORTER]),
+    );
     assert_eq!(host.machine.cluster().unwrap().voters.len(), 2);
-    let all = [
+
+    // A server denies a list by reporting an older one after its agent has heard of the list.
+    let all_founders = [
         VoterRef::Ordinal(1),
         VoterRef::Ordinal(2),
         VoterRef::Ordinal(3),
     ];
-    host.machine
-        .established(&report(cluster.id(), 8, &all), host.now)
+    host.server_reports_cluster(&cluster_report(cluster.id(), Index(8), &all_founders))
         .unwrap();
-    host.drain();
+    host.save_and_send();
     assert_eq!(
         host.machine.cluster().unwrap().voters.len(),
         2,
         "one of two is not a majority"
     );
+
     let heard = Some(ReportRef {
-        reporter: id(1),
+        reporter: id(REPORTER),
         number: 1,
     });
-    host.receive(
-        2,
-        group_report_push(
-            2,
-            1,
-            GroupReport {
-                heard,
-                ..group(cluster.id(), 8, [0, 1, 2])
-            },
-        ),
+    host.receive_voter_list(
+        PEER_C,
+        ReportNumber(1),
+        GroupReport {
+            heard,
+            ..voter_list(cluster.id(), Index(8), [LOCAL, REPORTER, PEER_C])
+        },
     );
     assert_eq!(
         host.machine.cluster().unwrap().voters.len(),
         2,
-        "server 2 is not in the list"
+        "the second denier is not in the list"
     );
-    host.receive(1, group_report_push(1, 2, group(cluster.id(), 90, [0, 2])));
-    host.machine
-        .established(&report(cluster.id(), 8, &all), host.now)
+
+    // The reporter's next list consists of the two servers that deny it.
+    host.receive_voter_list(
+        REPORTER,
+        ReportNumber(2),
+        voter_list(cluster.id(), Index(90), [LOCAL, PEER_C]),
+    );
+    host.server_reports_cluster(&cluster_report(cluster.id(), Index(8), &all_founders))
         .unwrap();
     let heard = Some(ReportRef {
-        reporter: id(1),
+        reporter: id(REPORTER),
         number: 2,
     });
-    host.receive(
-        2,
-        group_report_push(
-            2,
-            2,
-            GroupReport {
-                heard,
-                ..group(cluster.id(), 8, [])
-            },
-        ),
+    host.receive_voter_list(
+        PEER_C,
+        ReportNumber(2),
+        GroupReport {
+            heard,
+            ..voter_list(cluster.id(), Index(8), [])
+        },
     );
     assert_eq!(
         host.machine.cluster().unwrap().voters.len(),
         2,
         "an empty list refutes nothing"
     );
-    host.receive(
-        2,
-        group_report_push(
-            2,
-            3,
-            GroupReport {
-                heard,
-                ..group(cluster.id(), 8, [0, 1, 2])
-            },
-        ),
+
+    host.receive_voter_list(
+        PEER_C,
+        ReportNumber(3),
+        GroupReport {
+            heard,
+            ..voter_list(cluster.id(), Index(8), [LOCAL, REPORTER, PEER_C])
+        },
     );
     assert_eq!(
         host.machine.cluster().unwrap().voters.len(),
@@ -240,17 +263,31 @@ fn list_is_refuted_if_majority_of_its_voters_deny_it() {
 
 #[test]
 fn warns_about_different_lists_with_same_version() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    host.receive(1, group_report_push(1, 1, group(cluster.id(), 9, [0, 1])));
-    host.receive(2, group_report_push(2, 1, group(cluster.id(), 9, [0, 2])));
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+
+    host.receive_voter_list(
+        PEER_B,
+        ReportNumber(1),
+        voter_list(cluster.id(), Index(9), [LOCAL, PEER_B]),
+    );
+    host.receive_voter_list(
+        PEER_C,
+        ReportNumber(1),
+        voter_list(cluster.id(), Index(9), [LOCAL, PEER_C]),
+    );
     assert!(
         host.machine
             .remarks()
             .iter()
             .any(|reason| matches!(reason, Reason::VotersDiffer { .. }))
     );
-    host.receive(2, group_report_push(2, 2, group(cluster.id(), 9, [0, 1])));
+
+    host.receive_voter_list(
+        PEER_C,
+        ReportNumber(2),
+        voter_list(cluster.id(), Index(9), [LOCAL, PEER_B]),
+    );
     assert_eq!(host.machine.remarks(), []);
 }
 
@@ -258,31 +295,38 @@ fn warns_about_different_lists_with_same_version() {
 /// agent has seen.
 #[test]
 fn changed_unversioned_list_outranks_all_lists_known_to_reporter() {
-    let cluster = initial_config_of(0..4, 1);
-    let mut host = Host::with_initial_config(config(4), &cluster);
-    let own = |index: u64, voters: &[usize]| {
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C, PEER_D]);
+    let mut host = Host::with_initial_config(config_expecting(4), &cluster);
+    let unversioned_list = |Index(index): Index, voters: &[usize]| {
         let index = ListIndex {
             is_given: false,
             value: index,
         };
         GroupReport {
             index,
-            ..group(cluster.id(), 0, voters.to_vec())
+            ..voter_list(cluster.id(), Index(0), voters.to_vec())
         }
     };
-    host.receive(1, group_report_push(1, 1, own(1, &[0, 1, 2])));
-    let report = |voters: &[VoterRef]| EstablishedReport {
+    host.receive_voter_list(
+        PEER_B,
+        ReportNumber(1),
+        unversioned_list(Index(1), &[LOCAL, PEER_B, PEER_C]),
+    );
+    let unversioned_report = |voters: &[VoterRef]| EstablishedReport {
         config_index: None,
-        ..report(cluster.id(), 0, voters)
+        ..cluster_report(cluster.id(), Index(0), voters)
     };
-    host.machine
-        .established(
-            &report(&[VoterRef::Ordinal(1), VoterRef::Ordinal(4)]),
-            host.now,
-        )
+
+    host.server_reports_cluster(&unversioned_report(&[
+        VoterRef::Ordinal(1),
+        VoterRef::Ordinal(4),
+    ]))
+    .unwrap();
+    host.save_and_send();
+    let group = host.disk.knowledge.reports[&id(LOCAL)]
+        .group
+        .clone()
         .unwrap();
-    host.drain();
-    let group = host.disk.knowledge.reports[&id(0)].group.clone().unwrap();
     assert_eq!(
         group.index,
         ListIndex {
@@ -290,37 +334,52 @@ fn changed_unversioned_list_outranks_all_lists_known_to_reporter() {
             value: 2
         }
     );
-    host.receive(1, group_report_push(1, 2, own(3, &[0, 1, 2])));
-    host.machine
-        .established(
-            &report(&[VoterRef::Ordinal(1), VoterRef::Ordinal(4)]),
-            host.now,
-        )
+
+    host.receive_voter_list(
+        PEER_B,
+        ReportNumber(2),
+        unversioned_list(Index(3), &[LOCAL, PEER_B, PEER_C]),
+    );
+    host.server_reports_cluster(&unversioned_report(&[
+        VoterRef::Ordinal(1),
+        VoterRef::Ordinal(4),
+    ]))
+    .unwrap();
+    host.save_and_send();
+    let group = host.disk.knowledge.reports[&id(LOCAL)]
+        .group
+        .clone()
         .unwrap();
-    host.drain();
-    let group = host.disk.knowledge.reports[&id(0)].group.clone().unwrap();
     assert_eq!(group.index.value, 2, "the same list keeps its number");
 }
 
 #[test]
 fn removed_voter_waits_until_its_data_is_deleted() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    host.machine
-        .server_attests(server_with_data("first"), host.now);
-    host.receive(1, group_report_push(1, 1, group(cluster.id(), 1, [1, 2])));
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    host.server_reports(server_with_data("first"));
+
+    host.receive_voter_list(
+        PEER_B,
+        ReportNumber(1),
+        voter_list(cluster.id(), Index(1), [PEER_B, PEER_C]),
+    );
     assert_eq!(host.reasons(), ["removed_voter"]);
-    host.machine.server_attests(empty_server("first"), host.now);
+
+    host.server_reports(empty_server("first"));
     assert_eq!(host.decision(), "join");
 }
 
 #[test]
 fn operator_voter_list_supersedes_all_earlier_reports() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    host.receive(
-        1,
-        group_report_push(1, 4, group(cluster.id(), 9, [0, 1, 2])),
+    const OUTSIDER: usize = 7;
+
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    host.receive_voter_list(
+        PEER_B,
+        ReportNumber(4),
+        voter_list(cluster.id(), Index(9), [LOCAL, PEER_B, PEER_C]),
     );
     let voters = |host: &Host| -> Vec<NodeId> {
         host.machine
@@ -331,59 +390,65 @@ fn operator_voter_list_supersedes_all_earlier_reports() {
             .filter_map(|voter| voter.id)
             .collect()
     };
-    let alone = [VoterRef::Id(id(0))];
-    host.machine
-        .established(&report(cluster.id(), 3, &alone), host.now)
+
+    let alone = [VoterRef::Id(id(LOCAL))];
+    host.server_reports_cluster(&cluster_report(cluster.id(), Index(3), &alone))
         .unwrap();
-    host.drain();
+    host.save_and_send();
     assert_eq!(
         voters(&host).len(),
         3,
         "the list with the higher index wins"
     );
+
+    // The operator imposes the same list, which starts a new generation of lists.
     let adopt = EstablishedReport {
         adopt: true,
-        ..report(cluster.id(), 3, &alone)
+        ..cluster_report(cluster.id(), Index(3), &alone)
     };
-    host.machine.established(&adopt, host.now).unwrap();
-    host.drain();
-    assert_eq!(voters(&host), [id(0)]);
-    host.receive(
-        1,
-        group_report_push(1, 5, group(cluster.id(), 12, [0, 1, 2])),
+    host.server_reports_cluster(&adopt).unwrap();
+    host.save_and_send();
+    assert_eq!(voters(&host), [id(LOCAL)]);
+
+    host.receive_voter_list(
+        PEER_B,
+        ReportNumber(5),
+        voter_list(cluster.id(), Index(12), [LOCAL, PEER_B, PEER_C]),
     );
     assert_eq!(
         voters(&host),
-        [id(0)],
+        [id(LOCAL)],
         "the report predates the operator's list"
     );
-    let both = [VoterRef::Id(id(0)), VoterRef::Id(id(3))];
-    host.machine
-        .established(&report(cluster.id(), 4, &both), host.now)
+
+    let both = [VoterRef::Id(id(LOCAL)), VoterRef::Id(id(PEER_D))];
+    host.server_reports_cluster(&cluster_report(cluster.id(), Index(4), &both))
         .unwrap();
-    host.drain();
+    host.save_and_send();
     assert_eq!(
         voters(&host),
-        [id(0), id(3)],
+        [id(LOCAL), id(PEER_D)],
         "its own reports keep the generation"
     );
+
     // A voter kept by the operator's list also carries the directive in its reports, although no command was run there.
-    let of_host = full_state_push(&host);
+    let host_state = full_state_push(&host);
     let carried = host.disk.own_report().unwrap().group.clone().unwrap();
     let theirs = GroupReport {
         generation: carried.generation,
-        ..group(cluster.id(), 5, [0, 3, 4])
+        ..voter_list(cluster.id(), Index(5), [LOCAL, PEER_D, PEER_E])
     };
-    host.receive(3, group_report_push(3, 1, theirs));
-    assert_eq!(voters(&host), [id(0), id(3), id(4)]);
-    let mut outsider = Host::restarted(config(3), BootstrapRecord::blank(key(7)));
-    outsider.receive(0, of_host);
+    host.receive_voter_list(PEER_D, ReportNumber(1), theirs);
+    assert_eq!(voters(&host), [id(LOCAL), id(PEER_D), id(PEER_E)]);
+
+    let mut outsider = Host::restarted(config_expecting(3), BootstrapRecord::blank(key(OUTSIDER)));
+    outsider.receive(LOCAL, host_state);
     let adopt = EstablishedReport {
         adopt: true,
-        ..report(cluster.id(), 9, &[VoterRef::Id(id(7))])
+        ..cluster_report(cluster.id(), Index(9), &[VoterRef::Id(id(OUTSIDER))])
     };
     assert_eq!(
-        outsider.machine.established(&adopt, outsider.now),
+        outsider.server_reports_cluster(&adopt),
         Err(ReportRefused::NotNamed(cluster.id())),
         "a node cannot make itself a voter"
     );
@@ -391,42 +456,48 @@ fn operator_voter_list_supersedes_all_earlier_reports() {
 
 #[test]
 fn concurrent_operator_voter_lists_conflict_unless_equal() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    let listed = |voters: &[usize], index| {
-        let group = group(cluster.id(), index, voters.to_vec());
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    let operator_list = |voters: &[usize], index| {
+        let group = voter_list(cluster.id(), index, voters.to_vec());
         GroupReport {
             generation: VoterListGeneration::default().next(&group.voters),
             ..group
         }
     };
-    host.receive(1, group_report_push(1, 1, listed(&[0, 1], 4)));
-    host.receive(2, group_report_push(2, 1, listed(&[0, 1], 4)));
-    assert!(
-        host.machine
-            .remarks()
-            .iter()
-            .all(|reason| reason.code() != "voters_differ")
+
+    host.receive_voter_list(
+        PEER_B,
+        ReportNumber(1),
+        operator_list(&[LOCAL, PEER_B], Index(4)),
     );
-    host.receive(2, group_report_push(2, 2, listed(&[0, 2], 6)));
-    assert!(
-        host.machine
-            .remarks()
-            .iter()
-            .any(|reason| reason.code() == "voters_differ")
+    host.receive_voter_list(
+        PEER_C,
+        ReportNumber(1),
+        operator_list(&[LOCAL, PEER_B], Index(4)),
     );
+    assert!(!host.warnings().contains(&"voters_differ"));
+
+    host.receive_voter_list(
+        PEER_C,
+        ReportNumber(2),
+        operator_list(&[LOCAL, PEER_C], Index(6)),
+    );
+    assert!(host.warnings().contains(&"voters_differ"));
+
     let adopt = EstablishedReport {
         adopt: true,
-        ..report(cluster.id(), 1, &[VoterRef::Id(id(0)), VoterRef::Id(id(1))])
+        ..cluster_report(
+            cluster.id(),
+            Index(1),
+            &[VoterRef::Id(id(LOCAL)), VoterRef::Id(id(PEER_B))],
+        )
     };
-    host.machine.established(&adopt, host.now).unwrap();
-    host.drain();
+    host.server_reports_cluster(&adopt).unwrap();
+    host.save_and_send();
     assert!(
-        host.machine
-            .remarks()
-            .iter()
-            .all(|reason| reason.code() != "voters_differ"),
-        "it has seen both"
+        !host.warnings().contains(&"voters_differ"),
+        "the operator's new list supersedes both"
     );
 }
 
@@ -440,102 +511,109 @@ fn admission_status(cluster_id: ClusterId, wait: Option<AdmissionDelay>) -> Admi
     }
 }
 
+/// The leader's agent tells a joiner that it is admitted (no delay), or why it must wait. `admits` returns the sender
+/// of the status in effect.
 #[test]
 fn admission_status_is_accepted_only_from_founders_and_voters() {
-    let cluster = initial_config_of(1..4, 1);
+    let cluster = founded_by([PEER_B, PEER_C, PEER_D]);
     let joiner = Config {
         entry: ServerJoinMethod::Admitted,
-        ..config(3)
+        ..config_expecting(3)
     };
     let mut host = Host::with_initial_config(joiner, &cluster);
-    host.machine.server_attests(empty_server("a"), host.now);
-    host.drain();
+    host.server_reports(empty_server("a"));
+    host.save_and_send();
     assert_eq!(host.reasons(), ["not_admitted"]);
-    let down = || Some(AdmissionDelay::VoterDown("b".to_owned()));
+
+    // A status is ignored if it comes from a stranger, concerns another cluster or is too long.
+    let voter_down = || Some(AdmissionDelay::VoterDown("b".to_owned()));
     host.machine
-        .hear_admittance(id(9), admission_status(cluster.id(), None), host.now);
-    host.machine
-        .hear_admittance(id(1), admission_status([9; 16].into(), None), host.now);
-    let long = Some(AdmissionDelay::VoterDown("x".repeat(1_000)));
-    host.machine
-        .hear_admittance(id(1), admission_status(cluster.id(), long), host.now);
-    assert_eq!(
-        (host.reasons(), host.machine.admits()),
-        (vec!["not_admitted"], None)
+        .hear_admittance(id(STRANGER), admission_status(cluster.id(), None), host.now);
+    host.machine.hear_admittance(
+        id(PEER_B),
+        admission_status(foreign_cluster_id(), None),
+        host.now,
     );
-    host.machine
-        .hear_admittance(id(1), admission_status(cluster.id(), down()), host.now);
-    assert_eq!(
-        (host.reasons(), host.machine.admits()),
-        (vec!["voter_down"], Some(id(1)))
+    let oversized = Some(AdmissionDelay::VoterDown("x".repeat(1_000)));
+    host.machine.hear_admittance(
+        id(PEER_B),
+        admission_status(cluster.id(), oversized),
+        host.now,
     );
-    host.machine
-        .hear_admittance(id(2), admission_status(cluster.id(), None), host.now);
-    assert_eq!(
-        (host.decision(), host.machine.admits()),
-        ("join", Some(id(2)))
+    assert_eq!(host.reasons(), vec!["not_admitted"]);
+    assert_eq!(host.machine.admits(), None);
+
+    host.machine.hear_admittance(
+        id(PEER_B),
+        admission_status(cluster.id(), voter_down()),
+        host.now,
     );
+    assert_eq!(host.reasons(), vec!["voter_down"]);
+    assert_eq!(host.machine.admits(), Some(id(PEER_B)));
+
+    host.machine
+        .hear_admittance(id(PEER_C), admission_status(cluster.id(), None), host.now);
+    assert_eq!(host.decision(), "join");
+    assert_eq!(host.machine.admits(), Some(id(PEER_C)));
+
+    // Once the server is listed as a member, a delay is at most a warning.
     let other = Some(AdmissionDelay::Other("x".to_owned(), "y".to_owned()));
-    for (wait, remarks) in [(down(), vec!["voter_down"]), (other, vec![])] {
-        let members = vec![Voter::founder(1, &founder(1))];
+    for (wait, warnings) in [(voter_down(), vec!["voter_down"]), (other, vec![])] {
+        let case = format!("{wait:?}");
+        let members = vec![Voter::founder(1, &founder(PEER_B))];
         let status = AdmissionStatus {
             is_listed: true,
             members,
             ..admission_status(cluster.id(), wait)
         };
-        host.machine.hear_admittance(id(2), status, host.now);
-        assert_eq!(host.decision(), "join");
-        assert_eq!(
-            host.machine
-                .remarks()
-                .iter()
-                .map(Reason::code)
-                .collect::<Vec<_>>(),
-            remarks
-        );
+        host.machine.hear_admittance(id(PEER_C), status, host.now);
+        assert_eq!(host.decision(), "join", "{case}");
+        assert_eq!(host.warnings(), warnings, "{case}");
     }
+
     host.wait(11 * SECOND);
     assert_eq!(
         host.reasons(),
         ["not_admitted"],
         "the admission status has expired"
     );
+
     host.machine
-        .hear_admittance(id(2), admission_status(cluster.id(), None), host.now);
-    host.machine.server_attests(server_with_data("a"), host.now);
-    host.receive(
-        1,
-        group_report_push(1, 1, group(cluster.id(), 1, [0, 1, 2])),
+        .hear_admittance(id(PEER_C), admission_status(cluster.id(), None), host.now);
+    host.server_reports(server_with_data("a"));
+    host.receive_voter_list(
+        PEER_B,
+        ReportNumber(1),
+        voter_list(cluster.id(), Index(1), [LOCAL, PEER_B, PEER_C]),
     );
-    assert_eq!(
-        (host.decision(), host.machine.admits()),
-        ("resume", None),
-        "it is a voter now"
-    );
+    assert_eq!(host.decision(), "resume", "it is a voter now");
+    assert_eq!(host.machine.admits(), None, "it is a voter now");
 }
 
 #[test]
 fn recovering_server_starts_alone_until_it_reports_cluster() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    host.machine.server_attests(server_with_data("a"), host.now);
-    host.machine
-        .established(&report(cluster.id(), 4, &[]), host.now)
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    host.server_reports(server_with_data("a"));
+    host.server_reports_cluster(&cluster_report(cluster.id(), Index(4), &[]))
         .unwrap();
-    host.drain();
+    host.save_and_send();
     let group = |host: &Host| host.machine.decision().group().unwrap().clone();
     assert!(!group(&host).recovers);
+
     host.machine.recover(cluster.id(), host.now).unwrap();
-    host.drain();
-    assert_eq!(
-        (group(&host).recovers, group(&host).voters.len()),
-        (true, 1)
-    );
+    host.save_and_send();
+    assert!(group(&host).recovers);
+    assert_eq!(group(&host).voters.len(), 1);
     let alone = host.disk.own_report().unwrap().group.clone().unwrap();
-    host.machine
-        .established(&report(cluster.id(), 5, &[VoterRef::Id(id(0))]), host.now)
-        .unwrap();
-    host.drain();
+
+    host.server_reports_cluster(&cluster_report(
+        cluster.id(),
+        Index(5),
+        &[VoterRef::Id(id(LOCAL))],
+    ))
+    .unwrap();
+    host.save_and_send();
     assert!(!group(&host).recovers);
     let reported = host.disk.own_report().unwrap().group.clone().unwrap();
     assert_eq!(
@@ -546,83 +624,103 @@ fn recovering_server_starts_alone_until_it_reports_cluster() {
 
 #[test]
 fn operator_can_recover_from_backup_data() {
-    let cluster = initial_config_of(0..3, 1);
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let mut host = Host::with_initial_config(
         Config {
             entry: ServerJoinMethod::Admitted,
-            ..config(3)
+            ..config_expecting(3)
         },
         &cluster,
     );
-    let at = |number| ServerReport {
+    let data_with_counter = |number| ServerReport {
         starts: Some(number),
         once: true,
         ..server_with_data("a")
     };
-    host.machine.server_attests(at(900), host.now);
-    host.machine
-        .established(&report(cluster.id(), 4, &[]), host.now)
+    host.server_reports(data_with_counter(900));
+    host.server_reports_cluster(&cluster_report(cluster.id(), Index(4), &[]))
         .unwrap();
-    host.machine.server_attests(at(500), host.now);
-    host.drain();
+
+    // The data is restored from a backup, so its start counter falls.
+    host.server_reports(data_with_counter(500));
+    host.save_and_send();
     assert_eq!(host.reasons(), ["server_state_old"]);
+
     host.machine.recover(cluster.id(), host.now).unwrap();
-    host.drain();
+    host.save_and_send();
     assert_eq!(host.decision(), "resume");
-    host.machine
-        .established(&report(cluster.id(), 5, &[VoterRef::Id(id(0))]), host.now)
-        .unwrap();
-    host.machine.server_attests(at(501), host.now);
-    host.drain();
+
+    host.server_reports_cluster(&cluster_report(
+        cluster.id(),
+        Index(5),
+        &[VoterRef::Id(id(LOCAL))],
+    ))
+    .unwrap();
+    host.server_reports(data_with_counter(501));
+    host.save_and_send();
     assert_eq!(
         host.decision(),
         "resume",
         "the earlier progress is discarded"
     );
-    host.machine.server_attests(at(500), host.now);
-    host.drain();
+
+    host.server_reports(data_with_counter(500));
+    host.save_and_send();
     assert_eq!(host.reasons(), ["server_state_old"]);
 }
 
 #[test]
 fn warns_if_local_voter_list_differs_from_effective_list() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    let codes = |host: &Host| {
-        host.machine
-            .remarks()
-            .iter()
-            .map(Reason::code)
-            .collect::<Vec<_>>()
-    };
-    assert_eq!(codes(&host), ["server_unknown"]);
-    host.machine.server_attests(empty_server("a"), host.now);
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    assert_eq!(host.warnings(), ["server_unknown"]);
+
+    host.server_reports(empty_server("a"));
     let list = |cluster_id, ordinals: &[u16]| {
         let voters: Vec<_> = ordinals.iter().copied().map(VoterRef::Ordinal).collect();
-        Some(report(cluster_id, 1, &voters))
+        Some(cluster_report(cluster_id, Index(1), &voters))
     };
-    for (list, remarks) in [
-        (list(cluster.id(), &[1, 2]), vec!["members_differ"]),
-        (list(cluster.id(), &[1, 2, 3]), vec![]),
-        (list([9; 16].into(), &[1, 2]), vec![]),
+    for (case, list, warnings) in [
+        (
+            "a founder is missing",
+            list(cluster.id(), &[1, 2]),
+            vec!["members_differ"],
+        ),
+        ("all founders", list(cluster.id(), &[1, 2, 3]), vec![]),
+        (
+            "another cluster",
+            list(foreign_cluster_id(), &[1, 2]),
+            vec![],
+        ),
     ] {
         host.machine.server_lists(list, host.now);
-        assert_eq!(codes(&host), remarks);
+        assert_eq!(host.warnings(), warnings, "{case}");
     }
 }
 
 #[test]
 fn removed_founder_gets_no_ordinal() {
-    let cluster = initial_config_of(0..3, 1);
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let ordinal = |host: &Host| host.machine.decision().group().unwrap().me.ordinal;
-    let mut host = Host::new(Config { ..config(3) });
-    host.receive(2, config_push(&cluster));
+    let mut host = Host::new(config_expecting(3));
+    host.receive(PEER_C, config_push(&cluster));
     assert_eq!(ordinal(&host), Some(1));
-    host.receive(1, group_report_push(1, 1, group(cluster.id(), 1, [1, 2])));
-    assert_eq!((host.decision(), ordinal(&host)), ("join", None));
-    let initial_config = initial_config_of(1..4, 1);
+
+    host.receive_voter_list(
+        PEER_B,
+        ReportNumber(1),
+        voter_list(cluster.id(), Index(1), [PEER_B, PEER_C]),
+    );
+    assert_eq!(host.decision(), "join");
+    assert_eq!(ordinal(&host), None);
+}
+
+#[test]
+fn only_founders_have_ordinals_in_initial_config() {
+    let initial_config = founded_by([PEER_B, PEER_C, PEER_D]);
+
     assert_eq!(
-        [0, 1, 2, 3].map(|server| initial_config.ordinal(id(server))),
+        [LOCAL, PEER_B, PEER_C, PEER_D].map(|server| initial_config.ordinal(id(server))),
         [None, Some(1), Some(2), Some(3)]
     );
 }
@@ -631,29 +729,47 @@ fn removed_founder_gets_no_ordinal() {
 /// are reported as `voters_differ`.
 #[test]
 fn list_is_refuted_only_by_voters_that_saw_it_and_report_older_one() {
-    let cluster = initial_config_of(0..3, 1);
-    for (heard, index, voters, differ) in [(1, 8, 2, false), (2, 8, 3, false), (2, 90, 2, true)] {
-        let mut host = Host::with_initial_config(config(3), &cluster);
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let earlier_report = 1;
+    let current_report = 2;
+    let older_index = 8;
+    let same_index = 90;
+
+    // The disputed list has two voters, and the deniers' list has three.
+    for (case, heard, index, voters_in_effect) in [
+        ("not refuted", earlier_report, older_index, Some(2)),
+        ("refuted", current_report, older_index, Some(3)),
+        ("lists differ", current_report, same_index, None),
+    ] {
+        let mut host = Host::with_initial_config(config_expecting(3), &cluster);
         host.set_peer_view(view_with_peers(3));
-        host.receive(1, group_report_push(1, 2, group(cluster.id(), 90, [2, 3])));
-        for denier in [2, 3] {
+        host.receive_voter_list(
+            PEER_B,
+            ReportNumber(current_report),
+            voter_list(cluster.id(), Index(same_index), [PEER_C, PEER_D]),
+        );
+
+        for denier in [PEER_C, PEER_D] {
             let heard = Some(ReportRef {
-                reporter: id(1),
+                reporter: id(PEER_B),
                 number: heard,
             });
             let denial = GroupReport {
                 heard,
-                ..group(cluster.id(), index, [0, 1, 2])
+                ..voter_list(cluster.id(), Index(index), [LOCAL, PEER_B, PEER_C])
             };
-            host.receive(denier, group_report_push(denier, 1, denial));
+            host.receive_voter_list(denier, ReportNumber(1), denial);
         }
-        let is_reported = host
-            .machine
-            .remarks()
-            .iter()
-            .any(|reason| reason.code() == "voters_differ");
-        assert_eq!(is_reported, differ);
-        assert!(differ || host.machine.cluster().unwrap().voters.len() == voters);
+
+        let is_reported = host.warnings().contains(&"voters_differ");
+        assert_eq!(is_reported, index == same_index, "{case}");
+        if let Some(count) = voters_in_effect {
+            assert_eq!(
+                host.machine.cluster().unwrap().voters.len(),
+                count,
+                "{case}"
+            );
+        }
     }
 }
 
@@ -661,148 +777,204 @@ fn list_is_refuted_only_by_voters_that_saw_it_and_report_older_one() {
 /// interrupted during its first start.
 #[test]
 fn self_joining_server_restarts_after_interrupted_first_start() {
-    let cluster = initial_config_of(0..3, 1);
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     for (entry, expected) in [
         (ServerJoinMethod::ByItself, "join"),
         (ServerJoinMethod::Admitted, "wait"),
     ] {
-        let mut host = Host::with_initial_config(Config { entry, ..config(3) }, &cluster);
-        let list = |index, voters: &[usize]| {
-            group_report_push(1, index, group(cluster.id(), index, voters.to_vec()))
+        let mut host = Host::with_initial_config(
+            Config {
+                entry,
+                ..config_expecting(3)
+            },
+            &cluster,
+        );
+        let list = |Index(index): Index, voters: &[usize]| {
+            voter_list_push(
+                PEER_B,
+                ReportNumber(index),
+                voter_list(cluster.id(), Index(index), voters.to_vec()),
+            )
         };
-        host.machine.server_begins(empty_server("a"), host.now);
-        host.drain();
-        host.machine.server_attests(server_with_data("a"), host.now);
-        host.receive(1, list(1, &[1, 2]));
-        assert_eq!(host.decision(), expected);
-        assert_eq!(host.machine.server_comes(host.now), expected == "join");
-        host.receive(1, list(2, &[0, 1, 2]));
-        assert_eq!(host.decision(), "resume");
-        host.receive(1, list(3, &[1, 2]));
-        assert_eq!(host.reasons(), ["removed_voter"]);
-        assert!(!host.machine.server_comes(host.now));
+        host.server_requests_start(empty_server("a"));
+        host.save_and_send();
+        host.server_reports(server_with_data("a"));
+
+        host.receive(PEER_B, list(Index(1), &[PEER_B, PEER_C]));
+        assert_eq!(host.decision(), expected, "{entry:?}");
+        let is_joining = host.machine.server_comes(host.now);
+        assert_eq!(is_joining, expected == "join", "{entry:?}");
+
+        host.receive(PEER_B, list(Index(2), &[LOCAL, PEER_B, PEER_C]));
+        assert_eq!(host.decision(), "resume", "{entry:?}");
+
+        // The server has been listed, so its absence now means that it was removed.
+        host.receive(PEER_B, list(Index(3), &[PEER_B, PEER_C]));
+        assert_eq!(host.reasons(), ["removed_voter"], "{entry:?}");
+        assert!(!host.machine.server_comes(host.now), "{entry:?}");
     }
 }
 
 /// A server that was never a voter may join with data of this cluster; a removed voter must be emptied first.
 #[test]
 fn unlisted_server_with_data_joins_unless_it_was_removed() {
-    let cluster = initial_config_of(1..4, 1);
-    let list =
-        |index, voters: [usize; 3]| group_report_push(1, index, group(cluster.id(), index, voters));
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    host.receive(1, list(1, [1, 2, 3]));
-    host.machine.server_attests(server_with_data("a"), host.now);
-    host.drain();
+    let cluster = founded_by([PEER_B, PEER_C, PEER_D]);
+    let list = |Index(index): Index, voters: [usize; 3]| {
+        voter_list_push(
+            PEER_B,
+            ReportNumber(index),
+            voter_list(cluster.id(), Index(index), voters),
+        )
+    };
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    host.receive(PEER_B, list(Index(1), [PEER_B, PEER_C, PEER_D]));
+
+    host.server_reports(server_with_data("a"));
+    host.save_and_send();
     assert_eq!(host.reasons(), ["server_holds_data"]);
+
+    // The server now says which cluster its data belongs to.
     let identified = ServerReport {
         cluster_id: Some(cluster.id()),
         ..server_with_data("a")
     };
-    host.machine.server_attests(identified, host.now);
-    host.drain();
+    host.server_reports(identified);
+    host.save_and_send();
     assert_eq!(host.decision(), "join");
-    host.receive(1, list(2, [0, 1, 2]));
+
+    host.receive(PEER_B, list(Index(2), [LOCAL, PEER_B, PEER_C]));
     assert_eq!(host.decision(), "resume");
-    host.machine.server_attests(empty_server("a"), host.now);
-    host.drain();
+
+    host.server_reports(empty_server("a"));
+    host.save_and_send();
     assert_eq!(host.reasons(), ["server_state_lost"]);
-    host.machine.server_attests(server_with_data("a"), host.now);
-    host.receive(1, list(3, [1, 2, 3]));
+
+    host.server_reports(server_with_data("a"));
+    host.receive(PEER_B, list(Index(3), [PEER_B, PEER_C, PEER_D]));
     assert_eq!(host.reasons(), ["removed_voter"]);
+
     host.machine
-        .hear_admittance(id(1), admission_status(cluster.id(), None), host.now);
+        .hear_admittance(id(PEER_B), admission_status(cluster.id(), None), host.now);
     host.wait(SECOND);
     assert_eq!(host.decision(), "join", "it was admitted again");
 }
 
+/// A voter's endpoints come from gossip, or else from the initial configuration. A voter without an agent has the
+/// address that the server reported.
 #[test]
 fn voters_show_current_endpoints_and_unknown_ones_reported_address() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    let mut seen = view_with_peers(2);
+    const MOVED_PEER: usize = PEER_B;
+    const PEER_WITHOUT_ENDPOINTS: usize = PEER_C;
+
+    let cluster = founded_by([LOCAL, MOVED_PEER, PEER_WITHOUT_ENDPOINTS]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    let mut view = view_with_peers(2);
     let moved: Endpoints = [("raft".parse().unwrap(), "10.9.9.9:5001".to_owned())].into();
-    seen.nodes.get_mut(&id(1)).unwrap().founder.endpoints = moved.clone();
-    seen.nodes
-        .get_mut(&id(2))
+    view.nodes
+        .get_mut(&id(MOVED_PEER))
+        .unwrap()
+        .founder
+        .endpoints = moved.clone();
+    view.nodes
+        .get_mut(&id(PEER_WITHOUT_ENDPOINTS))
         .unwrap()
         .founder
         .endpoints
         .clear();
-    host.set_peer_view(seen);
+
+    host.set_peer_view(view);
     let endpoints = |host: &Host| -> Vec<Endpoints> {
         let voters = &host.machine.decision().group().unwrap().voters;
         voters.iter().map(|voter| voter.endpoints.clone()).collect()
     };
     assert_eq!(
         endpoints(&host),
-        [founder(0).endpoints, moved, founder(2).endpoints]
+        [
+            founder(LOCAL).endpoints,
+            moved,
+            founder(PEER_WITHOUT_ENDPOINTS).endpoints
+        ]
     );
+
     let outsider: Endpoints = [("raft".parse().unwrap(), "10.0.0.99:1".to_owned())].into();
     let by_address = VoterRef::Endpoint("raft".parse().unwrap(), "10.0.0.99:1".to_owned());
     assert_eq!(by_address.to_string(), "raft=10.0.0.99:1");
-    host.machine
-        .established(
-            &report(cluster.id(), 1, &[VoterRef::Id(id(0)), by_address]),
-            host.now,
-        )
-        .unwrap();
-    host.drain();
-    assert_eq!(endpoints(&host), [founder(0).endpoints, outsider]);
+    host.server_reports_cluster(&cluster_report(
+        cluster.id(),
+        Index(1),
+        &[VoterRef::Id(id(LOCAL)), by_address],
+    ))
+    .unwrap();
+    host.save_and_send();
+    assert_eq!(endpoints(&host), [founder(LOCAL).endpoints, outsider]);
 }
 
 #[test]
 fn next_index_follows_agent_assigned_indexes_of_same_cluster() {
-    let cluster = initial_config_of(0..3, 1);
-    let mut host = Host::with_initial_config(config(3), &cluster);
-    let own = |cluster_id, value| {
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    let agent_indexed_list = |cluster_id, Index(value): Index| {
         let index = ListIndex {
             is_given: false,
             value,
         };
         GroupReport {
             index,
-            ..group(cluster_id, 0, [0, 1, 2])
+            ..voter_list(cluster_id, Index(0), [LOCAL, PEER_B, PEER_C])
         }
     };
-    for (reporter, group, next) in [
-        (1, group(cluster.id(), 90, [0, 1, 2]), 1),
-        (2, own(cluster.id(), 4), 5),
-        (3, own([9; 16].into(), 7), 5),
-    ] {
-        host.receive(reporter, group_report_push(reporter, 1, group));
-        assert_eq!(
-            host.disk
-                .authority()
-                .next_agent_assigned_index(cluster.id()),
-            next
-        );
-    }
+    let next_index = |host: &Host| {
+        host.disk
+            .authority()
+            .next_agent_assigned_index(cluster.id())
+    };
+
+    let server_indexed_list = voter_list(cluster.id(), Index(90), [LOCAL, PEER_B, PEER_C]);
+    host.receive_voter_list(PEER_B, ReportNumber(1), server_indexed_list);
+    assert_eq!(next_index(&host), 1, "a server's own index is ignored");
+
+    host.receive_voter_list(
+        PEER_C,
+        ReportNumber(1),
+        agent_indexed_list(cluster.id(), Index(4)),
+    );
+    assert_eq!(next_index(&host), 5);
+
+    host.receive_voter_list(
+        PEER_D,
+        ReportNumber(1),
+        agent_indexed_list(foreign_cluster_id(), Index(7)),
+    );
+    assert_eq!(next_index(&host), 5, "another cluster's index is ignored");
 }
 
+/// An operator's voter list starts a new generation. The local agent's next report carries that generation only if the
+/// list kept its server.
 #[test]
 fn voter_kept_by_operator_propagates_list_generation() {
-    let cluster = initial_config_of(0..3, 1);
-    for (voters, is_kept) in [([0, 1], true), ([1, 2], false)] {
-        let mut host = Host::with_initial_config(config(3), &cluster);
-        let listed = group(cluster.id(), 4, voters);
-        let generation = VoterListGeneration::default().next(&listed.voters);
-        host.receive(
-            1,
-            group_report_push(
-                1,
-                1,
-                GroupReport {
-                    generation,
-                    ..listed
-                },
-            ),
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    for (voters, is_kept) in [([LOCAL, PEER_B], true), ([PEER_B, PEER_C], false)] {
+        let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+        let operator_list = voter_list(cluster.id(), Index(4), voters);
+        let generation = VoterListGeneration::default().next(&operator_list.voters);
+        host.receive_voter_list(
+            PEER_B,
+            ReportNumber(1),
+            GroupReport {
+                generation,
+                ..operator_list
+            },
         );
-        host.machine
-            .established(&report(cluster.id(), 5, &[VoterRef::Id(id(0))]), host.now)
-            .unwrap();
-        host.drain();
-        let own = host
+
+        host.server_reports_cluster(&cluster_report(
+            cluster.id(),
+            Index(5),
+            &[VoterRef::Id(id(LOCAL))],
+        ))
+        .unwrap();
+        host.save_and_send();
+
+        let published = host
             .disk
             .own_report()
             .unwrap()
@@ -811,26 +983,28 @@ fn voter_kept_by_operator_propagates_list_generation() {
             .unwrap()
             .generation;
         assert_eq!(
-            own,
+            published,
             if is_kept {
                 generation
             } else {
                 VoterListGeneration::default()
-            }
+            },
+            "{voters:?}"
         );
     }
 }
 
+/// The operator adopts the cluster of restored data while two other clusters are in conflict. That is refused without
+/// recording a directive, and succeeds once the conflict is resolved.
 #[test]
 fn refused_adoption_abandons_no_cluster() {
-    let known = initial_config_of(0..3, 1);
-    let rival = initial_config_of(3..6, 2);
-    let alone = [VoterRef::Id(id(0))];
-    let mut host = Host::with_initial_config(config(3), &known);
-    host.machine
-        .established(&report(known.id(), 1, &alone), host.now)
+    let known = founded_by([LOCAL, PEER_B, PEER_C]);
+    let rival = founded_in(Round(2), [PEER_D, PEER_E, PEER_F]);
+    let alone = [VoterRef::Id(id(LOCAL))];
+    let mut host = Host::with_initial_config(config_expecting(3), &known);
+    host.server_reports_cluster(&cluster_report(known.id(), Index(1), &alone))
         .unwrap();
-    host.receive(3, config_push(&rival));
+    host.receive(PEER_D, config_push(&rival));
     assert_eq!(host.disk.active_clusters().clusters.len(), 2);
 
     let data = server_with_data("etcd:b/1");
@@ -839,23 +1013,23 @@ fn refused_adoption_abandons_no_cluster() {
         cluster_id: Some(restored),
         ..data
     };
-    host.machine.server_attests(server, host.now);
+    host.server_reports(server);
     let adopt = EstablishedReport {
         adopt: true,
-        ..report(restored, 1, &alone)
+        ..cluster_report(restored, Index(1), &alone)
     };
 
     let result = host
         .machine
         .established_by(&adopt, anonymous_author(), host.now);
-    host.drain();
+    host.save_and_send();
     assert_eq!(host.machine.cluster().unwrap().id, known.id());
     assert!(host.disk.knowledge.words.is_empty());
     assert_eq!(
         result,
         Err(ReportRefused::OtherCluster {
             reported: restored,
-            known: known.id(),
+            known: known.id()
         })
     );
 
@@ -865,6 +1039,6 @@ fn refused_adoption_abandons_no_cluster() {
     host.machine
         .established_by(&adopt, anonymous_author(), host.now)
         .unwrap();
-    host.drain();
+    host.save_and_send();
     assert_eq!(host.machine.cluster().unwrap().id, restored);
 }

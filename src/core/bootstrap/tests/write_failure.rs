@@ -25,7 +25,7 @@ const EVENTS: [Event; 7] = [
 /// The start counter at the time when the disks fail.
 const SAVED_STARTS: u64 = 5;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Rule {
     Shipped,
     AlwaysNeedsWrite,
@@ -47,11 +47,16 @@ struct World {
     is_recovery_requested: bool,
 }
 
+/// While a voter's agent cannot write its state, runs every sequence of three events, such as a restart, a rollback or
+/// a wipe. A server with intact data must start, one with lost or old data must not, and an unsaved recovery must have
+/// no effect.
 #[test]
 fn model_check_only_intact_data_resumes_while_writes_fail() {
     assert_eq!(counterexample(Rule::Shipped), None);
 }
 
+/// Each mutant is a wrong rule for starting a server while its agent cannot write its state. The model check must find
+/// the violation that the rule causes.
 #[test]
 fn model_check_catches_each_mutant() {
     for (mutant, violation) in [
@@ -59,27 +64,25 @@ fn model_check_catches_each_mutant() {
         (Rule::IgnoresFailure, "an unsaved recovery takes effect"),
         (Rule::DecidesFromDisk, "lost or old data starts"),
     ] {
-        assert_eq!(
-            counterexample(mutant).map(|(found, ..)| found),
-            Some(violation)
-        );
+        let found = counterexample(mutant).map(|(found, ..)| found);
+
+        assert_eq!(found, Some(violation), "{mutant:?}");
     }
 }
 
 fn counterexample(rule: Rule) -> Option<(&'static str, bool, [Event; 3])> {
-    let cluster = initial_config_of(0..3, 1);
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let disks = [0, 1].map(|number| {
         let mut host =
             Host::restarted(fixture::config(number), BootstrapRecord::blank(key(number)));
-        host.receive(2, config_push(&cluster));
-        host.machine
-            .server_begins(launched(number, Some(SAVED_STARTS)), host.now);
-        host.machine
-            .established(&report(cluster.id(), 1, &[]), host.now)
+        host.receive(PEER_C, config_push(&cluster));
+        host.server_requests_start(launched(number, Some(SAVED_STARTS)));
+        host.server_reports_cluster(&cluster_report(cluster.id(), Index(1), &[]))
             .unwrap();
-        host.drain();
+        host.save_and_send();
         host.disk
     });
+
     (0..2 * EVENTS.len().pow(3)).find_map(|run| {
         let events =
             [2, 1, 0].map(|place| EVENTS[run / 2 / EVENTS.len().pow(place) % EVENTS.len()]);
@@ -95,6 +98,7 @@ fn counterexample(rule: Rule) -> Option<(&'static str, bool, [Event; 3])> {
             is_recovery_requested: false,
         };
         world.restart(1);
+
         let mut steps = [Event::RestartAgent(0)].into_iter().chain(events);
         let violation = steps
             .try_for_each(|event| world.step(event, &disks[0], cluster.id()))
@@ -119,14 +123,17 @@ impl World {
             Event::StartServer if self.start().is_none() => {}
             Event::StartServer => {
                 let next = self.data.unwrap() + 1;
-                (self.data, self.latest, self.witnessed) = (Some(next), next, next);
+                self.data = Some(next);
+                self.latest = next;
+                self.witnessed = next;
                 self.hosts[0]
                     .machine
                     .server_begins(launched(0, self.data), now);
             }
             Event::RestartAgent(host) => self.restart(host),
             Event::RollBackHost => {
-                (self.hosts[0].disk, self.data) = (snapshot.clone(), Some(SAVED_STARTS));
+                self.hosts[0].disk = snapshot.clone();
+                self.data = Some(SAVED_STARTS);
                 self.restart(0);
             }
             Event::WipeData => {
@@ -144,6 +151,7 @@ impl World {
             }
             Event::RepairDisk => self.is_failing[0] = false,
         }
+
         while self.deliver(0)? | self.deliver(1)? {}
         let must_start = self.data == Some(self.latest) && !self.is_recovery_requested;
         if must_start && self.start().is_none() {
@@ -156,10 +164,7 @@ impl World {
     fn restart(&mut self, number: usize) {
         let mut host = Host::restarted(fixture::config(number), self.hosts[number].disk.clone());
         let nodes = [(id(1 - number), peer_entry(1 - number))].into();
-        host.machine.server_attests(
-            launched(number, [self.data, Some(SAVED_STARTS)][number]),
-            host.now,
-        );
+        host.server_reports(launched(number, [self.data, Some(SAVED_STARTS)][number]));
         host.machine.handle_sightings(
             PeerView {
                 nodes,
@@ -191,6 +196,7 @@ impl World {
             host.machine.saved(unsaved, host.now);
             self.check_safety()?;
         }
+
         let Some(Outgoing { message, .. }) = self.hosts[from].machine.poll_message() else {
             return Ok(false);
         };
@@ -232,6 +238,7 @@ impl World {
         if is_recovering && self.is_failing[0] {
             return Err("an unsaved recovery takes effect");
         }
+
         let required = if self.is_recovery_requested && !self.is_failing[0] {
             0
         } else {
