@@ -22,6 +22,8 @@ const LATER_VOTER: usize = 6;
 /// The number of the key that an agent generates after it has lost its state.
 const NEW_KEY: usize = 200;
 
+/// A replaced voter returns after its reports have expired, with intact, reverted or wiped disks. With a gossip
+/// key, no order of events lets it start as a voter or on its old data.
 #[test]
 fn former_voter_cannot_start_with_a_key() {
     for turnover in [Turnover::Everyone, Turnover::AroundLeader] {
@@ -31,6 +33,8 @@ fn former_voter_cannot_start_with_a_key() {
     }
 }
 
+/// A replaced voter returns after its reports have expired, with intact, reverted or wiped disks. Even without a
+/// gossip key, no order of events lets it start as a voter or on its old data.
 #[test]
 fn former_voter_cannot_start_without_a_key() {
     for turnover in [Turnover::Everyone, Turnover::AroundLeader] {
@@ -40,6 +44,7 @@ fn former_voter_cannot_start_without_a_key() {
     }
 }
 
+/// A replaced voter returns after its reports have expired. Only the checkpoint shows how old its data is.
 #[test]
 fn mutant_that_forgets_how_far_the_history_has_expired_is_caught() {
     let deployment = aged_deployment(DirectiveScope::Everywhere, Turnover::Everyone);
@@ -49,6 +54,7 @@ fn mutant_that_forgets_how_far_the_history_has_expired_is_caught() {
     assert!(violation.unwrap().starts_with("joins with its old data"));
 }
 
+/// A replaced voter returns without a gossip key. If it reads only the founders' lists, it misses its removal.
 #[test]
 fn mutant_that_ignores_unverified_lists_is_caught() {
     let deployment = aged_deployment(DirectiveScope::Here, Turnover::Everyone);
@@ -58,6 +64,7 @@ fn mutant_that_ignores_unverified_lists_is_caught() {
     assert!(violation.unwrap().starts_with("starts as a voter"));
 }
 
+/// A replaced voter returns after the reports that lead from the founders to the current voters have expired.
 #[test]
 fn mutant_without_a_checkpoint_is_caught() {
     let deployment = aged_deployment(DirectiveScope::Everywhere, Turnover::Everyone);

@@ -354,12 +354,17 @@ fn check(mutant: Option<Mutant>) -> Option<(Violation, Vec<Step>)> {
     None
 }
 
+/// An etcd learner crashes, loses its data or is removed, in every order. An empty start as a member that has run
+/// would crash etcd, and an interrupted join must not be taken for a restored snapshot.
 #[test]
 fn learner_neither_starts_empty_as_an_old_member_nor_waits_for_an_operator() {
     let found = check(None);
+
     assert!(found.is_none(), "{found:?}");
 }
 
+/// An etcd learner crashes, loses its data or is removed. Each broken rule must cause the violation that it
+/// prevents.
 #[test]
 fn each_mutant_is_caught() {
     for (mutant, expected) in [
@@ -373,10 +378,8 @@ fn each_mutant_is_caught() {
             Violation::ReportedAsRestored,
         ),
     ] {
-        assert_eq!(
-            check(Some(mutant)).map(|(violation, _)| violation),
-            Some(expected),
-            "{mutant:?}"
-        );
+        let violation = check(Some(mutant)).map(|(violation, _)| violation);
+
+        assert_eq!(violation, Some(expected), "{mutant:?}");
     }
 }

@@ -474,57 +474,65 @@ fn check(case: Case) -> Option<(Violation, Vec<Step>)> {
     None
 }
 
+const FOUNDER_ADDRESS: usize = FOUNDERS - 1;
+const LATER_MEMBER_ADDRESS: usize = FOUNDERS;
+
+/// A host is reinstalled at the same address. However the leader names its voters, the empty server never starts as
+/// the member that ran there, and does start once it is added as a new one.
 #[test]
 fn empty_server_never_takes_an_old_vote_and_new_member_starts() {
-    for address in [FOUNDERS - 1, FOUNDERS] {
+    for address in [FOUNDER_ADDRESS, LATER_MEMBER_ADDRESS] {
         for naming in [Naming::Id, Naming::Endpoint, Naming::Number] {
             let case = Case {
                 address,
                 naming,
                 mutant: None,
             };
+
             let found = check(case);
+
             assert!(found.is_none(), "{case:?}: {found:?}");
         }
     }
 }
 
+/// A host is reinstalled at the same address. Each broken rule must cause the violation that it prevents.
 #[test]
 fn each_mutant_is_caught() {
     for (mutant, address, expected) in [
         (
             Mutant::IgnoresEndpoints,
-            FOUNDERS - 1,
+            FOUNDER_ADDRESS,
             Violation::StartedEmptyAsOldMember,
         ),
         (
             Mutant::TrustsOutdatedList,
-            FOUNDERS,
+            LATER_MEMBER_ADDRESS,
             Violation::StartedEmptyAsOldMember,
         ),
         (
             Mutant::PrefersLiveAgent,
-            FOUNDERS - 1,
+            FOUNDER_ADDRESS,
             Violation::StartedEmptyAsOldMember,
         ),
         (
             Mutant::IgnoresEarlierAgents,
-            FOUNDERS,
+            LATER_MEMBER_ADDRESS,
             Violation::StartedEmptyAsOldMember,
         ),
         (
             Mutant::IgnoresUnknownReporters,
-            FOUNDERS,
+            LATER_MEMBER_ADDRESS,
             Violation::StartedEmptyAsOldMember,
         ),
         (
             Mutant::ReportsOtherEndpoint,
-            FOUNDERS,
+            LATER_MEMBER_ADDRESS,
             Violation::StartedEmptyAsOldMember,
         ),
         (
             Mutant::PrefersRemovedAgent,
-            FOUNDERS - 1,
+            FOUNDER_ADDRESS,
             Violation::NewServerWaits,
         ),
     ] {
@@ -533,6 +541,7 @@ fn each_mutant_is_caught() {
             naming: Naming::Endpoint,
             mutant: Some(mutant),
         });
+
         assert_eq!(
             found.map(|(violation, _)| violation),
             Some(expected),

@@ -184,16 +184,21 @@ fn check(scope: DirectiveScope, mutant: Option<Mutant>) -> Result<(), (Violation
     Ok(())
 }
 
+/// Three hosts restore an etcd snapshot, with late messages and agent restarts. The data starts only after `adopt`,
+/// which gossip spreads, and all servers end up in one cluster.
 #[test]
 fn restore_takes_one_command_with_a_gossip_key() {
     assert_eq!(check(DirectiveScope::Everywhere, None), Ok(()));
 }
 
+/// Three hosts restore an etcd snapshot, with late messages and agent restarts. Without a key, `adopt` applies only
+/// where it is run. All servers still end up in one cluster.
 #[test]
 fn restore_takes_a_command_on_each_host_without_a_gossip_key() {
     assert_eq!(check(DirectiveScope::Here, None), Ok(()));
 }
 
+/// Three hosts restore an etcd snapshot. Each broken rule must cause the violation that it prevents.
 #[test]
 fn each_mutant_is_caught() {
     use DirectiveScope::{Everywhere, Here};
@@ -225,7 +230,9 @@ fn each_mutant_is_caught() {
         ),
         (Mutant::CountsRestoredVoters, Here, Violation::NotConverged),
     ] {
-        let found = check(scope, Some(mutant)).expect_err(&format!("{mutant:?} was not caught"));
-        assert_eq!(found.0, expected, "{mutant:?}: {}", found.1);
+        let (violation, trace) =
+            check(scope, Some(mutant)).expect_err(&format!("{mutant:?} was not caught"));
+
+        assert_eq!(violation, expected, "{mutant:?}: {trace}");
     }
 }

@@ -25,7 +25,7 @@ use super::{
 };
 
 /// Explores an instance, and panics with a trace if a property is violated.
-fn search(kinds: &str, change: impl FnOnce(&mut Instance)) -> DecisionExplorer {
+fn explore_and_assert_safe(kinds: &str, change: impl FnOnce(&mut Instance)) -> DecisionExplorer {
     let mut instance = Instance::of(kinds);
     change(&mut instance);
     let mut explorer = DecisionExplorer::new(instance);
@@ -34,6 +34,20 @@ fn search(kinds: &str, change: impl FnOnce(&mut Instance)) -> DecisionExplorer {
     }
     explorer
 }
+
+// Three founders whose servers are of the same `Kind`.
+const EXEC_SERVERS: &str = "EEE";
+const POLLING_SERVERS: &str = "ppp";
+const HEARTBEAT_SERVERS: &str = "HHH";
+const ASK_FIRST_SERVERS: &str = "PPP";
+const LATE_REPORTING_SERVERS: &str = "LLL";
+const FIXED_ID_SERVERS: &str = "kkk";
+const FIXED_ID_LATE_REPORTING_SERVERS: &str = "KKK";
+const NEVER_REPORTING_SERVERS: &str = "UUU";
+
+// The values of `Instance::atomic_check`.
+const ATOMIC_EMPTY_CHECK: bool = true;
+const TWO_ROUND_EMPTY_CHECK: bool = false;
 
 /// Explores an instance that is expected to be unsafe, and panics if no property is violated.
 fn assert_violation_found(kinds: &str, mutant: Option<Mutant>, at_once: bool) {
@@ -75,48 +89,61 @@ fn before_the_write(lost: u8) -> impl Fn(&FinalOutcomeClass) -> bool {
 /// checks `exec` over two Raft terms.
 #[test]
 fn same_kind_servers_lose_no_write_and_elect_one_leader_per_term() {
-    for kinds in ["EEE", "ppp", "HHH", "PPP", "kkk"] {
-        for at_once in [true, false] {
-            let explorer = search(kinds, |instance| instance.atomic_check = at_once);
+    for kinds in [
+        EXEC_SERVERS,
+        POLLING_SERVERS,
+        HEARTBEAT_SERVERS,
+        ASK_FIRST_SERVERS,
+        FIXED_ID_SERVERS,
+    ] {
+        for is_atomic in [true, false] {
+            let explorer =
+                explore_and_assert_safe(kinds, |instance| instance.atomic_check = is_atomic);
             println!(
-                "{kinds}, atomic check {at_once}: {} states",
+                "{kinds}, atomic check {is_atomic}: {} states",
                 explorer.visited.len()
             );
         }
     }
-    let explorer = search("EEE", |instance| instance.terms = 2);
+
+    let explorer = explore_and_assert_safe(EXEC_SERVERS, |instance| instance.terms = 2);
     println!("EEE, two terms: {} states", explorer.visited.len());
 }
 
 #[test]
 fn mixed_kinds_lose_no_write_and_elect_one_leader_per_term() {
+    // One letter per founder: `E` runs under `exec`, `p` polls, `P` asks before it reports, `k` has a fixed id.
     for kinds in ["EEp", "Epk", "EPP"] {
-        println!("{kinds}: {} states", search(kinds, |_| {}).visited.len());
+        let explorer = explore_and_assert_safe(kinds, |_| {});
+
+        println!("{kinds}: {} states", explorer.visited.len());
     }
 }
 
+/// No interleaving of three founders loses a write or elects two leaders in one Raft term.
 #[test]
 fn all_kind_combinations_are_safe_over_two_terms() {
+    // One letter per founder: `E` runs under `exec`, `p` polls, `P` asks before it reports, `k` has a fixed id.
     for kinds in [
         "EEE", "EEp", "EEP", "EEk", "Epp", "EpP", "Epk", "EPP", "EPk", "Ekk", "ppp", "ppP", "ppk",
-        "pPP",
-    ]
-    .into_iter()
-    .chain(["pPk", "pkk", "PPP", "PPk", "Pkk", "kkk"])
-    {
-        println!(
-            "{kinds}: {} states",
-            search(kinds, |instance| instance.terms = 2).visited.len()
-        );
+        "pPP", "pPk", "pkk", "PPP", "PPk", "Pkk", "kkk",
+    ] {
+        let explorer = explore_and_assert_safe(kinds, |instance| instance.terms = 2);
+
+        println!("{kinds}: {} states", explorer.visited.len());
     }
 }
 
+/// Counts the states by how many of three servers can end up running. The figures for the atomic check come from an
+/// independent model of the same rules.
 #[test]
 fn outcomes_before_first_write_match_reference_model() {
+    // Each case has a table for zero, one and two lost disks. A row is ((servers running at best, at worst),
+    // number of states).
     let figures: [(&str, bool, [[OutcomeStateCount; 5]; 3]); 3] = [
         (
-            "EEE",
-            true,
+            EXEC_SERVERS,
+            ATOMIC_EMPTY_CHECK,
             [
                 [
                     ((1, 1), 18),
@@ -142,8 +169,8 @@ fn outcomes_before_first_write_match_reference_model() {
             ],
         ),
         (
-            "ppp",
-            true,
+            POLLING_SERVERS,
+            ATOMIC_EMPTY_CHECK,
             [
                 [
                     ((1, 1), 21),
@@ -169,8 +196,8 @@ fn outcomes_before_first_write_match_reference_model() {
             ],
         ),
         (
-            "ppp",
-            false,
+            POLLING_SERVERS,
+            TWO_ROUND_EMPTY_CHECK,
             [
                 [
                     ((1, 1), 147),
@@ -196,17 +223,20 @@ fn outcomes_before_first_write_match_reference_model() {
             ],
         ),
     ];
-    for (kinds, at_once, expected) in figures {
-        let mut explorer = search(kinds, |instance| instance.atomic_check = at_once);
+
+    for (kinds, is_atomic, expected) in figures {
+        let mut explorer =
+            explore_and_assert_safe(kinds, |instance| instance.atomic_check = is_atomic);
         for (lost, expected) in (0..).zip(expected) {
             let expected: BTreeMap<_, _> = expected
                 .into_iter()
                 .filter(|(_, count)| *count > 0)
                 .collect();
             let found = count_outcomes(&mut explorer, before_the_write(lost));
+
             assert_eq!(
                 found, expected,
-                "{kinds}, {lost} disks lost, atomic check {at_once}"
+                "{kinds}, {lost} disks lost, atomic check {is_atomic}"
             );
         }
     }
@@ -216,39 +246,55 @@ fn outcomes_before_first_write_match_reference_model() {
 /// interleaving.
 #[test]
 fn no_race_strands_server_unless_disk_is_lost() {
-    for kinds in ["EEE", "ppp", "kkk"] {
-        let mut explorer = search(kinds, |instance| instance.atomic_check = true);
+    for kinds in [EXEC_SERVERS, POLLING_SERVERS, FIXED_ID_SERVERS] {
+        let mut explorer = explore_and_assert_safe(kinds, |instance| instance.atomic_check = true);
         let found = count_outcomes(&mut explorer, |end| end.lost == 0);
+
         assert!(
             found.keys().all(|(best, worst)| best == worst),
             "{kinds}: {found:?}"
         );
+
+        // Fewer states are sure to start all three servers if founders cannot see a polling server wait.
         let best = found[&(3, 3)];
-        let mut unseen = search("ppp", |instance| {
-            (instance.atomic_check, instance.pollers_seen) = (true, false)
+        let mut unseen = explore_and_assert_safe(POLLING_SERVERS, |instance| {
+            instance.atomic_check = true;
+            instance.pollers_seen = false;
         });
-        if kinds == "ppp" {
+        if kinds == POLLING_SERVERS {
             let found = count_outcomes(&mut unseen, |end| end.lost == 0);
             assert!(
                 found[&(3, 3)] < best,
-                "without rule w, a waiting server that polls is stranded: {found:?}"
+                "an unseen waiting server that polls is stranded: {found:?}"
             );
         }
     }
-    let mut explorer = search("EEE", |instance| {
-        (instance.atomic_check, instance.holds_starts) = (false, false)
+
+    // Servers may now start during another founder's check. Outcomes are (running at best, at worst).
+    let mut explorer = explore_and_assert_safe(EXEC_SERVERS, |instance| {
+        instance.atomic_check = false;
+        instance.holds_starts = false;
     });
     let unheld = count_outcomes(&mut explorer, |end| end.lost == 0);
+
     assert!(
         unheld.contains_key(&(3, 1)),
-        "without rule f, one server can end up alone: {unheld:?}"
+        "if starts are not held, one server can end up alone: {unheld:?}"
     );
 }
 
+/// Monitors may request the decision at any time. That must not use up a founder's permission to bootstrap.
 #[test]
 fn anonymous_reads_lose_no_write_and_strand_no_founder() {
-    for kinds in ["EEE", "ppp", "HHH", "PPP", "kkk"] {
-        let explorer = search(kinds, |instance| instance.readers = true);
+    for kinds in [
+        EXEC_SERVERS,
+        POLLING_SERVERS,
+        HEARTBEAT_SERVERS,
+        ASK_FIRST_SERVERS,
+        FIXED_ID_SERVERS,
+    ] {
+        let explorer = explore_and_assert_safe(kinds, |instance| instance.readers = true);
+
         println!("{kinds} with readers: {} states", explorer.visited.len());
         assert_eq!(stranded(&explorer), None, "{kinds}");
     }
@@ -273,25 +319,30 @@ fn stranded(explorer: &DecisionExplorer) -> Option<FounderModelState> {
     })
 }
 
+/// If a monitor's request counted as a start, a founder that has never run could no longer bootstrap.
 #[test]
 fn catches_anonymous_read_counted_as_start() {
-    for kinds in ["EEE", "ppp"] {
-        let explorer = search(kinds, |instance| {
-            (instance.readers, instance.atomic_check, instance.mutant) =
-                (true, true, Some(Mutant::ReadClaims));
+    for kinds in [EXEC_SERVERS, POLLING_SERVERS] {
+        let explorer = explore_and_assert_safe(kinds, |instance| {
+            instance.readers = true;
+            instance.atomic_check = true;
+            instance.mutant = Some(Mutant::ReadClaims);
         });
+
         assert_eq!(stranded(&explorer), Some(FounderModelState::NEW), "{kinds}");
     }
 }
 
+/// If a monitor's request hides which server was told to bootstrap, a wiped server can bootstrap again.
 #[test]
 fn catches_anonymous_read_that_hides_start() {
     for mutant in [Mutant::ReadReleases, Mutant::StaysAnonymous] {
         let instance = Instance {
             mutant: Some(mutant),
             readers: true,
-            ..Instance::of("ppp")
+            ..Instance::of(POLLING_SERVERS)
         };
+
         let violation = DecisionExplorer::new(instance)
             .search()
             .expect_err("the mutant was not caught");
@@ -299,89 +350,154 @@ fn catches_anonymous_read_that_hides_start() {
     }
 }
 
+/// A server can start on the response to its heartbeat. Unless that is recorded, it bootstraps again after a wipe.
 #[test]
 fn catches_unrecorded_heartbeat_response() {
-    assert_violation_found("HHH", Some(Mutant::IgnoresHeartbeat), false);
+    assert_violation_found(
+        HEARTBEAT_SERVERS,
+        Some(Mutant::IgnoresHeartbeat),
+        TWO_ROUND_EMPTY_CHECK,
+    );
 }
 
+/// A decision that was made for a server with data is unsafe once that data is lost.
 #[test]
 fn catches_empty_start_on_decision_made_before_data_loss() {
-    assert_violation_found("EEE", Some(Mutant::StartsAfterDataLoss), false);
-    assert_violation_found("ppp", Some(Mutant::StartsAfterDataLoss), false);
+    assert_violation_found(
+        EXEC_SERVERS,
+        Some(Mutant::StartsAfterDataLoss),
+        TWO_ROUND_EMPTY_CHECK,
+    );
+    assert_violation_found(
+        POLLING_SERVERS,
+        Some(Mutant::StartsAfterDataLoss),
+        TWO_ROUND_EMPTY_CHECK,
+    );
 }
 
+/// One round of responses does not prove that all founders were empty at the same moment.
 #[test]
 fn catches_single_round_empty_data_check() {
-    assert_violation_found("EEE", Some(Mutant::OneRound), false);
+    assert_violation_found(EXEC_SERVERS, Some(Mutant::OneRound), TWO_ROUND_EMPTY_CHECK);
 }
 
+/// Founders may have written data since they were found empty, so the result is good for one start only.
 #[test]
 fn catches_reused_empty_data_check() {
-    assert_violation_found("EEE", Some(Mutant::ReusesEmptyCheck), true);
+    assert_violation_found(
+        EXEC_SERVERS,
+        Some(Mutant::ReusesEmptyCheck),
+        ATOMIC_EMPTY_CHECK,
+    );
 }
 
+/// An agent that crashes before saving forgets that it told a server to bootstrap, and repeats that after a wipe.
 #[test]
 fn catches_decision_returned_before_it_is_persisted() {
-    assert_violation_found("ppp", Some(Mutant::PersistsDecisionLate), false);
+    assert_violation_found(
+        POLLING_SERVERS,
+        Some(Mutant::PersistsDecisionLate),
+        TWO_ROUND_EMPTY_CHECK,
+    );
 }
 
+/// An agent that crashes before saving forgets that its server has run, and bootstraps it again after a wipe.
 #[test]
 fn catches_server_started_before_start_is_persisted() {
-    assert_violation_found("EEE", Some(Mutant::PersistsStartLate), false);
+    assert_violation_found(
+        EXEC_SERVERS,
+        Some(Mutant::PersistsStartLate),
+        TWO_ROUND_EMPTY_CHECK,
+    );
 }
 
+/// If a server keeps its id through a wipe, only the saved report of its data distinguishes it from a new one.
 #[test]
 fn catches_reported_data_that_is_not_persisted() {
-    assert_violation_found("kkk", Some(Mutant::IgnoresData), false);
+    assert_violation_found(
+        FIXED_ID_SERVERS,
+        Some(Mutant::IgnoresData),
+        TWO_ROUND_EMPTY_CHECK,
+    );
 }
 
+/// A founder that cannot be checked may hold data, so counting it as empty allows a second bootstrap.
 #[test]
 fn catches_unchecked_server_assumed_empty() {
-    assert_violation_found("EEE", Some(Mutant::AssumesUncheckedIsEmpty), false);
+    assert_violation_found(
+        EXEC_SERVERS,
+        Some(Mutant::AssumesUncheckedIsEmpty),
+        TWO_ROUND_EMPTY_CHECK,
+    );
 }
 
+/// The third founder may hold data, so finding one peer empty does not make another bootstrap safe.
 #[test]
 fn catches_empty_data_check_of_only_one_peer() {
-    assert_violation_found("EEE", Some(Mutant::ChecksOnePeer), true);
+    assert_violation_found(
+        EXEC_SERVERS,
+        Some(Mutant::ChecksOnePeer),
+        ATOMIC_EMPTY_CHECK,
+    );
 }
 
+/// A founder that knows of the established cluster must not help a peer to bootstrap again by responding as empty.
 #[test]
 fn catches_empty_response_after_cluster_is_established() {
-    assert_violation_found("EEE", Some(Mutant::ReportsEmptyAfterEstablished), true);
+    assert_violation_found(
+        EXEC_SERVERS,
+        Some(Mutant::ReportsEmptyAfterEstablished),
+        ATOMIC_EMPTY_CHECK,
+    );
 }
 
+/// Once the cluster is known to be established, an earlier finding that all founders are empty is void.
 #[test]
 fn catches_bootstrap_on_passed_check_after_cluster_is_established() {
-    assert_violation_found("EEE", Some(Mutant::BootstrapsAfterEstablished), true);
+    assert_violation_found(
+        EXEC_SERVERS,
+        Some(Mutant::BootstrapsAfterEstablished),
+        ATOMIC_EMPTY_CHECK,
+    );
 }
 
+/// A known limit, without a mutant: a server that votes before reporting its data, and keeps its id through a wipe,
+/// looks as if it had never started.
 #[test]
 fn server_id_that_survives_data_loss_is_unsafe() {
-    assert_violation_found("KKK", None, false);
+    assert_violation_found(FIXED_ID_LATE_REPORTING_SERVERS, None, TWO_ROUND_EMPTY_CHECK);
 }
 
 /// The agent receives the same requests as from a reader followed by a new server, so no rule can tell the two apart.
 #[test]
 fn disk_loss_before_first_report_is_undetectable() {
-    assert_violation_found("LLL", None, false);
+    assert_violation_found(LATE_REPORTING_SERVERS, None, TWO_ROUND_EMPTY_CHECK);
 }
 
+/// A known limit, without a mutant: the agent cannot tell a wiped server from a new one, and repeats `bootstrap`.
 #[test]
 fn disk_loss_of_server_that_never_reports_is_undetectable() {
-    assert_violation_found("UUU", None, false);
+    assert_violation_found(NEVER_REPORTING_SERVERS, None, TWO_ROUND_EMPTY_CHECK);
 }
 
 /// The search merges equivalent start histories into one state. This is sound only if they have the same transitions.
 #[test]
 fn equivalent_start_histories_have_same_transitions() {
-    for kinds in ["EEE", "ppp", "PPP", "kkk", "KKK"] {
+    for kinds in [
+        EXEC_SERVERS,
+        POLLING_SERVERS,
+        ASK_FIRST_SERVERS,
+        FIXED_ID_SERVERS,
+        FIXED_ID_LATE_REPORTING_SERVERS,
+    ] {
         let explorer = search_ignoring_violations(kinds);
         let instance = explorer.instance;
-        let dirty: Vec<FounderModelState> = (0..explorer.founders())
+        let reachable: Vec<FounderModelState> = (0..explorer.founders())
             .map(|number| *explorer.founder(number))
             .collect();
-        for founder in dirty.into_iter().filter(|founder| founder.started) {
-            let same = [
+
+        for founder in reachable.into_iter().filter(|founder| founder.started) {
+            let equivalents = [
                 FounderModelState {
                     started: false,
                     recipient: ModelRecipient::Former,
@@ -397,11 +513,12 @@ fn equivalent_start_histories_have_same_transitions() {
                     ..founder
                 },
             ];
-            for other in same
+
+            for other in equivalents
                 .into_iter()
                 .filter(|other| instance.kinds[0] != Kind::Exec || other.started)
             {
-                let plain = |founder: &FounderModelState| {
+                let transitions_of = |founder: &FounderModelState| {
                     let steps = transitions::steps(0, founder, &instance).into_iter();
                     let mut next: Vec<_> = steps
                         .map(|step| (step.next.normalized(), step.label, step.loses_data))
@@ -410,11 +527,20 @@ fn equivalent_start_histories_have_same_transitions() {
                     next.sort_unstable();
                     next
                 };
-                assert_eq!(plain(&founder), plain(&other), "{founder:?} and {other:?}");
-                let seen = |founder: &FounderModelState| {
+                assert_eq!(
+                    transitions_of(&founder),
+                    transitions_of(&other),
+                    "{founder:?} and {other:?}"
+                );
+
+                let looks_empty = |founder: &FounderModelState| {
                     appears_empty(0, instance.kinds[0], founder, true)
                 };
-                assert_eq!(seen(&founder), seen(&other));
+                assert_eq!(
+                    looks_empty(&founder),
+                    looks_empty(&other),
+                    "{founder:?} and {other:?}"
+                );
             }
         }
     }
@@ -430,7 +556,12 @@ fn search_ignoring_violations(kinds: &str) -> DecisionExplorer {
 /// Translating a founder's model state into a state machine and back gives the same state.
 #[test]
 fn model_state_round_trips_through_state_machine() {
-    for kinds in ["EEE", "PPP", "kkk", "UUU"] {
+    for kinds in [
+        EXEC_SERVERS,
+        ASK_FIRST_SERVERS,
+        FIXED_ID_SERVERS,
+        NEVER_REPORTING_SERVERS,
+    ] {
         let explorer = search_ignoring_violations(kinds);
         for number in 0..explorer.founders() {
             let founder = *explorer.founder(number);
@@ -440,17 +571,21 @@ fn model_state_round_trips_through_state_machine() {
             } else {
                 Agent::restarted(1, &founder)
             };
+
             let read = agent.to_model_state(&founder);
-            let own = |founder: FounderModelState| FounderModelState {
+
+            // The agent is founder 1, and does not track a confirmation from itself.
+            let own_bit = 1 << 1;
+            let without_own_bit = |founder: FounderModelState| FounderModelState {
                 empty_check: founder.empty_check.map(|progress| {
                     super::state::ModelEmptyCheckProgress {
-                        confirmed: progress.confirmed & !2,
+                        confirmed: progress.confirmed & !own_bit,
                         ..progress
                     }
                 }),
                 ..founder
             };
-            assert_eq!(own(read), own(founder));
+            assert_eq!(without_own_bit(read), without_own_bit(founder), "{kinds}");
         }
     }
 }

@@ -73,6 +73,8 @@ fn build_agent(kind: Kind, of: &FounderModelState) -> Agent {
     }
 }
 
+/// The model state must capture all that affects a decision. For every input sequence, an agent that is rebuilt
+/// from it before each input behaves like one that keeps running.
 #[test]
 fn long_lived_machine_matches_one_rebuilt_from_model_state() {
     for kind in [Kind::Exec, Kind::Polls] {
@@ -84,19 +86,24 @@ fn long_lived_machine_matches_one_rebuilt_from_model_state() {
             },
         ] {
             for number in 0..INPUTS.len().pow(SEQUENCE_LENGTH) {
+                // Each digit of `number` selects one input.
                 let digit = |place| INPUTS[number / INPUTS.len().pow(place) % INPUTS.len()];
                 let inputs: Vec<Input> = (0..SEQUENCE_LENGTH).map(digit).collect();
-                let (mut long_lived, mut model_state) = (build_agent(kind, &start), start);
+                let mut long_lived = build_agent(kind, &start);
+                let mut model_state = start;
+
                 for (at, input) in inputs.iter().enumerate() {
                     let mut rebuilt = build_agent(kind, &model_state);
                     let answers =
                         [&mut long_lived, &mut rebuilt].map(|agent| input.apply(agent, kind));
+
                     assert_eq!(
                         answers[0],
                         answers[1],
                         "{kind:?}, {start:?}: {:?}",
                         &inputs[..=at]
                     );
+
                     model_state = rebuilt.to_model_state(&model_state);
                     assert_eq!(
                         long_lived.to_model_state(&start),

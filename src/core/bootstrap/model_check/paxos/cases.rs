@@ -13,6 +13,11 @@ use crate::bootstrap::{cluster::founder_expectation::FounderExpectation, fixture
 const TWO_BALLOTS: [&[usize]; 2] = [&[0, 0], &[0, 1]];
 const THREE_BALLOTS: [&[usize]; 5] = [&[0, 0, 0], &[0, 0, 1], &[0, 1, 0], &[0, 1, 1], &[0, 1, 2]];
 
+const THREE_SERVERS: usize = 3;
+const FOUR_SERVERS: usize = 4;
+const FIVE_SERVERS: usize = 5;
+const SIX_SERVERS: usize = 6;
+
 /// The protocol variant to explore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum PaxosVariant {
@@ -26,7 +31,7 @@ enum PaxosVariant {
     Forgetting,
 }
 
-fn count(n: u16) -> FounderExpectation {
+fn bootstrap_expect(n: u16) -> FounderExpectation {
     FounderExpectation::Count(n.try_into().unwrap())
 }
 
@@ -94,165 +99,240 @@ fn assert_violation_found(
     println!("{mutant:?} caught in {owners:?} after {states} states:\n{trace}\n");
 }
 
+/// Any quorum may complete a ballot. No order of messages and crashes chooses two configurations.
 #[test]
 fn three_servers_expecting_two_agree_in_three_ballots() {
-    assert_safe(3, &count(2), &THREE_BALLOTS, PaxosVariant::Relaxed);
+    assert_safe(
+        THREE_SERVERS,
+        &bootstrap_expect(2),
+        &THREE_BALLOTS,
+        PaxosVariant::Relaxed,
+    );
 }
 
+/// Agreement holds in every order of messages and crashes when servers also learn the chosen configuration.
 #[test]
 fn three_servers_expecting_two_agree_and_learn_in_two_ballots() {
-    assert_safe(3, &count(2), &TWO_BALLOTS, PaxosVariant::Learning);
+    assert_safe(
+        THREE_SERVERS,
+        &bootstrap_expect(2),
+        &TWO_BALLOTS,
+        PaxosVariant::Learning,
+    );
 }
 
 /// A server that has lost its votes must stop voting. [`Mutant::WipedDisk`] shows what happens otherwise.
 #[test]
 #[ignore = "5.8 million states: a minute or two with --release"]
 fn servers_that_abstain_after_losing_votes_agree_in_three_ballots() {
-    assert_safe(3, &count(2), &THREE_BALLOTS, PaxosVariant::Forgetting);
+    assert_safe(
+        THREE_SERVERS,
+        &bootstrap_expect(2),
+        &THREE_BALLOTS,
+        PaxosVariant::Forgetting,
+    );
 }
 
+/// A server may lose its votes at any time. It notices and stops voting, so only one configuration is chosen.
 #[test]
 fn servers_that_abstain_after_losing_votes_agree_in_two_ballots() {
-    assert_safe(3, &count(2), &TWO_BALLOTS, PaxosVariant::Forgetting);
+    assert_safe(
+        THREE_SERVERS,
+        &bootstrap_expect(2),
+        &TWO_BALLOTS,
+        PaxosVariant::Forgetting,
+    );
 }
 
+/// Any two quorums of three overlap, so no order of messages and crashes chooses two configurations.
 #[test]
 fn four_servers_expecting_three_agree_in_two_ballots() {
-    assert_safe(4, &count(3), &TWO_BALLOTS, PaxosVariant::Relaxed);
+    assert_safe(
+        FOUR_SERVERS,
+        &bootstrap_expect(3),
+        &TWO_BALLOTS,
+        PaxosVariant::Relaxed,
+    );
 }
 
+/// Five is the most servers among which any two quorums of three overlap, so only one configuration is chosen.
 #[test]
 #[ignore = "6.6 million states: a minute or two with --release"]
 fn five_servers_expecting_three_agree_in_two_ballots() {
-    assert_safe(5, &count(3), &TWO_BALLOTS, PaxosVariant::Relaxed);
+    assert_safe(
+        FIVE_SERVERS,
+        &bootstrap_expect(3),
+        &TWO_BALLOTS,
+        PaxosVariant::Relaxed,
+    );
 }
 
+/// With founders listed by id instead of counted, no order of messages and crashes chooses two configurations.
 #[test]
 fn three_named_servers_agree_in_three_ballots() {
     let named = (0..3).map(id).collect::<std::collections::BTreeSet<_>>();
+
     assert_safe(
-        3,
+        THREE_SERVERS,
         &FounderExpectation::Named(named.try_into().unwrap()),
         &THREE_BALLOTS,
         PaxosVariant::Relaxed,
     );
 }
 
+/// Two disjoint pairs can each choose a configuration. A strict ballot needs all its founders to accept, so no
+/// server is a founder of both.
 #[test]
 fn strict_configs_of_four_servers_never_overlap_in_two_ballots() {
-    assert_safe(4, &count(2), &TWO_BALLOTS, PaxosVariant::Strict);
+    assert_safe(
+        FOUR_SERVERS,
+        &bootstrap_expect(2),
+        &TWO_BALLOTS,
+        PaxosVariant::Strict,
+    );
 }
 
+/// A strict ballot needs all its founders to accept, so no server is a founder of two chosen configurations.
 #[test]
 #[ignore = "1.2 million states: half a minute with --release"]
 fn strict_configs_of_four_servers_never_overlap_in_three_ballots() {
-    assert_safe(4, &count(2), &THREE_BALLOTS, PaxosVariant::Strict);
+    assert_safe(
+        FOUR_SERVERS,
+        &bootstrap_expect(2),
+        &THREE_BALLOTS,
+        PaxosVariant::Strict,
+    );
 }
 
+/// A strict ballot needs all its founders to accept, so no server is a founder of two chosen configurations.
 #[test]
 #[ignore = "1.7 million states: a minute with --release"]
 fn strict_configs_of_six_servers_never_overlap_in_two_ballots() {
-    assert_safe(6, &count(3), &TWO_BALLOTS, PaxosVariant::Strict);
+    assert_safe(
+        SIX_SERVERS,
+        &bootstrap_expect(3),
+        &TWO_BALLOTS,
+        PaxosVariant::Strict,
+    );
 }
 
+/// A server that responds and crashes before saving forgets its vote, which breaks agreement.
 #[test]
 fn catches_reply_before_fsync() {
     assert_violation_found(
-        3,
-        &count(2),
+        THREE_SERVERS,
+        &bootstrap_expect(2),
         &TWO_BALLOTS,
         PaxosVariant::Relaxed,
         Some(Mutant::ReplyBeforeFsync),
     );
 }
 
+/// A proposer that sends `Prepare` and crashes before saving forgets its own ballot, which is unsafe.
 #[test]
 fn catches_prepare_sent_before_fsync() {
     assert_violation_found(
-        3,
-        &count(2),
+        THREE_SERVERS,
+        &bootstrap_expect(2),
         &TWO_BALLOTS,
         PaxosVariant::Relaxed,
         Some(Mutant::PrepareBeforeFsync),
     );
 }
 
+/// Quorums that are one server too small need not overlap, which breaks agreement.
 #[test]
 fn catches_undersized_quorum() {
     assert_violation_found(
-        3,
-        &count(2),
+        THREE_SERVERS,
+        &bootstrap_expect(2),
         &TWO_BALLOTS,
         PaxosVariant::Relaxed,
         Some(Mutant::SmallQuorum),
     );
 }
 
+/// If a promise hides what the server has accepted, the second ballot can choose another configuration.
 #[test]
 fn catches_promise_that_omits_accepted_value() {
     assert_violation_found(
-        3,
-        &count(2),
+        THREE_SERVERS,
+        &bootstrap_expect(2),
         &TWO_BALLOTS,
         PaxosVariant::Relaxed,
         Some(Mutant::OmitAccepted),
     );
 }
 
+/// A proposer that prefers its own configuration to an accepted one can get a second one chosen.
 #[test]
 fn catches_proposer_that_ignores_accepted_value() {
     assert_violation_found(
-        3,
-        &count(2),
+        THREE_SERVERS,
+        &bootstrap_expect(2),
         &TWO_BALLOTS,
         PaxosVariant::Relaxed,
         Some(Mutant::OwnValue),
     );
 }
 
+/// If an acceptor breaks its promise, an earlier and a later ballot can choose different configurations.
 #[test]
 fn catches_accept_below_promised_ballot() {
     assert_violation_found(
-        3,
-        &count(2),
+        THREE_SERVERS,
+        &bootstrap_expect(2),
         &TWO_BALLOTS,
         PaxosVariant::Relaxed,
         Some(Mutant::AcceptBelowPromise),
     );
 }
 
+/// A server that loses its votes and keeps voting under the same id can help to choose two configurations.
 #[test]
 fn catches_wiped_disk_that_keeps_node_id() {
     assert_violation_found(
-        3,
-        &count(2),
+        THREE_SERVERS,
+        &bootstrap_expect(2),
         &TWO_BALLOTS,
         PaxosVariant::Relaxed,
         Some(Mutant::WipedDisk),
     );
 }
 
+/// Four servers contain two disjoint quorums of two, so Paxos alone is unsafe even without a mutant.
 #[test]
 fn excess_servers_cause_split_brain_without_server_limit() {
-    assert_violation_found(4, &count(2), &TWO_BALLOTS, PaxosVariant::Relaxed, None);
+    assert_violation_found(
+        FOUR_SERVERS,
+        &bootstrap_expect(2),
+        &TWO_BALLOTS,
+        PaxosVariant::Relaxed,
+        None,
+    );
 }
 
+/// A strict proposer may adopt an accepted configuration only if its founders have promised, since they may belong
+/// to another one by now.
 #[test]
 fn catches_adopting_config_without_promises_from_its_founders() {
+    let three_different_proposers: &[usize] = &[0, 1, 2];
+
     assert_violation_found(
-        4,
-        &count(2),
-        &[&[0, 1, 2]],
+        FOUR_SERVERS,
+        &bootstrap_expect(2),
+        &[three_different_proposers],
         PaxosVariant::Strict,
         Some(Mutant::TakeOverWithoutFounders),
     );
 }
 
+/// A server that has not promised may be a founder elsewhere, so choosing it lets two configurations overlap.
 #[test]
 fn catches_choosing_founders_that_have_not_promised() {
     assert_violation_found(
-        4,
-        &count(2),
+        FOUR_SERVERS,
+        &bootstrap_expect(2),
         &TWO_BALLOTS,
         PaxosVariant::Strict,
         Some(Mutant::FoundersFromOutside),

@@ -202,6 +202,8 @@ impl Model {
     }
 }
 
+/// Peers hold a newer report about the local server, signed with this agent's own key. That proves a rollback, so
+/// no order of events may start the outdated data.
 #[test]
 fn rolled_back_server_never_starts() {
     use Scenario::*;
@@ -212,16 +214,21 @@ fn rolled_back_server_never_starts() {
         RollbackWithClonedData,
     ] {
         let trace = Model::new(scenario, None).violation();
+
         assert!(trace.is_none(), "{scenario:?}: {trace:?}");
     }
 }
 
+/// A copy of this agent's state ran on another voter's host and reported that server's start counter. The local
+/// server was not rolled back, so it must start.
 #[test]
 fn counter_of_another_voter_does_not_hold_back_the_server() {
     let trace = Model::new(Scenario::CopiedState, None).violation();
+
     assert!(trace.is_none(), "{trace:?}");
 }
 
+/// Each mutant misjudges whether a newer report under the agent's own key means a rollback or a copied state.
 #[test]
 fn each_mutant_is_caught() {
     use {Mutant::*, Scenario::*};
@@ -232,9 +239,8 @@ fn each_mutant_is_caught() {
         (IgnoresOwnServerIfVoterClaimsIt, RollbackWithClonedData),
     ] {
         let trace = Model::new(scenario, Some(mutant)).violation();
-        println!(
-            "{mutant:?}: {:?}",
-            trace.unwrap_or_else(|| panic!("{mutant:?} was not caught"))
-        );
+
+        let trace = trace.unwrap_or_else(|| panic!("{mutant:?} was not caught"));
+        println!("{mutant:?}: {trace:?}");
     }
 }

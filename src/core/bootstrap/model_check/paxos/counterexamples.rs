@@ -116,60 +116,74 @@ fn is_chosen(initial_config: &InitialConfig, ballot: Ballot, by: BTreeSet<usize>
 #[test]
 fn catches_quorum_spread_over_different_ballots() {
     let mut servers = new_servers(3);
-    let (mut given, mut initial_configs) = (Vec::new(), Vec::new());
-    for (round, [by, other]) in (1..).zip([[0, 1], [1, 2], [2, 0], [0, 1]]) {
-        let initial_config = servers.propose(by, other, round).unwrap();
+    let mut acceptances = Vec::new();
+    let mut initial_configs = Vec::new();
+
+    // In the first three ballots only the proposer accepts, so two configurations alternate.
+    for (round, [proposer, acceptor]) in (1..).zip([[0, 1], [1, 2], [2, 0], [0, 1]]) {
+        let initial_config = servers.propose(proposer, acceptor, round).unwrap();
         if round == 4 {
-            assert!(servers.ask(by, other), "the last ballot is completed");
+            assert!(
+                servers.ask(proposer, acceptor),
+                "the last ballot is completed"
+            );
         }
+
         for server in 0..3 {
             if let Some(accepted) = servers
                 .accepted(server)
                 .filter(|accepted| accepted.ballot.round == round)
             {
-                given.push((accepted.ballot, accepted.founding.clone(), server));
+                acceptances.push((accepted.ballot, accepted.founding.clone(), server));
             }
         }
         initial_configs.push(initial_config);
     }
+
     let [first, second] = [&initial_configs[0], &initial_configs[1]];
-    assert!(first != second && initial_configs[2] == *first && initial_configs[3] == *second);
-    let of = |initial_config: &InitialConfig, ballot: Option<Ballot>| {
-        let matching = given.iter().filter(|(at, what, _)| {
+    assert_ne!(first, second);
+    assert_eq!(initial_configs[2], *first);
+    assert_eq!(initial_configs[3], *second);
+
+    let has_quorum = |initial_config: &InitialConfig, ballot: Option<Ballot>| {
+        let matching = acceptances.iter().filter(|(at, what, _)| {
             what == initial_config && ballot.is_none_or(|ballot| ballot == *at)
         });
         let by: BTreeSet<usize> = matching.map(|(_, _, by)| *by).collect();
         is_chosen(initial_config, initial_config.ballot(), by)
     };
-    let in_one = |initial_config: &InitialConfig| {
-        given
+    let has_quorum_in_one_ballot = |initial_config: &InitialConfig| {
+        acceptances
             .iter()
-            .any(|(ballot, ..)| of(initial_config, Some(*ballot)))
+            .any(|(ballot, ..)| has_quorum(initial_config, Some(*ballot)))
     };
-    assert!(
-        of(first, None) && of(second, None),
-        "over mixed ballots both are chosen"
-    );
-    assert!(
-        !in_one(first) && in_one(second),
-        "within one ballot only the second is chosen"
-    );
+
+    // Counted across ballots, both configurations would be chosen.
+    assert!(has_quorum(first, None));
+    assert!(has_quorum(second, None));
+    assert!(!has_quorum_in_one_ballot(first));
+    assert!(has_quorum_in_one_ballot(second));
+
     // Acceptances signed for different ballots do not form a valid certificate.
     for initial_config in [first, second] {
-        let matching = given.iter().filter(|(_, what, _)| what == initial_config);
+        let matching = acceptances
+            .iter()
+            .filter(|(_, what, _)| what == initial_config);
         let signed = matching.map(|(ballot, what, by)| acceptance(*by, *ballot, &terms(), what));
         assert_eq!(
             Certificate::new(initial_config.clone(), signed).map(|_| ()),
             Err(InvalidConfigCertificate::Mixed)
         );
     }
+
     let concluded = servers.act(0, |paxos, part| paxos.conclude(part).is_some());
+
+    assert!(concluded);
     assert!(
-        concluded
-            && servers.0[0]
-                .replicated_state()
-                .foundings
-                .contains_key(&second.id())
+        servers.0[0]
+            .replicated_state()
+            .foundings
+            .contains_key(&second.id())
     );
 }
 
@@ -177,16 +191,20 @@ fn catches_quorum_spread_over_different_ballots() {
 /// name's vote, and the next ballot under the first name would miss it.
 #[test]
 fn catches_vote_record_shared_by_two_cluster_names() {
+    let [first_proposer, renamed, second_proposer] = [0, 1, 2];
     let other: ClusterName = "other".parse().unwrap();
+
     for has_one_record in [false, true] {
         let records = (0..3).map(|server| {
             BootstrapRecord::blank(key(server))
                 .with_cluster_name(&name(), DirectiveScope::Everywhere)
         });
         let mut servers = Servers::new(records);
-        let first = servers.propose(0, 1, 1).unwrap();
-        assert!(servers.ask(0, 1), "chosen by both");
-        let before = servers.0[1].record().clone();
+        let first = servers.propose(first_proposer, renamed, 1).unwrap();
+        assert!(servers.ask(first_proposer, renamed), "chosen by both");
+
+        // The acceptor restarts under another cluster name and votes there.
+        let before = servers.0[renamed].record().clone();
         let mut away = if has_one_record {
             before.clone()
         } else {
@@ -195,17 +213,20 @@ fn catches_vote_record_shared_by_two_cluster_names() {
                 .with_cluster_name(&other, DirectiveScope::Everywhere)
         };
         assert_eq!(away.has_voted(), has_one_record);
+
         let ballot = Ballot {
             round: 7,
-            node: id(1),
+            node: id(renamed),
         };
-        let initial_config = InitialConfig::new(&other, ballot, vec![founder(1)], None);
+        let initial_config = InitialConfig::new(&other, ballot, vec![founder(renamed)], None);
         away.promised = Some(ballot);
         away.accepted = Some(AcceptedProposal {
             ballot,
             terms: terms(),
             founding: initial_config,
         });
+
+        // It returns to the first name, and takes part in a later ballot.
         let mut back = if has_one_record {
             away
         } else {
@@ -215,14 +236,13 @@ fn catches_vote_record_shared_by_two_cluster_names() {
             // A configuration accepted under another cluster name is invalid under this one.
             back.accepted = None;
         } else {
-            assert_eq!(
-                (&back.promised, &back.accepted),
-                (&before.promised, &before.accepted)
-            );
+            assert_eq!(back.promised, before.promised);
+            assert_eq!(back.accepted, before.accepted);
         }
-        servers.0[1] = PaxosInstance::new(back);
-        let second = servers.propose(2, 1, 8).unwrap();
-        assert!(servers.ask(2, 1));
+        servers.0[renamed] = PaxosInstance::new(back);
+        let second = servers.propose(second_proposer, renamed, 8).unwrap();
+        assert!(servers.ask(second_proposer, renamed));
+
         assert_eq!(
             second == first,
             !has_one_record,
@@ -235,6 +255,7 @@ fn catches_vote_record_shared_by_two_cluster_names() {
 /// and bootstrap a second cluster while the founders are down.
 #[test]
 fn catches_joining_server_that_forgets_certified_config() {
+    let [joiner, other_joiner] = [2, 3];
     let initial_config = InitialConfig::new(
         &name(),
         Ballot {
@@ -244,6 +265,7 @@ fn catches_joining_server_that_forgets_certified_config() {
         [0, 1].map(founder).to_vec(),
         None,
     );
+
     for forgets in [false, true] {
         let records = (0..4).map(|server| {
             let mut record = BootstrapRecord::blank(key(server));
@@ -254,18 +276,21 @@ fn catches_joining_server_that_forgets_certified_config() {
             // Simulate a restart, which keeps only what is on disk.
             let json = serde_json::to_string(&record).unwrap();
             let mut record: BootstrapRecord = serde_json::from_str(&json).unwrap();
-            if forgets && server > 1 {
+            if forgets && server >= joiner {
                 record.knowledge.foundings.clear();
             }
             record
         });
         let mut servers = Servers::new(records);
-        let second = servers.propose(2, 3, 2);
-        assert_eq!(second.is_some(), forgets);
+
+        let second = servers.propose(joiner, other_joiner, 2);
+
+        assert_eq!(second.is_some(), forgets, "forgets: {forgets}");
         if let Some(second) = second {
-            assert!(servers.ask(2, 3) && second != initial_config);
+            assert!(servers.ask(joiner, other_joiner));
+            assert_ne!(second, initial_config);
             assert!(
-                is_chosen(&second, second.ballot(), [2, 3].into()),
+                is_chosen(&second, second.ballot(), [joiner, other_joiner].into()),
                 "a second cluster"
             );
         }

@@ -189,45 +189,26 @@ fn run(
     (ends, turns)
 }
 
+/// One directive keeps the first of two rival clusters, another keeps the second, and an optional third, which has
+/// seen both, keeps the first. Two nodes receive them in every pair of orders.
 #[test]
 fn every_delivery_order_converges_on_every_node() {
-    let (ends, turns) = run(|state, _| surviving_cluster(state));
+    use SurvivingCluster::{Disputed, First, Second};
+
+    let (outcomes, runs_that_switch_cluster) = run(|state, _| surviving_cluster(state));
+
     let expected = [
-        (
-            (
-                false,
-                false,
-                SurvivingCluster::Disputed,
-                SurvivingCluster::Disputed,
-            ),
-            4,
-        ),
-        (
-            (
-                false,
-                true,
-                SurvivingCluster::Second,
-                SurvivingCluster::Second,
-            ),
-            4,
-        ),
-        (
-            (
-                true,
-                false,
-                SurvivingCluster::First,
-                SurvivingCluster::First,
-            ),
-            36,
-        ),
-        (
-            (true, true, SurvivingCluster::First, SurvivingCluster::First),
-            36,
-        ),
+        // ((has a third, the second saw the first, result on one node, result on the other), runs)
+        ((false, false, Disputed, Disputed), 4),
+        ((false, true, Second, Second), 4),
+        ((true, false, First, First), 36),
+        ((true, true, First, First), 36),
     ];
-    assert_eq!((ends, turns), (expected.into(), 26));
+    assert_eq!(outcomes, DeliveryOrderOutcomes::from(expected));
+    assert_eq!(runs_that_switch_cluster, 26);
 }
 
+/// If the last directive to arrive won, two nodes could keep different clusters.
 #[test]
 fn catches_directives_applied_in_arrival_order() {
     let [first, _] = rival_configs().map(|initial_config| initial_config.id());
@@ -239,16 +220,19 @@ fn catches_directives_applied_in_arrival_order() {
             SurvivingCluster::Second
         }
     };
-    let (ends, _) = run(by_arrival);
+
+    let (outcomes, _) = run(by_arrival);
+
     assert!(
-        ends.keys().any(|(_, _, one, other)| one != other),
-        "the nodes never diverge: {ends:?}"
+        outcomes.keys().any(|(_, _, one, other)| one != other),
+        "the nodes never diverge: {outcomes:?}"
     );
 }
 
+/// Two directives keep rival clusters. A third settles the dispute only because it records that it has seen both.
 #[test]
 fn catches_directives_without_causal_history() {
-    let both_given_up = |state: &ReplicatedState, _: &[Signed<Directive>]| {
+    let without_history = |state: &ReplicatedState, _: &[Signed<Directive>]| {
         let mut forgetful = state.clone();
         forgetful.words = forgetful
             .words
@@ -267,12 +251,14 @@ fn catches_directives_without_causal_history() {
             .collect();
         surviving_cluster(&forgetful)
     };
-    let (ends, _) = run(both_given_up);
+
+    let (outcomes, _) = run(without_history);
+
     let is_decided = |(has_third, _, one, _): &(bool, bool, SurvivingCluster, SurvivingCluster)| {
         *has_third && *one != SurvivingCluster::Disputed
     };
     assert!(
-        !ends.keys().any(is_decided),
-        "a third directive cannot end the dispute without causal history: {ends:?}"
+        !outcomes.keys().any(is_decided),
+        "a third directive cannot end the dispute without causal history: {outcomes:?}"
     );
 }

@@ -375,67 +375,68 @@ fn server_violation(
 #[test]
 fn config_accepted_before_migration_is_completed_and_never_replaced() {
     for is_decided in [false, true] {
-        assert_eq!(
-            MigratedVotesModel {
-                terms: counted_terms(),
-                is_decided,
-                mutant: None
-            }
-            .outcomes(),
-            (true, false)
-        );
+        let model = MigratedVotesModel {
+            terms: counted_terms(),
+            is_decided,
+            mutant: None,
+        };
+
+        let (can_certify_earlier, can_certify_another) = model.outcomes();
+
+        assert!(can_certify_earlier, "decided: {is_decided}");
+        assert!(!can_certify_another, "decided: {is_decided}");
     }
 }
 
+/// Named founders accepted a configuration before their state was migrated. No ballot can certify it afterwards,
+/// and a new one is safe only if no server can have started on the earlier one.
 #[test]
 fn named_founders_agree_again_only_if_none_of_them_has_decided() {
-    assert_eq!(
-        MigratedVotesModel {
+    for is_decided in [true, false] {
+        let model = MigratedVotesModel {
             terms: named_terms(),
-            is_decided: true,
-            mutant: None
-        }
-        .outcomes(),
-        (false, false)
-    );
-    assert_eq!(
-        MigratedVotesModel {
-            terms: named_terms(),
-            is_decided: false,
-            mutant: None
-        }
-        .outcomes(),
-        (false, true)
-    );
+            is_decided,
+            mutant: None,
+        };
+
+        let (can_certify_earlier, can_certify_another) = model.outcomes();
+
+        assert!(!can_certify_earlier, "decided: {is_decided}");
+        assert_eq!(can_certify_another, !is_decided, "decided: {is_decided}");
+    }
 }
 
+/// An agent's state is migrated from the `record 1` format at each stage of its server's life. The search then
+/// tries every order of the agent's inputs.
 #[test]
 fn migrated_server_resumes_with_data_and_never_initialises_twice() {
     for stage in [Stage::Decided, Stage::Launched, Stage::Joined] {
         for scope in [DirectiveScope::Here, DirectiveScope::Everywhere] {
             let trace = server_violation(stage, scope, None);
+
             assert!(trace.is_none(), "{stage:?}, {scope:?}: {trace:?}");
         }
     }
 }
 
+/// A faulty migration from the `record 1` format certifies a second configuration, or misdirects the server.
 #[test]
 fn each_mutant_is_caught() {
     for (expectation, mutant) in [
         (counted_terms(), Mutant::DropsAccept),
         (named_terms(), Mutant::OmitsDecision),
     ] {
-        assert!(
-            MigratedVotesModel {
-                terms: expectation,
-                is_decided: true,
-                mutant: Some(mutant)
-            }
-            .outcomes()
-            .1,
-            "{mutant:?}"
-        );
+        let model = MigratedVotesModel {
+            terms: expectation,
+            is_decided: true,
+            mutant: Some(mutant),
+        };
+
+        let (_, can_certify_another) = model.outcomes();
+
+        assert!(can_certify_another, "{mutant:?}");
     }
+
     for (stage, mutant) in [
         (Stage::Launched, Mutant::ForgetsStart),
         (Stage::Joined, Mutant::DropsVoters),

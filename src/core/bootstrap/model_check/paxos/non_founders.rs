@@ -171,11 +171,14 @@ fn override_violation(
     })
 }
 
+/// A server outside the initial configuration has data from an unknown cluster. No order of events lets it join.
 #[test]
 fn unidentified_data_never_joins() {
     assert_eq!(data_violation(None), None);
 }
 
+/// A join-only agent is given an override that names it as the sole founder. The real founder keeps its decision,
+/// even if the join-only agent is too old to refuse the override.
 #[test]
 fn join_only_member_cannot_displace_founders() {
     for (scope, is_old) in [
@@ -184,21 +187,30 @@ fn join_only_member_cannot_displace_founders() {
         (DirectiveScope::Here, true),
     ] {
         let trace = override_violation(scope, is_old, None);
+
         assert!(trace.is_none(), "{scope:?}, old agent: {is_old}: {trace:?}");
     }
 }
 
+/// Each mutant breaks a rule that decides whether a non-founder may join with its data, or override the founders.
 #[test]
 fn each_mutant_is_caught() {
+    const OLD_AGENT: bool = true;
+    const CURRENT_AGENT: bool = false;
+
     assert!(data_violation(Some(Mutant::AssumesCluster)).is_some());
     assert!(data_violation(Some(Mutant::ForgetsJoin)).is_some());
-    assert!(
-        override_violation(
+
+    for (scope, outsider, mutant) in [
+        (
             DirectiveScope::Everywhere,
-            false,
-            Some(Mutant::AcceptsOverride)
-        )
-        .is_some()
-    );
-    assert!(override_violation(DirectiveScope::Here, true, Some(Mutant::CountsOutsider)).is_some());
+            CURRENT_AGENT,
+            Mutant::AcceptsOverride,
+        ),
+        (DirectiveScope::Here, OLD_AGENT, Mutant::CountsOutsider),
+    ] {
+        let trace = override_violation(scope, outsider, Some(mutant));
+
+        assert!(trace.is_some(), "{scope:?}, old agent: {outsider}");
+    }
 }

@@ -336,17 +336,23 @@ fn explore(knows: &[usize], mutant: Option<Mutant>) -> (usize, Option<String>) {
     (worlds.states().len(), None)
 }
 
+/// Three agents that know of no cluster issue, receive and accept two operator overrides in every order.
 #[test]
 fn overrides_sharing_founder_never_both_take_effect() {
     let (states, violation) = explore(&[], None);
+
     println!("{states} states");
     assert_eq!(violation, None);
-    assert!(states > 1_000, "{states}");
+    assert!(states > 1_000, "the search is too small: {states}");
 }
 
+/// Three agents handle two rival overrides in every order, after a ballot whose result no server has been told.
 #[test]
 fn overrides_stay_exclusive_when_one_agent_knows_agreed_config() {
-    let (states, violation) = explore(&[1], None);
+    let informed_agent = 1;
+
+    let (states, violation) = explore(&[informed_agent], None);
+
     println!("{states} states");
     assert_eq!(violation, None);
 }
@@ -357,11 +363,13 @@ fn assert_mutant_caught(mutant: Mutant) {
     println!("{mutant:?} caught after {states} states:\n{trace}");
 }
 
+/// Two rival overrides share a founder. If they did not need its acceptance, both could take effect.
 #[test]
 fn catches_override_taking_effect_before_all_founders_accept() {
     assert_mutant_caught(Mutant::SomeFounders);
 }
 
+/// Two rival overrides share a founder. If it accepted both, both could take effect.
 #[test]
 fn catches_founder_that_accepts_every_override() {
     assert_mutant_caught(Mutant::AcceptsAll);

@@ -254,6 +254,9 @@ impl Model {
     }
 }
 
+const PEERS_SEEN_ALIVE: bool = true;
+const PEERS_NOT_SEEN_ALIVE: bool = false;
+
 fn assert_safe(remembered: &[usize], are_live: bool) {
     for taken in [
         Snapshot::BeforeFirstStart,
@@ -265,30 +268,46 @@ fn assert_safe(remembered: &[usize], are_live: bool) {
     }
 }
 
+/// A voter restarts from a snapshot. Both peers remember later reports, so any majority reveals the rollback.
 #[test]
 fn rolled_back_voter_of_three_never_starts() {
-    assert_safe(&[1, 2], false);
+    let later_reports_per_peer = [1, 2];
+
+    assert_safe(&later_reports_per_peer, PEERS_NOT_SEEN_ALIVE);
 }
 
+/// A voter restarts from a snapshot. One peer missed its later report, but any majority includes one that did not.
 #[test]
 fn rolled_back_voter_of_five_never_starts() {
-    assert_safe(&[0, 1, 1, 1], false);
+    let later_reports_per_peer = [0, 1, 1, 1];
+
+    assert_safe(&later_reports_per_peer, PEERS_NOT_SEEN_ALIVE);
 }
 
+/// A voter restarts from a snapshot, and only one peer remembers later reports. Gossip shows that peer alive, so
+/// the voter waits for it and never starts.
 #[test]
 fn one_live_witness_reveals_rollback() {
-    assert_safe(&[0, 2], true);
+    let later_reports_per_peer = [0, 2];
+
+    assert_safe(&later_reports_per_peer, PEERS_SEEN_ALIVE);
 }
 
+/// No peer remembers a report that the restarted voter lacks, so nothing suggests a rollback.
 #[test]
 fn intact_voter_starts_exactly_when_majority_has_responded() {
-    (0..=4).for_each(|peers| assert_safe(&vec![0; peers], false));
+    for peers in 0..=4 {
+        let later_reports_per_peer = vec![0; peers];
+
+        assert_safe(&later_reports_per_peer, PEERS_NOT_SEEN_ALIVE);
+    }
 }
 
+/// A voter restarts from a snapshot with one rule of its rollback guard broken. The search must find a violation.
 #[test]
 fn each_mutant_is_caught() {
     use {Mutant::*, Snapshot::*};
-    for (mutant, taken, remembered) in [
+    for (mutant, snapshot, later_reports_per_peer) in [
         (OpensOnTimeout, WhileRunning, &[1, 2][..]),
         (OpensOnTimeout, BeforeFirstStart, &[1, 2]),
         (CountsReplayedAnswer, WhileRunning, &[1, 2]),
@@ -299,11 +318,17 @@ fn each_mutant_is_caught() {
         (RepublishesOldProgress, WhileRunning, &[1, 2]),
         (IgnoresReusedNumber, BeforeFirstReport, &[1, 2]),
     ] {
-        let trace =
-            Model::new(taken, remembered, mutant == IgnoresLiveVoters, Some(mutant)).violation();
-        println!(
-            "{mutant:?}: {:?}",
-            trace.unwrap_or_else(|| panic!("{mutant:?} was not caught"))
+        let peers_seen_alive = mutant == IgnoresLiveVoters;
+        let model = Model::new(
+            snapshot,
+            later_reports_per_peer,
+            peers_seen_alive,
+            Some(mutant),
         );
+
+        let trace = model.violation();
+
+        let trace = trace.unwrap_or_else(|| panic!("{mutant:?} was not caught"));
+        println!("{mutant:?}: {trace:?}");
     }
 }

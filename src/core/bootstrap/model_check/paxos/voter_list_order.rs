@@ -209,14 +209,23 @@ fn search(numbers_anew: bool) -> (usize, Option<World>) {
     (search.states().len(), None)
 }
 
+/// Three servers repeat their unversioned voter lists and sync in any order, while two switch to a new list.
 #[test]
 fn superseded_voter_list_never_takes_effect_again() {
-    let (states, broken) = search(false);
+    let renumbers_unchanged_list = false;
+
+    let (states, violation) = search(renumbers_unchanged_list);
+
     println!("{states} states");
-    assert_eq!(broken, None);
+    assert_eq!(violation, None);
 }
 
+/// If every report got a new index, merely repeating a superseded voter list would make it win again.
 #[test]
 fn catches_new_index_for_unchanged_voter_list() {
-    assert!(search(true).1.is_some());
+    let renumbers_unchanged_list = true;
+
+    let (_, violation) = search(renumbers_unchanged_list);
+
+    assert!(violation.is_some());
 }

@@ -168,9 +168,12 @@ fn check(mutant: Option<Mutant>) -> Result<(), Violation> {
     Ok(())
 }
 
+/// A voter loses its data, and is removed and added again under the same member id. Its empty server may start only
+/// when both the leader and the voter list show this, and must not wait after that.
 #[test]
 fn emptied_voter_starts_once_for_each_removal() {
     assert_eq!(check(None), Ok(()));
+
     assert_eq!(
         check(Some(Mutant::TrustsLeader)),
         Err(Violation::StartedEmptyAsOldMember)

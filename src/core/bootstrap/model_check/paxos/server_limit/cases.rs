@@ -40,52 +40,71 @@ const RESETS: [Bounds; 2] = [
     },
 ];
 
+/// Four servers expect two founders, so two disjoint quorums exist. Older agents stay safe by refusing any ballot
+/// that counts more than three servers.
 #[test]
 fn split_brain_is_impossible_if_quorum_knows_of_excess_server() {
     assert_safe(OLDER_AGENTS);
 }
 
+/// One of three servers that expect two founders is reset and returns under a fourth id. A quorum that knows of all
+/// four ids creates no second cluster.
 #[test]
 fn server_limit_stays_safe_when_reset_adds_node_id() {
-    RESETS.into_iter().for_each(assert_safe);
+    for bounds in RESETS {
+        assert_safe(bounds);
+    }
 }
 
+/// Four servers expect two founders. Each side of a partition runs a ballot, and one side runs another, which is
+/// large if it counts all four servers.
 #[test]
 fn large_ballot_after_partition_creates_no_second_cluster() {
     assert_safe(THREE_BALLOTS);
 }
 
+/// Four servers that expect two founders are split into pairs. Older agents refuse ballots that count all four.
 #[test]
 fn older_agents_on_either_side_of_partition_create_no_second_cluster() {
+    // One bit per server: each server alone runs an older agent, then each side of the partition does.
     for older in [0b0001, 0b0010, 0b0100, 0b1000, 0b0011, 0b1100] {
         assert_safe(Bounds { older, ..PARTITION });
     }
 }
 
+/// Four current agents expect two founders and learn of each other in any order, with or without a reset. A ballot
+/// that counts all four is large, and never creates a second cluster.
 #[test]
 #[ignore = "too slow without --release"]
 fn large_ballots_are_safe_whichever_servers_each_one_counts() {
     assert_safe(TWO_BALLOTS);
-    RESETS
-        .into_iter()
-        .for_each(|bounds| assert_safe(Bounds { older: 0, ..bounds }));
+
+    for bounds in RESETS {
+        assert_safe(Bounds { older: 0, ..bounds });
+    }
 }
 
+/// Four partitioned servers expect two founders. Whichever subset runs older agents, a quorum that knows of all
+/// four creates no second cluster.
 #[test]
 #[ignore = "too slow without --release"]
 fn any_mix_of_versions_is_safe_in_three_ballots() {
-    (1..=ALL_SERVERS).for_each(|older| {
+    for older in 1..=ALL_SERVERS {
         assert_safe(Bounds {
             older,
             ..THREE_BALLOTS
-        })
-    });
+        });
+    }
 }
 
+/// Four partitioned servers expect two founders, and a ballot may complete without all its founders. A quorum that
+/// knows of all four still creates no second cluster.
 #[test]
 #[ignore = "too slow without --release"]
 fn three_relaxed_ballots_are_safe_in_any_order() {
+    // The rounds of each side's proposer: the single ballot comes before, between or after the other two.
     let orders: [[&[u64]; 2]; 3] = [[&[1], &[2, 3]], [&[2], &[1, 3]], [&[3], &[1, 2]]];
+
     for rounds in orders {
         assert_safe(Bounds {
             rounds,
@@ -95,34 +114,43 @@ fn three_relaxed_ballots_are_safe_in_any_order() {
     }
 }
 
+/// Four servers expect two founders. If a ballot does not say which servers its proposer counts, a quorum can
+/// overlook the excess server and create a second cluster.
 #[test]
 fn catches_ballot_without_electorate() {
     assert_mutant_caught(&[OLDER_AGENTS], Mutant::OmitsElectorate);
     assert_mutant_caught(&[PARTITION], Mutant::OmitsElectorate);
 }
 
+/// Four servers expect two founders. An acceptor that votes although it knows of more servers than the proposer
+/// allows a second cluster.
 #[test]
 fn catches_vote_for_proposer_with_incomplete_electorate() {
     assert_mutant_caught(&[OLDER_AGENTS], Mutant::VotesDespiteUnknownServers);
     assert_mutant_caught(&[PARTITION], Mutant::VotesDespiteUnknownServers);
 }
 
+/// Four servers expect two founders. A proposer that ignores a server discovered during its ballot can create a
+/// second cluster.
 #[test]
 fn catches_proposer_that_counts_servers_only_at_ballot_start() {
     assert_mutant_caught(&[OLDER_AGENTS], Mutant::FreezesElectorate);
     assert_mutant_caught(&[PARTITION], Mutant::FreezesElectorate);
 }
 
+/// A reset server may have voted under its old id. If only the new id counts, a second cluster can form.
 #[test]
 fn catches_reset_that_drops_old_id_from_electorate() {
     assert_mutant_caught(&RESETS, Mutant::ResetDropsOldId);
 }
 
+/// In a large ballot, four servers expect N = 2 founders. Two promises can miss what the other pair has chosen.
 #[test]
 fn catches_large_ballot_that_proposes_after_n_promises() {
     assert_mutant_caught(&[PARTITION], Mutant::SmallPromiseQuorum);
 }
 
+/// In a large ballot, four servers expect N = 2 founders. Two accepts leave the other pair free to bootstrap.
 #[test]
 fn catches_large_ballot_that_concludes_after_n_accepts() {
     assert_mutant_caught(&[PARTITION], Mutant::SmallAcceptQuorum);
@@ -135,6 +163,8 @@ fn catches_large_ballot_that_adopts_config_without_all_promises() {
     assert_mutant_caught(&[THREE_BALLOTS], Mutant::AdoptsWithoutAllPromises);
 }
 
+/// A proposer that discovers a fourth server after collecting only two promises must stop. Otherwise it can create
+/// a second cluster.
 #[test]
 fn catches_ballot_that_becomes_large_in_phase_two() {
     assert_mutant_caught(&[PARTITION], Mutant::GrowsWhileAccepting);
