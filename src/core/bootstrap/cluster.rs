@@ -190,46 +190,69 @@ mod tests {
             endpoints: founder(2).endpoints,
             ..voter.clone()
         };
-        assert!(voter.is_same_voter(&moved));
-        let [unknown, other] = [&voter, &moved].map(|voter| Voter {
+        let [anonymous, anonymous_elsewhere] = [&voter, &moved].map(|voter| Voter {
             id: None,
             name: None,
             ..voter.clone()
         });
-        assert!(unknown.is_same_voter(&unknown) && !unknown.is_same_voter(&other));
-        assert!(!unknown.is_same_voter(&voter), "only one of them has an id");
+
+        // With an id, the endpoints do not matter.
+        assert!(voter.is_same_voter(&moved));
+        assert!(voter.is(id(1), &founder(2).endpoints));
+        assert!(!voter.is(id(2), &founder(1).endpoints));
+
+        // Without an id, only the endpoints do.
+        let any_id = id(7);
+        assert!(anonymous.is_same_voter(&anonymous));
+        assert!(!anonymous.is_same_voter(&anonymous_elsewhere));
+        assert!(anonymous.is(any_id, &founder(1).endpoints));
+        assert!(!anonymous.is(any_id, &founder(2).endpoints));
+
         assert!(
-            unknown.is(id(7), &founder(1).endpoints) && !unknown.is(id(7), &founder(2).endpoints)
+            !anonymous.is_same_voter(&voter),
+            "only one of them has an id"
         );
-        assert!(voter.is(id(1), &founder(2).endpoints) && !voter.is(id(2), &founder(1).endpoints));
-        assert_eq!(voter.to_string(), "b");
-        assert_eq!(
-            Voter {
-                name: None,
-                ..voter.clone()
-            }
-            .to_string(),
-            id(1).to_string()
-        );
-        assert_eq!(unknown.to_string(), "raft=10.0.0.2:5001");
+    }
+
+    #[test]
+    fn voter_is_displayed_by_name_or_else_id_or_else_endpoints() {
+        let named_b = Voter::founder(1, &founder(1));
+        let unnamed = Voter {
+            name: None,
+            ..named_b.clone()
+        };
+        let anonymous = Voter {
+            id: None,
+            ..unnamed.clone()
+        };
+
+        assert_eq!(named_b.to_string(), "b");
+        assert_eq!(unnamed.to_string(), id(1).to_string());
+        assert_eq!(anonymous.to_string(), "raft=10.0.0.2:5001");
     }
 
     #[test]
     fn founders_and_voters_have_membership_authority() {
+        let [sole_founder, later_voter, outsider] = [1, 2, 3];
         let ballot = Ballot {
             round: 1,
-            node: id(1),
+            node: id(sole_founder),
         };
-        let cluster = Cluster::founded(InitialConfig::new(&name(), ballot, vec![founder(1)], None));
-        let voters = vec![Voter::founder(1, &founder(2))];
+        let cluster = Cluster::founded(InitialConfig::new(
+            &name(),
+            ballot,
+            vec![founder(sole_founder)],
+            None,
+        ));
+        let voters = vec![Voter::founder(1, &founder(later_voter))];
         let cluster = Cluster { voters, ..cluster };
-        assert_eq!(
-            [1, 2, 3].map(|server| cluster.has_say(id(server))),
-            [true, true, false]
-        );
-        assert_eq!(
-            [1, 2, 3].map(|server| cluster.has_founder(id(server))),
-            [true, false, false]
-        );
+
+        assert!(cluster.has_say(id(sole_founder)));
+        assert!(cluster.has_say(id(later_voter)));
+        assert!(!cluster.has_say(id(outsider)));
+
+        assert!(cluster.has_founder(id(sole_founder)));
+        assert!(!cluster.has_founder(id(later_voter)));
+        assert!(!cluster.has_founder(id(outsider)));
     }
 }

@@ -484,16 +484,20 @@ mod tests {
 
     #[test]
     fn settle_timer_restarts_on_membership_change_or_unmet_precondition() {
+        // The timer started at `now`, with servers 0 to 2.
         let (mut timers, now) = timers_of(0);
         let later = now + ONE_MS;
+
         assert_eq!(
             timers.settles_at(&(0..3).map(id).collect(), later),
             now + TIMING.settle
         );
+
         assert_eq!(
             timers.settles_at(&(0..4).map(id).collect(), later),
             later + TIMING.settle
         );
+
         timers.reset_settle_timer();
         let later = later + ONE_MS;
         assert_eq!(
@@ -504,36 +508,41 @@ mod tests {
 
     #[test]
     fn lowest_id_proposes_immediately_and_others_back_off_on_new_ballots() {
-        let (mut first, now) = timers_of(0);
-        assert_eq!(first.next_attempt(now), now);
-        first.on_ballot_failed(now);
-        first.on_ballot_started(1, now);
+        let (mut lowest, now) = timers_of(0);
+        assert_eq!(lowest.next_attempt(now), now);
+
+        lowest.on_ballot_failed(now);
+        lowest.on_ballot_started(1, now);
         assert!(
-            first.next_attempt(now) >= now + TIMING.wait_min,
+            lowest.next_attempt(now) >= now + TIMING.wait_min,
             "a retry backs off"
         );
-        let (mut second, now) = timers_of(1);
-        let attempt = second.next_attempt(now);
+
+        let (mut higher, now) = timers_of(1);
+        let attempt = higher.next_attempt(now);
         assert!(attempt >= now + TIMING.wait_min);
-        assert_eq!(second.next_attempt(now + ONE_MS), attempt);
-        second.on_message(id(2), &prepare(4), now + TIMING.wait_max);
-        let postponed = second.next_attempt(now);
-        assert!(postponed > now + TIMING.wait_max && second.highest_round() == 4);
+        assert_eq!(higher.next_attempt(now + ONE_MS), attempt);
+
+        // Another server's new ballot, in round 4, postpones the attempt.
+        higher.on_message(id(2), &prepare(4), now + TIMING.wait_max);
+        let postponed = higher.next_attempt(now);
+        assert!(postponed > now + TIMING.wait_max);
+        assert_eq!(higher.highest_round(), 4);
+
+        // A repeated or older ballot does not.
         for round in [4, 3] {
-            second.on_message(id(2), &prepare(round), now + 2 * TIMING.wait_max);
+            higher.on_message(id(2), &prepare(round), now + 2 * TIMING.wait_max);
         }
-        assert_eq!(
-            (second.next_attempt(now), second.highest_round()),
-            (postponed, 4),
-            "no new ballot"
-        );
+        assert_eq!(higher.next_attempt(now), postponed);
+        assert_eq!(higher.highest_round(), 4);
     }
 
     #[test]
     fn response_timeout_is_cleared_by_response_or_long_gap_between_ballots() {
         let (mut timers, now) = timers_of(0);
-        let silent = Some(now + TIMING.patience);
-        timers.start_response_timeout(id(1), now);
+        let peer = id(1);
+        let deadline = Some(now + TIMING.patience);
+        timers.start_response_timeout(peer, now);
         let refuses = |refusal| {
             let ballot = Ballot {
                 round: 1,
@@ -546,41 +555,50 @@ mod tests {
                 counted: None,
             })
         };
-        timers.on_message(id(1), &refuses(Refusal::Fault), now);
+
+        timers.on_message(peer, &refuses(Refusal::Fault), now);
         assert_eq!(
-            timers.response_deadline(id(1)),
-            silent,
+            timers.response_deadline(peer),
+            deadline,
             "a refusal to take part is not a response"
         );
+
+        // The timeout carries over to a ballot that starts within `patience` of the failure, but no later.
         timers.on_ballot_failed(now);
         timers.on_ballot_started(1, now + TIMING.patience);
-        assert_eq!(timers.response_deadline(id(1)), silent);
+        assert_eq!(timers.response_deadline(peer), deadline);
         timers.on_ballot_started(2, now + TIMING.patience + ONE_MS);
-        assert_eq!(timers.response_deadline(id(1)), None);
-        timers.start_response_timeout(id(1), now);
-        timers.on_message(id(1), &refuses(Refusal::Promised), now);
-        assert_eq!(timers.response_deadline(id(1)), None);
+        assert_eq!(timers.response_deadline(peer), None);
+
+        // A refusal because of a higher promise is a response.
+        timers.start_response_timeout(peer, now);
+        timers.on_message(peer, &refuses(Refusal::Promised), now);
+        assert_eq!(timers.response_deadline(peer), None);
     }
 
     #[test]
     fn syncs_with_each_peer_at_most_once_per_two_retry_intervals() {
         let (mut timers, now) = timers_of(0);
-        let again = now + 2 * TIMING.retry;
-        let tell: fn(&mut BootstrapTimers, Instant) -> bool = |timers, now| {
+        let next_allowed = now + 2 * TIMING.retry;
+        let try_sync: fn(&mut BootstrapTimers, Instant) -> bool = |timers, now| {
             !timers
                 .select_sync_peers([id(1)].into_iter(), Role::Server, now)
                 .is_empty()
         };
-        let hear: fn(&mut BootstrapTimers, Instant) -> bool = |timers, now| {
+        let record_sync: fn(&mut BootstrapTimers, Instant) -> bool = |timers, now| {
             timers.record_synced(&[id(1)], now);
             true
         };
-        for synced in [tell, hear] {
+
+        for (case, sync) in [("we sync", try_sync), ("the peer syncs", record_sync)] {
             timers.sync.last_synced.clear();
             timers.clear_deadline();
-            assert!(synced(&mut timers, now) && !tell(&mut timers, again - ONE_MS));
-            assert_eq!(timers.next_deadline(), Some(again));
-            assert!(tell(&mut timers, again));
+
+            assert!(sync(&mut timers, now), "{case}");
+
+            assert!(!try_sync(&mut timers, next_allowed - ONE_MS), "{case}");
+            assert_eq!(timers.next_deadline(), Some(next_allowed), "{case}");
+            assert!(try_sync(&mut timers, next_allowed), "{case}");
         }
     }
 
@@ -588,36 +606,46 @@ mod tests {
     #[test]
     fn sync_fanout_is_limited_and_rotates_through_all_peers() {
         let round = 2 * TIMING.retry;
-        for (many, few) in [(60, 4), (150, 10)] {
+        for (peers, fanout) in [(60, 4), (150, 10)] {
             let (mut timers, mut now) = timers_of(0);
-            let all = || (0..many).map(id);
+            let all = || (0..peers).map(id);
+
             let mut synced = Vec::new();
-            for _ in 0..many / few {
+            for _ in 0..peers / fanout {
                 timers.clear_deadline();
                 let next = timers.select_sync_peers(all(), Role::Server, now);
-                assert_eq!(
-                    (next.len(), timers.next_deadline()),
-                    (few, Some(now + round))
-                );
+                assert_eq!(next.len(), fanout, "{peers} peers");
+                assert_eq!(timers.next_deadline(), Some(now + round), "{peers} peers");
+
                 now += round;
                 assert_eq!(
                     timers.select_sync_peers(all(), Role::Server, now - ONE_MS),
-                    []
+                    [],
+                    "{peers} peers, before the next round"
                 );
                 synced.extend(next);
             }
+
             assert!(
                 !synced.is_sorted(),
                 "without shuffling, all nodes would pick the same peers"
             );
             synced.sort_unstable();
-            assert!(synced.into_iter().eq(all()));
+            assert!(synced.into_iter().eq(all()), "{peers} peers");
         }
+    }
+
+    /// A sync message may be lost, so the agent must wake up to try again.
+    #[test]
+    fn sync_sets_deadline_only_if_there_is_a_peer_to_sync_with() {
         let (mut timers, now) = timers_of(0);
-        for (asked, wake) in [(Some(200), Some(now + 2 * TIMING.retry)), (None, None)] {
+
+        for (peer, deadline) in [(Some(200), Some(now + 2 * TIMING.retry)), (None, None)] {
             timers.clear_deadline();
-            timers.select_sync_peers(asked.into_iter().map(id), Role::Server, now);
-            assert_eq!(timers.next_deadline(), wake, "a message may be lost");
+
+            timers.select_sync_peers(peer.into_iter().map(id), Role::Server, now);
+
+            assert_eq!(timers.next_deadline(), deadline, "peer {peer:?}");
         }
     }
 }

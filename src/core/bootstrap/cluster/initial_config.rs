@@ -350,13 +350,22 @@ mod tests {
     use crate::bootstrap::fixture::{founder, id, name};
 
     #[test]
+    fn ballot_is_displayed_as_round_and_proposer() {
+        let ballot = Ballot {
+            round: 3,
+            node: id(1),
+        };
+
+        assert_eq!(ballot.to_string(), format!("3 of {}", id(1)));
+    }
+
+    #[test]
     fn rejects_config_that_is_malformed_altered_or_for_other_cluster() {
         let ballot = Ballot {
             round: 3,
             node: id(1),
         };
-        assert_eq!(ballot.to_string(), format!("3 of {}", id(1)));
-        let of = |founders: &[usize]| {
+        let config_of = |founders: &[usize]| {
             InitialConfig::new(
                 &name(),
                 ballot,
@@ -364,18 +373,22 @@ mod tests {
                 None,
             )
         };
-        let whole = of(&[2, 0, 1]);
-        assert!(whole.is_genuine(&name()));
-        assert!(!whole.is_genuine(&"other".parse().unwrap()));
-        assert!(!of(&[]).is_genuine(&name()), "no founders");
-        assert!(!of(&[0, 0, 1]).is_genuine(&name()), "duplicate founder");
+        let valid = config_of(&[2, 0, 1]);
+
+        assert!(valid.is_genuine(&name()));
+        assert!(!valid.is_genuine(&"other".parse().unwrap()));
+        assert!(!config_of(&[]).is_genuine(&name()), "no founders");
         assert!(
-            !InitialConfig {
-                ballot: Ballot { round: 4, ..ballot },
-                ..whole
-            }
-            .is_genuine(&name())
+            !config_of(&[0, 0, 1]).is_genuine(&name()),
+            "duplicate founder"
         );
+
+        // The id is a hash of the contents, and no longer matches them.
+        let altered = InitialConfig {
+            ballot: Ballot { round: 4, ..ballot },
+            ..valid
+        };
+        assert!(!altered.is_genuine(&name()));
     }
 
     /// The operator's name and the time are part of an override's id, so they cannot be altered afterwards.
@@ -385,13 +398,14 @@ mod tests {
             round: 3,
             node: id(1),
         };
-        let by = |at_ms: u64| {
+        let id_if_issued_at = |at_ms: u64| {
             let operator = Override {
                 by: Author { by: None, at_ms },
                 ..Override::default()
             };
             InitialConfig::new(&name(), ballot, vec![founder(0)], Some(operator)).id()
         };
-        assert_ne!(by(1), by(2));
+
+        assert_ne!(id_if_issued_at(1), id_if_issued_at(2));
     }
 }

@@ -192,19 +192,19 @@ mod tests {
             wait,
             members: vec![member(address)],
         };
+
+        // Member addresses end up on the server's command line, so they must not add members or flags.
         assert!(status(None, "[::1]:2380").is_valid());
-        assert!(
-            !status(None, "a:1,b=http://c:1").is_valid()
-                && !status(None, "a:1\n--force-new-cluster").is_valid()
-        );
-        assert!(!status(Some(AdmissionDelay::VoterDown("a\u{1b}".to_owned())), "a:1").is_valid());
-        assert!(
-            !status(
-                Some(AdmissionDelay::Other("x".repeat(513), String::new())),
-                "a:1"
-            )
-            .is_valid()
-        );
+        assert!(!status(None, "a:1,b=http://c:1").is_valid());
+        assert!(!status(None, "a:1\n--force-new-cluster").is_valid());
+
+        let with_control_character = AdmissionDelay::VoterDown("a\u{1b}".to_owned());
+        assert!(!status(Some(with_control_character), "a:1").is_valid());
+
+        let too_long = AdmissionDelay::Other("x".repeat(513), String::new());
+        assert!(!status(Some(too_long), "a:1").is_valid());
+
+        // A stored status applies only to its own cluster. `expire` returns the next deadline.
         let mut cache = AdmissionStatusCache::default();
         let from = [7; 16].try_into().unwrap();
         cache.store(from, status(None, "a:1"), now);
@@ -212,6 +212,7 @@ mod tests {
         assert_eq!(cache.for_cluster([2; 16].into()), None);
         assert_eq!(cache.expire(now), Some(now + STATUS_TTL));
         assert!(cache.for_cluster(id).is_some());
+
         assert_eq!(cache.expire(now + STATUS_TTL), None);
         assert_eq!(cache.for_cluster(id), None);
     }

@@ -225,6 +225,13 @@ mod tests {
     use super::*;
     use crate::bootstrap::fixture::id;
 
+    const FOUNDER_B: usize = 1;
+    const FOUNDER_C: usize = 2;
+    const NON_FOUNDER: usize = 9;
+
+    const EMPTY: bool = true;
+    const NOT_EMPTY: bool = false;
+
     fn started_check() -> (EmptyDataCheck, Instant) {
         #[expect(
             clippy::disallowed_methods,
@@ -232,32 +239,39 @@ mod tests {
         )]
         let now = Instant::now();
         let mut check = EmptyDataCheck::default();
-        check.start([1; 16].into(), [id(1), id(2)].into(), || 7);
+        check.start([1; 16].into(), [id(FOUNDER_B), id(FOUNDER_C)].into(), || 7);
         (check, now)
     }
 
+    /// One round of responses cannot show that the other two founders were empty at the same moment.
     #[test]
     fn check_passes_only_after_two_full_rounds() {
         let (mut check, now) = started_check();
         let EmptyDataRequests { number, holds, to } = check.poll_requests(now).unwrap();
-        assert_eq!((holds, to), (false, vec![id(1), id(2)]));
-        check.record_response(id(1), number, true);
-        check.record_response(id(2), number, true);
+        assert!(!holds, "the first round holds back no server");
+        assert_eq!(to, [id(FOUNDER_B), id(FOUNDER_C)]);
+
+        check.record_response(id(FOUNDER_B), number, EMPTY);
+        check.record_response(id(FOUNDER_C), number, EMPTY);
         assert!(!check.has_passed());
-        let again = check.poll_requests(now).unwrap();
-        check.record_response(id(1), number, true);
+
+        let second_round = check.poll_requests(now).unwrap();
+        check.record_response(id(FOUNDER_B), number, EMPTY);
+        assert_eq!(second_round.to, [id(FOUNDER_B), id(FOUNDER_C)]);
         assert_eq!(
-            (again.to, check.unconfirmed().len()),
-            (vec![id(1), id(2)], 2),
+            check.unconfirmed().len(),
+            2,
             "a response to an earlier round is ignored"
         );
         assert!(
-            again.holds,
+            second_round.holds,
             "others are not started while this node is about to pass"
         );
-        check.record_response(id(1), again.number, true);
-        check.record_response(id(2), again.number, true);
+
+        check.record_response(id(FOUNDER_B), second_round.number, EMPTY);
+        check.record_response(id(FOUNDER_C), second_round.number, EMPTY);
         assert!(check.has_passed());
+
         check.reset();
         assert!(!check.has_passed());
     }
@@ -266,16 +280,20 @@ mod tests {
     fn negative_response_restarts_check() {
         let (mut check, now) = started_check();
         let EmptyDataRequests { number, .. } = check.poll_requests(now).unwrap();
-        check.record_response(id(1), number, true);
-        check.record_response(id(2), number, false);
-        check.record_response(id(1), number, true);
+
+        check.record_response(id(FOUNDER_B), number, EMPTY);
+        check.record_response(id(FOUNDER_C), number, NOT_EMPTY);
+        check.record_response(id(FOUNDER_B), number, EMPTY);
+
         assert_eq!(
             check.unconfirmed(),
-            [id(1), id(2)],
+            [id(FOUNDER_B), id(FOUNDER_C)],
             "a response to a request from before the restart is ignored"
         );
+
         let EmptyDataRequests { number, .. } = check.poll_requests(now + REQUEST_INTERVAL).unwrap();
-        check.record_response(id(9), number, true);
+        check.record_response(id(NON_FOUNDER), number, EMPTY);
+
         assert_eq!(
             check.unconfirmed().len(),
             2,
@@ -286,7 +304,10 @@ mod tests {
     #[test]
     fn sole_founder_passes_immediately() {
         let mut check = EmptyDataCheck::default();
-        check.start([1; 16].into(), BTreeSet::new(), || 7);
+        let other_founders = BTreeSet::new();
+
+        check.start([1; 16].into(), other_founders, || 7);
+
         assert!(check.has_passed());
     }
 
@@ -299,34 +320,38 @@ mod tests {
             first >= 1 << 31,
             "request numbers are far from those of an earlier check"
         );
-        let answer = |check: &mut EmptyDataCheck, number| {
-            check.record_response(id(1), number, true);
-            check.record_response(id(2), number, true);
+
+        let both_respond_empty = |check: &mut EmptyDataCheck, number| {
+            check.record_response(id(FOUNDER_B), number, EMPTY);
+            check.record_response(id(FOUNDER_C), number, EMPTY);
         };
-        answer(&mut check, first);
+        both_respond_empty(&mut check, first);
         let second = check.poll_requests(now).unwrap().number;
-        check.record_response(id(1), second, false);
+        check.record_response(id(FOUNDER_B), second, NOT_EMPTY);
+
         for number in [first, second] {
-            answer(&mut check, number);
+            both_respond_empty(&mut check, number);
         }
-        assert_eq!(check.unconfirmed(), [id(1), id(2)]);
+
+        assert_eq!(check.unconfirmed(), [id(FOUNDER_B), id(FOUNDER_C)]);
     }
 
+    /// While a peer checks that all founders are empty, the local server must not start.
     #[test]
     fn peer_check_delays_local_start_regardless_of_own_check() {
         let (mut check, now) = started_check();
         assert!(!check.is_start_held(now));
+
         check.record_peer_check(now);
-        check.start([2; 16].into(), [id(1)].into(), || 7);
+        check.start([2; 16].into(), [id(FOUNDER_B)].into(), || 7);
         assert!(check.is_start_held(now));
+
         check.reset();
-        assert!(check.is_start_held(now) && !check.is_start_held(now + START_HOLD_DURATION));
-        assert_eq!(
-            (
-                check.next_deadline(now),
-                check.next_deadline(now + START_HOLD_DURATION)
-            ),
-            (Some(now + START_HOLD_DURATION), None)
-        );
+        assert!(check.is_start_held(now));
+
+        let hold_ends = now + START_HOLD_DURATION;
+        assert!(!check.is_start_held(hold_ends));
+        assert_eq!(check.next_deadline(now), Some(hold_ends));
+        assert_eq!(check.next_deadline(hold_ends), None);
     }
 }

@@ -493,12 +493,11 @@ mod tests {
             let snake_case = |byte: u8| byte.is_ascii_lowercase() || byte == b'_';
             assert!(entry.code.bytes().all(snake_case), "{entry:?}");
             for text in [entry.sentence, entry.remedy] {
-                assert!(
-                    !text.is_empty() && !text.ends_with(['.', ':', ' ']),
-                    "{entry:?}"
-                );
+                assert!(!text.is_empty(), "{entry:?}");
+                assert!(!text.ends_with(['.', ':', ' ']), "{entry:?}");
             }
         }
+
         let texts: BTreeSet<_> = Reason::TABLE
             .iter()
             .map(|entry| (entry.sentence, entry.remedy))
@@ -513,6 +512,7 @@ mod tests {
     #[test]
     fn displays_reason_with_fields_and_remedy() {
         let reason = Reason::TooFewServers { have: 2, need: 3 };
+
         assert_eq!(reason.code(), "too_few_servers");
         assert_eq!(
             reason.remedy(),

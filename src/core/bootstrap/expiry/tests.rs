@@ -18,47 +18,59 @@ const WITH_KEY: DirectiveScope = DirectiveScope::Everywhere;
 const WITHOUT_KEY: DirectiveScope = DirectiveScope::Here;
 /// A host that never becomes a voter.
 const OUTSIDER: usize = 250;
+/// A voter list index above any that the deployment has reported.
+const NEWEST_INDEX: u64 = 99;
 /// The reports of three initial members and three voters, the history, and the checkpoint.
 const REPORTS_OF_OLD_CLUSTER: usize = 3 + 3 + KEPT_REPORTS + 1;
 
+/// Hosts 0 to 2 were the first voters, and each replacement swaps the oldest for the next host.
 #[test]
 fn newcomer_learns_the_voters_from_a_state_of_fixed_size() {
     for scope in [WITH_KEY, WITHOUT_KEY] {
-        let deployment = deployment_after(25, scope);
+        let deployment = deployment_after_replacements(25, scope);
         let mut newcomer = Agent::new(OUTSIDER, scope);
 
         deployment.inform(&mut newcomer);
 
-        assert_eq!(newcomer.voters(), [25, 26, 27]);
-        assert_eq!(newcomer.state().reports.len(), REPORTS_OF_OLD_CLUSTER);
+        assert_eq!(newcomer.voters(), [25, 26, 27], "{scope:?}");
+        assert_eq!(
+            newcomer.state().reports.len(),
+            REPORTS_OF_OLD_CLUSTER,
+            "{scope:?}"
+        );
         assert_eq!(
             newcomer.machine.knowledge(),
-            deployment.agents[0].machine.knowledge()
+            deployment.agents[0].machine.knowledge(),
+            "{scope:?}"
         );
     }
 }
 
+/// Nothing has expired yet, so the agent advertises the plain digest that agents without expiry compute.
 #[test]
 fn young_cluster_has_the_digest_of_earlier_releases() {
-    let deployment = deployment_after(5, WITH_KEY);
+    let deployment = deployment_after_replacements(5, WITH_KEY);
     let voter = &deployment.agents[0];
 
     assert_eq!(voter.state().checkpoints().count(), 0);
     assert_eq!(voter.machine.knowledge(), voter.state().digest(WITH_KEY));
 }
 
+/// An earlier release kept the history of 256 successive voters. One of the last three is upgraded, and a peer then
+/// sends it the whole history again.
 #[test]
 fn full_state_shrinks_when_it_is_opened_and_stays_small_when_it_is_sent_again() {
+    let [other_voter, sender, me] = [253, 254, 255];
     let full = full_state_of_earlier_release();
-    let mut record = Agent::new(255, WITH_KEY).record().clone();
+    let mut record = Agent::new(me, WITH_KEY).record().clone();
     record.knowledge = full.clone();
 
-    let mut upgraded = Agent::restart(255, WITH_KEY, record);
-    upgraded.see(&[253, 254]);
+    let mut upgraded = Agent::restart(me, WITH_KEY, record);
+    upgraded.see(&[other_voter, sender]);
     let shrunk = upgraded.state().clone();
-    let verified = upgraded.pull(254, &full);
+    let verified = upgraded.pull(sender, &full);
 
-    assert_eq!(upgraded.voters(), [253, 254, 255]);
+    assert_eq!(upgraded.voters(), [other_voter, sender, me]);
     assert_eq!(shrunk.reports.len(), REPORTS_OF_OLD_CLUSTER);
     assert_eq!(shrunk.words.len(), KEPT_COMMANDS);
     assert_eq!(shrunk.retired.len(), KEPT_COMMANDS);
@@ -66,26 +78,31 @@ fn full_state_shrinks_when_it_is_opened_and_stays_small_when_it_is_sent_again() 
     assert_eq!(*upgraded.state(), shrunk);
 }
 
+/// Only part of each response is verified. Repeated pulls must still get through the history of 256 successive
+/// voters, until nothing is left to verify.
 #[test]
 fn newcomer_gets_through_a_full_state_despite_the_signature_budget() {
+    let voters = [253, 254, 255];
+    let sender = voters[1];
     let mut full = full_state_of_earlier_release();
     full.reports.remove(&id(OUTSIDER));
     let mut newcomer = Agent::new(OUTSIDER, WITH_KEY);
-    newcomer.see(&[253, 254, 255]);
+    newcomer.see(&voters);
 
     for _ in 0..20 {
-        newcomer.pull(254, &full);
+        newcomer.pull(sender, &full);
     }
-    let verified = newcomer.pull(254, &full);
+    let verified = newcomer.pull(sender, &full);
 
-    assert_eq!(newcomer.voters(), [253, 254, 255]);
+    assert_eq!(newcomer.voters(), voters);
     assert_eq!(newcomer.state().words.len(), KEPT_COMMANDS);
     assert_eq!(verified, ReplicatedState::default());
 }
 
+/// The kept history still covers the replica's absence, which shows that it was never a voter.
 #[test]
 fn non_voter_that_misses_a_few_replacements_starts_again() {
-    let mut deployment = deployment_after(22, WITH_KEY);
+    let mut deployment = deployment_after_replacements(22, WITH_KEY);
     let mut replica = Agent::new(OUTSIDER, WITH_KEY);
     replica.attest(empty_server(OUTSIDER));
     deployment.inform(&mut replica);
@@ -99,9 +116,10 @@ fn non_voter_that_misses_a_few_replacements_starts_again() {
     assert!(matches!(replica.machine.decision(), Decision::Join(_)));
 }
 
+/// The history has expired, but a restarted voter's own state suffices: it hears from no peer here.
 #[test]
 fn voter_of_an_old_cluster_resumes_alone() {
-    let deployment = deployment_after(22, WITHOUT_KEY);
+    let deployment = deployment_after_replacements(22, WITHOUT_KEY);
     let voter = &deployment.agents[0];
 
     let mut restarted = Agent::restart(voter.host, WITHOUT_KEY, voter.record().clone());
@@ -110,12 +128,13 @@ fn voter_of_an_old_cluster_resumes_alone() {
     assert!(matches!(restarted.machine.decision(), Decision::Resume(_)));
 }
 
+/// A stranger lists itself as the only voter, and forges a checkpoint that trusts it.
 #[test]
 fn voter_without_a_key_ignores_the_checkpoint_of_a_stranger_even_when_alone() {
-    let mut deployment = deployment_after(0, WITHOUT_KEY);
+    let mut deployment = deployment_after_replacements(0, WITHOUT_KEY);
     let mut stranger = Agent::new(OUTSIDER, WITHOUT_KEY);
     deployment.inform(&mut stranger);
-    stranger.report_voters(99, &[OUTSIDER]);
+    stranger.report_voters(NEWEST_INDEX, &[OUTSIDER]);
     let mut forged = stranger.state().clone();
     let checkpoint = Checkpoint {
         trusted: [id(OUTSIDER)].into(),
@@ -130,11 +149,14 @@ fn voter_without_a_key_ignores_the_checkpoint_of_a_stranger_even_when_alone() {
     assert_eq!(voter.voters(), [0, 1, 2]);
 }
 
+/// A voter returns long after it was replaced. It still trusts a fellow voter of that time, which relays the
+/// current state.
 #[test]
 fn voter_without_a_key_learns_of_its_removal_from_a_former_voter_that_still_runs() {
-    let deployment = deployment_after(30, WITHOUT_KEY);
-    let before_removal = deployment.snapshots[&(6, Stage::Voter)].clone();
-    let mut returning = Agent::restart(6, WITHOUT_KEY, before_removal);
+    let removed = 6;
+    let deployment = deployment_after_replacements(30, WITHOUT_KEY);
+    let before_removal = deployment.snapshots[&(removed, Stage::Voter)].clone();
+    let mut returning = Agent::restart(removed, WITHOUT_KEY, before_removal);
     let former_voter = 7;
     returning.see(&[former_voter]);
 
@@ -143,42 +165,48 @@ fn voter_without_a_key_learns_of_its_removal_from_a_former_voter_that_still_runs
     assert_eq!(returning.voters(), [30, 31, 32]);
 }
 
+/// Two of three former voters return long after they were replaced, and could otherwise revive their old group.
 #[test]
 fn former_voters_that_return_as_a_majority_learn_of_their_removal_from_a_seed() {
+    let removed = 25;
     for scope in [WITH_KEY, WITHOUT_KEY] {
-        let deployment = deployment_after(50, scope);
-        let before_removal = deployment.snapshots[&(25, Stage::Voter)].clone();
-        let mut returning = Agent::restart(25, scope, before_removal);
+        let deployment = deployment_after_replacements(50, scope);
+        let before_removal = deployment.snapshots[&(removed, Stage::Voter)].clone();
+        let mut returning = Agent::restart(removed, scope, before_removal);
         let fellow_voter = 26;
         let seed = &deployment.agents[0];
         returning.machine.set_seed_peers([id(seed.host)].into());
         returning.see(&[fellow_voter, seed.host]);
-        returning.attest(server_with_data(25, None));
+        returning.attest(server_with_data(removed, None));
 
         returning.pull(seed.host, seed.state());
 
-        assert_eq!(returning.voters(), [50, 51, 52]);
+        assert_eq!(returning.voters(), [50, 51, 52], "{scope:?}");
         assert_eq!(
             returning.machine.decision().reasons()[0].code(),
-            "removed_voter"
+            "removed_voter",
+            "{scope:?}"
         );
     }
 }
 
+/// All voters that the absent host knew have been replaced, but the latest list, which a seed reports, includes it.
 #[test]
 fn voter_that_was_away_for_long_resumes_without_a_key() {
-    let mut deployment = deployment_after(30, WITHOUT_KEY);
-    let before_absence = deployment.snapshots[&(6, Stage::Voter)].clone();
-    let mut returning = Agent::restart(6, WITHOUT_KEY, before_absence);
-    deployment.agents[0].report_voters(99, &[6, 30, 31]);
-    returning.machine.set_seed_peers([id(30)].into());
-    returning.attest(server_with_data(6, Some(2)));
+    let [absent, seed, other_voter] = [6, 30, 31];
+    let mut deployment = deployment_after_replacements(30, WITHOUT_KEY);
+    let before_absence = deployment.snapshots[&(absent, Stage::Voter)].clone();
+    let mut returning = Agent::restart(absent, WITHOUT_KEY, before_absence);
+    deployment.agents[0].report_voters(NEWEST_INDEX, &[absent, seed, other_voter]);
+    returning.machine.set_seed_peers([id(seed)].into());
+    returning.attest(server_with_data(absent, Some(2)));
 
     deployment.inform(&mut returning);
 
     assert!(matches!(returning.machine.decision(), Decision::Resume(_)));
 }
 
+/// The golden file pins the stored format. It holds the record of host 25, a voter after 25 replacements.
 #[test]
 fn stored_checkpoint_still_leads_to_the_voters() {
     let record = serde_json::from_str(include_str!("golden/checkpoint-1.json")).unwrap();
@@ -190,9 +218,10 @@ fn stored_checkpoint_still_leads_to_the_voters() {
     assert_eq!(checkpoint.expired_through.index.value, 11);
 }
 
+/// A host saw a recovery begin but missed its cancellation. It returns after both reports have expired.
 #[test]
 fn returning_host_does_not_bring_back_a_cancelled_recovery() {
-    let mut deployment = deployment_after(2, WITH_KEY);
+    let mut deployment = deployment_after_replacements(2, WITH_KEY);
     let recovering = &mut deployment.agents[1];
     recovering
         .machine
@@ -211,9 +240,11 @@ fn returning_host_does_not_bring_back_a_cancelled_recovery() {
     assert_eq!(voter.voters(), [24, 25, 26]);
 }
 
+/// A member is listed once, with its host number 250 plus one. That number must not be reused after the list
+/// expires.
 #[test]
 fn highest_member_number_outlives_its_member() {
-    let mut deployment = deployment_after(3, WITH_KEY);
+    let mut deployment = deployment_after_replacements(3, WITH_KEY);
     deployment.agents[0].report_voters(5, &[3, 4, OUTSIDER]);
     deployment.sync();
 
@@ -222,29 +253,34 @@ fn highest_member_number_outlives_its_member() {
     assert_eq!(deployment.agents[2].machine.number_on_disk(), Some(251));
 }
 
+/// A voter reports a wrong list with a very high index, and is forgotten. That directive must outlast a hundred
+/// later ones, or the list would apply again.
 #[test]
 fn forgotten_author_of_a_wrong_list_stays_forgotten() {
-    let mut deployment = deployment_after(3, WITH_KEY);
-    deployment.agents[0].report_voters(1_000, &[3, 4]);
+    let [author, me, omitted] = [3, 4, 5];
+    let mut deployment = deployment_after_replacements(3, WITH_KEY);
+    deployment.agents[0].report_voters(1_000, &[author, me]);
     deployment.sync();
     let voter = &mut deployment.agents[1];
-    voter.see(&[5]);
+    voter.see(&[omitted]);
 
-    forget(voter, 3);
+    forget(voter, author);
     for visitor in 100..200 {
         forget(voter, visitor);
     }
 
-    assert_eq!(voter.voters(), [3, 4, 5]);
+    assert_eq!(voter.voters(), [author, me, omitted]);
     assert_eq!(voter.state().words.len(), KEPT_COMMANDS + 1);
     assert!(voter.state().is_forgotten(id(199)));
 }
 
+/// A server reported data and vanished. A voter listed only by that endpoint may be that server, so an empty
+/// newcomer there must wait.
 #[test]
 fn server_that_gossip_has_dropped_holds_back_only_a_newcomer_at_its_own_endpoint() {
     let departed = 10;
     let unused = 11;
-    let mut deployment = deployment_after(0, WITH_KEY);
+    let mut deployment = deployment_after_replacements(0, WITH_KEY);
     let mut unlisted = Agent::new(departed, WITH_KEY);
     deployment.inform(&mut unlisted);
     unlisted.attest(server_with_data(departed, Some(1)));
@@ -257,9 +293,10 @@ fn server_that_gossip_has_dropped_holds_back_only_a_newcomer_at_its_own_endpoint
     assert_eq!(at_departed.reasons()[0].cause(), "endpoint_in_use");
 }
 
+/// The agent warns when the directives reach three quarters of their limit.
 #[test]
 fn limit_is_announced_before_it_is_reached() {
-    let deployment = deployment_after(0, WITH_KEY);
+    let deployment = deployment_after_replacements(0, WITH_KEY);
     let mut record = deployment.agents[0].record().clone();
     for number in 0..768_u64 {
         let abandoned = u128::from(number).to_be_bytes().into();
@@ -281,7 +318,7 @@ fn limit_is_announced_before_it_is_reached() {
     );
 }
 
-fn deployment_after(replacements: usize, scope: DirectiveScope) -> Deployment {
+fn deployment_after_replacements(replacements: usize, scope: DirectiveScope) -> Deployment {
     let mut deployment = Deployment::start(scope, Turnover::Everyone);
     deployment.replace_voters(replacements);
     deployment
@@ -293,7 +330,7 @@ fn decision_for_voter_at(deployment: &mut Deployment, host: usize) -> Decision {
     let voters = [VoterRef::Id(id(0)), VoterRef::Endpoint(name, address)];
     let report = EstablishedReport {
         cluster_id: CLUSTER.id(),
-        config_index: Some(99),
+        config_index: Some(NEWEST_INDEX),
         voters: voters.map(Into::into).to_vec(),
         highest_number: None,
         adopt: false,
@@ -322,7 +359,7 @@ fn forget(agent: &mut Agent, host: usize) {
 
 /// Returns a state at the limits on reports and directives, in which each of 256 hosts has listed its two successors.
 fn full_state_of_earlier_release() -> ReplicatedState {
-    let deployment = deployment_after(1, WITH_KEY);
+    let deployment = deployment_after_replacements(1, WITH_KEY);
     let mut state = deployment.snapshots[&(0, Stage::Voter)].knowledge.clone();
     let first_list = state.group_of(id(0)).unwrap().clone();
 

@@ -311,6 +311,13 @@ mod tests {
         storage::record::AcceptedProposal,
     };
 
+    /// The number of the state request whose response the node is waiting for.
+    const AWAITED: u64 = 5;
+    const UNSOLICITED: u64 = 6;
+
+    const SENDER_REACHABLE: bool = true;
+    const SENDER_UNREACHABLE: bool = false;
+
     fn record() -> BootstrapRecord {
         BootstrapRecord::blank(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere)
     }
@@ -353,11 +360,14 @@ mod tests {
             body,
         })
         .unwrap();
-        let message =
-            Message::decode_and_verify(&bytes, record, can_ask, |number| number == 5, &|_, _| {
-                false
-            })
-            .unwrap();
+        let message = Message::decode_and_verify(
+            &bytes,
+            record,
+            can_ask,
+            |number| number == AWAITED,
+            &|_, _| false,
+        )
+        .unwrap();
         assert_eq!(message.cluster_name, name());
         if let Body::Answer(response) = message.body {
             return response.knowledge;
@@ -375,33 +385,51 @@ mod tests {
         }))
     }
 
+    /// Verifying signatures is expensive, so decoding skips every entry that the node has no use for.
     #[test]
     fn decodes_only_new_entries_of_requested_state() {
         let mut record = record();
+
         assert_eq!(
-            decode_state(state_response(5, sample_state()), &record, true),
+            decode_state(
+                state_response(AWAITED, sample_state()),
+                &record,
+                SENDER_REACHABLE
+            ),
             sample_state()
         );
         assert_eq!(
-            decode_state(state_response(6, sample_state()), &record, true),
+            decode_state(
+                state_response(UNSOLICITED, sample_state()),
+                &record,
+                SENDER_REACHABLE
+            ),
             ReplicatedState::default(),
             "an unsolicited response is skipped"
         );
+
         let push = Body::state_push(&sample_state());
         assert_ne!(
-            decode_state(push.clone(), &record, true),
+            decode_state(push.clone(), &record, SENDER_REACHABLE),
             ReplicatedState::default()
         );
         assert_eq!(
-            decode_state(push, &record, false),
+            decode_state(push, &record, SENDER_UNREACHABLE),
             ReplicatedState::default(),
             "the sender is unreachable"
         );
+
+        // Known entries are skipped, but a newer report is not.
         record.knowledge = sample_state();
         assert_eq!(
-            decode_state(state_response(5, sample_state()), &record, true),
+            decode_state(
+                state_response(AWAITED, sample_state()),
+                &record,
+                SENDER_REACHABLE
+            ),
             ReplicatedState::default()
         );
+
         let mut later = sample_state();
         later.reports.insert(
             id(2),
@@ -414,16 +442,22 @@ mod tests {
             ),
         );
         assert_eq!(
-            decode_state(state_response(5, later), &record, true)
+            decode_state(state_response(AWAITED, later), &record, SENDER_REACHABLE)
                 .reports
                 .into_keys()
                 .collect::<Vec<_>>(),
             [id(2)]
         );
+
+        // Without a gossip key, other nodes' directives are skipped.
         record.knowledge = ReplicatedState::default();
         record.words = DirectiveScope::Here;
         assert_eq!(
-            decode_state(state_response(5, sample_state()), &record, true),
+            decode_state(
+                state_response(AWAITED, sample_state()),
+                &record,
+                SENDER_REACHABLE
+            ),
             ReplicatedState {
                 words: [].into(),
                 ..sample_state()
@@ -439,14 +473,26 @@ mod tests {
             body: Body::Ask(7),
         };
         let bytes = minicbor::to_vec(&message).unwrap();
+
         assert_eq!(
-            Message::decode_and_verify(&bytes, &record(), true, |_| true, &|_, _| false).unwrap(),
+            Message::decode_and_verify(&bytes, &record(), SENDER_REACHABLE, |_| true, &|_, _| {
+                false
+            })
+            .unwrap(),
             message
         );
+
         for bytes in [&bytes[..bytes.len() - 1], &[0xa0], &[]] {
             assert!(
-                Message::decode_and_verify(bytes, &record(), true, |_| true, &|_, _| false)
-                    .is_err()
+                Message::decode_and_verify(
+                    bytes,
+                    &record(),
+                    SENDER_REACHABLE,
+                    |_| true,
+                    &|_, _| false
+                )
+                .is_err(),
+                "{bytes:?}"
             );
         }
     }
@@ -470,56 +516,46 @@ mod tests {
             ..ReplicatedState::default()
         };
         let record = record();
+
         assert_eq!(
-            decode_state(Body::state_push(&many), &record, true)
+            decode_state(Body::state_push(&many), &record, SENDER_REACHABLE)
                 .reports
                 .len(),
             MAX_VERIFIED_PER_PUSH
         );
         assert_eq!(
-            decode_state(state_response(5, many), &record, true)
+            decode_state(state_response(AWAITED, many), &record, SENDER_REACHABLE)
                 .reports
                 .len(),
             MAX_VERIFIED_PER_RESPONSE
         );
+    }
+
+    #[test]
+    fn skips_certificate_with_too_many_acceptances() {
+        let limit = 2 * MOST_FOUNDERS;
         let initial_config = founding(1);
         let expectation = FounderExpectation::Count(NonZeroU16::MIN);
-        let accepted = (0..=2 * MOST_FOUNDERS)
-            .map(|by| acceptance(by, initial_config.ballot(), &expectation, &initial_config));
-        let certificate = Certificate::new(initial_config.clone(), accepted).unwrap();
-        let certificates = [(initial_config.id(), certificate)].into();
-        let state = decode_state(
-            state_response(
-                5,
-                ReplicatedState {
-                    foundings: certificates,
-                    ..ReplicatedState::default()
-                },
-            ),
-            &record,
-            true,
-        );
-        assert_eq!(
-            state,
-            ReplicatedState::default(),
-            "the certificate has too many acceptances"
-        );
-        let accepted = (0..2 * MOST_FOUNDERS)
-            .map(|by| acceptance(by, initial_config.ballot(), &expectation, &initial_config));
-        let certificate = Certificate::new(initial_config.clone(), accepted).unwrap();
-        let certificates = [(initial_config.id(), certificate)].into();
-        let state = decode_state(
-            state_response(
-                5,
-                ReplicatedState {
-                    foundings: certificates,
-                    ..ReplicatedState::default()
-                },
-            ),
-            &record,
-            true,
-        );
-        assert_eq!(state.foundings.len(), 1);
+        let decode_with_acceptances = |count: usize| {
+            let accepted = (0..count)
+                .map(|by| acceptance(by, initial_config.ballot(), &expectation, &initial_config));
+            let certificate = Certificate::new(initial_config.clone(), accepted).unwrap();
+            let state = ReplicatedState {
+                foundings: [(initial_config.id(), certificate)].into(),
+                ..ReplicatedState::default()
+            };
+            decode_state(state_response(AWAITED, state), &record(), SENDER_REACHABLE)
+        };
+
+        let above_limit = decode_with_acceptances(limit + 1);
+        let at_limit = decode_with_acceptances(limit);
+
+        assert_eq!(above_limit, ReplicatedState::default());
+        assert_eq!(at_limit.foundings.len(), 1);
+    }
+
+    #[test]
+    fn limits_certificates_verified_per_push() {
         let certificates = (1..=9)
             .map(founding)
             .map(|initial_config| (initial_config.id(), certify(&initial_config)))
@@ -528,48 +564,38 @@ mod tests {
             foundings: certificates,
             ..ReplicatedState::default()
         };
-        assert_eq!(
-            decode_state(Body::state_push(&many), &record, true)
-                .foundings
-                .len(),
-            MAX_VERIFIED_PER_PUSH
-        );
+
+        let decoded = decode_state(Body::state_push(&many), &record(), SENDER_REACHABLE);
+
+        assert_eq!(decoded.foundings.len(), MAX_VERIFIED_PER_PUSH);
     }
 
     /// An attacker cannot force signature verification by reordering the fields of an unsolicited response.
     #[test]
     fn unsolicited_response_is_skipped_regardless_of_field_order() {
         let mut bytes = Vec::new();
-        let mut e = minicbor::Encoder::new(&mut bytes);
-        e.map(2)
-            .unwrap()
-            .u8(0)
-            .unwrap()
-            .str("test")
-            .unwrap()
-            .u8(1)
-            .unwrap();
-        e.array(2)
-            .unwrap()
-            .u8(12)
-            .unwrap()
-            .array(1)
-            .unwrap()
-            .map(2)
-            .unwrap();
-        e.u8(1)
-            .unwrap()
-            .encode(sample_state())
-            .unwrap()
-            .u8(0)
-            .unwrap()
-            .u8(6)
-            .unwrap();
-        let Message { body, .. } =
-            Message::decode_and_verify(&bytes, &record(), true, |number| number == 5, &|_, _| {
-                false
-            })
-            .unwrap();
+        let mut encoder = minicbor::Encoder::new(&mut bytes);
+
+        // The message: its cluster name, then a body of the variant `Answer`.
+        encoder.map(2).unwrap();
+        encoder.u8(0).unwrap().str("test").unwrap();
+        encoder.u8(1).unwrap().array(2).unwrap();
+        encoder.u8(12).unwrap().array(1).unwrap();
+
+        // The response, with the state ahead of the request number.
+        encoder.map(2).unwrap();
+        encoder.u8(1).unwrap().encode(sample_state()).unwrap();
+        encoder.u8(0).unwrap().u64(UNSOLICITED).unwrap();
+
+        let Message { body, .. } = Message::decode_and_verify(
+            &bytes,
+            &record(),
+            SENDER_REACHABLE,
+            |number| number == AWAITED,
+            &|_, _| false,
+        )
+        .unwrap();
+
         assert_eq!(
             body,
             Body::Known(Box::default()),
@@ -577,6 +603,8 @@ mod tests {
         );
     }
 
+    /// The record is full of other certificates. A peer sends that of `founding(1)`, which is skipped until this node
+    /// has itself accepted that configuration.
     #[test]
     fn own_accepted_config_is_exempt_from_size_limit() {
         let mut record = record();
@@ -584,22 +612,31 @@ mod tests {
             .map(founding)
             .map(|initial_config| (initial_config.id(), certify(&initial_config)))
             .collect();
-        let (ballot, expectation) = (
-            founding(1).ballot(),
-            FounderExpectation::Count(NonZeroU16::MIN),
-        );
+        let ballot = founding(1).ballot();
+        let expectation = FounderExpectation::Count(NonZeroU16::MIN);
+
         assert_eq!(
-            decode_state(state_response(5, sample_state()), &record, true)
-                .foundings
-                .len(),
+            decode_state(
+                state_response(AWAITED, sample_state()),
+                &record,
+                SENDER_REACHABLE
+            )
+            .foundings
+            .len(),
             0
         );
+
         record.accepted = Some(AcceptedProposal {
             ballot,
             terms: expectation,
             founding: founding(1),
         });
-        let state = decode_state(state_response(5, sample_state()), &record, true);
+        let state = decode_state(
+            state_response(AWAITED, sample_state()),
+            &record,
+            SENDER_REACHABLE,
+        );
+
         assert_eq!(
             record
                 .missing_certificate(&state, &name())

@@ -338,7 +338,7 @@ mod tests {
         }
     }
 
-    fn weigh(directives: &[&Directive]) -> DirectiveEffects {
+    fn effects_of(directives: &[&Directive]) -> DirectiveEffects {
         let signed = |directive: &&Directive| (directive.id(), signed(0, (*directive).clone()));
         DirectiveEffects::compute(&directives.iter().map(signed).collect())
     }
@@ -347,23 +347,28 @@ mod tests {
     /// until a third one supersedes both.
     #[test]
     fn concurrent_directives_conflict_until_later_one_supersedes_both() {
-        let (k, l): (ClusterId, ClusterId) = ([1; 16].into(), [2; 16].into());
-        let first = keep(1, 2, 0, &[]);
-        assert_eq!(weigh(&[&first]).retired_clusters, [l].into());
-        let unseen = keep(2, 1, 1, &[]);
-        assert_eq!(weigh(&[&first, &unseen]).disputed_clusters, [k, l].into());
-        let later = keep(2, 1, 1, &[&first]);
-        let effects = weigh(&[&first, &later]);
-        assert_eq!(
-            (effects.retired_clusters, effects.disputed_clusters),
-            ([k].into(), BTreeSet::new())
-        );
-        let third = keep(1, 2, 2, &[&first, &unseen]);
-        let effects = weigh(&[&first, &unseen, &third]);
-        assert_eq!(
-            (effects.retired_clusters, effects.disputed_clusters),
-            ([l].into(), BTreeSet::new())
-        );
+        let [red, blue]: [u8; 2] = [1, 2];
+        let [red_id, blue_id] = [red, blue].map(|byte| ClusterId::from([byte; 16]));
+        let [first_node, second_node, third_node] = [0, 1, 2];
+
+        let first = keep(red, blue, first_node, &[]);
+        assert_eq!(effects_of(&[&first]).retired_clusters, [blue_id].into());
+
+        // The opposite directive is issued without knowledge of the first.
+        let concurrent = keep(blue, red, second_node, &[]);
+        let effects = effects_of(&[&first, &concurrent]);
+        assert_eq!(effects.disputed_clusters, [red_id, blue_id].into());
+
+        // Had its author seen the first, it would win.
+        let later = keep(blue, red, second_node, &[&first]);
+        let effects = effects_of(&[&first, &later]);
+        assert_eq!(effects.retired_clusters, [red_id].into());
+        assert_eq!(effects.disputed_clusters, BTreeSet::new());
+
+        let third = keep(red, blue, third_node, &[&first, &concurrent]);
+        let effects = effects_of(&[&first, &concurrent, &third]);
+        assert_eq!(effects.retired_clusters, [blue_id].into());
+        assert_eq!(effects.disputed_clusters, BTreeSet::new());
     }
 
     /// A directive that declares a node gone is not superseded by later directives about other nodes or about clusters.
@@ -385,31 +390,37 @@ mod tests {
         let directives = [first, second, third]
             .map(|directive| (directive.id(), signed(1, directive)))
             .into();
+
         let effects = DirectiveEffects::compute(&directives);
+
         assert_eq!(effects.gone_nodes, [id(2), id(3)].into());
         assert_eq!(effects.retired_clusters, [[1; 16].into()].into());
     }
 
+    /// One directive retires a cluster. A later one, which has seen it, keeps some cluster and gives up a rival.
     #[test]
     fn retired_cluster_stays_retired_unless_explicitly_kept() {
+        let [retired, rival, unrelated]: [u8; 3] = [1, 2, 3];
         let over = Directive {
-            said: DirectiveAction::Over([1; 16].into()),
+            said: DirectiveAction::Over([retired; 16].into()),
             ..keep(0, 0, 1, &[])
         };
-        for (kept, ended) in [
-            (1, vec![[2; 16].into()]),
-            (3, vec![[1; 16].into(), [2; 16].into()]),
+
+        for (kept, expected) in [
+            (retired, vec![[rival; 16].into()]),
+            (unrelated, vec![[retired; 16].into(), [rival; 16].into()]),
         ] {
-            let later = keep(kept, 2, 1, &[&over]);
+            let later = keep(kept, rival, 1, &[&over]);
             let directives = [over.clone(), later]
                 .map(|directive| (directive.id(), signed(1, directive)))
                 .into();
+
+            let effects = DirectiveEffects::compute(&directives);
+
             assert_eq!(
-                DirectiveEffects::compute(&directives)
-                    .retired_clusters
-                    .into_iter()
-                    .collect::<Vec<_>>(),
-                ended
+                Vec::from_iter(effects.retired_clusters),
+                expected,
+                "cluster {kept} is kept"
             );
         }
     }

@@ -51,15 +51,13 @@ mod tests {
     #[test]
     fn limits_how_far_round_may_exceed_last_promise() {
         let ballot = |round| Ballot { round, node: id(0) };
-        assert!(
-            ballot(MAX_ROUNDS_AHEAD).is_within_round_limit(None)
-                && !ballot(MAX_ROUNDS_AHEAD + 1).is_within_round_limit(None)
-        );
+
+        assert!(ballot(MAX_ROUNDS_AHEAD).is_within_round_limit(None));
+        assert!(!ballot(MAX_ROUNDS_AHEAD + 1).is_within_round_limit(None));
+
         let promised = Some(ballot(7));
-        assert!(
-            ballot(0).is_within_round_limit(promised)
-                && ballot(7 + MAX_ROUNDS_AHEAD).is_within_round_limit(promised)
-        );
+        assert!(ballot(0).is_within_round_limit(promised));
+        assert!(ballot(7 + MAX_ROUNDS_AHEAD).is_within_round_limit(promised));
         assert!(!ballot(8 + MAX_ROUNDS_AHEAD).is_within_round_limit(promised));
     }
 }

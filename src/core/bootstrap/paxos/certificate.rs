@@ -227,7 +227,7 @@ mod tests {
         FounderExpectation::Count(NonZeroU16::new(count).unwrap())
     }
 
-    fn founding(founders: usize) -> InitialConfig {
+    fn config_with_founders(founders: usize) -> InitialConfig {
         InitialConfig::new(
             &name(),
             ballot(1),
@@ -242,18 +242,23 @@ mod tests {
 
     #[test]
     fn quorum_in_one_ballot_forms_certificate_that_round_trips() {
-        let initial_config = founding(3);
-        let acceptances = [0, 1, 4].map(|server| accepted(server, 2, &initial_config));
+        let initial_config = config_with_founders(3);
+        let round = 2;
+        let non_founder = 4;
+        let acceptances =
+            [0, 1, non_founder].map(|server| accepted(server, round, &initial_config));
+
         let certificate = Certificate::new(initial_config.clone(), acceptances).unwrap();
-        assert_eq!(
-            (certificate.id(), certificate.terms()),
-            (initial_config.id(), (ballot(2), &terms(3)))
-        );
+
+        assert_eq!(certificate.id(), initial_config.id());
+        assert_eq!(certificate.terms(), (ballot(round), &terms(3)));
+
         let bytes = minicbor::to_vec(&certificate).unwrap();
         assert_eq!(
             minicbor::decode::<Certificate>(&bytes).unwrap(),
             certificate
         );
+
         let json = serde_json::to_string(&certificate).unwrap();
         assert_eq!(
             serde_json::from_str::<Certificate>(&json).unwrap(),
@@ -265,11 +270,14 @@ mod tests {
     /// collect a quorum of those.
     #[test]
     fn rejects_insufficient_or_mismatched_acceptances() {
-        let (initial_config, other) = (founding(3), founding(2));
+        let initial_config = config_with_founders(3);
+        let other = config_with_founders(2);
+        let [round_before_proposal, round, later_round] = [0, 2, 3];
         let prove = |acceptances: &[Signed<Acceptance>]| {
             Certificate::new(initial_config.clone(), acceptances.to_vec()).map(|_| ())
         };
-        let [a, b, c] = [0, 1, 2].map(|server| accepted(server, 2, &initial_config));
+        let [a, b, c] = [0, 1, 2].map(|server| accepted(server, round, &initial_config));
+
         assert_eq!(prove(&[]), Err(InvalidConfigCertificate::Nobody));
         assert_eq!(
             prove(&[a.clone(), b.clone()]),
@@ -280,29 +288,38 @@ mod tests {
             Err(InvalidConfigCertificate::TooFew(1, 3)),
             "one signer repeated three times"
         );
+
         assert_eq!(
-            prove(&[a.clone(), b.clone(), accepted(2, 3, &initial_config)]),
+            prove(&[
+                a.clone(),
+                b.clone(),
+                accepted(2, later_round, &initial_config)
+            ]),
             Err(InvalidConfigCertificate::Mixed)
         );
         assert_eq!(
-            prove(&[a.clone(), b.clone(), accepted(2, 2, &other)]),
+            prove(&[a.clone(), b.clone(), accepted(2, round, &other)]),
             Err(InvalidConfigCertificate::Mixed)
         );
-        let early = [0, 1, 2].map(|server| accepted(server, 0, &initial_config));
+
+        let early =
+            [0, 1, 2].map(|server| accepted(server, round_before_proposal, &initial_config));
         assert_eq!(
             prove(&early),
             Err(InvalidConfigCertificate::NotGenuine),
             "before it was proposed"
         );
+
         let few = Certificate::new(
             other.clone(),
-            [0, 1, 2].map(|server| accepted(server, 2, &other)),
+            [0, 1, 2].map(|server| accepted(server, round, &other)),
         );
         assert_eq!(
             few.map(|_| ()),
             Err(InvalidConfigCertificate::NotGenuine),
             "two founders although three are expected"
         );
+
         assert_eq!(prove(&[a, b, c]), Ok(()));
     }
 }

@@ -126,10 +126,12 @@ mod tests {
             ids: [(id(1), addr(2))].into(),
             silent: [addr(1), addr(3)].into(),
         };
-        assert_eq!(
-            (ours.len(), theirs.len(), ours.union(&theirs).len()),
-            (2, 3, 3)
-        );
+
+        assert_eq!(ours.len(), 2);
+        assert_eq!(theirs.len(), 3);
+        // Each side knows the server behind one of the other's silent seed addresses.
+        assert_eq!(ours.union(&theirs).len(), 3);
+
         let bytes = minicbor::to_vec(&theirs).unwrap();
         assert_eq!(minicbor::decode::<Electorate>(&bytes).unwrap(), theirs);
     }

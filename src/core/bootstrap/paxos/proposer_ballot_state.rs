@@ -418,7 +418,7 @@ mod tests {
     use super::*;
     use crate::bootstrap::fixture::{acceptance, electorate_of, founder, id, name};
 
-    fn named() -> FounderExpectation {
+    fn three_named_founders() -> FounderExpectation {
         FounderExpectation::Named((0..3).map(id).collect::<BTreeSet<_>>().try_into().unwrap())
     }
 
@@ -433,21 +433,23 @@ mod tests {
         let accepted = |server| {
             (
                 id(server),
-                acceptance(server, ballot, &named(), &initial_config),
+                acceptance(server, ballot, &three_named_founders(), &initial_config),
             )
         };
-        for (is_relaxed, servers, is_chosen) in [
+
+        for (is_relaxed, acceptors, is_chosen) in [
             (false, 2, false),
             (false, 3, true),
             (true, 1, false),
             (true, 2, true),
         ] {
-            let accepted = (0..servers).map(accepted).collect();
+            let accepted = (0..acceptors).map(accepted).collect();
             let round = PaxosRound::accepting(ballot, is_relaxed, initial_config.clone(), accepted);
+
             assert_eq!(
-                round.chosen(&named()).is_some(),
+                round.chosen(&three_named_founders()).is_some(),
                 is_chosen,
-                "relaxed: {is_relaxed}, {servers}"
+                "relaxed: {is_relaxed}, {acceptors}"
             );
         }
     }
@@ -459,6 +461,8 @@ mod tests {
             node: id(0),
         };
         let mut round = PaxosRound::new(ballot, electorate_of(3));
+
+        // Servers 0 and 1 promise in turn. The second promise completes the quorum, which leaves server 2 missing.
         for (server, missing) in [(0, BTreeSet::new()), (1, [id(2)].into())] {
             let promise = Promise {
                 ballot,
@@ -466,10 +470,20 @@ mod tests {
                 founder: founder(server),
                 zone: None,
             };
-            round.add_promise(id(server), promise, &named());
-            assert_eq!(round.missing_founders(&named()), missing);
-            assert_eq!(round.can_propose(&named()), server == 1);
+            round.add_promise(id(server), promise, &three_named_founders());
+
+            assert_eq!(
+                round.missing_founders(&three_named_founders()),
+                missing,
+                "after server {server}"
+            );
+            assert_eq!(
+                round.can_propose(&three_named_founders()),
+                server == 1,
+                "after server {server}"
+            );
         }
+
         assert!(!round.is_relaxed());
         round.relax();
         assert!(round.is_relaxed());

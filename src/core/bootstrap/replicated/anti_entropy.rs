@@ -57,6 +57,7 @@ impl StateSyncAction {
 mod tests {
     use super::*;
 
+    /// A node with an empty state has no digest, and nothing to send.
     #[test]
     fn digests_determine_whether_to_push_or_pull() {
         for (ours, theirs, should_push, should_pull) in [
@@ -66,12 +67,12 @@ mod tests {
             (None, Some(1), false, true),
             (Some(1), Some(2), true, true),
         ] {
-            let difference = StateSyncAction::between(ours, theirs);
-            assert_eq!(
-                (difference.should_push(), difference.should_pull()),
-                (should_push, should_pull)
-            );
-            assert_eq!(difference == StateSyncAction::None, ours == theirs);
+            let action = StateSyncAction::between(ours, theirs);
+
+            let case = format!("ours {ours:?}, theirs {theirs:?}");
+            assert_eq!(action.should_push(), should_push, "{case}");
+            assert_eq!(action.should_pull(), should_pull, "{case}");
+            assert_eq!(action == StateSyncAction::None, ours == theirs, "{case}");
         }
     }
 }

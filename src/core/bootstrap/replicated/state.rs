@@ -463,7 +463,15 @@ mod tests {
         }
     }
 
-    fn merged(theirs: &ReplicatedState) -> ReplicatedState {
+    fn empty_report(signer: usize, number: u64) -> Signed<Report> {
+        let report = Report {
+            number,
+            ..Report::default()
+        };
+        signed(signer, report)
+    }
+
+    fn merged_into_empty_state(theirs: &ReplicatedState) -> ReplicatedState {
         let mut ours = ReplicatedState::default();
         let is_news = ours.merge(theirs, &name(), id(0), DirectiveScope::Everywhere);
         assert_eq!(is_news, ours != ReplicatedState::default());
@@ -494,11 +502,13 @@ mod tests {
     #[test]
     fn every_entry_kind_round_trips_and_affects_digest() {
         let all = sample_state();
+
         assert_eq!(
             minicbor::decode::<ReplicatedState>(&minicbor::to_vec(&all).unwrap()).unwrap(),
             all
         );
-        assert_eq!(merged(&all), all);
+        assert_eq!(merged_into_empty_state(&all), all);
+
         let without = |change: fn(&mut ReplicatedState)| {
             let mut less = all.clone();
             change(&mut less);
@@ -512,51 +522,56 @@ mod tests {
             without(|less| less.retired.clear()),
             without(|less| less.words.clear()),
         ];
+        assert_eq!(digests[0], None, "an empty state has no digest");
+
+        let without_directives = digests[5];
         assert_eq!(
-            (digests[0], all.digest(DirectiveScope::Here)),
-            (None, digests[5]),
+            all.digest(DirectiveScope::Here),
+            without_directives,
             "local directives are not part of the digest"
         );
+
         let other = sample_directive(2);
-        digests.push(without(|less| less.words.clear()).and_then(|_| {
-            ReplicatedState {
-                words: [(other.id(), signed(2, other))].into(),
-                ..all.clone()
-            }
-            .digest(DirectiveScope::Everywhere)
-        }));
+        let with_other_directive = ReplicatedState {
+            words: [(other.id(), signed(2, other))].into(),
+            ..all.clone()
+        };
+        digests.push(with_other_directive.digest(DirectiveScope::Everywhere));
+
         digests.sort_unstable();
         digests.dedup();
-        assert_eq!(digests.len(), 7);
+        assert_eq!(digests.len(), 7, "all seven digests differ");
     }
 
     #[test]
     fn merge_rejects_entries_with_wrong_cluster_name_or_signer() {
+        let [me, peer, author, bystander] = [0, 1, 2, 3];
         let all = sample_state();
-        let other = "other".parse().unwrap();
-        assert!(!ReplicatedState::default().merge(&all, &other, id(0), DirectiveScope::Everywhere));
-        let lie = sample_directive(2);
+        let other_name = "other".parse().unwrap();
+        assert!(!ReplicatedState::default().merge(
+            &all,
+            &other_name,
+            id(me),
+            DirectiveScope::Everywhere
+        ));
+
+        let lie = sample_directive(author);
         let lies = ReplicatedState {
+            // Filed under the wrong cluster id.
             foundings: [([7; 16].into(), sample_certificate(1))].into(),
-            reports: [(
-                id(0),
-                signed(
-                    0,
-                    Report {
-                        number: 1,
-                        ..Report::default()
-                    },
-                ),
-            )]
-            .into(),
+            // A merge takes no entry about the merging node itself.
+            reports: [(id(me), empty_report(me, 1))].into(),
+            // One is filed under another node's id, and one is about the merging node.
             retired: [
-                (id(3), signed(2, retirement(id(2)))),
-                (id(0), signed(0, retirement(id(0)))),
+                (id(bystander), signed(author, retirement(id(author)))),
+                (id(me), signed(me, retirement(id(me)))),
             ]
             .into(),
-            words: [(lie.id(), Signed::new(&key(1), &name(), lie))].into(),
+            // Not signed by its author.
+            words: [(lie.id(), Signed::new(&key(peer), &name(), lie))].into(),
         };
-        assert_eq!(merged(&lies), ReplicatedState::default());
+
+        assert_eq!(merged_into_empty_state(&lies), ReplicatedState::default());
     }
 
     #[test]
@@ -585,40 +600,35 @@ mod tests {
             }
         };
         let mut ours = state_with(2, 1);
+
+        // Only a report numbered above our 2 is news, whatever it contains.
         for (number, starts, is_news) in [(1, 2, false), (2, 2, false), (3, 2, true)] {
-            assert_eq!(
-                ours.merge(
-                    &state_with(number, starts),
-                    &name(),
-                    id(0),
-                    DirectiveScope::Everywhere
-                ),
-                is_news
-            );
+            let theirs = state_with(number, starts);
+
+            let has_changed = ours.merge(&theirs, &name(), id(0), DirectiveScope::Everywhere);
+
+            assert_eq!(has_changed, is_news, "report {number}");
         }
+
         assert_eq!(ours, state_with(3, 2));
     }
 
     /// A peer may send more entries than the size limits allow.
     #[test]
     fn merge_enforces_size_limits_except_for_founders_and_voters() {
+        let [sole_founder, later_voter, outsider] = [1, 8, 9];
         let ids = || (1..=2_000_u128).map(|number| NodeId::try_from(number.to_be_bytes()).unwrap());
         let certificates = (1..=20)
             .map(sample_certificate)
             .map(|certificate| (certificate.id(), certificate))
             .collect();
-        let report = signed(
-            1,
-            Report {
-                number: 1,
-                ..Report::default()
-            },
-        );
+        let report = empty_report(sole_founder, 1);
         let directives = (0..2_000).map(|number| Directive {
             number,
             ..sample_directive(1)
         });
-        let all = merged(&ReplicatedState {
+
+        let all = merged_into_empty_state(&ReplicatedState {
             foundings: certificates,
             reports: ids().map(|id| (id, report.clone())).collect(),
             retired: ids().map(|id| (id, signed(1, retirement(id)))).collect(),
@@ -626,44 +636,25 @@ mod tests {
                 .map(|directive| (directive.id(), signed(1, directive)))
                 .collect(),
         });
-        let kept = [
-            all.foundings.len(),
-            all.reports.len(),
-            all.retired.len(),
-            all.words.len(),
-        ];
-        assert_eq!(
-            kept,
-            [
-                MAX_INITIAL_CONFIGS,
-                MAX_REPORTS,
-                MAX_RETIRED,
-                MAX_DIRECTIVES
-            ]
-        );
+
+        assert_eq!(all.foundings.len(), MAX_INITIAL_CONFIGS);
+        assert_eq!(all.reports.len(), MAX_REPORTS);
+        assert_eq!(all.retired.len(), MAX_RETIRED);
+        assert_eq!(all.words.len(), MAX_DIRECTIVES);
+
         let newer = ReplicatedState {
             reports: all
                 .reports
                 .keys()
-                .map(|id| {
-                    (
-                        *id,
-                        signed(
-                            1,
-                            Report {
-                                number: 2,
-                                ..Report::default()
-                            },
-                        ),
-                    )
-                })
+                .map(|id| (*id, empty_report(sole_founder, 2)))
                 .collect(),
             ..ReplicatedState::default()
         };
+
         // Founders, and the voters that they list, are exempt from the limits.
         let voter = Voter {
             ordinal: None,
-            ..Voter::founder(1, &founder(8))
+            ..Voter::founder(1, &founder(later_voter))
         };
         let group = GroupReport {
             cluster_id: [1; 16].into(),
@@ -674,22 +665,28 @@ mod tests {
             highest_number: None,
         };
         let mut full = all;
-        let wants = |full: &ReplicatedState| {
-            [1, 8, 9].map(|by| [full.wants_report(id(by), 1), full.wants_retirement(id(by))])
+        assert!(full.wants_report(id(sole_founder), 1));
+        assert!(full.wants_retirement(id(sole_founder)));
+        for unlisted in [later_voter, outsider] {
+            assert!(!full.wants_report(id(unlisted), 1), "server {unlisted}");
+            assert!(!full.wants_retirement(id(unlisted)), "server {unlisted}");
+        }
+
+        let lists_later_voter = Report {
+            number: 1,
+            group: Some(group),
+            ..Report::default()
         };
-        assert_eq!(wants(&full), [[true; 2], [false; 2], [false; 2]]);
-        full.reports.insert(
-            id(1),
-            signed(
-                1,
-                Report {
-                    number: 1,
-                    group: Some(group),
-                    ..Report::default()
-                },
-            ),
-        );
-        assert_eq!(wants(&full), [[false, true], [true; 2], [false; 2]]);
+        full.reports
+            .insert(id(sole_founder), signed(sole_founder, lists_later_voter));
+
+        assert!(!full.wants_report(id(sole_founder), 1), "already known");
+        assert!(full.wants_retirement(id(sole_founder)));
+        assert!(full.wants_report(id(later_voter), 1));
+        assert!(full.wants_retirement(id(later_voter)));
+        assert!(!full.wants_report(id(outsider), 1));
+        assert!(!full.wants_retirement(id(outsider)));
+
         assert!(
             full.merge(&newer, &name(), id(0), DirectiveScope::Everywhere),
             "known reporters are still updated at the size limit"

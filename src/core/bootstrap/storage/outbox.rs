@@ -159,6 +159,7 @@ mod tests {
     use super::*;
     use crate::bootstrap::fixture::{id, key, name};
 
+    /// A message waits until the record is saved. A change that is undone before the save must not strand it.
     #[test]
     fn message_is_released_after_one_save_if_record_changed_back() {
         let blank = BootstrapRecord::blank(key(0));
@@ -168,11 +169,14 @@ mod tests {
         };
         let mut outbox = Outbox::new(name(), blank.clone());
         outbox.push(id(1), Body::Ask(7));
+
         outbox.commit(&changed);
         outbox.commit(&blank);
         assert_eq!(outbox.poll_message(), None);
+
         let unsaved = outbox.poll_save(&blank).unwrap();
         assert!(outbox.poll_save(&blank).is_none());
+
         outbox.saved(unsaved);
         assert!(outbox.poll_message().is_some());
     }

@@ -560,35 +560,45 @@ mod tests {
         fixture::{certify, founder, id, key, name, signed},
     };
 
+    /// A copied state may take a new key and keep what it has learned, unless the cluster depends on its old id.
     #[test]
     fn new_identity_clears_distrust_and_is_refused_for_founder() {
+        let [me, new_me] = [0, 9];
         let ballot = Ballot {
             round: 1,
             node: id(1),
         };
-        for (founders, is_missed) in [([1, 2, 3], false), ([0, 1, 2], true)] {
+
+        for (founders, is_refused) in [([1, 2, 3], false), ([me, 1, 2], true)] {
             let initial_config =
                 InitialConfig::new(&name(), ballot, founders.map(founder).into(), None);
-            let mut record = BootstrapRecord::blank(key(0))
+            let mut record = BootstrapRecord::blank(key(me))
                 .with_cluster_name(&name(), DirectiveScope::Everywhere);
             record.doubt = Some(UntrustedRecord::Copied);
             record
                 .knowledge
                 .foundings
                 .insert(initial_config.id(), certify(&initial_config));
-            let next = record.afresh(key(9));
-            assert_eq!(next.is_none(), is_missed);
+
+            let next = record.afresh(key(new_me));
+
+            assert_eq!(next.is_none(), is_refused, "founders {founders:?}");
             let kept = BootstrapRecord {
-                key: key(9),
+                key: key(new_me),
                 doubt: None,
                 ..record
             };
-            assert!(next.is_none_or(|next| next == kept));
+            assert!(
+                next.is_none_or(|next| next == kept),
+                "founders {founders:?}"
+            );
         }
     }
 
+    /// Peers rely on what a node has reported, so it may take a new key only if its report says nothing.
     #[test]
     fn new_identity_is_refused_after_any_non_empty_report() {
+        let [me, new_me] = [0, 9];
         let holds = ServerDataClaim {
             server_id: "a".to_owned().try_into().unwrap(),
             cluster_id: [1; 16].into(),
@@ -603,7 +613,8 @@ mod tests {
             highest_number: None,
         };
         let replies = [([1; 16].into(), OverrideReply::Accepted)].into();
-        for (report, is_missed) in [
+
+        for (report, is_refused) in [
             (Report::default(), false),
             (
                 Report {
@@ -627,10 +638,14 @@ mod tests {
                 true,
             ),
         ] {
-            let mut record = BootstrapRecord::blank(key(0))
+            let case = format!("{report:?}");
+            let mut record = BootstrapRecord::blank(key(me))
                 .with_cluster_name(&name(), DirectiveScope::Everywhere);
-            record.knowledge.reports.insert(id(0), signed(0, report));
-            assert_eq!(record.afresh(key(9)).is_none(), is_missed);
+            record.knowledge.reports.insert(id(me), signed(me, report));
+
+            let next = record.afresh(key(new_me));
+
+            assert_eq!(next.is_none(), is_refused, "{case}");
         }
     }
 
@@ -638,10 +653,12 @@ mod tests {
     fn promise_counts_as_having_voted() {
         let mut record = BootstrapRecord::blank(key(0));
         assert!(!record.has_voted());
+
         record.promised = Some(Ballot {
             round: 1,
             node: id(1),
         });
+
         assert!(record.has_voted());
     }
 }

@@ -210,6 +210,7 @@ mod tests {
         ServerReport::blank(server(name))
     }
 
+    /// Server `a` is told to bootstrap. Being empty is harmless only while it has the same id and has not started.
     #[test]
     fn sole_recipient_of_bootstrap_decision_is_new_until_started() {
         let mut history = StartHistory::new([1; 16].into());
@@ -217,6 +218,7 @@ mod tests {
             history.classify_empty_server(&empty_server("a")),
             EmptyServerClass::New
         );
+
         history.record_recipient(Some(&server("a")));
         assert_eq!(
             history.classify_empty_server(&empty_server("a")),
@@ -227,6 +229,7 @@ mod tests {
             EmptyServerClass::PossibleDataLoss,
             "the id may have been lost with the data"
         );
+
         history.begun = true;
         assert_eq!(
             history.classify_empty_server(&empty_server("a")),
@@ -237,25 +240,30 @@ mod tests {
     /// The server id alone cannot show this, because it may be kept in a file that survives the loss of the data.
     #[test]
     fn started_server_that_wrote_nothing_is_new() {
+        let is_newcomer = false;
+        let goes_back = false;
         let unwritten = ServerReport {
             unwritten: true,
             ..empty_server("a")
         };
+
         for (server, class) in [
             (unwritten, EmptyServerClass::New),
             (empty_server("a"), EmptyServerClass::PossibleDataLoss),
         ] {
             let mut history = StartHistory::new([1; 16].into());
             history.record_recipient(Some(&server.server_id));
-            history.record_started(None, false);
+            history.record_started(None, is_newcomer);
             assert_eq!(
                 history.classify_empty_server(&server),
                 EmptyServerClass::PossibleDataLoss,
                 "the started server's id is not recorded"
             );
-            history.record_progress(&server.server_id, 1, false);
-            assert_eq!(history.classify_empty_server(&server), class);
-            history.record_progress(&"etcd:9/8".to_owned().try_into().unwrap(), 4, false);
+
+            history.record_progress(&server.server_id, 1, goes_back);
+            assert_eq!(history.classify_empty_server(&server), class, "{server:?}");
+
+            history.record_progress(&"etcd:9/8".to_owned().try_into().unwrap(), 4, goes_back);
             assert_eq!(
                 history.classify_empty_server(&server),
                 EmptyServerClass::PossibleDataLoss,
@@ -264,9 +272,11 @@ mod tests {
         }
     }
 
+    /// The bootstrap decision goes to a caller without a server id, such as a monitor, before and after server `a`.
     #[test]
     fn anonymous_request_neither_claims_nor_releases_first_start() {
         let mut history = StartHistory::new([1; 16].into());
+
         history.record_recipient(None);
         assert!(
             history.may_have_started(),
@@ -276,6 +286,7 @@ mod tests {
             history.classify_empty_server(&empty_server("a")),
             EmptyServerClass::New
         );
+
         history.record_recipient(Some(&server("a")));
         history.record_recipient(None);
         assert_eq!(history.told, BootstrapRecipient::Server(server("a")));
@@ -285,12 +296,15 @@ mod tests {
         );
     }
 
+    /// The history records which server was told to bootstrap. Once two were, either may have started.
     #[test]
     fn recipient_becomes_anybody_only_after_second_server_id() {
         let mut history = StartHistory::new([1; 16].into());
+
         history.record_recipient(Some(&server("a")));
         history.record_recipient(Some(&server("a")));
         assert_eq!(history.told, BootstrapRecipient::Server(server("a")));
+
         history.record_recipient(Some(&server("b")));
         assert_eq!(history.told, BootstrapRecipient::Anybody);
     }

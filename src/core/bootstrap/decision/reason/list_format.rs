@@ -172,20 +172,15 @@ mod tests {
     #[test]
     fn unresponsive_time_is_rounded_down_for_display() {
         let text = |seconds| Silence::from(Duration::from_secs(seconds)).to_string();
-        assert_eq!(
-            [0, 9, 19, 61, 7_199].map(text),
-            [
-                "for less than 10 s",
-                "for less than 10 s",
-                "for 10 s",
-                "for 1 min",
-                "for 1 h",
-            ]
-        );
-        assert_eq!(
-            [172_799, 172_800, 900_000].map(text),
-            ["for 47 h", "for 2 days", "for 10 days"]
-        );
+
+        assert_eq!(text(0), "for less than 10 s");
+        assert_eq!(text(9), "for less than 10 s");
+        assert_eq!(text(19), "for 10 s");
+        assert_eq!(text(61), "for 1 min");
+        assert_eq!(text(7_199), "for 1 h");
+        assert_eq!(text(172_799), "for 47 h");
+        assert_eq!(text(172_800), "for 2 days");
+        assert_eq!(text(900_000), "for 10 days");
     }
 
     #[test]
@@ -209,16 +204,17 @@ mod tests {
                 },
             ],
         };
+
         let all = format!(
             "n1 at 10.0.0.1:1; {text}; 10.0.0.3:1 (listed at another agent), which never answered"
         );
         assert_eq!(summary(1).to_string(), all);
+
+        // Sixteen entries fit. A longer summary is cut, and puts the two silent addresses first.
         assert!(summary(14).to_string().ends_with("which never answered"));
         let truncated = summary(15).to_string();
-        assert!(
-            truncated.starts_with(text) && truncated.ends_with("; and 1 more"),
-            "{truncated}"
-        );
+        assert!(truncated.starts_with(text), "{truncated}");
+        assert!(truncated.ends_with("; and 1 more"), "{truncated}");
     }
 
     #[test]

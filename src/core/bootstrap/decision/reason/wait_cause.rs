@@ -199,6 +199,7 @@ mod tests {
             let alike = WaitCause::ALL
                 .iter()
                 .filter(|it| it.sentence.starts_with(opening));
+
             assert_eq!(Vec::from_iter(alike), [cause]);
         }
     }
@@ -208,13 +209,13 @@ mod tests {
         let cluster_id = "62561a31-11e1-d629-f1b5-a5b7a7bc0a3b".parse().unwrap();
         for cause in WaitCause::ALL {
             let reason = cause.reason("details", "fix");
-            assert_eq!(
-                (reason.code(), reason.cause()),
-                ("not_admitted", cause.code)
-            );
+            assert_eq!(reason.code(), "not_admitted", "{cause:?}");
+            assert_eq!(reason.cause(), cause.code, "{cause:?}");
+
+            // The same words, sent by the leader as free text, get only the generic cause.
             let quoted =
                 AdmissionDelay::Other(reason.sentence(), reason.remedy()).reason(cluster_id);
-            assert_eq!(quoted.cause(), "not_admitted");
+            assert_eq!(quoted.cause(), "not_admitted", "{cause:?}");
         }
     }
 }

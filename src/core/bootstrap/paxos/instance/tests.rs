@@ -7,6 +7,10 @@ use crate::bootstrap::{
     message::{Accept, Prepare, Promise},
 };
 
+// The number of servers that the instance under test counts.
+const THREE_SERVERS: usize = 3;
+const FOUR_SERVERS: usize = 4;
+
 /// Runs `act` as server 0, which counts the first `servers` servers as participants.
 fn run_as_server_0<R>(
     paxos: &mut PaxosInstance,
@@ -32,10 +36,11 @@ fn terms() -> FounderExpectation {
 
 #[test]
 fn ignores_ballot_request_not_sent_by_its_proposer() {
-    let new = || PaxosInstance::new(BootstrapRecord::blank(key(0)));
+    let [proposer, impostor] = [1, 2];
+    let untouched = || PaxosInstance::new(BootstrapRecord::blank(key(0)));
     let ballot = Ballot {
         round: 1,
-        node: id(1),
+        node: id(proposer),
     };
     let initial_config = InitialConfig::new(&name(), ballot, (0..3).map(founder).collect(), None);
     let prepare = Body::Prepare(Prepare {
@@ -49,41 +54,42 @@ fn ignores_ballot_request_not_sent_by_its_proposer() {
         founding: initial_config.clone(),
         counted: electorate_of(3),
     };
+
     for body in [prepare, Body::Accept(Box::new(accept))] {
-        let mut paxos = new();
-        assert_eq!(
-            run_as_server_0(&mut paxos, 3, |paxos, part| paxos.receive(
-                id(2),
-                &body,
-                part
-            )),
-            None
-        );
-        assert_eq!(
-            paxos,
-            new(),
-            "a request for another node's ballot changes nothing"
-        );
-        assert!(
-            run_as_server_0(&mut paxos, 3, |paxos, part| paxos.receive(
-                id(1),
-                &body,
-                part
-            ))
-            .is_some()
-        );
-        assert_ne!(paxos, new());
+        let mut paxos = untouched();
+
+        let response = run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, part| {
+            paxos.receive(id(impostor), &body, part)
+        });
+
+        assert_eq!(response, None, "{body:?}");
+        assert_eq!(paxos, untouched(), "{body:?}");
+
+        let response = run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, part| {
+            paxos.receive(id(proposer), &body, part)
+        });
+
+        assert!(response.is_some(), "{body:?}");
+        assert_ne!(paxos, untouched(), "{body:?}");
     }
 }
 
+/// The proposer discovers more servers during its ballot, and counts them again at its next step.
 #[test]
 fn ballot_ends_when_proposer_exceeds_server_limit() {
+    let server_limit = 5;
     let mut paxos = PaxosInstance::new(BootstrapRecord::blank(key(0)));
-    run_as_server_0(&mut paxos, 3, |paxos, part| paxos.start_round(0, part)).unwrap();
-    run_as_server_0(&mut paxos, 5, PaxosInstance::relax);
+    run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, part| {
+        paxos.start_round(0, part)
+    })
+    .unwrap();
+
+    run_as_server_0(&mut paxos, server_limit, PaxosInstance::relax);
     assert!(paxos.round().is_some());
-    run_as_server_0(&mut paxos, 6, PaxosInstance::relax);
-    assert!(paxos.round().is_none() && paxos.oversized_electorate().is_some());
+
+    run_as_server_0(&mut paxos, server_limit + 1, PaxosInstance::relax);
+    assert!(paxos.round().is_none());
+    assert!(paxos.oversized_electorate().is_some());
 }
 
 /// Returns the promise of a server that has not accepted any value.
@@ -109,8 +115,8 @@ fn with_started_round(servers: usize) -> (PaxosInstance, Ballot) {
 }
 
 #[test]
-fn ballot_ends_when_preempted_or_abandoned_or_cluster_is_known() {
-    let (mut paxos, _) = with_started_round(3);
+fn ballot_ends_when_preempted_by_higher_ballot() {
+    let (mut paxos, _) = with_started_round(THREE_SERVERS);
     let prepare = Prepare {
         ballot: Ballot {
             round: 9,
@@ -119,13 +125,20 @@ fn ballot_ends_when_preempted_or_abandoned_or_cluster_is_known() {
         terms: terms(),
         counted: electorate_of(3),
     };
-    run_as_server_0(&mut paxos, 3, |paxos, part| {
+
+    run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, part| {
         paxos.receive(id(1), &Body::Prepare(prepare), part)
     });
+
     assert!(paxos.round().is_none());
-    let (mut paxos, ballot) = with_started_round(3);
+}
+
+#[test]
+fn ballot_ends_when_cluster_is_known() {
+    let (mut paxos, ballot) = with_started_round(THREE_SERVERS);
     let initial_config = InitialConfig::new(&name(), ballot, (0..3).map(founder).collect(), None);
     let certificates = [(initial_config.id(), certify(&initial_config))].into();
+
     paxos.learn(
         &ReplicatedState {
             foundings: certificates,
@@ -134,51 +147,66 @@ fn ballot_ends_when_preempted_or_abandoned_or_cluster_is_known() {
         &name(),
         DirectiveScope::Everywhere,
     );
-    assert!(paxos.round().is_none());
-    let (mut paxos, _) = with_started_round(3);
-    paxos.abandon_round();
+
     assert!(paxos.round().is_none());
 }
 
 #[test]
+fn ballot_ends_when_abandoned() {
+    let (mut paxos, _) = with_started_round(THREE_SERVERS);
+
+    paxos.abandon_round();
+
+    assert!(paxos.round().is_none());
+}
+
+/// Server 0 proposes the other three as founders. Its own vote counts only once any quorum may complete the ballot.
+#[test]
 fn non_founder_proposer_accepts_only_in_relaxed_ballot() {
-    let (mut paxos, ballot) = with_started_round(4);
+    let (mut paxos, ballot) = with_started_round(FOUR_SERVERS);
     for server in 1..4 {
-        run_as_server_0(&mut paxos, 4, |paxos, part| {
+        run_as_server_0(&mut paxos, FOUR_SERVERS, |paxos, part| {
             paxos.receive(id(server), &promise(server, ballot), part)
         });
     }
+
     let others = || Some((1..4).map(founder).collect());
-    assert!(run_as_server_0(&mut paxos, 4, |paxos, part| paxos
-        .propose(part, |_| others())));
+    let has_proposed = run_as_server_0(&mut paxos, FOUR_SERVERS, |paxos, part| {
+        paxos.propose(part, |_| others())
+    });
+
+    assert!(has_proposed);
     assert_eq!(paxos.record().accepted, None);
-    run_as_server_0(&mut paxos, 4, PaxosInstance::relax);
+
+    run_as_server_0(&mut paxos, FOUR_SERVERS, PaxosInstance::relax);
+
     assert!(paxos.record().accepted.is_some());
 }
 
 #[test]
 fn ignores_promise_from_outside_electorate() {
-    let (mut paxos, ballot) = with_started_round(3);
-    run_as_server_0(&mut paxos, 3, |paxos, part| {
-        paxos.receive(id(3), &promise(3, ballot), part)
+    let [participant, outsider] = [2, 3];
+    let (mut paxos, ballot) = with_started_round(THREE_SERVERS);
+
+    run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, part| {
+        paxos.receive(id(outsider), &promise(outsider, ballot), part)
     });
-    run_as_server_0(&mut paxos, 3, |paxos, part| {
-        paxos.receive(id(2), &promise(2, ballot), part)
+    run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, part| {
+        paxos.receive(id(participant), &promise(participant, ballot), part)
     });
+
     let round = paxos.round().unwrap();
-    assert_eq!(
-        (round.has_responded(id(2)), round.has_responded(id(3))),
-        (true, false)
-    );
+    assert!(round.has_responded(id(participant)));
+    assert!(!round.has_responded(id(outsider)));
 }
 
 #[test]
 fn directive_gets_next_sequence_number_and_causal_history_if_it_is_about_clusters() {
-    let action = |cluster| DirectiveAction::Over([cluster; 16].into());
+    let retire_cluster = |cluster| DirectiveAction::Over([cluster; 16].into());
     let mut record =
         BootstrapRecord::blank(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere);
     let other = Directive {
-        said: action(5),
+        said: retire_cluster(5),
         node: id(1),
         number: 9,
         seen: BTreeSet::new(),
@@ -187,9 +215,9 @@ fn directive_gets_next_sequence_number_and_causal_history_if_it_is_about_cluster
     record.knowledge.words.insert(other.id(), signed(1, other));
     let mut paxos = PaxosInstance::new(record);
 
-    paxos.issue_directive(action(6), Author::default());
+    paxos.issue_directive(retire_cluster(6), Author::default());
     paxos.issue_directive(DirectiveAction::GoneId(id(8)), Author::default());
-    paxos.issue_directive(action(7), Author::default());
+    paxos.issue_directive(retire_cluster(7), Author::default());
 
     let own = paxos
         .replicated_state()
@@ -200,6 +228,7 @@ fn directive_gets_next_sequence_number_and_causal_history_if_it_is_about_cluster
         .map(|directive| (directive.number, directive.seen.len()))
         .collect();
     own.sort_unstable();
+    // The first has seen the peer's directive, the second is about a node, and the third has also seen the first.
     assert_eq!(own, [(1, 1), (2, 0), (3, 2)]);
 }
 
@@ -232,12 +261,13 @@ fn restores_report_number_and_accepted_overrides_from_peers() {
     let mut paxos = PaxosInstance::new(
         BootstrapRecord::blank(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere),
     );
+
     assert!(paxos.learn(&theirs, &name(), DirectiveScope::Everywhere));
+
     let own = paxos.record().own_report().unwrap();
-    assert_eq!(
-        (own.number, own.consents.keys().collect::<Vec<_>>()),
-        (8, vec![&accepted])
-    );
+    assert_eq!(own.number, 8, "one above the report that peers hold");
+    assert_eq!(own.consents.keys().collect::<Vec<_>>(), [&accepted]);
+
     assert!(
         !paxos.learn(&theirs, &name(), DirectiveScope::Everywhere),
         "the restored report is newer"
