@@ -415,6 +415,14 @@ mod tests {
 
     use super::*;
 
+    const SHARED_KEY: u8 = 1;
+    const OTHER_KEY: u8 = 2;
+
+    // The boot ids of three processes.
+    const SENDER: u8 = 1;
+    const RECEIVER: u8 = 2;
+    const BYSTANDER: u8 = 3;
+
     fn cluster(name: &str) -> ClusterName {
         name.parse().unwrap()
     }
@@ -432,128 +440,164 @@ mod tests {
 
     #[test]
     fn packet_opens_only_in_its_own_cluster_and_direction() {
-        let (mut a, b) = (sealer(1, 1), sealer(2, 1));
-        let SealedPacket { packet, id } = a.seal(
+        let mut sender = sealer(SENDER, SHARED_KEY);
+        let receiver = sealer(RECEIVER, SHARED_KEY);
+
+        let SealedPacket { packet, id } = sender.seal(
             &cluster("chronik"),
             None,
             Kind::Swim,
             &[b"pay", b"load"],
             None,
         );
-        assert_eq!(packet.len(), 7 + OVERHEAD);
+        assert_eq!(packet.len(), b"payload".len() + OVERHEAD);
+
         let mut copy = packet.to_vec();
-        let opened = b.open(&cluster("chronik"), &mut copy, None).unwrap();
-        assert_eq!(
-            (opened.kind, &*opened.payload),
-            (Kind::Swim, &b"payload"[..])
-        );
+        let opened = receiver.open(&cluster("chronik"), &mut copy, None).unwrap();
+        assert_eq!(opened.kind, Kind::Swim);
+        assert_eq!(&*opened.payload, &b"payload"[..]);
         assert_eq!(
             opened.origin,
             Some(PacketOrigin {
                 packet: id,
-                key: key(1).id()
+                key: key(SHARED_KEY).id()
             })
         );
+
         // A name that is a prefix or an extension of the cluster name must be rejected too.
         for other in ["chronic", "chroni", "chronika"] {
-            let error = b
+            let error = receiver
                 .open(&cluster(other), &mut packet.to_vec(), None)
                 .unwrap_err();
-            assert_eq!(error, WireError::Forged(key(1).id()), "{other}");
+            assert_eq!(error, WireError::Forged(key(SHARED_KEY).id()), "{other}");
         }
+
+        // The packet's kind, in its third byte, is authenticated.
         let mut turned = packet.to_vec();
         turned[2] = Kind::Reply as u8;
         assert!(
-            b.open(&cluster("chronik"), &mut turned.to_vec(), None)
+            receiver
+                .open(&cluster("chronik"), &mut turned.to_vec(), None)
                 .is_err()
         );
+
+        // A receiver with another key cannot open the packet.
         assert_eq!(
-            sealer(2, 2)
+            sealer(RECEIVER, OTHER_KEY)
                 .open(&cluster("chronik"), &mut packet.to_vec(), None)
                 .unwrap_err(),
-            WireError::UnknownKey(key(1).id())
+            WireError::UnknownKey(key(SHARED_KEY).id())
         );
+
+        // A receiver with a key accepts no plaintext.
         let plain = crate::wire::plaintext::seal(&cluster("chronik"), Kind::Swim, b"payload");
         assert_eq!(
-            b.open(&cluster("chronik"), &mut plain.to_vec(), None)
+            receiver
+                .open(&cluster("chronik"), &mut plain.to_vec(), None)
                 .unwrap_err(),
             WireError::Plain
         );
     }
 
+    /// A long frame has an extra tag after its header, so that the gate can reject it before the rest is read.
     #[test]
     fn long_frame_is_authenticated_from_its_first_bytes() {
-        let (mut a, name) = (sealer(1, 1), cluster("chronik"));
+        let mut sender = sealer(SENDER, SHARED_KEY);
+        let name = cluster("chronik");
         let gate = |key_number, name: &str| Gate {
             cluster: cluster(name),
             keyring: Some(Keyring::single(key(key_number))),
         };
-        let request = a.seal(&name, None, Kind::Request, &[b"?"], None).id;
-        let longest = LONG_FRAME - OVERHEAD - 1;
-        for (payload, more) in [
+        let request = sender.seal(&name, None, Kind::Request, &[b"?"], None).id;
+        let longest_short = LONG_FRAME - OVERHEAD - 1;
+
+        for (payload_len, header_tag_len) in [
             (0, 0),
-            (longest, 0),
-            (longest + 1, TAG_LEN),
+            (longest_short, 0),
+            (longest_short + 1, TAG_LEN),
             (100_000, TAG_LEN),
         ] {
-            let sealed = a
+            let sealed = sender
                 .seal(
                     &name,
                     None,
                     Kind::Reply,
-                    &[&vec![7; payload]],
+                    &[&vec![7; payload_len]],
                     Some(request),
                 )
                 .packet;
-            assert_eq!(sealed.len(), payload + OVERHEAD + more);
+            assert_eq!(
+                sealed.len(),
+                payload_len + OVERHEAD + header_tag_len,
+                "{payload_len} bytes"
+            );
+
             let mut copy = sealed.to_vec();
-            let opened = sealer(2, 1).open(&name, &mut copy, Some(request)).unwrap();
-            assert_eq!(&*opened.payload, vec![7; payload]);
+            let opened = sealer(RECEIVER, SHARED_KEY)
+                .open(&name, &mut copy, Some(request))
+                .unwrap();
+            assert_eq!(
+                &*opened.payload,
+                vec![7; payload_len],
+                "{payload_len} bytes"
+            );
+
+            // With the wrong key, cluster or request, only a short frame passes the gate.
             let begin = &sealed[..sealed.len().min(HEADER_LEN + TAG_LEN)];
-            let is_long = more > 0;
-            assert!(gate(1, "chronik").admits(begin, sealed.len(), Some(request)));
-            assert_eq!(
-                gate(2, "chronik").admits(begin, sealed.len(), Some(request)),
-                !is_long
+            let is_long = header_tag_len > 0;
+            assert!(
+                gate(SHARED_KEY, "chronik").admits(begin, sealed.len(), Some(request)),
+                "{payload_len} bytes"
             );
             assert_eq!(
-                gate(1, "other").admits(begin, sealed.len(), Some(request)),
-                !is_long
+                gate(OTHER_KEY, "chronik").admits(begin, sealed.len(), Some(request)),
+                !is_long,
+                "{payload_len} bytes"
             );
             assert_eq!(
-                gate(1, "chronik").admits(begin, sealed.len(), None),
-                !is_long
+                gate(SHARED_KEY, "other").admits(begin, sealed.len(), Some(request)),
+                !is_long,
+                "{payload_len} bytes"
+            );
+            assert_eq!(
+                gate(SHARED_KEY, "chronik").admits(begin, sealed.len(), None),
+                !is_long,
+                "{payload_len} bytes"
             );
             assert!(
-                !gate(1, "chronik").admits(begin, 8 << 20, Some(request)),
+                !gate(SHARED_KEY, "chronik").admits(begin, 8 << 20, Some(request)),
                 "the header tag covers the frame length"
             );
-            assert!(
-                Gate {
-                    keyring: None,
-                    ..gate(1, "chronik")
-                }
-                .admits(&[], 8 << 20, None)
-            );
-            assert!(gate(1, "chronik").admits(&[], LONG_FRAME - 1, None));
-            assert!(!gate(1, "chronik").admits(&[], LONG_FRAME, None));
         }
+
+        // A gate without keys admits any length. With keys, the check starts at exactly `LONG_FRAME` bytes.
+        let keyless = Gate {
+            keyring: None,
+            ..gate(SHARED_KEY, "chronik")
+        };
+        assert!(keyless.admits(&[], 8 << 20, None));
+        assert!(gate(SHARED_KEY, "chronik").admits(&[], LONG_FRAME - 1, None));
+        assert!(!gate(SHARED_KEY, "chronik").admits(&[], LONG_FRAME, None));
     }
 
     #[test]
     fn long_frame_from_older_agent_is_a_version_error() {
-        let (mut a, name) = (sealer(1, 1), cluster("chronik"));
-        let mut frame = a
+        let mut sender = sealer(SENDER, SHARED_KEY);
+        let name = cluster("chronik");
+
+        // An older agent gives a long frame the envelope version of a short one.
+        let mut frame = sender
             .seal(&name, None, Kind::Reply, &[&[7; 2 * LONG_FRAME]], None)
             .packet
             .to_vec();
         frame[1] = SEALED_VERSION;
         let gate = Gate {
             cluster: name.clone(),
-            keyring: Some(Keyring::single(key(1))),
+            keyring: Some(Keyring::single(key(SHARED_KEY))),
         };
+
         assert!(!gate.admits(&frame[..LONG_FRAME], frame.len(), None));
-        let error = sealer(2, 1)
+        let error = sealer(RECEIVER, SHARED_KEY)
             .open(&name, &mut frame[..LONG_FRAME].to_vec(), None)
             .unwrap_err();
         assert_eq!(error, WireError::Version(2));
@@ -562,29 +606,50 @@ mod tests {
 
     #[test]
     fn response_opens_only_for_its_own_request() {
-        let (mut a, mut b) = (sealer(1, 1), sealer(2, 1));
+        let mut sender = sealer(SENDER, SHARED_KEY);
+        let mut receiver = sealer(RECEIVER, SHARED_KEY);
         let name = cluster("chronik");
-        let request = a.seal(&name, None, Kind::Request, &[b"?"], None).id;
-        let other = a.seal(&name, None, Kind::Request, &[b"?"], None).id;
-        let reply = b
+        let request = sender.seal(&name, None, Kind::Request, &[b"?"], None).id;
+        let other = sender.seal(&name, None, Kind::Request, &[b"?"], None).id;
+        let reply = receiver
             .seal(&name, None, Kind::Reply, &[b"!"], Some(request))
             .packet;
-        assert!(a.open(&name, &mut reply.to_vec(), Some(request)).is_ok());
-        assert!(a.open(&name, &mut reply.to_vec(), Some(other)).is_err());
-        assert!(a.open(&name, &mut reply.to_vec(), None).is_err());
-        let unasked = b.seal(&name, None, Kind::Reply, &[b"!"], None).packet;
-        assert!(a.open(&name, &mut unasked.to_vec(), Some(request)).is_err());
+
+        assert!(
+            sender
+                .open(&name, &mut reply.to_vec(), Some(request))
+                .is_ok()
+        );
+        assert!(
+            sender
+                .open(&name, &mut reply.to_vec(), Some(other))
+                .is_err()
+        );
+        assert!(sender.open(&name, &mut reply.to_vec(), None).is_err());
+
+        let unasked = receiver
+            .seal(&name, None, Kind::Reply, &[b"!"], None)
+            .packet;
+        assert!(
+            sender
+                .open(&name, &mut unasked.to_vec(), Some(request))
+                .is_err()
+        );
     }
 
     #[test]
     fn request_is_accepted_once_and_only_by_intended_process() {
-        let (mut a, mut b, mut c) = (sealer(1, 1), sealer(2, 1), sealer(3, 1));
+        let mut sender = sealer(SENDER, SHARED_KEY);
+        let mut receiver = sealer(RECEIVER, SHARED_KEY);
+        let mut bystander = sealer(BYSTANDER, SHARED_KEY);
         let name = cluster("chronik");
-        let challenge = b
+
+        // The request proves its freshness by quoting the id of the receiver's challenge.
+        let challenge = receiver
             .seal(&name, None, Kind::Challenge, &[], None)
             .id
             .to_bytes();
-        let request = a
+        let request = sender
             .seal(&name, None, Kind::Request, &[&challenge, b"ask"], None)
             .packet;
         let admitted = |sealer: &mut Sealer| {
@@ -596,34 +661,40 @@ mod tests {
                 ReplayCheck::Fresh(b"ask")
             )
         };
-        // `c` must reject a request meant for `b`, even though it knows the sender.
-        c.admit(PacketId {
+
+        // The bystander must reject the request, even though it knows both other processes.
+        bystander.admit(PacketId {
             number: 0,
             ..PacketId::from_bytes(&challenge)
         });
-        c.admit(PacketId {
-            boot: BootId([1; BOOT_ID_LEN]),
+        bystander.admit(PacketId {
+            boot: BootId([SENDER; BOOT_ID_LEN]),
             number: 0,
         });
         assert!(
-            !admitted(&mut c),
+            !admitted(&mut bystander),
             "the request was meant for another process"
         );
-        assert!(admitted(&mut b));
-        assert!(!admitted(&mut b), "the request is a replay");
+
+        assert!(admitted(&mut receiver));
+        assert!(!admitted(&mut receiver), "the request is a replay");
+
+        // This process has the receiver's boot id, but none of its history.
         assert!(
-            !admitted(&mut sealer(2, 1)),
+            !admitted(&mut sealer(RECEIVER, SHARED_KEY)),
             "the process has not sent the quoted packet"
         );
     }
 
+    /// Pruning drops the replay windows of senders that are not members. Their old requests must not become valid
+    /// again.
     #[test]
     fn pruning_allows_no_replay() {
         let first_packet_of = |sender: u128| PacketId {
             boot: BootId(sender.to_be_bytes()),
             number: 1,
         };
-        let mut receiver = sealer(2, 1);
+        let mut receiver = sealer(RECEIVER, SHARED_KEY);
         let challenge = receiver.seal(&cluster("chronik"), None, Kind::Challenge, &[], None);
         let proof = challenge.id.to_bytes();
         for sender in 0..1_000 {
@@ -647,43 +718,51 @@ mod tests {
 
     #[test]
     fn freshness_proof_from_before_eviction_is_rejected() {
-        let (mut a, mut b, name) = (sealer(1, 1), sealer(2, 1), cluster("chronik"));
-        let challenge = |b: &mut Sealer| {
-            b.seal(&name, None, Kind::Challenge, &[], None)
+        let mut sender = sealer(SENDER, SHARED_KEY);
+        let mut receiver = sealer(RECEIVER, SHARED_KEY);
+        let name = cluster("chronik");
+        let challenge = |receiver: &mut Sealer| {
+            receiver
+                .seal(&name, None, Kind::Challenge, &[], None)
                 .id
                 .to_bytes()
         };
-        let old = challenge(&mut b);
+        let old = challenge(&mut receiver);
+
+        // One sender too many evicts a replay window, so a request that quotes an earlier challenge could be a replay.
         for boot in 0..=crate::wire::replay_window::MAX_SENDERS as u128 {
-            b.admit(PacketId {
+            receiver.admit(PacketId {
                 boot: BootId(boot.to_be_bytes()),
                 number: 1,
             });
         }
-        for (proof, is_new) in [(old, false), (challenge(&mut b), true)] {
-            let request = a.seal(&name, None, Kind::Request, &[&proof, b"ask"], None);
+
+        for (proof, is_new) in [(old, false), (challenge(&mut receiver), true)] {
+            let request = sender.seal(&name, None, Kind::Request, &[&proof, b"ask"], None);
             let mut copy = request.packet.to_vec();
-            let opened = b.open(&name, &mut copy, None).unwrap();
-            assert_eq!(
-                matches!(
-                    b.admit_request(request.id, &opened.payload),
-                    ReplayCheck::Fresh(_)
-                ),
-                is_new
-            );
+            let opened = receiver.open(&name, &mut copy, None).unwrap();
+
+            let check = receiver.admit_request(request.id, &opened.payload);
+            let is_fresh = matches!(check, ReplayCheck::Fresh(_));
+            assert_eq!(is_fresh, is_new, "new proof: {is_new}");
         }
     }
 
     #[test]
     fn boot_id_changes_when_packet_numbers_run_out() {
-        let mut sealer = sealer(1, 1);
+        let mut sealer = sealer(SENDER, SHARED_KEY);
         let first = sealer.next();
+
         sealer.sent = MAX_NUMBER - 1;
-        let (last, next) = (sealer.next(), sealer.next());
-        assert_eq!((first.number, last.number, next.number), (1, MAX_NUMBER, 1));
+        let last = sealer.next();
+        let next = sealer.next();
+
+        assert_eq!(first.number, 1);
+        assert_eq!(last.number, MAX_NUMBER);
+        assert_eq!(next.number, 1);
         assert_eq!(first.boot, last.boot);
         assert_ne!(next.boot, last.boot);
-        assert_ne!(first.nonce(), next.nonce());
+        assert_ne!(first.nonce(), next.nonce(), "a nonce must never repeat");
     }
 
     proptest! {
@@ -693,17 +772,21 @@ mod tests {
             bit in 0_usize..(64 + OVERHEAD) * 8,
             length in 0_usize..64 + OVERHEAD,
         ) {
-            let (mut a, b) = (sealer(1, 1), sealer(2, 1));
+            let mut sender = sealer(SENDER, SHARED_KEY);
+            let receiver = sealer(RECEIVER, SHARED_KEY);
             let name = cluster("chronik");
-            let packet = a.seal(&name, None, Kind::Swim, &[&payload], None).packet;
+            let packet = sender.seal(&name, None, Kind::Swim, &[&payload], None).packet;
+
             let mut copy = packet.to_vec();
-            let opened = b.open(&name, &mut copy, None).unwrap();
+            let opened = receiver.open(&name, &mut copy, None).unwrap();
             prop_assert_eq!(&*opened.payload, payload.as_slice());
+
             let bit = bit % (packet.len() * 8);
             let mut changed = packet.to_vec();
             changed[bit / 8] ^= 1 << (bit % 8);
-            prop_assert!(b.open(&name, &mut changed.to_vec(), None).is_err());
-            prop_assert!(b.open(&name, &mut packet[..length % packet.len()].to_vec(), None).is_err());
+            prop_assert!(receiver.open(&name, &mut changed.to_vec(), None).is_err());
+
+            prop_assert!(receiver.open(&name, &mut packet[..length % packet.len()].to_vec(), None).is_err());
         }
     }
 }

@@ -306,7 +306,9 @@ mod tests {
             *key(1).to_text(),
             *key(2).to_text()
         );
+
         let keyring = Keyring::parse(&text).unwrap();
+
         assert_eq!(
             keyring.ids().collect::<Vec<_>>(),
             [key(1).id(), key(2).id()]
@@ -320,24 +322,41 @@ mod tests {
     }
 
     #[test]
-    fn parse_error_names_line_without_revealing_keys() {
+    fn rejects_empty_keyring_and_repeated_key() {
         let one = key(1).to_text();
+
         assert_eq!(Keyring::parse("#\n"), Err(KeyError::Empty));
         assert_eq!(
             Keyring::parse(&format!("{}\n{}", *one, *one)),
             Err(KeyError::Twice(key(1).id()))
         );
+    }
+
+    #[test]
+    fn parse_error_names_line_without_revealing_keys() {
+        let one = key(1).to_text();
         let short = &one[..40];
+
         for wrong in [short, "two words", &format!("{}=", *one)] {
             let error = Keyring::parse(&format!("{}\n{wrong}\n", *one)).unwrap_err();
-            assert_eq!(error, KeyError::Line(2));
+            assert_eq!(error, KeyError::Line(2), "{wrong}");
             assert!(!error.to_string().contains(wrong), "{error}");
         }
+    }
+
+    #[test]
+    fn rejects_keyring_with_nine_keys() {
         let nine: String = (0..9)
             .map(|number| format!("{}\n", *key(number).to_text()))
             .collect();
+
         assert_eq!(Keyring::parse(&nine), Err(KeyError::TooMany));
+    }
+
+    #[test]
+    fn debug_output_shows_only_key_ids() {
         let shown = format!("{:?}", Keyring::single(key(1)));
+
         assert_eq!(shown, format!("Keyring([key {}])", key(1).id()));
     }
 
@@ -345,12 +364,18 @@ mod tests {
     fn installs_promotes_and_removes_keys() {
         let mut keyring = Keyring::single(key(1));
         let ids = |keyring: &Keyring| keyring.ids().collect::<Vec<_>>();
+
+        // Installing a key twice changes nothing.
         keyring.install(key(2)).unwrap();
         keyring.install(key(3)).unwrap();
         keyring.install(key(1)).unwrap();
         assert_eq!(ids(&keyring), [key(1).id(), key(2).id(), key(3).id()]);
+
+        // The key that is used for sending moves to the front.
         keyring.send_with(key(3).id()).unwrap();
         assert_eq!(ids(&keyring), [key(3).id(), key(1).id(), key(2).id()]);
+
+        // An unknown key cannot be promoted, and the sending key cannot be removed.
         assert_eq!(
             keyring.send_with(key(4).id()),
             Err(KeyError::Unknown(key(4).id()))
@@ -359,6 +384,8 @@ mod tests {
             keyring.remove(key(3).id()),
             Err(KeyError::Sends(key(3).id()))
         );
+
+        // Removing a key twice is not an error.
         keyring.remove(key(1).id()).unwrap();
         keyring.remove(key(1).id()).unwrap();
         assert_eq!(ids(&keyring), [key(3).id(), key(2).id()]);
@@ -372,6 +399,7 @@ mod tests {
             KeyId::from_bytes([0, 255, 16, 171]).to_bytes(),
             [0, 255, 16, 171]
         );
+
         for wrong in ["", "00ff10a", "+0ff10ab", "00ff10abc", "00ff10ag"] {
             assert_eq!(wrong.parse::<KeyId>(), Err(KeyError::NoId), "{wrong}");
         }
@@ -387,6 +415,7 @@ mod tests {
         ] {
             let is_done = |keyring: &Keyring| change.is_done(&keyring.ids().collect::<Vec<_>>());
             assert!(!is_done(&keyring), "{change:?}");
+
             change.apply(&mut keyring).unwrap();
             assert!(is_done(&keyring), "{change:?}");
         }

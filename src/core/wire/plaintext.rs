@@ -88,6 +88,7 @@ mod tests {
     fn packet_opens_only_in_its_own_cluster() {
         let packet = seal(&cluster("a"), Kind::Swim, b"payload");
         assert_eq!(packet.len(), overhead(&cluster("a")) + b"payload".len());
+
         assert_eq!(
             open(&cluster("a"), &packet),
             Ok((Kind::Swim, &b"payload"[..]))
@@ -101,9 +102,12 @@ mod tests {
     #[test]
     fn unknown_packet_kind_is_foreign_in_every_cluster() {
         let mut packet = seal(&cluster("a"), Kind::Swim, b"payload").to_vec();
+
+        // Overwrite the kind, and correct the checksum that follows the five-byte header.
         packet[2] = 0xff;
         let sum = checksum(&packet[..5], b"payload").to_be_bytes();
         packet[5..5 + CHECKSUM_LEN].copy_from_slice(&sum);
+
         assert_eq!(open(&cluster("a"), &packet), Err(WireError::Foreign));
         assert_eq!(open(&cluster("b"), &packet), Err(WireError::Foreign));
     }
@@ -111,15 +115,18 @@ mod tests {
     #[test]
     fn rejects_truncated_or_corrupted_packet() {
         let packet = seal(&cluster("chronik"), Kind::Request, b"xyz");
+
+        // A cut in the header makes the packet unrecognisable. A cut in the payload fails the checksum.
         for length in 0..packet.len() {
             let error = open(&cluster("chronik"), &packet[..length]).unwrap_err();
-            let wanted = if length < packet.len() - 3 {
+            let wanted = if length < packet.len() - b"xyz".len() {
                 WireError::Foreign
             } else {
                 WireError::Damaged
             };
             assert_eq!(error, wanted, "cut to {length} bytes");
         }
+
         for bit in 0..packet.len() * 8 {
             let mut damaged = packet.to_vec();
             damaged[bit / 8] ^= 1 << (bit % 8);
@@ -136,9 +143,11 @@ mod tests {
             open(&cluster("chronik"), b"GET / HTTP/1.1\r\n\r\n"),
             Err(WireError::Foreign)
         );
+
+        let unknown_version = 9;
         assert_eq!(
-            open(&cluster("chronik"), &[MAGIC, 9, 1, 0]),
-            Err(WireError::Version(9))
+            open(&cluster("chronik"), &[MAGIC, unknown_version, 1, 0]),
+            Err(WireError::Version(unknown_version))
         );
     }
 }

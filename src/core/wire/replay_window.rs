@@ -190,52 +190,75 @@ mod tests {
 
     #[test]
     fn accepts_reordered_packets_only_within_window() {
+        const SENDER: u64 = 1;
         let mut senders = ReplayWindows::default();
         assert_eq!(
-            senders.check_and_mark(packet(1, 5)),
+            senders.check_and_mark(packet(SENDER, 5)),
             Freshness::UnknownSender
         );
-        senders.admit(packet(1, 5));
-        let late = |senders: &mut ReplayWindows, number| senders.check_and_mark(packet(1, number));
-        assert_eq!(late(&mut senders, 5), Freshness::Replayed);
+
+        // The sender becomes known with its packet 5.
+        senders.admit(packet(SENDER, 5));
+        let receive =
+            |senders: &mut ReplayWindows, number| senders.check_and_mark(packet(SENDER, number));
+        assert_eq!(receive(&mut senders, 5), Freshness::Replayed);
         assert_eq!(
-            late(&mut senders, 4),
+            receive(&mut senders, 4),
             Freshness::Replayed,
             "sent before its sender was known"
         );
-        assert_eq!(late(&mut senders, 5 + WINDOW), Freshness::New);
+
+        // The window moves forward, so that it begins at packet 6.
+        assert_eq!(receive(&mut senders, 5 + WINDOW), Freshness::New);
         assert_eq!(
-            late(&mut senders, 6),
+            receive(&mut senders, 6),
             Freshness::New,
             "the oldest in the window"
         );
-        assert_eq!(late(&mut senders, 6), Freshness::Replayed);
-        assert_eq!(late(&mut senders, 7 + WINDOW), Freshness::New);
+        assert_eq!(receive(&mut senders, 6), Freshness::Replayed);
+
+        // It moves again, and now begins at packet 8.
+        assert_eq!(receive(&mut senders, 7 + WINDOW), Freshness::New);
         assert_eq!(
-            late(&mut senders, 7),
+            receive(&mut senders, 7),
             Freshness::Replayed,
             "behind the window"
         );
-        assert_eq!(late(&mut senders, 8), Freshness::New);
+        assert_eq!(receive(&mut senders, 8), Freshness::New);
     }
 
     #[test]
     fn evicts_least_recently_active_sender() {
+        const FIRST: u64 = 10;
+        const SECOND: u64 = 11;
+        const THIRD: u64 = 12;
+        const NEWCOMER: u64 = 1;
+        const NEXT_NEWCOMER: u64 = 2;
         let mut senders = ReplayWindows::default();
-        for boot in 10..10 + MAX_SENDERS as u64 {
-            assert_eq!(senders.admit(packet(boot, 1)), None);
+        for boot in FIRST..FIRST + MAX_SENDERS as u64 {
+            assert_eq!(
+                senders.admit(packet(boot, 1)),
+                None,
+                "sender {boot} evicts nobody"
+            );
         }
-        assert_eq!(senders.check_and_mark(packet(10, 2)), Freshness::New);
-        assert_eq!(senders.admit(packet(1, 1)), Some(packet(11, 1).boot));
+
+        // The table is full. Its first sender is active again, so the newcomers evict the second and third.
+        assert_eq!(senders.check_and_mark(packet(FIRST, 2)), Freshness::New);
         assert_eq!(
-            senders.admit(packet(2, 1)),
-            Some(packet(12, 1).boot),
+            senders.admit(packet(NEWCOMER, 1)),
+            Some(packet(SECOND, 1).boot)
+        );
+        assert_eq!(
+            senders.admit(packet(NEXT_NEWCOMER, 1)),
+            Some(packet(THIRD, 1).boot),
             "the newest sender is not evicted"
         );
+
         assert_eq!(senders.windows.len(), MAX_SENDERS);
-        assert_eq!(senders.check_and_mark(packet(10, 3)), Freshness::New);
+        assert_eq!(senders.check_and_mark(packet(FIRST, 3)), Freshness::New);
         assert_eq!(
-            senders.check_and_mark(packet(11, 2)),
+            senders.check_and_mark(packet(SECOND, 2)),
             Freshness::UnknownSender
         );
     }
@@ -245,14 +268,17 @@ mod tests {
         fn packet_number_is_accepted_at_most_once(numbers in proptest::collection::vec(0..3 * WINDOW, 1..400)) {
             let mut senders = ReplayWindows::default();
             senders.admit(packet(1, 0));
-            let (mut seen, mut top) = (BTreeSet::from([0]), 0);
+            let mut seen = BTreeSet::from([0]);
+            let mut highest = 0;
+
             for number in numbers {
-                let new = senders.check_and_mark(packet(1, number)) == Freshness::New;
-                let expected = !seen.contains(&number) && number + WINDOW > top;
-                prop_assert_eq!(new, expected, "number {} below {}", number, top);
-                if new {
+                let is_new = senders.check_and_mark(packet(1, number)) == Freshness::New;
+                let expected = !seen.contains(&number) && number + WINDOW > highest;
+                prop_assert_eq!(is_new, expected, "number {} below {}", number, highest);
+
+                if is_new {
                     seen.insert(number);
-                    top = top.max(number);
+                    highest = highest.max(number);
                 }
             }
         }

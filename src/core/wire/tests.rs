@@ -4,6 +4,10 @@ use zeroize::Zeroizing;
 
 use super::{packet_id::BOOT_ID_LEN, replay_window::MAX_SENDERS, *};
 
+const NEW_KEY: u8 = 1;
+const OLD_KEY: u8 = 2;
+const SPARE_KEY: u8 = 3;
+
 fn key(number: u8) -> Key {
     Key::new(Zeroizing::new([number; Key::LEN]))
 }
@@ -33,75 +37,106 @@ fn ids(numbers: &[u8]) -> Vec<KeyId> {
     numbers.iter().map(|number| key(*number).id()).collect()
 }
 
+/// A keyring lists its primary key first. `keys_for` lists the keys to try for an address, the most likely last.
 #[test]
 fn peer_that_missed_rotation_is_answered_with_its_key_while_installed() {
-    let (mut new, mut old) = (wire(1, &[1, 2]), wire(2, &[2]));
+    let mut rotated = wire(1, &[NEW_KEY, OLD_KEY]);
+    let mut lagging = wire(2, &[OLD_KEY]);
+    let lagging_addr = addr(1);
+    let other_addr = addr(2);
     assert_eq!(
-        new.keys_for(addr(1)),
-        ids(&[2, 1]),
+        rotated.keys_for(lagging_addr),
+        ids(&[OLD_KEY, NEW_KEY]),
         "the most likely key comes last"
     );
-    let packet = old.seal(addr(9), Kind::Swim, b"old");
-    let origin = new.open(&packet).unwrap().origin;
-    new.record_key(addr(1), origin);
-    assert_eq!(new.keys_for(addr(1)), ids(&[1, 2]));
-    let answer = new.seal(addr(1), Kind::Swim, b"new");
-    assert_eq!(old.open(&answer).unwrap().payload, &b"new"[..]);
-    assert!(old.open(&new.seal(addr(2), Kind::Swim, b"new")).is_err());
-    let own = new.seal(addr(2), Kind::Swim, b"x");
-    let own = new.open(&own).unwrap().origin;
-    new.record_key(addr(1), own);
+
+    // The lagging peer sends with the old key. It is answered with that key, but other addresses are not.
+    let packet = lagging.seal(addr(9), Kind::Swim, b"old");
+    let old_key_origin = rotated.open(&packet).unwrap().origin;
+    rotated.record_key(lagging_addr, old_key_origin);
+    assert_eq!(rotated.keys_for(lagging_addr), ids(&[NEW_KEY, OLD_KEY]));
+    let answer = rotated.seal(lagging_addr, Kind::Swim, b"new");
+    assert_eq!(lagging.open(&answer).unwrap().payload, &b"new"[..]);
+    assert!(
+        lagging
+            .open(&rotated.seal(other_addr, Kind::Swim, b"new"))
+            .is_err()
+    );
+
+    // A packet with the new key arrives from the peer's address.
+    let own = rotated.seal(other_addr, Kind::Swim, b"x");
+    let own = rotated.open(&own).unwrap().origin;
+    rotated.record_key(lagging_addr, own);
     assert_eq!(
-        new.keys_for(addr(1)),
-        ids(&[2, 1]),
+        rotated.keys_for(lagging_addr),
+        ids(&[OLD_KEY, NEW_KEY]),
         "the peer now uses the primary key"
     );
-    new.record_key(addr(1), origin);
-    new.set_keyring(keyring(&[2, 1]));
-    new.set_keyring(keyring(&[1, 2]));
+
+    rotated.record_key(lagging_addr, old_key_origin);
+    rotated.set_keyring(keyring(&[OLD_KEY, NEW_KEY]));
+    rotated.set_keyring(keyring(&[NEW_KEY, OLD_KEY]));
     assert_eq!(
-        new.keys_for(addr(1)),
-        ids(&[2, 1]),
+        rotated.keys_for(lagging_addr),
+        ids(&[OLD_KEY, NEW_KEY]),
         "the peer's key was forgotten when it became the primary key"
     );
-    new.record_key(addr(1), origin);
-    new.set_keyring(keyring(&[1, 2, 3]));
+
+    rotated.record_key(lagging_addr, old_key_origin);
+    rotated.set_keyring(keyring(&[NEW_KEY, OLD_KEY, SPARE_KEY]));
     assert_eq!(
-        new.keys_for(addr(1)),
-        ids(&[3, 1, 2]),
+        rotated.keys_for(lagging_addr),
+        ids(&[SPARE_KEY, NEW_KEY, OLD_KEY]),
         "the peer's key is still remembered"
     );
-    new.set_keyring(keyring(&[1, 3]));
+
+    rotated.set_keyring(keyring(&[NEW_KEY, SPARE_KEY]));
     assert_eq!(
-        new.keys_for(addr(1)),
-        ids(&[3, 1]),
+        rotated.keys_for(lagging_addr),
+        ids(&[SPARE_KEY, NEW_KEY]),
         "the peer's key was removed"
     );
 }
 
 #[test]
 fn per_peer_state_is_limited_and_evicts_lowest_address() {
-    let (mut a, mut b) = (wire(1, &[1, 2]), wire(2, &[2]));
-    let packet = b.seal(addr(0), Kind::Reply, b"");
-    let origin = a.open(&packet).unwrap().origin;
+    let mut local = wire(1, &[NEW_KEY, OLD_KEY]);
+    let mut peer = wire(2, &[OLD_KEY]);
+    let packet = peer.seal(addr(0), Kind::Reply, b"");
+    let origin = local.open(&packet).unwrap().origin;
+
+    // Each response stores a freshness proof and the peer's key. One address more than the limit responds.
     let max = u32::try_from(MAX_SENDERS).unwrap();
-    (1..=max + 1).for_each(|number| a.record_response(addr(number), origin));
-    assert_eq!(
-        (a.proofs.len(), a.other_keys.len()),
-        (MAX_SENDERS, MAX_SENDERS)
-    );
-    a.record_response(addr(9), origin);
+    for number in 1..=max + 1 {
+        local.record_response(addr(number), origin);
+    }
+    assert_eq!(local.proofs.len(), MAX_SENDERS);
+    assert_eq!(local.other_keys.len(), MAX_SENDERS);
+
+    local.record_response(addr(9), origin);
     assert!(
-        a.proofs.contains_key(&addr(2)) && !a.proofs.contains_key(&addr(1)),
+        local.proofs.contains_key(&addr(2)),
         "updating a known address evicts nothing"
+    );
+    assert!(
+        !local.proofs.contains_key(&addr(1)),
+        "the lowest address was evicted"
     );
 }
 
 #[test]
 fn agent_without_key_recognises_encrypted_packet() {
     let name: ClusterName = "chronik".parse().unwrap();
-    let plain = Wire::new(name.clone(), None);
+    let plain = Wire::new(name, None);
     let sealed = wire(1, &[1]).seal(addr(1), Kind::Swim, b"");
+
     assert_eq!(plain.open(&sealed).unwrap_err(), WireError::Encrypted);
+}
+
+#[test]
+fn plain_overhead_is_length_of_empty_packet() {
+    let name: ClusterName = "chronik".parse().unwrap();
+    let plain = Wire::new(name.clone(), None);
+
     assert_eq!(plain.plain_overhead(), seal(&name, Kind::Swim, b"").len());
 }
