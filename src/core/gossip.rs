@@ -716,13 +716,13 @@ mod tests {
     }
 
     /// Delivers a SWIM message to a node as a datagram.
-    fn send(to: &mut Gossip, message: &[u8], from: SocketAddr, now: Instant) {
+    fn deliver_swim(to: &mut Gossip, message: &[u8], from: SocketAddr, now: Instant) {
         let packet = wire::seal(&cluster(), Kind::Swim, &codec::shorten(message));
         to.handle_datagram(from, &packet, now);
     }
 
     /// Encodes a gossip message from `from` to `to` in the SWIM engine's format.
-    fn message(
+    fn gossip_message(
         from: &Gossip,
         to: &Gossip,
         updates: Vec<MemberState>,
@@ -747,9 +747,11 @@ mod tests {
             node.set_seeds([hub.me().addr()], now);
             exchange_all(&mut node, &mut hub, now);
         }
+
         let mut joiner = machine(200, now);
         joiner.set_seeds([hub.me().addr()], now);
         exchange_all(&mut joiner, &mut hub, now);
+
         let missing = (1..=120).filter(|number| joiner.metadata(key(*number).id()).is_none());
         assert_eq!(missing.collect::<Vec<_>>(), [0_u8; 0]);
     }
@@ -759,27 +761,29 @@ mod tests {
     #[test]
     fn left_node_does_not_rejoin_when_declared_failed() {
         let now = start();
-        let (mut a, b) = joined_pair(now);
-        assert_eq!(
-            (a.membership().members.len(), b.membership().members.len()),
-            (2, 2)
-        );
-        a.leave(now);
-        while a.poll_transmit().is_some() {}
+        let (mut leaver, peer) = joined_pair(now);
+        assert_eq!(leaver.membership().members.len(), 2);
+        assert_eq!(peer.membership().members.len(), 2);
+
+        leaver.leave(now);
+        while leaver.poll_transmit().is_some() {}
+
+        // The peer gossips to the leaver that it has failed.
         let header = SwimHeader {
-            src: *b.me(),
+            src: *peer.me(),
             src_incarnation: 0,
-            dst: *a.me(),
+            dst: *leaver.me(),
             message: MessageType::Gossip,
         };
         let mut packet = Vec::new();
         put_header(&header, &mut packet);
         packet.extend(1_u16.to_be_bytes());
-        put_member(&MemberState::down(*a.me()), &mut packet);
-        send(&mut a, &packet, b.me().addr(), now);
-        assert_eq!(a.me().bump(), 0, "a node that left must not rejoin");
+        put_member(&MemberState::down(*leaver.me()), &mut packet);
+        deliver_swim(&mut leaver, &packet, peer.me().addr(), now);
+
+        assert_eq!(leaver.me().bump(), 0, "a node that left must not rejoin");
         assert_eq!(
-            a.poll_transmit(),
+            leaver.poll_transmit(),
             None,
             "a node that left must send nothing"
         );
@@ -790,27 +794,40 @@ mod tests {
     #[test]
     fn ping_for_old_generation_is_answered_with_new_generation() {
         let now = start();
-        let (mut a, mut b) = joined_pair(now);
-        let dead = message(&b, &a, vec![MemberState::down(*a.me())], vec![]);
-        send(&mut a, &dead, b.me().addr(), now);
-        assert_eq!(a.me().bump(), 1);
+        let (mut renewed, mut prober) = joined_pair(now);
+        let declaration = gossip_message(
+            &prober,
+            &renewed,
+            vec![MemberState::down(*renewed.me())],
+            vec![],
+        );
+        deliver_swim(&mut renewed, &declaration, prober.me().addr(), now);
+        assert_eq!(renewed.me().bump(), 1);
+
         // Drop the messages in which the node announces its new generation.
-        while a.poll_transmit().is_some() || a.poll_dial().is_some() {}
+        while renewed.poll_transmit().is_some() || renewed.poll_dial().is_some() {}
+
+        // The prober still addresses the old generation.
         let ping = SwimMessage {
             message: MessageType::Ping(3),
             updates: vec![],
             items: vec![],
         };
-        let ping = b
+        let ping = prober
             .parts
             .swim
-            .encode(&a.me().with_generation(Epoch(1), 0), &ping);
-        send(&mut a, &ping, b.me().addr(), now);
-        let Some(Transmit { payload, .. }) = a.poll_transmit() else {
+            .encode(&renewed.me().with_generation(Epoch(1), 0), &ping);
+        deliver_swim(&mut renewed, &ping, prober.me().addr(), now);
+
+        let Some(Transmit { payload, .. }) = renewed.poll_transmit() else {
             panic!("the ping got no response")
         };
-        b.handle_datagram(a.me().addr(), &payload, now);
-        assert_eq!(b.parts.members.peer(&a.me().id), Some(*a.me()));
+        prober.handle_datagram(renewed.me().addr(), &payload, now);
+
+        assert_eq!(
+            prober.parts.members.peer(&renewed.me().id),
+            Some(*renewed.me())
+        );
     }
 
     /// In a mass join, a node may be probed by many members before it learns of them.
@@ -822,11 +839,13 @@ mod tests {
         prober.set_seeds([seed.me().addr()], now);
         exchange_all(&mut prober, &mut seed, now);
         assert_eq!(target.status(prober.me().id), None);
-        let (peer, message) = (*target.me(), MessageType::Ping(3));
+
+        // The prober pings the target over TCP.
+        let peer = *target.me();
         let request = OutboundRequest::Swim(
             peer,
             SwimMessage {
-                message,
+                message: MessageType::Ping(3),
                 updates: vec![],
                 items: vec![],
             },
@@ -840,6 +859,7 @@ mod tests {
             now,
         );
         exchange_all(&mut prober, &mut target, now);
+
         assert_eq!(target.status(prober.me().id), Some(MemberStatus::Alive));
     }
 
@@ -848,19 +868,23 @@ mod tests {
     #[test]
     fn unknown_piggybacked_item_does_not_invalidate_ack() {
         let mut now = start();
-        let (mut a, b) = joined_pair(now);
-        let bad = [&[8][..], &[0x7f; 12]].concat();
-        for item in [vec![200, 1, 2, 3], bad, vec![8, 0]] {
-            let ping = loop {
-                now = a.poll_timeout().unwrap().max(now);
-                a.handle_timeout(now);
-                let sent: Vec<_> = std::iter::from_fn(|| a.poll_transmit()).collect();
+        let (mut prober, target) = joined_pair(now);
+        let unknown_kind = vec![200, 1, 2, 3];
+        let invalid_coordinate = [&[8][..], &[0x7f; 12]].concat();
+        let truncated_coordinate = vec![8, 0];
+
+        for item in [unknown_kind, invalid_coordinate, truncated_coordinate] {
+            // Run the prober's timers until it sends a ping.
+            let probe_number = loop {
+                now = prober.poll_timeout().unwrap().max(now);
+                prober.handle_timeout(now);
+                let sent: Vec<_> = std::iter::from_fn(|| prober.poll_transmit()).collect();
                 let open = |sent: &Transmit| {
                     codec::restore(
-                        wire::open(a.parts.link.wire().cluster(), &sent.payload)
+                        wire::open(prober.parts.link.wire().cluster(), &sent.payload)
                             .ok()?
                             .1,
-                        b.me(),
+                        target.me(),
                     )
                 };
                 let headers = sent.iter().filter_map(open);
@@ -876,22 +900,29 @@ mod tests {
                     break number;
                 }
             };
+
+            // The target answers a millisecond later, with the item attached.
             let swim_message = SwimMessage {
-                message: MessageType::Ack(ping),
+                message: MessageType::Ack(probe_number),
                 updates: vec![],
-                items: vec![item],
+                items: vec![item.clone()],
             };
-            let answer = b.parts.swim.encode(a.me(), &swim_message);
-            let before = a.counters().refused;
+            let answer = target.parts.swim.encode(prober.me(), &swim_message);
+            let before = prober.counters().refused;
             now += Duration::from_millis(1);
-            send(&mut a, &answer, b.me().addr(), now);
-            assert_eq!(a.counters().refused, before + 1);
+            deliver_swim(&mut prober, &answer, target.me().addr(), now);
+
+            assert_eq!(prober.counters().refused, before + 1, "{item:?}");
             assert_eq!(
-                a.member(b.me().id).unwrap().rtt,
+                prober.member(target.me().id).unwrap().rtt,
                 Some(Duration::from_millis(1)),
-                "the ack still counts"
+                "the ack still counts with {item:?}"
             );
-            assert_eq!(a.parts.coordinates.of(&b.me().id), None);
+            assert_eq!(
+                prober.parts.coordinates.of(&target.me().id),
+                None,
+                "{item:?}"
+            );
         }
     }
 
@@ -900,33 +931,39 @@ mod tests {
     #[test]
     fn member_refutes_second_hand_accusations() {
         let now = start();
-        let (mut a, mut b) = joined_pair(now);
-        for from in 5..8 {
-            let (from, accused) = (key(from).id(), *b.me());
+        let (mut listener, mut member) = joined_pair(now);
+
+        // Three accusations reach the listener, so many that its own would add nothing.
+        for accuser in 5..8 {
             let accusation = Accusation {
-                from,
-                accused,
+                from: key(accuser).id(),
+                accused: *member.me(),
                 incarnation: 0,
                 evidence: Evidence::Silent,
             };
-            a.parts.handle_rumour(Rumour::Accused(accusation), now);
+            listener
+                .parts
+                .handle_rumour(Rumour::Accused(accusation), now);
         }
-        assert!(a.parts.detector.is_redundant(&Accusation {
-            from: a.me().id,
-            accused: *b.me(),
+        assert!(listener.parts.detector.is_redundant(&Accusation {
+            from: listener.me().id,
+            accused: *member.me(),
             incarnation: 0,
             evidence: Evidence::Silent
         }));
+
+        // The two nodes talk for about two seconds.
         for tenth in 1..20 {
             let now = now + Duration::from_millis(100) * tenth;
-            a.handle_timeout(now);
-            b.handle_timeout(now);
-            exchange_all(&mut a, &mut b, now);
+            listener.handle_timeout(now);
+            member.handle_timeout(now);
+            exchange_all(&mut listener, &mut member, now);
         }
-        let incarnation = a
+
+        let incarnation = listener
             .parts
             .members
-            .member_state(&b.me().id)
+            .member_state(&member.me().id)
             .unwrap()
             .incarnation;
         assert!(incarnation > 0, "the member must refute");
@@ -937,21 +974,24 @@ mod tests {
     #[test]
     fn renewal_during_self_dial_is_not_a_duplicate_id() {
         let now = start();
-        let mut a = machine(1, now);
-        a.join([a.me().addr()], now);
+        let mut node = machine(1, now);
+        node.join([node.me().addr()], now);
         let Dial {
             exchange, frame, ..
-        } = a.poll_dial().unwrap();
-        let answer = a
-            .handle_request(a.me().addr(), &mut frame.to_vec(), now)
+        } = node.poll_dial().unwrap();
+        let answer = node
+            .handle_request(node.me().addr(), &mut frame.to_vec(), now)
             .unwrap();
-        let renewed = a.me().with_generation(a.me().epoch(), 1);
-        a.parts.swim.change_identity(renewed);
-        a.parts.dispatch(now);
-        a.handle_reply(exchange, Ok(&mut answer.to_vec()), now);
-        let events = events(&mut a);
+
+        // The node starts a new generation before its own answer arrives.
+        let renewed = node.me().with_generation(node.me().epoch(), 1);
+        node.parts.swim.change_identity(renewed);
+        node.parts.dispatch(now);
+        node.handle_reply(exchange, Ok(&mut answer.to_vec()), now);
+
+        let events = drain_events(&mut node);
         assert!(matches!(events[..], [Event::JoinEnded(..)]), "{events:?}");
-        assert!(a.is_own(a.me().addr()));
+        assert!(node.is_own(node.me().addr()));
     }
 
     /// Any peer can claim that this node has a later generation. The claim counts only if it is signed with this node's
@@ -959,41 +999,46 @@ mod tests {
     #[test]
     fn later_own_generation_requires_own_signature() {
         let now = start();
-        let (mut a, b) = (machine(1, now), machine(2, now));
-        let later = a.me().with_generation(Epoch(5), 0);
-        let claim = |a: &mut Gossip, own: Option<LocalKey>| {
-            let mut state = b.parts.shared_state();
+        let mut node = machine(1, now);
+        let peer = machine(2, now);
+        let later = node.me().with_generation(Epoch(5), 0);
+        let epoch_after_claim = |node: &mut Gossip, signer: Option<LocalKey>| {
+            let mut state = peer.parts.shared_state();
             state.members = vec![MemberState::alive(later)];
             let stamp = Stamp {
                 epoch: later.epoch(),
                 version: 1,
             };
-            state
-                .records
-                .extend(own.map(|own| own.record(later.addr(), stamp, metadata("n1")).unwrap()));
+            state.records.extend(
+                signer.map(|signer| signer.record(later.addr(), stamp, metadata("n1")).unwrap()),
+            );
             let request = wire::seal(
                 &cluster(),
                 Kind::Request,
                 &encoding::cbor::write(&Request::Exchange(state.encode())),
             );
-            a.handle_request(b.me().addr(), &mut request.to_vec(), now)
+            node.handle_request(peer.me().addr(), &mut request.to_vec(), now)
                 .unwrap();
-            a.me().epoch()
+            node.me().epoch()
         };
-        assert_eq!(claim(&mut a, None), Epoch(1));
-        let update = message(&b, &a, vec![MemberState::alive(later)], vec![]);
-        send(&mut a, &update, b.me().addr(), now);
-        assert_eq!(a.me().epoch(), Epoch(1));
+
+        // An unsigned claim changes nothing, either in a state exchange or in gossip.
+        assert_eq!(epoch_after_claim(&mut node, None), Epoch(1));
+        let update = gossip_message(&peer, &node, vec![MemberState::alive(later)], vec![]);
+        deliver_swim(&mut node, &update, peer.me().addr(), now);
+        assert_eq!(node.me().epoch(), Epoch(1));
+
+        // A signed claim makes the node move past the claimed epoch.
         let copy = LocalKey::new(key(1), cluster(), 99, None);
         assert_eq!(
-            claim(&mut a, Some(copy)),
+            epoch_after_claim(&mut node, Some(copy)),
             Epoch(6),
             "signed by a copy, or by this node before a rollback"
         );
     }
 
     /// Drains and returns all pending events of a node.
-    fn events(node: &mut Gossip) -> Vec<Event> {
+    fn drain_events(node: &mut Gossip) -> Vec<Event> {
         std::iter::from_fn(|| node.poll_event()).collect()
     }
 
@@ -1001,98 +1046,119 @@ mod tests {
     /// can prove that it is a duplicate.
     #[test]
     fn unproven_duplicate_id_claim_does_not_stop_agent() {
+        const OWN_KEY: u8 = 1;
+        const OTHER_KEY: u8 = 3;
         let now = start();
-        let (mut a, b) = joined_pair(now);
-        events(&mut a);
-        let at = SocketAddr::from(([127, 0, 0, 9], 7946));
-        let (claimed, older) = (
-            Peer::new(a.me().id, at, Epoch(9), 0),
-            Peer::new(a.me().id, at, Epoch(0), 0),
-        );
-        let state = || {
+        let (mut node, peer) = joined_pair(now);
+        drain_events(&mut node);
+        let claimant_addr = SocketAddr::from(([127, 0, 0, 9], 7946));
+        let claimed = Peer::new(node.me().id, claimant_addr, Epoch(9), 0);
+        let older = Peer::new(node.me().id, claimant_addr, Epoch(0), 0);
+        let forged_state = || {
             SharedState {
                 sender: claimed,
-                ..b.parts.shared_state()
+                ..peer.parts.shared_state()
             }
             .encode()
         };
-        let mut answered = |answer: &dyn Fn(&Challenge) -> Reply| {
+
+        // Sends the forged state, and answers the challenge with which the node reacts.
+        let mut claim_and_answer = |answer: &dyn Fn(&Challenge) -> Reply| {
             let request = wire::seal(
                 &cluster(),
                 Kind::Request,
-                &encoding::cbor::write(&Request::Exchange(state())),
+                &encoding::cbor::write(&Request::Exchange(forged_state())),
             );
-            a.handle_request(at, &mut request.to_vec(), now);
+            node.handle_request(claimant_addr, &mut request.to_vec(), now);
+
             let Dial {
                 exchange, frame, ..
-            } = std::iter::from_fn(|| a.poll_dial())
+            } = std::iter::from_fn(|| node.poll_dial())
                 .last()
                 .expect("the node dials the claimed duplicate");
             let (_, payload) = wire::open(&cluster(), &frame).unwrap();
             let Ok(Request::Challenge(challenge)) = encoding::cbor::read(payload) else {
                 panic!("no challenge")
             };
+
             let reply = wire::seal(
                 &cluster(),
                 Kind::Reply,
                 &encoding::cbor::write(&answer(&challenge)),
             );
-            a.handle_reply(exchange, Ok(&mut reply.to_vec()), now);
-            (a.is_duplicate(), events(&mut a))
+            node.handle_reply(exchange, Ok(&mut reply.to_vec()), now);
+            (node.is_duplicate(), drain_events(&mut node))
         };
-        let by = |number| {
+        let proof_signed_by = |number| {
             move |challenge: &Challenge| {
                 let own = LocalKey::new(key(number), cluster(), 5, None);
                 Reply::Proof(own.prove(challenge, older, false))
             }
         };
-        assert_eq!(answered(&|_| Reply::State(state())), (false, vec![]));
-        assert_eq!(answered(&by(3)), (false, vec![]));
+
+        let (has_stopped, events) = claim_and_answer(&|_| Reply::State(forged_state()));
+        assert!(!has_stopped, "a state is no proof");
+        assert_eq!(events, []);
+
+        let (has_stopped, events) = claim_and_answer(&proof_signed_by(OTHER_KEY));
+        assert!(!has_stopped, "another key proves nothing");
+        assert_eq!(events, []);
+
+        let (has_stopped, events) = claim_and_answer(&proof_signed_by(OWN_KEY));
         let stopped = Event::DuplicateId {
-            addr: at,
+            addr: claimant_addr,
             stopped: true,
         };
-        assert_eq!(
-            answered(&by(1)),
-            (true, vec![stopped]),
-            "an older process holds the key"
-        );
+        assert!(has_stopped, "an older process holds the key");
+        assert_eq!(events, [stopped]);
     }
 
     /// An epoch is persisted before it is announced, so an unknown signed epoch means that the state directory was
     /// copied or rolled back.
     #[test]
     fn unknown_own_epoch_is_reported_once_and_previous_epoch_is_not() {
+        // The node's previous run had epoch 4, and this run has epoch 10.
         let now = start();
-        let mut a = machine(1, now);
-        a.parts.local_key = LocalKey::new(key(1), cluster(), 1, Some(Epoch(4)));
-        a.parts.advance_epoch_past(Epoch(9));
-        events(&mut a);
-        let mut sees = |epoch| {
+        let mut node = machine(1, now);
+        node.parts.local_key = LocalKey::new(key(1), cluster(), 1, Some(Epoch(4)));
+        node.parts.advance_epoch_past(Epoch(9));
+        drain_events(&mut node);
+
+        // Shows the node an epoch that another process signed with its key. Returns the node's events and own epoch.
+        let mut sees_epoch = |epoch| {
             let other = LocalKey::new(key(1), cluster(), 7, None);
             let stamp = Stamp {
                 epoch: Epoch(epoch),
                 version: 1,
             };
-            let record = other.record(a.me().addr(), stamp, metadata("n1")).unwrap();
-            a.run_actions([Action::HandleForeignGeneration(*record.life())], now);
-            (events(&mut a), a.me().epoch())
+            let record = other
+                .record(node.me().addr(), stamp, metadata("n1"))
+                .unwrap();
+            node.run_actions([Action::HandleForeignGeneration(*record.life())], now);
+            (drain_events(&mut node), node.me().epoch())
         };
+
+        // Earlier epochs leave the node's own unchanged. `ForeignLife` says whether the other process is known to run.
         assert_eq!(
-            sees(4),
+            sees_epoch(4),
             (vec![], Epoch(10)),
             "the epoch of the previous run"
         );
-        assert_eq!(sees(5), (vec![Event::ForeignLife(false)], Epoch(10)));
-        assert_eq!(sees(6), (vec![], Epoch(10)), "already reported");
-        assert_eq!(sees(12), (vec![Event::SaveEpoch(Epoch(13))], Epoch(13)));
+        assert_eq!(sees_epoch(5), (vec![Event::ForeignLife(false)], Epoch(10)));
+        assert_eq!(sees_epoch(6), (vec![], Epoch(10)), "already reported");
+
+        // The node outbids a later epoch, but only once.
         assert_eq!(
-            sees(14),
+            sees_epoch(12),
+            (vec![Event::SaveEpoch(Epoch(13))], Epoch(13))
+        );
+        assert_eq!(
+            sees_epoch(14),
             (vec![Event::ForeignLife(true)], Epoch(13)),
             "the other process raised its epoch, so it is running"
         );
         assert_eq!(
-            sees(16),
+            sees_epoch(16),
             (vec![], Epoch(13)),
             "partitioned duplicates must not raise epochs forever"
         );
@@ -1103,23 +1169,25 @@ mod tests {
     #[test]
     fn claim_of_maximum_epoch_does_not_overflow_own_epoch() {
         let now = start();
-        let (mut a, b) = (machine(1, now), machine(2, now));
+        let mut node = machine(1, now);
+        let peer = machine(2, now);
+
         for epoch in [Epoch(Epoch::LAST.0 - 1), Epoch::LAST] {
-            let claim = a.me().with_generation(epoch, u16::MAX);
-            let mut state = b.parts.shared_state();
+            let claim = node.me().with_generation(epoch, u16::MAX);
+            let mut state = peer.parts.shared_state();
             state.members = vec![MemberState::alive(claim)];
-            let (copy, stamp) = (
-                LocalKey::new(key(1), cluster(), 99, None),
-                Stamp { epoch, version: 1 },
-            );
+            let copy = LocalKey::new(key(1), cluster(), 99, None);
+            let stamp = Stamp { epoch, version: 1 };
             state
                 .records
                 .push(copy.record(claim.addr(), stamp, metadata("n1")).unwrap());
+
             let request = encoding::cbor::write(&Request::Exchange(state.encode()));
-            let request = wire::seal(b.parts.link.wire().cluster(), Kind::Request, &request);
-            a.handle_request(b.me().addr(), &mut request.to_vec(), now)
+            let request = wire::seal(peer.parts.link.wire().cluster(), Kind::Request, &request);
+            node.handle_request(peer.me().addr(), &mut request.to_vec(), now)
                 .unwrap();
-            assert!(a.me().epoch() <= Epoch::LAST, "after {epoch}");
+
+            assert!(node.me().epoch() <= Epoch::LAST, "after {epoch}");
         }
     }
 
@@ -1127,45 +1195,56 @@ mod tests {
     #[test]
     fn hostile_member_cannot_exceed_member_limit() {
         let now = start();
-        let (mut a, b) = joined_pair(now);
-        let record = |number| fake_node(number, b.me().addr()).1;
+        let (mut node, hostile) = joined_pair(now);
+        let record = |number| fake_node(number, hostile.me().addr()).1;
         let alive = |record: &Arc<Record>| MemberState::alive(record.life().peer());
-        let send_state = |a: &mut Gossip, records: Vec<Arc<Record>>| {
+        let send_state = |node: &mut Gossip, records: Vec<Arc<Record>>| {
             let members = records.iter().map(alive).collect();
             let state = SharedState {
                 records,
                 members,
-                ..b.parts.shared_state()
+                ..hostile.parts.shared_state()
             };
             let request = encoding::cbor::write(&Request::Exchange(state.encode()));
-            let request = wire::seal(a.parts.link.wire().cluster(), Kind::Request, &request);
-            a.handle_request(b.me().addr(), &mut request.to_vec(), now)
+            let request = wire::seal(node.parts.link.wire().cluster(), Kind::Request, &request);
+            node.handle_request(hostile.me().addr(), &mut request.to_vec(), now)
         };
+
         let all: Vec<_> = (0..MAX_MEMBERS + 1_000).map(record).collect();
         assert!(
-            send_state(&mut a, all.clone()).is_none(),
+            send_state(&mut node, all.clone()).is_none(),
             "the state exceeds the member limit"
         );
-        for some in all.chunks(MAX_VERIFIED) {
-            send_state(&mut a, some.to_vec()).unwrap();
+
+        // Smaller states are accepted, and fill the table up to the limit.
+        for batch in all.chunks(MAX_VERIFIED) {
+            send_state(&mut node, batch.to_vec()).unwrap();
         }
-        assert_eq!(a.membership().members.len(), MAX_MEMBERS);
+        assert_eq!(node.membership().members.len(), MAX_MEMBERS);
+
+        // Neither gossip nor a direct addition takes it beyond the limit.
         let more = [record(100_000), record(100_001)];
         let items = more
             .iter()
             .map(|record| Rumour::Metadata(record.life().peer(), Arc::clone(record)).encode());
-        let gossip_message = message(&b, &a, more.iter().map(alive).collect(), items.collect());
-        send(&mut a, &gossip_message, b.me().addr(), now);
-        a.parts
+        let gossip = gossip_message(
+            &hostile,
+            &node,
+            more.iter().map(alive).collect(),
+            items.collect(),
+        );
+        deliver_swim(&mut node, &gossip, hostile.me().addr(), now);
+        node.parts
             .actions
-            .push_front(a.parts.add_if_new(&more[0].life().peer()));
-        a.parts.dispatch(now);
-        assert_eq!(a.membership().members.len(), MAX_MEMBERS);
+            .push_front(node.parts.add_if_new(&more[0].life().peer()));
+        node.parts.dispatch(now);
+        assert_eq!(node.membership().members.len(), MAX_MEMBERS);
+
         // Updates about known members are still processed.
         let known = record(5).life().peer();
-        let gossip_message = message(&b, &a, vec![MemberState::down(known)], vec![]);
-        send(&mut a, &gossip_message, b.me().addr(), now);
-        let status = a.status(known.id);
+        let gossip = gossip_message(&hostile, &node, vec![MemberState::down(known)], vec![]);
+        deliver_swim(&mut node, &gossip, hostile.me().addr(), now);
+        let status = node.status(known.id);
         assert_ne!(status, Some(MemberStatus::Alive));
     }
 
@@ -1173,9 +1252,10 @@ mod tests {
     #[test]
     fn hostile_member_cannot_grow_rumour_queue_without_limit() {
         let now = start();
-        let (mut a, b) = joined_pair(now);
+        let (mut node, hostile) = joined_pair(now);
+
         for number in 0..6_000 {
-            let (own, record) = fake_node(number, b.me().addr());
+            let (own, record) = fake_node(number, hostile.me().addr());
             let peer = record.life().peer();
             let evidence = Evidence::Silent;
             let accusation = Accusation {
@@ -1190,59 +1270,70 @@ mod tests {
                 Rumour::Accused(accusation),
             ]
             .map(|item| item.encode());
-            let gossip_message = message(&b, &a, vec![], items.into());
-            send(&mut a, &gossip_message, b.me().addr(), now);
+
+            let gossip = gossip_message(&hostile, &node, vec![], items.into());
+            deliver_swim(&mut node, &gossip, hostile.me().addr(), now);
             let leave = wire::seal(&cluster(), Kind::Goodbye, &leave::payload(&leave));
-            a.handle_datagram(b.me().addr(), &leave, now);
+            node.handle_datagram(hostile.me().addr(), &leave, now);
         }
-        let Backlog { updates, items } = a.backlog();
-        assert!(
-            updates <= 1 && items <= MAX_MEMBERS,
-            "{updates} and {items} rumours wait"
-        );
+
+        let Backlog { updates, items } = node.backlog();
+        assert!(updates <= 1, "{updates} updates wait");
+        assert!(items <= MAX_MEMBERS, "{items} rumours wait");
     }
 
     /// The metadata is too large for a rumour, and every TCP connection between the two nodes fails.
     #[test]
     fn requests_for_missing_metadata_back_off() {
         let begin = start();
-        let (mut a, mut b) = (machine(1, begin), machine(2, begin));
-        let mut metadata = b.own_metadata().clone();
+        let mut requester = machine(1, begin);
+        let mut owner = machine(2, begin);
+        let mut metadata = owner.own_metadata().clone();
         metadata
             .tags
             .insert("long".parse().unwrap(), "v".repeat(5_000));
-        b.set_metadata(metadata, begin).unwrap();
-        let me = *a.me();
-        let proof = *b.parts.members.record(&b.me().id).unwrap().life();
-        a.parts
+        owner.set_metadata(metadata, begin).unwrap();
+
+        // The nodes learn of each other by rumour, but the requester does not get the owner's metadata.
+        let requester_peer = *requester.me();
+        let proof = *owner.parts.members.record(&owner.me().id).unwrap().life();
+        requester
+            .parts
             .handle_rumour(Rumour::Announced(proof.peer(), proof.into()), begin);
-        a.parts.dispatch(begin);
-        let record = Arc::clone(a.parts.members.record(&me.id).unwrap());
-        b.parts.handle_rumour(Rumour::Metadata(me, record), begin);
-        b.parts.dispatch(begin);
-        let (mut dials, mut now) = (0, begin);
-        while now < begin + Duration::from_secs(60) {
-            for _ in 0..2 {
-                let (from, to) = (&mut a, &mut b);
-                from.handle_timeout(now);
-                while let Some(Transmit { payload, .. }) = from.poll_transmit() {
-                    to.handle_datagram(from.me().addr(), &payload, now);
-                }
-                while let Some(Dial { exchange, .. }) = from.poll_dial() {
-                    dials += 1;
-                    from.handle_reply(exchange, Err(DialError::Failed("refused".to_owned())), now);
-                }
-                std::mem::swap(&mut a, &mut b);
+        requester.parts.dispatch(begin);
+        let record = Arc::clone(requester.parts.members.record(&requester_peer.id).unwrap());
+        owner
+            .parts
+            .handle_rumour(Rumour::Metadata(requester_peer, record), begin);
+        owner.parts.dispatch(begin);
+
+        // For a minute, datagrams arrive and every dial fails.
+        let mut dials = 0;
+        let mut run_node = |from: &mut Gossip, to: &mut Gossip, now: Instant| {
+            from.handle_timeout(now);
+            while let Some(Transmit { payload, .. }) = from.poll_transmit() {
+                to.handle_datagram(from.me().addr(), &payload, now);
             }
-            now = [&a, &b]
+            while let Some(Dial { exchange, .. }) = from.poll_dial() {
+                dials += 1;
+                from.handle_reply(exchange, Err(DialError::Failed("refused".to_owned())), now);
+            }
+        };
+        let mut now = begin;
+        while now < begin + Duration::from_secs(60) {
+            run_node(&mut requester, &mut owner, now);
+            run_node(&mut owner, &mut requester, now);
+
+            now = [&requester, &owner]
                 .iter()
                 .filter_map(|node| node.poll_timeout())
                 .min()
                 .unwrap()
                 .max(now);
         }
-        assert_eq!(a.metadata(b.me().id), None);
-        assert_eq!(a.status(b.me().id), Some(MemberStatus::Alive));
+
+        assert_eq!(requester.metadata(owner.me().id), None);
+        assert_eq!(requester.status(owner.me().id), Some(MemberStatus::Alive));
         eprintln!("{dials} streams");
         assert!(dials < 120, "{dials} streams in a minute");
     }
@@ -1253,42 +1344,55 @@ mod tests {
     fn rejects_far_future_epochs_for_any_node() {
         let now = start();
         let mut node = machine(1, now);
-        let wall = Epoch(1_790_000_000_000);
-        node.parts.epoch_limit = EpochLimit::new(wall, now);
-        let (me, far) = (*node.me(), Epoch(Epoch::LAST.0 - 1));
-        let claim = MemberState::new(me.with_generation(far, 0), 0, SwimStatus::Alive);
+        let wall_clock = Epoch(1_790_000_000_000);
+        node.parts.epoch_limit = EpochLimit::new(wall_clock, now);
+        let me = *node.me();
+        let far_future = Epoch(Epoch::LAST.0 - 1);
+
+        // A claim about the node itself is ignored.
+        let claim = MemberState::new(me.with_generation(far_future, 0), 0, SwimStatus::Alive);
         node.run_actions([Action::HandleOwnEntry(claim)], now);
         assert_eq!(node.me().epoch(), me.epoch());
+
+        // So is another node's signed leave message.
         let other = Peer::new(
             machine(2, now).me().id,
             "10.0.0.2:7946".parse().unwrap(),
-            far,
+            far_future,
             0,
         );
         let leave = LocalKey::new(key(2), cluster(), 0, None).sign_leave(other);
         node.parts.handle_rumour(Rumour::Left(leave.into()), now);
         assert!(
-            !node.parts.members.has_left(&other.with_generation(wall, 0)),
+            !node
+                .parts
+                .members
+                .has_left(&other.with_generation(wall_clock, 0)),
             "a far-future leave message must not apply to the current generation"
         );
-        assert!(std::iter::from_fn(|| node.poll_event()).next().is_none());
+        assert!(node.poll_event().is_none());
     }
 
     /// Peers may keep gossiping about a removed node for a while, and its process may only have been unreachable.
     #[test]
     fn forgotten_node_rejoins_only_in_later_generation() {
         let now = start();
-        let (mut a, mut b) = joined_pair(now);
-        let peer = *b.me();
-        a.forget(peer, now);
-        assert_eq!((a.member(peer.id), a.membership().members.len()), (None, 1));
+        let (mut node, mut forgotten) = joined_pair(now);
+        let peer = *forgotten.me();
+
+        node.forget(peer, now);
+        assert_eq!(node.member(peer.id), None);
+        assert_eq!(node.membership().members.len(), 1);
+
+        // Neither a third node's state nor a signed announcement brings the same generation back.
         for state in [SwimStatus::Alive, SwimStatus::Down] {
             let mut peer_state = machine(3, now).parts.shared_state();
             peer_state.members.push(MemberState::new(peer, 0, state));
             let request = encoding::cbor::write(&Request::Exchange(peer_state.encode()));
-            let request = wire::seal(a.parts.link.wire().cluster(), Kind::Request, &request);
-            a.handle_request("10.0.0.3:7946".parse().unwrap(), &mut request.to_vec(), now)
+            let request = wire::seal(node.parts.link.wire().cluster(), Kind::Request, &request);
+            node.handle_request("10.0.0.3:7946".parse().unwrap(), &mut request.to_vec(), now)
                 .unwrap();
+
             let stamp = Stamp {
                 epoch: peer.epoch(),
                 version: 9,
@@ -1297,32 +1401,37 @@ mod tests {
                 .record(peer.addr(), stamp, metadata("n2"))
                 .unwrap()
                 .life();
-            a.parts
+            node.parts
                 .handle_rumour(Rumour::Announced(peer, proof.into()), now);
-            a.parts.dispatch(now);
-            assert_eq!(a.status(peer.id), None, "{state:?}");
+            node.parts.dispatch(now);
+
+            assert_eq!(node.status(peer.id), None, "{state:?}");
         }
-        b.join([a.me().addr()], now);
-        exchange_all(&mut a, &mut b, now);
+
+        forgotten.join([node.me().addr()], now);
+        exchange_all(&mut node, &mut forgotten, now);
         assert!(
-            b.me().bump() > peer.bump(),
+            forgotten.me().bump() > peer.bump(),
             "the node rejoins in a new generation"
         );
-        assert_eq!(a.status(peer.id), Some(MemberStatus::Alive));
-        assert_eq!(a.peer(peer.id), Some(*b.me()));
+        assert_eq!(node.status(peer.id), Some(MemberStatus::Alive));
+        assert_eq!(node.peer(peer.id), Some(*forgotten.me()));
     }
 
     #[test]
     fn join_on_stopped_agent_completes_with_error() {
         let now = start();
-        let (mut a, b) = (machine(1, now), machine(2, now));
-        a.parts.phase = GossipPhase::Duplicate;
-        let join = a.join([b.me().addr()], now);
-        let events: Vec<_> = std::iter::from_fn(|| a.poll_event()).collect();
-        let ended = |event: &Event| {
+        let mut stopped = machine(1, now);
+        let seed = machine(2, now);
+        stopped.parts.phase = GossipPhase::Duplicate;
+
+        let join = stopped.join([seed.me().addr()], now);
+
+        let events = drain_events(&mut stopped);
+        let is_failed_join = |event: &Event| {
             matches!(event, Event::JoinEnded(id, ended) if *id == join
-                && matches!(&ended[..], [(addr, Some(_))] if *addr == b.me().addr()))
+                && matches!(&ended[..], [(addr, Some(_error))] if *addr == seed.me().addr()))
         };
-        assert!(events.iter().any(ended), "{events:?}");
+        assert!(events.iter().any(is_failed_join), "{events:?}");
     }
 }

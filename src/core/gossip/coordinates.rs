@@ -251,79 +251,90 @@ mod tests {
 
     #[test]
     fn two_nodes_converge_on_their_round_trip_time() {
-        let (mut a, mut b) = (node(1), node(2));
+        let mut first = node(1);
+        let mut second = node(2);
+
         for _ in 0..50 {
-            a.measure(peer(2).id, 10 * MS);
-            b.set_peer(peer(1).id, a.own().unwrap());
-            b.measure(peer(1).id, 10 * MS);
-            a.set_peer(peer(2).id, b.own().unwrap());
+            first.measure(peer(2).id, 10 * MS);
+            second.set_peer(peer(1).id, first.own().unwrap());
+            second.measure(peer(1).id, 10 * MS);
+            first.set_peer(peer(2).id, second.own().unwrap());
         }
-        let estimate = a.own().unwrap().round_trip(&b.own().unwrap());
+
+        let estimate = first.own().unwrap().round_trip(&second.own().unwrap());
         assert!(estimate.abs_diff(10 * MS) < MS / 2, "{estimate:?}");
-        assert!(a.own().unwrap().error() < 0.1);
+        assert!(first.own().unwrap().error() < 0.1);
     }
 
     #[test]
     fn implausible_and_outlier_samples_do_not_move_coordinate() {
-        let mut a = node(1);
-        a.set_peer(
+        let mut local = node(1);
+        local.set_peer(
             peer(2).id,
             Coordinate::new([0.01, 0.0, 0.0], 0.0, 0.1).unwrap(),
         );
-        a.measure(peer(2).id, MAX_RTT + MS);
-        assert_eq!(a.own(), None);
+
+        local.measure(peer(2).id, MAX_RTT + MS);
+        assert_eq!(local.own(), None);
+
+        // Once the coordinate has settled at 10 ms, single extreme samples barely move it.
         for _ in 0..100 {
-            a.measure(peer(2).id, 10 * MS);
+            local.measure(peer(2).id, 10 * MS);
         }
-        let before = a.own().unwrap();
-        a.measure(peer(2).id, MAX_RTT);
-        a.measure(peer(2).id, Duration::ZERO);
-        assert!(distance_moved(&before, &a.own().unwrap()) < 0.0005);
+        let before = local.own().unwrap();
+        local.measure(peer(2).id, MAX_RTT);
+        local.measure(peer(2).id, Duration::ZERO);
+        assert!(distance_moved(&before, &local.own().unwrap()) < 0.0005);
     }
 
     /// This holds whatever coordinate and error estimate the peer reports.
     #[test]
     fn false_coordinate_barely_moves_converged_node() {
-        let mut a = node(1);
-        a.set_peer(
-            peer(2).id,
-            Coordinate::new([0.01, 0.0, 0.0], 0.0, 0.1).unwrap(),
-        );
+        let honest = peer(2).id;
+        let liar = peer(3).id;
+        let mut local = node(1);
+        local.set_peer(honest, Coordinate::new([0.01, 0.0, 0.0], 0.0, 0.1).unwrap());
         for _ in 0..100 {
-            a.measure(peer(2).id, 10 * MS);
+            local.measure(honest, 10 * MS);
         }
-        let before = a.own().unwrap();
-        a.set_peer(
-            peer(3).id,
-            Coordinate::new([2.0, 2.0, -2.0], 0.6, 0.0).unwrap(),
-        );
-        a.measure(peer(3).id, 10 * MS);
-        let moved = distance_moved(&before, &a.own().unwrap());
-        assert!(moved > 0.0 && moved < 0.001, "{moved}");
+        let before = local.own().unwrap();
+
+        // The liar claims to be seconds away, with an error estimate of zero.
+        local.set_peer(liar, Coordinate::new([2.0, 2.0, -2.0], 0.6, 0.0).unwrap());
+        local.measure(liar, 10 * MS);
+
+        let moved = distance_moved(&before, &local.own().unwrap());
+        assert!(moved > 0.0, "{moved}");
+        assert!(moved < 0.001, "{moved}");
     }
 
     #[test]
     fn coordinate_is_sent_initially_after_moving_and_periodically() {
-        let mut a = node(1);
+        let mut local = node(1);
         assert_eq!(
-            a.update_for(&peer(2)),
+            local.update_for(&peer(2)),
             None,
             "no round trip has been measured"
         );
-        a.measure(peer(2).id, 10 * MS);
-        let sent = |a: &mut Coordinates, to| a.update_for(&to).is_some();
-        assert!(sent(&mut a, peer(2)));
-        let next = (1..).find(|_| sent(&mut a, peer(2)));
-        assert_eq!(next, Some(usize::from(RESEND_AFTER_ACKS)));
+
+        local.measure(peer(2).id, 10 * MS);
+        let ack_has_coordinate = |local: &mut Coordinates, to| local.update_for(&to).is_some();
+        assert!(ack_has_coordinate(&mut local, peer(2)));
+
+        let acks_until_resend = (1..).find(|_| ack_has_coordinate(&mut local, peer(2)));
+        assert_eq!(acks_until_resend, Some(usize::from(RESEND_AFTER_ACKS)));
+
+        let renewed = peer(2).with_generation(Epoch(1), 1);
         assert!(
-            sent(&mut a, peer(2).with_generation(Epoch(1), 1)),
+            ack_has_coordinate(&mut local, renewed),
             "a new generation needs the coordinate again"
         );
-        assert!(!sent(&mut a, peer(2).with_generation(Epoch(1), 1)));
-        a.position = [0.001, 0.0, 0.0];
-        a.measure(peer(2).id, 10 * MS);
+        assert!(!ack_has_coordinate(&mut local, renewed));
+
+        local.position = [0.001, 0.0, 0.0];
+        local.measure(peer(2).id, 10 * MS);
         assert!(
-            sent(&mut a, peer(2).with_generation(Epoch(1), 1)),
+            ack_has_coordinate(&mut local, renewed),
             "the coordinate moved by a tenth of the round trip"
         );
     }

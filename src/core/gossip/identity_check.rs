@@ -142,13 +142,17 @@ mod tests {
         to.status(from.me().id).is_some()
     }
 
+    /// A new node has taken over the address of an older agent's peer. It must not be drawn into that cluster if it has
+    /// its own way to find one.
     #[test]
     fn older_agent_that_dials_the_previous_holder_is_declined_by_a_node_with_seeds() {
         let now = start();
         let (older, previous) = joined_pair(now);
         let successor = || machine_at(3, previous.me().addr(), now);
-        let (mut with_seeds, mut with_inventory, mut seed_itself) =
-            (successor(), successor(), successor());
+        let mut with_seeds = successor();
+        let mut with_inventory = successor();
+        let mut seed_itself = successor();
+
         with_seeds.set_seeds([machine(4, now).me().addr()], now);
         with_inventory.set_seed_listings(
             SeedListings {
@@ -158,18 +162,21 @@ mod tests {
             now,
         );
         seed_itself.set_seeds([previous.me().addr()], now);
+
         assert!(!merges_unchecked_state(&older, &mut with_seeds));
         assert!(!merges_unchecked_state(&older, &mut with_inventory));
         assert!(
             merges_unchecked_state(&older, &mut seed_itself),
             "nothing else would connect it"
         );
+
         assert!(
             merges_unchecked_state(&machine(5, now), &mut with_seeds),
             "an older agent may still join"
         );
     }
 
+    /// The older agent knew two seeds. A new node at the first one's address must decide whether to accept its state.
     #[test]
     fn older_agent_rejoins_seeds_that_were_reinstalled_at_their_addresses() {
         let now = start();
@@ -178,7 +185,8 @@ mod tests {
         older.join([second.me().addr()], now);
         exchange_all(&mut older, &mut second, now);
         exchange_all(&mut older, &mut first, now);
-        let (addr, unrelated) = (first.me().addr(), machine(5, now).me().addr());
+        let addr = first.me().addr();
+        let unrelated = machine(5, now).me().addr();
 
         let reinstalled = |seeds: &[SocketAddr], listed_at| {
             let mut seed = machine_at(3, addr, listed_at);
@@ -193,6 +201,8 @@ mod tests {
             seed
         };
         let long_ago = now - std::time::Duration::from_secs(30);
+
+        // It accepts if the agent knows its other seed, or if it has long been the only seed.
         assert!(merges_unchecked_state(
             &older,
             &mut reinstalled(&[addr, second.me().addr()], now)
@@ -206,13 +216,14 @@ mod tests {
             "others may be starting"
         );
 
+        // With a seed that the agent does not know, it declines until an operator joins the two.
         let mut declining = reinstalled(&[addr, unrelated], long_ago);
         assert!(!merges_unchecked_state(&older, &mut declining));
         declining.join([older.me().addr()], now);
         exchange_all(&mut declining, &mut older, now);
         assert!(
             declining.status(older.me().id).is_some(),
-            "the warning advises this"
+            "an explicit join connects them"
         );
     }
 
@@ -221,7 +232,11 @@ mod tests {
     fn older_agent_at_a_member_address_is_sent_no_entries() {
         let now = start();
         let (member, mut local) = joined_pair(now);
-        let (to, unknown) = (member.me().addr(), machine_at(3, member.me().addr(), now));
+
+        // An unknown node now holds the member's address.
+        let to = member.me().addr();
+        let unknown = machine_at(3, to, now);
+
         local.run_actions([Action::sync(to)], now);
         let replies = [
             Reply::Differ(Vec::new().into(), None),
@@ -234,12 +249,15 @@ mod tests {
                     !dial
                         .frame
                         .windows(NodeId::LEN)
-                        .any(|bytes| bytes == id.as_bytes())
+                        .any(|bytes| bytes == id.as_bytes()),
+                    "the request reveals {id:?}"
                 );
             }
+
             let mut frame = wire::seal(&cluster(), Kind::Reply, &cbor::write(&reply)).to_vec();
             local.handle_reply(dial.exchange, Ok(&mut frame), now);
         }
+
         assert!(local.poll_dial().is_none());
         assert!(local.metadata(unknown.me().id).is_none());
     }

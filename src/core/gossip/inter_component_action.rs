@@ -312,34 +312,38 @@ impl ActionQueue {
 mod tests {
     use super::*;
 
-    fn name(action: &Action) -> u64 {
+    fn number_of(action: &Action) -> u64 {
         let Action::ScheduleAfter(TimerDelay::Exactly(wait), _) = action else {
             panic!("{action:?}")
         };
         wait.as_secs()
     }
 
-    fn named(name: u64) -> Action {
+    fn numbered(number: u64) -> Action {
         Action::ScheduleAfter(
-            TimerDelay::Exactly(Duration::from_secs(name)),
+            TimerDelay::Exactly(Duration::from_secs(number)),
             TimerEvent::Heal,
         )
     }
 
+    /// Each action is numbered by the order in which it must run.
     #[test]
     fn actions_run_depth_first_and_deferred_actions_run_last() {
         let mut queue = ActionQueue::default();
-        queue.defer([named(8), named(9)]);
-        queue.push_front([named(1), named(5)]);
-        let mut order = vec![name(&queue.pop().unwrap())];
-        queue.push_front([named(2), named(3)]);
-        queue.defer_first(named(7));
+        queue.defer([numbered(8), numbered(9)]);
+        queue.push_front([numbered(1), numbered(5)]);
+
+        // The first action runs and produces three more.
+        let mut order = vec![number_of(&queue.pop().unwrap())];
+        queue.push_front([numbered(2), numbered(3)]);
+        queue.defer_first(numbered(7));
         assert!(
             queue.pop_deferred().is_none(),
             "immediate actions are still pending"
         );
-        order.extend(std::iter::from_fn(|| queue.pop()).map(|action| name(&action)));
-        order.extend(std::iter::from_fn(|| queue.pop_deferred()).map(|action| name(&action)));
+
+        order.extend(std::iter::from_fn(|| queue.pop()).map(|action| number_of(&action)));
+        order.extend(std::iter::from_fn(|| queue.pop_deferred()).map(|action| number_of(&action)));
         assert_eq!(order, [1, 2, 3, 5, 7, 8, 9]);
     }
 }

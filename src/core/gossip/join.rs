@@ -780,15 +780,18 @@ mod tests {
         ([10, 0, 0, 1], port).into()
     }
 
+    /// The node is at `addr(1)`, which is also one of its 51 seeds.
     #[test]
     fn round_doubles_batches_until_three_seeds_respond() {
         let mut rng = StdRng::seed_from_u64(1);
         let mut joining = JoinState::new(addr(1), vec![]);
         joining.set_seeds((1..=51).map(addr));
+
         joining.try_begin_round(std::iter::empty(), &mut rng);
         let first = joining.next_batch().unwrap();
         assert_eq!(first.len(), 3);
         assert!(!first.contains(&addr(1)), "a node never dials itself");
+
         let sizes: Vec<_> = (0..4)
             .map(|_| joining.next_batch().unwrap().len())
             .collect();
@@ -800,25 +803,35 @@ mod tests {
 
         joining.try_begin_round(std::iter::empty(), &mut rng);
         joining.next_batch();
-        (0..3).for_each(|_| joining.record_dial_result(JoinDialResult::Reached));
+        for _ in 0..3 {
+            joining.record_dial_result(JoinDialResult::Reached);
+        }
         assert_eq!(joining.next_batch(), None, "three seeds have responded");
     }
 
     #[test]
     fn large_round_survives_restart_and_limits_outstanding_dials() {
         let mut rng = StdRng::seed_from_u64(3);
-        let mut joining = JoinState::new(addr(1), vec![addr(77)]);
+        let cached_member = addr(77);
+        let mut joining = JoinState::new(addr(1), vec![cached_member]);
         joining.set_seeds((2..=20_001).map(addr));
         assert!(joining.try_begin_round(std::iter::empty(), &mut rng));
-        let (mut dialled, mut outstanding) = (Vec::new(), 0);
+
+        let mut dialled = Vec::new();
+        let mut outstanding = 0;
         while let Some(addrs) = joining.next_batch() {
             outstanding += addrs.len();
             dialled.extend(addrs);
-            assert!(outstanding <= MAX_OUTSTANDING);
+            assert!(outstanding <= MAX_OUTSTANDING, "{outstanding} dials");
+
             // Let a random number of dials time out, possibly none.
             let timed_out = rng.random_range(0..=outstanding.min(40));
-            (0..timed_out).for_each(|_| joining.record_dial_result(JoinDialResult::Failed));
+            for _ in 0..timed_out {
+                joining.record_dial_result(JoinDialResult::Failed);
+            }
             outstanding -= timed_out;
+
+            // Halfway through, one seed is replaced. The round continues instead of starting again.
             if dialled.len() > 10_000 && joining.set_seeds((3..=20_002).map(addr)) {
                 assert!(!joining.try_begin_round(std::iter::empty(), &mut rng));
                 assert_eq!(
@@ -828,26 +841,33 @@ mod tests {
                 );
             }
         }
+
         assert!(
-            dialled[..TARGET_SEEDS].contains(&addr(77)),
+            dialled[..TARGET_SEEDS].contains(&cached_member),
             "a cached member is dialled first"
         );
         let every: BTreeSet<_> = dialled.iter().copied().collect();
         assert_eq!(every.len(), dialled.len(), "an address was dialled twice");
-        assert!((3..=20_002).all(|port| every.contains(&addr(port))));
+        for port in 3..=20_002 {
+            assert!(every.contains(&addr(port)), "port {port}");
+        }
     }
 
+    /// Each of 100 active members draws once per period, so each must pick the failed member once in 100 draws.
     #[test]
     fn cluster_dials_missing_address_about_once_per_period() {
         let mut rng = StdRng::seed_from_u64(2);
         let joining = JoinState::new(addr(1), vec![]);
-        let dials = (0..10_000)
-            .filter(|_| {
-                joining
-                    .choose_missing((1..=100).map(addr), [addr(999)].into_iter(), &mut rng)
-                    .is_some()
-            })
-            .count();
+
+        let mut dials = 0;
+        for _ in 0..10_000 {
+            let active = (1..=100).map(addr);
+            let failed = [addr(999)].into_iter();
+            if joining.choose_missing(active, failed, &mut rng).is_some() {
+                dials += 1;
+            }
+        }
+
         assert!(
             (80..120).contains(&dials),
             "{dials} of 10,000, expected one in a hundred"
@@ -856,49 +876,61 @@ mod tests {
 
     #[test]
     fn operator_join_dials_each_address_once_and_ends_after_last() {
-        let (mut joining, mut out) = (JoinState::new(addr(1), vec![]), vec![]);
+        let mut joining = JoinState::new(addr(1), vec![]);
+        let mut out = vec![];
+
         let id = joining.join([addr(2), addr(3), addr(2)], start(), &mut out);
         let dialled: Vec<_> = out.iter().map(|action| format!("{action:?}")).collect();
         let ask = |port| {
             format!("Dial {{ to: 10.0.0.1:{port}, request: State, purpose: OperatorJoin({id:?}) }}")
         };
         assert_eq!(dialled, [ask(2), ask(3)]);
+
         out.clear();
         joining.end_operator_dial(id, addr(2), Ok(()), &mut out);
-        assert!(out.is_empty());
+        assert!(out.is_empty(), "one dial is still open");
+
         joining.end_operator_dial(id, addr(3), Err("silent".to_owned()), &mut out);
         let ended = vec![(addr(2), None), (addr(3), Some("silent".to_owned()))];
-        assert!(
-            matches!(&out[..], [Action::Emit(Event::JoinEnded(of, how))] if *of == id && *how == ended)
-        );
+        let [Action::Emit(Event::JoinEnded(ended_id, results))] = &out[..] else {
+            panic!("{out:?}")
+        };
+        assert_eq!(*ended_id, id);
+        assert_eq!(*results, ended);
     }
 
     #[test]
     fn scheduled_rounds_are_limited() {
         let view = ClusterFixture::of([]);
         let mut joining = JoinState::new(addr(1), vec![]);
-        let plan = |joining: &mut JoinState| {
+        let timers_added = |joining: &mut JoinState| {
             let mut out = vec![];
             joining.schedule_round_now(&view.context(), &mut out);
             out.len()
         };
-        let planned: Vec<_> = (0..5).map(|_| plan(&mut joining)).collect();
+
+        // At most four rounds can be scheduled at a time.
+        let planned: Vec<_> = (0..5).map(|_| timers_added(&mut joining)).collect();
         assert_eq!(
             planned,
             [1, 1, 1, 0, 0],
             "one round is scheduled at startup"
         );
+
+        // A timer that fires makes room for another.
         joining.on_round_timer();
-        assert_eq!(plan(&mut joining), 1);
+        assert_eq!(timers_added(&mut joining), 1);
     }
 
     #[test]
     fn failed_members_do_not_delay_the_next_round() {
         let view = view_with_200_failed_members();
         let mut joining = JoinState::new(peer(1).addr(), vec![]);
-        joining.set_seeds([addr(9)]);
+        let seed = addr(9);
+        joining.set_seeds([seed]);
         let mut rng = StdRng::seed_from_u64(1);
 
+        // Four batches are too few to dial all failed members, yet each of three rounds must begin and dial the seed.
         let mut out = Vec::new();
         for _ in 0..3 {
             joining.begin_round(&view.context(), &mut rng, &mut out);
@@ -908,7 +940,7 @@ mod tests {
             joining.dial_next_batch(&view.context(), &mut out);
         }
 
-        assert_eq!(dials_of(addr(9), &out), 3);
+        assert_eq!(dials_of(seed, &out), 3);
     }
 
     #[test]
@@ -917,7 +949,8 @@ mod tests {
         let voter = peer(2);
         view.members.retention().set_voters([voter.id].into());
         let mut joining = JoinState::new(peer(1).addr(), vec![]);
-        joining.set_seeds([addr(9)]);
+        let seed = addr(9);
+        joining.set_seeds([seed]);
         let mut rng = StdRng::seed_from_u64(1);
 
         let mut out = Vec::new();
@@ -925,9 +958,11 @@ mod tests {
             joining.heal(&view.context(), &mut rng, &mut out);
         }
 
-        assert!(dials_of(addr(9), &out) > 40);
+        // An even choice among the 201 addresses would dial each about five times.
+        assert!(dials_of(seed, &out) > 40);
         assert!(dials_of(voter.addr(), &out) > 40);
-        assert!(dials_of(peer(3).addr(), &out) > 0);
+        let non_voter = peer(3);
+        assert!(dials_of(non_voter.addr(), &out) > 0);
     }
 
     fn view_with_200_failed_members() -> ClusterFixture {
@@ -946,14 +981,22 @@ mod tests {
 
     #[test]
     fn heal_dials_failed_members_and_non_member_seeds() {
+        let own_addr = peer(1).addr();
+        let failed = peer(2);
+        let non_member_seed = addr(9);
         let mut view = ClusterFixture::of([2]);
-        view.apply(MemberState::down(peer(2)));
-        let mut joining = JoinState::new(peer(1).addr(), vec![]);
-        joining.set_seeds([peer(1).addr(), addr(9)]);
+        view.apply(MemberState::down(failed));
+        let mut joining = JoinState::new(own_addr, vec![]);
+        joining.set_seeds([own_addr, non_member_seed]);
+
         let mut dialled = BTreeSet::new();
-        for seed in 0..50 {
+        for rng_seed in 0..50 {
             let mut out = vec![];
-            joining.heal(&view.context(), &mut StdRng::seed_from_u64(seed), &mut out);
+            joining.heal(
+                &view.context(),
+                &mut StdRng::seed_from_u64(rng_seed),
+                &mut out,
+            );
             let [
                 Action::Dial {
                     to,
@@ -966,6 +1009,7 @@ mod tests {
             };
             dialled.insert(*to);
         }
-        assert_eq!(dialled, [peer(2).addr(), addr(9)].into());
+
+        assert_eq!(dialled, [failed.addr(), non_member_seed].into());
     }
 }

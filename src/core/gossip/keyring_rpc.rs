@@ -202,7 +202,7 @@ mod tests {
         Keyring::single(Key::new(zeroize::Zeroizing::new([1; Key::LEN])))
     }
 
-    fn answered(out: &[Action]) -> Option<usize> {
+    fn answer_count(out: &[Action]) -> Option<usize> {
         out.iter().find_map(|action| {
             let Action::Emit(Event::KeysAnswered(_, answers)) = action else {
                 return None;
@@ -213,9 +213,15 @@ mod tests {
 
     #[test]
     fn keyring_request_skips_left_members_and_includes_this_node() {
-        let mut view = ClusterFixture::of([2, 3]);
-        view.members.record_leave(signed_leave(3));
-        let (mut keyrings, own, mut out) = (KeyringRpc::default(), keyring(), vec![]);
+        const ALIVE: u8 = 2;
+        const LEFT: u8 = 3;
+        let mut view = ClusterFixture::of([ALIVE, LEFT]);
+        view.members.record_leave(signed_leave(LEFT));
+        let mut keyrings = KeyringRpc::default();
+        let own = keyring();
+
+        // The request dials only the live member, and changes this node's own keys.
+        let mut out = vec![];
         let change = KeyChange::Use(own.sending().id());
         let id = keyrings.request_all(Some(change), &own, &view.context(), &mut out);
         let [
@@ -225,21 +231,28 @@ mod tests {
         else {
             panic!("{out:?}")
         };
-        assert_eq!(
-            (*to, *purpose),
-            (peer(2).addr(), DialPurpose::Keys(id, peer(2).id))
-        );
+        assert_eq!(*to, peer(ALIVE).addr());
+        assert_eq!(*purpose, DialPurpose::Keys(id, peer(ALIVE).id));
+
+        // The dial fails. The result lists that failure and this node's own answer.
         let mut out = vec![];
-        let answer = decode_response(peer(2).id, peer(2).addr(), Err("unreachable".to_owned()));
+        let answer = decode_response(
+            peer(ALIVE).id,
+            peer(ALIVE).addr(),
+            Err("unreachable".to_owned()),
+        );
         keyrings.end(id, answer, Some(&own), &peer(1), &mut out);
-        assert_eq!(answered(&out), Some(2));
+        assert_eq!(answer_count(&out), Some(2));
     }
 
     #[test]
     fn keyring_error_is_reported_until_next_change() {
-        let (mut keyrings, own) = (KeyringRpc::default(), keyring());
+        let mut keyrings = KeyringRpc::default();
+        let own = keyring();
+
         keyrings.set_error("read-only".to_owned());
         assert_eq!(keyrings.state(&own).trouble.as_deref(), Some("read-only"));
+
         let mut out = vec![];
         let change = KeyRequest::new(Some(&KeyChange::Remove(own.sending().id())));
         keyrings.answer(&change, &own, &mut out);

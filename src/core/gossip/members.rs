@@ -826,70 +826,97 @@ mod tests {
         node::Epoch,
     };
 
+    const LOCAL: u8 = 1;
+    const UNKNOWN: u8 = 9;
+
     #[test]
     fn liveness_reports_state_of_each_generation() {
-        let mut view = ClusterFixture::of([2, 3, 4]);
+        const FAILED: u8 = 2;
+        const SUSPECT: u8 = 3;
+        const LEFT: u8 = 4;
+        let mut view = ClusterFixture::of([FAILED, SUSPECT, LEFT]);
         let begin = view.now;
+
         view.advance(Duration::from_secs(1));
-        view.suspect(3, 0);
-        view.members.record_leave(signed_leave(4));
-        view.apply(MemberState::down(peer(4)));
-        view.apply(MemberState::down(peer(2)));
+        view.suspect(SUSPECT, 0);
+        view.members.record_leave(signed_leave(LEFT));
+        view.apply(MemberState::down(peer(LEFT)));
+        view.apply(MemberState::down(peer(FAILED)));
+
         let state = |peer: Peer| view.members.liveness(&peer);
         assert_eq!(
-            state(peer(1)),
+            state(peer(LOCAL)),
             MemberLiveness::Alive { incarnation: 0 },
             "this node itself"
         );
-        assert_eq!(state(peer(2)), MemberLiveness::Failed);
+        assert_eq!(state(peer(FAILED)), MemberLiveness::Failed);
         assert_eq!(
-            state(peer(2).with_generation(Epoch(1), 1)),
+            state(peer(FAILED).with_generation(Epoch(1), 1)),
             MemberLiveness::OtherGeneration
         );
         assert_eq!(
-            state(peer(3)),
+            state(peer(SUSPECT)),
             MemberLiveness::Suspect {
                 incarnation: 0,
                 since: view.now
             }
         );
         assert!(begin < view.now);
-        assert_eq!(state(peer(4)), MemberLiveness::Left);
-        assert_eq!(state(peer(9)), MemberLiveness::Unknown);
+        assert_eq!(state(peer(LEFT)), MemberLiveness::Left);
+        assert_eq!(state(peer(UNKNOWN)), MemberLiveness::Unknown);
         assert_eq!(
-            view.members.failed(peer(1).id).collect::<Vec<_>>(),
-            [peer(2)]
+            view.members.failed(peer(LOCAL).id).collect::<Vec<_>>(),
+            [peer(FAILED)]
         );
     }
 
     #[test]
     fn classifies_updates_against_known_state() {
-        let mut view = ClusterFixture::of([2, 3]);
-        view.suspect(3, 4);
+        const ALIVE: u8 = 2;
+        const SUSPECT: u8 = 3;
+        let mut view = ClusterFixture::of([ALIVE, SUSPECT]);
+        view.suspect(SUSPECT, 4);
         let classify = |number, incarnation, state| {
             view.members
                 .classify_update(&MemberState::new(peer(number), incarnation, state))
         };
-        assert_eq!(classify(2, 0, SwimStatus::Alive), UpdateDisposition::Drop);
-        assert_eq!(classify(2, 1, SwimStatus::Alive), UpdateDisposition::Keep);
-        assert_eq!(classify(2, 0, SwimStatus::Suspect), UpdateDisposition::Keep);
-        assert_eq!(classify(3, 4, SwimStatus::Suspect), UpdateDisposition::Drop);
+
+        // This member is known as alive at incarnation 0. Only news is kept.
         assert_eq!(
-            classify(3, 5, SwimStatus::Alive),
+            classify(ALIVE, 0, SwimStatus::Alive),
+            UpdateDisposition::Drop
+        );
+        assert_eq!(
+            classify(ALIVE, 1, SwimStatus::Alive),
+            UpdateDisposition::Keep
+        );
+        assert_eq!(
+            classify(ALIVE, 0, SwimStatus::Suspect),
+            UpdateDisposition::Keep
+        );
+
+        // This member is known as suspect at incarnation 4.
+        assert_eq!(
+            classify(SUSPECT, 4, SwimStatus::Suspect),
+            UpdateDisposition::Drop
+        );
+        assert_eq!(
+            classify(SUSPECT, 5, SwimStatus::Alive),
             UpdateDisposition::Keep,
             "a refutation"
         );
         assert_eq!(
-            classify(3, 4, SwimStatus::Down),
+            classify(SUSPECT, 4, SwimStatus::Down),
             UpdateDisposition::Declaration
         );
+
         assert_eq!(
-            classify(9, 0, SwimStatus::Alive),
+            classify(UNKNOWN, 0, SwimStatus::Alive),
             UpdateDisposition::Keep,
             "an unknown node is passed to foca"
         );
         assert_eq!(
-            classify(9, 0, SwimStatus::Down),
+            classify(UNKNOWN, 0, SwimStatus::Down),
             UpdateDisposition::Drop,
             "an unknown node that is down is left to anti-entropy sync"
         );
@@ -898,38 +925,46 @@ mod tests {
     #[test]
     fn reports_how_long_failed_member_has_been_absent() {
         let mut view = ClusterFixture::of([2, 3]);
-        view.apply(MemberState::down(peer(2)));
+
+        let failed = peer(2);
+        view.apply(MemberState::down(failed));
         view.advance(Duration::from_secs(7));
+
         // foca also lists this node's earlier generations, which are not in the view.
-        let absences = [peer(1), peer(2)]
-            .map(|identity| (identity.id, view.members.absent_for(&identity, view.now)));
         assert_eq!(
-            absences,
-            [
-                (peer(1).id, Duration::ZERO),
-                (peer(2).id, Duration::from_secs(7))
-            ]
+            view.members.absent_for(&peer(LOCAL), view.now),
+            Duration::ZERO
+        );
+        assert_eq!(
+            view.members.absent_for(&failed, view.now),
+            Duration::from_secs(7)
         );
     }
 
     #[test]
     fn digest_is_independent_of_update_order_and_suspicions() {
-        let (mut a, mut b) = (ClusterFixture::of([2, 3, 4]), ClusterFixture::of([4, 2]));
-        assert_ne!(a.members.digest(), b.members.digest());
-        b.apply(MemberState::alive(peer(3)));
-        assert_eq!(a.members.digest(), b.members.digest());
-        for view in [&mut a, &mut b] {
+        let mut ours = ClusterFixture::of([2, 3, 4]);
+        let mut theirs = ClusterFixture::of([4, 2]);
+        assert_ne!(ours.members.digest(), theirs.members.digest());
+
+        theirs.apply(MemberState::alive(peer(3)));
+        assert_eq!(ours.members.digest(), theirs.members.digest());
+
+        for view in [&mut ours, &mut theirs] {
             view.members.store_records(vec![record(2, 1)]);
         }
-        assert_eq!(a.members.digest(), b.members.digest());
-        a.suspect(3, 0);
+        assert_eq!(ours.members.digest(), theirs.members.digest());
+
+        ours.suspect(3, 0);
         assert_eq!(
-            a.members.digest(),
-            b.members.digest(),
+            ours.members.digest(),
+            theirs.members.digest(),
             "suspicions do not affect the digest"
         );
-        a.members.store_records(vec![record(2, 2)]);
-        assert_ne!(a.members.digest(), b.members.digest());
+
+        // A newer version of a member's metadata does affect it.
+        ours.members.store_records(vec![record(2, 2)]);
+        assert_ne!(ours.members.digest(), theirs.members.digest());
     }
 
     #[test]
@@ -937,37 +972,48 @@ mod tests {
         let mut view = ClusterFixture::of([2]);
         while view.members.poll_change().is_some() {}
         let index = view.members.index();
+
         view.suspect(2, 0);
-        assert_eq!(
-            (view.members.poll_change(), view.members.poll_change()),
-            (Some(peer(2).id), None)
-        );
+        assert_eq!(view.members.poll_change(), Some(peer(2).id));
+        assert_eq!(view.members.poll_change(), None);
         assert!(view.members.index() > index);
+
         let audit = |view: &mut ClusterFixture| {
             view.members
                 .audit(&view.swim, MemberStatus::Alive, view.now);
             view.members.stale_entries()
         };
         assert_eq!(audit(&mut view), 0);
+
+        // The SWIM engine learns of a member, but the table misses the notification.
         view.swim.apply(
             MemberState::alive(peer(3)),
             crate::gossip::inter_component_action::Dissemination::LocalOnly,
         );
         let _unread = view.swim.take_touched();
-        assert_eq!((audit(&mut view), audit(&mut view)), (1, 1));
+        assert_eq!(audit(&mut view), 1);
+        assert_eq!(
+            audit(&mut view),
+            1,
+            "the repaired entry is not counted again"
+        );
     }
 
     #[test]
     fn leave_messages_of_non_members_are_pruned_at_limit() {
-        let mut view = ClusterFixture::of([2]);
-        view.members.record_leave(signed_leave(2));
-        for number in 101..=200 {
-            view.members.record_leave(signed_leave(number));
+        const MEMBER: u8 = 2;
+        let mut view = ClusterFixture::of([MEMBER]);
+        view.members.record_leave(signed_leave(MEMBER));
+
+        for non_member in 101..=200 {
+            view.members.record_leave(signed_leave(non_member));
             view.members.prune_non_members();
         }
+
+        // The limit is twice the number of members, including this node, plus a fixed allowance.
         assert!(view.members.left().count() <= 2 * 2 + MIN_NON_MEMBERS);
         assert!(
-            view.members.has_left(&peer(2)),
+            view.members.has_left(&peer(MEMBER)),
             "a member's leave message is kept"
         );
     }

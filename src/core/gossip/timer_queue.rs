@@ -336,28 +336,32 @@ mod tests {
         let start = start();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut timers = GossipTimers::new(StdRng::seed_from_u64(1), start);
-        let (widen, heal, leave) = (
-            TimerEvent::NextJoinBatch,
-            TimerEvent::Heal,
-            TimerEvent::LeaveRound(1),
-        );
-        for (after, tick) in [(1, &widen), (2, &leave), (3, &heal), (5, &heal)] {
-            timers.schedule(at(after), tick.clone());
+        let batch = TimerEvent::NextJoinBatch;
+        let heal = TimerEvent::Heal;
+        let leave = TimerEvent::LeaveRound(1);
+        for (second, event) in [(1, &batch), (2, &leave), (3, &heal), (5, &heal)] {
+            timers.schedule(at(second), event.clone());
         }
-        let exactly = Duration::ZERO;
-        timers.postpone(|tick| *tick == TimerEvent::JoinRound, at(9), exactly);
-        timers.postpone(|tick| *tick == widen || *tick == leave, at(1), exactly);
+        let no_spread = Duration::ZERO;
+
+        // Postponing a timer that is not scheduled affects no other.
+        timers.postpone(|event| *event == TimerEvent::JoinRound, at(9), no_spread);
+
+        // Timers that are postponed together move to the latest of their deadlines.
+        timers.postpone(|event| *event == batch || *event == leave, at(1), no_spread);
         assert_eq!(timers.pop_due(at(1)), None);
-        assert_eq!(timers.pop_due(at(2)), Some(widen.clone()));
+        assert_eq!(timers.pop_due(at(2)), Some(batch.clone()));
         assert_eq!(timers.pop_due(at(2)), Some(leave));
-        timers.postpone(|tick| *tick == heal, at(6), exactly);
+
+        // They move to the requested time if that is later still.
+        timers.postpone(|event| *event == heal, at(6), no_spread);
         assert_eq!(timers.pop_due(at(5)), None);
-        timers.bring_forward(|tick| *tick == heal, at(4));
-        timers.bring_forward(|tick| *tick == heal, at(5));
-        assert_eq!(
-            [timers.pop_due(at(4)), timers.pop_due(at(4))],
-            [Some(heal.clone()), Some(heal)]
-        );
+
+        // Bringing timers forward never delays them.
+        timers.bring_forward(|event| *event == heal, at(4));
+        timers.bring_forward(|event| *event == heal, at(5));
+        assert_eq!(timers.pop_due(at(4)), Some(heal.clone()));
+        assert_eq!(timers.pop_due(at(4)), Some(heal));
     }
 
     #[test]
@@ -370,6 +374,8 @@ mod tests {
             Lateness::OnTime,
             "nothing is due"
         );
+
+        // A timer that is overdue by up to `stall` is at worst slow.
         timers.schedule(start, TimerEvent::Heal);
         assert_eq!(
             timers.check_lateness(stall, start + SLOW_THRESHOLD),
@@ -377,15 +383,15 @@ mod tests {
         );
         assert_eq!(timers.check_lateness(stall, start + stall), Lateness::Slow);
         assert!(!timers.has_stalled(stall, start + stall));
+
+        // A longer delay is a pause, which counts as recent for another `stall`.
         let paused = start + stall * 2;
         assert_eq!(
             timers.check_lateness(stall, paused),
             Lateness::Paused(stall * 2)
         );
-        assert!(
-            timers.has_stalled(stall, paused + stall / 2)
-                && !timers.has_stalled(stall, paused + stall)
-        );
+        assert!(timers.has_stalled(stall, paused + stall / 2));
+        assert!(!timers.has_stalled(stall, paused + stall));
         assert_eq!(timers.stalls(), 1);
     }
 }

@@ -139,17 +139,20 @@ mod tests {
 
     #[test]
     fn retransmissions_grow_with_cluster_size() {
-        let count = |size| transmissions(size).get();
-        assert_eq!(
-            [count(1), count(3), count(10), count(100), count(1_000)],
-            [12, 12, 12, 15, 19]
-        );
+        for (cluster_size, expected) in [(1, 12), (3, 12), (10, 12), (100, 15), (1_000, 19)] {
+            assert_eq!(
+                transmissions(cluster_size).get(),
+                expected,
+                "{cluster_size} members"
+            );
+        }
     }
 
+    /// The direct probe takes one round trip to time out, and an indirect probe takes two more.
     #[test]
     fn indirect_ack_fits_in_probe_period() {
         for timing in [Timing::LOCAL, Timing::LAN, Timing::WAN] {
-            assert!(timing.probe_rtt * 3 <= timing.probe_period);
+            assert!(timing.probe_rtt * 3 <= timing.probe_period, "{timing:?}");
         }
     }
 }

@@ -247,9 +247,12 @@ mod tests {
     use super::*;
     use crate::gossip::{fixture::peer, members::MemberSnapshot};
 
+    /// `record_status` returns true if the change counts as a new disturbance.
     #[test]
     fn three_disturbances_degrade_and_false_failure_extends_timeout() {
         use MemberStatus::{Alive, Failed, Suspect};
+        const SAME_GENERATION: bool = false;
+        const REJOINED: bool = true;
         #[expect(
             clippy::disallowed_methods,
             reason = "tests need an arbitrary start time"
@@ -258,19 +261,25 @@ mod tests {
         let id = NodeId::try_from([1; 16]).unwrap();
         let second = Duration::from_secs(1);
         let mut detector = FlapDetector::default();
-        assert!(detector.record_status(id, Alive, Suspect, false, now));
+
+        // First disturbance: the member is suspected and declared failed.
+        assert!(detector.record_status(id, Alive, Suspect, SAME_GENERATION, now));
         assert!(
-            !detector.record_status(id, Suspect, Failed, false, now + second),
+            !detector.record_status(id, Suspect, Failed, SAME_GENERATION, now + second),
             "suspicion and failure count as one disturbance"
         );
         assert_eq!(detector.timeout_factor(id, now + second), 1);
-        assert!(detector.record_status(id, Failed, Alive, false, now + 2 * second));
+
+        // Second disturbance: it returns, so the failure was false and its timeout is extended.
+        assert!(detector.record_status(id, Failed, Alive, SAME_GENERATION, now + 2 * second));
         assert_eq!(detector.degraded_until(id, now + 2 * second), None);
         assert_eq!(
             detector.timeout_factor(id, now + 3 * second),
             TIMEOUT_FACTOR
         );
-        assert!(detector.record_status(id, Alive, Suspect, false, now + 3 * second));
+
+        // Third disturbance: another suspicion makes it degraded.
+        assert!(detector.record_status(id, Alive, Suspect, SAME_GENERATION, now + 3 * second));
         let until = now + 3 * second + FLAP_WINDOW;
         assert_eq!(detector.degraded_until(id, now + 3 * second), Some(until));
         assert_eq!(
@@ -278,6 +287,7 @@ mod tests {
             None,
             "the degraded period has ended"
         );
+
         assert_eq!(
             detector.timeout_factor(id, now + 61 * second),
             TIMEOUT_FACTOR,
@@ -288,36 +298,42 @@ mod tests {
             1,
             "a suspicion does not prolong the extension"
         );
-        detector.record_status(id, Suspect, Failed, false, now + 5 * second);
-        detector.record_status(id, Failed, Alive, false, now + 30 * second);
+
+        detector.record_status(id, Suspect, Failed, SAME_GENERATION, now + 5 * second);
+        detector.record_status(id, Failed, Alive, SAME_GENERATION, now + 30 * second);
         assert_eq!(
             detector.timeout_factor(id, now + 31 * second),
             MAX_TIMEOUT_FACTOR,
             "second false failure"
         );
+
         detector.record_late_refutation(id, now + 80 * second);
         assert_eq!(
             detector.timeout_factor(id, now + 139 * second),
             MAX_TIMEOUT_FACTOR,
             "a late refutation renews the extension"
         );
+
         detector.record_late_refutation(id, now + 140 * second);
         assert_eq!(
             detector.timeout_factor(id, now + 140 * second),
             1,
             "the extension had already expired"
         );
-        detector.record_status(id, Alive, Suspect, false, now + 200 * second);
-        detector.record_status(id, Failed, Alive, false, now + 201 * second);
+
+        detector.record_status(id, Alive, Suspect, SAME_GENERATION, now + 200 * second);
+        detector.record_status(id, Failed, Alive, SAME_GENERATION, now + 201 * second);
         assert_eq!(
             detector.timeout_factor(id, now + 202 * second),
             TIMEOUT_FACTOR,
             "earlier false failures have expired"
         );
-        assert!(!detector.record_status(id, Alive, Alive, false, now + 300 * second));
+
+        assert!(!detector.record_status(id, Alive, Alive, SAME_GENERATION, now + 300 * second));
         assert_eq!(detector.timeout_factor(id, now + 300 * second), 1);
+
         assert!(
-            detector.record_status(id, Alive, Alive, true, now + 301 * second),
+            detector.record_status(id, Alive, Alive, REJOINED, now + 301 * second),
             "a new generation implies a failure declaration"
         );
         assert_eq!(
@@ -342,26 +358,33 @@ mod tests {
             since,
         };
         let returned_at = start + 3 * FLAP_WINDOW;
+        let while_degraded = start + FLAP_WINDOW / 2;
+        let after_recovery = start + FLAP_WINDOW;
+
+        // Three suspicions degrade a member for one `FLAP_WINDOW`. Two do not.
         for (suspicions, failed_at, expected) in [
-            (3, start + FLAP_WINDOW / 2, Some(returned_at + FLAP_WINDOW)),
-            (3, start + FLAP_WINDOW, None),
+            (3, while_degraded, Some(returned_at + FLAP_WINDOW)),
+            (3, after_recovery, None),
             (2, start, None),
         ] {
             let mut detector = FlapDetector::default();
+            let has_rejoined = false;
             for _ in 0..suspicions {
                 detector.record_status(
                     id,
                     MemberStatus::Alive,
                     MemberStatus::Suspect,
-                    false,
+                    has_rejoined,
                     start,
                 );
             }
+
             let change = MemberTransition {
                 before: snapshot(MemberStatus::Failed, failed_at),
                 after: snapshot(MemberStatus::Alive, returned_at),
             };
             let degraded_until = detector.record_change(&change, Duration::MAX, returned_at);
+
             assert_eq!(degraded_until, expected, "{suspicions} suspicions");
         }
     }

@@ -74,8 +74,11 @@ mod tests {
 
     #[test]
     fn bound_covers_the_jitter_and_is_capped() {
-        let (mut links, link, now) = (LinkRtts::default(), DatacenterKey::default(), start());
+        let mut links = LinkRtts::default();
+        let link = DatacenterKey::default();
+        let now = start();
         assert_eq!(links.bound(link), INITIAL_BOUND);
+
         for millis in [180, 220].repeat(20) {
             links.record(link, Duration::from_millis(millis), now);
         }
@@ -84,6 +87,7 @@ mod tests {
             "{:?}",
             links.bound(link)
         );
+
         links.record(link, Duration::from_secs(5), now);
         assert_eq!(links.bound(link), MAX_BOUND);
     }

@@ -38,11 +38,17 @@ mod tests {
         let mut health = LocalHealthScore::default();
         let second = Duration::from_secs(1);
         assert_eq!(health.scale(second), second);
+
         health.worsen(3);
         assert_eq!(health.scale(second), 4 * second);
+
         health.worsen(100);
         assert_eq!(health.scale(second), 8 * second);
-        (0..7).for_each(|_| health.improve());
+
+        // Seven steps restore full health, and an eighth changes nothing.
+        for _ in 0..7 {
+            health.improve();
+        }
         health.improve();
         assert_eq!(health, LocalHealthScore::default());
     }

@@ -128,31 +128,43 @@ mod tests {
     #[test]
     fn unreachable_member_counts_as_alive_only_while_sending() {
         let mut view = ClusterFixture::of([2, 3]);
-        let (mut detector, sent) = (OneWayDetector::default(), view.now);
-        assert!(!detector.is_still_sending(&peer(2), sent, &view.context()));
+        let member = peer(2);
+        let mut detector = OneWayDetector::default();
+        let probe_sent = view.now;
+        assert!(!detector.is_still_sending(&member, probe_sent, &view.context()));
+
+        // A packet from the member arrives after the probe was sent.
         view.advance(Duration::from_millis(1));
-        view.members.record_contact(peer(2), view.now);
-        assert!(detector.is_still_sending(&peer(2), sent, &view.context()));
+        view.members.record_contact(member, view.now);
+        assert!(detector.is_still_sending(&member, probe_sent, &view.context()));
         assert!(
-            !detector.is_still_sending(&peer(2), view.now, &view.context()),
+            !detector.is_still_sending(&member, view.now, &view.context()),
             "the last contact precedes the probe"
         );
-        let warnings: Vec<_> = (0..5).map(|_| detector.record_miss(peer(2).id)).collect();
+
+        // The third missed probe marks the member as unreachable.
+        let warnings: Vec<_> = (0..5).map(|_| detector.record_miss(member.id)).collect();
         assert_eq!(
             warnings,
             [false, false, true, false, false],
             "the warning is logged once"
         );
+
         let probed = view.now + Duration::from_millis(300);
         assert!(
-            detector.is_still_sending(&peer(2), probed, &view.context()),
+            detector.is_still_sending(&member, probed, &view.context()),
             "older contact counts for an unreachable member"
         );
+
+        // Contact that is nine seconds old no longer counts.
         assert!(!detector.is_still_sending(
-            &peer(2),
+            &member,
             view.now + Duration::from_secs(9),
             &view.context()
         ));
-        assert!(detector.record_ack(&peer(2).id) && !detector.record_ack(&peer(2).id));
+
+        // Only the first ack reports that the member is reachable again.
+        assert!(detector.record_ack(&member.id));
+        assert!(!detector.record_ack(&member.id));
     }
 }

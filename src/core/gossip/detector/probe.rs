@@ -474,6 +474,9 @@ mod tests {
     use super::*;
     use crate::{gossip::fixture::ClusterFixture, node::Epoch};
 
+    /// The member that `ping` addresses.
+    const TARGET: u8 = 1;
+
     fn peer(last: u8) -> Peer {
         let id = NodeId::try_from([last; 16]).unwrap();
         Peer::new(id, ([10, 0, 0, last], 7946).into(), Epoch(1), 0)
@@ -511,61 +514,94 @@ mod tests {
         let mut now = Instant::now();
         let mut probes = Probes::default();
         let timing = Timing::LAN;
+
+        // The target answers each probe after 5 ms.
         for number in 0..40 {
             probes.record_sent(&ping(number), &ClusterFixture::of([]).members, now);
             now += Duration::from_millis(5);
             probes.record_ack(
-                &header(1, MessageType::Ack(number)),
+                &header(TARGET, MessageType::Ack(number)),
                 Transport::Datagram,
                 now,
             );
-            assert_eq!(probes.end(), Some(SwimProbeOutcome::Answered));
-            let wait = probes.timeout(&timing);
-            let enough = usize::from(number) + 1 >= MIN_SAMPLES;
             assert_eq!(
-                wait,
-                if enough {
-                    SCHEDULING_SLACK + Duration::from_millis(5)
-                } else {
-                    timing.probe_rtt
-                }
+                probes.end(),
+                Some(SwimProbeOutcome::Answered),
+                "probe {number}"
             );
+
+            let has_enough_samples = usize::from(number) + 1 >= MIN_SAMPLES;
+            let expected = if has_enough_samples {
+                SCHEDULING_SLACK + Duration::from_millis(5)
+            } else {
+                timing.probe_rtt
+            };
+            assert_eq!(probes.timeout(&timing), expected, "probe {number}");
         }
+
         assert_eq!(
-            probes.path_stats(&peer(1).id).rtt,
+            probes.path_stats(&peer(TARGET).id).rtt,
             Some(Duration::from_millis(5))
         );
     }
 
     #[test]
     fn only_matching_ack_counts_and_udp_path_is_preferred() {
+        const BYSTANDER: u8 = 2;
+        const PROBE: u8 = 3;
         #[expect(
             clippy::disallowed_methods,
             reason = "tests need an arbitrary start time"
         )]
         let now = Instant::now();
         let mut probes = Probes::default();
-        probes.record_sent(&ping(3), &ClusterFixture::of([]).members, now);
-        for (from, message) in [(1, MessageType::Ack(2)), (2, MessageType::Ack(3))] {
+        probes.record_sent(&ping(PROBE), &ClusterFixture::of([]).members, now);
+
+        let wrong_number = (TARGET, MessageType::Ack(PROBE - 1));
+        let wrong_sender = (BYSTANDER, MessageType::Ack(PROBE));
+        for (from, message) in [wrong_number, wrong_sender] {
             probes.record_ack(&header(from, message), Transport::Datagram, now);
-            assert_eq!(probes.pending_target(), Some((peer(1), now)));
+            assert_eq!(
+                probes.pending_target(),
+                Some((peer(TARGET), now)),
+                "ack from {from}"
+            );
         }
-        probes.record_ack(&header(1, MessageType::Ack(3)), Transport::Stream, now);
-        assert_eq!(probes.path_stats(&peer(1).id).reach, Some(Reach::Stream));
-        probes.record_ack(&header(1, MessageType::Ack(3)), Transport::Datagram, now);
-        assert_eq!(probes.path_stats(&peer(1).id).reach, Some(Reach::Datagram));
+
+        probes.record_ack(
+            &header(TARGET, MessageType::Ack(PROBE)),
+            Transport::Stream,
+            now,
+        );
+        assert_eq!(
+            probes.path_stats(&peer(TARGET).id).reach,
+            Some(Reach::Stream)
+        );
+
+        probes.record_ack(
+            &header(TARGET, MessageType::Ack(PROBE)),
+            Transport::Datagram,
+            now,
+        );
+        assert_eq!(
+            probes.path_stats(&peer(TARGET).id).reach,
+            Some(Reach::Datagram)
+        );
         assert_eq!(probes.pending_target(), None);
     }
 
     #[test]
     fn failed_probe_counts_missing_nacks() {
+        const PROBE: u8 = 3;
         #[expect(
             clippy::disallowed_methods,
             reason = "tests need an arbitrary start time"
         )]
         let now = Instant::now();
         let mut probes = Probes::default();
-        probes.record_sent(&ping(3), &ClusterFixture::of([]).members, now);
+        probes.record_sent(&ping(PROBE), &ClusterFixture::of([]).members, now);
+
+        // The unanswered probe is retried once over TCP, and through three other members.
         let mut out = vec![];
         probes.retry(
             &ClusterFixture::of([2, 3, 4, 5]).context(),
@@ -573,7 +609,9 @@ mod tests {
             &mut out,
         );
         assert_eq!(out.len(), 1 + INDIRECT_PROBES);
-        probes.record_nack(3);
+
+        // Only one of the three reports that it got no answer either.
+        probes.record_nack(PROBE);
         assert_eq!(
             probes.end(),
             Some(SwimProbeOutcome::Failed {

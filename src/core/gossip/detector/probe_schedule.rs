@@ -156,32 +156,45 @@ mod tests {
     #[test]
     fn each_other_member_is_probed_once_per_round() {
         let mut view = ClusterFixture::of(2..=9);
-        let mut next = || {
+        let mut next_target = || {
             view.advance(view.timing.probe_period);
             probe_target(&view.context()).unwrap()
         };
-        let round: Vec<_> = (0..8).map(|_| next()).collect();
-        let mut all: Vec<_> = round.iter().map(|peer| peer.id).collect();
-        all.sort_unstable();
+
+        let round: Vec<_> = (0..8).map(|_| next_target()).collect();
+
+        let mut probed: Vec<_> = round.iter().map(|peer| peer.id).collect();
+        probed.sort_unstable();
         assert_eq!(
-            all,
+            probed,
             (2..=9).map(|number| peer(number).id).collect::<Vec<_>>()
         );
-        assert_eq!(next(), round[0]);
+        assert_eq!(next_target(), round[0], "the next round repeats the order");
+    }
+
+    #[test]
+    fn lone_node_has_no_probe_target() {
         assert_eq!(probe_target(&ClusterFixture::of([]).context()), None);
     }
 
     #[test]
     fn each_member_is_probed_by_exactly_one_other_in_each_period() {
         for count in 2..20 {
-            for passed in 0..30 {
-                let probed = |me: usize| {
-                    let at = target_index(me, passed, count - 1).unwrap();
+            for period in 0..30 {
+                let target_of = |me: usize| {
+                    let at = target_index(me, period, count - 1).unwrap();
+
+                    // The index refers to a list without the prober itself.
                     at + usize::from(at >= me)
                 };
-                let mut all: Vec<_> = (0..count).map(probed).collect();
-                all.sort_unstable();
-                assert_eq!(all, (0..count).collect::<Vec<_>>());
+
+                let mut targets: Vec<_> = (0..count).map(target_of).collect();
+                targets.sort_unstable();
+                assert_eq!(
+                    targets,
+                    (0..count).collect::<Vec<_>>(),
+                    "{count} members, period {period}"
+                );
             }
         }
     }
@@ -189,17 +202,24 @@ mod tests {
     #[test]
     fn probes_once_per_period_with_fallback_in_middle_of_next() {
         let mut view = ClusterFixture::of([2]);
-        let (period, round_trip) = (view.timing.probe_period, view.timing.probe_period / 10);
+        let period = view.timing.probe_period;
+        let round_trip = period / 10;
+
+        // A probe is sent at 0.8 periods and answered at 0.9. The next is planned for 1.5.
         view.advance(period * 8 / 10);
         let probed = view.now;
         view.advance(round_trip);
-        assert!(!is_due(Some(probed), &view.context()) && !is_due(None, &view.context()));
+        assert!(!is_due(Some(probed), &view.context()));
+        assert!(!is_due(None, &view.context()));
         assert_eq!(
             delay_to_next_probe(&view.context(), round_trip),
             period * 6 / 10
         );
+
+        // The next period begins.
         view.advance(round_trip);
         assert!(is_due(Some(probed), &view.context()));
+
         // The answer may come in the next period.
         assert_eq!(
             delay_to_next_probe(&view.context(), round_trip * 2),

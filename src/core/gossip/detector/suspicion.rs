@@ -259,6 +259,9 @@ mod tests {
     use super::*;
     use crate::gossip::fixture::{ClusterFixture, peer};
 
+    /// A number of other members that is ample to confirm a suspicion.
+    const MANY_OTHERS: usize = 8;
+
     const TIMEOUTS: SuspicionTimeouts = SuspicionTimeouts {
         confirmed: Duration::from_secs(1),
         unreachable: Duration::from_millis(500),
@@ -278,32 +281,36 @@ mod tests {
     #[test]
     fn confirmations_and_two_refusals_shorten_timeout() {
         use Evidence::{Refused, Silent};
-        let wait = |evidence, confirmers: &[_], others| {
-            new_suspicion(evidence)
+        let timeout_secs = |own_evidence, confirmers: &[_], others| {
+            new_suspicion(own_evidence)
                 .timeout(confirmers, TIMEOUTS, others)
                 .as_secs_f64()
         };
-        assert_eq!(wait(Silent, &[], 8), 4.0);
-        assert!((wait(Silent, &[Silent], 8) - 2.107).abs() < 0.001);
-        assert_eq!(wait(Silent, &[Silent, Silent], 8), 1.0);
+
+        // Two confirmations bring the timeout down from four seconds to one.
+        assert_eq!(timeout_secs(Silent, &[], MANY_OTHERS), 4.0);
+        assert!((timeout_secs(Silent, &[Silent], MANY_OTHERS) - 2.107).abs() < 0.001);
+        assert_eq!(timeout_secs(Silent, &[Silent, Silent], MANY_OTHERS), 1.0);
         assert_eq!(
-            wait(Silent, &[Silent], 1),
+            timeout_secs(Silent, &[Silent], 1),
             1.0,
             "with three members, only one can confirm"
         );
         assert_eq!(
-            wait(Silent, &[], 0),
+            timeout_secs(Silent, &[], 0),
             1.0,
             "with two members, none can confirm"
         );
+
+        // Refused connections show that the process has exited, so the shortest timeout applies.
         assert_eq!(
-            wait(Refused, &[], 8),
+            timeout_secs(Refused, &[], MANY_OTHERS),
             4.0,
             "one refused connection is not enough"
         );
-        assert_eq!(wait(Refused, &[Refused], 8), 0.3);
+        assert_eq!(timeout_secs(Refused, &[Refused], MANY_OTHERS), 0.3);
         assert_eq!(
-            wait(Refused, &[], 0),
+            timeout_secs(Refused, &[], 0),
             0.3,
             "one refusal is enough if no other member can probe"
         );
@@ -315,22 +322,31 @@ mod tests {
             connect_timed_out: true,
             ..new_suspicion(Evidence::Silent)
         };
-        let wait = |suspicion: &Suspicion, confirmers, others| {
+        let timeout_millis = |suspicion: &Suspicion, confirmers, others| {
             suspicion
                 .timeout(&vec![Evidence::Silent; confirmers], TIMEOUTS, others)
                 .as_millis()
         };
-        let waits = [(2, 8), (1, 1), (1, 8), (0, 8), (0, 0)]
-            .map(|(confirmers, others)| wait(&suspicion, confirmers, others));
-        assert_eq!(waits, [500, 500, 2_107, 4_000, 1_000]);
+
+        // With every confirmation that is needed, the timeout is 500 ms instead of a second.
+        assert_eq!(timeout_millis(&suspicion, 2, MANY_OTHERS), 500);
+        assert_eq!(timeout_millis(&suspicion, 1, 1), 500);
+
+        // With too few confirmations or none, the usual timeouts apply.
+        assert_eq!(timeout_millis(&suspicion, 1, MANY_OTHERS), 2_107);
+        assert_eq!(timeout_millis(&suspicion, 0, MANY_OTHERS), 4_000);
+        assert_eq!(timeout_millis(&suspicion, 0, 0), 1_000);
+
         suspicion.restart(&ClusterFixture::of([]).context());
-        assert_eq!(wait(&suspicion, 2, 8), 1_000);
+        assert_eq!(timeout_millis(&suspicion, 2, MANY_OTHERS), 1_000);
     }
 
     #[test]
     fn declaration_is_postponed_at_most_three_times() {
         let mut suspicion = new_suspicion(Evidence::Silent);
+
         let tries: Vec<_> = (0..5).map(|_| suspicion.try_postpone()).collect();
+
         assert_eq!(tries, [true, true, true, false, false]);
     }
 }

@@ -5,6 +5,15 @@ use rand::SeedableRng as _;
 use super::*;
 use crate::gossip::fixture::{ClusterFixture, peer};
 
+// Host number `n` has the address 10.0.0.n.
+const LOCAL: u8 = 1;
+const SUSPECT: u8 = 2;
+const WITNESS: u8 = 3;
+const OTHER_WITNESS: u8 = 4;
+const STRANGER: u8 = 9;
+
+const NO_ACTIONS: [&str; 0] = [];
+
 /// Builds a suspicion of member `number`, raised by this node's own probe.
 fn suspicion(number: u8, evidence: Evidence) -> SuspicionReport {
     SuspicionReport {
@@ -72,15 +81,15 @@ fn describe_actions(out: &[Action]) -> Vec<String> {
     out.iter().map(line).collect()
 }
 
-/// Returns a detector with an open suspicion of member 2.
+/// Returns a detector with an open suspicion of `SUSPECT`.
 fn detector_with_suspicion(view: &mut ClusterFixture) -> Detector {
     let mut detector = Detector::default();
-    view.suspect(2, 0);
-    open(&mut detector, view, &suspicion(2, Evidence::Silent));
+    view.suspect(SUSPECT, 0);
+    open_suspicion(&mut detector, view, &suspicion(SUSPECT, Evidence::Silent));
     detector
 }
 
-fn open(
+fn open_suspicion(
     detector: &mut Detector,
     view: &mut ClusterFixture,
     suspect: &SuspicionReport,
@@ -91,25 +100,28 @@ fn open(
     describe_actions(&out)
 }
 
-fn review(detector: &mut Detector, view: &mut ClusterFixture) -> Vec<String> {
+fn review_suspicion(detector: &mut Detector, view: &mut ClusterFixture) -> Vec<String> {
     let mut out = vec![];
     let mut rng = StdRng::seed_from_u64(1);
-    detector.review(peer(2).id, &view.context(), &mut rng, &mut out);
+    detector.review(peer(SUSPECT).id, &view.context(), &mut rng, &mut out);
     describe_actions(&out)
 }
 
 #[test]
 fn new_suspicion_is_gossiped_notifies_suspect_and_requests_confirmation() {
-    let mut view = ClusterFixture::of([2, 3]);
+    let mut view = ClusterFixture::of([SUSPECT, WITNESS]);
     let mut detector = Detector::default();
-    let suspect = suspicion(2, Evidence::Silent);
+    let suspect = suspicion(SUSPECT, Evidence::Silent);
+
     assert_eq!(
-        open(&mut detector, &mut view, &suspect),
-        [""; 0],
+        open_suspicion(&mut detector, &mut view, &suspect),
+        NO_ACTIONS,
         "foca still lists the member as alive"
     );
-    view.suspect(2, 0);
-    let actions = open(&mut detector, &mut view, &suspect);
+
+    // The suspect (10.0.0.2) is warned, and the witness (10.0.0.3) is asked to confirm.
+    view.suspect(SUSPECT, 0);
+    let actions = open_suspicion(&mut detector, &mut view, &suspect);
     let expected = [
         "accuse Silent",
         "warn 10.0.0.2",
@@ -117,12 +129,14 @@ fn new_suspicion_is_gossiped_notifies_suspect_and_requests_confirmation() {
         "schedule review",
     ];
     assert_eq!(actions, expected);
+
+    // A suspicion that arises from checking on another node's behalf asks nobody to confirm.
     let check = SuspicionReport {
         source: SuspicionSource::Check,
-        ..suspicion(3, Evidence::Silent)
+        ..suspicion(WITNESS, Evidence::Silent)
     };
-    view.suspect(3, 0);
-    let actions = open(&mut detector, &mut view, &check);
+    view.suspect(WITNESS, 0);
+    let actions = open_suspicion(&mut detector, &mut view, &check);
     assert_eq!(
         actions,
         ["accuse Silent", "warn 10.0.0.3", "schedule review"],
@@ -131,70 +145,105 @@ fn new_suspicion_is_gossiped_notifies_suspect_and_requests_confirmation() {
     assert_eq!(detector.suspicions(), 2);
 }
 
+/// A node whose own probe is refused tells 64 members directly, first of the suspicion and then of the failure.
 #[test]
 fn only_refused_prober_notifies_directly_and_same_members_twice() {
     use Evidence::{Refused, Silent};
-    for (source, evidence, count) in [
+    for (source, evidence, expected_notified) in [
         (SuspicionSource::Probe, Refused, 64),
         (SuspicionSource::Check, Refused, 0),
         (SuspicionSource::Probe, Silent, 0),
     ] {
-        let direct = |notifications: Vec<String>| -> Vec<_> {
+        let direct_notifications = |notifications: Vec<String>| -> Vec<_> {
             notifications
                 .into_iter()
                 .filter(|line| line.starts_with("send 1 updates"))
                 .collect()
         };
-        let (mut view, mut detector) = (ClusterFixture::of(2..=100), Detector::default());
-        view.suspect(2, 0);
-        let first = direct(open(
+        let mut view = ClusterFixture::of(2..=100);
+        let mut detector = Detector::default();
+        view.suspect(SUSPECT, 0);
+
+        let first = direct_notifications(open_suspicion(
             &mut detector,
             &mut view,
             &SuspicionReport {
                 source,
-                ..suspicion(2, evidence)
+                ..suspicion(SUSPECT, evidence)
             },
         ));
-        assert_eq!(first.len(), count, "{source:?}, {evidence:?}");
+        assert_eq!(first.len(), expected_notified, "{source:?}, {evidence:?}");
+
+        // Two witnesses confirm the suspicion, and it times out.
         view.advance(Duration::from_secs(1));
-        for from in [3, 4] {
+        for from in [WITNESS, OTHER_WITNESS] {
             view.record_contact(from);
-            detector.handle_accusation(accusation(from, 2, evidence), &view.context(), &mut vec![]);
+            detector.handle_accusation(
+                accusation(from, SUSPECT, evidence),
+                &view.context(),
+                &mut vec![],
+            );
         }
-        let declaration = review(&mut detector, &mut view);
-        assert_eq!(declaration.last().unwrap(), "declare failed, Connected");
-        assert_eq!(direct(declaration), first);
+        let declaration = review_suspicion(&mut detector, &mut view);
+        assert_eq!(
+            declaration.last().unwrap(),
+            "declare failed, Connected",
+            "{source:?}, {evidence:?}"
+        );
+        assert_eq!(
+            direct_notifications(declaration),
+            first,
+            "{source:?}, {evidence:?}"
+        );
     }
 }
 
 #[test]
 fn refused_connection_escalates_open_suspicion_once() {
-    let mut view = ClusterFixture::of([2, 3]);
+    let mut view = ClusterFixture::of([SUSPECT, WITNESS]);
     let mut detector = detector_with_suspicion(&mut view);
     let mut add = |evidence| {
         let mut out = vec![];
-        assert!(detector.add_evidence(&suspicion(2, evidence), &view.context(), &mut out));
+        assert!(detector.add_evidence(&suspicion(SUSPECT, evidence), &view.context(), &mut out));
         describe_actions(&out)
     };
-    assert_eq!(add(Evidence::Silent), [""; 0]);
+
+    assert_eq!(
+        add(Evidence::Silent),
+        NO_ACTIONS,
+        "the suspicion already rests on silence"
+    );
     assert_eq!(
         add(Evidence::Refused),
         ["accuse Refused", "schedule review"]
     );
-    assert_eq!(add(Evidence::Refused), [""; 0]);
+    assert_eq!(
+        add(Evidence::Refused),
+        NO_ACTIONS,
+        "the refusal is already known"
+    );
+
+    // Evidence against a member without an open suspicion is not taken.
     let mut out = vec![];
-    assert!(!detector.add_evidence(&suspicion(3, Evidence::Silent), &view.context(), &mut out));
+    assert!(!detector.add_evidence(
+        &suspicion(WITNESS, Evidence::Silent),
+        &view.context(),
+        &mut out
+    ));
 }
 
 #[test]
 fn refuted_suspicion_is_dropped_without_reaching_foca() {
-    let mut view = ClusterFixture::of([2, 3]);
+    let mut view = ClusterFixture::of([SUSPECT, WITNESS]);
     let mut detector = detector_with_suspicion(&mut view);
-    view.apply(MemberState::new(peer(2), 1, SwimStatus::Alive));
+
+    // The suspect refutes with a higher incarnation.
+    view.apply(MemberState::new(peer(SUSPECT), 1, SwimStatus::Alive));
     view.advance(Duration::from_secs(60));
-    assert_eq!(review(&mut detector, &mut view), [""; 0]);
+
+    assert_eq!(review_suspicion(&mut detector, &mut view), NO_ACTIONS);
     let mut out = vec![];
-    let late = suspicion(2, Evidence::Silent);
+    let late = suspicion(SUSPECT, Evidence::Silent);
     assert!(
         !detector.add_evidence(&late, &view.context(), &mut out),
         "the suspicion was dropped"
@@ -205,198 +254,255 @@ fn refuted_suspicion_is_dropped_without_reaching_foca() {
 /// four seconds later.
 #[test]
 fn suspect_is_notified_repeatedly_until_timeout() {
-    let mut view = ClusterFixture::of([2, 3, 4]);
+    let mut view = ClusterFixture::of([SUSPECT, WITNESS, OTHER_WITNESS]);
     let mut detector = detector_with_suspicion(&mut view);
+
     let mut notifications = 0;
     for _ in 0..30 {
         view.advance(Duration::from_millis(100));
-        notifications += review(&mut detector, &mut view)
+        notifications += review_suspicion(&mut detector, &mut view)
             .iter()
             .filter(|action| action.starts_with("warn"))
             .count();
     }
+
+    // That is one warning every 300 ms for three seconds.
     assert_eq!(notifications, 10);
 }
 
 #[test]
 fn declaration_is_prompt_if_confirmed_and_otherwise_postponed_three_times() {
-    let mut view = ClusterFixture::of([2, 3, 4]);
+    let mut view = ClusterFixture::of([SUSPECT, WITNESS, OTHER_WITNESS]);
     let mut detector = detector_with_suspicion(&mut view);
+
     view.advance(Duration::from_millis(900));
-    view.record_contact(3);
+    view.record_contact(WITNESS);
     assert_eq!(
-        review(&mut detector, &mut view),
+        review_suspicion(&mut detector, &mut view),
         ["warn 10.0.0.2", "schedule review"],
         "no confirmation yet"
     );
-    for from in [3, 4] {
+
+    for from in [WITNESS, OTHER_WITNESS] {
         let mut out = vec![];
-        let report = accusation(from, 2, Evidence::Silent);
+        let report = accusation(from, SUSPECT, Evidence::Silent);
         detector.handle_accusation(report, &view.context(), &mut out);
         assert_eq!(describe_actions(&out), ["schedule review"]);
     }
     assert_eq!(
-        review(&mut detector, &mut view),
+        review_suspicion(&mut detector, &mut view),
         ["declare failed, Connected"]
     );
 
-    let mut alone = detector_with_suspicion(&mut view);
-    let mut late = 0;
+    // Another detector gets no confirmation. At each timeout it warns the suspect again, until it gives up.
+    let mut unconfirmed = detector_with_suspicion(&mut view);
+    let mut postponements = 0;
     loop {
         view.advance(Duration::from_secs(4));
-        view.record_contact(3);
-        match &review(&mut alone, &mut view)[..] {
+        view.record_contact(WITNESS);
+        match &review_suspicion(&mut unconfirmed, &mut view)[..] {
             [declaration] => break assert_eq!(declaration, "declare failed, Connected"),
             again => assert_eq!(again[0], "warn 10.0.0.2"),
         }
-        late += 1;
+        postponements += 1;
     }
-    assert_eq!(late, 3);
+    assert_eq!(postponements, 3);
 }
 
 #[test]
 fn isolated_node_delays_declaration_then_marks_it_cut_off() {
-    let mut view = ClusterFixture::of([2, 3]);
-    view.record_contact(3);
+    let mut view = ClusterFixture::of([SUSPECT, WITNESS]);
+    view.record_contact(WITNESS);
     let mut detector = detector_with_suspicion(&mut view);
+
+    // No member is heard from again, so the fault may be local. Long after the usual timeout, the node only warns.
     view.advance(Duration::from_secs(20));
-    assert_eq!(review(&mut detector, &mut view)[0], "warn 10.0.0.2");
+    assert_eq!(
+        review_suspicion(&mut detector, &mut view)[0],
+        "warn 10.0.0.2"
+    );
+
     view.advance(Duration::from_secs(6));
-    assert_eq!(review(&mut detector, &mut view), ["declare failed, CutOff"]);
+    assert_eq!(
+        review_suspicion(&mut detector, &mut view),
+        ["declare failed, CutOff"]
+    );
 }
 
 /// A node that stalls for eight seconds, runs for a millisecond and stalls again must not declare healthy members
 /// failed afterwards.
 #[test]
 fn brief_contact_does_not_let_isolated_node_declare_failures() {
-    let mut view = ClusterFixture::of([2, 3, 4]);
-    view.record_contact(3);
+    const SILENCE: bool = false;
+    const CONTACT: bool = true;
+
+    // After eight silent seconds, the node gets a confirmed suspicion and one moment of contact.
+    let mut view = ClusterFixture::of([SUSPECT, WITNESS, OTHER_WITNESS]);
+    view.record_contact(WITNESS);
     view.advance(Duration::from_secs(8));
     let mut detector = detector_with_suspicion(&mut view);
-    for from in [3, 4] {
+    for from in [WITNESS, OTHER_WITNESS] {
         detector.handle_accusation(
-            accusation(from, 2, Evidence::Silent),
+            accusation(from, SUSPECT, Evidence::Silent),
             &view.context(),
             &mut vec![],
         );
     }
-    view.record_contact(3);
-    let mut next = |heard: bool| {
+    view.record_contact(WITNESS);
+
+    // Lets a second pass, and returns the first action of the next review.
+    let mut after_second_of = |heard: bool| {
         view.advance(Duration::from_millis(500));
         if heard {
-            view.record_contact(3);
+            view.record_contact(WITNESS);
         }
         view.advance(Duration::from_millis(500));
-        review(&mut detector, &mut view).remove(0)
+        review_suspicion(&mut detector, &mut view).remove(0)
     };
+
     assert_eq!(
-        next(false),
+        after_second_of(SILENCE),
         "warn 10.0.0.2",
         "this node was isolated when the timeout started"
     );
     assert_eq!(
-        next(false),
+        after_second_of(SILENCE),
         "warn 10.0.0.2",
         "no contact since the timeout restarted"
     );
-    assert_eq!(next(true), "declare failed, Connected");
+    assert_eq!(after_second_of(CONTACT), "declare failed, Connected");
 }
 
 #[test]
 fn remote_declaration_applies_only_after_time_to_refute() {
-    let mut view = ClusterFixture::of([2, 3]);
+    let mut view = ClusterFixture::of([SUSPECT, WITNESS]);
     let mut detector = Detector::default();
-    let hear = |detector: &mut Detector, view: &ClusterFixture| {
+    let hear_declaration = |detector: &mut Detector, view: &ClusterFixture| {
         let mut out = vec![];
-        detector.handle_declaration(&MemberState::down(peer(2)), &view.context(), &mut out);
+        detector.handle_declaration(&MemberState::down(peer(SUSPECT)), &view.context(), &mut out);
         describe_actions(&out)
     };
+
     assert_eq!(
-        hear(&mut detector, &view),
+        hear_declaration(&mut detector, &view),
         ["suspect, Declaration"],
         "the member is not yet suspect here"
     );
+
     view.is_settling = true;
     assert_eq!(
-        hear(&mut detector, &view),
-        [""; 0],
+        hear_declaration(&mut detector, &view),
+        NO_ACTIONS,
         "this node has just rejoined after a partition"
     );
+
     view.is_settling = false;
-    view.suspect(2, 0);
-    assert_eq!(hear(&mut detector, &view), ["schedule declaration"]);
+    view.suspect(SUSPECT, 0);
     assert_eq!(
-        hear(&mut detector, &view),
-        [""; 0],
+        hear_declaration(&mut detector, &view),
+        ["schedule declaration"]
+    );
+    assert_eq!(
+        hear_declaration(&mut detector, &view),
+        NO_ACTIONS,
         "the timer is already scheduled"
     );
+
     view.advance(Timing::LAN.refute_timeout());
     let mut out = vec![];
-    detector.apply_declaration(&peer(2), 0, &view.context(), &mut out);
+    detector.apply_declaration(&peer(SUSPECT), 0, &view.context(), &mut out);
     assert_eq!(describe_actions(&out), ["apply Down"]);
-    assert_eq!(hear(&mut detector, &view), ["apply Down"]);
+    assert_eq!(hear_declaration(&mut detector, &view), ["apply Down"]);
+
     let declared = SuspicionReport {
         source: SuspicionSource::Declaration,
-        ..suspicion(2, Evidence::Silent)
+        ..suspicion(SUSPECT, Evidence::Silent)
     };
-    open(&mut detector, &mut view, &declared);
+    open_suspicion(&mut detector, &mut view, &declared);
     assert_eq!(
-        hear(&mut detector, &view),
-        [""; 0],
+        hear_declaration(&mut detector, &view),
+        NO_ACTIONS,
         "the local suspicion must time out first"
     );
 }
 
 #[test]
 fn reminders_to_responsive_suspect_are_rate_limited() {
-    let mut view = ClusterFixture::of([2]);
+    let mut view = ClusterFixture::of([SUSPECT]);
     let mut detector = Detector::default();
     let mut remind = |view: &ClusterFixture| {
         let mut out = vec![];
-        detector.remind(&peer(2), &view.context(), &mut out);
+        detector.remind(&peer(SUSPECT), &view.context(), &mut out);
         describe_actions(&out)
     };
-    assert_eq!(remind(&view), [""; 0], "the member is not suspect");
-    view.suspect(2, 0);
+
+    assert_eq!(remind(&view), NO_ACTIONS, "the member is not suspect");
+
+    view.suspect(SUSPECT, 0);
     assert_eq!(remind(&view), ["warn 10.0.0.2"]);
-    assert_eq!(remind(&view), [""; 0]);
+    assert_eq!(
+        remind(&view),
+        NO_ACTIONS,
+        "too soon after the last reminder"
+    );
+
     view.advance(Timing::LAN.refute_timeout());
     assert_eq!(remind(&view), ["warn 10.0.0.2"]);
 }
 
 #[test]
 fn confirm_probe_uses_udp_and_tcp_and_reports_to_requesters() {
-    let mut view = ClusterFixture::of([2, 3, 4]);
+    let mut view = ClusterFixture::of([SUSPECT, WITNESS, OTHER_WITNESS]);
     let mut detector = Detector::default();
-    let check = |detector: &mut Detector, view: &ClusterFixture, asker| {
+    let request_confirmation = |detector: &mut Detector, view: &ClusterFixture, requester| {
         let mut out = vec![];
-        detector.start_confirm_probe(peer(asker), &peer(2), 0, &view.context(), &mut out);
+        detector.start_confirm_probe(
+            peer(requester),
+            &peer(SUSPECT),
+            0,
+            &view.context(),
+            &mut out,
+        );
         describe_actions(&out)
     };
+
+    // The first request starts a UDP ping ("warn") and a TCP dial. The second shares them.
     let probe_actions = [
         "warn 10.0.0.2",
         "dial for Check",
         "schedule confirm timeout",
     ];
-    assert_eq!(check(&mut detector, &view, 3), probe_actions);
     assert_eq!(
-        check(&mut detector, &view, 4),
-        [""; 0],
+        request_confirmation(&mut detector, &view, WITNESS),
+        probe_actions
+    );
+    assert_eq!(
+        request_confirmation(&mut detector, &view, OTHER_WITNESS),
+        NO_ACTIONS,
         "a confirmation probe is in progress"
     );
+
+    // The suspect responds, and both requesters are told that it is alive.
     view.advance(Duration::from_millis(5));
-    view.record_contact(2);
+    view.record_contact(SUSPECT);
     let mut out = vec![];
-    detector.end_tcp_probe(DialPurpose::Check(peer(2)), None, &view.context(), &mut out);
+    detector.end_tcp_probe(
+        DialPurpose::Check(peer(SUSPECT)),
+        None,
+        &view.context(),
+        &mut out,
+    );
     let replies = [
         "send 1 updates and 0 items to 10.0.0.3",
         "send 1 updates and 0 items to 10.0.0.4",
     ];
     assert_eq!(describe_actions(&out), replies, "the suspect responded");
-    check(&mut detector, &view, 3);
+
+    // The next probe is refused, so this node suspects the member too and confirms to the requester.
+    request_confirmation(&mut detector, &view, WITNESS);
     let mut out = vec![];
     detector.end_tcp_probe(
-        DialPurpose::Check(peer(2)),
+        DialPurpose::Check(peer(SUSPECT)),
         Some(&DialError::Refused),
         &view.context(),
         &mut out,
@@ -405,10 +511,11 @@ fn confirm_probe_uses_udp_and_tcp_and_reports_to_requesters() {
         describe_actions(&out),
         ["suspect, Check", "send 0 updates and 1 items to 10.0.0.3"]
     );
-    view.apply(MemberState::new(peer(2), 1, SwimStatus::Alive));
+
+    view.apply(MemberState::new(peer(SUSPECT), 1, SwimStatus::Alive));
     let known = ["send 1 updates and 0 items to 10.0.0.3"];
     assert_eq!(
-        check(&mut detector, &view, 3),
+        request_confirmation(&mut detector, &view, WITNESS),
         known,
         "the suspicion was already refuted"
     );
@@ -416,31 +523,45 @@ fn confirm_probe_uses_udp_and_tcp_and_reports_to_requesters() {
 
 #[test]
 fn refutes_accusations_of_self_and_drops_those_of_unknown_nodes() {
-    let view = ClusterFixture::of([2]);
+    let view = ClusterFixture::of([SUSPECT]);
     let mut detector = Detector::default();
-    let mut hear = |from, accused| {
+    let mut hear_accusation = |from, accused| {
         let mut out = vec![];
         let report = accusation(from, accused, Evidence::Silent);
         detector.handle_accusation(report, &view.context(), &mut out);
         describe_actions(&out)
     };
-    assert_eq!(hear(3, 1), ["apply Suspect"], "foca refutes the accusation");
-    assert_eq!(hear(3, 9), [""; 0]);
-    assert_eq!(hear(3, 2), [""; 0], "this node has no open suspicion");
-    assert_eq!(detector.confirmations.len(), 1);
+
+    assert_eq!(
+        hear_accusation(WITNESS, LOCAL),
+        ["apply Suspect"],
+        "foca refutes the accusation"
+    );
+    assert_eq!(hear_accusation(WITNESS, STRANGER), NO_ACTIONS);
+    assert_eq!(
+        hear_accusation(WITNESS, SUSPECT),
+        NO_ACTIONS,
+        "this node has no open suspicion"
+    );
+    assert_eq!(
+        detector.confirmations.len(),
+        1,
+        "only the accusation of the member is stored"
+    );
 }
 
 /// Sends accusations from invented nodes, with ever higher incarnations and generations, and against members that do
 /// not exist.
 #[test]
 fn hostile_member_cannot_grow_accusation_table_without_limit() {
-    let view = ClusterFixture::of([2]);
+    let view = ClusterFixture::of([SUSPECT]);
     let mut detector = Detector::default();
+
     for number in 0..3_000_u16 {
         let from = NodeId::try_from((u128::from(number) << 8 | 7).to_be_bytes()).unwrap();
-        let unknown = Peer::new(from, peer(2).addr(), peer(2).epoch(), 0);
-        let later = peer(2).with_generation(crate::node::Epoch(u64::from(number)), 0);
-        for accused in [peer(2), later, unknown] {
+        let unknown = Peer::new(from, peer(SUSPECT).addr(), peer(SUSPECT).epoch(), 0);
+        let later = peer(SUSPECT).with_generation(crate::node::Epoch(u64::from(number)), 0);
+        for accused in [peer(SUSPECT), later, unknown] {
             for evidence in [Evidence::Silent, Evidence::Refused] {
                 let accusation = Accusation {
                     from,
@@ -452,6 +573,7 @@ fn hostile_member_cannot_grow_accusation_table_without_limit() {
             }
         }
     }
+
     let kept = detector.confirmations.len();
     assert!(kept <= 6, "{kept} accusations are stored");
 }

@@ -32,6 +32,7 @@ const PROTOCOL_2: &str = include_str!("golden_packets/protocol-2.txt");
 const FRESHNESS_PROOF: usize = 22;
 /// The address of the agent that sent most of the packets.
 const SENDER: &str = "127.0.0.1:7946";
+const NO_ENCRYPTION: Option<Encryption> = None;
 
 fn packets(file: &str) -> BTreeMap<&str, Vec<u8>> {
     let lines = file
@@ -51,7 +52,7 @@ fn encryption() -> Encryption {
 }
 
 /// The kind and payload of a recorded packet. An encrypted request is returned without its freshness proof.
-fn open(file: &str, name: &str) -> (Kind, Vec<u8>) {
+fn open_recorded(file: &str, name: &str) -> (Kind, Vec<u8>) {
     let mut packet = packets(file).remove(name).unwrap();
     let is_sealed = !name.starts_with("plain");
     let wire = Wire::new(cluster(), is_sealed.then(encryption));
@@ -84,7 +85,7 @@ fn agent(encryption: Option<Encryption>) -> Gossip {
 
 /// The verified record of a state's sender.
 fn sender_of(state: EncodedState) -> Arc<Record> {
-    let state = agent(None).parts.decode_state(state).unwrap();
+    let state = agent(NO_ENCRYPTION).parts.decode_state(state).unwrap();
     state
         .records
         .into_iter()
@@ -100,6 +101,7 @@ fn incompatible(agent: &mut Gossip) -> Vec<(SocketAddr, PeerProtocolMismatch)> {
         .collect()
 }
 
+/// The packets were recorded from server `n1` of an earlier release. Their second byte is the envelope's version.
 #[test]
 fn states_of_protocol_2_decode_in_each_envelope() {
     for (name, envelope, tags) in [
@@ -107,34 +109,36 @@ fn states_of_protocol_2_decode_in_each_envelope() {
         ("sealed-exchange", 2, 1),
         ("long-exchange", 3, 17),
     ] {
-        assert_eq!(packets(PROTOCOL_2)[name][1], envelope);
-        let (kind, payload) = open(PROTOCOL_2, name);
-        assert_eq!(
-            (kind, protocol_version::older_sender(&payload)),
-            (Kind::Request, None),
-            "{name}"
-        );
+        assert_eq!(packets(PROTOCOL_2)[name][1], envelope, "{name}");
+
+        let (kind, payload) = open_recorded(PROTOCOL_2, name);
+        assert_eq!(kind, Kind::Request, "{name}");
+        assert_eq!(protocol_version::older_sender(&payload), None, "{name}");
+
         let Request::Exchange(state) = cbor::read(&payload).unwrap() else {
             panic!("{name}")
         };
         let record = sender_of(state);
         let metadata = record.metadata();
-        assert_eq!(
-            (metadata.name.as_str(), metadata.role, metadata.tags.len()),
-            ("n1", Role::Server, tags)
-        );
+        assert_eq!(metadata.name.as_str(), "n1", "{name}");
+        assert_eq!(metadata.role, Role::Server, "{name}");
+        assert_eq!(metadata.tags.len(), tags, "{name}");
         assert_eq!(
             metadata.endpoints.values().collect::<Vec<_>>(),
-            ["127.0.0.1:2380"]
+            ["127.0.0.1:2380"],
+            "{name}"
         );
-        assert_eq!(record.agent_version(), None);
+        assert_eq!(record.agent_version(), None, "{name}");
     }
 }
 
 #[test]
 fn replies_of_protocol_2_decode() {
-    let reply = |name| cbor::read::<Reply>(&open(PROTOCOL_2, name).1).unwrap();
+    let reply = |name| cbor::read::<Reply>(&open_recorded(PROTOCOL_2, name).1).unwrap();
+
     assert!(matches!(reply("plain-taken-reply"), Reply::Ack));
+
+    // The recorded agent expected two servers.
     let Reply::State(state) = reply("plain-state-reply") else {
         panic!("not a state")
     };
@@ -144,13 +148,15 @@ fn replies_of_protocol_2_decode() {
 #[test]
 fn bootstrap_messages_of_protocol_2_decode() {
     let body = |number| {
-        let (_, payload) = open(PROTOCOL_2, &format!("plain-bootstrap-{number}"));
+        let (_, payload) = open_recorded(PROTOCOL_2, &format!("plain-bootstrap-{number}"));
         let Request::Bootstrap(_, message) = cbor::read(&payload).unwrap() else {
             panic!("{number}")
         };
         cbor::read::<Message>(&message).unwrap().body
     };
+
     let bodies = [1, 2, 3, 4, 5, 6, 7].map(body);
+
     use Body::*;
     let is_expected = matches!(
         bodies,
@@ -170,27 +176,35 @@ fn bootstrap_messages_of_protocol_2_decode() {
 #[test]
 fn datagrams_of_protocol_2_decode() {
     for envelope in ["plain", "sealed"] {
-        let (kind, payload) = open(PROTOCOL_2, &format!("{envelope}-goodbye"));
+        let (kind, payload) = open_recorded(PROTOCOL_2, &format!("{envelope}-goodbye"));
         let (left, seal) = leave::read(&payload).unwrap();
-        assert_eq!(kind, Kind::Goodbye);
+        assert_eq!(kind, Kind::Goodbye, "{envelope}");
         assert!(
-            agent(None)
+            agent(NO_ENCRYPTION)
                 .parts
                 .swim
                 .verifier()
                 .verify_leave(left, seal)
                 .is_some(),
-            "the signature is valid"
+            "the {envelope} signature is valid"
         );
+
         // The agent that left is the receiver of the SWIM message.
-        let (kind, payload) = open(PROTOCOL_2, &format!("{envelope}-swim"));
+        let (kind, payload) = open_recorded(PROTOCOL_2, &format!("{envelope}-swim"));
         let message = codec::restore(&payload, &left).unwrap();
         let header = SwimPacket::open(&message).unwrap().unwrap().header;
+        assert_eq!(kind, Kind::Swim, "{envelope}");
         assert_eq!(
-            (kind, header.src.addr(), header.dst),
-            (Kind::Swim, SENDER.parse().unwrap(), left)
+            header.src.addr(),
+            SENDER.parse::<SocketAddr>().unwrap(),
+            "{envelope}"
         );
-        assert_eq!(get_generation(&mut &payload[..]).unwrap(), header.src);
+        assert_eq!(header.dst, left, "{envelope}");
+        assert_eq!(
+            get_generation(&mut &payload[..]).unwrap(),
+            header.src,
+            "{envelope}"
+        );
     }
 }
 
@@ -199,12 +213,17 @@ fn protocol_1_request_identifies_its_sender() {
     let sender: SocketAddr = SENDER.parse().unwrap();
     for name in ["plain-exchange", "sealed-exchange"] {
         assert_eq!(
-            protocol_version::older_sender(&open(PROTOCOL_1, name).1),
+            protocol_version::older_sender(&open_recorded(PROTOCOL_1, name).1),
             Some(sender),
             "{name}"
         );
     }
-    let call = |mut agent: Gossip, name, from| {
+}
+
+#[test]
+fn protocol_1_caller_is_listed_as_incompatible_only_if_its_request_is_credible() {
+    let sender: SocketAddr = SENDER.parse().unwrap();
+    let incompatible_after = |mut agent: Gossip, name, from| {
         agent.handle_request(
             from,
             &mut packets(PROTOCOL_1).remove(name).unwrap(),
@@ -212,22 +231,23 @@ fn protocol_1_request_identifies_its_sender() {
         );
         incompatible(&mut agent)
     };
+
     assert_eq!(
-        call(agent(None), "plain-exchange", sender),
+        incompatible_after(agent(NO_ENCRYPTION), "plain-exchange", sender),
         [(sender, PeerProtocolMismatch::Older)]
     );
     assert_eq!(
-        call(agent(None), "plain-exchange", peer(9).addr()),
+        incompatible_after(agent(NO_ENCRYPTION), "plain-exchange", peer(9).addr()),
         [],
         "sent from another host"
     );
     assert_eq!(
-        call(agent(Some(encryption())), "plain-exchange", sender),
+        incompatible_after(agent(Some(encryption())), "plain-exchange", sender),
         [],
         "sent without the key"
     );
     assert_eq!(
-        call(agent(Some(encryption())), "sealed-exchange", sender),
+        incompatible_after(agent(Some(encryption())), "sealed-exchange", sender),
         [],
         "replayed"
     );
@@ -235,9 +255,11 @@ fn protocol_1_request_identifies_its_sender() {
 
 #[test]
 fn incompatible_non_seed_caller_is_forgotten_after_a_minute() {
-    let (mut agent, now) = (agent(None), start());
+    let mut agent = agent(NO_ENCRYPTION);
+    let now = start();
     let mut request = packets(PROTOCOL_1).remove("plain-exchange").unwrap();
     agent.handle_request(SENDER.parse().unwrap(), &mut request, now);
+
     for (seconds, remembered) in [(55, 1), (65, 0)] {
         while let Some(due) = agent
             .poll_timeout()
@@ -245,6 +267,7 @@ fn incompatible_non_seed_caller_is_forgotten_after_a_minute() {
         {
             agent.handle_timeout(due);
         }
+
         assert_eq!(
             incompatible(&mut agent).len(),
             remembered,
@@ -255,12 +278,18 @@ fn incompatible_non_seed_caller_is_forgotten_after_a_minute() {
 
 #[test]
 fn recognises_protocol_1_response_to_probe() {
-    let (mut agent, seed, now) = (agent(None), peer(2).addr(), start());
+    let mut agent = agent(NO_ENCRYPTION);
+    let seed = peer(2).addr();
+    let now = start();
     agent.set_seeds([seed], now);
+
+    // The seed closes the connection without an answer, so the agent probes for its version.
     let exchange = agent.poll_dial().unwrap().exchange;
     agent.handle_reply(exchange, Err(DialError::Closed), now);
     let probe = agent.poll_dial().unwrap();
     assert_eq!(probe.frame, wire::seal(&cluster(), Kind::Request, PROBE));
+
+    // The seed answers as a recorded agent of protocol 1 did.
     let mut reply = packets(PROTOCOL_1).remove("plain-probe-reply").unwrap();
     agent.handle_reply(probe.exchange, Ok(&mut reply), now);
     assert_eq!(
@@ -275,24 +304,29 @@ fn requests_of_other_versions_get_the_documented_response() {
         agent.handle_request(peer(2).addr(), &mut request.to_vec(), start())
     };
     let request = |payload| wire::seal(&cluster(), Kind::Request, payload);
+
+    // The CBOR reply `[8, [2, 2]]` says that only protocol versions 2 to 2 are supported.
     let unsupported = Some(wire::seal(&cluster(), Kind::Reply, b"\x82\x08\x82\x02\x02"));
+    let unknown_request = request(b"\x82\x18\x63\x80");
+    let unknown_envelope = b"\xc7\x09\x03\x00";
+
     assert_eq!(
-        ask(agent(None), &request(b"\x82\x18\x63\x80")),
+        ask(agent(NO_ENCRYPTION), &unknown_request),
         unsupported,
         "request 99"
     );
     assert_eq!(
-        ask(agent(None), b"\xc7\x09\x03\x00"),
+        ask(agent(NO_ENCRYPTION), unknown_envelope),
         unsupported,
         "envelope 9"
     );
     assert_eq!(
-        ask(agent(Some(encryption())), b"\xc7\x09\x03\x00"),
+        ask(agent(Some(encryption())), unknown_envelope),
         None,
         "the sender is not authenticated"
     );
     assert_eq!(
-        ask(agent(None), &request(PROBE)),
+        ask(agent(NO_ENCRYPTION), &request(PROBE)),
         None,
         "this agent must not be taken for protocol 1"
     );

@@ -256,8 +256,9 @@ mod tests {
     fn metadata_round_trips_and_truncated_input_is_rejected() {
         let bytes = encode(&metadata()).unwrap();
         assert_eq!(decode(&bytes), Ok(metadata()));
+
         for length in 0..bytes.len() {
-            assert!(decode(&bytes[..length]).is_err());
+            assert!(decode(&bytes[..length]).is_err(), "cut to {length} bytes");
         }
     }
 
@@ -269,9 +270,13 @@ mod tests {
             ..metadata()
         };
         let read = |metadata: Metadata| decode(&encode(&metadata).unwrap());
+
+        // Spaces are allowed, but line breaks and terminal escapes are not.
         assert!(read(with("10.0.0.1:1", "a b")).is_ok());
         assert!(read(with("10.0.0.1:1\n--data-dir=/stolen", "a")).is_err());
         assert!(read(with("10.0.0.1:1", "\u{1b}]0;owned\u{7}")).is_err());
+
+        // The number of tags is limited.
         let many = |count: usize| {
             (0..count).map(|number| (format!("k{number}").parse().unwrap(), String::new()))
         };
@@ -297,27 +302,31 @@ mod tests {
         full.tags.extend(
             (0..MAX_TAGS).map(|number| (format!("a{number}").parse().unwrap(), String::new())),
         );
-        ReservedTag::ALL
-            .iter()
-            .for_each(|tag| tag.write(&mut full.tags, Some("v")));
+        for tag in ReservedTag::ALL.iter() {
+            tag.write(&mut full.tags, Some("v"));
+        }
+
         let bytes = encode(&full).unwrap();
         assert_eq!(decode(&bytes), Ok(full));
+
+        // Earlier releases read only the `tags` field, so the reserved tags and the zone must not overflow from it.
         let EncodedMetadata { tags, .. } = minicbor::decode(&bytes).unwrap();
         assert_eq!(tags.len(), MAX_TAGS);
-        assert!(
-            ReservedTag::ALL
-                .iter()
-                .all(|tag| tags.contains_key(tag.name()))
-                && tags.contains_key("zone")
-        );
+        for tag in ReservedTag::ALL.iter() {
+            assert!(tags.contains_key(tag.name()), "{}", tag.name());
+        }
+        assert!(tags.contains_key("zone"));
     }
 
     #[test]
     fn skips_unknown_fields() {
         let mut bytes = encode(&metadata()).unwrap();
         assert_eq!(bytes[0], 0xae, "a CBOR map with 14 entries");
+
+        // Add a 15th entry, `99: "new"`.
         bytes[0] = 0xaf;
         bytes.extend([0x18, 99, 0x63, b'n', b'e', b'w']);
+
         assert_eq!(decode(&bytes), Ok(metadata()));
     }
 
@@ -331,9 +340,11 @@ mod tests {
             (&long, false),
         ] {
             let bytes = encode_with_version(&metadata(), Some(version)).unwrap();
+
             assert_eq!(
                 decode_with_version(&bytes),
-                Ok((metadata(), is_kept.then(|| version.into())))
+                Ok((metadata(), is_kept.then(|| version.into()))),
+                "{version:?}"
             );
         }
     }
@@ -341,7 +352,9 @@ mod tests {
     #[test]
     fn oversized_metadata_error_states_the_limit() {
         let tags = [("k".parse().unwrap(), "v".repeat(MAX_METADATA))].into();
+
         let error = encode(&Metadata { tags, ..metadata() }).unwrap_err();
+
         assert!(
             error.to_string().contains("more than the 16384 allowed"),
             "{error}"

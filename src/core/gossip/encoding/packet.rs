@@ -263,7 +263,7 @@ mod tests {
         out
     }
 
-    fn fate(update: &MemberState) -> UpdateDisposition {
+    fn keep_only_suspicions(update: &MemberState) -> UpdateDisposition {
         match update.status {
             SwimStatus::Alive => UpdateDisposition::Drop,
             SwimStatus::Suspect => UpdateDisposition::Keep,
@@ -279,24 +279,32 @@ mod tests {
             MemberState::down(peer(5)),
         ];
         let whole = message(&[known, news, declaration], b"items");
-        let (filtered, declarations) = SwimPacket::decode(&whole).unwrap().filter_updates(fate);
+
+        let (filtered, declarations) = SwimPacket::decode(&whole)
+            .unwrap()
+            .filter_updates(keep_only_suspicions);
+
         assert_eq!(filtered.bytes, message(&[news], b"items"));
-        assert_eq!(
-            (filtered.affected, filtered.updates, declarations),
-            (vec![news.peer.id], vec![news], vec![declaration])
-        );
+        assert_eq!(filtered.affected, [news.peer.id]);
+        assert_eq!(filtered.updates, [news]);
+        assert_eq!(declarations, [declaration]);
     }
 
     #[test]
     fn malformed_message_reaches_foca_unfiltered() {
-        let mut whole = message(
+        let mut truncated = message(
             &[MemberState::alive(peer(3)), MemberState::down(peer(4))],
             b"",
         );
-        whole.pop();
-        let (filtered, declarations) = SwimPacket::decode(&whole).unwrap().filter_updates(fate);
-        assert_eq!((filtered.bytes, declarations), (whole.clone(), vec![]));
-        let unproven = SwimPacket::decode(&whole)
+        truncated.pop();
+
+        let (filtered, declarations) = SwimPacket::decode(&truncated)
+            .unwrap()
+            .filter_updates(keep_only_suspicions);
+        assert_eq!(filtered.bytes, truncated);
+        assert_eq!(declarations, []);
+
+        let unproven = SwimPacket::decode(&truncated)
             .unwrap()
             .filter_updates(|_| UpdateDisposition::Unproven)
             .0;
@@ -304,15 +312,21 @@ mod tests {
             unproven.updates.is_empty(),
             "an unproven generation must not be returned as an update"
         );
+    }
+
+    #[test]
+    fn message_without_updates_is_unchanged_even_if_its_count_is_cut_off() {
         let bare = message(&[], b"");
+
         for length in [bare.len(), bare.len() - 1, bare.len() - 2] {
             assert_eq!(
                 SwimPacket::decode(&bare[..length])
                     .unwrap()
-                    .filter_updates(fate)
+                    .filter_updates(keep_only_suspicions)
                     .0
                     .bytes,
-                bare[..length]
+                bare[..length],
+                "cut to {length} bytes"
             );
         }
     }

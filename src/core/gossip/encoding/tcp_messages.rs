@@ -598,8 +598,9 @@ mod tests {
     /// back.
     #[test]
     fn truncated_state_keeps_sender_and_recipient_records() {
+        let sender = peer(1);
         let state = || SharedState {
-            sender: peer(1),
+            sender,
             members: vec![],
             left: vec![],
             records: (1..=250).map(|number| record(number, 1)).collect(),
@@ -607,31 +608,47 @@ mod tests {
             absences: vec![],
             is_partial: false,
         };
+
         for number in 2..=250 {
-            let reader = peer(number).id;
-            let limited = state().limit_for(reader);
-            let has = |id| limited.records.iter().any(|record| record.owner() == id);
-            assert!(
-                has(peer(1).id) && has(reader) && limited.is_partial,
-                "to {number}"
-            );
-            assert_eq!(limited.records.len(), MAX_BATCH_ENTRIES);
+            let recipient = peer(number).id;
+            let limited = state().limit_for(recipient);
+
+            let has_record_of = |id| limited.records.iter().any(|record| record.owner() == id);
+            assert!(has_record_of(sender.id), "to {number}");
+            assert!(has_record_of(recipient), "to {number}");
+            assert!(limited.is_partial, "to {number}");
+            assert_eq!(limited.records.len(), MAX_BATCH_ENTRIES, "to {number}");
         }
+
+        // A state that fits is sent whole.
         let few = SharedState {
             records: vec![record(2, 1)],
             ..state()
         }
         .limit_for(peer(2).id);
-        assert!(few.records.len() == 1 && !few.is_partial);
+        assert_eq!(few.records.len(), 1);
+        assert!(!few.is_partial);
     }
 
     #[test]
     fn overlong_list_is_rejected_not_truncated() {
+        const LIMIT: usize = 2;
         let read = |items: usize| {
             let bytes = minicbor::to_vec(vec![7_u8; items]).unwrap();
-            read_list::<_, u8>(&mut minicbor::Decoder::new(&bytes), &mut (), 2, "too many")
+            read_list::<_, u8>(
+                &mut minicbor::Decoder::new(&bytes),
+                &mut (),
+                LIMIT,
+                "too many",
+            )
         };
-        assert_eq!(read(2).unwrap(), [7, 7]);
-        assert!(read(3).unwrap_err().to_string().contains("too many"));
+
+        assert_eq!(read(LIMIT).unwrap(), [7, 7]);
+        assert!(
+            read(LIMIT + 1)
+                .unwrap_err()
+                .to_string()
+                .contains("too many")
+        );
     }
 }

@@ -290,6 +290,11 @@ mod tests {
         signing::fixture::key,
     };
 
+    const OWN_KEY: u8 = 1;
+    const OTHER_KEY: u8 = 2;
+    /// The instance id of the process that sends a challenge.
+    const INSTANCE: u64 = 1;
+
     fn duplicate_process(number: u8) -> DuplicateProcess {
         DuplicateProcess {
             peer: Peer::new(key(1).id(), peer(number).addr(), peer(1).epoch(), 0),
@@ -315,44 +320,53 @@ mod tests {
 
     #[test]
     fn proof_must_match_nonce_dialled_address_and_own_key() {
-        let (to, elsewhere) = (peer(3).addr(), peer(4).addr());
+        let to = peer(3).addr();
+        let elsewhere = peer(4).addr();
         let mut rng = StdRng::seed_from_u64(1);
         let mut challenges = PendingChallenges::default();
+
+        // Challenges host 3, which signs with the key of `signer` whatever `seen` makes of the challenge.
         let mut answer = |signer: u8, seen: &dyn Fn(Challenge, &mut StdRng) -> Challenge| {
-            let challenge = begin(&mut challenges, to, 1, &mut rng).unwrap();
+            let challenge = begin(&mut challenges, to, INSTANCE, &mut rng).unwrap();
             let seen = seen(challenge, &mut rng);
             let proof =
                 ChallengeProof::sign(&key(signer), &cluster(), &seen, &duplicate_process(3));
-            challenges.end(to, Some(proof), &key(1), &cluster())
+            challenges.end(to, Some(proof), &key(OWN_KEY), &cluster())
         };
+
         assert_eq!(
-            answer(1, &|challenge, _| challenge),
+            answer(OWN_KEY, &|challenge, _| challenge),
             ChallengeOutcome::Duplicate(duplicate_process(3))
         );
         assert_eq!(
-            answer(2, &|challenge, _| challenge),
+            answer(OTHER_KEY, &|challenge, _| challenge),
             ChallengeOutcome::Unproven,
             "another key"
         );
-        let other =
-            |_, rng: &mut StdRng| begin(&mut PendingChallenges::default(), to, 1, rng).unwrap();
+
+        let other_nonce = |_, rng: &mut StdRng| {
+            begin(&mut PendingChallenges::default(), to, INSTANCE, rng).unwrap()
+        };
         assert_eq!(
-            answer(1, &other),
+            answer(OWN_KEY, &other_nonce),
             ChallengeOutcome::Unproven,
             "a proof for another nonce"
         );
-        let moved = |challenge, _: &mut StdRng| Challenge {
+
+        let other_address = |challenge, _: &mut StdRng| Challenge {
             dialled: socket_bytes(elsewhere).into(),
             ..challenge
         };
         assert_eq!(
-            answer(1, &moved),
+            answer(OWN_KEY, &other_address),
             ChallengeOutcome::Unproven,
             "a proof relayed from a duplicate at another address"
         );
+
         assert_eq!(
-            challenges.end(to, None, &key(1), &cluster()),
-            ChallengeOutcome::Unproven
+            challenges.end(to, None, &key(OWN_KEY), &cluster()),
+            ChallengeOutcome::Unproven,
+            "no proof"
         );
     }
 
@@ -362,46 +376,57 @@ mod tests {
         let challenge = begin(
             &mut PendingChallenges::default(),
             to,
-            1,
+            INSTANCE,
             &mut StdRng::seed_from_u64(1),
         )
         .unwrap();
+
         assert_eq!(
-            challenge.challenger(&key(1), &cluster()),
+            challenge.challenger(&key(OWN_KEY), &cluster()),
             Some(duplicate_process(1).peer)
         );
-        assert_eq!(challenge.challenger(&key(2), &cluster()), None);
+        assert_eq!(challenge.challenger(&key(OTHER_KEY), &cluster()), None);
+
+        // Changing a field invalidates the signature.
         let forged = Challenge {
-            instance: 2,
+            instance: INSTANCE + 1,
             ..challenge
         };
-        assert_eq!(forged.challenger(&key(1), &cluster()), None);
+        assert_eq!(forged.challenger(&key(OWN_KEY), &cluster()), None);
     }
 
     /// A node can reach itself through NAT hairpinning, a floating address or its other IP family.
     #[test]
     fn receiving_own_nonce_identifies_self_dial() {
-        let (mut challenges, mut rng) = (PendingChallenges::default(), StdRng::seed_from_u64(1));
+        let mut challenges = PendingChallenges::default();
+        let mut rng = StdRng::seed_from_u64(1);
         let to = peer(3).addr();
-        let challenge = begin(&mut challenges, to, 7, &mut rng).unwrap();
+        let myself = duplicate_process(1);
+        let challenge = begin(&mut challenges, to, myself.instance, &mut rng).unwrap();
+
+        // The challenge arrives at the process that sent it.
         assert!(challenges.record_arrival(&challenge));
-        let proof = ChallengeProof::sign(&key(1), &cluster(), &challenge, &duplicate_process(1));
+
+        let proof = ChallengeProof::sign(&key(OWN_KEY), &cluster(), &challenge, &myself);
         assert_eq!(
-            challenges.end(to, Some(proof), &key(1), &cluster()),
+            challenges.end(to, Some(proof), &key(OWN_KEY), &cluster()),
             ChallengeOutcome::Myself
         );
     }
 
     #[test]
     fn pending_challenges_are_limited_and_freed_on_completion() {
-        let (mut challenges, mut rng) = (PendingChallenges::default(), StdRng::seed_from_u64(1));
+        let mut challenges = PendingChallenges::default();
+        let mut rng = StdRng::seed_from_u64(1);
         let addr = |port: usize| SocketAddr::from(([10, 0, 0, 1], u16::try_from(port).unwrap()));
-        assert!(
-            (0..MAX_PENDING_CHALLENGES)
-                .all(|port| begin(&mut challenges, addr(port), 1, &mut rng).is_some())
-        );
-        assert_eq!(begin(&mut challenges, addr(99), 1, &mut rng), None);
-        challenges.end(addr(0), None, &key(1), &cluster());
-        assert!(begin(&mut challenges, addr(99), 1, &mut rng).is_some());
+
+        for port in 0..MAX_PENDING_CHALLENGES {
+            let challenge = begin(&mut challenges, addr(port), INSTANCE, &mut rng);
+            assert!(challenge.is_some(), "port {port}");
+        }
+        assert_eq!(begin(&mut challenges, addr(99), INSTANCE, &mut rng), None);
+
+        challenges.end(addr(0), None, &key(OWN_KEY), &cluster());
+        assert!(begin(&mut challenges, addr(99), INSTANCE, &mut rng).is_some());
     }
 }

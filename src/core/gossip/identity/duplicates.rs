@@ -172,69 +172,65 @@ mod tests {
 
     #[test]
     fn duplicate_is_gone_after_three_missed_challenges() {
+        const NEW: bool = true;
+        const KNOWN: bool = false;
         let duplicate = DuplicateProcess {
             peer: peer(3),
             instance: 2,
             has_stopped: false,
         };
         let mut duplicates = DuplicateTracker::default();
-        let mut ask = |outcome| duplicates.record_outcome(peer(3).addr(), outcome);
-        let (met, none) = (
-            ChallengeOutcome::Duplicate(duplicate),
-            ChallengeOutcome::Unproven,
-        );
+        let mut record = |outcome| duplicates.record_outcome(peer(3).addr(), outcome);
+        let proven = ChallengeOutcome::Duplicate(duplicate);
+        let missed = ChallengeOutcome::Unproven;
+
         assert_eq!(
-            ask(none),
+            record(missed),
             DuplicateChange::Unchanged,
             "an unproven claim is ignored"
         );
-        assert_eq!(ask(met), DuplicateChange::Found(duplicate, true));
-        assert_eq!(
-            (ask(none), ask(met)),
-            (
-                DuplicateChange::Unchanged,
-                DuplicateChange::Found(duplicate, false)
-            )
-        );
-        assert_eq!(
-            [ask(none), ask(ChallengeOutcome::Myself), ask(none)],
-            [
-                DuplicateChange::Unchanged,
-                DuplicateChange::Unchanged,
-                DuplicateChange::Gone(peer(3).epoch())
-            ]
-        );
+        assert_eq!(record(proven), DuplicateChange::Found(duplicate, NEW));
+
+        // A proof after one miss starts the count again.
+        assert_eq!(record(missed), DuplicateChange::Unchanged);
+        assert_eq!(record(proven), DuplicateChange::Found(duplicate, KNOWN));
+
+        // Three misses follow. Reaching this process itself counts as one.
+        assert_eq!(record(missed), DuplicateChange::Unchanged);
+        assert_eq!(record(ChallengeOutcome::Myself), DuplicateChange::Unchanged);
+        assert_eq!(record(missed), DuplicateChange::Gone(peer(3).epoch()));
         assert_eq!(duplicates.addr(), None);
     }
 
     #[test]
     fn partitioned_duplicates_do_not_raise_epochs_forever() {
+        const OTHER_INSTANCE: u64 = 7;
+        const FIRST_TIME: bool = true;
+        const AGAIN: bool = false;
         let start = start();
         let quiet = Duration::from_secs(10);
         let mut duplicates = DuplicateTracker::default();
-        let mut resolve = |epoch, seconds| {
+        let mut resolve = |epoch, at_second| {
             duplicates.resolve_conflict(
-                7,
-                Epoch(epoch),
+                OTHER_INSTANCE,
+                epoch,
                 quiet,
-                start + Duration::from_secs(seconds),
+                start + Duration::from_secs(at_second),
             )
         };
-        assert_eq!(resolve(10, 0), EpochConflict::Supersede);
+
+        // This node outbids the other process once, and then holds back while that process keeps raising its epoch.
+        assert_eq!(resolve(Epoch(10), 0), EpochConflict::Supersede);
         assert_eq!(
-            resolve(12, 1),
-            EpochConflict::StillRunning(true),
+            resolve(Epoch(12), 1),
+            EpochConflict::StillRunning(FIRST_TIME),
             "the other process superseded this node's epoch 11"
         );
+        assert_eq!(resolve(Epoch(12), 2), EpochConflict::StillRunning(AGAIN));
+        assert_eq!(resolve(Epoch(14), 3), EpochConflict::StillRunning(AGAIN));
+
         assert_eq!(
-            (resolve(12, 2), resolve(14, 3)),
-            (
-                EpochConflict::StillRunning(false),
-                EpochConflict::StillRunning(false)
-            )
-        );
-        assert_eq!(
-            resolve(12, 20),
+            resolve(Epoch(12), 20),
             EpochConflict::Supersede,
             "the epoch was not raised again, so the process may be gone"
         );

@@ -52,18 +52,22 @@ mod tests {
 
     #[test]
     fn rejects_epoch_over_a_year_ahead_if_clock_is_set() {
-        let (now, day) = (start(), Duration::from_secs(86_400));
+        let now = start();
+        let day = Duration::from_secs(86_400);
         let epoch_limit = EpochLimit::new(Epoch(MIN_VALID_CLOCK.0 + 1), now);
-        let later =
+        let days_ahead =
             |days: u32| Epoch(MIN_VALID_CLOCK.0 + u64::try_from((day * days).as_millis()).unwrap());
-        assert!(epoch_limit.allows(later(366), now) && !epoch_limit.allows(later(367), now));
+
+        assert!(epoch_limit.allows(days_ahead(366), now));
+        assert!(!epoch_limit.allows(days_ahead(367), now));
         assert!(
-            epoch_limit.allows(later(367), now + day),
+            epoch_limit.allows(days_ahead(367), now + day),
             "the limit advances with time"
         );
         assert!(!epoch_limit.allows(Epoch::LAST, now));
+
         assert!(
-            EpochLimit::new(Epoch(0), now).allows(later(9_999), now),
+            EpochLimit::new(Epoch(0), now).allows(days_ahead(9_999), now),
             "no limit applies if the local clock is unset"
         );
     }

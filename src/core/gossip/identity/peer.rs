@@ -258,8 +258,11 @@ mod tests {
             let mut bytes = Vec::new();
             put_peer(&peer, &mut bytes);
             prop_assert!(bytes.len() <= MAX_PEER_LEN);
+
             let read = get_peer(&mut &bytes[..]).unwrap();
-            prop_assert_eq!((read, read.addr()), (peer, peer.addr()));
+            prop_assert_eq!(read, peer);
+            prop_assert_eq!(read.addr(), peer.addr());
+
             for length in 0..bytes.len() {
                 prop_assert_eq!(get_peer(&mut &bytes[..length]).unwrap_err(), PeerError::Short);
             }
@@ -268,6 +271,7 @@ mod tests {
         #[test]
         fn exactly_one_of_two_generations_wins_address_conflict(a in any_peer(), epoch in 0..1_u64 << 48, bump: u16) {
             let b = a.with_generation(Epoch(epoch), bump);
+
             prop_assert_eq!(a != b, a.is_later_than(&b) ^ b.is_later_than(&a));
         }
     }

@@ -107,7 +107,7 @@ fn holds(secret: Option<u8>, occupants: [Occupant; 2], mutant: Option<Mutant>) -
     })
 }
 
-fn violation(mutant: Option<Mutant>) -> Option<(Option<u8>, [Occupant; 2])> {
+fn find_violation(mutant: Option<Mutant>) -> Option<(Option<u8>, [Occupant; 2])> {
     [None, Some(1)].into_iter().find_map(|secret| {
         let mut all = vec![Occupant::Closes, Occupant::Down, Occupant::PlainRefusal];
         for name in ["blue", "green"] {
@@ -124,11 +124,18 @@ fn violation(mutant: Option<Mutant>) -> Option<(Option<u8>, [Occupant; 2])> {
     })
 }
 
+/// A node dials a seed address that two occupants hold in turn: agents with other cluster names or keys, or hosts that
+/// refuse or close connections. For every such pair, with and without encryption, the seed must stop counting exactly
+/// while its latest response proves another cluster name.
 #[test]
 fn seed_is_discounted_only_if_proven_to_be_in_another_cluster() {
-    assert_eq!(violation(None), None);
+    let mutant = None;
+
+    assert_eq!(find_violation(mutant), None);
 }
 
+/// Each mutant concludes without current proof that a seed belongs to another cluster. The search over all pairs of
+/// occupants of the seed's address must find a counterexample for it.
 #[test]
 fn each_mutant_is_caught() {
     for mutant in [
@@ -136,6 +143,6 @@ fn each_mutant_is_caught() {
         Mutant::TrustsPlainRefusal,
         Mutant::KeepsFinding,
     ] {
-        assert!(violation(Some(mutant)).is_some(), "{mutant:?}");
+        assert!(find_violation(Some(mutant)).is_some(), "{mutant:?}");
     }
 }

@@ -51,16 +51,23 @@ mod tests {
 
     #[test]
     fn full_quota_rejects_new_records_but_allows_replacement() {
-        let (mut quota, one) = (MetadataQuota::default(), record(2, 1));
-        let fitting = MAX_BYTES / cost(&one);
-        assert_eq!(
-            (0..fitting + 9)
-                .filter(|_| quota.try_reserve(&one, None))
-                .count(),
-            fitting
-        );
-        assert!(quota.try_reserve(&record(2, 2), Some(&one)));
-        quota.recount([&*one].into_iter());
-        assert!(quota.try_reserve(&one, None));
+        let mut quota = MetadataQuota::default();
+        let stored = record(2, 1);
+        let fitting = MAX_BYTES / cost(&stored);
+
+        let mut accepted = 0;
+        for _ in 0..fitting + 9 {
+            if quota.try_reserve(&stored, None) {
+                accepted += 1;
+            }
+        }
+        assert_eq!(accepted, fitting);
+
+        let next_version = record(2, 2);
+        assert!(quota.try_reserve(&next_version, Some(&stored)));
+
+        // A recount that finds only one record frees the remaining room.
+        quota.recount([&*stored].into_iter());
+        assert!(quota.try_reserve(&stored, None));
     }
 }

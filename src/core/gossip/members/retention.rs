@@ -182,66 +182,90 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
     const HOUR: Duration = Duration::from_secs(3_600);
-    const AMPLE: Room = Room {
+    const FEW_LIVE_MEMBERS: usize = 3;
+    const AMPLE_ROOM: Room = Room {
         members: 10_000,
         bytes: 4 << 20,
     };
 
+    /// Short-lived members depart one after another. Only the first two of 102 have a hundred successors.
     #[test]
     fn hundred_later_members_displace_a_departure() {
-        let (departures, now) = series(102, 10 * SECOND, SECOND);
+        let interval = 10 * SECOND;
+        let uptime = SECOND;
+        let (departures, now) = departure_series(102, interval, uptime);
 
-        let removed = Retention::default().review(departures, 3, AMPLE, now);
+        let removed = Retention::default().review(departures, FEW_LIVE_MEMBERS, AMPLE_ROOM, now);
 
         assert_eq!(removed, [peer(1), peer(2)]);
     }
 
     #[test]
     fn large_fleet_keeps_as_many_departed_members_as_live_ones() {
-        let (departures, now) = series(201, 10 * SECOND, SECOND);
+        let live_members = 200;
+        let interval = 10 * SECOND;
+        let uptime = SECOND;
+        let (departures, now) = departure_series(201, interval, uptime);
 
-        let removed = Retention::default().review(departures, 200, AMPLE, now);
+        let removed = Retention::default().review(departures, live_members, AMPLE_ROOM, now);
 
-        assert_eq!(removed, [peer(1)]);
+        assert_eq!(removed, [peer(1)], "only the oldest departure is removed");
     }
 
+    /// Members that ran at the same time do not displace each other, however many they are.
     #[test]
     fn mass_failure_is_kept_whole() {
-        let (departures, now) = series(250, SECOND, HOUR);
+        let interval = SECOND;
+        let uptime = HOUR;
+        let (departures, now) = departure_series(250, interval, uptime);
 
-        let removed = Retention::default().review(departures, 3, AMPLE, now + HOUR);
+        let removed =
+            Retention::default().review(departures, FEW_LIVE_MEMBERS, AMPLE_ROOM, now + HOUR);
 
         assert_eq!(removed, []);
     }
 
+    /// Wrong clocks make all members appear to have run at the same time, as in a mass failure. That protects only ten
+    /// minutes of departures beyond the usual hundred, so the oldest of 111 is removed.
     #[test]
     fn wrong_clocks_keep_only_ten_more_minutes() {
-        let (departures, now) = series(111, 60 * SECOND, 1_000 * HOUR);
+        let interval = 60 * SECOND;
+        let uptime = 1_000 * HOUR;
+        let (departures, now) = departure_series(111, interval, uptime);
 
-        let removed = Retention::default().review(departures, 3, AMPLE, now);
+        let removed = Retention::default().review(departures, FEW_LIVE_MEMBERS, AMPLE_ROOM, now);
 
         assert_eq!(removed, [peer(1)]);
     }
 
     #[test]
     fn full_table_loses_its_oldest_departure_that_has_no_vote() {
-        let (departures, now) = series(5, 60 * SECOND, SECOND);
+        let interval = 60 * SECOND;
+        let uptime = SECOND;
+        let (departures, now) = departure_series(5, interval, uptime);
+        let [voter, possible_voter, oldest_non_voter] = [1, 2, 3].map(peer);
         let mut retention = Retention::default();
-        retention.set_voters([peer(1).id].into());
-        retention.set_possible_voters([peer(2).id].into());
+        retention.set_voters([voter.id].into());
+        retention.set_possible_voters([possible_voter.id].into());
         let room = Room {
             members: RESERVE.members - 1,
-            ..AMPLE
+            ..AMPLE_ROOM
         };
 
-        let removed = retention.review(departures, 3, room, now);
+        let removed = retention.review(departures, FEW_LIVE_MEMBERS, room, now);
 
-        assert_eq!(removed, [peer(3)]);
-        assert!(!retention.admits(&peer(3).id, 120 * SECOND, REAPED_AFTER, now));
+        assert_eq!(removed, [oldest_non_voter]);
+
+        // A peer that still lists this departure of two minutes ago cannot bring it back.
+        assert!(!retention.admits(&oldest_non_voter.id, 120 * SECOND, REAPED_AFTER, now));
     }
 
     /// Returns departures at a fixed interval, and the time of the last.
-    fn series(count: u8, interval: Duration, uptime: Duration) -> (Vec<Departure>, Instant) {
+    fn departure_series(
+        count: u8,
+        interval: Duration,
+        uptime: Duration,
+    ) -> (Vec<Departure>, Instant) {
         let mut at = start() + HOUR;
         let mut departures = Vec::new();
         for number in 1..=count {

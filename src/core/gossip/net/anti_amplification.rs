@@ -323,7 +323,7 @@ mod tests {
     /// Number of bytes by which a datagram is longer than its message.
     const OVERHEAD: usize = ENVELOPE - SHORTENED_BY;
 
-    fn message(more: usize) -> Vec<u8> {
+    fn padded_ping(padding: usize) -> Vec<u8> {
         let header = SwimHeader {
             src: peer(1),
             src_incarnation: 0,
@@ -333,8 +333,8 @@ mod tests {
         let mut bytes = Vec::new();
         put_header(&header, &mut bytes);
         bytes.extend([0, 0]);
-        if more > 0 {
-            put_item(&vec![77; more], &mut bytes);
+        if padding > 0 {
+            put_item(&vec![77; padding], &mut bytes);
         }
         bytes
     }
@@ -348,28 +348,40 @@ mod tests {
     }
 
     #[test]
-    fn reply_is_no_larger_than_request_and_goes_only_to_its_source() {
-        let (mut validator, to) = (AddressValidator::new(1, ENVELOPE), peer(2).addr());
+    fn reply_is_no_larger_than_request() {
+        let to = peer(2).addr();
+
         for received in 0..400 {
-            for more in [0, 30, 300] {
+            for padding in [0, 30, 300] {
                 let mut validator = AddressValidator::new(1, ENVELOPE);
                 validator.begin(to, received);
+
                 let sent = validator
-                    .limit(to, &message(more))
+                    .limit(to, &padded_ping(padding))
                     .map_or(0, |fitted| fitted.len() + OVERHEAD);
                 assert!(sent <= received, "{sent} for {received}");
             }
         }
-        validator.begin(peer(3).addr(), 1_200);
+    }
+
+    #[test]
+    fn reply_goes_only_to_source_of_request_and_uses_up_its_budget() {
+        let mut validator = AddressValidator::new(1, ENVELOPE);
+        let to = peer(2).addr();
+        let other_source = peer(3).addr();
+        validator.begin(other_source, 1_200);
+
         assert_eq!(
-            validator.limit(to, &message(0)),
+            validator.limit(to, &padded_ping(0)),
             None,
             "the destination is not the request's source"
         );
-        validator.begin(to, message(0).len() + OVERHEAD + ITEM_LEN);
-        assert!(validator.limit(to, &message(0)).is_some());
+
+        // This request is exactly as large as one reply with its cookie.
+        validator.begin(to, padded_ping(0).len() + OVERHEAD + ITEM_LEN);
+        assert!(validator.limit(to, &padded_ping(0)).is_some());
         assert_eq!(
-            validator.limit(to, &message(0)),
+            validator.limit(to, &padded_ping(0)),
             None,
             "the first reply used up the budget"
         );
@@ -377,48 +389,61 @@ mod tests {
 
     #[test]
     fn echoed_cookie_lifts_amplification_limits() {
-        let (mut validator, mut other) = (
-            AddressValidator::new(1, ENVELOPE),
-            AddressValidator::new(2, ENVELOPE),
-        );
-        let (me, to) = (peer(1).addr(), peer(2).addr());
-        let asked = validator.limit(to, &message(0)).unwrap();
-        items(&asked)
-            .iter()
-            .for_each(|item| other.handle_item(me, item));
+        let mut validator = AddressValidator::new(1, ENVELOPE);
+        let mut other = AddressValidator::new(2, ENVELOPE);
+        let me = peer(1).addr();
+        let to = peer(2).addr();
+        let impostor = peer(3).addr();
+
+        // The first message carries a cookie, which the other node echoes in its answer.
+        let asked = validator.limit(to, &padded_ping(0)).unwrap();
+        for item in items(&asked) {
+            other.handle_item(me, &item);
+        }
         other.begin(me, asked.len() + OVERHEAD);
-        let answer = other.limit(me, &message(0)).unwrap();
+        let answer = other.limit(me, &padded_ping(0)).unwrap();
         assert!(answer.len() <= asked.len());
-        for (addr, is_validated) in [(peer(3).addr(), false), (to, true)] {
-            items(&answer)
-                .iter()
-                .for_each(|item| validator.handle_item(addr, item));
+
+        for (addr, is_validated) in [(impostor, false), (to, true)] {
+            for item in items(&answer) {
+                validator.handle_item(addr, &item);
+            }
             assert_eq!(
                 validator.validated.contains(&addr),
                 is_validated,
-                "a cookie validates only its own address"
+                "a cookie validates only its own address: {addr}"
             );
         }
+
+        // Even an empty request now gets a full reply.
         validator.begin(to, 0);
-        assert_eq!(validator.limit(to, &message(300)).unwrap(), message(300));
+        assert_eq!(
+            validator.limit(to, &padded_ping(300)).unwrap(),
+            padded_ping(300)
+        );
     }
 
     #[test]
     fn unvalidated_address_eventually_gets_only_headers() {
-        let (mut validator, to) = (AddressValidator::new(1, ENVELOPE), peer(2).addr());
+        let mut validator = AddressValidator::new(1, ENVELOPE);
+        let to = peer(2).addr();
+
         let lengths: Vec<_> = (0..=MAX_FULL_MESSAGES)
-            .map(|_| validator.limit(to, &message(300)).unwrap().len())
+            .map(|_| validator.limit(to, &padded_ping(300)).unwrap().len())
             .collect();
-        assert_eq!(lengths[0], message(300).len() + ITEM_LEN);
+
+        // Each message gains a cookie of `ITEM_LEN` bytes. The one beyond the limit loses its padding.
+        assert_eq!(lengths[0], padded_ping(300).len() + ITEM_LEN);
         assert_eq!(
             lengths[usize::from(MAX_FULL_MESSAGES)],
-            message(0).len() + ITEM_LEN
+            padded_ping(0).len() + ITEM_LEN
         );
         assert_eq!(validator.withheld(), 1);
+
         validator.mark_validated(to);
         assert_eq!(
-            validator.limit(to, &message(300)).unwrap().len(),
-            message(300).len()
+            validator.limit(to, &padded_ping(300)).unwrap().len(),
+            padded_ping(300).len()
         );
     }
 }

@@ -327,7 +327,7 @@ mod tests {
         output::JoinId,
     };
 
-    fn waiting(number: u64, port: u16, purpose: DialPurpose) -> QueuedDial {
+    fn queued_dial(number: u64, port: u16, purpose: DialPurpose) -> QueuedDial {
         QueuedDial {
             exchange: ExchangeId(number),
             to: ([10, 0, 0, 1], port).into(),
@@ -338,34 +338,41 @@ mod tests {
     #[test]
     fn dial_flood_is_limited_and_leaves_slots_for_members() {
         let mut dials = DialQueue::default();
+
+        // An operator joins 10,000 addresses, and no dial ends.
         for number in 0..10_000_u16 {
-            dials.push(waiting(
+            dials.push(queued_dial(
                 number.into(),
                 number,
                 DialPurpose::OperatorJoin(JoinId(0)),
             ));
             while dials.next().is_some() {}
         }
-        let (in_flight, waiting_now) = (MAX_NON_MEMBER_DIALS, MAX_WAITING);
-        let given_up = 10_000 - (in_flight + waiting_now) as u64;
+
+        let given_up = 10_000 - (MAX_NON_MEMBER_DIALS + MAX_WAITING) as u64;
         assert_eq!(
             dials.stats(),
             DialStats {
-                in_flight,
-                waiting: waiting_now,
+                in_flight: MAX_NON_MEMBER_DIALS,
+                waiting: MAX_WAITING,
                 given_up
             }
         );
+        let first_to_wait = ExchangeId(56);
         assert_eq!(
             dials.poll_dropped(),
-            Some(ExchangeId(56)),
+            Some(first_to_wait),
             "the oldest queued dial is dropped"
         );
-        dials.push(waiting(10_001, 1, DialPurpose::Ping(peer(2))));
+
+        // A ping to a member still starts at once.
+        dials.push(queued_dial(10_001, 1, DialPurpose::Ping(peer(2))));
         assert_eq!(dials.next().unwrap().exchange, ExchangeId(10_001));
         assert!(dials.next().is_none());
+
+        // When a slot becomes free, a dial to a seed overtakes the flood.
         dials.end(ExchangeId(0));
-        dials.push(waiting(10_002, 20_000, DialPurpose::JoinRound));
+        dials.push(queued_dial(10_002, 20_000, DialPurpose::JoinRound));
         assert_eq!(
             dials.next().unwrap().exchange,
             ExchangeId(10_002),
@@ -375,20 +382,27 @@ mod tests {
 
     #[test]
     fn limits_state_transfers_per_address_and_untrusted_dials() {
+        const PORT: u16 = 7;
+        const EXCHANGE: u64 = 1;
+        const SYNC: u64 = 2;
+        const CHECK: u64 = 3;
         let mut dials = DialQueue::default();
-        dials.push(waiting(1, 7, DialPurpose::Exchange));
-        dials.push(waiting(2, 7, DialPurpose::SyncDigest));
-        dials.push(waiting(3, 7, DialPurpose::Check(peer(2))));
-        assert_eq!(
-            [1, 3].map(ExchangeId),
-            [dials.next(), dials.next()].map(|next| next.unwrap().exchange)
-        );
+        dials.push(queued_dial(EXCHANGE, PORT, DialPurpose::Exchange));
+        dials.push(queued_dial(SYNC, PORT, DialPurpose::SyncDigest));
+        dials.push(queued_dial(CHECK, PORT, DialPurpose::Check(peer(2))));
+
+        // The sync waits for the exchange with the same address. The check transfers no state, so it does not wait.
+        assert_eq!(dials.next().unwrap().exchange, ExchangeId(EXCHANGE));
+        assert_eq!(dials.next().unwrap().exchange, ExchangeId(CHECK));
         assert!(dials.next().is_none());
-        dials.end(ExchangeId(1));
-        assert_eq!(dials.next().unwrap().exchange, ExchangeId(2));
-        (10..20).for_each(|number| {
-            dials.push(waiting(number.into(), number, DialPurpose::DuplicateCheck))
-        });
+
+        dials.end(ExchangeId(EXCHANGE));
+        assert_eq!(dials.next().unwrap().exchange, ExchangeId(SYNC));
+
+        // Duplicate checks are untrusted dials, which have a limit of their own.
+        for port in 10..20_u16 {
+            dials.push(queued_dial(port.into(), port, DialPurpose::DuplicateCheck));
+        }
         assert_eq!(
             std::iter::from_fn(|| dials.next()).count(),
             MAX_UNTRUSTED_DIALS
@@ -399,13 +413,16 @@ mod tests {
     fn in_flight_byte_limit_delays_further_dials() {
         let mut dials = DialQueue::default();
         for number in 1..5 {
-            dials.push(waiting(number.into(), number, DialPurpose::Exchange));
+            dials.push(queued_dial(number.into(), number, DialPurpose::Exchange));
         }
+
+        // The first frame stays just below the limit, and the second exceeds it.
         for number in 1..=2 {
-            assert!(dials.next().is_some());
+            assert!(dials.next().is_some(), "dial {number}");
             dials.set_frame_bytes(ExchangeId(number), MAX_BYTES - 1);
         }
         assert!(dials.next().is_none());
+
         dials.end(ExchangeId(1));
         dials.end(ExchangeId(2));
         assert!(dials.next().is_some());
@@ -413,11 +430,23 @@ mod tests {
 
     #[test]
     fn untrusted_dials_get_burst_then_four_per_second() {
-        let (mut limiter, begin) = (DialRateLimiter::default(), start());
-        let granted = (0..1_000).filter(|_| limiter.try_take(begin)).count();
-        let more = (1..=10_000)
-            .filter(|ms| limiter.try_take(begin + Duration::from_millis(*ms)))
-            .count();
-        assert_eq!((granted, more), (UNTRUSTED_BURST as usize, 40));
+        let mut limiter = DialRateLimiter::default();
+        let begin = start();
+
+        let mut at_once = 0;
+        for _ in 0..1_000 {
+            if limiter.try_take(begin) {
+                at_once += 1;
+            }
+        }
+        assert_eq!(at_once, UNTRUSTED_BURST as usize);
+
+        let mut in_ten_seconds = 0;
+        for millis in 1..=10_000 {
+            if limiter.try_take(begin + Duration::from_millis(millis)) {
+                in_ten_seconds += 1;
+            }
+        }
+        assert_eq!(in_ten_seconds, 40);
     }
 }

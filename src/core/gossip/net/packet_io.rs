@@ -733,7 +733,7 @@ mod tests {
         })
     }
 
-    fn link_with(keys: Option<&[u8]>) -> Link {
+    fn link_with_keys(keys: Option<&[u8]>) -> Link {
         let line = |byte: &u8| Key::new(zeroize::Zeroizing::new([*byte; Key::LEN])).to_text();
         let encryption = keys.map(|keys| {
             let lines: Vec<String> = keys.iter().map(|byte| line(byte).to_string()).collect();
@@ -747,12 +747,17 @@ mod tests {
 
     #[test]
     fn datagrams_for_tcp_requester_return_over_its_connection() {
-        let mut link = link_with(None);
-        let (asker, other) = (peer(2).addr(), peer(3).addr());
+        let mut link = link_with_keys(None);
+        let asker = peer(2).addr();
+        let other = peer(3).addr();
+
+        // While the reply is open, it captures the datagram for the asker, but no other.
         link.begin_tcp_reply(asker);
         link.send(asker, Kind::Goodbye, b"a");
         link.send(other, Kind::Goodbye, b"b");
         assert_eq!(link.end_tcp_reply().len(), 1);
+
+        // Afterwards the asker is reached over UDP again.
         link.send(asker, Kind::Goodbye, b"c");
         let sent: Vec<_> = std::iter::from_fn(|| link.poll_transmit())
             .map(|transmit| transmit.to)
@@ -763,41 +768,43 @@ mod tests {
 
     #[test]
     fn request_is_retried_with_each_key_then_fails() {
-        let mut link = link_with(Some(&[1, 2]));
-        let (to, now) = (peer(2).addr(), start());
+        let mut link = link_with_keys(Some(&[1, 2]));
+        let to = peer(2).addr();
+        let now = start();
         link.queue_request(
             to,
             DialPurpose::SyncDigest,
             DialContent::Payload(cbor::write(&Request::SyncDigest(7))),
         );
-        assert!(link.is_pending(to, DialPurpose::SyncDigest) && link.is_syncing());
+        assert!(link.is_pending(to, DialPurpose::SyncDigest));
+        assert!(link.is_syncing());
+
+        // A peer that cannot decrypt a request closes the connection.
         let first = poll_dial(&mut link).unwrap();
         assert!(
             link.end(first.exchange, Err(DialError::Closed), now)
                 .is_none(),
             "the request is retried with the other key"
         );
+
         let second = poll_dial(&mut link).unwrap();
         let ended = link
             .end(second.exchange, Err(DialError::Closed), now)
             .unwrap();
-        assert_eq!(
-            (ended.to, ended.purpose, ended.failure),
-            (to, DialPurpose::SyncDigest, Some(DialError::Closed))
-        );
+        assert_eq!(ended.to, to);
+        assert_eq!(ended.purpose, DialPurpose::SyncDigest);
+        assert_eq!(ended.failure, Some(DialError::Closed));
         assert_eq!(ended.response.unwrap_err(), WRONG_KEY);
-        assert!(!link.is_syncing() && poll_dial(&mut link).is_none());
-        link.queue_request(
-            to,
-            DialPurpose::SyncDigest,
-            DialContent::Payload(cbor::write(&Request::SyncDigest(7))),
-        );
-        let refused = poll_dial(&mut link).unwrap();
-        assert!(
-            link.end(refused.exchange, Err(DialError::Refused), now)
-                .unwrap()
-                .failure
-                == Some(DialError::Refused),
+        assert!(!link.is_syncing());
+        assert!(poll_dial(&mut link).is_none());
+
+        let refused = start_request(&mut link, to);
+        let ended = link
+            .end(refused.exchange, Err(DialError::Refused), now)
+            .unwrap();
+        assert_eq!(
+            ended.failure,
+            Some(DialError::Refused),
             "a refused connection is not retried"
         );
     }
@@ -819,10 +826,12 @@ mod tests {
         poll_dial(sender)
     }
 
+    /// A receiver challenges an encrypted request that may be a replay, and the sender repeats it with a proof of
+    /// freshness. `challenge` plays one such round and returns the sender's next attempt.
     #[test]
     fn request_succeeds_if_both_agents_dial_at_once() {
-        let mut joiner = link_with(Some(&[1, 2]));
-        let mut seed = link_with(Some(&[2, 1]));
+        let mut joiner = link_with_keys(Some(&[1, 2]));
+        let mut seed = link_with_keys(Some(&[2, 1]));
         let first = start_request(&mut joiner, peer(2).addr());
         let delayed = challenge(&mut joiner, &first, &mut seed).unwrap();
 
@@ -841,47 +850,66 @@ mod tests {
         );
     }
 
+    /// A receiver challenges a request that lacks a valid proof of freshness. `challenge` plays one such round and
+    /// returns the sender's next attempt, if it makes one.
     #[test]
     fn request_ends_at_the_third_challenge() {
-        let mut joiner = link_with(Some(&[1, 2, 3, 4]));
+        let mut joiner = link_with_keys(Some(&[1, 2, 3, 4]));
         let first = start_request(&mut joiner, peer(2).addr());
 
         // Another process answers each attempt, so no proof is valid.
-        let second = challenge(&mut joiner, &first, &mut link_with(Some(&[2, 1, 3, 4]))).unwrap();
-        let third = challenge(&mut joiner, &second, &mut link_with(Some(&[3, 1, 2, 4]))).unwrap();
-        assert!(challenge(&mut joiner, &third, &mut link_with(Some(&[4, 1, 2, 3]))).is_none());
+        let second = challenge(
+            &mut joiner,
+            &first,
+            &mut link_with_keys(Some(&[2, 1, 3, 4])),
+        )
+        .unwrap();
+        let third = challenge(
+            &mut joiner,
+            &second,
+            &mut link_with_keys(Some(&[3, 1, 2, 4])),
+        )
+        .unwrap();
+        assert!(
+            challenge(
+                &mut joiner,
+                &third,
+                &mut link_with_keys(Some(&[4, 1, 2, 3]))
+            )
+            .is_none()
+        );
         assert!(!joiner.is_syncing());
     }
 
     #[test]
     fn wrong_cluster_and_key_are_counted_separately_and_logged_once_a_minute() {
-        let (mut link, now) = (link_with(None), start());
+        let mut link = link_with_keys(None);
+        let now = start();
+
+        // One packet comes from another cluster.
         let foreign = crate::wire::seal(&"other".parse().unwrap(), Kind::Swim, b"");
         assert!(link.open_datagram(peer(2).addr(), &foreign, now).is_none());
-        let mut foreign_sender = link_with(Some(&[1]));
+
+        // Another is encrypted, but this node has no key.
+        let mut foreign_sender = link_with_keys(Some(&[1]));
         let sealed = foreign_sender.wire.seal(peer(2).addr(), Kind::Swim, b"");
         assert!(link.open_datagram(peer(3).addr(), &sealed, now).is_none());
-        let Counters {
-            datagrams_in,
-            refused,
-            foreign,
-            undecryptable,
-            ..
-        } = link.counters();
-        assert_eq!(
-            [datagrams_in, refused, foreign, undecryptable],
-            [2, 2, 1, 1]
-        );
+
+        let counters = link.counters();
+        assert_eq!(counters.datagrams_in, 2);
+        assert_eq!(counters.refused, 2);
+        assert_eq!(counters.foreign, 1);
+        assert_eq!(counters.undecryptable, 1);
         assert_eq!(
             link.foreign_sender()
                 .map(|foreign_sender| foreign_sender.from),
             Some(peer(3).addr())
         );
+
         let mut should_warn =
             |after| link.record_foreign_sender(peer(3).addr(), &WireError::Encrypted, now + after);
-        assert_eq!(
-            [WARNING_INTERVAL / 2, WARNING_INTERVAL, WARNING_INTERVAL].map(&mut should_warn),
-            [false, true, false]
-        );
+        assert!(!should_warn(WARNING_INTERVAL / 2));
+        assert!(should_warn(WARNING_INTERVAL));
+        assert!(!should_warn(WARNING_INTERVAL), "just logged");
     }
 }

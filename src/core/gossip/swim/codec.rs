@@ -219,7 +219,9 @@ mod tests {
 
     #[test]
     fn headers_round_trip_and_truncated_ones_are_rejected() {
-        let (probe_number, target, origin) = (250, peer(3), peer(4));
+        let probe_number = 250;
+        let target = peer(3);
+        let origin = peer(4);
         let messages = [
             MessageType::Ping(0),
             MessageType::Ack(255),
@@ -245,6 +247,7 @@ mod tests {
             MessageType::Broadcast,
             MessageType::DeclaredDown,
         ];
+
         for message in messages {
             let header = SwimHeader {
                 src: peer(1),
@@ -254,36 +257,52 @@ mod tests {
             };
             let mut bytes = Vec::new();
             put_header(&header, &mut bytes);
-            assert!(bytes.len() <= MAX_HEADER_LEN);
+
+            assert!(bytes.len() <= MAX_HEADER_LEN, "{header:?}");
             assert_eq!(get_header(&mut &bytes[..]).unwrap(), header);
+
             for length in 0..bytes.len() {
-                assert!(get_header(&mut &bytes[..length]).is_err());
+                assert!(
+                    get_header(&mut &bytes[..length]).is_err(),
+                    "{header:?} cut to {length} bytes"
+                );
             }
         }
     }
 
+    /// Shortening saves 20 bytes of the destination's identity, which the receiver fills in from its own.
     #[test]
     fn shortened_message_is_restored_only_by_its_destination() {
+        let destination = peer(2);
+        let v6 = peer(1);
         let v4 = Peer::new(peer(1).id, ([10, 0, 0, 1], 7946).into(), peer(1).epoch(), 3);
-        for src in [peer(1), v4] {
+
+        for src in [v6, v4] {
             let header = SwimHeader {
                 src,
                 src_incarnation: 9,
-                dst: peer(2),
+                dst: destination,
                 message: MessageType::Ping(7),
             };
             let mut whole = Vec::new();
             put_header(&header, &mut whole);
+
             let short = shorten(&whole);
-            assert_eq!(short.len(), whole.len() - 20);
-            assert_eq!(restore(&short, &peer(2)), Some(whole));
+            assert_eq!(short.len(), whole.len() - 20, "from {src:?}");
+            assert_eq!(restore(&short, &destination), Some(whole), "from {src:?}");
+
+            // A message for another generation comes back empty, and a truncated one is rejected.
             assert_eq!(
-                restore(&short, &peer(2).with_generation(peer(2).epoch(), 4)),
+                restore(&short, &destination.with_generation(destination.epoch(), 4)),
                 Some(vec![]),
                 "another generation of the destination"
             );
             for length in 0..short.len() - 2 {
-                assert_eq!(restore(&short[..length], &peer(2)), None);
+                assert_eq!(
+                    restore(&short[..length], &destination),
+                    None,
+                    "from {src:?}, cut to {length} bytes"
+                );
             }
         }
     }
@@ -294,8 +313,9 @@ mod tests {
             let member = MemberState::new(peer(1), 12, state);
             let mut bytes = Vec::new();
             put_member(&member, &mut bytes);
+
             assert_eq!(get_member(&mut &bytes[..]).unwrap(), member);
-            assert_eq!(bytes.len(), MAX_MEMBER_LEN);
+            assert_eq!(bytes.len(), MAX_MEMBER_LEN, "{state:?}");
         }
     }
 }

@@ -641,15 +641,20 @@ mod tests {
 
     #[test]
     fn each_input_marks_the_members_that_it_may_change() {
-        let mut swim = ClusterFixture::of([2, 3]).swim;
+        const FAILING: u8 = 2;
+        const HEALTHY: u8 = 3;
+        let mut swim = ClusterFixture::of([FAILING, HEALTHY]).swim;
+
         swim.apply(
-            MemberState::new(peer(2), 0, SwimStatus::Suspect),
+            MemberState::new(peer(FAILING), 0, SwimStatus::Suspect),
             Dissemination::LocalOnly,
         );
-        assert_eq!(touched(&mut swim), [peer(2).id]);
-        swim.declare_failed(peer(2), 0);
-        assert_eq!(touched(&mut swim), [peer(2).id]);
-        assert_eq!(swim.members().collect::<Vec<_>>(), [&peer(3)]);
+        assert_eq!(touched(&mut swim), [peer(FAILING).id]);
+
+        swim.declare_failed(peer(FAILING), 0);
+        assert_eq!(touched(&mut swim), [peer(FAILING).id]);
+        assert_eq!(swim.members().collect::<Vec<_>>(), [&peer(HEALTHY)]);
+
         drain(&mut swim);
         swim.take_touched();
         swim.gossip();
@@ -659,41 +664,54 @@ mod tests {
         );
     }
 
+    /// The adapter chooses each probe's target and gives foca a fake ack, so that foca never suspects a member itself.
     #[test]
     fn ping_goes_to_scheduled_target_and_foca_raises_no_suspicion() {
         let mut swim = ClusterFixture::of([2, 3, 4]).swim;
         let timer = || SwimTimer::NextProbe { token: swim.token };
         let timers = [timer(), timer(), timer()];
+
         for (target, timer) in [2, 3, 4].into_iter().zip(timers) {
-            assert_eq!(swim.stage(&timer), Some(ProbeStage::Next));
+            assert_eq!(
+                swim.stage(&timer),
+                Some(ProbeStage::Next),
+                "target {target}"
+            );
             swim.set_probe_target(Some(peer(target)));
             swim.run_timer(timer);
-            let indirect = drain(&mut swim)
-                .into_iter()
-                .find_map(|output| match output {
+
+            // The ping goes to the chosen target, and foca sets its timer for indirect probes.
+            let mut indirect_timer = None;
+            for output in drain(&mut swim) {
+                match output {
                     FocaOutput::Send(sent) => {
                         assert!(
                             matches!(sent.header.message, MessageType::Ping(_)),
                             "{sent:?}"
                         );
                         let written = get_header(&mut &sent.bytes[..]).unwrap();
-                        assert_eq!((sent.to, written.dst), (peer(target), peer(target)));
-                        None
+                        assert_eq!(sent.to, peer(target));
+                        assert_eq!(written.dst, peer(target));
                     }
                     FocaOutput::Timer(timer, _) => {
-                        (swim.stage(&timer) == Some(ProbeStage::Indirect)).then_some(timer)
+                        let stage = swim.stage(&timer);
+                        if stage == Some(ProbeStage::Indirect) {
+                            indirect_timer = Some(timer);
+                            break;
+                        }
                     }
                     FocaOutput::ProbeFailed { .. } => panic!("foca suspects a member"),
-                    FocaOutput::NewGeneration(_) | FocaOutput::Alone | FocaOutput::Renewed(_) => {
-                        None
-                    }
-                });
-            swim.run_timer(indirect.unwrap());
+                    FocaOutput::NewGeneration(_) | FocaOutput::Alone | FocaOutput::Renewed(_) => {}
+                }
+            }
+
+            swim.run_timer(indirect_timer.unwrap());
             assert!(
                 drain(&mut swim).is_empty(),
-                "foca has received the fake ack"
+                "foca has received the fake ack of target {target}"
             );
         }
+
         assert!(
             swim.states()
                 .all(|member| member.status == SwimStatus::Alive)
@@ -703,6 +721,7 @@ mod tests {
     #[test]
     fn gossip_timer_is_suspended_while_backlog_is_empty() {
         let mut swim = ClusterFixture::of([2]).swim;
+
         swim.run_timer(SwimTimer::Gossip { token: swim.token });
         assert!(
             drain(&mut swim)
@@ -710,8 +729,11 @@ mod tests {
                 .all(|output| !matches!(output, FocaOutput::Timer(..)))
         );
         assert_eq!(swim.resume_gossip(), None);
+
+        // A new rumour resumes the timer, once.
         swim.broadcast(&Rumour::Left(signed_leave(9).into()).encode());
-        assert!(swim.resume_gossip().is_some() && swim.resume_gossip().is_none());
+        assert!(swim.resume_gossip().is_some());
+        assert!(swim.resume_gossip().is_none());
         assert_eq!(
             swim.backlog(),
             Backlog {
@@ -721,21 +743,33 @@ mod tests {
         );
     }
 
+    /// After a partition, this node restarts the SWIM engine in a new generation with the other side's member list.
     #[test]
     fn restart_keeps_both_sides_and_drops_locally_failed_members() {
-        let mut view = ClusterFixture::of([2, 3, 4]);
-        view.suspect(2, 3);
-        view.apply(MemberState::down(peer(4)));
+        const SUSPECT_HERE: u8 = 2;
+        const FAILED_THERE: u8 = 3;
+        const FAILED_HERE: u8 = 4;
+        const UNKNOWN_ALIVE: u8 = 5;
+        const UNKNOWN_FAILED: u8 = 6;
+        let mut view = ClusterFixture::of([SUSPECT_HERE, FAILED_THERE, FAILED_HERE]);
+        view.suspect(SUSPECT_HERE, 3);
+        view.apply(MemberState::down(peer(FAILED_HERE)));
         let me = peer(1).with_generation(Epoch(1), 1);
-        let there = vec![
-            MemberState::alive(peer(5)),
-            MemberState::down(peer(3)),
-            MemberState::down(peer(6)),
+        let other_side = vec![
+            MemberState::alive(peer(UNKNOWN_ALIVE)),
+            MemberState::down(peer(FAILED_THERE)),
+            MemberState::down(peer(UNKNOWN_FAILED)),
             MemberState::down(me),
         ];
-        view.swim
-            .restart(me, there, &Timing::LAN, rand::SeedableRng::seed_from_u64(1));
+
+        view.swim.restart(
+            me,
+            other_side,
+            &Timing::LAN,
+            rand::SeedableRng::seed_from_u64(1),
+        );
         drain(&mut view.swim);
+
         let mut states: Vec<_> = view
             .swim
             .states()
@@ -745,15 +779,15 @@ mod tests {
         let alive = |number| (peer(number).id, SwimStatus::Alive);
         assert_eq!(
             states,
-            [alive(2), alive(3), alive(5), (peer(6).id, SwimStatus::Down)],
+            [
+                alive(SUSPECT_HERE),
+                alive(FAILED_THERE),
+                alive(UNKNOWN_ALIVE),
+                (peer(UNKNOWN_FAILED).id, SwimStatus::Down)
+            ],
             "no suspicion is left"
         );
-        assert_eq!(
-            (
-                view.swim.me(),
-                view.swim.take_touched().is_some_and(|it| it.all)
-            ),
-            (me, true)
-        );
+        assert_eq!(view.swim.me(), me);
+        assert!(view.swim.take_touched().is_some_and(|touched| touched.all));
     }
 }

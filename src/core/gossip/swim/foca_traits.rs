@@ -235,7 +235,9 @@ mod tests {
     /// The tags are the wire format of released versions.
     #[test]
     fn each_foca_message_keeps_its_wire_tag_and_round_trips() {
-        let (probe_number, target, origin) = (250, peer(3), peer(4));
+        let probe_number = 250;
+        let target = peer(3);
+        let origin = peer(4);
         let messages = [
             (1, Message::Ping(0)),
             (2, Message::Ack(255)),
@@ -273,6 +275,7 @@ mod tests {
             (10, Message::Broadcast),
             (11, Message::TurnUndead),
         ];
+
         // The tag follows an IPv4 source, its incarnation and the destination.
         let tag_offset = 31 + 2 + 24;
         for (tag, message) in messages {
@@ -282,13 +285,17 @@ mod tests {
                 dst: peer(2),
                 message,
             };
+
             let mut bytes = Vec::new();
             FocaCodec.encode_header(&header, &mut bytes).unwrap();
             assert_eq!(bytes[tag_offset], tag);
             assert_eq!(FocaCodec.decode_header(&bytes[..]), Ok(header.clone()));
+
+            // A buffer of ten bytes is too small.
             assert_eq!(
                 FocaCodec.encode_header(&header, &mut [0; 10][..]),
-                Err(CodecError::Full)
+                Err(CodecError::Full),
+                "tag {tag}"
             );
         }
     }
@@ -297,13 +304,17 @@ mod tests {
     fn each_foca_state_keeps_its_wire_tag_and_round_trips() {
         for (tag, state) in [(0, State::Alive), (1, State::Suspect), (2, State::Down)] {
             let member = Member::new(peer(1), 12, state);
+
             let mut bytes = Vec::new();
             FocaCodec.encode_member(&member, &mut bytes).unwrap();
             assert_eq!(bytes.last(), Some(&tag));
             assert_eq!(FocaCodec.decode_member(&bytes[..]), Ok(member.clone()));
+
+            // A buffer of ten bytes is too small.
             assert_eq!(
                 FocaCodec.encode_member(&member, &mut [0; 10][..]),
-                Err(CodecError::Full)
+                Err(CodecError::Full),
+                "tag {tag}"
             );
         }
     }

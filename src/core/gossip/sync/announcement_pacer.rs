@@ -79,6 +79,7 @@ mod tests {
         });
         let mut pacer = AnnouncementPacer::default();
 
+        // The first minor change is announced at once, and the second waits. A major change never waits.
         assert_eq!(pacer.delay(&before, &minor, now), None);
         assert_eq!(pacer.delay(&before, &minor, now), Some(now + INTERVAL));
         assert_eq!(pacer.delay(&before, &major, now), None);
@@ -87,6 +88,7 @@ mod tests {
             "the major change has carried the minor one"
         );
 
+        // A waiting change is released after the interval. After another quiet interval, the next need not wait.
         assert_eq!(pacer.delay(&before, &minor, now), Some(now + INTERVAL));
         assert!(pacer.take_waiting(now + INTERVAL));
         assert_eq!(pacer.delay(&before, &minor, now + 2 * INTERVAL), None);

@@ -382,19 +382,37 @@ mod tests {
     #[test]
     fn fetch_backoff_resets_when_record_arrives() {
         let mut missing = MissingRecords::default();
-        let waits: Vec<_> = [1, 1, 1, 1, 1, 2, 2]
-            .map(|known| missing.next_wait(known).as_millis())
-            .into();
-        assert_eq!(waits, [250, 500, 1_000, 2_000, 2_000, 250, 500]);
+
+        let known_records = 1;
+        for expected_millis in [250, 500, 1_000, 2_000, 2_000] {
+            assert_eq!(
+                missing.next_wait(known_records).as_millis(),
+                expected_millis
+            );
+        }
+
+        let known_records = 2;
+        for expected_millis in [250, 500] {
+            assert_eq!(
+                missing.next_wait(known_records).as_millis(),
+                expected_millis
+            );
+        }
     }
 
     #[test]
     fn peer_that_mentions_unproven_generation_is_queried_once() {
         let mut anti_entropy = AntiEntropy::new(&Timing::LAN);
-        let (view, mut rng) = (ClusterFixture::of([]), StdRng::seed_from_u64(1));
-        let (sender, mut out) = (([10, 0, 0, 2], 7946).into(), vec![]);
-        (0..3).for_each(|_| anti_entropy.on_unproven_generation(sender, &Timing::LAN, &mut out));
-        assert_eq!(out.len(), 1);
+        let view = ClusterFixture::of([]);
+        let mut rng = StdRng::seed_from_u64(1);
+        let sender = ([10, 0, 0, 2], 7946).into();
+        let mut out = vec![];
+
+        for _ in 0..3 {
+            anti_entropy.on_unproven_generation(sender, &Timing::LAN, &mut out);
+        }
+        assert_eq!(out.len(), 1, "three mentions schedule one fetch");
+
         assert_eq!(
             anti_entropy.choose_fetch_peer(&view.context(), &mut rng, &mut out),
             Some(sender)
@@ -403,7 +421,7 @@ mod tests {
             anti_entropy.choose_fetch_peer(&view.context(), &mut rng, &mut out),
             None
         );
-        assert_eq!(out.len(), 2);
+        assert_eq!(out.len(), 2, "only one follow-up is scheduled");
     }
 
     /// If all nodes request the same entries first, only one node has the remainder. With 300 nodes joining at once,
@@ -411,43 +429,54 @@ mod tests {
     #[test]
     fn nodes_request_different_batches_of_large_difference() {
         let view = ClusterFixture::of([]);
+
+        // The peer has 2,000 entries, spread over the hash range. A node's id decides where its first batch begins.
         let theirs: Vec<EntryHash> = (0..2_000).map(|number| number << 53).collect();
-        let wanted = |first: u8| {
-            let me = [first; NodeId::LEN].try_into().unwrap();
+        let first_batch_of = |id_byte: u8| {
+            let me = [id_byte; NodeId::LEN].try_into().unwrap();
             let mut wanted = difference(&theirs, view.context().members, me).wanted;
             assert_eq!(wanted.len(), theirs.len());
             BTreeSet::from_iter(take_batch(&mut wanted))
         };
-        assert!(wanted(1).is_disjoint(&wanted(100)));
+
+        assert!(first_batch_of(1).is_disjoint(&first_batch_of(100)));
         // The order wraps around to the lowest hashes.
-        assert!(wanted(255).contains(&0));
+        assert!(first_batch_of(255).contains(&0));
     }
 
     #[test]
     fn large_difference_is_fetched_in_batches_then_compared_again() {
+        const PROGRESS: bool = true;
+        const NO_PROGRESS: bool = false;
         let mut anti_entropy = AntiEntropy::new(&Timing::LAN);
         let [to, other] = [2, 3].map(|host| SocketAddr::from(([10, 0, 0, host], 7946)));
         let all: Vec<EntryHash> = (0..).take(MAX_BATCH_ENTRIES + 5).collect();
         let (first, second) = all.split_at(MAX_BATCH_ENTRIES);
+
         assert_eq!(anti_entropy.first_batch(to, all.clone()), first);
-        let steps = [other, to, to, to].map(|from| anti_entropy.next_step(from, true));
         assert_eq!(
-            steps,
-            [
-                None,
-                Some(SyncStep::Fetch(second.into())),
-                Some(SyncStep::CompareAgain),
-                None
-            ]
+            anti_entropy.next_step(other, PROGRESS),
+            None,
+            "no sync with that peer is open"
         );
+        assert_eq!(
+            anti_entropy.next_step(to, PROGRESS),
+            Some(SyncStep::Fetch(second.into()))
+        );
+        assert_eq!(
+            anti_entropy.next_step(to, PROGRESS),
+            Some(SyncStep::CompareAgain)
+        );
+        assert_eq!(anti_entropy.next_step(to, PROGRESS), None);
+
+        // A response that brings no progress ends the sync for good.
         anti_entropy.first_batch(to, all.clone());
-        assert_eq!(
-            [false, true].map(|news| anti_entropy.next_step(to, news)),
-            [None, None]
-        );
+        assert_eq!(anti_entropy.next_step(to, NO_PROGRESS), None);
+        assert_eq!(anti_entropy.next_step(to, PROGRESS), None);
+
         anti_entropy.first_batch(to, first.into());
         assert_eq!(
-            anti_entropy.next_step(to, true),
+            anti_entropy.next_step(to, PROGRESS),
             None,
             "one exchange was enough"
         );
@@ -459,35 +488,37 @@ mod tests {
         let mut anti_entropy = AntiEntropy::new(&timing);
         let former = anti_entropy.next(&timing);
         assert_eq!(former.after, timing.compare_period);
+
         let first = anti_entropy.restart_schedule(&timing);
-        assert!(
-            anti_entropy.is_current(first.schedule_id)
-                && !anti_entropy.is_current(former.schedule_id)
-        );
+        assert!(anti_entropy.is_current(first.schedule_id));
+        assert!(!anti_entropy.is_current(former.schedule_id));
+        assert_eq!(first.after, Duration::from_millis(100));
+
         let waits: Vec<_> = (0..9)
             .map(|_| anti_entropy.next(&timing).after.as_millis())
             .collect();
         assert_eq!(
-            (first.after, waits),
-            (
-                Duration::from_millis(100),
-                vec![250, 500, 1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000]
-            )
+            waits,
+            [250, 500, 1_000, 2_000, 4_000, 8_000, 16_000, 30_000, 30_000]
         );
     }
 
     #[test]
     fn full_rumour_queue_triggers_sync() {
         let mut anti_entropy = AntiEntropy::new(&Timing::LAN);
-        let mut begins = |items| {
+        let mut syncs_at_backlog = |items| {
             let mut out = vec![];
             anti_entropy.check_backlog(Backlog { updates: 0, items }, &mut out);
             out.len()
         };
         let full = FULL_BACKLOG.items;
-        assert_eq!(
-            [full - 1, full, full + 9, 5, full].map(&mut begins),
-            [0, 1, 0, 0, 1]
-        );
+
+        assert_eq!(syncs_at_backlog(full - 1), 0);
+        assert_eq!(syncs_at_backlog(full), 1);
+        assert_eq!(syncs_at_backlog(full + 9), 0, "still full");
+
+        // The queue drains and fills up again.
+        assert_eq!(syncs_at_backlog(5), 0);
+        assert_eq!(syncs_at_backlog(full), 1);
     }
 }

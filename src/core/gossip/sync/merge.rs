@@ -133,20 +133,26 @@ mod tests {
 
     #[test]
     fn merge_neither_fails_nor_revives_a_generation_directly() {
-        let mut view = ClusterFixture::of([2, 3, 4, 5]);
-        view.apply(MemberState::down(peer(4)));
-        let next = peer(5).with_generation(peer(5).epoch(), 1);
-        let theirs = [
-            MemberState::alive(peer(2)),
-            MemberState::down(peer(3)),
-            MemberState::alive(peer(4)),
+        const UNCHANGED: u8 = 2;
+        const FAILED_THERE: u8 = 3;
+        const FAILED_HERE: u8 = 4;
+        const RENEWED: u8 = 5;
+        const NEWCOMER: u8 = 6;
+        let mut view = ClusterFixture::of([UNCHANGED, FAILED_THERE, FAILED_HERE, RENEWED]);
+        view.apply(MemberState::down(peer(FAILED_HERE)));
+        let next_generation = peer(RENEWED).with_generation(peer(RENEWED).epoch(), 1);
+        let theirs = vec![
+            MemberState::alive(peer(UNCHANGED)),
+            MemberState::down(peer(FAILED_THERE)),
+            MemberState::alive(peer(FAILED_HERE)),
+            MemberState::alive(next_generation),
+            MemberState::alive(peer(NEWCOMER)),
         ];
-        let theirs = theirs
-            .into_iter()
-            .chain([MemberState::alive(next), MemberState::alive(peer(6))])
-            .collect();
+
         let mut out = vec![];
         merge_members(theirs, Dissemination::Gossiped, &view.context(), &mut out);
+
+        // Only the new generation and the newcomer are applied directly.
         let [
             Action::Apply(gossiped, Dissemination::Gossiped),
             Action::Apply(local_only, Dissemination::LocalOnly),
@@ -156,12 +162,15 @@ mod tests {
             panic!("{out:?}")
         };
         assert_eq!(
-            (&gossiped[..], &local_only[..]),
-            (
-                &[MemberState::alive(next), MemberState::alive(peer(6))][..],
-                &[][..]
-            )
+            gossiped[..],
+            [
+                MemberState::alive(next_generation),
+                MemberState::alive(peer(NEWCOMER))
+            ]
         );
+        assert!(local_only.is_empty(), "{local_only:?}");
+
+        // Where the two sides disagree about a failure, the member is suspected or contacted instead.
         let [
             Action::SuspectDeclared(suspect),
             Action::ScheduleAfter(_, TimerEvent::Exchange(reached)),
@@ -169,16 +178,26 @@ mod tests {
         else {
             panic!("{rest:?}")
         };
-        assert_eq!((suspect.peer, *reached), (peer(3), peer(4).addr()));
+        assert_eq!(suspect.peer, peer(FAILED_THERE));
+        assert_eq!(*reached, peer(FAILED_HERE).addr());
     }
 
     #[test]
     fn ignores_suspicion_of_unknown_node() {
+        let local_entry = None;
         let suspect = MemberState::new(peer(7), 0, SwimStatus::Suspect);
-        assert_eq!(decide_merge(&suspect, None), MergeDecision::Ignore);
+
+        assert_eq!(decide_merge(&suspect, local_entry), MergeDecision::Ignore);
+    }
+
+    #[test]
+    fn applies_failure_of_unknown_node() {
+        let local_entry = None;
+        let failed = MemberState::down(peer(7));
+
         assert_eq!(
-            decide_merge(&MemberState::down(peer(7)), None),
-            MergeDecision::Apply(MemberState::down(peer(7)))
+            decide_merge(&failed, local_entry),
+            MergeDecision::Apply(failed)
         );
     }
 }

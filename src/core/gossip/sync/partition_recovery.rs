@@ -372,16 +372,14 @@ mod tests {
 
     /// Makes `a` dial `b`, asserts that they end up as members of each other, and returns how often each started a new
     /// generation.
-    fn meet(mut a: Gossip, mut b: Gossip, now: Instant) -> (u16, u16) {
+    fn reconnect(mut a: Gossip, mut b: Gossip, now: Instant) -> (u16, u16) {
         a.parts
             .actions
             .push_front([Action::exchange(b.me().addr())]);
         a.parts.dispatch(now);
         exchange_all(&mut a, &mut b, now + Duration::from_millis(1));
-        assert!(
-            a.parts.members.liveness(b.me()).is_active()
-                && b.parts.members.liveness(a.me()).is_active()
-        );
+        assert!(a.parts.members.liveness(b.me()).is_active());
+        assert!(b.parts.members.liveness(a.me()).is_active());
         (a.me().bump(), b.me().bump())
     }
 
@@ -389,11 +387,15 @@ mod tests {
     #[test]
     fn two_nodes_that_declared_each_other_failed_reconnect() {
         let now = start();
-        let (mut a, mut b) = pair_with_third_voter(now);
-        let (us, them) = (*a.me(), *b.me());
-        apply(&mut a, MemberState::down(them), now);
-        apply(&mut b, MemberState::down(us), now);
-        assert_eq!(meet(a, b, now), (0, 1));
+        let (mut caller, mut callee) = pair_with_third_voter(now);
+        apply(&mut caller, MemberState::down(*callee.me()), now);
+        apply(&mut callee, MemberState::down(*caller.me()), now);
+
+        let (caller_renewals, callee_renewals) = reconnect(caller, callee, now);
+
+        // Exactly one side yields, by starting a new generation.
+        assert_eq!(caller_renewals, 0);
+        assert_eq!(callee_renewals, 1);
     }
 
     /// The isolated node still lists the long-silent third member as alive, so it would otherwise appear to have a
@@ -401,33 +403,41 @@ mod tests {
     #[test]
     fn node_that_declared_failures_while_isolated_yields() {
         let now = start();
-        let (a, mut b) = pair_with_third_voter(now);
-        apply(&mut b, MemberState::down(*a.me()), now);
-        b.parts
+        let (connected, mut isolated) = pair_with_third_voter(now);
+        apply(&mut isolated, MemberState::down(*connected.me()), now);
+        isolated
+            .parts
             .partition
             .record_declaration(LocalConnectivity::CutOff);
-        let heard = b
+
+        let recent_contacts = isolated
             .parts
             .partition
             .side_strength(
-                b.me(),
-                &b.parts.members,
+                isolated.me(),
+                &isolated.parts.members,
                 Timing::LAN.isolation_timeout(),
                 now,
             )
             .recent_contacts;
         assert_eq!(
-            heard, 1,
+            recent_contacts, 1,
             "contacts since the isolation belong to the other side"
         );
-        assert_eq!(meet(a, b, now), (0, 1));
+
+        // The side that yields starts a new generation.
+        let (connected_renewals, isolated_renewals) = reconnect(connected, isolated, now);
+        assert_eq!(connected_renewals, 0);
+        assert_eq!(isolated_renewals, 1);
     }
 
+    /// `GenerationStatus::of` compares a generation with the entry that a member list has for the same node.
     #[test]
     fn classifies_failed_and_renewed_generations() {
         let id = NodeId::try_from([7; 16]).unwrap();
         let peer = Peer::new(id, ([127, 0, 0, 7], 7946).into(), Epoch(1), 0);
         let next = peer.with_generation(Epoch(1), 1);
+
         assert_eq!(
             GenerationStatus::of(&peer, Some(&MemberState::down(peer))),
             GenerationStatus::Down
@@ -436,6 +446,8 @@ mod tests {
             GenerationStatus::of(&next, Some(&MemberState::down(peer))),
             GenerationStatus::Renewed
         );
+
+        // Neither applies if a later generation failed, if the node is alive, or if it is not listed.
         assert_eq!(
             GenerationStatus::of(&peer, Some(&MemberState::down(next))),
             GenerationStatus::Other
@@ -449,23 +461,26 @@ mod tests {
 
     #[test]
     fn healed_rumour_triggers_exchange_only_if_other_side_is_failed() {
+        let other_side = peer(2);
         let mut view = ClusterFixture::of([2, 3]);
         let partition = PartitionHealer::default();
-        let hear = |view: &ClusterFixture| {
+        let hear_healed = |view: &ClusterFixture| {
             let mut out = vec![];
             partition.handle_healed(
-                &peer(2),
+                &other_side,
                 &view.context(),
                 &mut StdRng::seed_from_u64(1),
                 &mut out,
             );
             out
         };
-        assert!(hear(&view).is_empty(), "the member is active here");
-        view.apply(MemberState::down(peer(2)));
-        let reached = hear(&view);
+
+        assert!(hear_healed(&view).is_empty(), "the member is active here");
+
+        view.apply(MemberState::down(other_side));
+        let actions = hear_healed(&view);
         assert!(
-            matches!(&reached[..], [Action::ScheduleAfter(_, TimerEvent::Exchange(to))] if *to == peer(2).addr())
+            matches!(&actions[..], [Action::ScheduleAfter(_, TimerEvent::Exchange(to))] if *to == other_side.addr())
         );
     }
 
@@ -473,47 +488,63 @@ mod tests {
     fn declarations_made_in_isolation_are_discarded_on_first_contact() {
         let view = ClusterFixture::of([2]);
         let mut partition = PartitionHealer::default();
-        let contact = |partition: &PartitionHealer| {
+        let actions_on_contact = |partition: &PartitionHealer| {
             let mut out = vec![];
             partition.handle_contact(&peer(2), &view.context(), &mut out);
             out
         };
+
         partition.record_declaration(LocalConnectivity::Connected);
-        assert!(contact(&partition).is_empty());
+        assert!(actions_on_contact(&partition).is_empty());
+
+        // After a declaration in isolation, contact makes the node start a new generation, which drops its
+        // declarations.
         partition.record_declaration(LocalConnectivity::CutOff);
-        let out = contact(&partition);
+        let out = actions_on_contact(&partition);
         let [Action::Renew { me, other_side }] = &out[..] else {
             panic!("{out:?}")
         };
-        assert_eq!((me.bump(), other_side.len()), (1, 0));
+        assert_eq!(me.bump(), 1);
+        assert_eq!(other_side.len(), 0);
+
+        // That happens only once.
         partition.record_renewal(view.now);
-        assert!(contact(&partition).is_empty() && partition.is_settling(view.now));
+        assert!(actions_on_contact(&partition).is_empty());
+        assert!(partition.is_settling(view.now));
     }
 
     #[test]
     fn majority_needs_recent_contact_and_no_isolated_declarations() {
         let mut view = ClusterFixture::of([2, 3]);
         let mut partition = PartitionHealer::default();
+        let contact_window = Duration::from_secs(2);
         let majority = |partition: &PartitionHealer, view: &ClusterFixture| {
             partition
-                .side_strength(&peer(1), &view.members, Duration::from_secs(2), view.now)
+                .side_strength(&peer(1), &view.members, contact_window, view.now)
                 .majority
         };
+
         assert_eq!(
             majority(&partition, &view),
             QuorumConfidence::No,
             "no cluster has been bootstrapped"
         );
-        partition.set_voters([1, 2, 3].map(|number| peer(number).id).into(), 2);
+
+        // This node is one of three voters, so contact with one other makes a quorum.
+        let quorum = 2;
+        partition.set_voters([1, 2, 3].map(|number| peer(number).id).into(), quorum);
         assert_eq!(majority(&partition, &view), QuorumConfidence::Possible);
+
         view.record_contact(2);
         assert_eq!(majority(&partition, &view), QuorumConfidence::Certain);
+
         view.advance(Duration::from_secs(3));
         assert_eq!(
             majority(&partition, &view),
             QuorumConfidence::Possible,
             "no recent contact"
         );
+
         view.record_contact(2);
         view.suspect(2, 0);
         assert_eq!(
@@ -521,6 +552,7 @@ mod tests {
             QuorumConfidence::Possible,
             "a suspect does not count"
         );
+
         partition.record_declaration(LocalConnectivity::CutOff);
         assert_eq!(majority(&partition, &view), QuorumConfidence::No);
     }

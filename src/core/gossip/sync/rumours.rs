@@ -539,6 +539,7 @@ mod tests {
             channels.removed.send(peer(number).id).unwrap();
         }
 
+        // Removals take effect when the next rumour arrives, so only the last member's entries remain.
         assert_eq!(handler.newest_metadata.len(), 1);
         assert_eq!(handler.newest.len(), 1);
     }
