@@ -46,35 +46,28 @@ use crate::{
 };
 
 const SECOND: Duration = Duration::from_secs(1);
+const DAY_MS: u64 = 86_400_000;
 
-/// Runs a five-member cluster with 15 % packet loss for five minutes.
-fn run_lossy_cluster(seed: u64) -> (Simulation, Vec<HostIndex>) {
-    let (mut world, nodes) = cluster(seed, 5);
-    world.network.loss = 0.15;
-    world.run_for(300 * SECOND);
-    world.network.loss = 0.0;
-    (world, nodes)
-}
-
-/// Without the guard, a refuted suspicion still makes the healthy node renew its identity: dozens of times an hour at
+/// With foca alone, a refuted suspicion still makes the healthy node renew its identity: dozens of times an hour at
 /// 20 % loss, and three-node clusters never settle.
 #[test]
 fn refuted_suspicion_causes_no_renewal() {
-    let (mut suspicions, mut renewals) = (0, 0);
+    let mut suspicions = 0;
+    let mut renewals = 0;
     for seed in 0..seed_count::scaled(10) {
-        let (mut world, nodes) = run_lossy_cluster(seed);
+        let (mut world, nodes) = cluster(seed, 5);
+
+        world.network.loss = 0.15;
+        world.run_for(300 * SECOND);
+        world.network.loss = 0.0;
+
         suspicions += world
             .history
             .changes
             .iter()
             .filter(|change| change.status == Suspect)
             .count();
-        let failures = world
-            .history
-            .changes
-            .iter()
-            .filter(|change| change.status == Failed)
-            .count();
+        let failures = world.history.failures().count();
         let renewed: u64 = nodes
             .iter()
             .map(|node| world.gossip(*node).counters().renewals)
@@ -83,9 +76,11 @@ fn refuted_suspicion_causes_no_renewal() {
         if failures == 0 {
             renewals += renewed;
         }
+
         let calm = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
         assert!(calm.is_some(), "seed {seed}: did not converge");
     }
+
     assert!(
         suspicions > 5,
         "too little packet loss to test anything: {suspicions} suspicions"
@@ -98,7 +93,9 @@ fn refuted_suspicion_causes_no_renewal() {
 
 /// Checks that isolated nodes rejoin. Without the core's join loop, the SWIM engine stays idle for ever once it has no
 /// peers.
-fn check_isolated_nodes_rejoin(seed: u64) {
+#[test]
+fn isolated_nodes_rejoin() {
+    let seed = 1;
     let (mut world, nodes) = cluster(seed, 5);
     for node in &nodes {
         let others: Vec<_> = nodes
@@ -109,112 +106,95 @@ fn check_isolated_nodes_rejoin(seed: u64) {
         world.cut(&[*node], &others);
     }
     world.run_for(120 * SECOND);
-    world.heal();
-    assert!(
-        world
-            .run_until(15 * SECOND, |world| world.all_agree(&nodes))
-            .is_some()
-    );
-}
 
-#[test]
-fn isolated_nodes_rejoin() {
-    check_isolated_nodes_rejoin(1);
+    world.heal();
+
+    let rejoined = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
+    assert!(rejoined.is_some());
 }
 
 /// Checks that every member learns of a crash. With the engine's default retransmit count (5 for twenty members), one
 /// crash in eight leaves some member with a stale entry until its own probe fails, many periods later.
-fn check_crash_rumour_spreads(seed: u64) {
-    let (mut world, nodes) = cluster(seed, 20);
-    world.crash(19);
-    let first = world.run_until(10 * SECOND, |world| {
-        nodes[..19]
-            .iter()
-            .any(|node| world.status(*node, 19) == Some(Failed))
-    });
-    assert!(first.is_some(), "seed {seed}: no member noticed");
-    let all = world.run_until(SECOND, |world| {
-        world.all_report_status(&nodes[..19], 19, Failed)
-    });
-    assert!(all.is_some(), "seed {seed}: a member missed the failure");
-}
-
 #[test]
 fn rumour_reaches_all_members() {
     for seed in 0..seed_count::scaled(60) {
-        check_crash_rumour_spreads(seed);
+        let (mut world, nodes) = cluster(seed, 20);
+        let (&crashed, others) = nodes.split_last().unwrap();
+
+        world.crash(crashed);
+        let first = world.run_until(10 * SECOND, |world| {
+            others
+                .iter()
+                .any(|node| world.status(*node, crashed) == Some(Failed))
+        });
+        assert!(first.is_some(), "seed {seed}: no member noticed");
+
+        let all = world.run_until(SECOND, |world| {
+            world.all_report_status(others, crashed, Failed)
+        });
+        assert!(all.is_some(), "seed {seed}: a member missed the failure");
     }
 }
 
 /// Restarts a node with its clock set back: the epoch on disk takes precedence over the clock.
-fn older_clock(seed: u64) {
-    let (mut world, nodes) = cluster(seed, 3);
-    world.crash(2);
-    world.run_for(5 * SECOND);
-    world.unix_ms -= 86_400_000;
-    let before = world.traffic.datagrams;
-    world.start(2);
-    assert!(
-        world
-            .run_until(SECOND, |world| world.all_agree(&nodes))
-            .is_some()
-    );
-    assert!(
-        world.traffic.datagrams - before < 80,
-        "{} datagrams: a storm",
-        world.traffic.datagrams - before
-    );
-}
-
 #[test]
 fn restart_with_older_clock_joins_immediately() {
-    older_clock(2);
+    let seed = 2;
+    let (mut world, nodes) = cluster(seed, 3);
+    let restarted = nodes[2];
+    world.crash(restarted);
+    world.run_for(5 * SECOND);
+
+    world.unix_ms -= DAY_MS;
+    let before = world.traffic.datagrams;
+    world.start(restarted);
+
+    let rejoined = world.run_until(SECOND, |world| world.all_agree(&nodes));
+    assert!(rejoined.is_some());
+    let sent = world.traffic.datagrams - before;
+    assert!(sent < 80, "{sent} datagrams: a storm");
 }
 
 /// Restores an old volume, whose epoch is an hour behind the one that the cluster knows. Unless the node advances its
 /// epoch, it renews its identity once per round trip, millions of times.
-fn older_disk(seed: u64) {
+#[test]
+fn node_with_rolled_back_disk_skips_past_later_epoch() {
+    let seed = 3;
     let (mut world, nodes) = cluster(seed, 3);
-    let before = world.epoch_on_disk(2);
+    let restored = nodes[2];
+    let old_epoch = world.epoch_on_disk(restored);
+
+    // An epoch is the start time in milliseconds, so this restart advances it by an hour.
     world.run_for(3_600 * SECOND);
-    world.crash(2);
-    world.start(2);
+    world.crash(restored);
+    world.start(restored);
+    let rejoined = world.run_until(2 * SECOND, |world| world.all_agree(&nodes));
+    assert!(rejoined.is_some());
+
+    world.crash(restored);
+    world.set_epoch_on_disk(restored, old_epoch);
+    world.unix_ms -= DAY_MS;
+    let sent_before = world.traffic.datagrams;
+    world.start(restored);
+
+    let rejoined = world.run_until(2 * SECOND, |world| world.all_agree(&nodes));
+    assert!(rejoined.is_some());
+    let sent = world.traffic.datagrams - sent_before;
+    assert!(sent < 150, "{sent} datagrams: a storm");
+    assert!(world.gossip(restored).counters().renewals <= 3);
     assert!(
-        world
-            .run_until(2 * SECOND, |world| world.all_agree(&nodes))
-            .is_some()
-    );
-    world.crash(2);
-    world.set_epoch_on_disk(2, before);
-    world.unix_ms -= 86_400_000;
-    let sent = world.traffic.datagrams;
-    world.start(2);
-    assert!(
-        world
-            .run_until(2 * SECOND, |world| world.all_agree(&nodes))
-            .is_some()
-    );
-    assert!(
-        world.traffic.datagrams - sent < 150,
-        "{} datagrams: a storm",
-        world.traffic.datagrams - sent
-    );
-    assert!(world.gossip(2).counters().renewals <= 3);
-    assert!(
-        world.epoch_on_disk(2) > Epoch(before.0 + 3_500_000),
+        world.epoch_on_disk(restored) > Epoch(old_epoch.0 + 3_500_000),
         "the new epoch must be saved"
     );
 }
 
-#[test]
-fn node_with_rolled_back_disk_skips_past_later_epoch() {
-    older_disk(3);
-}
-
 /// Runs two processes with the same node id: both report the conflict, the later one stops, and the cluster keeps the
 /// earlier one.
-fn copied_disk(seed: u64) {
+#[test]
+fn copied_state_directory_is_reported_and_copy_stops() {
+    let seed = 4;
     let (mut world, nodes) = cluster(seed, 3);
+    let original = nodes[2];
     let copy = world.add_host(
         "chronik",
         nodes
@@ -222,11 +202,13 @@ fn copied_disk(seed: u64) {
             .map(|node| Simulation::addr_of(*node))
             .collect(),
     );
-    world.clone_disk(2, copy);
+    world.clone_disk(original, copy);
     world.run_for(SECOND);
+
     world.start(copy);
     let stopped = world.run_until(30 * SECOND, |world| world.gossip(copy).is_duplicate());
     assert!(stopped.is_some(), "the copy did not stop");
+
     world.run_for(30 * SECOND);
     assert!(
         world.all_agree(&nodes),
@@ -239,19 +221,12 @@ fn copied_disk(seed: u64) {
             .iter()
             .any(|(at, event)| *at == node && matches!(event, Event::DuplicateId { .. }))
     };
-    assert!(
-        reported(2) && reported(copy),
-        "both nodes must report the duplicate id"
-    );
-}
-
-#[test]
-fn copied_state_directory_is_reported_and_copy_stops() {
-    copied_disk(4);
+    assert!(reported(original));
+    assert!(reported(copy));
 }
 
 /// Creates a five-member cluster in which one member has a tag of `length` bytes.
-fn long_metadata(seed: u64, length: usize) -> Simulation {
+fn five_members_with_one_long_tag(seed: u64, length: usize) -> Simulation {
     let (mut world, _) = cluster(seed, 5);
     world.drive_gossip(0, |gossip, now| {
         let mut metadata = gossip.own_metadata().clone();
@@ -267,10 +242,13 @@ fn long_metadata(seed: u64, length: usize) -> Simulation {
 /// A rumour that the SWIM engine accepts but can never send would stay queued for ever and cause endless traffic.
 #[test]
 fn idle_cluster_sends_no_rumours() {
+    let seed = 5;
     for length in [500, 900, 1_000, 1_050, 1_100, 1_150, 2_000] {
-        let mut world = long_metadata(5, length);
+        let mut world = five_members_with_one_long_tag(seed, length);
+
         let before = world.traffic.datagrams;
         world.run_for(60 * SECOND);
+
         // One probe and its answer each period: 5 nodes × 200 periods × 2, and nothing else.
         let sent = world.traffic.datagrams - before;
         assert!(
@@ -281,7 +259,7 @@ fn idle_cluster_sends_no_rumours() {
 }
 
 /// Sets the tag `v` of the first node to `version`, and gossips it.
-fn set_version(world: &mut Simulation, version: u32) {
+fn set_first_nodes_version_tag(world: &mut Simulation, version: u32) {
     world.drive_gossip(0, |gossip, now| {
         let mut metadata = gossip.own_metadata().clone();
         metadata
@@ -292,7 +270,7 @@ fn set_version(world: &mut Simulation, version: u32) {
 }
 
 /// Returns the first node's tag `v`, as last seen by `node`.
-fn version_at(world: &Simulation, node: HostIndex) -> u32 {
+fn version_seen_by(world: &Simulation, node: HostIndex) -> u32 {
     let metadata = world.gossip(node).metadata(world.id(0));
     let tag = metadata.and_then(|metadata| metadata.tags.get(&"v".parse().unwrap()));
     tag.map_or(0, |tag| tag.parse().unwrap())
@@ -300,83 +278,89 @@ fn version_at(world: &Simulation, node: HostIndex) -> u32 {
 
 /// Duplicates every third datagram up to ten seconds late, so stale rumours arrive in any order. One member is
 /// partitioned meanwhile, and brings back stale metadata of the first node when it returns.
-fn old_rumours(seed: u64) {
-    let (mut world, nodes) = cluster(seed, 6);
-    world.network.duplication = Some(DatagramDuplication {
-        fraction: 0.3,
-        max_delay: 10 * SECOND,
-    });
-    let from = world.history.changes.len();
-    let mut read = vec![0; nodes.len()];
-    let mut observe = |world: &mut Simulation, time: Duration| {
-        let end = world.elapsed() + time;
-        while world.elapsed() < end {
-            world.run_for(Duration::from_millis(10));
-            for (node, last) in nodes.iter().zip(&mut read) {
-                let now = version_at(world, *node);
-                assert!(
-                    now >= *last,
-                    "seed {seed}: n{node} went back from {last} to {now}"
-                );
-                *last = now;
-            }
-        }
-    };
-    for version in 1..=40 {
-        if version == 10 {
-            world.cut(&nodes[5..], &nodes[..5]);
-        }
-        if version == 30 {
-            world.heal();
-        }
-        set_version(&mut world, version);
-        observe(&mut world, SECOND / 4);
-    }
-    observe(&mut world, 15 * SECOND);
-    assert!(
-        nodes.iter().all(|node| version_at(&world, *node) == 40),
-        "seed {seed}: a member missed the last version"
-    );
-    let own_side = |change: &&ObservedStatusChange| {
-        change.status == Failed
-            && (change.observer == 5) == (change.subject == 5)
-            && change.observer != change.subject
-    };
-    assert_eq!(
-        world.history.changes[from..].iter().find(own_side),
-        None,
-        "seed {seed}: failure caused by a stale rumour"
-    );
-    world.network.duplication = None;
-    world.run_for(20 * SECOND);
-    let before = world.traffic.datagrams;
-    world.run_for(60 * SECOND);
-    // Only probes and acks, as in an idle cluster.
-    let sent = world.traffic.datagrams - before;
-    assert!(
-        sent <= 2_412,
-        "seed {seed}: stale rumours keep circulating, {sent} datagrams in a minute"
-    );
-}
-
 #[test]
 fn newest_rumour_wins_over_delayed_duplicates() {
     for seed in 0..5 {
-        old_rumours(seed);
+        let (mut world, nodes) = cluster(seed, 6);
+        let (&partitioned, others) = nodes.split_last().unwrap();
+        world.network.duplication = Some(DatagramDuplication {
+            fraction: 0.3,
+            max_delay: 10 * SECOND,
+        });
+        let from = world.history.changes.len();
+
+        let mut versions_seen = vec![0; nodes.len()];
+        let mut run_and_assert_no_rollback = |world: &mut Simulation, time: Duration| {
+            let end = world.elapsed() + time;
+            while world.elapsed() < end {
+                world.run_for(Duration::from_millis(10));
+                for (node, last) in nodes.iter().zip(&mut versions_seen) {
+                    let now = version_seen_by(world, *node);
+                    assert!(
+                        now >= *last,
+                        "seed {seed}: n{node} went back from {last} to {now}"
+                    );
+                    *last = now;
+                }
+            }
+        };
+
+        for version in 1..=40 {
+            if version == 10 {
+                world.cut(&[partitioned], others);
+            }
+            if version == 30 {
+                world.heal();
+            }
+            set_first_nodes_version_tag(&mut world, version);
+            run_and_assert_no_rollback(&mut world, SECOND / 4);
+        }
+        run_and_assert_no_rollback(&mut world, 15 * SECOND);
+
+        assert!(
+            nodes
+                .iter()
+                .all(|node| version_seen_by(&world, *node) == 40),
+            "seed {seed}: a member missed the last version"
+        );
+        let own_side = |change: &&ObservedStatusChange| {
+            change.status == Failed
+                && (change.observer == partitioned) == (change.subject == partitioned)
+                && change.observer != change.subject
+        };
+        assert_eq!(
+            world.history.changes[from..].iter().find(own_side),
+            None,
+            "seed {seed}: failure caused by a stale rumour"
+        );
+
+        world.network.duplication = None;
+        world.run_for(20 * SECOND);
+        let before = world.traffic.datagrams;
+        world.run_for(60 * SECOND);
+        // Only probes and acks, as in an idle cluster: 6 nodes × 201 periods × 2.
+        let sent = world.traffic.datagrams - before;
+        assert!(
+            sent <= 2_412,
+            "seed {seed}: stale rumours keep circulating, {sent} datagrams in a minute"
+        );
     }
 }
 
 /// The node's seeds contain its own address, since providers list all nodes, and another address that leads to it.
-fn own_seed(seed: u64) {
-    let mut world = Simulation::new(seed);
+#[test]
+fn node_does_not_join_itself_via_own_seed() {
+    let mut world = Simulation::new(1);
+    let own_addr = Simulation::addr_of(0);
     let alias = ([192, 0, 2, 7], 7946).into();
-    let alone = world.add_host("chronik", vec![Simulation::addr_of(0), alias]);
+    let alone = world.add_host("chronik", vec![own_addr, alias]);
     world.add_alias(alone, alias);
+
     world.start(alone);
     world.run_for(10 * SECOND);
-    assert!(
-        world.gossip(alone).is_own(Simulation::addr_of(0)) && world.gossip(alone).is_own(alias)
-    );
+    assert!(world.gossip(alone).is_own(own_addr));
+    assert!(world.gossip(alone).is_own(alias));
+
     let exchanges = world.gossip(alone).counters().exchanges_out;
     world.run_for(600 * SECOND);
     // The alias may be a load balancer, so it is dialled about once a second.
@@ -387,224 +371,214 @@ fn own_seed(seed: u64) {
         1,
         "the node must list only itself"
     );
+    assert!(!world.gossip(alone).is_duplicate());
     assert!(
-        !world.gossip(alone).is_duplicate() && world.history.events.is_empty(),
+        world.history.events.is_empty(),
         "{:?}",
         world.history.events
     );
     assert_eq!(world.traffic.datagrams, 0, "it probes itself");
+
+    // Real peers can still join it.
     let addrs: Vec<_> = (0..3).map(Simulation::addr_of).collect();
     let others = [
         world.add_host("chronik", addrs.clone()),
         world.add_host("chronik", addrs),
     ];
     world.start_all(&others);
-    assert!(
-        world
-            .run_until(5 * SECOND, |world| world.all_agree(&[0, 1, 2]))
-            .is_some()
-    );
-    world.run_for(60 * SECOND);
-    assert!(
-        world.all_agree(&[0, 1, 2]),
-        "the cluster must stay converged"
-    );
-    assert!((0..3).all(|node| world.gossip(node).counters().renewals == 0));
-}
+    let all = [alone, others[0], others[1]];
+    let joined = world.run_until(5 * SECOND, |world| world.all_agree(&all));
+    assert!(joined.is_some());
 
-#[test]
-fn node_does_not_join_itself_via_own_seed() {
-    own_seed(1);
+    world.run_for(60 * SECOND);
+    assert!(world.all_agree(&all), "the cluster must stay converged");
+    for node in all {
+        assert_eq!(world.gossip(node).counters().renewals, 0, "n{node}");
+    }
 }
 
 /// A node that rejoins after a partition restarts its SWIM engine. The old engine's timers must not reach the new one:
 /// they would double the probe rate and advance probes that it never started.
-fn check_discarded_timers(seed: u64) {
-    let (mut world, nodes) = cluster(seed, 5);
-    for _ in 0..3 {
-        world.cut(&nodes[..2], &nodes[2..]);
-        world.run_for(30 * SECOND);
-        world.heal();
-        assert!(
-            world
-                .run_until(15 * SECOND, |world| world.all_agree(&nodes))
-                .is_some(),
-            "seed {seed}"
-        );
-    }
-    assert!(
-        nodes
-            .iter()
-            .any(|node| world.gossip(*node).counters().renewals >= 3),
-        "no node renewed after each partition"
-    );
-    world.run_for(30 * SECOND);
-    let refused = |world: &Simulation| {
-        nodes
-            .iter()
-            .map(|node| world.gossip(*node).counters().refused)
-            .sum::<u64>()
-    };
-    let (sent, odd) = (world.traffic.datagrams, refused(&world));
-    world.run_for(60 * SECOND);
-    let sent = world.traffic.datagrams - sent;
-    assert!(
-        sent <= 2_010,
-        "seed {seed}: {sent} datagrams in an idle minute"
-    );
-    assert_eq!(
-        refused(&world),
-        odd,
-        "seed {seed}: the engine refused a timer"
-    );
-}
-
 #[test]
 fn timers_of_discarded_foca_instance_are_dropped() {
     for seed in 0..5 {
-        check_discarded_timers(seed);
+        let (mut world, nodes) = cluster(seed, 5);
+        let (minority, majority) = nodes.split_at(2);
+
+        for _ in 0..3 {
+            world.cut(minority, majority);
+            world.run_for(30 * SECOND);
+            world.heal();
+            let healed = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
+            assert!(healed.is_some(), "seed {seed}");
+        }
+        assert!(
+            nodes
+                .iter()
+                .any(|node| world.gossip(*node).counters().renewals >= 3),
+            "seed {seed}: no node renewed after each partition"
+        );
+
+        world.run_for(30 * SECOND);
+        let refused = |world: &Simulation| {
+            nodes
+                .iter()
+                .map(|node| world.gossip(*node).counters().refused)
+                .sum::<u64>()
+        };
+        let sent_before = world.traffic.datagrams;
+        let refused_before = refused(&world);
+        world.run_for(60 * SECOND);
+
+        // One probe and its answer each period: 5 nodes × 201 periods × 2.
+        let sent = world.traffic.datagrams - sent_before;
+        assert!(
+            sent <= 2_010,
+            "seed {seed}: {sent} datagrams in an idle minute"
+        );
+        assert_eq!(
+            refused(&world),
+            refused_before,
+            "seed {seed}: the engine refused a timer"
+        );
     }
 }
 
 /// Checks that a node that has left stays away. The SWIM engine would rejoin if it saw a late packet that declares it
 /// failed.
-fn check_late_failure_rumour(seed: u64) {
-    let (mut world, nodes) = cluster(seed, 5);
-    world.pause(4);
-    // The others have declared it failed, and those packets are still in its socket buffer when it leaves.
-    assert!(
-        world
-            .run_until(10 * SECOND, |world| world.all_report_status(
-                &nodes[..4],
-                4,
-                Failed
-            ))
-            .is_some()
-    );
-    let before = world.history.changes.len();
-    world.drive_gossip(4, |gossip, now| gossip.leave(now));
-    world.resume(4);
-    world.run_for(30 * SECOND);
-    let rejoined = world.history.changes[before..]
-        .iter()
-        .any(|change| change.subject == 4 && change.status == Alive);
-    assert!(!rejoined, "{:?}", &world.history.changes[before..]);
-    assert!(world.all_report_status(&nodes[..4], 4, Left));
-}
-
 #[test]
 fn late_packets_do_not_bring_back_member_that_left() {
-    check_late_failure_rumour(6);
+    let seed = 6;
+    let (mut world, nodes) = cluster(seed, 5);
+    let (&leaver, others) = nodes.split_last().unwrap();
+    world.pause(leaver);
+    // The others have declared it failed, and those packets are still in its socket buffer when it leaves.
+    let failed = world.run_until(10 * SECOND, |world| {
+        world.all_report_status(others, leaver, Failed)
+    });
+    assert!(failed.is_some());
+
+    let before = world.history.changes.len();
+    world.drive_gossip(leaver, |gossip, now| gossip.leave(now));
+    world.resume(leaver);
+    world.run_for(30 * SECOND);
+
+    let rejoined = world.history.changes[before..]
+        .iter()
+        .any(|change| change.subject == leaver && change.status == Alive);
+    assert!(!rejoined, "{:?}", &world.history.changes[before..]);
+    assert!(world.all_report_status(others, leaver, Left));
 }
 
 /// Checks that a process that resumes after a pause does not declare members failed for being silent during the pause.
-fn pause(seed: u64, seconds: u32) {
-    let (mut world, nodes) = cluster(seed, 5);
-    // With a little packet loss, the paused member has open suspicions when it resumes.
-    world.network.loss = 0.05;
-    world.run_for(5 * SECOND);
-    let before = world.history.changes.len();
-    world.pause(4);
-    world.run_for(seconds * SECOND);
-    world.resume(4);
-    world.run_for(10 * SECOND);
-    let accused: Vec<_> = world.history.changes[before..]
-        .iter()
-        .filter(|change| change.subject != 4 && change.status == Failed)
-        .collect();
-    assert!(accused.is_empty(), "{seconds} s, seed {seed}: {accused:?}");
-    world.network.loss = 0.0;
-    assert!(
-        world
-            .run_until(15 * SECOND, |world| world.all_agree(&nodes))
-            .is_some(),
-        "{seconds} s, seed {seed}"
-    );
-}
-
 #[test]
 fn paused_node_does_not_declare_peers_failed() {
-    for seconds in [1, 2, 5, 20, 60] {
+    for seconds in [1_u32, 2, 5, 20, 60] {
         for seed in 0..seed_count::scaled(10) {
-            pause(seed, seconds);
+            let (mut world, nodes) = cluster(seed, 5);
+            let paused = nodes[4];
+            // With a little packet loss, the paused member has open suspicions when it resumes.
+            world.network.loss = 0.05;
+            world.run_for(5 * SECOND);
+
+            let before = world.history.changes.len();
+            world.pause(paused);
+            world.run_for(seconds * SECOND);
+            world.resume(paused);
+            world.run_for(10 * SECOND);
+
+            let accused: Vec<_> = world.history.changes[before..]
+                .iter()
+                .filter(|change| change.subject != paused && change.status == Failed)
+                .collect();
+            assert!(accused.is_empty(), "{seconds} s, seed {seed}: {accused:?}");
+
+            world.network.loss = 0.0;
+            let converged = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
+            assert!(converged.is_some(), "{seconds} s, seed {seed}");
         }
     }
 }
 
 /// Checks that a suspicion timeout that expired during a pause is restarted, because a refutation could not have been
 /// received.
-fn pause_under_suspicion(seed: u64) {
-    let (mut world, nodes) = cluster(seed, 5);
-    world.network.loss = 0.4;
-    let suspects = |world: &Simulation| {
-        nodes
-            .iter()
-            .any(|node| world.status(4, *node) == Some(Suspect))
-    };
-    assert!(
-        world.run_until(60 * SECOND, suspects).is_some(),
-        "seed {seed}: no member under suspicion"
-    );
-    world.network.loss = 0.0;
-    world.pause(4);
-    for other in 0..4 {
-        world.cut_one_way(other, 4);
-    }
-    world.run_for(2 * SECOND);
-    world.heal();
-    let before = world.history.changes.len();
-    world.resume(4);
-    world.run_for(10 * SECOND);
-    let accused = world.history.changes[before..]
-        .iter()
-        .find(|change| change.subject != 4 && change.status == Failed);
-    assert_eq!(accused, None, "seed {seed}");
-}
-
 #[test]
 fn suspicion_expired_during_pause_can_be_refuted() {
     for seed in 0..seed_count::scaled(30) {
-        pause_under_suspicion(seed);
+        let (mut world, nodes) = cluster(seed, 5);
+        let (&accuser, others) = nodes.split_last().unwrap();
+        world.network.loss = 0.4;
+        let suspects = |world: &Simulation| {
+            nodes
+                .iter()
+                .any(|node| world.status(accuser, *node) == Some(Suspect))
+        };
+        assert!(
+            world.run_until(60 * SECOND, suspects).is_some(),
+            "seed {seed}: no member under suspicion"
+        );
+        world.network.loss = 0.0;
+
+        // The cut keeps refutations out of the socket buffer of the paused process.
+        world.pause(accuser);
+        for &other in others {
+            world.cut_one_way(other, accuser);
+        }
+        world.run_for(2 * SECOND);
+        world.heal();
+
+        let before = world.history.changes.len();
+        world.resume(accuser);
+        world.run_for(10 * SECOND);
+
+        let accused = world.history.changes[before..]
+            .iter()
+            .find(|change| change.subject != accuser && change.status == Failed);
+        assert_eq!(accused, None, "seed {seed}");
     }
 }
 
 /// Restarts a member while it is suspect. The SWIM engine sees only an identity change, but API clients must still see
 /// the restart.
-fn quick_restart(seed: u64) {
+#[test]
+fn quick_restart_appears_as_new_epoch() {
+    let seed = 7;
     let (mut world, nodes) = cluster(seed, 3);
-    let epoch = |world: &Simulation| world.gossip(0).membership().members[&world.id(2)].epoch;
+    let observer = nodes[0];
+    let restarted = nodes[2];
+    let epoch = |world: &Simulation| {
+        world.gossip(observer).membership().members[&world.id(restarted)].epoch
+    };
     let before = epoch(&world);
-    world.crash(2);
+
+    world.crash(restarted);
     world.run_for(Duration::from_millis(100));
-    world.start(2);
+    world.start(restarted);
+
     let shown = world.run_until(SECOND, |world| {
         epoch(world) > before && world.all_agree(&nodes)
     });
     assert!(shown.is_some());
-    assert!(
-        !world
-            .history
-            .changes
-            .iter()
-            .any(|change| change.status == Failed)
-    );
-}
-
-#[test]
-fn quick_restart_appears_as_new_epoch() {
-    quick_restart(7);
+    assert_eq!(world.history.failures().next(), None);
 }
 
 /// Gives a dead node's address to a new node: the dead node is declared failed, and the new one is a separate member.
-fn reused_address(seed: u64) {
+#[test]
+fn new_node_at_reused_address_is_separate_member() {
+    let seed = 8;
     let (mut world, nodes) = cluster(seed, 3);
-    let dead = world.id(2);
-    world.crash(2);
-    world.wipe(2);
-    world.start(2);
-    assert_ne!(world.id(2), dead);
+    let observer = nodes[0];
+    let replaced = nodes[2];
+    let dead = world.id(replaced);
+
+    world.crash(replaced);
+    world.wipe(replaced);
+    world.start(replaced);
+
+    assert_ne!(world.id(replaced), dead);
     let settled = world.run_until(5 * SECOND, |world| {
-        world.all_agree(&nodes) && world.gossip(0).membership().members[&dead].status == Failed
+        world.all_agree(&nodes)
+            && world.gossip(observer).membership().members[&dead].status == Failed
     });
     assert!(
         settled.is_some(),
@@ -612,21 +586,18 @@ fn reused_address(seed: u64) {
     );
 }
 
-#[test]
-fn new_node_at_reused_address_is_separate_member() {
-    reused_address(8);
-}
-
+/// The header of this file names tests in bullets of the form `- module::test`. A rename must not leave one dangling.
 #[test]
 fn additional_tests_listed_for_each_workaround_exist() {
-    let list = include_str!("foca_workarounds.rs")
+    let header = include_str!("foca_workarounds.rs")
         .lines()
         .map_while(|line| line.strip_prefix("//!"));
-    let further: Vec<_> = list
+    let listed_tests: Vec<_> = header
         .filter_map(|line| line.trim_start().strip_prefix("- "))
         .collect();
-    assert_eq!(further.len(), 20);
-    for name in further {
+    assert_eq!(listed_tests.len(), 20);
+
+    for name in listed_tests {
         let (file, test) = name.rsplit_once("::").unwrap();
         let folder = if file.starts_with("agent::") {
             ""
@@ -635,6 +606,7 @@ fn additional_tests_listed_for_each_workaround_exist() {
         };
         let path = format!("../../tests/{folder}{}.rs", file.replace("::", "/"));
         let text = std::fs::read_to_string(path).unwrap();
+
         assert!(
             text.contains(&format!("#[test]\nfn {test}() {{")),
             "{name} is no test"

@@ -17,7 +17,9 @@ pub(super) fn cluster(count: usize, seed: u64) -> (Simulation, Vec<HostIndex>) {
     let mut world = Simulation::new(seed);
     world.history.only_failures = true;
     let mut nodes = world.add_servers(3, 3);
-    nodes.iter().for_each(|node| world.attach_server(*node));
+    for node in &nodes {
+        world.attach_server(*node);
+    }
     let seeds: Vec<_> = nodes
         .iter()
         .map(|node| Simulation::addr_of(*node))
@@ -50,66 +52,77 @@ fn bootstrap(world: &mut Simulation, nodes: &[HostIndex]) -> ClusterId {
     established(world, 0).unwrap()
 }
 
+/// Observers store what the servers know of the bootstrap, but leave it out of their metadata while a server is alive.
 #[test]
 fn observers_follow_the_servers_and_announce_the_cluster_only_without_them() {
     let (mut world, nodes) = cluster(30, 0);
     let id = bootstrap(&mut world, &nodes);
-    let announced = |world: &Simulation, node: &HostIndex| world.member(3, *node).unwrap().founding;
+    let (servers, observers) = nodes.split_at(3);
+    let announced =
+        |world: &Simulation, node: HostIndex| world.member(observers[0], node).unwrap().founding;
+
     world.run_for(30 * SECOND);
-    for node in &nodes[3..] {
-        let summary = announced(&world, node);
-        assert_eq!((summary.cluster_id, summary.knowledge), (None, None));
+    for &observer in observers {
+        let summary = announced(&world, observer);
+        assert_eq!(summary.cluster_id, None, "n{observer}");
+        assert_eq!(summary.knowledge, None, "n{observer}");
         assert_eq!(
-            world.record(*node).founding.knowledge,
-            world.record(0).founding.knowledge
+            world.record(observer).founding.knowledge,
+            world.record(servers[0]).founding.knowledge,
+            "n{observer}"
         );
     }
-    nodes[..3].iter().for_each(|server| world.crash(*server));
+
+    for server in servers {
+        world.crash(*server);
+    }
     world.run_for(5 * SECOND);
-    for summary in nodes[3..].iter().map(|node| announced(&world, node)) {
-        assert!(
-            summary.cluster_id == Some(id) && summary.knowledge.is_some(),
-            "{summary:?}"
-        );
+    for &observer in observers {
+        let summary = announced(&world, observer);
+        assert_eq!(summary.cluster_id, Some(id), "n{observer}");
+        assert!(summary.knowledge.is_some(), "n{observer}");
     }
 }
 
 /// The observers are the only record of the cluster, and have not announced it yet. One of them is a seed.
 #[test]
 fn observers_stop_a_second_bootstrap_after_all_servers_are_wiped() {
-    for (wait, seed) in [0, 30]
-        .into_iter()
-        .flat_map(|wait| (0..10).map(move |seed| (wait, seed)))
-    {
-        let (mut world, nodes) = cluster(20, seed);
-        let id = bootstrap(&mut world, &nodes);
-        world.run_for(wait * SECOND);
-        for server in &nodes[..3] {
-            world.crash(*server);
-            world.wipe(*server);
-            world.set_seeds(
-                *server,
-                nodes[..4]
-                    .iter()
-                    .map(|node| Simulation::addr_of(*node))
-                    .collect(),
-            );
-        }
-        world.start_all(&nodes[..3]);
-        world.run_for(60 * SECOND);
-        for server in &nodes[..3] {
-            let known = world
-                .machine(*server)
-                .founding()
-                .cluster
-                .as_ref()
-                .map(|cluster| cluster.id);
-            assert_eq!(
-                known,
-                Some(id),
-                "seed {seed}, after {wait} s\n{}",
-                world.describe()
-            );
+    for wait in [0, 30] {
+        for seed in 0..10 {
+            let (mut world, nodes) = cluster(20, seed);
+            let servers = &nodes[..3];
+            let servers_and_one_observer = &nodes[..4];
+            let id = bootstrap(&mut world, &nodes);
+            world.run_for(wait * SECOND);
+
+            for server in servers {
+                world.crash(*server);
+                world.wipe(*server);
+                world.set_seeds(
+                    *server,
+                    servers_and_one_observer
+                        .iter()
+                        .map(|node| Simulation::addr_of(*node))
+                        .collect(),
+                );
+            }
+            world.start_all(servers);
+            world.run_for(60 * SECOND);
+
+            for server in servers {
+                let known = world
+                    .machine(*server)
+                    .founding()
+                    .cluster
+                    .as_ref()
+                    .map(|cluster| cluster.id);
+                assert_eq!(
+                    known,
+                    Some(id),
+                    "seed {seed}, after {wait} s\n{}",
+                    world.describe()
+                );
+            }
         }
     }
 }
@@ -122,9 +135,11 @@ fn bootstrap_cost_per_agent() {
         let (mut world, nodes) = cluster(usize::try_from(count).unwrap(), 0);
         world.verifies_every_record = true;
         world.history.is_paused = true;
+
         let begin = super::scale::cpu_time();
         bootstrap(&mut world, &nodes);
         world.run_for((30 * SECOND).saturating_sub(world.elapsed()));
+
         let cpu = (super::scale::cpu_time() - begin) / count;
         print_result(&json!({
             "suite": "sim", "scenario": "bootstrap_cost", "n": count, "seed": 0,

@@ -22,16 +22,17 @@ fn renewals(world: &Simulation, nodes: &[HostIndex]) -> Vec<u64> {
         .collect()
 }
 
-/// Partitions `count` nodes into the first `left` and the rest for `time`, and returns how long they took to agree
+/// Partitions `count` nodes into the first `cut_off` and the rest for `time`, and returns how long they took to agree
 /// again.
-fn measure_heal_time(seed: u64, count: usize, left: usize, time: Duration) -> Duration {
+fn measure_heal_time(seed: u64, count: usize, cut_off: usize, time: Duration) -> Duration {
     let (mut world, nodes) = cluster(seed, count);
     world.run_for(10 * SECOND);
-    let (one, other) = nodes.split_at(left);
+
+    let (one, other) = nodes.split_at(cut_off);
     world.cut(one, other);
     world.run_for(time);
     // A member that has lost all peers first assumes that it is the one cut off, and may still list them as alive.
-    let (larger, smaller) = if left * 2 > count {
+    let (larger, smaller) = if cut_off * 2 > count {
         (one, other)
     } else {
         (other, one)
@@ -42,26 +43,29 @@ fn measure_heal_time(seed: u64, count: usize, left: usize, time: Duration) -> Du
             .all(|gone| world.all_report_status(larger, *gone, Failed)),
         "seed {seed}: the partition was not detected"
     );
+
     let before = renewals(&world, larger);
     world.heal();
     let healed = world.run_until(60 * SECOND, |world| world.all_agree(&nodes));
     let healed =
-        healed.unwrap_or_else(|| panic!("seed {seed}: {left} of {count} did not heal in 60 s"));
+        healed.unwrap_or_else(|| panic!("seed {seed}: {cut_off} of {count} did not heal in 60 s"));
+
     world.run_for(20 * SECOND);
     assert!(
         world.all_agree(&nodes),
         "seed {seed}: the cluster did not stay converged"
     );
-    let side = |node: &HostIndex| *node < left;
+
+    let side = |node: &HostIndex| *node < cut_off;
     let own = |change: &&ObservedStatusChange| {
         change.status == Failed && side(&change.observer) == side(&change.subject)
     };
     assert_eq!(
         world.history.changes.iter().find(own),
         None,
-        "seed {seed}: {left} of {count}: declared failed by its own side"
+        "seed {seed}: {cut_off} of {count}: declared failed by its own side"
     );
-    if left * 2 != count {
+    if cut_off * 2 != count {
         assert_eq!(
             renewals(&world, larger),
             before,
@@ -71,9 +75,11 @@ fn measure_heal_time(seed: u64, count: usize, left: usize, time: Duration) -> Du
     healed
 }
 
+/// `measure_heal_time` also asserts that no side declares one of its own failed, and that the larger side keeps its
+/// identities.
 #[test]
 fn partition_heals_within_three_seconds_without_disruption() {
-    for (count, left, seeds) in [
+    for (count, cut_off, seeds) in [
         (3, 1, 20),
         (3, 2, 20),
         (5, 2, 10),
@@ -82,18 +88,21 @@ fn partition_heals_within_three_seconds_without_disruption() {
         (50, 1, 2),
         (50, 25, 2),
     ] {
-        for time in if count < 50 { &[30, 90][..] } else { &[30][..] } {
+        let partition_seconds: &[u32] = if count < 50 { &[30, 90] } else { &[30] };
+        for time in partition_seconds {
             let mut took: Vec<_> = (0..seed_count::scaled(seeds))
-                .map(|seed| measure_heal_time(seed, count, left, *time * SECOND))
+                .map(|seed| measure_heal_time(seed, count, cut_off, *time * SECOND))
                 .collect();
+
             took.sort_unstable();
-            let (median, worst) = (took[took.len() / 2], took[took.len() - 1]);
+            let median = took[took.len() / 2];
+            let worst = took[took.len() - 1];
             eprintln!(
-                "{left} of {count} partitioned for {time} s: healed after {median:.2?}, worst {worst:.2?}"
+                "{cut_off} of {count} partitioned for {time} s: healed after {median:.2?}, worst {worst:.2?}"
             );
             assert!(
                 worst <= 3 * SECOND,
-                "{left} of {count} partitioned for {time} s: {took:?}"
+                "{cut_off} of {count} partitioned for {time} s: {took:?}"
             );
         }
     }
@@ -101,8 +110,13 @@ fn partition_heals_within_three_seconds_without_disruption() {
 
 #[test]
 fn two_partitioned_nodes_reconnect() {
+    let members = 2;
+    let cut_off = 1;
+    let partition_time = 90 * SECOND;
+
     for seed in 0..20 {
-        let took = measure_heal_time(seed, 2, 1, 90 * SECOND);
+        let took = measure_heal_time(seed, members, cut_off, partition_time);
+
         assert!(took <= 4 * SECOND, "seed {seed}: {took:?}");
     }
 }
@@ -125,117 +139,135 @@ fn bootstrapped_cluster(seed: u64, timing: Timing, count: usize) -> (Simulation,
 }
 
 /// Asserts that all nodes agree within `limit`, and that none of `these` has declared another of them failed since
-/// `from`.
-fn assert_agreement(
+/// `history_start`.
+fn assert_converges_without_failures_among(
     world: &mut Simulation,
     limit: Duration,
     nodes: &[HostIndex],
     these: &[HostIndex],
-    from: usize,
-    what: &str,
+    history_start: usize,
+    case: &str,
 ) {
     let agreed = world.run_until(limit, |world| world.all_agree(nodes));
-    let recent = world.history.changes[from..].to_vec();
+    let recent = world.history.changes[history_start..].to_vec();
     assert!(
         agreed.is_some(),
-        "{what}: did not converge again, {recent:?}"
+        "{case}: did not converge again, {recent:?}"
     );
+
     world.run_for(30 * SECOND);
     assert!(
         world.all_agree(nodes),
-        "{what}: the cluster did not stay converged"
+        "{case}: the cluster did not stay converged"
     );
-    let wrong = world.history.changes[from..].iter().find(|change| {
-        change.status == Failed
-            && these.contains(&change.observer)
-            && these.contains(&change.subject)
-    });
-    assert_eq!(wrong, None, "{what}: {recent:?}");
+    let wrong = world.history.changes[history_start..]
+        .iter()
+        .find(|change| {
+            change.status == Failed
+                && these.contains(&change.observer)
+                && these.contains(&change.subject)
+        });
+    assert_eq!(wrong, None, "{case}: {recent:?}");
 }
 
 /// Drops a member's outgoing packets. It learns that it was declared failed, renews its identity, and after half a
-/// minute declares all others failed. Without the guard, the others treat it as a new member when it recovers, and
+/// minute declares all others failed. The others must not treat it as a new member when it recovers, nor
 /// accept those declarations.
-fn check_egress_loss_recovery(seed: u64, timing: Timing) {
-    let (mut world, nodes) =
-        bootstrapped_cluster(seed, timing, 3 + usize::try_from(seed % 8).unwrap());
-    let (mute, others) = nodes.split_first().unwrap();
-    let (from, before) = (world.history.changes.len(), renewals(&world, others));
-    others.iter().for_each(|to| world.cut_one_way(*mute, *to));
-    world.run_for(26 * SECOND + SECOND / 2 * u32::try_from(seed).unwrap());
-    world.heal();
-    let what = format!("{:?}, seed {seed}", timing.probe_period);
-    assert_agreement(&mut world, 20 * SECOND, &nodes, others, from, &what);
-    assert_eq!(
-        renewals(&world, others),
-        before,
-        "{what}: others renew themselves"
-    );
-}
-
 #[test]
 fn member_recovering_from_egress_loss_fails_no_peers() {
     for timing in [Timing::LOCAL, Timing::LAN] {
         for seed in 0..seed_count::scaled(16) {
-            check_egress_loss_recovery(seed, timing);
+            let count = 3 + usize::try_from(seed % 8).unwrap();
+            let (mut world, nodes) = bootstrapped_cluster(seed, timing, count);
+            let (mute, others) = nodes.split_first().unwrap();
+            let history_start = world.history.changes.len();
+            let before = renewals(&world, others);
+
+            for other in others {
+                world.cut_one_way(*mute, *other);
+            }
+            world.run_for(26 * SECOND + SECOND / 2 * u32::try_from(seed).unwrap());
+            world.heal();
+
+            let case = format!("{:?}, seed {seed}", timing.probe_period);
+            assert_converges_without_failures_among(
+                &mut world,
+                20 * SECOND,
+                &nodes,
+                others,
+                history_start,
+                &case,
+            );
+            assert_eq!(
+                renewals(&world, others),
+                before,
+                "{case}: others renew themselves"
+            );
         }
     }
 }
 
 /// Heals a partition while members are still being declared failed, one by one. Members of the smaller side then
 /// overestimate its size, and failure declarations from both sides are in flight.
-fn check_heal_during_declarations(seed: u64) {
-    let (mut world, nodes) =
-        bootstrapped_cluster(seed, Timing::WAN, 4 + usize::try_from(seed % 7).unwrap());
-    let (smaller, larger) = nodes.split_at((nodes.len() - 1) / 2);
-    let (from, before) = (world.history.changes.len(), renewals(&world, larger));
-    world.cut(smaller, larger);
-    world.run_for(9 * SECOND + SECOND / 2 * u32::try_from(seed).unwrap());
-    let all_declared = smaller
-        .iter()
-        .all(|gone| world.all_report_status(larger, *gone, Failed));
-    world.heal();
-    let what = format!("{} of {}, seed {seed}", smaller.len(), nodes.len());
-    assert_agreement(&mut world, 90 * SECOND, &nodes, larger, from, &what);
-    if all_declared {
-        assert_eq!(
-            renewals(&world, larger),
-            before,
-            "{what}: the larger side renews itself"
-        );
-    }
-}
-
 #[test]
 fn healing_during_failure_declarations_causes_no_same_side_failures() {
     for seed in 0..40 {
-        check_heal_during_declarations(seed);
+        let count = 4 + usize::try_from(seed % 7).unwrap();
+        let (mut world, nodes) = bootstrapped_cluster(seed, Timing::WAN, count);
+        let (smaller, larger) = nodes.split_at((nodes.len() - 1) / 2);
+        let history_start = world.history.changes.len();
+        let before = renewals(&world, larger);
+
+        world.cut(smaller, larger);
+        world.run_for(9 * SECOND + SECOND / 2 * u32::try_from(seed).unwrap());
+        let all_declared = smaller
+            .iter()
+            .all(|gone| world.all_report_status(larger, *gone, Failed));
+        world.heal();
+
+        let case = format!("{} of {}, seed {seed}", smaller.len(), nodes.len());
+        assert_converges_without_failures_among(
+            &mut world,
+            90 * SECOND,
+            &nodes,
+            larger,
+            history_start,
+            &case,
+        );
+        // After an earlier heal, a member may have to renew because the smaller side declared it failed first.
+        if all_declared {
+            assert_eq!(
+                renewals(&world, larger),
+                before,
+                "{case}: the larger side renews itself"
+            );
+        }
     }
 }
 
-/// Drops a member's outgoing packets, so it suspects its peers and they never learn of the suspicion. Without the
-/// guard, the suspicion lasts for the whole suspicion timeout.
-fn check_unnotified_suspect(seed: u64) {
-    let (mut world, nodes) = bootstrapped_cluster(seed, Timing::WAN, 3);
-    let (mute, others) = nodes.split_first().unwrap();
-    let from = world.history.changes.len();
-    others.iter().for_each(|to| world.cut_one_way(*mute, *to));
-    world.run_for(5 * SECOND + SECOND / 20 * u32::try_from(seed).unwrap());
-    world.heal();
-    assert_agreement(
-        &mut world,
-        15 * SECOND,
-        &nodes,
-        others,
-        from,
-        &format!("seed {seed}"),
-    );
-}
-
+/// Drops a member's outgoing packets, so it suspects its peers and they never learn of the suspicion. Unless it tells
+/// them afterwards, the suspicion lasts for the whole suspicion timeout.
 #[test]
 fn unnotified_suspect_is_notified_on_next_contact() {
     for seed in 0..40 {
-        check_unnotified_suspect(seed);
+        let (mut world, nodes) = bootstrapped_cluster(seed, Timing::WAN, 3);
+        let (mute, others) = nodes.split_first().unwrap();
+        let history_start = world.history.changes.len();
+
+        for other in others {
+            world.cut_one_way(*mute, *other);
+        }
+        world.run_for(5 * SECOND + SECOND / 20 * u32::try_from(seed).unwrap());
+        world.heal();
+
+        assert_converges_without_failures_among(
+            &mut world,
+            15 * SECOND,
+            &nodes,
+            others,
+            history_start,
+            &format!("seed {seed}"),
+        );
     }
 }
 
@@ -246,15 +278,14 @@ fn node_rejoins_peers_that_restarted_and_forgot_it() {
     for seed in 0..20 {
         let (mut world, nodes) = cluster(seed, 3);
         world.run_for(60 * SECOND);
-        for node in [0, 1] {
+
+        let restarted_peers = &nodes[..2];
+        for &node in restarted_peers {
             world.crash(node);
             world.start(node);
         }
-        assert!(
-            world
-                .run_until(6 * SECOND, |world| world.all_agree(&nodes))
-                .is_some(),
-            "seed {seed}"
-        );
+
+        let rejoined = world.run_until(6 * SECOND, |world| world.all_agree(&nodes));
+        assert!(rejoined.is_some(), "seed {seed}");
     }
 }

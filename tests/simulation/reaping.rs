@@ -15,9 +15,10 @@ const REAP_FAILED_AFTER: Duration = Duration::from_secs(60);
 const REAP_LEFT_AFTER: Duration = Duration::from_secs(30);
 
 /// Creates a simulation that uses the test's reap timeouts.
-fn world(seed: u64) -> Simulation {
+fn world_with_short_reap_timeouts(seed: u64) -> Simulation {
     let mut world = Simulation::new(seed);
-    (world.timing.reap_failed, world.timing.reap_left) = (REAP_FAILED_AFTER, REAP_LEFT_AFTER);
+    world.timing.reap_failed = REAP_FAILED_AFTER;
+    world.timing.reap_left = REAP_LEFT_AFTER;
     world
 }
 
@@ -31,11 +32,11 @@ fn is_gone(world: &Simulation, observers: &[HostIndex], subject: HostIndex) -> b
 #[test]
 fn long_absent_member_is_reaped_everywhere_permanently() {
     for seed in 0..10 {
-        let (mut world, nodes) = form_cluster(world(seed), seed, 6);
-        let [others @ .., left, failed] = &nodes[..] else {
-            unreachable!()
-        };
-        let (left, failed) = (*left, *failed);
+        let (mut world, nodes) = form_cluster(world_with_short_reap_timeouts(seed), seed, 6);
+        let others = &nodes[..4];
+        let left = nodes[4];
+        let failed = nodes[5];
+
         world.leave(left);
         world.crash(failed);
         let is_seen = |world: &Simulation| {
@@ -46,18 +47,18 @@ fn long_absent_member_is_reaped_everywhere_permanently() {
             world.run_until(10 * SECOND, is_seen).is_some(),
             "seed {seed}"
         );
+
         // A host that joins now learns of both members from its peers, including how long they have been gone.
         world.run_for(REAP_LEFT_AFTER - 10 * SECOND);
         let late = world.add_host("chronik", vec![Simulation::addr_of(others[0])]);
         world.start(late);
         let all = [others, &[late]].concat();
-        assert!(
-            world
-                .run_until(5 * SECOND, |world| world
-                    .all_report_status(&all, failed, Failed))
-                .is_some(),
-            "seed {seed}"
-        );
+        let learnt = world.run_until(5 * SECOND, |world| {
+            world.all_report_status(&all, failed, Failed)
+        });
+        assert!(learnt.is_some(), "seed {seed}");
+
+        // The timeout for a member that left is the shorter one, and has 10 s to go, also on the late host.
         let took = world.run_until(REAP_LEFT_AFTER, |world| is_gone(world, &all, left));
         assert!(
             took.is_some_and(|took| took < 15 * SECOND),
@@ -67,41 +68,45 @@ fn long_absent_member_is_reaped_everywhere_permanently() {
             world.all_report_status(&all, failed, Failed),
             "seed {seed}: the failed member was reaped too early"
         );
+
         let took = world.run_until(REAP_FAILED_AFTER, |world| is_gone(world, &all, failed));
         assert!(
             took.is_some_and(|took| took < REAP_FAILED_AFTER - REAP_LEFT_AFTER + 10 * SECOND),
             "seed {seed}: {took:?}"
         );
+
         // Long enough for many anti-entropy rounds between every pair.
         for _ in 0..600 {
             world.run_for(SECOND);
-            assert!(
-                is_gone(&world, &all, left) && is_gone(&world, &all, failed),
-                "seed {seed}: a reaped member reappeared"
-            );
+            for reaped in [left, failed] {
+                assert!(
+                    is_gone(&world, &all, reaped),
+                    "seed {seed}: n{reaped} reappeared"
+                );
+            }
         }
+
         world.start(failed);
-        assert!(
-            world
-                .run_until(10 * SECOND, |world| world
-                    .all_report_status(&all, failed, Alive))
-                .is_some(),
-            "seed {seed}"
-        );
+        let rejoined = world.run_until(10 * SECOND, |world| {
+            world.all_report_status(&all, failed, Alive)
+        });
+        assert!(rejoined.is_some(), "seed {seed}");
     }
 }
 
 #[test]
 fn sides_that_reaped_each_other_rejoin_via_seeds() {
     for seed in 0..10 {
-        let (mut world, nodes) = form_cluster(world(seed), seed, 5);
+        let (mut world, nodes) = form_cluster(world_with_short_reap_timeouts(seed), seed, 5);
         let (one, other) = nodes.split_at(2);
+
         world.cut(one, other);
         world.run_for(REAP_FAILED_AFTER * 3);
         assert!(
             other.iter().all(|gone| is_gone(&world, one, *gone)),
             "seed {seed}"
         );
+
         world.heal();
         let healed = world.run_until(60 * SECOND, |world| world.all_agree(&nodes));
         assert!(healed.is_some(), "seed {seed}: the sides did not reconnect");
@@ -111,33 +116,36 @@ fn sides_that_reaped_each_other_rejoin_via_seeds() {
 #[test]
 fn failed_voter_is_not_reaped() {
     for seed in 0..5 {
-        let mut world = world(seed);
+        let mut world = world_with_short_reap_timeouts(seed);
         let voters = world.add_servers(3, 3);
         world.bootstrap(&voters, 60 * SECOND);
-        let surplus = world.add_server(
+        let non_voter = world.add_server(
             SimBootstrapSettings::expect(3),
             vec![Simulation::addr_of(voters[0])],
         );
-        world.start(surplus);
+        world.start(non_voter);
         let is_there = world.run_until(10 * SECOND, |world| {
-            world.all_report_status(&voters, surplus, Alive)
+            world.all_report_status(&voters, non_voter, Alive)
         });
         assert!(is_there.is_some(), "seed {seed}");
-        let failed = voters[2];
-        world.crash(failed);
-        world.crash(surplus);
+
+        let failed_voter = voters[2];
+        world.crash(failed_voter);
+        world.crash(non_voter);
         world.run_for(REAP_FAILED_AFTER * 3);
+
         let alive = &voters[..2];
         assert!(
-            world.all_report_status(alive, failed, Failed) && is_gone(&world, alive, surplus),
+            world.all_report_status(alive, failed_voter, Failed),
             "seed {seed}"
         );
+        assert!(is_gone(&world, alive, non_voter), "seed {seed}");
     }
 }
 
 #[test]
 fn failed_voters_stay_listed_without_a_quorum_and_reach_later_hosts() {
-    let mut world = world(0);
+    let mut world = world_with_short_reap_timeouts(0);
     let voters = world.add_servers(3, 3);
     world.bootstrap(&voters, 60 * SECOND);
     let [survivor, first_lost, second_lost] = voters[..] else {
@@ -155,7 +163,7 @@ fn failed_voters_stay_listed_without_a_quorum_and_reach_later_hosts() {
     world.run_for(10 * SECOND);
 
     for host in [survivor, newcomer] {
-        assert_eq!(world.status(host, first_lost), Some(Failed));
-        assert_eq!(world.status(host, second_lost), Some(Failed));
+        assert_eq!(world.status(host, first_lost), Some(Failed), "n{host}");
+        assert_eq!(world.status(host, second_lost), Some(Failed), "n{host}");
     }
 }

@@ -14,7 +14,7 @@ use crate::{
 };
 
 const SECOND: Duration = Duration::from_secs(1);
-const PROMISE: Duration = Duration::from_secs(60);
+const PROMISED_MINUTE: Duration = Duration::from_secs(60);
 
 fn settings(role: Role) -> SimBootstrapSettings {
     SimBootstrapSettings {
@@ -53,7 +53,7 @@ impl Fleet {
         };
         fleet.list_servers();
         fleet.world.start_all(&fleet.all());
-        assert!(fleet.meets(), "seed {seed}");
+        assert!(fleet.all_meet_within_a_minute(), "seed {seed}");
         fleet
     }
 
@@ -79,10 +79,10 @@ impl Fleet {
         }
     }
 
-    fn meets(&mut self) -> bool {
+    fn all_meet_within_a_minute(&mut self) -> bool {
         let all = self.all();
         self.world
-            .run_until(PROMISE, |world| world.all_know_each_other(&all))
+            .run_until(PROMISED_MINUTE, |world| world.all_know_each_other(&all))
             .is_some()
     }
 
@@ -133,31 +133,38 @@ impl Fleet {
 
         self.set_outage(false);
         self.list_servers();
-        self.meets()
+        self.all_meet_within_a_minute()
     }
 }
 
-fn broken_promise(mutant: Option<PollMutant>) -> Option<u64> {
-    (0..seed_count::scaled(16)).find(|seed| {
-        let mut fleet = Fleet::start(*seed, 8, mutant);
-        !(0..3).all(|_| fleet.recovers_from_random_faults())
-    })
-}
-
+/// In each round, all servers are replaced while the provider is down or still lists the old ones. Once it is right
+/// again, the observers and the new servers must find each other.
 #[test]
 fn agents_meet_within_a_minute_after_replacements_outages_and_stale_results() {
-    assert_eq!(broken_promise(None), None);
+    let observers = 8;
+    for seed in 0..seed_count::scaled(16) {
+        let mut fleet = Fleet::start(seed, observers, None);
+
+        for round in 0..3 {
+            let has_recovered = fleet.recovers_from_random_faults();
+            assert!(has_recovered, "seed {seed}, round {round}");
+        }
+    }
 }
 
+/// The agents with the lowest ids poll the provider for the fleet. If nobody takes over from them, or they hide that
+/// their polls fail, then the observers do not find a new server within the promised minute.
 #[test]
 fn each_mutant_breaks_the_promise() {
+    let seed = 1;
+    let observers = 8;
     for mutant in [PollMutant::NoTakeover, PollMutant::HidesFailures] {
-        let mut fleet = Fleet::start(1, 8, Some(mutant));
+        let mut fleet = Fleet::start(seed, observers, Some(mutant));
         let mut by_id = fleet.observers.clone();
         by_id.sort_by_key(|host| fleet.world.id(*host));
 
         // The agents that poll for the others either lose their credentials or are gone.
-        fleet.world.run_for(PROMISE);
+        fleet.world.run_for(PROMISED_MINUTE);
         for host in &by_id[..3] {
             if mutant == PollMutant::HidesFailures {
                 fleet.world.set_provider_down(*host, true);
@@ -173,21 +180,25 @@ fn each_mutant_breaks_the_promise() {
         fleet.servers = vec![fleet.world.add_server(settings(Role::Server), vec![])];
         fleet.list_servers();
         fleet.world.start(fleet.servers[0]);
-        assert!(!fleet.meets(), "{mutant:?}");
+        assert!(!fleet.all_meet_within_a_minute(), "{mutant:?}");
 
         fleet.world.poll_mutant = None;
-        assert!(fleet.meets(), "without {mutant:?}");
+        assert!(fleet.all_meet_within_a_minute(), "without {mutant:?}");
     }
 }
 
 #[test]
 fn three_agents_poll_for_a_settled_fleet() {
-    let mut fleet = Fleet::start(1, 27, None);
-    fleet.world.run_for(PROMISE);
+    let seed = 1;
+    let observers = 27;
+    let mut fleet = Fleet::start(seed, observers, None);
+    fleet.world.run_for(PROMISED_MINUTE);
 
     let before = fleet.world.provider_calls;
     fleet.world.run_for(300 * SECOND);
     let calls = fleet.world.provider_calls - before;
+
+    // Three agents make about 10 to 15 calls each. All 30 agents would make ten times as many.
     assert!((30..=47).contains(&calls), "{calls}");
 }
 
@@ -197,19 +208,18 @@ fn seed_that_only_one_member_knows_is_dialled() {
     let mut world = Simulation::new(1);
     let large = world.add_hosts(60, "chronik");
     let late = world.add_hosts(1, "chronik")[0];
+    let informed = large[1];
     world.list_in_provider(
-        &[large[1]],
-        vec![Simulation::addr_of(0), Simulation::addr_of(late)],
+        &[informed],
+        vec![Simulation::addr_of(large[0]), Simulation::addr_of(late)],
     );
     world.start_all(&large);
     world.run_for(20 * SECOND);
 
     world.start(late);
-    assert!(
-        world
-            .run_until(35 * SECOND, |world| world.status(late, large[1]).is_some())
-            .is_some()
-    );
+
+    let met = world.run_until(35 * SECOND, |world| world.status(late, informed).is_some());
+    assert!(met.is_some());
 }
 
 fn world_with_balancer(seed: u64) -> (Simulation, SocketAddr) {
@@ -218,24 +228,22 @@ fn world_with_balancer(seed: u64) -> (Simulation, SocketAddr) {
     (world, ([192, 0, 2, 1], 7946).into())
 }
 
+/// The client knows only the balancer's address, and starts long before the servers behind it.
 #[test]
 fn round_robin_balancer_lets_a_waiting_agent_in() {
     for seed in 0..seed_count::scaled(8) {
         let (mut world, balancer) = world_with_balancer(seed);
         let all = world.add_hosts(4, "chronik");
-        let (servers, client) = (&all[..3], all[3]);
+        let (&client, servers) = all.split_last().unwrap();
         world.add_balancer(balancer, servers);
         world.list_in_provider(&[client], vec![balancer]);
 
         world.start(client);
         world.run_for(Duration::from_secs(100 + 7 * seed));
         world.start_all(servers);
-        assert!(
-            world
-                .run_until(20 * SECOND, |world| world.all_agree(&all))
-                .is_some(),
-            "seed {seed}"
-        );
+
+        let joined = world.run_until(20 * SECOND, |world| world.all_agree(&all));
+        assert!(joined.is_some(), "seed {seed}");
     }
 }
 
@@ -254,11 +262,8 @@ fn balancer_in_front_of_the_agents_themselves_unites_them() {
             world.run_for(Duration::from_millis(200));
         }
         world.add_balancer(balancer, &all);
-        assert!(
-            world
-                .run_until(PROMISE, |world| world.all_agree(&all))
-                .is_some(),
-            "seed {seed}"
-        );
+
+        let united = world.run_until(PROMISED_MINUTE, |world| world.all_agree(&all));
+        assert!(united.is_some(), "seed {seed}");
     }
 }

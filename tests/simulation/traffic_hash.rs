@@ -30,7 +30,8 @@ fn traffic_for_fixed_seeds_is_unchanged() {
             ("bootstrap", bootstrap(seed)),
         ];
         for (name, world) in runs {
-            let (datagrams, hash) = (world.traffic.datagrams, world.traffic_hash.hash());
+            let datagrams = world.traffic.datagrams;
+            let hash = world.traffic_hash.hash();
             writeln!(
                 actual,
                 "{name}, seed {seed}: {datagrams} datagrams, hash {hash:016x}"
@@ -38,10 +39,12 @@ fn traffic_for_fixed_seeds_is_unchanged() {
             .unwrap();
         }
     }
+
     let path = Path::new("../..").join(GOLDEN);
     if environment::text("UPDATE_TRAFFIC").is_some() {
         fs::write(&path, &actual).unwrap();
     }
+
     let expected = fs::read_to_string(&path).unwrap();
     assert!(
         actual == expected,
@@ -58,14 +61,15 @@ fn gossip(seed: u64, keyring: Option<Keyring>) -> Simulation {
     world.timing.reap_left = 5 * SECOND;
     world.network.loss = 0.1;
     let nodes = world.add_hosts(7, "chronik");
+    let (&last, others) = nodes.split_last().unwrap();
     world.start_all(&nodes);
     world.run_for(10 * SECOND);
     world.network.loss = 0.0;
     converge(&mut world, &nodes);
 
-    world.crash(6);
-    await_status(&mut world, &nodes[..6], 6, MemberStatus::Failed);
-    world.start(6);
+    world.crash(last);
+    await_status(&mut world, others, last, MemberStatus::Failed);
+    world.start(last);
     converge(&mut world, &nodes);
 
     world.cut(&nodes[..4], &nodes[4..]);
@@ -74,13 +78,13 @@ fn gossip(seed: u64, keyring: Option<Keyring>) -> Simulation {
     world.heal();
     converge(&mut world, &nodes);
 
-    world.pause(6);
-    await_status(&mut world, &nodes[..6], 6, MemberStatus::Failed);
-    world.resume(6);
+    world.pause(last);
+    await_status(&mut world, others, last, MemberStatus::Failed);
+    world.resume(last);
     converge(&mut world, &nodes);
 
-    world.leave(6);
-    await_status(&mut world, &nodes[..6], 6, MemberStatus::Left);
+    world.leave(last);
+    await_status(&mut world, others, last, MemberStatus::Left);
     world.run_for(10 * SECOND);
     assert_eq!(
         world.gossip(0).statuses().count(),
