@@ -32,7 +32,7 @@ fn cluster_on_plane(seed: u64) -> (Simulation, Vec<HostIndex>) {
 }
 
 /// Returns the relative errors of every node's round-trip estimates for every pair of `nodes`, in ascending order.
-fn errors(world: &mut Simulation, nodes: &[HostIndex]) -> Vec<f64> {
+fn sorted_relative_rtt_errors(world: &mut Simulation, nodes: &[HostIndex]) -> Vec<f64> {
     let mut errors = Vec::new();
     for observer in nodes {
         let seen: Vec<_> = nodes
@@ -59,9 +59,12 @@ fn errors(world: &mut Simulation, nodes: &[HostIndex]) -> Vec<f64> {
 fn rtt_estimates_converge_within_one_minute() {
     for seed in 0..5 {
         let (mut world, nodes) = cluster_on_plane(seed);
+
         world.run_for(60 * SECOND);
-        let errors = errors(&mut world, &nodes);
-        let (median, p90) = (errors[errors.len() / 2], errors[errors.len() * 9 / 10]);
+
+        let errors = sorted_relative_rtt_errors(&mut world, &nodes);
+        let median = errors[errors.len() / 2];
+        let p90 = errors[errors.len() * 9 / 10];
         println!("seed {seed}: median {median:.3}, 90th percentile {p90:.3}");
         assert!(median < 0.15, "seed {seed}: the median is {median}");
         assert!(p90 < 0.5, "seed {seed}: the 90th percentile is {p90}");
@@ -78,15 +81,19 @@ fn false_coordinates_do_not_distort_other_nodes() {
         .to_bytes();
     // A coordinate outside the space, which is refused.
     let nowhere = [0x7f; 12];
+
     for lies in [vec![far], vec![far, elsewhere], vec![nowhere]] {
         for seed in 0..3 {
-            let (mut world, mut nodes) = cluster_on_plane(seed);
+            let (mut world, nodes) = cluster_on_plane(seed);
+            let (&liar, honest) = nodes.split_last().unwrap();
             world.network.liar = Some(CoordinateForger {
-                node: 19,
+                node: liar,
                 false_coordinates: lies.clone(),
             });
+
             world.run_for(60 * SECOND);
-            let received = world.member(0, 19).unwrap().coordinate;
+
+            let received = world.member(honest[0], liar).unwrap().coordinate;
             assert_eq!(
                 received.is_none(),
                 lies == [nowhere],
@@ -96,8 +103,8 @@ fn false_coordinates_do_not_distort_other_nodes() {
                 world.all_agree(&nodes),
                 "seed {seed}: false coordinates must not cause failures"
             );
-            nodes.truncate(19);
-            let errors = errors(&mut world, &nodes);
+
+            let errors = sorted_relative_rtt_errors(&mut world, honest);
             let median = errors[errors.len() / 2];
             println!(
                 "seed {seed}, {} false coordinates: median {median:.3}",
@@ -117,10 +124,14 @@ fn coordinates_add_little_idle_traffic() {
     let nodes = world.add_hosts(10, "chronik");
     world.start_all(&nodes);
     world.run_for(120 * SECOND);
+
+    // Count the coordinates that the ten nodes send in a minute.
     world.traffic.coordinates = Some(0);
     world.run_for(60 * SECOND);
+
     let count = u32::try_from(world.traffic.coordinates.unwrap()).unwrap();
-    let each = f64::from(count) * COORDINATE_BYTES / 60.0 / 10.0;
-    println!("{each:.1} B/s");
-    assert!(count > 0 && each < 15.0, "{each} B/s for each node");
+    let bytes_per_second = f64::from(count) * COORDINATE_BYTES / 60.0 / 10.0;
+    println!("{bytes_per_second:.1} B/s");
+    assert!(count > 0);
+    assert!(bytes_per_second < 15.0, "{bytes_per_second} B/s per node");
 }

@@ -23,28 +23,33 @@ const WAVE: usize = 4;
 /// A hundred departed members, those that ran beside them, and the live ones.
 const MAX_LISTED: usize = 120;
 
+/// Storage, idle traffic and the cost of a join are at most twice what they were after 100 members had come and gone.
 #[test]
 fn cost_is_level_after_400_members() {
     assert_level_cost(400, None);
 }
 
+/// With encryption too, storage and traffic are at most twice what they were after 100 members had come and gone.
 #[test]
 fn cost_is_level_after_400_members_with_a_key() {
     assert_level_cost(400, Some(keyring()));
 }
 
+/// Storage, idle traffic and the cost of a join are at most twice what they were after 100 members had come and gone.
 #[test]
 #[ignore = "takes minutes: tests/nightly scale"]
 fn cost_is_level_after_20000_members() {
     assert_level_cost(20_000, None);
 }
 
+/// With encryption too, storage and traffic are at most twice what they were after 100 members had come and gone.
 #[test]
 #[ignore = "takes minutes: tests/nightly scale"]
 fn cost_is_level_after_20000_members_with_a_key() {
     assert_level_cost(20_000, Some(keyring()));
 }
 
+/// An agent lists about a hundred departed members, so the newcomer learns of all 96.
 #[test]
 fn new_host_tells_left_members_from_failed_ones() {
     let (mut world, hosts) = cluster(0, 2);
@@ -54,10 +59,11 @@ fn new_host_tells_left_members_from_failed_ones() {
     world.run_for(5 * SECOND);
 
     for member in departed {
-        assert_eq!(world.status(newcomer, member), Some(Left));
+        assert_eq!(world.status(newcomer, member), Some(Left), "n{member}");
     }
 }
 
+/// An agent lists about a hundred departed members. It drops the oldest beyond that, but never a voter.
 #[test]
 fn failed_voter_outlasts_later_departures() {
     let mut world = Simulation::new(0);
@@ -74,9 +80,9 @@ fn failed_voter_outlasts_later_departures() {
     world.run_for(MINUTE);
 
     for host in [survivor, newcomer] {
-        assert_eq!(world.status(host, departed[0]), None);
-        assert_eq!(world.status(host, first_lost), Some(Failed));
-        assert_eq!(world.status(host, second_lost), Some(Failed));
+        assert_eq!(world.status(host, departed[0]), None, "n{host}");
+        assert_eq!(world.status(host, first_lost), Some(Failed), "n{host}");
+        assert_eq!(world.status(host, second_lost), Some(Failed), "n{host}");
     }
 }
 
@@ -99,6 +105,7 @@ fn possible_voter_of_an_unfinished_bootstrap_outlasts_later_departures() {
     assert_eq!(world.status(observer, lost), Some(Failed));
 }
 
+/// The small side loses more members at once than the hundred departed ones that an agent normally lists.
 #[test]
 fn large_partition_is_listed_whole_and_heals_without_seeds() {
     let (mut world, hosts) = cluster(0, 130);
@@ -111,7 +118,7 @@ fn large_partition_is_listed_whole_and_heals_without_seeds() {
     world.cut(few, many);
     world.run_for(MINUTE);
     for host in many {
-        assert!(world.all_report_status(few, *host, Failed));
+        assert!(world.all_report_status(few, *host, Failed), "n{host}");
     }
 
     world.heal();
@@ -119,6 +126,7 @@ fn large_partition_is_listed_whole_and_heals_without_seeds() {
     assert!(healed.is_some());
 }
 
+/// During a partition, so many members come and go on the busy side that they push the quiet side off its lists.
 #[test]
 fn side_that_has_dropped_the_other_meets_it_again() {
     let (mut world, hosts) = cluster(0, 4);
@@ -136,6 +144,7 @@ fn side_that_has_dropped_the_other_meets_it_again() {
     assert!(healed.is_some());
 }
 
+/// An agent of an older release keeps all 240 departed members, whereas current ones keep about a hundred.
 #[test]
 fn older_agent_neither_brings_members_back_nor_syncs_without_end() {
     let (mut world, hosts) = cluster(0, 2);
@@ -147,15 +156,15 @@ fn older_agent_neither_brings_members_back_nor_syncs_without_end() {
     let newcomer = join(&mut world, older);
     world.run_for(MINUTE);
 
-    let index = world.gossip(current).index();
+    let index_before = world.gossip(current).index();
     let bytes = world.traffic.bytes;
     world.run_for(5 * MINUTE);
     let bytes_per_second = (world.traffic.bytes - bytes) / 300;
 
-    assert_eq!(listed(&world, older), 244);
+    assert_eq!(listed(&world, older), 240 + 4);
     assert!(listed(&world, current) <= MAX_LISTED);
     assert!(listed(&world, newcomer) <= MAX_LISTED);
-    assert_eq!(world.gossip(current).index(), index);
+    assert_eq!(world.gossip(current).index(), index_before);
     assert!(bytes_per_second < 20_000, "{bytes_per_second} B/s");
 }
 
@@ -186,6 +195,7 @@ fn departed_members_make_room_for_the_tags_of_live_ones() {
     let server = world.add_server(SimBootstrapSettings::expect(3), Vec::new());
     world.start(server);
 
+    // Each member leaves 15 KB of tags behind.
     for _ in 0..440 {
         let member = world.add_host("chronik", Vec::new());
         world.start(member);
@@ -197,6 +207,7 @@ fn departed_members_make_room_for_the_tags_of_live_ones() {
         world.leave(member);
         world.run_for(SECOND / 2);
     }
+
     let newcomer = join(&mut world, server);
     set_large_tags(&mut world, newcomer);
     world.run_for(5 * SECOND);

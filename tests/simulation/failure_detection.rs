@@ -20,7 +20,7 @@ use crate::{
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns a cluster that has run long enough to know its round-trip times.
-fn settled(seed: u64, count: usize) -> (Simulation, Vec<HostIndex>) {
+fn settled_cluster(seed: u64, count: usize) -> (Simulation, Vec<HostIndex>) {
     let (mut world, nodes) = cluster(seed, count);
     world.run_for(20 * SECOND);
     (world, nodes)
@@ -35,10 +35,8 @@ struct DurationSummary {
 
 fn summarize(what: &str, mut took: Vec<Duration>) -> DurationSummary {
     took.sort_unstable();
-    let (median, worst) = (
-        took[took.len() / 2].as_secs_f64(),
-        took[took.len() - 1].as_secs_f64(),
-    );
+    let median = took[took.len() / 2].as_secs_f64();
+    let worst = took[took.len() - 1].as_secs_f64();
     eprintln!(
         "{what}: median {median:.2} s, worst {worst:.2} s of {}",
         took.len()
@@ -53,7 +51,7 @@ fn detection_times(
     end: impl Fn(&mut Simulation, &[HostIndex], HostIndex),
 ) -> Vec<Duration> {
     let one = |seed| {
-        let (mut world, nodes) = settled(seed, count);
+        let (mut world, nodes) = settled_cluster(seed, count);
         // Use a different phase of the probe cycle for each seed.
         world.run_for(Duration::from_millis(seed * 37));
         let (gone, others) = nodes.split_last().unwrap();
@@ -73,32 +71,43 @@ fn failures(world: &Simulation) -> Vec<ObservedStatusChange> {
 
 #[test]
 fn crash_is_detected_within_target_time() {
-    for (count, seeds, median, worst) in [
+    for (count, seeds, max_median_s, max_worst_s) in [
         (2, 20, 1.0, 1.6),
         (3, 20, 1.0, 1.6),
         (10, 20, 0.45, 0.8),
         (60, 9, 0.4, 0.9),
     ] {
         let took = detection_times(count, seeds, |world, _, gone| world.crash(gone));
+
         let measured = summarize(&format!("a crash, {count} members"), took);
         assert!(
-            measured.median <= median && measured.worst <= worst,
-            "{measured:?}"
+            measured.median <= max_median_s,
+            "{count} members: {measured:?}"
+        );
+        assert!(
+            measured.worst <= max_worst_s,
+            "{count} members: {measured:?}"
         );
     }
 }
 
 #[test]
 fn unreachable_host_is_detected_within_target_time() {
-    for (count, seeds, median, worst) in [(3, 20, 1.0, 1.6), (10, 20, 1.0, 1.6), (60, 6, 1.3, 2.0)]
+    for (count, seeds, max_median_s, max_worst_s) in
+        [(3, 20, 1.0, 1.6), (10, 20, 1.0, 1.6), (60, 6, 1.3, 2.0)]
     {
         let took = detection_times(count, seeds, |world, others, gone| {
             world.cut(others, &[gone])
         });
+
         let measured = summarize(&format!("an unreachable host, {count} members"), took);
         assert!(
-            measured.median <= median && measured.worst <= worst,
-            "{measured:?}"
+            measured.median <= max_median_s,
+            "{count} members: {measured:?}"
+        );
+        assert!(
+            measured.worst <= max_worst_s,
+            "{count} members: {measured:?}"
         );
     }
 }
@@ -107,23 +116,27 @@ fn unreachable_host_is_detected_within_target_time() {
 /// minutes.
 #[test]
 fn detection_time_recovers_soon_after_overload() {
-    let took = detection_times(10, 10, |world, others, gone| {
-        for distance in [40.0, 80.0] {
+    let count = 10;
+    let seeds = 10;
+    let took = detection_times(count, seeds, |world, others, gone| {
+        // Moving the hosts apart slows their round trips, as an overload does.
+        for distance_ms in [40.0, 80.0] {
             world.network.positions = (0..=gone)
-                .map(|node| (node, [distance * node as f64, 0.0]))
+                .map(|node| (node, [distance_ms * node as f64, 0.0]))
                 .collect();
             world.run_for(15 * SECOND);
         }
+
         world.network.positions.clear();
         world.run_for(45 * SECOND);
         assert_eq!(failures(world), []);
+
         world.cut(others, &[gone]);
     });
+
     let measured = summarize("an unreachable host after an overload", took);
-    assert!(
-        measured.median <= 1.1 && measured.worst <= 1.6,
-        "{measured:?}"
-    );
+    assert!(measured.median <= 1.1, "{measured:?}");
+    assert!(measured.worst <= 1.6, "{measured:?}");
 }
 
 /// Disconnects the last member for `lasts`, reconnects it, and runs for another 5 s.
@@ -135,28 +148,32 @@ pub(crate) fn outage(world: &mut Simulation, nodes: &[HostIndex], lasts: Duratio
     world.run_for(5 * SECOND);
 }
 
+/// One member is cut off for 0.5 s. After the members have seen packet loss, they wait longer, and tolerate 0.8 s.
 #[test]
 fn short_outage_is_tolerated_and_longer_under_packet_loss() {
-    for (count, seed) in [3, 10]
-        .into_iter()
-        .flat_map(|count| (0..20).map(move |seed| (count, seed)))
-    {
-        let (mut world, nodes) = settled(seed, count);
-        world.run_for(Duration::from_millis(seed * 37));
-        outage(&mut world, &nodes, SECOND / 2);
-        assert_eq!(failures(&world), [], "{count} members, seed {seed}");
-        world
-            .network
-            .udp_cuts
-            .extend(nodes.iter().map(|node| (*node, (node + 1) % count)));
-        world.run_for(5 * SECOND);
-        world.heal();
-        outage(&mut world, &nodes, SECOND * 8 / 10);
-        assert_eq!(
-            failures(&world),
-            [],
-            "after loss, {count} members, seed {seed}"
-        );
+    for count in [3, 10] {
+        for seed in 0..20 {
+            let (mut world, nodes) = settled_cluster(seed, count);
+            // Each seed stops at another phase of the probes.
+            world.run_for(Duration::from_millis(seed * 37));
+
+            outage(&mut world, &nodes, SECOND / 2);
+            assert_eq!(failures(&world), [], "{count} members, seed {seed}");
+
+            // Each member loses its datagrams to the next one.
+            world
+                .network
+                .udp_cuts
+                .extend(nodes.iter().map(|node| (*node, (node + 1) % count)));
+            world.run_for(5 * SECOND);
+            world.heal();
+            outage(&mut world, &nodes, SECOND * 8 / 10);
+            assert_eq!(
+                failures(&world),
+                [],
+                "after loss, {count} members, seed {seed}"
+            );
+        }
     }
 }
 
@@ -166,11 +183,12 @@ fn short_outage_is_tolerated_and_longer_under_packet_loss() {
 fn sudden_packet_loss_causes_no_failures() {
     for (count, loss) in [(3, 0.25), (3, 0.5), (5, 0.5), (10, 0.5)] {
         let fails = |seed: &u64| {
-            let (mut world, _) = settled(*seed, count);
+            let (mut world, _) = settled_cluster(*seed, count);
             world.network.loss = loss;
             world.run_for(5 * SECOND);
             !failures(&world).is_empty()
         };
+
         let failing: Vec<_> = (0..100).filter(fails).collect();
         assert!(
             failing.is_empty(),
@@ -181,15 +199,17 @@ fn sudden_packet_loss_causes_no_failures() {
 
 #[test]
 fn packet_loss_causes_no_failures() {
-    for (loss, allowed) in [(0.1, 0), (0.25, 0), (0.4, 0), (0.5, 2)] {
+    for (loss, max_false_failures) in [(0.1, 0), (0.25, 0), (0.4, 0), (0.5, 2)] {
         for seed in 0..seed_count::scaled(5) {
             let (mut world, _) = cluster(seed, 10);
+
             world.network.loss = loss;
             world.run_for(180 * SECOND);
+
             let failed = failures(&world);
             eprintln!("{loss} lost, seed {seed}: {} false failures", failed.len());
             assert!(
-                failed.len() <= allowed,
+                failed.len() <= max_false_failures,
                 "{loss} lost, seed {seed}: {failed:?}"
             );
         }
@@ -201,9 +221,11 @@ fn packet_loss_causes_no_failures() {
 fn assert_tolerates_loss(count: usize, loss: f64, seeds: u64, time: Duration) {
     for seed in 0..seeds {
         let (mut world, nodes) = cluster(seed, count);
+
         world.network.loss = loss;
         world.run_for(time);
         world.network.loss = 0.0;
+
         assert_eq!(
             failures(&world),
             [],
@@ -217,6 +239,7 @@ fn assert_tolerates_loss(count: usize, loss: f64, seeds: u64, time: Duration) {
             renewals, 0,
             "{loss} lost, {count} members, seed {seed}: renewed without cause"
         );
+
         let calm = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
         assert!(
             calm.is_some(),
@@ -233,29 +256,38 @@ fn assert_all_sizes_tolerate_loss(seeds: u64, time: Duration) {
     }
 }
 
+/// Covers clusters of two to ten members, with up to 20 % loss.
 #[test]
 fn packet_loss_causes_no_failure_or_renewal_at_any_size() {
     assert_all_sizes_tolerate_loss(seed_count::scaled(2), 240 * SECOND);
 }
 
+/// Covers clusters of two to ten members, with up to 20 % loss.
 #[test]
 #[ignore = "takes minutes"]
 fn packet_loss_causes_no_failure_or_renewal_for_one_hour() {
-    assert_all_sizes_tolerate_loss(10, 3_600 * SECOND);
+    let seeds = 10;
+    assert_all_sizes_tolerate_loss(seeds, 3_600 * SECOND);
 }
 
+/// Only the paused member may be declared failed, and only if the pause lasts longer than a second.
 #[test]
 fn pause_fails_no_peer_and_short_pause_is_tolerated() {
     for (pause_ms, seeds) in [(500, 20), (950, 20), (1_000, 20), (5_000, 10), (20_000, 5)] {
         for seed in 0..seed_count::scaled(seeds) {
-            let (mut world, nodes) = settled(seed, 10);
+            let (mut world, nodes) = settled_cluster(seed, 10);
+            let paused = nodes[3];
+            // Each seed stops at another phase of the probes.
             world.run_for(Duration::from_millis(seed * 53));
-            world.pause(3);
+
+            world.pause(paused);
             world.run_for(Duration::from_millis(pause_ms));
-            world.resume(3);
+            world.resume(paused);
             world.run_for(10 * SECOND);
+
             let failed = failures(&world);
-            let wrong = |failure: &&ObservedStatusChange| failure.subject != 3 || pause_ms <= 1_000;
+            let wrong =
+                |failure: &&ObservedStatusChange| failure.subject != paused || pause_ms <= 1_000;
             assert_eq!(
                 failed.iter().find(wrong),
                 None,
@@ -273,29 +305,39 @@ fn pause_fails_no_peer_and_short_pause_is_tolerated() {
 #[test]
 fn repeatedly_stalling_member_is_degraded_without_flapping() {
     for seed in 0..seed_count::scaled(20) {
-        let (mut world, nodes) = settled(seed, 10);
-        let healthy: Vec<_> = nodes.iter().copied().filter(|node| *node != 4).collect();
+        let (mut world, nodes) = settled_cluster(seed, 10);
+        let stalling = nodes[4];
+        let healthy: Vec<_> = nodes
+            .iter()
+            .copied()
+            .filter(|node| *node != stalling)
+            .collect();
+
         let begin = world.elapsed();
-        let mut marked = None;
+        let mut degraded_after = None;
         for _ in 0..30 {
-            world.pause(4);
+            world.pause(stalling);
             world.run_for(2 * SECOND);
-            world.resume(4);
+            world.resume(stalling);
             world.run_for(SECOND / 4);
-            let all = healthy
-                .iter()
-                .all(|node| world.member(*node, 4).is_some_and(|member| member.degraded));
-            if all && marked.is_none() {
-                marked = Some(world.elapsed() - begin);
+
+            let is_degraded_everywhere = healthy.iter().all(|node| {
+                world
+                    .member(*node, stalling)
+                    .is_some_and(|member| member.degraded)
+            });
+            if is_degraded_everywhere && degraded_after.is_none() {
+                degraded_after = Some(world.elapsed() - begin);
             }
         }
+
         let failed = failures(&world);
         assert!(
-            marked.is_some_and(|after| after <= 10 * SECOND),
-            "seed {seed}: {marked:?}"
+            degraded_after.is_some_and(|after| after <= 10 * SECOND),
+            "seed {seed}: {degraded_after:?}"
         );
         assert!(
-            failed.iter().all(|failure| failure.subject == 4),
+            failed.iter().all(|failure| failure.subject == stalling),
             "seed {seed}: {failed:?}"
         );
         // It may be declared failed once, before the others learn that it is flapping.
@@ -304,9 +346,10 @@ fn repeatedly_stalling_member_is_degraded_without_flapping() {
             .filter(|failure| failure.at > begin + 10 * SECOND)
             .count();
         assert_eq!(late, 0, "seed {seed}: it flaps: {failed:?}");
+
         world.run_for(30 * SECOND);
         assert!(
-            !world.member(0, 4).unwrap().degraded,
+            !world.member(healthy[0], stalling).unwrap().degraded,
             "seed {seed}: the degraded flag was never cleared"
         );
     }
@@ -318,25 +361,30 @@ fn repeatedly_stalling_member_is_degraded_without_flapping() {
 #[test]
 fn extended_suspicion_timeout_expires_after_one_minute() {
     for seed in 0..8 {
-        let (mut world, nodes) = settled(seed, 5);
+        let (mut world, nodes) = settled_cluster(seed, 5);
         let (gone, others) = nodes.split_last().unwrap();
-        let outage = |world: &mut Simulation, seconds: u32| {
+        let failures_in_pause = |world: &mut Simulation, lasts: Duration| {
             let before = failures(world).len();
             world.pause(*gone);
-            world.run_for(seconds * SECOND);
+            world.run_for(lasts);
             world.resume(*gone);
             world.run_for(5 * SECOND);
             failures(world).len() - before
         };
-        assert!(
-            outage(&mut world, 6) > 0 && outage(&mut world, 6) > 0,
-            "seed {seed}: no member noticed"
-        );
+
+        for pause in ["first", "second"] {
+            let declared = failures_in_pause(&mut world, 6 * SECOND);
+            assert!(
+                declared > 0,
+                "seed {seed}: no member noticed the {pause} pause"
+            );
+        }
         assert_eq!(
-            outage(&mut world, 15),
+            failures_in_pause(&mut world, 15 * SECOND),
             0,
             "seed {seed}: the third pause must be tolerated"
         );
+
         world.network.loss = 0.2;
         world.run_for(60 * SECOND);
         world.network.loss = 0.0;
@@ -346,13 +394,15 @@ fn extended_suspicion_timeout_expires_after_one_minute() {
             .iter()
             .rev()
             .find(|change| change.subject == *gone && change.status != Alive);
-        let late = suspected.is_some_and(|change| world.elapsed() - change.at < 50 * SECOND);
+        let was_suspected =
+            suspected.is_some_and(|change| world.elapsed() - change.at < 50 * SECOND);
         world.run_for(2 * SECOND);
+
         world.cut(others, &[*gone]);
         let known = world.run_until(30 * SECOND, |world| {
             world.all_report_status(others, *gone, Failed)
         });
-        eprintln!("seed {seed}: known after {known:?}, suspected meanwhile: {late}");
+        eprintln!("seed {seed}: known after {known:?}, suspected meanwhile: {was_suspected}");
         assert!(
             known.is_some_and(|after| after <= 3 * SECOND),
             "seed {seed}: {known:?}"
@@ -363,56 +413,84 @@ fn extended_suspicion_timeout_expires_after_one_minute() {
 #[test]
 fn single_faulty_prober_causes_no_failures() {
     for seed in 0..10 {
-        let (mut world, nodes) = settled(seed, 10);
-        // Node 0 can send but receives nothing.
-        nodes[1..]
-            .iter()
-            .for_each(|node| world.cut_one_way(*node, 0));
+        let (mut world, nodes) = settled_cluster(seed, 10);
+        let (&deaf, others) = nodes.split_first().unwrap();
+
+        for other in others {
+            world.cut_one_way(*other, deaf);
+        }
         world.run_for(30 * SECOND);
-        let wrong = |failure: &&ObservedStatusChange| failure.observer != 0 && failure.subject != 0;
-        assert_eq!(failures(&world).iter().find(wrong), None, "seed {seed}");
+
+        let is_among_others =
+            |failure: &&ObservedStatusChange| failure.observer != deaf && failure.subject != deaf;
+        assert_eq!(
+            failures(&world).iter().find(is_among_others),
+            None,
+            "seed {seed}"
+        );
     }
 }
 
 #[test]
 fn tcp_probes_keep_members_alive_if_udp_is_blocked() {
-    let (mut world, _) = settled(1, 3);
-    world.network.udp_cuts.extend([(0, 1), (1, 0)]);
-    world.run_for(60 * SECOND);
-    assert_eq!(failures(&world), [], "indirect or TCP probes must succeed");
-    let reach = |world: &mut Simulation, of| world.member(0, of).unwrap().reach;
-    assert!(
-        matches!(reach(&mut world, 1), Some(Reach::Stream | Reach::Others)),
-        "{:?}",
-        reach(&mut world, 1)
-    );
-    assert_eq!(reach(&mut world, 2), Some(Reach::Datagram));
+    let seed = 1;
+    let (mut world, nodes) = settled_cluster(seed, 3);
+    let [prober, blocked, unaffected] = nodes[..] else {
+        unreachable!()
+    };
 
-    let (mut world, _) = settled(2, 2);
-    world.network.udp_cuts.extend([(0, 1), (1, 0)]);
+    world.network.udp_cuts.insert((prober, blocked));
+    world.network.udp_cuts.insert((blocked, prober));
     world.run_for(60 * SECOND);
-    assert_eq!(failures(&world), [], "TCP probes alone must succeed");
-    assert_eq!(reach(&mut world, 1), Some(Reach::Stream));
-    assert!(world.all_report_status(&[0], 1, Alive));
+
+    assert_eq!(failures(&world), [], "indirect or TCP probes must succeed");
+    let reach = world.member(prober, blocked).unwrap().reach;
+    assert!(
+        matches!(reach, Some(Reach::Stream | Reach::Others)),
+        "{reach:?}"
+    );
+    let reach = world.member(prober, unaffected).unwrap().reach;
+    assert_eq!(reach, Some(Reach::Datagram));
+}
+
+/// There is no third member for indirect probes.
+#[test]
+fn tcp_probes_alone_keep_two_members_alive_if_udp_is_blocked() {
+    let seed = 2;
+    let (mut world, nodes) = settled_cluster(seed, 2);
+    let [prober, blocked] = nodes[..] else {
+        unreachable!()
+    };
+
+    world.network.udp_cuts.insert((prober, blocked));
+    world.network.udp_cuts.insert((blocked, prober));
+    world.run_for(60 * SECOND);
+
+    assert_eq!(failures(&world), []);
+    let reach = world.member(prober, blocked).unwrap().reach;
+    assert_eq!(reach, Some(Reach::Stream));
+    assert_eq!(world.status(prober, blocked), Some(Alive));
 }
 
 #[test]
 fn round_trip_times_are_measured() {
-    let (world, _) = settled(1, 5);
-    for node in 1..5 {
-        let rtt = world.member(0, node).unwrap().rtt.unwrap();
-        assert!(
-            (Duration::from_micros(400)..Duration::from_millis(3)).contains(&rtt),
-            "{rtt:?}"
-        );
+    let seed = 1;
+    let (world, nodes) = settled_cluster(seed, 5);
+    let (&prober, others) = nodes.split_first().unwrap();
+    let simulated_lan_rtt = Duration::from_micros(400)..Duration::from_millis(3);
+
+    for other in others {
+        let rtt = world.member(prober, *other).unwrap().rtt.unwrap();
+        assert!(simulated_lan_rtt.contains(&rtt), "n{other}: {rtt:?}");
     }
 }
 
 /// Returns the percentage of samples in which a member is marked degraded, over a minute of uniform packet `loss`.
 fn degraded_percent(count: usize, loss: f64) -> f64 {
-    let (mut marks, mut samples) = (0.0, 0.0);
+    let mut marks = 0.0;
+    let mut samples = 0.0;
     for seed in 0..4 {
-        let (mut world, nodes) = settled(seed, count);
+        let (mut world, nodes) = settled_cluster(seed, count);
         world.network.loss = loss;
         for _ in 0..60 {
             world.run_for(SECOND);
@@ -427,6 +505,7 @@ fn degraded_percent(count: usize, loss: f64) -> f64 {
             }
         }
     }
+
     let percent = marks * 100.0 / samples;
     eprintln!("{count} members, {loss} lost: marked degraded in {percent:.1} % of samples");
     percent
@@ -436,14 +515,17 @@ fn degraded_percent(count: usize, loss: f64) -> f64 {
 /// half of the reports about a member.
 #[test]
 fn uniform_loss_rarely_marks_members_degraded() {
-    for (count, loss, max) in [
+    for (count, loss, max_percent) in [
         (10, 0.1, 0.0),
         (40, 0.1, 0.0),
         (10, 0.25, 6.0),
         (40, 0.25, 7.0),
     ] {
         let percent = degraded_percent(count, loss);
-        assert!(percent <= max, "{count} members, {loss} lost: {percent} %");
+        assert!(
+            percent <= max_percent,
+            "{count} members, {loss} lost: {percent} %"
+        );
     }
 }
 
@@ -454,20 +536,23 @@ fn idle_node_wakes_about_twice_per_probe_period() {
     for (count, clocks_differ_ms) in [(3, 0), (10, 0), (60, 0), (10, 100)] {
         let mut world = Simulation::new(1);
         let nodes = world.add_hosts(count, "chronik");
-        nodes
-            .iter()
-            .for_each(|node| world.set_skew(*node, clocks_differ_ms * i64::from(node % 2 == 0)));
+        for node in &nodes {
+            let skew_ms = if node % 2 == 0 { clocks_differ_ms } else { 0 };
+            world.set_skew(*node, skew_ms);
+        }
         world.start_all(&nodes);
         world.run_for(30 * SECOND);
+
         let before = world.traffic.wakes;
         world.run_for(60 * SECOND);
+
         let periods = 60.0 / Timing::LAN.probe_period.as_secs_f64();
         let wakes = f64::from(u32::try_from(world.traffic.wakes - before).unwrap());
-        let each = wakes / periods / f64::from(u32::try_from(count).unwrap());
-        eprintln!("{count} nodes, clocks {clocks_differ_ms} ms apart: {each:.2} times");
+        let per_period = wakes / periods / f64::from(u32::try_from(count).unwrap());
+        eprintln!("{count} nodes, clocks {clocks_differ_ms} ms apart: {per_period:.2} times");
         assert!(
-            each < 2.8,
-            "{count} nodes, clocks {clocks_differ_ms} ms apart: {each:.2} times"
+            per_period < 2.8,
+            "{count} nodes, clocks {clocks_differ_ms} ms apart: {per_period:.2} times"
         );
     }
 }

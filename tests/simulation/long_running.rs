@@ -95,6 +95,7 @@ impl SoakRun {
             }
             world.set_skew(*node, rng.random_range(-60_000..60_000));
         }
+
         let agrees = if wide {
             WAN_CONVERGENCE_TIMEOUT
         } else {
@@ -115,6 +116,7 @@ impl SoakRun {
             stats: SoakStats::default(),
             log,
         };
+
         let cluster = soak.world.machine(0).founding().cluster.clone().unwrap();
         let is_voter = |node: &HostIndex| {
             cluster
@@ -186,6 +188,7 @@ impl SoakRun {
                 self.world.resume(node);
             }
         }
+
         let leaving = |fault: &SoakFault| {
             if let SoakFault::Leave(node) = fault {
                 Some(*node)
@@ -201,6 +204,7 @@ impl SoakRun {
                 .run_until(10 * SECOND, all_left)
                 .expect("the graceful leaves complete");
         }
+
         let gone: Vec<_> = self
             .nodes
             .iter()
@@ -230,10 +234,12 @@ impl SoakRun {
                 self.convergence_timeout
             ));
         }
+
         world.run_for(self.convergence_timeout / 3);
         if !world.all_agree(nodes) {
             return Err("the cluster did not stay converged".to_owned());
         }
+
         let without = nodes.iter().find(|node| !world.quorum(**node).has_quorum());
         let silent = |node: &HostIndex| {
             format!(
@@ -297,11 +303,14 @@ impl SoakRun {
         let lasts = Duration::from_millis(self.rng.random_range(100..40_000));
         self.log += &format!("{:?} {fault:?} for {lasts:?}\n", self.world.elapsed());
         *self.stats.faults.entry(fault.name()).or_default() += 1;
+
         let undisturbed = self.undisturbed(&fault);
         let from = self.world.history.changes.len();
         let renewals = |soak: &Self| soak.counts(&undisturbed, |counters| counters.renewals);
         let stalls = |soak: &Self| soak.counts(&undisturbed, |counters| counters.stalls);
-        let (renewed, stalled) = (renewals(self), stalls(self));
+        let renewed = renewals(self);
+        let stalled = stalls(self);
+
         self.begin(&fault);
         self.world.run_for(lasts);
         // By then the missing members have been detected.
@@ -316,6 +325,7 @@ impl SoakRun {
                 ));
             }
         }
+
         // If a partition heals before the larger side has declared the smaller one failed, the smaller side may have
         // done so first, and the member that it declared failed renews its identity.
         let all_declared = undisturbed.iter().all(|node| {
@@ -326,6 +336,7 @@ impl SoakRun {
                 .filter(gone)
                 .all(|of| self.world.status(*node, *of) == Some(Failed))
         });
+
         self.end(std::slice::from_ref(&fault));
         self.check_converged()?;
         let after = renewals(self);
@@ -334,6 +345,7 @@ impl SoakRun {
                 "a member of the majority renewed its identity: {renewed:?}, {after:?}"
             ));
         }
+
         let after = stalls(self);
         if stalled != after {
             return Err(format!(
@@ -359,6 +371,7 @@ impl SoakRun {
             .iter()
             .filter(|change| change.status == Failed)
             .count();
+
         // Each side declares the other failed, and after a short partition the smaller side receives those declarations
         // about itself.
         let is_undisturbed = |node: HostIndex| undisturbed.contains(&node);
@@ -434,10 +447,12 @@ fn run_seed(seed: u64, workload: SoakWorkload, time: Duration) -> Result<SoakSta
 
 /// Runs the clusters for all the given random seeds, with one thread per core.
 fn run_seeds(seeds: Range<u64>, workload: SoakWorkload, time: Duration) -> SoakStats {
-    let (next, end) = (AtomicU64::new(seeds.start), seeds.end);
+    let next = AtomicU64::new(seeds.start);
+    let end = seeds.end;
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let worker = || {
-        let (mut tally, mut failed) = (SoakStats::default(), Vec::new());
+        let mut tally = SoakStats::default();
+        let mut failed = Vec::new();
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= end {
@@ -449,6 +464,7 @@ fn run_seeds(seeds: Range<u64>, workload: SoakWorkload, time: Duration) -> SoakS
             }
         }
     };
+
     let done: Vec<_> = thread::scope(|scope| {
         let workers: Vec<_> = (0..cores).map(|_| scope.spawn(worker)).collect();
         workers
@@ -456,7 +472,9 @@ fn run_seeds(seeds: Range<u64>, workload: SoakWorkload, time: Duration) -> SoakS
             .map(|worker| worker.join().unwrap())
             .collect()
     });
-    let (mut sum, mut failed) = (SoakStats::default(), Vec::new());
+
+    let mut sum = SoakStats::default();
+    let mut failed = Vec::new();
     for (tally, problems) in done {
         sum.add(tally);
         failed.extend(problems);
@@ -484,33 +502,44 @@ fn node_year_seeds() -> Range<u64> {
     0..enough.unwrap() + 1
 }
 
+/// Each seed runs a cluster through random faults, one at a time. `run_seeds` panics if a member is declared failed
+/// without cause, if the majority loses its quorum, or if the members do not agree again after a fault.
 #[test]
 fn sample_of_node_year_holds_invariants() {
     let seeds = 0..seed_count::scaled(48);
+
     let tally = run_seeds(seeds.clone(), SoakRun::run_with_faults, HOUR / 12);
     eprintln!("{tally:?}");
+
+    // The run proves something only if the members noticed the faults.
     let least = 3 * usize::try_from(seeds.end).unwrap();
-    assert!(
-        tally.suspicions > least && tally.failures > least,
-        "nothing happened: {tally:?}"
-    );
+    assert!(tally.suspicions > least, "nothing happened: {tally:?}");
+    assert!(tally.failures > least, "nothing happened: {tally:?}");
 }
 
+/// Each seed runs a cluster through storms of overlapping faults. `run_seeds` panics if the members do not agree again
+/// after a storm.
 #[test]
 fn cluster_converges_after_fault_storms() {
     let seeds = environment::range("NODE_YEAR_SEEDS", 0..seed_count::scaled(100));
+
     let tally = run_seeds(seeds.clone(), SoakRun::run_with_storms, HOUR / 12);
     tally.print("storms", &seeds);
+
+    // The run proves something only if the members noticed the faults.
     assert!(
         tally.failures as u64 > seeds.end - seeds.start,
         "nothing happened: {tally:?}"
     );
 }
 
+/// Each seed runs a cluster through an hour of random faults. `run_seeds` panics if a member is declared failed without
+/// cause, if the majority loses its quorum, or if the members do not agree again after a fault.
 #[test]
 #[ignore = "takes minutes: `tests/nightly node-year`"]
 fn full_node_year_holds_invariants() {
     let seeds = environment::range("NODE_YEAR_SEEDS", node_year_seeds());
+
     let tally = run_seeds(seeds.clone(), SoakRun::run_with_faults, HOUR);
     tally.print("node-year", &seeds);
 }

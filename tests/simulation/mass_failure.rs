@@ -16,7 +16,9 @@ const MAX_DATAGRAMS: u64 = 2_000;
 
 #[derive(Debug, Clone, Copy)]
 enum Fault {
+    /// The processes end, and their hosts refuse connections.
     Crash,
+    /// The processes end, and their hosts answer nothing.
     Silence,
     Partition,
 }
@@ -27,7 +29,9 @@ impl Fault {
             world.cut(survivors, lost);
         }
         if !matches!(self, Self::Partition) {
-            lost.iter().for_each(|node| world.crash(*node));
+            for node in lost {
+                world.crash(*node);
+            }
         }
     }
 }
@@ -48,19 +52,29 @@ fn fleet(count: usize, older: &[HostIndex], seed: u64) -> (Simulation, Vec<HostI
     let mut world = Simulation::new(seed);
     world.history.only_failures = true;
     let nodes = world.add_hosts(count, "chronik");
-    older.iter().for_each(|node| world.use_older_gossip(*node));
+    for node in older {
+        world.use_older_gossip(*node);
+    }
     settle(&mut world, &nodes, seed);
     (world, nodes)
 }
 
-/// Returns the whole seconds until all survivors but the `older` ones list exactly the others as failed; `None` if over 30.
-fn seconds_to_know(
-    count: usize,
-    left: usize,
-    older: &[HostIndex],
-    fault: Fault,
-    seed: u64,
-) -> Option<u32> {
+/// A fleet that loses all but its first members.
+#[derive(Debug, Clone, Copy)]
+struct MemberLoss<'a> {
+    members: usize,
+    survivors: usize,
+    /// The hosts that run the gossip of an older release.
+    older_hosts: &'a [HostIndex],
+}
+
+/// Returns the whole seconds until all survivors but the older ones list exactly the others as failed; `None` if over 30.
+fn seconds_to_know(loss: MemberLoss<'_>, fault: Fault, seed: u64) -> Option<u32> {
+    let MemberLoss {
+        members: count,
+        survivors: left,
+        older_hosts: older,
+    } = loss;
     let (mut world, nodes) = fleet(count, older, seed);
     let (survivors, lost) = nodes.split_at(left);
     let judges = Vec::from_iter(
@@ -69,15 +83,24 @@ fn seconds_to_know(
             .copied()
             .filter(|it| *it == 0 || !older.contains(it)),
     );
+
     fault.inject(&mut world, survivors, lost);
     let mut peak = 0;
-    let took = (1..=30).find(|_| {
+    let mut took = None;
+    for second in 1..=30 {
         let before = world.traffic.datagrams;
         world.run_for(SECOND);
         peak = peak.max((world.traffic.datagrams - before) / left as u64);
-        lost.iter()
-            .all(|node| world.all_report_status(&judges, *node, Failed))
-    });
+
+        let is_known = lost
+            .iter()
+            .all(|node| world.all_report_status(&judges, *node, Failed));
+        if is_known {
+            took = Some(second);
+            break;
+        }
+    }
+
     eprintln!(
         "{left} of {count} left, {fault:?}, seed {seed}: known after {took:?} s, {peak} datagrams/s"
     );
@@ -86,12 +109,13 @@ fn seconds_to_know(
     took
 }
 
-fn assert_known_within(seconds: u32, count: usize, left: usize, older: &[HostIndex], seeds: u64) {
+fn assert_crash_and_silence_known_within(limit: Duration, loss: MemberLoss<'_>, seeds: u64) {
     for seed in 0..seed_count::scaled(seeds) {
         for fault in [Fault::Crash, Fault::Silence] {
+            let seconds = seconds_to_know(loss, fault, seed);
             assert!(
-                seconds_to_know(count, left, older, fault, seed)
-                    .is_some_and(|took| took <= seconds)
+                seconds.is_some_and(|seconds| seconds * SECOND <= limit),
+                "{loss:?}, {fault:?}, seed {seed}"
             );
         }
     }
@@ -99,46 +123,90 @@ fn assert_known_within(seconds: u32, count: usize, left: usize, older: &[HostInd
 
 #[test]
 fn survivors_of_60_know_within_10_seconds() {
-    for left in [2, 3, 30] {
-        assert_known_within(10, 60, left, &[], 4);
+    let seeds = 4;
+    for survivors in [2, 3, 30] {
+        let loss = MemberLoss {
+            members: 60,
+            survivors,
+            older_hosts: &[],
+        };
+
+        assert_crash_and_silence_known_within(10 * SECOND, loss, seeds);
     }
 }
 
+/// Two of the four survivors run an older release. Only the other two have to list all lost members as failed in time.
 #[test]
 fn older_survivors_do_not_delay_the_others() {
-    assert_known_within(10, 60, 4, &[2, 3], 4);
+    let seeds = 4;
+    let loss = MemberLoss {
+        members: 60,
+        survivors: 4,
+        older_hosts: &[2, 3],
+    };
+
+    assert_crash_and_silence_known_within(10 * SECOND, loss, seeds);
 }
 
 #[test]
 #[ignore = "benchmark; takes minutes"]
 fn survivors_of_1000_know_within_30_seconds() {
-    assert_known_within(30, 1_000, 100, &[], 2);
+    let seeds = 2;
+    let loss = MemberLoss {
+        members: 1_000,
+        survivors: 100,
+        older_hosts: &[],
+    };
+
+    assert_crash_and_silence_known_within(30 * SECOND, loss, seeds);
 }
 
+/// An older release does not sweep its member list after a mass failure. It must miss the limits that the current one
+/// meets, or else those limits prove nothing.
 #[test]
 fn mutant_without_sweeps_is_caught() {
-    assert_eq!(seconds_to_know(60, 3, &[0, 1, 2], Fault::Silence, 0), None);
-    let older = Vec::from_iter(0..60);
-    assert!((0..4).any(|seed| !is_quorum_right(60, 1, 2, &older, Fault::Silence, seed)));
+    let seed = 0;
+    let loss = MemberLoss {
+        members: 60,
+        survivors: 3,
+        older_hosts: &[0, 1, 2],
+    };
+    let seconds = seconds_to_know(loss, Fault::Silence, seed);
+    assert_eq!(seconds, None, "the survivors must need over 30 s");
+
+    let all_hosts = Vec::from_iter(0..60);
+    let loss = VoterLoss {
+        members: 60,
+        voters_left: 1,
+        observers_left: 2,
+        older_hosts: &all_hosts,
+    };
+    let is_always_in_time =
+        (0..4).all(|seed| is_quorum_right_in_5_seconds(loss, Fault::Silence, seed));
+    assert!(!is_always_in_time);
 }
 
+/// An agent that hears from nobody marks its own view as stale, instead of declaring the whole fleet failed.
 #[test]
 fn isolated_agent_waits_and_causes_no_failure() {
     for seed in 0..seed_count::scaled(4) {
         let (mut world, nodes) = fleet(60, &[], seed);
-        // With the later seeds, it can still send.
-        nodes[1..]
-            .iter()
-            .for_each(|node| world.cut_one_way(*node, 0));
-        if seed < 2 {
-            world.cut(&[0], &nodes[1..]);
+        let (&isolated, others) = nodes.split_first().unwrap();
+        let can_send = seed >= 2;
+
+        for other in others {
+            world.cut_one_way(*other, isolated);
+        }
+        if !can_send {
+            world.cut(&[isolated], others);
         }
         world.run_for(20 * SECOND);
-        assert!(world.gossip(0).is_stale(world.now));
+        assert!(world.gossip(isolated).is_stale(world.now), "seed {seed}");
+
         world.heal();
         world.run_for(15 * SECOND);
         assert_eq!(
-            world.history.failures().find(|it| it.subject != 0),
+            world.history.failures().find(|it| it.subject != isolated),
             None,
             "seed {seed}"
         );
@@ -146,21 +214,33 @@ fn isolated_agent_waits_and_causes_no_failure() {
     }
 }
 
+/// A fleet of three voters and their observers that loses all but some of each.
+#[derive(Debug, Clone, Copy)]
+struct VoterLoss<'a> {
+    members: usize,
+    voters_left: usize,
+    observers_left: usize,
+    /// The hosts that run the gossip of an older release. The voters are hosts 0 to 2.
+    older_hosts: &'a [HostIndex],
+}
+
 /// Leaves some of the three voters and of the observers. Returns true if from 5 s on, those agents count no other voter.
 /// A side with a majority must report its quorum throughout.
-fn is_quorum_right(
-    count: usize,
-    voters: usize,
-    others: usize,
-    older: &[HostIndex],
-    fault: Fault,
-    seed: u64,
-) -> bool {
+fn is_quorum_right_in_5_seconds(loss: VoterLoss<'_>, fault: Fault, seed: u64) -> bool {
+    let VoterLoss {
+        members: count,
+        voters_left: voters,
+        observers_left: others,
+        older_hosts: older,
+    } = loss;
     let (mut world, nodes) = observers::cluster(count, seed);
     world.history.is_paused = true;
-    older.iter().for_each(|node| world.use_older_gossip(*node));
+    for node in older {
+        world.use_older_gossip(*node);
+    }
     settle(&mut world, &nodes, seed);
     assert!(nodes.iter().all(|node| world.quorum(*node).has_quorum()));
+
     let (survivors, lost): (Vec<_>, Vec<_>) = nodes
         .iter()
         .partition(|node| (3 - voters..3 + others).contains(*node));
@@ -170,6 +250,7 @@ fn is_quorum_right(
             .iter()
             .filter(|it| **it == 2 || !older.contains(it)),
     );
+
     let mut last_wrong = 0;
     for tenths in 1..=80 {
         world.run_for(SECOND / 10);
@@ -187,43 +268,72 @@ fn is_quorum_right(
     eprintln!(
         "{voters} + {others} of {count} left, {fault:?}, seed {seed}: wrong for {last_wrong}00 ms"
     );
+
     if matches!(fault, Fault::Partition) {
         world.heal();
         world.run_for(15 * SECOND);
-        assert!(
-            world.all_agree(&nodes) && nodes.iter().all(|node| world.quorum(*node).has_quorum())
-        );
+        assert!(world.all_agree(&nodes));
+        assert!(nodes.iter().all(|node| world.quorum(*node).has_quorum()));
     }
     last_wrong < 50
 }
 
+/// A fleet of three voters and 57 observers loses members. The survivors must count only the voters that are left.
 #[test]
 fn lost_voters_stop_counting_within_5_seconds() {
-    for (voters, others) in [(1, 2), (1, 1), (0, 3), (2, 1), (1, 27), (2, 50)] {
+    for (voters_left, observers_left) in [(1, 2), (1, 1), (0, 3), (2, 1), (1, 27), (2, 50)] {
+        let loss = VoterLoss {
+            members: 60,
+            voters_left,
+            observers_left,
+            older_hosts: &[],
+        };
+
         for (seed, fault) in (0..).zip([Fault::Silence, Fault::Partition, Fault::Crash]) {
-            assert!(is_quorum_right(60, voters, others, &[], fault, seed));
+            assert!(
+                is_quorum_right_in_5_seconds(loss, fault, seed),
+                "{loss:?}, {fault:?}"
+            );
         }
     }
-    assert!(is_quorum_right(60, 1, 4, &[3, 4], Fault::Partition, 3));
+
+    // Two of the surviving observers run an older release, which must not delay the others.
+    let seed = 3;
+    let loss = VoterLoss {
+        members: 60,
+        voters_left: 1,
+        observers_left: 4,
+        older_hosts: &[3, 4],
+    };
+    assert!(is_quorum_right_in_5_seconds(loss, Fault::Partition, seed));
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Release {
+    Current,
+    Older,
 }
 
 /// Returns true if a voter that is cut off three times in a row stops counting within 5 s each time.
-fn is_flapping_voter_discounted(has_older_gossip: bool, seed: u64) -> bool {
+fn is_flapping_voter_discounted(release: Release, seed: u64) -> bool {
     let (mut world, nodes) = observers::cluster(22, seed);
     world.history.is_paused = true;
-    nodes
-        .iter()
-        .filter(|_| has_older_gossip)
-        .for_each(|node| world.use_older_gossip(*node));
+    if release == Release::Older {
+        for node in &nodes {
+            world.use_older_gossip(*node);
+        }
+    }
     settle(&mut world, &nodes, seed);
     let (minority, majority): (Vec<_>, Vec<_>) =
         nodes.iter().partition(|node| (2..5).contains(*node));
-    (0..3).all(|_| {
+
+    for _ in 0..3 {
         world.cut(&minority, &majority);
         world.run_for(5 * SECOND);
         let is_right = majority
             .iter()
             .all(|node| world.quorum(*node).voters_alive == 2);
+
         world.run_for(4 * SECOND);
         world.heal();
         world.run_for(8 * SECOND);
@@ -233,32 +343,45 @@ fn is_flapping_voter_discounted(has_older_gossip: bool, seed: u64) -> bool {
                 .all(|node| world.quorum(*node).voters_alive == 3),
             "seed {seed}"
         );
-        is_right
-    })
+        if !is_right {
+            return false;
+        }
+    }
+    true
 }
 
+/// A voter that is cut off three times in a row gets a longer suspicion timeout. It must still stop counting towards
+/// the quorum within 5 s each time, which an older release does not achieve.
 #[test]
 fn longer_timeout_of_a_flapping_voter_does_not_delay_the_quorum() {
     for seed in 0..seed_count::scaled(4) {
-        assert!(is_flapping_voter_discounted(false, seed), "seed {seed}");
+        assert!(
+            is_flapping_voter_discounted(Release::Current, seed),
+            "seed {seed}"
+        );
     }
+
     assert!(
-        (0..4).any(|seed| !is_flapping_voter_discounted(true, seed)),
+        (0..4).any(|seed| !is_flapping_voter_discounted(Release::Older, seed)),
         "the mutant is caught"
     );
 }
 
+/// A fleet of three voters and 297 observers loses members. The survivors must count only the voters that are left.
 #[test]
 #[ignore = "benchmark; takes minutes"]
 fn lost_voters_stop_counting_within_5_seconds_among_300() {
-    for (seed, (voters, others)) in (0..).zip([(1, 2), (2, 2), (1, 30), (1, 270)]) {
-        assert!(is_quorum_right(
-            300,
-            voters,
-            others,
-            &[],
-            Fault::Silence,
-            seed
-        ));
+    for (seed, (voters_left, observers_left)) in (0..).zip([(1, 2), (2, 2), (1, 30), (1, 270)]) {
+        let loss = VoterLoss {
+            members: 300,
+            voters_left,
+            observers_left,
+            older_hosts: &[],
+        };
+
+        assert!(
+            is_quorum_right_in_5_seconds(loss, Fault::Silence, seed),
+            "{loss:?}"
+        );
     }
 }

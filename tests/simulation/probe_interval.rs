@@ -25,7 +25,7 @@ struct Fleet {
 }
 
 impl Fleet {
-    fn all_mixes() -> Vec<Self> {
+    fn all_mixes_of_probe_intervals() -> Vec<Self> {
         let mut fleets = Vec::new();
         for (members, slow_members) in [
             (3, 1),
@@ -72,9 +72,10 @@ impl Fleet {
     }
 }
 
+/// Holds whether none, some or all of the agents probe only once a second.
 #[test]
 fn crash_is_known_to_all_within_4_seconds() {
-    for fleet in Fleet::all_mixes() {
+    for fleet in Fleet::all_mixes_of_probe_intervals() {
         let (mut world, hosts) = fleet.start();
         let (crashed, survivors) = hosts.split_last().unwrap();
 
@@ -88,9 +89,10 @@ fn crash_is_known_to_all_within_4_seconds() {
     }
 }
 
+/// Holds whether none, some or all of the agents probe only once a second.
 #[test]
 fn silent_host_is_known_to_all_within_6_seconds() {
-    for fleet in Fleet::all_mixes() {
+    for fleet in Fleet::all_mixes_of_probe_intervals() {
         let (mut world, hosts) = fleet.start();
         let (silent, survivors) = hosts.split_last().unwrap();
 
@@ -104,9 +106,10 @@ fn silent_host_is_known_to_all_within_6_seconds() {
     }
 }
 
+/// Holds whether none, some or all of the agents probe only once a second.
 #[test]
 fn voter_that_is_cut_off_gives_up_its_quorum_within_5_seconds() {
-    for fleet in Fleet::all_mixes() {
+    for fleet in Fleet::all_mixes_of_probe_intervals() {
         let (mut world, hosts) = fleet.start();
 
         world.cut(&[FIRST_VOTER], &hosts[1..]);
@@ -116,9 +119,10 @@ fn voter_that_is_cut_off_gives_up_its_quorum_within_5_seconds() {
     }
 }
 
+/// Holds whether none, some or all of the agents probe only once a second.
 #[test]
 fn packet_loss_causes_no_failure_and_no_loss_of_quorum() {
-    for fleet in Fleet::all_mixes() {
+    for fleet in Fleet::all_mixes_of_probe_intervals() {
         let (mut world, hosts) = fleet.start();
 
         world.network.loss = 0.1;
@@ -131,9 +135,10 @@ fn packet_loss_causes_no_failure_and_no_loss_of_quorum() {
     }
 }
 
+/// The rumour is lost in an outage that is too short for a failure, so no rejoin spreads the tag either.
 #[test]
 fn tag_that_is_set_in_a_short_outage_spreads_soon_after_it() {
-    for fleet in Fleet::all_mixes() {
+    for fleet in Fleet::all_mixes_of_probe_intervals() {
         let (mut world, hosts) = fleet.start();
 
         world.cut(&[FIRST_VOTER], &hosts[1..]);

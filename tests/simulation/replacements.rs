@@ -16,53 +16,90 @@ const SECOND: Duration = Duration::from_secs(1);
 const BASELINE: u64 = 100;
 /// The number of joins over which their bytes are averaged.
 const MEASURED_JOINS: u64 = 5;
+const SHORT_RUN: Turnover = Turnover {
+    replacements: 250,
+    visitors_per_replacement: 0,
+};
+const TEN_YEARS: Turnover = Turnover {
+    replacements: 2_000,
+    visitors_per_replacement: 10,
+};
 
+/// The server reports each new voter list. Storage and traffic at most double from the 100th replaced voter to the 250th.
 #[test]
 fn costs_stay_level_with_a_server_and_a_key() {
-    assert_level_costs(Fleet::start(Server::Reporting, Gossip::Encrypted), 250, 0);
+    let fleet = Fleet::start(Server::Reporting, Gossip::Encrypted);
+
+    assert_level_costs(fleet, SHORT_RUN);
 }
 
+/// The server reports each new voter list. Storage and traffic at most double from the 100th replaced voter to the 250th.
 #[test]
 fn costs_stay_level_with_a_server_and_no_key() {
-    assert_level_costs(Fleet::start(Server::Reporting, Gossip::Plain), 250, 0);
+    let fleet = Fleet::start(Server::Reporting, Gossip::Plain);
+
+    assert_level_costs(fleet, SHORT_RUN);
 }
 
+/// The agents replace voters themselves. Storage and traffic at most double from the 100th replaced voter to the 250th.
 #[test]
 fn costs_stay_level_without_a_server() {
-    assert_level_costs(Fleet::start(Server::Absent, Gossip::Encrypted), 250, 0);
+    let fleet = Fleet::start(Server::Absent, Gossip::Encrypted);
+
+    assert_level_costs(fleet, SHORT_RUN);
 }
 
+/// The server reports each new voter list. Storage and traffic at most double from the 100th replaced voter to the
+/// 2,000th, while 20,000 short-lived members come and go.
 #[test]
 #[ignore = "takes a quarter of an hour; tests/nightly runs it"]
 fn ten_years_with_a_server_and_a_key() {
-    assert_level_costs(
-        Fleet::start(Server::Reporting, Gossip::Encrypted),
-        2_000,
-        10,
-    );
+    let fleet = Fleet::start(Server::Reporting, Gossip::Encrypted);
+
+    assert_level_costs(fleet, TEN_YEARS);
 }
 
+/// The server reports each new voter list. Storage and traffic at most double from the 100th replaced voter to the
+/// 2,000th, while 20,000 short-lived members come and go.
 #[test]
 #[ignore = "takes a quarter of an hour; tests/nightly runs it"]
 fn ten_years_with_a_server_and_no_key() {
-    assert_level_costs(Fleet::start(Server::Reporting, Gossip::Plain), 2_000, 10);
+    let fleet = Fleet::start(Server::Reporting, Gossip::Plain);
+
+    assert_level_costs(fleet, TEN_YEARS);
 }
 
+/// The agents replace voters themselves. Storage and traffic at most double from the 100th replaced voter to the
+/// 2,000th, while 20,000 short-lived members come and go.
 #[test]
 #[ignore = "takes a quarter of an hour; tests/nightly runs it"]
 fn ten_years_with_a_key_and_no_server() {
-    assert_level_costs(Fleet::start(Server::Absent, Gossip::Encrypted), 2_000, 10);
+    let fleet = Fleet::start(Server::Absent, Gossip::Encrypted);
+
+    assert_level_costs(fleet, TEN_YEARS);
 }
 
+/// The agents replace voters themselves. Storage and traffic at most double from the 100th replaced voter to the
+/// 2,000th, while 20,000 short-lived members come and go.
 #[test]
 #[ignore = "takes a quarter of an hour; tests/nightly runs it"]
 fn ten_years_without_a_server_or_a_key() {
-    assert_level_costs(Fleet::start(Server::Absent, Gossip::Plain), 2_000, 10);
+    let fleet = Fleet::start(Server::Absent, Gossip::Plain);
+
+    assert_level_costs(fleet, TEN_YEARS);
 }
 
-/// `visitors` is the number of short-lived members for each replaced server.
+#[derive(Clone, Copy)]
+struct Turnover {
+    replacements: u64,
+    /// The number of short-lived members for each replaced server.
+    visitors_per_replacement: usize,
+}
+
 #[expect(clippy::print_stdout, reason = "the nightly log keeps the costs")]
-fn assert_level_costs(mut fleet: Fleet, replacements: u64, visitors: usize) {
+fn assert_level_costs(mut fleet: Fleet, turnover: Turnover) {
+    let replacements = turnover.replacements;
+    let visitors = turnover.visitors_per_replacement;
     let early = fleet.costs_after(BASELINE, visitors);
     let late = fleet.costs_after(replacements, visitors);
 

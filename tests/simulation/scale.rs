@@ -51,7 +51,7 @@ pub(super) fn cpu_time() -> Duration {
 }
 
 /// Starts `count` nodes within 50 ms, which know one seed; returns how long it takes until each lists all.
-fn join(count: usize, seed: u64) -> (Simulation, Vec<HostIndex>, Duration) {
+fn mass_join(count: usize, seed: u64) -> (Simulation, Vec<HostIndex>, Duration) {
     let mut world = Simulation::new(seed);
     world.history.only_failures = true;
     let nodes = world.add_hosts(count, "chronik");
@@ -73,6 +73,7 @@ fn join(count: usize, seed: u64) -> (Simulation, Vec<HostIndex>, Duration) {
             "{count} nodes, seed {seed}: did not converge"
         );
     }
+
     let took = world.elapsed() - begin;
     print_result("join", count, seed, took, &world);
     let each = world.traffic.bytes / (count * count) as u64;
@@ -140,8 +141,10 @@ fn measure_idle_traffic(
     scenario: &str,
 ) {
     world.run_for(if count <= 2_000 { 27 * SECOND } else { SECOND });
-    let (sent, lasts) = (world.traffic.bytes, 3 * SECOND);
+    let sent = world.traffic.bytes;
+    let lasts = 3 * SECOND;
     world.run_for(lasts);
+
     assert!(
         is_quiet(world, nodes),
         "seed {seed}: rumours restarted in an idle cluster"
@@ -152,19 +155,30 @@ fn measure_idle_traffic(
     }));
 }
 
-/// Joins and crashes clusters of `count` for many seeds, and waits until the rumours about both have ended.
-fn join_and_crash_one(count: usize, seeds: u64, joins_within: Duration, knows_within: Duration) {
-    for seed in 0..seed_count::scaled(seeds) {
-        let (mut world, nodes, joined) = join(count, seed);
+/// Members that start together, of which one later crashes.
+#[derive(Clone, Copy)]
+struct JoinAndCrash {
+    members: usize,
+    random_seeds: u64,
+    all_join_within: Duration,
+    all_know_of_crash_within: Duration,
+}
+
+/// Joins and crashes clusters for many seeds, and waits until the rumours about both have ended.
+fn assert_mass_join_then_one_crash(run: JoinAndCrash) {
+    let count = run.members;
+    for seed in 0..seed_count::scaled(run.random_seeds) {
+        let (mut world, nodes, joined) = mass_join(count, seed);
         assert!(
-            joined <= joins_within,
+            joined <= run.all_join_within,
             "seed {seed}: {count} joined after {joined:?}"
         );
         wait_for_quiet(&mut world, &nodes, count, seed, "join");
         measure_idle_traffic(&mut world, &nodes, count, seed, "rest");
+
         let known = crash(&mut world, &nodes, seed);
         assert!(
-            known <= knows_within,
+            known <= run.all_know_of_crash_within,
             "seed {seed}: a crash among {count} known after {known:?}"
         );
         wait_for_quiet(&mut world, &nodes[..count - 1], count, seed, "crash");
@@ -175,6 +189,7 @@ fn join_and_crash_one(count: usize, seeds: u64, joins_within: Duration, knows_wi
             seed,
             "rest after a crash",
         );
+
         let failed =
             |change: &&ObservedStatusChange| change.status == Failed && change.subject != count - 1;
         assert_eq!(
@@ -187,7 +202,12 @@ fn join_and_crash_one(count: usize, seeds: u64, joins_within: Duration, knows_wi
 
 #[test]
 fn join_and_crash_100_members() {
-    join_and_crash_one(100, 2, 5 * SECOND, 5 * SECOND);
+    assert_mass_join_then_one_crash(JoinAndCrash {
+        members: 100,
+        random_seeds: 2,
+        all_join_within: 5 * SECOND,
+        all_know_of_crash_within: 5 * SECOND,
+    });
 }
 
 /// Ten of a hundred nodes fail at once. Three confirmations of each suspicion are enough, and they spread quickly.
@@ -195,11 +215,14 @@ fn join_and_crash_100_members() {
 /// after all nodes know.
 #[test]
 fn suspicion_confirmations_are_forwarded_up_to_limit() {
-    let (mut world, nodes, _) = join(100, 0);
+    let seed = 0;
+    let (mut world, nodes, _) = mass_join(100, seed);
     world.run_for(10 * SECOND);
     let (others, silent) = nodes.split_at(90);
+
     world.cut(others, silent);
-    let (begin, sent) = (world.elapsed(), world.traffic.bytes);
+    let begin = world.elapsed();
+    let sent_before = world.traffic.bytes;
     let all_know = |world: &Simulation| {
         silent
             .iter()
@@ -209,6 +232,7 @@ fn suspicion_confirmations_are_forwarded_up_to_limit() {
         .run_until(60 * SECOND, all_know)
         .expect("all ten are declared failed");
     let known = world.elapsed() - begin;
+
     let is_quiet = |world: &Simulation| {
         others
             .iter()
@@ -217,20 +241,23 @@ fn suspicion_confirmations_are_forwarded_up_to_limit() {
     world
         .run_until(60 * SECOND, is_quiet)
         .expect("the rumours stop");
-    let (quiet, each) = (world.elapsed() - begin, (world.traffic.bytes - sent) / 100);
-    eprintln!("known after {known:?}, quiet after {quiet:?}, {each} bytes a node");
+
+    let quiet = world.elapsed() - begin;
+    let bytes_per_node = (world.traffic.bytes - sent_before) / 100;
+    eprintln!("known after {known:?}, quiet after {quiet:?}, {bytes_per_node} bytes a node");
     // Over eight seeds all know after 2.8 to 4.3 s, 3.2 in the median.
-    assert!(
-        quiet < 5 * SECOND && each < 60_000,
-        "quiet after {quiet:?}, {each} bytes a node"
-    );
+    assert!(quiet < 5 * SECOND, "quiet after {quiet:?}");
+    assert!(bytes_per_node < 60_000, "{bytes_per_node} bytes a node");
 }
 
 /// When many nodes join at once, most metadata arrives over TCP, and need not be gossiped again.
 #[test]
 fn metadata_received_over_tcp_is_not_gossiped_again() {
-    let (mut world, nodes, _) = join(300, 4);
+    let seed = 4;
+    let (mut world, nodes, _) = mass_join(300, seed);
+
     world.run_for(5 * SECOND);
+
     let waiting = nodes
         .iter()
         .filter(|node| world.gossip(**node).backlog() != Backlog::default())
@@ -240,86 +267,139 @@ fn metadata_received_over_tcp_is_not_gossiped_again() {
 
 #[test]
 fn join_and_crash_25_members_in_40_clusters() {
-    join_and_crash_one(25, 40, 3 * SECOND, 3 * SECOND);
+    assert_mass_join_then_one_crash(JoinAndCrash {
+        members: 25,
+        random_seeds: 40,
+        all_join_within: 3 * SECOND,
+        all_know_of_crash_within: 3 * SECOND,
+    });
 }
 
 #[test]
 #[ignore = "benchmark"]
 fn join_and_crash_10_members_in_20_clusters() {
-    join_and_crash_one(10, 20, 3 * SECOND, 3 * SECOND);
+    assert_mass_join_then_one_crash(JoinAndCrash {
+        members: 10,
+        random_seeds: 20,
+        all_join_within: 3 * SECOND,
+        all_know_of_crash_within: 3 * SECOND,
+    });
 }
 
 #[test]
 #[ignore = "benchmark; takes a minute"]
 fn join_and_crash_100_members_in_200_clusters() {
-    join_and_crash_one(100, 200, 5 * SECOND, 5 * SECOND);
+    assert_mass_join_then_one_crash(JoinAndCrash {
+        members: 100,
+        random_seeds: 200,
+        all_join_within: 5 * SECOND,
+        all_know_of_crash_within: 5 * SECOND,
+    });
 }
 
 #[test]
 #[ignore = "benchmark; takes minutes"]
 fn join_and_crash_300_members() {
-    join_and_crash_one(300, 8, 5 * SECOND, 5 * SECOND);
+    assert_mass_join_then_one_crash(JoinAndCrash {
+        members: 300,
+        random_seeds: 8,
+        all_join_within: 5 * SECOND,
+        all_know_of_crash_within: 5 * SECOND,
+    });
 }
 
 #[test]
 #[ignore = "benchmark; takes minutes"]
 fn join_and_crash_1000_members() {
-    join_and_crash_one(1_000, 1, 5 * SECOND, 5 * SECOND);
+    assert_mass_join_then_one_crash(JoinAndCrash {
+        members: 1_000,
+        random_seeds: 1,
+        all_join_within: 5 * SECOND,
+        all_know_of_crash_within: 5 * SECOND,
+    });
 }
 
 #[test]
 #[ignore = "benchmark; takes many minutes"]
 fn join_and_crash_2000_members() {
-    join_and_crash_one(2_000, 1, 5 * SECOND, 5 * SECOND);
+    assert_mass_join_then_one_crash(JoinAndCrash {
+        members: 2_000,
+        random_seeds: 1,
+        all_join_within: 5 * SECOND,
+        all_know_of_crash_within: 5 * SECOND,
+    });
 }
 
 #[test]
 #[ignore = "benchmark; takes an hour and 18 GB"]
 fn join_and_crash_10000_members() {
-    join_and_crash_one(
-        10_000,
-        1,
-        Duration::from_millis(2_720),
-        Duration::from_millis(1_350),
-    );
+    assert_mass_join_then_one_crash(JoinAndCrash {
+        members: 10_000,
+        random_seeds: 1,
+        all_join_within: Duration::from_millis(2_720),
+        all_know_of_crash_within: Duration::from_millis(1_350),
+    });
 }
 
-/// Adds ten members to a settled cluster of 50, one at a time. Returns the slowest join and the bytes that one costs a member.
-fn join_one_by_one(seed: u64, loss: f64, is_older: impl Fn(&HostIndex) -> bool) -> (Duration, u64) {
+#[derive(Debug)]
+struct JoinCost {
+    slowest: Duration,
+    /// The bytes that one join costs a member.
+    bytes: u64,
+}
+
+/// Adds ten members to a settled cluster of 50, one at a time.
+fn join_one_by_one(seed: u64, loss: f64, is_older: impl Fn(HostIndex) -> bool) -> JoinCost {
     let mut world = Simulation::new(seed);
     world.history.only_failures = true;
     let nodes = world.add_hosts(60, "chronik");
-    nodes
-        .iter()
-        .copied()
-        .filter(is_older)
-        .for_each(|node| world.use_older_gossip(node));
+    for &node in &nodes {
+        if is_older(node) {
+            world.use_older_gossip(node);
+        }
+    }
     world.start_all(&nodes[..50]);
     world.network.loss = loss;
     world.run_for(30 * SECOND);
+
     let sent = world.traffic.bytes;
-    let times = (50..60).map(|node| {
+    let mut slowest = Duration::ZERO;
+    for node in 50..60 {
         world.start(node);
         let took = world
             .run_until(60 * SECOND, come_to_know_each_other(&nodes[..=node]))
             .unwrap();
         world.run_for((SECOND / 2).saturating_sub(took));
-        took
-    });
-    let result = (times.max().unwrap(), (world.traffic.bytes - sent) / 10 / 55);
+        slowest = slowest.max(took);
+    }
+
+    let result = JoinCost {
+        slowest,
+        bytes: (world.traffic.bytes - sent) / 10 / 55,
+    };
     eprintln!("seed {seed}, {loss} lost: {result:?}");
     result
 }
 
+/// Ten members join a cluster of 50. Current agents relay the news of a join, whereas older ones gossip it.
 #[test]
 fn relayed_joins_reach_everyone_at_less_than_half_the_cost() {
+    let none_older = |_: HostIndex| false;
+    let all_older = |_: HostIndex| true;
+    let every_third_older = |node: HostIndex| node.is_multiple_of(3);
+    let no_loss = 0.0;
+    let light_loss = 0.02;
+
     for seed in 0..seed_count::scaled(4) {
-        let (relayed, gossiped) = (
-            join_one_by_one(seed, 0.0, |_| false),
-            join_one_by_one(seed, 0.0, |_| true),
-        );
-        assert!(relayed.0 < SECOND / 2 && relayed.1 * 2 < gossiped.1);
-        assert!(join_one_by_one(seed, 0.0, |node| node % 3 == 0).0 < SECOND);
-        assert!(join_one_by_one(seed, 0.02, |_| false).0 < 2 * SECOND);
+        let relayed = join_one_by_one(seed, no_loss, none_older);
+        let gossiped = join_one_by_one(seed, no_loss, all_older);
+        assert!(relayed.slowest < SECOND / 2, "seed {seed}");
+        assert!(relayed.bytes * 2 < gossiped.bytes, "seed {seed}");
+
+        let mixed = join_one_by_one(seed, no_loss, every_third_older);
+        assert!(mixed.slowest < SECOND, "seed {seed}");
+
+        let lossy = join_one_by_one(seed, light_loss, none_older);
+        assert!(lossy.slowest < 2 * SECOND, "seed {seed}");
     }
 }

@@ -57,14 +57,18 @@ fn run_ingress_loss(seed: u64, count: usize, faulty: usize, rounds: u32) -> Asym
     world.run_for(10 * SECOND);
     let (healthy, faulty) = nodes.split_at(count - faulty);
     let from = world.history.changes.len();
+
     for _ in 0..rounds {
         for to in faulty {
-            nodes.iter().for_each(|node| world.cut_one_way(*node, *to));
+            for node in &nodes {
+                world.cut_one_way(*node, *to);
+            }
         }
         world.run_for(20 * SECOND);
         world.heal();
         world.run_for(20 * SECOND);
     }
+
     assert!(
         healthy
             .iter()
@@ -106,24 +110,36 @@ fn assert_only_faulty_failed(what: &str, seed: u64, run: &AsymmetricLossRun, fli
     );
 }
 
+/// In each round, the faulty member receives nothing for 20 s, and then works for 20 s.
 #[test]
 fn only_members_with_ingress_loss_are_declared_failed() {
+    let faulty_members = 1;
     // A member that receives nothing may be declared failed twice before its suspicion timeout is long enough.
+    let max_repeated_failures = 1;
+
     for &(seed, count, rounds) in seed_count::scaled_prefix(&[(0, 32, 5), (1, 32, 5), (2, 100, 3)])
     {
-        let run = run_ingress_loss(seed, count, 1, rounds);
+        let run = run_ingress_loss(seed, count, faulty_members, rounds);
+
         assert!(
             !run.declarations.failed.is_empty(),
             "seed {seed}: no member noticed"
         );
-        assert_only_faulty_failed("ingress loss", seed, &run, 1);
+        assert_only_faulty_failed("ingress loss", seed, &run, max_repeated_failures);
     }
 }
 
+/// The faulty member loses 80 % of its outgoing packets.
 #[test]
 fn only_members_with_egress_loss_are_declared_failed() {
+    let faulty_members = 1;
+    let seconds = 60;
+    let max_repeated_failures = 1;
+
     for &(seed, count) in seed_count::scaled_prefix(&[(0, 32), (1, 32), (2, 100)]) {
-        assert_only_faulty_failed("egress loss", seed, &run_egress_loss(seed, count, 1, 60), 1);
+        let run = run_egress_loss(seed, count, faulty_members, seconds);
+
+        assert_only_faulty_failed("egress loss", seed, &run, max_repeated_failures);
     }
 }
 
@@ -148,8 +164,10 @@ fn measure_degraded_flag(count: usize, seed: u64) -> DegradedFlagTiming {
             .filter(|node| shown(node).degraded || shown(node).status == Failed)
             .count()
     };
+
     let begin = world.elapsed();
-    let (mut all, mut lapses) = (None, 0_u32);
+    let mut all = None;
+    let mut lapses = 0_u32;
     while world.elapsed() < begin + 120 * SECOND {
         world.run_for(SECOND);
         if marked(&world) == healthy.len() {
@@ -159,6 +177,7 @@ fn measure_degraded_flag(count: usize, seed: u64) -> DegradedFlagTiming {
         }
     }
     eprintln!("{count} members, seed {seed}: all mark it after {all:?}, and {lapses} s of lapses");
+
     let healthy_marked = |world: &Simulation| {
         healthy.iter().any(|node| {
             healthy
@@ -181,7 +200,7 @@ fn measure_degraded_flag(count: usize, seed: u64) -> DegradedFlagTiming {
 /// Most refutations from a lossy member arrive, so it is not declared failed, but clients see it as degraded.
 #[test]
 fn members_with_egress_loss_stay_marked_degraded() {
-    for &(seed, count, within) in seed_count::scaled_prefix(&[
+    for &(seed, count, max_after_s) in seed_count::scaled_prefix(&[
         (0, 3, 10),
         (1, 3, 10),
         (2, 10, 10),
@@ -190,8 +209,9 @@ fn members_with_egress_loss_stay_marked_degraded() {
         (5, 64, 40),
     ]) {
         let DegradedFlagTiming { after_s, lapses_s } = measure_degraded_flag(count, seed);
+
         assert!(
-            after_s <= f64::from(within),
+            after_s <= f64::from(max_after_s),
             "{count} members, seed {seed}: {after_s} s until all mark it"
         );
         assert!(
@@ -201,33 +221,39 @@ fn members_with_egress_loss_stay_marked_degraded() {
     }
 }
 
+/// One member loses 80 % of its outgoing packets for 120 s. All others must soon mark it degraded, and keep the mark.
 /// Checks means over several seeds, because a single lucky seed could hide a regression.
 #[test]
 fn degraded_flag_is_prompt_and_stable_in_the_mean() {
-    for (count, seeds, max_after, max_lapses) in [
+    for (count, seeds, max_after_s, max_lapses_s) in [
         (3, 8, 4.5, 0.5),
         (10, 40, 7.0, 0.5),
         (32, 8, 9.0, 0.5),
         (64, 4, 11.0, 0.5),
     ] {
-        let each: Vec<_> = (0..seeds)
+        let runs: Vec<_> = (0..seeds)
             .map(|seed| measure_degraded_flag(count, seed))
             .collect();
+
         let mean = |value: fn(&DegradedFlagTiming) -> f64| {
-            each.iter().map(value).sum::<f64>() / each.len() as f64
+            runs.iter().map(value).sum::<f64>() / runs.len() as f64
         };
         for (mean, max, what) in [
-            (mean(|marks| marks.after_s), max_after, "until all mark it"),
+            (
+                mean(|marks| marks.after_s),
+                max_after_s,
+                "until all mark it",
+            ),
             (
                 mean(|marks| marks.lapses_s),
-                max_lapses,
+                max_lapses_s,
                 "in which a member considers it healthy",
             ),
         ] {
             eprintln!("{count} members: {mean:.1} s {what}, on average");
             assert!(
                 mean <= max,
-                "{count} members: {mean} of 120 s {what}: {each:?}"
+                "{count} members: {mean} of 120 s {what}: {runs:?}"
             );
         }
     }
@@ -252,9 +278,17 @@ fn print_benchmark_result(
     }));
 }
 
+/// Prints how many faulty and healthy members are declared failed under each kind of one-way loss.
 #[test]
 #[ignore = "benchmark; takes minutes"]
 fn benchmark_1000_members_with_10_faulty() {
-    print_benchmark_result("deaf", &run_ingress_loss(0, 1_000, 10, 5));
-    print_benchmark_result("mute", &run_egress_loss(0, 1_000, 10, 400));
+    let seed = 0;
+    let members = 1_000;
+    let faulty = 10;
+
+    let rounds = 5;
+    print_benchmark_result("deaf", &run_ingress_loss(seed, members, faulty, rounds));
+
+    let seconds = 400;
+    print_benchmark_result("mute", &run_egress_loss(seed, members, faulty, seconds));
 }

@@ -129,17 +129,20 @@ fn run(
     let anomalous: BTreeSet<_> = nodes[..anomaly.members].iter().copied().collect();
     let (crashed, others) = nodes.split_last().unwrap();
     let healthy = &others[anomaly.members..];
-    let (begin, datagrams, bytes, seen) = (
-        world.elapsed(),
-        world.traffic.datagrams,
-        world.traffic.bytes,
-        world.history.changes.len(),
-    );
+    let begin = world.elapsed();
+    let datagrams = world.traffic.datagrams;
+    let bytes = world.traffic.bytes;
+    let seen = world.history.changes.len();
+
     world.crash(*crashed);
     loop {
-        anomalous.iter().for_each(|node| world.block(*node));
+        for node in &anomalous {
+            world.block(*node);
+        }
         world.run_for(anomaly.stall);
-        anomalous.iter().for_each(|node| world.unblock(*node));
+        for node in &anomalous {
+            world.unblock(*node);
+        }
         let Some(between) = anomaly.between.filter(|_| world.elapsed() - begin < lasts) else {
             break;
         };
@@ -147,6 +150,7 @@ fn run(
     }
     // All consequences show within half a minute.
     world.run_for(30 * SECOND);
+
     let changes = &world.history.changes[seen..];
     let failed = || {
         changes
@@ -215,16 +219,21 @@ fn assert_false_failure_ratio(shipped: usize, swim: usize, what: &str) {
     );
 }
 
+/// Some of 32 members stall, once or repeatedly, and another one crashes. The agent must detect the crash, and declare
+/// healthy members failed at most 1.5 % as often as plain SWIM does.
 #[test]
 fn stalled_members_cause_few_false_failures() {
-    let (mut shipped, mut swim) = (LifeguardResult::default(), LifeguardResult::default());
+    let mut shipped = LifeguardResult::default();
+    let mut swim = LifeguardResult::default();
     let anomalies = [(8, 4_096, None), (8, 8_192, None), (4, 2_048, Some(64))];
+
     for (seed, (members, stall_ms, between_ms)) in (0..).zip(anomalies) {
         let anomaly = StallAnomaly {
             members,
             stall: Duration::from_millis(stall_ms),
             between: between_ms.map(Duration::from_millis),
         };
+
         for (variant, sum) in [
             (DetectorVariant::Shipped, &mut shipped),
             (DetectorVariant::Swim, &mut swim),
@@ -239,9 +248,11 @@ fn stalled_members_cause_few_false_failures() {
             );
         }
     }
+
     assert_false_failure_ratio(shipped.false_failed, swim.false_failed, "by any member");
 }
 
+/// Some of 128 members stall once. Prints each detector's false failures and its time to detect a real crash.
 #[test]
 #[ignore = "benchmark; takes an hour"]
 fn benchmark_lifeguard_threshold_experiment() {
@@ -252,19 +263,16 @@ fn benchmark_lifeguard_threshold_experiment() {
                 stall: Duration::from_millis(stall_ms),
                 between: None,
             };
+            let seed = stall_ms + members as u64;
+
             for variant in DetectorVariant::measured() {
-                measure(
-                    "threshold",
-                    variant,
-                    stall_ms + members as u64,
-                    128,
-                    anomaly,
-                );
+                measure("threshold", variant, seed, 128, anomaly);
             }
         }
     }
 }
 
+/// Some of 128 members stall repeatedly. Prints each detector's false failures and its time to detect a real crash.
 #[test]
 #[ignore = "benchmark; takes an hour"]
 fn benchmark_lifeguard_interval_experiment() {
@@ -277,8 +285,10 @@ fn benchmark_lifeguard_interval_experiment() {
                     stall: Duration::from_millis(stall_ms),
                     between,
                 };
+                let seed = stall_ms + between_ms;
+
                 for variant in DetectorVariant::measured() {
-                    measure("interval", variant, stall_ms + between_ms, 128, anomaly);
+                    measure("interval", variant, seed, 128, anomaly);
                 }
             }
         }

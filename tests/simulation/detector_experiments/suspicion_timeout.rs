@@ -127,13 +127,16 @@ fn print_point(suspicion: f64, period: f64) {
     }));
 }
 
+/// Scales the LAN profile's suspicion timeout, and then its probe period. Prints the detection times, the longest
+/// tolerated absences and the false failures for each setting.
 #[test]
 #[ignore = "benchmark; takes minutes"]
 fn benchmark_suspicion_timeout_and_probe_period() {
-    for suspicion in [0.25, 0.5, 1.0, 2.0, 4.0] {
-        print_point(suspicion, 1.0);
+    for suspicion_factor in [0.25, 0.5, 1.0, 2.0, 4.0] {
+        print_point(suspicion_factor, 1.0);
     }
-    for period in [0.5, 2.0, 4.0] {
-        print_point(1.0, period);
+
+    for period_factor in [0.5, 2.0, 4.0] {
+        print_point(1.0, period_factor);
     }
 }
