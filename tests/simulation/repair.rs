@@ -9,9 +9,11 @@
 //! ```
 
 mod advice;
+mod expectations;
 mod ownership;
 mod recovery;
 mod rejoining;
+mod roles;
 mod scenarios;
 mod sizes;
 mod space;
@@ -20,11 +22,12 @@ mod two_clusters;
 mod versions;
 mod without_store;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use chronik_core::membership_rpc::ChangeOperation;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
+use self::roles::{FOLLOWER, LEADER, NEWCOMER, OTHER_FOLLOWER, SPARE};
 use crate::{
     sim::deployment::{
         Deployment, ServerKind, Setup,
@@ -59,14 +62,23 @@ enum Outcome {
     WritesLostOff,
 }
 
+/// Runs each random case with repair on and off, on `REPAIR_JOBS` threads, and prints how often each outcome occurred.
 #[test]
 fn random_faults_are_repaired_without_harm() {
     let seeds = environment::range("REPAIR_SEEDS", 0..seed_count::scaled(SEEDS));
     let jobs = environment::number("REPAIR_JOBS", 1);
+    let logs = if seeds.clone().count() == 1 {
+        Logs::Always
+    } else {
+        Logs::OnFailure
+    };
+
     let run_share = |job| {
         let share = seeds.clone().filter(|seed| seed % jobs == job);
         share
-            .map(|seed| run_case(seed, random_case(seed), seeds.end - seeds.start == 1).ok_or(seed))
+            .map(|seed| {
+                run_with_and_without_repair(seed, random_case(seed), logs).map_err(|_| seed)
+            })
             .collect::<Vec<_>>()
     };
     let results: Vec<_> = std::thread::scope(|scope| {
@@ -78,6 +90,7 @@ fn random_faults_are_repaired_without_harm() {
             .flat_map(|thread| thread.join().unwrap())
             .collect()
     });
+
     let mut counts = BTreeMap::<_, u32>::new();
     for outcome in results.iter().flatten().flat_map(|(outcomes, _)| outcomes) {
         *counts.entry(outcome).or_default() += 1;
@@ -92,61 +105,162 @@ fn random_faults_are_repaired_without_harm() {
         "{} seeds: {counts:?}, longest detection delay {delay:?}",
         results.len()
     );
+
     let failed: Vec<_> = results.into_iter().filter_map(Result::err).collect();
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
 }
 
+/// A voter is not current merely because it has been observed, or has acknowledged the leader, for the first time.
+/// In each case, repair must violate no property, and must lose no write that a run without repair keeps.
 #[test]
 fn first_observation_or_acknowledgement_does_not_make_a_voter_current() {
-    for seed in [251, 282, 1191, 1380] {
-        assert!(run_case(seed, random_case(seed), false).is_some());
+    let fault = |kind, host, at_millis, lasts_secs| Fault {
+        kind,
+        host,
+        at: Duration::from_millis(at_millis),
+        lasts: Duration::from_secs(lasts_secs),
+    };
+    let without_learners = |spares| Setup {
+        kind: ServerKind::WithoutLearners,
+        ..Setup::etcd(3, spares)
+    };
+
+    // The seed decides only the timing of the agents and the network.
+    for (case, seed, setup, faults) in [
+        (
+            "the leader's disk hangs in an idle cluster",
+            251,
+            Setup {
+                zones: 2,
+                snapshot_time: Duration::from_secs(5),
+                is_idle: true,
+                ..Setup::etcd(3, 1)
+            },
+            vec![
+                fault(FaultKind::PowerCut, FOLLOWER, 1_750, 71),
+                fault(FaultKind::FullDisk, OTHER_FOLLOWER, 49_500, 30),
+                fault(FaultKind::HungDisk, LEADER, 52_000, 67),
+            ],
+        ),
+        (
+            "a replacement is requested after a reimage",
+            282,
+            Setup {
+                zones: 3,
+                restarts_at_each_step: true,
+                ..without_learners(0)
+            },
+            vec![
+                fault(FaultKind::Reimage, LEADER, 750, 99),
+                fault(
+                    FaultKind::Request(ChangeOperation::Replace),
+                    FOLLOWER,
+                    84_250,
+                    116,
+                ),
+            ],
+        ),
+        (
+            "a spare that copies slowly loses gossip",
+            1191,
+            Setup {
+                snapshot_time: Duration::from_secs(20),
+                ..without_learners(1)
+            },
+            vec![
+                fault(FaultKind::Termination, LEADER, 500, 41),
+                fault(FaultKind::GossipBlocked, SPARE, 29_750, 55),
+            ],
+        ),
+        (
+            "a voter is reimaged while another is stopped",
+            1380,
+            Setup {
+                zones: 2,
+                snapshot_time: Duration::from_secs(20),
+                restarts_at_each_step: true,
+                ..without_learners(0)
+            },
+            vec![
+                fault(FaultKind::BrokenServer, NEWCOMER, 0, 300),
+                fault(FaultKind::GossipBlocked, FOLLOWER, 0, 13),
+                fault(FaultKind::ServerStop, FOLLOWER, 6_500, 97),
+                fault(FaultKind::Reimage, OTHER_FOLLOWER, 46_500, 134),
+            ],
+        ),
+    ] {
+        let result = run_with_and_without_repair(seed, (setup, faults), Logs::OnFailure);
+
+        assert_eq!(result.err(), None, "{case}");
     }
 }
 
+/// Each schedule costs the quorum only with repair on, and the comparison of the two runs must name the reason.
 #[test]
 fn each_cause_of_quorum_loss_only_with_repair_is_recognised() {
-    let cut = |host, at, lasts| Fault {
+    let power_cut = |host, seconds: Range<u64>| Fault {
         kind: FaultKind::PowerCut,
         host,
-        at: Duration::from_secs(at),
-        lasts: Duration::from_secs(lasts),
+        at: Duration::from_secs(seconds.start),
+        lasts: Duration::from_secs(seconds.end - seconds.start),
     };
-    let broken = |host, lasts| Fault {
+    let broken_server = |host, seconds| Fault {
         kind: FaultKind::BrokenServer,
-        ..cut(host, 0, lasts)
+        ..power_cut(host, seconds)
     };
     let without_learners = Setup {
         kind: ServerKind::WithoutLearners,
         ..Setup::etcd(3, 1)
     };
+
     for (cause, setup, faults) in [
         (
             Outcome::FaultDuringVacancy,
             Setup::etcd(3, 0),
-            vec![broken(1, 110), cut(2, 105, 30)],
+            vec![
+                broken_server(FOLLOWER, 0..110),
+                power_cut(OTHER_FOLLOWER, 105..135),
+            ],
         ),
         (
             Outcome::FaultDuringJoin,
             without_learners,
-            vec![broken(3, 135), cut(1, 0, 110), cut(2, 105, 30)],
+            vec![
+                broken_server(SPARE, 0..135),
+                power_cut(FOLLOWER, 0..110),
+                power_cut(OTHER_FOLLOWER, 105..135),
+            ],
         ),
         (
             Outcome::FaultsOnNewVoters,
             Setup::etcd(3, 1),
-            vec![cut(1, 0, 30), cut(2, 25, 30), cut(3, 25, 30)],
+            vec![
+                power_cut(FOLLOWER, 0..30),
+                power_cut(OTHER_FOLLOWER, 25..55),
+                power_cut(SPARE, 25..55),
+            ],
         ),
     ] {
-        let (outcomes, _) = run_case(1, (setup, faults), false).unwrap();
+        let (outcomes, _) =
+            run_with_and_without_repair(1, (setup, faults), Logs::OnFailure).unwrap();
+
         assert_eq!(outcomes.last(), Some(&cause));
     }
 }
 
-/// Returns a seed's outcomes and its longest detection delay, or prints why it fails.
-fn run_case(
+/// When the logs of both runs are printed.
+#[derive(Clone, Copy, PartialEq)]
+enum Logs {
+    Always,
+    OnFailure,
+}
+
+/// Returns a case's outcomes and its longest detection delay, or why it fails.
+fn run_with_and_without_repair(
     seed: u64,
     (setup, faults): (Setup, Vec<Fault>),
-    is_verbose: bool,
-) -> Option<(Vec<Outcome>, Duration)> {
+    logs: Logs,
+) -> Result<(Vec<Outcome>, Duration), String> {
     let [mut on, off] = [true, false].map(|repairs| {
         let mut run = Deployment::new(
             seed,
@@ -161,17 +275,19 @@ fn run_case(
         run
     });
     on.converge();
+
     let result = compare(seed, &setup, &on, &off)
         .inspect_err(|problem| eprintln!("seed {seed} fails: {problem}"));
-    if is_verbose || result.is_err() {
+    if logs == Logs::Always || result.is_err() {
         eprintln!(
             "{setup:?}\nrepair off:\n{}repair on:\n{}",
             off.log,
             on.describe()
         );
     }
-    Some((
-        result.ok()?,
+
+    Ok((
+        result?,
         on.oracle.longest_delay.max(off.oracle.longest_delay),
     ))
 }
@@ -221,7 +337,8 @@ fn compare(
 
 /// Returns the start of the first outage of `run` that lasted for [`MIN_OUTAGE`] while `other` had a quorum.
 fn outage(run: &Deployment, other: Option<&Deployment>) -> Option<Duration> {
-    let (mut start, mut length) = (Duration::ZERO, Duration::ZERO);
+    let mut start = Duration::ZERO;
+    let mut length = Duration::ZERO;
     run.oracle
         .had_quorum
         .iter()
@@ -277,7 +394,8 @@ fn random_case(seed: u64) -> (Setup, Vec<Fault>) {
         )
     };
     let hosts = setup.voters + setup.spares;
-    let (mut faults, mut at) = (Vec::new(), TICK * rng.random_range(0..8));
+    let mut faults = Vec::new();
+    let mut at = TICK * rng.random_range(0..8);
     if rng.random_bool(0.1) {
         let host = rng.random_range(setup.voters..=hosts);
         faults.push(Fault {

@@ -106,6 +106,18 @@ impl Fault {
 }
 
 impl Deployment {
+    /// Begins the same fault on each of `hosts` now.
+    pub(crate) fn inject_all(
+        &mut self,
+        kind: FaultKind,
+        hosts: impl IntoIterator<Item = HostIndex>,
+        lasts: Duration,
+    ) {
+        for host in hosts {
+            self.inject(kind, host, lasts);
+        }
+    }
+
     /// Begins a fault now.
     pub(crate) fn inject(&mut self, kind: FaultKind, host: HostIndex, lasts: Duration) {
         if kind == FaultKind::ZoneOutage {

@@ -6,8 +6,10 @@ use chronik_core::disaster_recovery::{Request, Wanted};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
 use super::{
+    expectations::{Checked, ensure, ensure_eq},
     random_case, random_fault,
-    scenarios::{FOREVER, SECOND, check, reaches},
+    roles::{FOLLOWER, FOUNDERS, LEADER, NEWCOMER, OTHER_FOLLOWER, SPARE},
+    scenarios::{FOREVER, SECOND, check},
 };
 use crate::{
     sim::deployment::{
@@ -30,96 +32,118 @@ const LAPSE_LIMIT: Duration = Duration::from_secs(160);
 
 #[test]
 fn backup_is_restored_each_time_that_all_hosts_are_terminated() {
-    check(&setup(3, 0), |run| {
-        [0..3, 3..6].into_iter().all(|hosts| {
-            hosts.for_each(|host| run.inject(FaultKind::Termination, host, SECOND));
-            recovers(run) && source(run) == "backup"
-        })
+    let replacements = [NEWCOMER, NEWCOMER + 1, NEWCOMER + 2];
+    check(&auto_recovering(3, 0), |run| {
+        for hosts in [FOUNDERS, replacements] {
+            run.inject_all(FaultKind::Termination, hosts, SECOND);
+
+            expect_recovery_from_backup(run)?;
+        }
+        Ok(())
     });
 }
 
 #[test]
 fn last_voter_or_spare_is_restored() {
-    for (spares, survivor) in [(0, "n2"), (1, "n3")] {
-        check(&setup(3, spares), |run| {
-            (0..2 + spares).for_each(|host| run.inject(FaultKind::Termination, host, SECOND));
-            recovers(run) && source(run) == survivor
+    for (spares, survivor) in [(0, OTHER_FOLLOWER), (1, SPARE)] {
+        check(&auto_recovering(3, spares), |run| {
+            let all_other_hosts = 0..survivor;
+            run.inject_all(FaultKind::Termination, all_other_hosts, SECOND);
+
+            expect_recovery_from(run, survivor)
         });
     }
 }
 
 #[test]
 fn most_advanced_survivor_is_restored_after_a_majority_loses_its_disks() {
-    for (fault, lagging, best) in [
-        (FaultKind::DiskLoss, 3, "n4"),
-        (FaultKind::Reimage, 4, "n3"),
-    ] {
-        check(&setup(5, 0), |run| {
+    let majority = [0, 1, 2];
+    for (fault, lagging, most_advanced) in [(FaultKind::DiskLoss, 3, 4), (FaultKind::Reimage, 4, 3)]
+    {
+        check(&auto_recovering(5, 0), |run| {
             run.inject(FaultKind::PowerCut, lagging, 20 * SECOND);
             run.run_for(5 * SECOND);
-            (0..3).for_each(|host| run.inject(fault, host, SECOND));
-            recovers(run) && source(run) == best
+
+            run.inject_all(fault, majority, SECOND);
+
+            expect_recovery_from(run, most_advanced)
         });
     }
 }
 
+/// The quorum is lost, but the isolated voter still has its data, so an ordinary repair follows its return.
 #[test]
 fn long_partition_starts_no_recovery() {
-    check(&setup(3, 0), |run| {
-        run.inject(FaultKind::Termination, 0, SECOND);
-        run.inject(FaultKind::Isolation, 1, 5 * LONG_TIMEOUT);
-        reaches(run, &[1, 2, 3], 7 * LONG_TIMEOUT) && run.record().last_recovery.is_none()
+    check(&auto_recovering(3, 0), |run| {
+        run.inject(FaultKind::Termination, LEADER, SECOND);
+        run.inject(FaultKind::Isolation, FOLLOWER, 5 * LONG_TIMEOUT);
+
+        run.expect_voters(&[FOLLOWER, OTHER_FOLLOWER, NEWCOMER], 7 * LONG_TIMEOUT)?;
+        ensure(run.record().last_recovery.is_none(), "nothing is restored")
     });
 }
 
 #[test]
 fn voter_that_the_store_missed_is_restored_once_the_store_is_back() {
-    check(&setup(3, 0), |run| {
-        (0..6).for_each(|host| run.inject(FaultKind::StoreOutage, host, 100 * SECOND));
-        run.inject(FaultKind::Termination, 2, SECOND);
+    check(&auto_recovering(3, 0), |run| {
+        // The newcomer becomes a voter while no host can record that.
+        let present_and_future_hosts = 0..6;
+        run.inject_all(
+            FaultKind::StoreOutage,
+            present_and_future_hosts,
+            100 * SECOND,
+        );
+        run.inject(FaultKind::Termination, OTHER_FOLLOWER, SECOND);
         run.run_for(60 * SECOND);
-        (0..2).for_each(|host| run.inject(FaultKind::Termination, host, SECOND));
+
+        run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], SECOND);
         run.run_for(40 * SECOND);
-        recovers(run) && source(run) == "n3"
+
+        expect_recovery_from(run, NEWCOMER)
     });
 }
 
 #[test]
 fn former_voter_in_an_outdated_record_does_not_prevent_recovery() {
-    check(&setup(3, 1), |run| {
-        (0..4).for_each(|host| run.inject(FaultKind::StoreOutage, host, 100 * SECOND));
-        run.inject(FaultKind::PowerCut, 2, 30 * SECOND);
+    check(&auto_recovering(3, 1), |run| {
+        // A voter and the spare swap roles while no host can record that.
+        run.inject_all(FaultKind::StoreOutage, LEADER..=SPARE, 100 * SECOND);
+        run.inject(FaultKind::PowerCut, OTHER_FOLLOWER, 30 * SECOND);
         run.run_for(95 * SECOND);
-        let is_spare = run.voters() == [0, 1, 3] && run.has_data(2);
-        for host in [1, 3] {
-            run.inject(FaultKind::Termination, host, SECOND);
-        }
-        is_spare && recovers(run)
+        ensure_eq(run.voters(), [LEADER, FOLLOWER, SPARE], "the voters")?;
+        ensure(run.has_data(OTHER_FOLLOWER), "the former voter has data")?;
+
+        run.inject_all(FaultKind::Termination, [FOLLOWER, SPARE], SECOND);
+
+        expect_recovery(run)
     });
 }
 
+/// The store lists only terminated voters, so only the cloud's inventory shows that the cluster is alive.
 #[test]
 fn isolated_newcomer_does_not_replace_voters_that_the_store_missed() {
-    let scenario = |run: &mut Deployment| {
-        (0..6).for_each(|host| run.inject(FaultKind::StoreOutage, host, FOREVER));
-        let are_replaced = (0..3).all(|host| {
-            run.inject(FaultKind::Termination, host, SECOND);
-            reaches(run, &[host + 1, host + 2, host + 3], 2 * LONG_TIMEOUT)
-        });
-        run.inject(FaultKind::Isolation, 6, FOREVER);
+    let isolated_newcomer = 6;
+    let scenario = |run: &mut Deployment| -> Checked {
+        run.inject_all(FaultKind::StoreOutage, 0..isolated_newcomer, FOREVER);
+        for oldest in FOUNDERS {
+            run.inject(FaultKind::Termination, oldest, SECOND);
+            run.expect_voters(&[oldest + 1, oldest + 2, oldest + 3], 2 * LONG_TIMEOUT)?;
+        }
+
+        run.inject(FaultKind::Isolation, isolated_newcomer, FOREVER);
         run.add_host();
         run.run_for(RECOVERY_LIMIT);
-        are_replaced
+
+        run.expect_no_violation()
     };
-    check(&setup(3, 0), scenario);
-    let mutant = &mut Deployment::new(
-        1,
-        &Setup {
-            recovery: Recovery::WithoutInventory,
-            ..setup(3, 0)
-        },
-    );
-    scenario(mutant);
+    check(&auto_recovering(3, 0), scenario);
+
+    let without_inventory = Setup {
+        recovery: Recovery::WithoutInventory,
+        ..auto_recovering(3, 0)
+    };
+    let mutant = &mut Deployment::new(1, &without_inventory);
+    assert!(scenario(mutant).is_err(), "{}", mutant.log);
     for property in [
         Property::SingleCluster,
         Property::NeededRecovery,
@@ -135,80 +159,106 @@ fn isolated_newcomer_does_not_replace_voters_that_the_store_missed() {
 
 #[test]
 fn spare_takes_over_from_a_restorer_that_is_lost_at_any_step() {
-    for step in ["n2 stages", "n2 commits", "n2 installs"] {
-        check(&setup(3, 1), |run| {
-            run.inject(FaultKind::PeerPortBlocked, 3, 5 * SECOND);
+    let restorer = OTHER_FOLLOWER;
+    for step in ["stages", "commits", "installs"] {
+        check(&auto_recovering(3, 1), |run| {
+            // The spare lags, so the last voter is chosen first.
+            run.inject(FaultKind::PeerPortBlocked, SPARE, 5 * SECOND);
             run.run_for(2 * SECOND);
-            (0..2).for_each(|host| run.inject(FaultKind::Termination, host, SECOND));
-            let has_begun = run
-                .run_until(RECOVERY_LIMIT, |run| run.log.contains(step))
-                .is_some();
-            run.inject(FaultKind::Termination, 2, SECOND);
-            has_begun && recovers(run) && source(run) == "n3"
+            run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], SECOND);
+            let event = format!("n{restorer} {step}");
+            run.expect_within(RECOVERY_LIMIT, &event, |run| run.log.contains(&event))?;
+
+            run.inject(FaultKind::Termination, restorer, SECOND);
+
+            expect_recovery_from(run, SPARE)
         });
     }
 }
 
 #[test]
 fn learner_that_has_copied_nothing_from_a_lost_restorer_is_not_restored() {
-    check(
-        &Setup {
-            snapshot_time: 20 * SECOND,
-            ..setup(3, 0)
-        },
-        |run| {
-            (0..2).for_each(|host| run.inject(FaultKind::Termination, host, SECOND));
-            run.run_until(RECOVERY_LIMIT, |run| run.record().last_recovery.is_some());
-            run.inject(FaultKind::StoreOutage, 2, FOREVER);
-            let has_joined = run
-                .run_until(RECOVERY_LIMIT, |run| run.has_data(3) || run.has_data(4))
-                .is_some();
-            run.inject(FaultKind::Termination, 2, SECOND);
-            has_joined && recovers(run) && source(run) == "backup"
-        },
-    );
+    let restorer = OTHER_FOLLOWER;
+    let slow_copies = Setup {
+        snapshot_time: 20 * SECOND,
+        ..auto_recovering(3, 0)
+    };
+
+    check(&slow_copies, |run| {
+        run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], SECOND);
+        run.run_until(RECOVERY_LIMIT, |run| run.record().last_recovery.is_some());
+        run.inject(FaultKind::StoreOutage, restorer, FOREVER);
+        run.expect_within(RECOVERY_LIMIT, "a new host begins to copy", |run| {
+            run.has_data(NEWCOMER) || run.has_data(NEWCOMER + 1)
+        })?;
+
+        run.inject(FaultKind::Termination, restorer, SECOND);
+
+        expect_recovery_from_backup(run)
+    });
 }
 
 /// Checks that a scenario passes, and that it fails with an `exec` that can neither prepare nor export.
-fn check_needs_launcher(scenario: impl Fn(&mut Deployment) -> bool) {
-    check(&setup(3, 0), &scenario);
-    let mutant = &mut Deployment::new(1, &setup(3, 0));
+fn check_needs_launcher(scenario: impl Fn(&mut Deployment) -> Checked) {
+    check(&auto_recovering(3, 0), &scenario);
+
+    let mutant = &mut Deployment::new(1, &auto_recovering(3, 0));
     mutant.site.can_prepare = false;
     mutant.run_for(3 * SECOND);
-    assert!(!scenario(mutant), "{}", mutant.log);
+    assert!(scenario(mutant).is_err(), "{}", mutant.log);
 }
 
+/// The launchers take a final backup, which outlives the hosts.
 #[test]
 fn orderly_shutdown_loses_nothing() {
-    for (order, pause) in [([0, 1, 2], 0), ([0, 1, 2], 5), ([2, 1, 0], 1)] {
+    let leader_first = FOUNDERS;
+    let leader_last = [OTHER_FOLLOWER, FOLLOWER, LEADER];
+    for (order, pause) in [
+        (leader_first, Duration::ZERO),
+        (leader_first, 5 * SECOND),
+        (leader_last, SECOND),
+    ] {
         check_needs_launcher(|run| {
             for host in order {
                 run.inject(FaultKind::OrderlyStop, host, FOREVER);
-                run.run_for(pause * SECOND);
+                run.run_for(pause);
             }
             run.run_for(5 * SECOND);
-            let writes = (0..3).map(|host| run.contents_on(host).writes).max();
-            (0..3).for_each(|host| run.inject(FaultKind::Termination, host, SECOND));
-            recovers(run) && Some(run.restored_writes()) == writes
+            let writes = most_writes_on_a_founder(run);
+
+            run.inject_all(FaultKind::Termination, FOUNDERS, SECOND);
+
+            expect_recovery(run)?;
+            ensure_eq(run.restored_writes(), writes, "restored writes")
         });
     }
 }
 
 #[test]
 fn restart_beside_a_serving_majority_takes_no_backup() {
-    check(&setup(3, 0), |run| {
-        run.inject(FaultKind::OrderlyStop, 2, 5 * SECOND);
+    check(&auto_recovering(3, 0), |run| {
+        run.inject(FaultKind::OrderlyStop, OTHER_FOLLOWER, 5 * SECOND);
         run.run_for(10 * SECOND);
-        run.site.store.list().iter().all(|backup| !backup.is_final)
+
+        let has_final_backup = run.site.store.list().iter().any(|backup| backup.is_final);
+        ensure(!has_final_backup, "no final backup is taken")
     });
 }
 
+/// The older servers could not join a cluster that the upgraded one had started.
 #[test]
 fn oldest_server_restores_the_data_of_an_upgraded_survivor() {
+    let upgraded = OTHER_FOLLOWER;
     check_needs_launcher(|run| {
-        run.inject(FaultKind::NewerServer, 2, FOREVER);
-        (0..2).for_each(|host| run.inject(FaultKind::DiskLoss, host, SECOND));
-        recovers(run) && run.record().last_recovery.unwrap().host != "n2"
+        run.inject(FaultKind::NewerServer, upgraded, FOREVER);
+        run.inject_all(FaultKind::DiskLoss, [LEADER, FOLLOWER], SECOND);
+
+        expect_recovery(run)?;
+        let restorer = run.record().last_recovery.unwrap().host;
+        ensure(
+            restorer != format!("n{upgraded}"),
+            "an older server restores",
+        )
     });
 }
 
@@ -222,148 +272,190 @@ fn first_backup(run: &Deployment) -> Request {
 #[test]
 fn restore_that_cannot_be_staged_stops_no_server() {
     check_needs_launcher(|run| {
-        (0..3).for_each(|host| run.inject(FaultKind::BrokenRestoreTool, host, FOREVER));
-        let is_refused = run.restore(1, first_backup(run)).is_err();
-        run.run_until(20 * SECOND, |run| run.working_voters().len() < 3)
-            .is_none()
-            && is_refused
+        run.inject_all(FaultKind::BrokenRestoreTool, FOUNDERS, FOREVER);
+
+        let response = run.restore(FOLLOWER, first_backup(run));
+
+        run.expect_never(20 * SECOND, "a voter stops", |run| {
+            run.working_voters().len() < 3
+        })?;
+        ensure(response.is_err(), "the restore is refused")
     });
 }
 
 #[test]
 fn restore_of_the_wrong_backup_can_be_undone() {
-    check(&setup(3, 0), |run| {
-        run.restore(1, first_backup(run)).unwrap();
+    check(&auto_recovering(3, 0), |run| {
+        run.restore(FOLLOWER, first_backup(run))?;
         run.run_until(RECOVERY_LIMIT, |run| run.working_voters().is_empty());
-        let writes = (0..3).map(|host| run.contents_on(host).writes).max();
+        let writes_before = most_writes_on_a_founder(run);
         run.run_for(RECOVERY_LIMIT);
-        let wanted = Wanted::Backup(run.record().last_recovery.unwrap().undo_backup.unwrap());
-        run.restore(
-            1,
-            Request {
-                wanted,
-                ..Request::default()
-            },
-        )
-        .unwrap();
+
+        let undo_backup = run.record().last_recovery.unwrap().undo_backup.unwrap();
+        let undo = Request {
+            wanted: Wanted::Backup(undo_backup),
+            ..Request::default()
+        };
+        run.restore(FOLLOWER, undo)?;
         run.run_for(RECOVERY_LIMIT);
-        run.working_voters().len() == 3 && Some(run.restored_writes()) == writes
+
+        ensure_eq(run.working_voters().len(), 3, "working voters")?;
+        ensure_eq(run.restored_writes(), writes_before, "restored writes")
     });
 }
 
-/// Returns true if the recovery ends in time, and whether it was committed.
-fn ends(run: &mut Deployment, limit: Duration) -> Option<bool> {
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Ending {
+    Committed,
+    Cancelled,
+}
+
+/// Returns how the recovery ends, or `None` if it outlasts `limit`.
+fn await_ending(run: &mut Deployment, limit: Duration) -> Option<Ending> {
     run.run_until(limit, |run| {
         run.record().order.is_none() && run.held_hosts().is_empty()
     })?;
-    Some(run.record().last_recovery.is_some())
-}
 
-#[test]
-fn restore_is_finished_only_if_every_copy_is_accounted_for() {
-    for (fault, hosts, is_committed) in [
-        (FaultKind::Reimage, 2..3, true),
-        (FaultKind::Termination, 1..2, true),
-        (FaultKind::HostLoss, 1..2, false),
-        (FaultKind::StoreOutage, 3..4, false),
-        (FaultKind::BrokenExport, 0..3, false),
-    ] {
-        check(
-            &Setup {
-                recovery: Recovery::OnRequest,
-                ..setup(3, 0)
-            },
-            |run| {
-                run.site.copy_time = 10 * SECOND;
-                run.restore(1, first_backup(run)).unwrap();
-                hosts
-                    .clone()
-                    .for_each(|host| run.inject(fault, host, FOREVER));
-                run.add_host();
-                ends(run, LAPSE_LIMIT) == Some(is_committed)
-                    && run
-                        .run_until(RECOVERY_LIMIT, |run| run.working_voters().len() >= 2)
-                        .is_some()
-            },
-        );
+    if run.record().last_recovery.is_some() {
+        Some(Ending::Committed)
+    } else {
+        Some(Ending::Cancelled)
     }
 }
 
+fn expect_ending(run: &mut Deployment, ending: Ending, limit: Duration) -> Checked {
+    ensure_eq(await_ending(run, limit), Some(ending), "the recovery's end")
+}
+
+/// A reimage or a termination proves that a copy is gone. The other faults leave one unknown or unsaved.
+#[test]
+fn restore_is_finished_only_if_every_copy_is_accounted_for() {
+    let on_request = Setup {
+        recovery: Recovery::OnRequest,
+        ..auto_recovering(3, 0)
+    };
+
+    for (fault, hosts, ending) in [
+        (FaultKind::Reimage, vec![OTHER_FOLLOWER], Ending::Committed),
+        (FaultKind::Termination, vec![FOLLOWER], Ending::Committed),
+        (FaultKind::HostLoss, vec![FOLLOWER], Ending::Cancelled),
+        (FaultKind::StoreOutage, vec![NEWCOMER], Ending::Cancelled),
+        (
+            FaultKind::BrokenExport,
+            FOUNDERS.to_vec(),
+            Ending::Cancelled,
+        ),
+    ] {
+        check(&on_request, |run| {
+            run.site.copy_time = 10 * SECOND;
+            run.restore(FOLLOWER, first_backup(run))?;
+
+            run.inject_all(fault, hosts.clone(), FOREVER);
+            run.add_host();
+
+            expect_ending(run, ending, LAPSE_LIMIT)?;
+            run.expect_within(RECOVERY_LIMIT, "a majority works", |run| {
+                run.working_voters().len() >= 2
+            })
+        });
+    }
+}
+
+/// The restorer renews its order in the store, which shows the isolated host that it still works on it.
 #[test]
 fn slow_recovery_is_not_cancelled_by_a_host_that_reaches_only_the_store() {
+    let on_request = Setup {
+        recovery: Recovery::OnRequest,
+        ..auto_recovering(3, 0)
+    };
+
+    check_catches(StoreMutant::NoRenewals, &on_request, |run| {
+        run.site.copy_time = LAPSE_LIMIT;
+        run.inject(FaultKind::Isolation, LEADER, FOREVER);
+        run.inject(FaultKind::Termination, FOLLOWER, FOREVER);
+        run.run_for(40 * SECOND);
+
+        run.restore(OTHER_FOLLOWER, Request::default()).unwrap();
+
+        expect_ending(run, Ending::Committed, LAPSE_LIMIT + RECOVERY_LIMIT)
+    });
+}
+
+#[test]
+fn automatic_recovery_that_cannot_be_staged_pauses_and_is_repeated() {
+    let survivor = OTHER_FOLLOWER;
+    check(&auto_recovering(3, 0), |run| {
+        run.inject(FaultKind::BrokenRestoreTool, survivor, LAPSE_LIMIT);
+        run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], FOREVER);
+        run.run_until(RECOVERY_LIMIT, |run| run.record().order.is_some());
+
+        expect_ending(run, Ending::Cancelled, LAPSE_LIMIT)?;
+        run.expect_never(20 * SECOND, "the next attempt begins", |run| {
+            run.record().order.is_some()
+        })?;
+        run.expect_within(LAPSE_LIMIT, "the survivor serves", |run| {
+            run.working_voters() == [survivor]
+        })
+    });
+}
+
+/// Checks that a scenario passes, and that it fails with `mutant`.
+fn check_catches(
+    mutant: StoreMutant,
+    setup: &Setup,
+    scenario: impl Fn(&mut Deployment) -> Checked,
+) {
+    check(setup, &scenario);
+
+    let run = &mut Deployment::new(1, setup);
+    run.site.mutant = Some(mutant);
+    assert!(scenario(run).is_err(), "{}", run.log);
+}
+
+#[test]
+fn copy_that_differed_from_the_majority_is_restored_only_on_request() {
+    let diverged = OTHER_FOLLOWER;
     check_catches(
-        StoreMutant::NoRenewals,
-        &Setup {
-            recovery: Recovery::OnRequest,
-            ..setup(3, 0)
-        },
+        StoreMutant::HiddenDifference,
+        &auto_recovering(3, 0),
         |run| {
-            run.site.copy_time = LAPSE_LIMIT;
-            run.inject(FaultKind::Isolation, 0, FOREVER);
-            run.inject(FaultKind::Termination, 1, FOREVER);
-            run.run_for(40 * SECOND);
-            run.restore(2, Request::default()).unwrap();
-            ends(run, LAPSE_LIMIT + RECOVERY_LIMIT) == Some(true)
+            run.site.odd_voters = vec![diverged];
+            run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], SECOND);
+
+            run.expect_never(RECOVERY_LIMIT, "a recovery is ordered", |run| {
+                run.record().order.is_some()
+            })?;
+
+            let plan = run.restore(diverged, Request::default()).unwrap();
+
+            let warns = plan
+                .warnings
+                .iter()
+                .any(|it| it.contains("differed from the majority's"));
+            ensure(warns, "the plan warns of the difference")?;
+            expect_recovery(run)
         },
     );
 }
 
 #[test]
-fn automatic_recovery_that_cannot_be_staged_pauses_and_is_repeated() {
-    check(&setup(3, 0), |run| {
-        run.inject(FaultKind::BrokenRestoreTool, 2, LAPSE_LIMIT);
-        (0..2).for_each(|host| run.inject(FaultKind::Termination, host, FOREVER));
-        run.run_until(RECOVERY_LIMIT, |run| run.record().order.is_some());
-        ends(run, LAPSE_LIMIT) == Some(false)
-            && run
-                .run_until(20 * SECOND, |run| run.record().order.is_some())
-                .is_none()
-            && run
-                .run_until(LAPSE_LIMIT, |run| run.working_voters() == [2])
-                .is_some()
-    });
-}
-
-/// Checks that a scenario passes, and that it fails with `mutant`.
-fn check_catches(mutant: StoreMutant, setup: &Setup, scenario: impl Fn(&mut Deployment) -> bool) {
-    check(setup, &scenario);
-    let run = &mut Deployment::new(1, setup);
-    run.site.mutant = Some(mutant);
-    assert!(!scenario(run), "{}", run.log);
-}
-
-#[test]
-fn copy_that_differed_from_the_majority_is_restored_only_on_request() {
-    check_catches(StoreMutant::HiddenDifference, &setup(3, 0), |run| {
-        run.site.odd_voters = vec![2];
-        (0..2).for_each(|host| run.inject(FaultKind::Termination, host, SECOND));
-        if run
-            .run_until(RECOVERY_LIMIT, |run| run.record().order.is_some())
-            .is_some()
-        {
-            return false;
-        }
-        let plan = run.restore(2, Request::default()).unwrap();
-        plan.warnings
-            .iter()
-            .any(|it| it.contains("differed from the majority's"))
-            && recovers(run)
-    });
-}
-
-#[test]
 fn recovery_ends_the_turn_of_a_lost_host() {
-    check(&setup(3, 0), |run| {
-        run.ask_to_reboot(1, FaultKind::HostLoss, FOREVER);
-        run.run_until(RECOVERY_LIMIT, |run| run.working_voters().len() == 2)
-            .unwrap();
-        run.inject(FaultKind::Termination, 0, SECOND);
+    let survivor = OTHER_FOLLOWER;
+    check(&auto_recovering(3, 0), |run| {
+        run.ask_to_reboot(FOLLOWER, FaultKind::HostLoss, FOREVER);
+        run.expect_within(RECOVERY_LIMIT, "the follower is lost in its turn", |run| {
+            run.working_voters().len() == 2
+        })?;
+
+        run.inject(FaultKind::Termination, LEADER, SECOND);
         run.run_for(40 * SECOND);
-        run.restore(2, Request::default()).unwrap();
-        assert!(recovers(run), "{}", run.describe());
-        run.ask_to_reboot(2, FaultKind::Shutdown, 5 * SECOND);
-        run.run_until(RECOVERY_LIMIT, |run| run.has_turn(2))
-            .is_some()
+        run.restore(survivor, Request::default())?;
+        expect_recovery(run)?;
+
+        run.ask_to_reboot(survivor, FaultKind::Shutdown, 5 * SECOND);
+        run.expect_within(RECOVERY_LIMIT, "the next turn is granted", |run| {
+            run.has_turn(survivor)
+        })
     });
 }
 
@@ -390,63 +482,88 @@ fn keys_in_use(run: &mut Deployment, files: [&str; 3], time: Duration) -> Vec<St
 
 #[test]
 fn recovery_waits_for_the_key_of_the_latest_backup() {
-    check_catches(StoreMutant::SkipsUnreadableBackups, &setup(3, 0), |run| {
-        assert_eq!(keys_in_use(run, [""; 3], 70 * SECOND), ["-"]);
-        assert_eq!(keys_in_use(run, ["a"; 3], 70 * SECOND), ["a"]);
-        (0..3).for_each(|host| run.inject(FaultKind::Termination, host, SECOND));
-        let has_waited = run
-            .run_until(RECOVERY_LIMIT, |run| run.record().order.is_some())
-            .is_none();
-        run.site.keys.insert(4, vec!["a".to_owned()]);
-        has_waited && recovers(run) && run.record().last_recovery.unwrap().host == "n4"
-    });
+    let key_holder = NEWCOMER + 1;
+    check_catches(
+        StoreMutant::SkipsUnreadableBackups,
+        &auto_recovering(3, 0),
+        |run| {
+            // The older backups are unencrypted, and the later ones need the key "a".
+            assert_eq!(keys_in_use(run, [""; 3], 70 * SECOND), ["-"]);
+            assert_eq!(keys_in_use(run, ["a"; 3], 70 * SECOND), ["a"]);
+
+            // The hosts that replace the founders have no key.
+            run.inject_all(FaultKind::Termination, FOUNDERS, SECOND);
+            run.expect_never(RECOVERY_LIMIT, "a recovery is ordered", |run| {
+                run.record().order.is_some()
+            })?;
+
+            run.site.keys.insert(key_holder, vec!["a".to_owned()]);
+            expect_recovery(run)?;
+            let restorer = run.record().last_recovery.unwrap().host;
+            ensure_eq(restorer, format!("n{key_holder}"), "the restorer")
+        },
+    );
 }
 
 #[test]
 fn key_changes_only_once_all_hosts_have_the_new_one() {
-    check_catches(StoreMutant::IgnoresRecordedKey, &setup(3, 0), |run| {
-        let steps: [(_, &[&str]); 6] = [
-            (["a", "a", "a"], &["a"]),
-            (["", "", ""], &[]),
-            (["x", "x", "x"], &[]),
-            (["ba", "ba", "a"], &["a"]),
-            (["a", "ca", "ca"], &["a"]),
-            (["da", "da", "da"], &["d"]),
-        ];
-        steps
-            .into_iter()
-            .all(|(files, expected)| keys_in_use(run, files, 70 * SECOND) == expected)
-    });
+    check_catches(
+        StoreMutant::IgnoresRecordedKey,
+        &auto_recovering(3, 0),
+        |run| {
+            // Each step has the three hosts' key files, and the keys of the backups that follow. A letter is a key, and
+            // the first in a file is preferred. Hosts that lack the current key take no backup.
+            let steps: [(_, &[&str]); 6] = [
+                (["a", "a", "a"], &["a"]),
+                (["", "", ""], &[]),
+                (["x", "x", "x"], &[]),
+                (["ba", "ba", "a"], &["a"]),
+                (["a", "ca", "ca"], &["a"]),
+                (["da", "da", "da"], &["d"]),
+            ];
+
+            for (files, expected) in steps {
+                let used = keys_in_use(run, files, 70 * SECOND);
+                ensure_eq(used, expected, &format!("the keys used with {files:?}"))?;
+            }
+            Ok(())
+        },
+    );
 }
 
 #[test]
 fn host_without_data_polls_only_while_no_voter_can() {
-    check_catches(StoreMutant::AlwaysWatching, &setup(3, 1), |run| {
+    let host_without_data = SPARE + 1;
+    let isolated = host_without_data + 1;
+    check_catches(StoreMutant::AlwaysWatching, &auto_recovering(3, 1), |run| {
         run.add_host();
         run.run_for(30 * SECOND);
         run.site.polls.clear();
         run.run_for(120 * SECOND);
+
         assert_eq!(
             Vec::from_iter(run.site.polls.keys().copied()),
-            [0, 1, 2, 3],
+            [LEADER, FOLLOWER, OTHER_FOLLOWER, SPARE],
             "{}",
             run.log
         );
 
-        // Only that host can object to a request from behind a partition.
-        run.inject(FaultKind::Isolation, 5, FOREVER);
+        // Only the host without data can object to a request from behind a partition.
+        run.inject(FaultKind::Isolation, isolated, FOREVER);
         run.add_host();
         run.run_for(20 * SECOND);
-        (0..4).for_each(|host| run.inject(FaultKind::StoreOutage, host, FOREVER));
+        run.inject_all(FaultKind::StoreOutage, LEADER..=SPARE, FOREVER);
         let request = Request {
             replace: Some(run.record().cluster_id),
             force: true,
             ..Request::default()
         };
-        run.restore(5, request).unwrap();
-        run.run_until(RECOVERY_LIMIT, |run| run.record().order.is_none())
-            .is_some()
-            && run.record().last_recovery.is_none()
+        run.restore(isolated, request).unwrap();
+
+        run.expect_within(RECOVERY_LIMIT, "the order is cancelled", |run| {
+            run.record().order.is_none()
+        })?;
+        ensure(run.record().last_recovery.is_none(), "nothing is restored")
     });
 }
 
@@ -454,15 +571,14 @@ fn host_without_data_polls_only_while_no_voter_can() {
 #[test]
 fn recovery_is_safe_among_random_faults() {
     let fails = |seed: &u64| {
-        let ((setup, mut faults), rng) = (random_case(*seed), &mut StdRng::seed_from_u64(!seed));
-        let (losses, start) = (
-            [
-                FaultKind::Termination,
-                FaultKind::DiskLoss,
-                FaultKind::Reimage,
-            ],
-            faults[1].at,
-        );
+        let (setup, mut faults) = random_case(*seed);
+        let rng = &mut StdRng::seed_from_u64(!seed);
+        let losses = [
+            FaultKind::Termination,
+            FaultKind::DiskLoss,
+            FaultKind::Reimage,
+        ];
+        let start = faults[1].at;
         for host in (0..=setup.voters / 2).filter(|_| seed % 2 == 1) {
             let at = start + SECOND * rng.random_range(0..20);
             faults.push(Fault {
@@ -472,6 +588,7 @@ fn recovery_is_safe_among_random_faults() {
                 lasts: SECOND,
             });
         }
+
         let setup = Setup {
             kind: ServerKind::Etcd,
             recovery: Recovery::Automatic,
@@ -479,6 +596,8 @@ fn recovery_is_safe_among_random_faults() {
         };
         let run = &mut Deployment::new(*seed, &setup);
         run.run_schedule(&faults);
+
+        // These faults leave no proof that the data is gone, so no automatic recovery is required.
         let is_unproven = faults
             .iter()
             .any(|it| [FaultKind::HostLoss, FaultKind::Corruption].contains(&it.kind));
@@ -486,12 +605,18 @@ fn recovery_is_safe_among_random_faults() {
             .run_until(2 * RECOVERY_LIMIT, |run| run.has_majority_of_data())
             .is_some();
         run.converge();
-        let has_passed = (has_data || is_unproven) && run.oracle.violations.is_empty();
-        if !has_passed {
-            eprintln!("seed {seed} fails: {setup:?}\n{}", run.describe());
+
+        let result = ensure(has_data || is_unproven, "a majority has data again")
+            .and_then(|()| run.expect_no_violation());
+        if let Err(problem) = &result {
+            eprintln!(
+                "seed {seed} fails: {problem}\n{setup:?}\n{}",
+                run.describe()
+            );
         }
-        !has_passed
+        result.is_err()
     };
+
     let seeds = environment::range("RECOVERY_SEEDS", 0..seed_count::scaled(SEEDS));
     let failed: Vec<_> = seeds.filter(fails).collect();
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
@@ -514,32 +639,29 @@ fn every_recovery_ends() {
         };
         let run = &mut Deployment::new(*seed, &setup);
         run.site.copy_time = SECOND * *[0, 3, 10, 30, 150].choose(rng).unwrap();
-        let problem = overlap_recovery(run, &setup, rng).err().or(run
-            .oracle
-            .violations
-            .values()
-            .next()
-            .cloned());
-        if let Some(problem) = &problem {
+
+        let result = overlap_recovery(run, &setup, rng).and_then(|()| run.expect_no_violation());
+        if let Err(problem) = &result {
             eprintln!(
                 "seed {seed} fails: {problem}\n{setup:?}\n{}",
                 run.describe()
             );
         }
-        let (commits, cancels) = (
-            run.log.matches("commits the").count(),
-            run.log.matches("cancels the").count(),
-        );
+
+        let commits = run.log.matches("commits the").count();
+        let cancels = run.log.matches("cancels the").count();
         println!("seed {seed}: {commits} committed, {cancels} cancelled");
-        problem.is_some()
+        result.is_err()
     };
+
     let seeds = environment::range("RECOVERY_SEEDS", 0..seed_count::scaled(SEEDS));
     let failed: Vec<_> = seeds.filter(fails).collect();
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
 }
 
 fn overlap_recovery(run: &mut Deployment, setup: &Setup, rng: &mut StdRng) -> Result<(), String> {
-    let (hosts, mut is_majority_lost) = (setup.voters + setup.spares, rng.random_bool(0.4));
+    let hosts = setup.voters + setup.spares;
+    let mut is_majority_lost = rng.random_bool(0.4);
     let mut calm_in = Duration::ZERO;
     if rng.random_bool(0.4) {
         calm_in = disturb(run, hosts, rng);
@@ -581,12 +703,12 @@ fn overlap_recovery(run: &mut Deployment, setup: &Setup, rng: &mut StdRng) -> Re
     // An export and a staging can each be repeated once on another host.
     let limit = calm_in + LAPSE_LIMIT + 4 * run.site.copy_time;
     run.run_for(calm_in);
-    ends(run, limit).ok_or("the recovery has not ended")?;
+    await_ending(run, limit).ok_or("the recovery has not ended")?;
     run.end_lasting_faults();
     // A request may have been waiting for that, and a second recovery follows a lost restorer.
     for _ in 0..2 {
         run.run_for(30 * SECOND);
-        ends(run, limit).ok_or("the next recovery has not ended")?;
+        await_ending(run, limit).ok_or("the next recovery has not ended")?;
     }
     run.converge();
     Ok(())
@@ -594,10 +716,8 @@ fn overlap_recovery(run: &mut Deployment, setup: &Setup, rng: &mut StdRng) -> Re
 
 /// Begins a fault or an operation. Returns its duration, or zero if the recovery must end in spite of it.
 fn disturb(run: &mut Deployment, hosts: usize, rng: &mut StdRng) -> Duration {
-    let (host, lasts) = (
-        rng.random_range(0..hosts),
-        SECOND * *[3, 10, 40, 150].choose(rng).unwrap(),
-    );
+    let host = rng.random_range(0..hosts);
+    let lasts = SECOND * *[3, 10, 40, 150].choose(rng).unwrap();
     let asked = run.hosts_with_agent().choose(rng).copied();
     let backup = run.site.store.list().choose(rng).map(|it| it.id.clone());
     let lasting = [
@@ -663,21 +783,39 @@ fn disturb(run: &mut Deployment, hosts: usize, rng: &mut StdRng) -> Duration {
     Duration::ZERO
 }
 
-pub(super) fn setup(voters: usize, spares: usize) -> Setup {
+pub(super) fn auto_recovering(voters: usize, spares: usize) -> Setup {
     Setup {
         recovery: Recovery::Automatic,
         ..Setup::etcd(voters, spares)
     }
 }
 
-/// Returns true if exactly one more recovery makes the cluster writable in time. It must then grow to its full size.
-pub(super) fn recovers(run: &mut Deployment) -> bool {
-    let next = run.record().generations.len() + 1;
-    let took = run.run_until(RECOVERY_LIMIT, |run| {
+/// Checks that exactly one more recovery makes the cluster writable in time. It must then grow to its full size.
+pub(super) fn expect_recovery(run: &mut Deployment) -> Checked {
+    let before = run.record().generations.len();
+
+    run.expect_within(RECOVERY_LIMIT, "the cluster is writable", |run| {
         run.has_majority_of_data() && !run.working_voters().is_empty()
-    });
+    })?;
     run.converge();
-    took.is_some() && run.has_majority_of_data() && run.record().generations.len() == next
+
+    ensure(run.has_majority_of_data(), "a majority has the data")?;
+    ensure_eq(run.record().generations.len(), before + 1, "generations")
+}
+
+fn expect_recovery_from(run: &mut Deployment, survivor: usize) -> Checked {
+    expect_recovery(run)?;
+    ensure_eq(source(run), format!("n{survivor}"), "the restored copy")
+}
+
+fn expect_recovery_from_backup(run: &mut Deployment) -> Checked {
+    expect_recovery(run)?;
+    ensure_eq(source(run), "backup", "the restored copy")
+}
+
+fn most_writes_on_a_founder(run: &Deployment) -> usize {
+    let writes = FOUNDERS.map(|host| run.contents_on(host).writes);
+    writes.into_iter().max().unwrap()
 }
 
 /// Returns the name of the host whose data was last restored, or "backup".

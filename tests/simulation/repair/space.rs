@@ -3,7 +3,11 @@
 use chronik_core::{defrag, planner::Safeguard, status::Code};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
-use super::scenarios::{FOREVER, SECOND, check, check_needs, keeps_voters, reaches};
+use super::{
+    expectations::{Checked, ensure, ensure_eq},
+    roles::{FOLLOWER, FOUNDERS, LEADER, OTHER_FOLLOWER, SPARE},
+    scenarios::{FOREVER, SECOND, check, check_needs},
+};
 use crate::{
     sim::deployment::{Deployment, LONG_TIMEOUT, Setup, faults::FaultKind, space::QUOTA},
     support::seed_count,
@@ -13,33 +17,43 @@ use crate::{
 fn ten_quotas_are_written_and_compacted_without_an_alarm() {
     check_needs(Safeguard::DefragTurn, &Setup::etcd(3, 1), |run| {
         let changes = run.oracle.changes.len();
-        let is_stored = (0..12).all(|_| {
+
+        for round in 0..12 {
             let is_stored = run.store_data(QUOTA / 100 * 85);
+            ensure(is_stored, &format!("write {round} is accepted"))?;
             run.run_for(5 * SECOND);
             run.compact(QUOTA / 20);
             run.run_for(10 * SECOND);
-            is_stored
-        });
-        is_stored && all_shrink(run) && run.oracle.changes.len() == changes
+        }
+
+        expect_all_files_to_shrink(run)?;
+        ensure_eq(run.oracle.changes.len(), changes, "changes of the voters")
     });
 }
 
 #[test]
 fn small_or_frequent_gains_are_not_worth_a_pause() {
     check(&Setup::etcd(3, 0), |run| {
-        [
-            (QUOTA / 25, 0, 0),
-            (QUOTA / 2, QUOTA / 3, 0),
-            (0, 0, 1),
-            (QUOTA / 2, 0, 1),
-        ]
-        .into_iter()
-        .all(|(stored, kept, attempts)| {
-            run.store_data(stored);
+        for (case, written, kept, total_defragmentations) in [
+            ("few bytes to gain", QUOTA / 25, 0, 0),
+            ("a small share to gain", QUOTA / 2, QUOTA / 3, 0),
+            ("a large gain", 0, 0, 1),
+            ("another one soon after", QUOTA / 2, 0, 1),
+        ] {
+            run.store_data(written);
             run.compact(kept);
             run.run_for(70 * SECOND);
-            (0..3).all(|host| run.space(host).attempts == attempts)
-        })
+
+            for host in FOUNDERS {
+                let attempts = run.space(host).attempts;
+                ensure_eq(
+                    attempts,
+                    total_defragmentations,
+                    &format!("{case}, n{host}"),
+                )?;
+            }
+        }
+        Ok(())
     });
 }
 
@@ -47,30 +61,39 @@ fn small_or_frequent_gains_are_not_worth_a_pause() {
 fn alarm_is_cleared_once_the_spare_has_room_too() {
     check_needs(Safeguard::SpareRoom, &Setup::etcd(3, 1), |run| {
         run.store_data(QUOTA);
-        run.space(3).is_disk_short = true;
+        run.space(SPARE).is_disk_short = true;
         run.compact(QUOTA / 20);
         run.run_for(90 * SECOND);
-        let is_named = names(run, &Code::DefragBlocked, "n3");
-        run.space(3).is_disk_short = false;
-        is_named && accepts_writes(run)
+
+        expect_problem(run, &Code::DefragBlocked, SPARE)?;
+
+        run.space(SPARE).is_disk_short = false;
+
+        expect_writable(run)
     });
 }
 
 #[test]
 fn defragmentation_waits_for_a_snapshot_for_disk_space_and_after_a_failure() {
-    for obstacle in 0..3 {
+    for obstacle in ["snapshot", "short disk", "failure"] {
         check_needs(Safeguard::DefragConditions, &Setup::etcd(3, 1), |run| {
-            let set = |run: &mut Deployment, is_on| match obstacle {
-                0 => run.space(1).database.has_snapshot = is_on,
-                1 => run.space(1).is_disk_short = is_on,
-                _ => run.space(1).is_failing = is_on,
+            let set_obstacle = |run: &mut Deployment, is_on| match obstacle {
+                "snapshot" => run.space(FOLLOWER).database.has_snapshot = is_on,
+                "short disk" => run.space(FOLLOWER).is_disk_short = is_on,
+                _ => run.space(FOLLOWER).is_failing = is_on,
             };
-            set(run, true);
+            set_obstacle(run, true);
+
             run.store_data(QUOTA / 2);
             run.compact(QUOTA / 20);
             run.run_for(150 * SECOND);
-            set(run, false);
-            run.space(1).attempts <= 3 && all_shrink(run)
+
+            let attempts = run.space(FOLLOWER).attempts;
+            ensure(attempts <= 3, &format!("a {obstacle} limits the attempts"))?;
+
+            set_obstacle(run, false);
+
+            expect_all_files_to_shrink(run).map_err(|why| format!("{obstacle}: {why}"))
         });
     }
 }
@@ -80,56 +103,67 @@ fn defragmentation_is_called_off_if_another_voter_stops_after_the_grant() {
     check_needs(Safeguard::TurnTolerance, &Setup::etcd(3, 0), |run| {
         run.store_data(QUOTA / 2);
         run.compact(QUOTA / 20);
-        run.run_until(60 * SECOND, |it| it.is_draining(1)).unwrap();
-        run.inject(FaultKind::Shutdown, 0, 30 * SECOND);
+        run.run_until(60 * SECOND, |it| it.is_draining(FOLLOWER))
+            .unwrap();
+
+        run.inject(FaultKind::Shutdown, LEADER, 30 * SECOND);
         run.run_for(25 * SECOND);
-        run.space(1).attempts == 0
-            && run
-                .run_until(90 * SECOND, |it| it.space(1).attempts == 1)
-                .is_some()
+
+        ensure_eq(
+            run.space(FOLLOWER).attempts,
+            0,
+            "attempts without the leader",
+        )?;
+        run.expect_within(90 * SECOND, "the follower is defragmented", |it| {
+            it.space(FOLLOWER).attempts == 1
+        })
     });
 }
 
 #[test]
 fn member_that_an_operator_defragments_is_named_and_stays() {
-    for host in [1, 3] {
+    let waiting_host = SPARE + 1;
+    for host in [FOLLOWER, SPARE] {
         check_needs(Safeguard::DefragHold, &Setup::etcd(3, 2), |run| {
             run.store_data(1);
             run.defragment(host, 3 * LONG_TIMEOUT);
             run.run_for(2 * LONG_TIMEOUT);
-            names(run, &Code::Defragmenting, &format!("n{host}"))
-                && keeps_voters(run, 2 * LONG_TIMEOUT)
-                && !run.has_data(4)
+
+            expect_problem(run, &Code::Defragmenting, host)?;
+            run.expect_voters_unchanged_for(2 * LONG_TIMEOUT)?;
+            ensure(!run.has_data(waiting_host), "no replacement has joined")
         });
     }
 }
 
 #[test]
 fn member_whose_defragmentation_hangs_is_replaced_in_the_end() {
-    check(
-        &Setup {
-            is_idle: true,
-            ..Setup::etcd(3, 1)
-        },
-        |run| {
-            run.store_data(1);
-            run.defragment(1, FOREVER);
-            reaches(run, &[0, 2, 3], defrag::TIMEOUT + 2 * LONG_TIMEOUT)
-        },
-    );
+    let setup = Setup {
+        is_idle: true,
+        ..Setup::etcd(3, 1)
+    };
+
+    check(&setup, |run| {
+        run.store_data(1);
+        run.defragment(FOLLOWER, FOREVER);
+
+        run.expect_voters(
+            &[LEADER, OTHER_FOLLOWER, SPARE],
+            defrag::TIMEOUT + 2 * LONG_TIMEOUT,
+        )
+    });
 }
 
 #[test]
 fn full_cluster_recovers_despite_a_fault() {
     use FaultKind::{AgentCrash, AgentPause, HostLoss, Isolation, PowerCut, ServerStop};
     for seed in 0..seed_count::scaled(24) {
-        let (rng, run) = (
-            &mut StdRng::seed_from_u64(seed),
-            &mut Deployment::new(seed, &Setup::etcd(3, 1)),
-        );
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let run = &mut Deployment::new(seed, &Setup::etcd(3, 1));
         run.store_data(QUOTA);
         run.compact(QUOTA / 20);
         run.run_for(rng.random_range(0..50) * SECOND);
+
         let fault = [
             AgentCrash, AgentPause, HostLoss, Isolation, PowerCut, ServerStop,
         ]
@@ -140,8 +174,15 @@ fn full_cluster_recovers_despite_a_fault() {
             rng.random_range(0..4),
             rng.random_range(1..40) * SECOND,
         );
+
+        assert_eq!(
+            expect_writable(run),
+            Ok(()),
+            "seed {seed}\n{}",
+            run.describe()
+        );
         assert!(
-            accepts_writes(run) && run.oracle.violations.is_empty(),
+            run.oracle.violations.is_empty(),
             "seed {seed}\n{}",
             run.describe()
         );
@@ -150,40 +191,45 @@ fn full_cluster_recovers_despite_a_fault() {
 
 #[test]
 fn stopped_rollout_does_not_hold_up_a_defragmentation() {
+    // A host that never returns from its reboot stops the rollout, so the next host waits.
     let run = &mut Deployment::new(1, &Setup::etcd(3, 1));
-    run.ask_to_reboot(1, FaultKind::HostLoss, FOREVER);
-    assert!(reaches(run, &[0, 2, 3], 300 * SECOND), "{}", run.log);
-    run.ask_to_reboot(2, FaultKind::Shutdown, SECOND);
+    run.ask_to_reboot(FOLLOWER, FaultKind::HostLoss, FOREVER);
+    let replaced = run.expect_voters(&[LEADER, OTHER_FOLLOWER, SPARE], 300 * SECOND);
+    assert_eq!(replaced, Ok(()), "{}", run.log);
+    run.ask_to_reboot(OTHER_FOLLOWER, FaultKind::Shutdown, SECOND);
     run.run_for(5 * SECOND);
+
+    // The database is full, and only a defragmentation makes it writable again.
     run.store_data(QUOTA);
     run.compact(QUOTA / 20);
-    assert!(
-        accepts_writes(run) && run.awaiting_reboot() == [2],
-        "{}",
-        run.log
-    );
+
+    assert_eq!(expect_writable(run), Ok(()), "{}", run.log);
+    assert_eq!(run.awaiting_reboot(), [OTHER_FOLLOWER], "{}", run.log);
 }
 
-fn accepts_writes(run: &mut Deployment) -> bool {
-    run.run_until(300 * SECOND, |run| run.store_data(1))
-        .is_some()
+fn expect_writable(run: &mut Deployment) -> Checked {
+    run.expect_within(300 * SECOND, "a write is accepted", |run| run.store_data(1))
 }
 
-fn all_shrink(run: &mut Deployment) -> bool {
-    run.run_until(200 * SECOND, |run| {
+fn expect_all_files_to_shrink(run: &mut Deployment) -> Checked {
+    run.expect_within(200 * SECOND, "every database file shrinks", |run| {
         (0..4).all(|host| run.space(host).database.file_bytes <= QUOTA / 20)
     })
-    .is_some()
 }
 
-/// Returns true if every member's status has this problem once.
-fn names(run: &mut Deployment, code: &Code, name: &str) -> bool {
-    (0..4).all(|host| {
-        run.assess(host)
-            .problems
+/// Checks that every member's status has this problem of `subject` once.
+fn expect_problem(run: &mut Deployment, code: &Code, subject: usize) -> Checked {
+    let node = Some(format!("n{subject}"));
+    for host in LEADER..=SPARE {
+        let problems = run.assess(host).problems;
+        let reports = problems
             .iter()
-            .filter(|it| it.code == *code && it.node.as_deref() == Some(name))
-            .count()
-            == 1
-    })
+            .filter(|it| it.code == *code && it.node == node);
+        ensure_eq(
+            reports.count(),
+            1,
+            &format!("reports of {code:?} on n{host}"),
+        )?;
+    }
+    Ok(())
 }
