@@ -52,6 +52,7 @@ impl BootstrapFaultRun {
             .chain(200..200 + dead)
             .map(Simulation::addr_of)
             .collect();
+
         let listed_everywhere = rng.random_bool(0.5);
         let mut nodes = Vec::new();
         for number in 0..count {
@@ -65,6 +66,7 @@ impl BootstrapFaultRun {
             }
             nodes.push(world.add_server(SimBootstrapSettings::expect(expect), seeds));
         }
+
         for node in &nodes {
             world.set_skew(*node, rng.random_range(-3_600_000..3_600_000));
             if rng.random_bool(0.5) {
@@ -76,6 +78,7 @@ impl BootstrapFaultRun {
                 *plan = SimBootstrapSettings::expect(expect + 1)
             });
         }
+
         world.network.loss = rng.random_range(0.0..0.3);
         world.disk = disk;
         let log = format!(
@@ -226,7 +229,7 @@ impl BootstrapFaultRun {
         self.world.disk.crashes = 0;
         let mut gone = self.nodes.len() - usize::from(self.expect);
         for node in self.nodes.clone() {
-            let odd = self
+            let may_be_misconfigured = self
                 .world
                 .record(node)
                 .founding
@@ -234,10 +237,10 @@ impl BootstrapFaultRun {
                 .foundings
                 .is_empty()
                 && node == self.nodes[0];
-            if odd || (gone > 0 && self.rng.random_bool(0.3)) {
+            if may_be_misconfigured || (gone > 0 && self.rng.random_bool(0.3)) {
                 self.world.crash(node);
             }
-            if odd {
+            if may_be_misconfigured {
                 let expect = self.expect;
                 self.world
                     .change_settings(node, |plan| *plan = SimBootstrapSettings::expect(expect));
@@ -250,6 +253,7 @@ impl BootstrapFaultRun {
             }
             self.start(node);
         }
+
         // A server that knew the others only through one that is gone needs the provider to find them.
         let addrs: Vec<_> = self
             .nodes
@@ -261,6 +265,7 @@ impl BootstrapFaultRun {
             .for_each(|node| self.world.set_seeds(*node, addrs.clone()));
         self.note("faults end");
         self.run(Duration::from_secs(30))?;
+
         let waiting = |node: &HostIndex| {
             // A server may keep waiting for an operator if it lost its data or its cluster has no majority.
             self.world.decision_name(*node) == "wait"
@@ -298,6 +303,7 @@ fn random_faults_bootstrap_once_lose_nothing_and_reach_decision() {
     let failed: Vec<_> = seeds()
         .filter_map(|seed| run_seed(seed, SimDiskFaults::failing()).err())
         .collect();
+
     let names: Vec<_> = failed
         .iter()
         .filter_map(|report| report.split(':').next())
@@ -310,27 +316,31 @@ fn random_faults_bootstrap_once_lose_nothing_and_reach_decision() {
 }
 
 /// Returns how many of the first `seeds` seeds fail with the given disk model.
-fn count_failing(seeds: u64, disk: impl Fn() -> SimDiskFaults) -> usize {
+fn count_failing_seeds(seeds: u64, disk: impl Fn() -> SimDiskFaults) -> usize {
     (0..seeds)
         .filter(|seed| run_seed(*seed, disk()).is_err())
         .count()
 }
 
+/// Checks the simulation itself: a host that forgets its votes but keeps its id must fail a fair share of the runs.
 #[test]
 fn simulation_catches_wiped_disk_that_keeps_id() {
-    let caught = count_failing(100, || SimDiskFaults {
+    let caught = count_failing_seeds(100, || SimDiskFaults {
         keeps_id: true,
         ..SimDiskFaults::failing()
     });
+
     assert!(caught >= 15, "{caught} of 100");
 }
 
+/// Checks the simulation itself: an agent that sends its vote before it is durable must fail some of the runs.
 #[test]
 fn simulation_catches_send_before_persist() {
-    let caught = count_failing(300, || SimDiskFaults {
+    let caught = count_failing_seeds(300, || SimDiskFaults {
         sends_before_persist: true,
         crashes: 200,
         ..SimDiskFaults::default()
     });
+
     assert!(caught >= 4, "{caught} of 300");
 }

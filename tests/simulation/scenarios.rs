@@ -27,6 +27,19 @@ fn all_decided(world: &Simulation, nodes: &[HostIndex], word: &str) -> bool {
     nodes.iter().all(|node| world.decision_name(*node) == word)
 }
 
+/// Asserts that the decision of each of `nodes` is `word`.
+#[track_caller]
+fn assert_decided(world: &Simulation, nodes: &[HostIndex], word: &str) {
+    for node in nodes {
+        assert_eq!(
+            world.decision_name(*node),
+            word,
+            "host {node}\n{}",
+            world.describe()
+        );
+    }
+}
+
 /// Asserts that at most one cluster was bootstrapped and that no decision was reversed.
 fn assert_invariants(world: &Simulation) {
     assert_eq!(
@@ -46,6 +59,11 @@ enum ServerBehaviour {
     Silent,
 }
 
+/// Returns a cluster of three founders, as [`bootstrapped_cluster`] does.
+fn three_founders(seed: u64, servers: ServerBehaviour) -> (Simulation, Vec<HostIndex>) {
+    bootstrapped_cluster(seed, 3, 3, servers)
+}
+
 /// Returns agents that have bootstrapped a cluster. With attached servers, the cluster is also established.
 fn bootstrapped_cluster(
     seed: u64,
@@ -58,6 +76,7 @@ fn bootstrapped_cluster(
     if servers == ServerBehaviour::Attached {
         nodes.iter().for_each(|node| world.attach_server(*node));
     }
+
     world.start_all(&nodes);
     let settled = world.run_until(20 * SECOND, |world| {
         let done = |node: &HostIndex| match world.decision(*node) {

@@ -18,6 +18,7 @@ use crate::{
 };
 
 const SECOND: Duration = Duration::from_secs(1);
+const FOUNDERS: [HostIndex; 3] = [0, 1, 2];
 
 struct Cluster {
     world: Simulation,
@@ -126,15 +127,18 @@ fn quorum_outlives_all_initial_hosts_despite_loss_and_restarts() {
     }
 }
 
+/// A new host takes a failed voter's place only with `Participation::Successor`.
 #[test]
 fn voters_stay_without_the_setting() {
+    let [survivor, _, crashed] = FOUNDERS;
     let mut cluster = Cluster::start(0, Participation::Voter);
-    let founders = cluster.voters_of(0);
-    cluster.world.crash(2);
-    cluster.add_host();
+    let founders = cluster.voters_of(survivor);
 
+    cluster.world.crash(crashed);
+    cluster.add_host();
     cluster.world.run_for(60 * SECOND);
-    assert_eq!(cluster.voters_of(0), founders);
+
+    assert_eq!(cluster.voters_of(survivor), founders);
 }
 
 #[test]
@@ -143,30 +147,32 @@ fn minority_cannot_replace_the_majority() {
     let spares = [cluster.add_host(), cluster.add_host(), cluster.add_host()];
     cluster.assert_full_quorum();
 
-    let (minority, majority) = ([2, spares[0], spares[1]], [0, 1, spares[2]]);
+    let minority = [FOUNDERS[2], spares[0], spares[1]];
+    let majority = [FOUNDERS[0], FOUNDERS[1], spares[2]];
     cluster.world.cut(&minority, &majority);
     cluster.world.run_for(60 * SECOND);
-    assert!(
-        minority
-            .iter()
-            .all(|host| !cluster.world.quorum(*host).has_quorum())
-    );
-    assert!(
-        majority
-            .iter()
-            .all(|host| cluster.world.quorum(*host).voters_alive == 3)
-    );
+
+    // Only the side with two of the three voters can give a vote to a spare.
+    for host in minority {
+        assert!(!cluster.world.quorum(host).has_quorum(), "host {host}");
+    }
+    for host in majority {
+        assert_eq!(cluster.world.quorum(host).voters_alive, 3, "host {host}");
+    }
 
     cluster.world.heal();
     cluster.assert_full_quorum();
 }
 
+/// After the agents have replaced a voter among themselves, a server reports itself as the only voter. All adopt that.
 #[test]
 fn list_from_a_server_wins() {
-    // The server is a founder's, or a successor's.
-    for reporter in [0, 3] {
+    let [founder, _, crashed] = FOUNDERS;
+    let successor = FOUNDERS.len();
+    for reporter in [founder, successor] {
         let mut cluster = Cluster::start(0, Participation::Successor);
-        cluster.world.crash(cluster.hosts.remove(2));
+        cluster.hosts.remove(crashed);
+        cluster.world.crash(crashed);
         cluster.add_host();
         cluster.assert_full_quorum();
 
@@ -174,7 +180,7 @@ fn list_from_a_server_wins() {
         let report = EstablishedReport {
             cluster_id: cluster
                 .world
-                .machine(0)
+                .machine(founder)
                 .founding()
                 .cluster
                 .as_ref()
@@ -195,12 +201,12 @@ fn list_from_a_server_wins() {
             .unwrap();
 
         cluster.world.run_for(30 * SECOND);
-        assert!(
-            cluster
-                .hosts
-                .iter()
-                .all(|host| cluster.voters_of(*host) == listed),
-            "reporter {reporter}"
-        );
+        for host in &cluster.hosts {
+            assert_eq!(
+                cluster.voters_of(*host),
+                listed,
+                "reporter {reporter}, host {host}"
+            );
+        }
     }
 }

@@ -5,15 +5,19 @@ use chronik_core::bootstrap::Reason;
 use super::{SECOND, all_decided, assert_invariants};
 use crate::sim::{HostIndex, Simulation};
 
+const BOOTSTRAP_EXPECT: u16 = 3;
+
 #[test]
 fn servers_that_start_at_once_bootstrap_one_cluster() {
-    for (count, seeds) in [(6, 8), (7, 8), (20, 3), (50, 2)] {
-        for seed in 0..seeds {
+    for (count, runs) in [(6, 8), (7, 8), (20, 3), (50, 2)] {
+        for seed in 0..runs {
             let mut world = Simulation::new(seed);
             world.network.loss = if seed % 2 == 0 { 0.0 } else { 0.05 };
-            let nodes = world.add_servers(count, 3);
+            let nodes = world.add_servers(count, BOOTSTRAP_EXPECT);
+
             world.start_all(&nodes);
-            await_one_cluster(&mut world, &nodes, seed);
+
+            assert_one_cluster_forms(&mut world, &nodes, seed);
         }
     }
 }
@@ -23,33 +27,42 @@ fn two_servers_that_never_start_do_not_block_bootstrap() {
     for count in [6, 7, 20] {
         for seed in 0..3 {
             let mut world = Simulation::new(seed);
-            let nodes = world.add_servers(count, 3);
-            world.start_all(&nodes[2..]);
-            await_one_cluster(&mut world, &nodes[2..], seed);
+            let nodes = world.add_servers(count, BOOTSTRAP_EXPECT);
+
+            let started = &nodes[2..];
+            world.start_all(started);
+
+            assert_one_cluster_forms(&mut world, started, seed);
         }
     }
 }
 
+/// Either side is large enough to bootstrap, so neither may.
 #[test]
 fn partition_with_three_servers_on_each_side_delays_bootstrap_until_healed() {
-    for (count, minority, seeds) in [(6, 3, 3), (7, 3, 3), (20, 3, 1), (20, 10, 1), (50, 25, 1)] {
-        for seed in 0..seeds {
+    for (count, minority, runs) in [(6, 3, 3), (7, 3, 3), (20, 3, 1), (20, 10, 1), (50, 25, 1)] {
+        for seed in 0..runs {
             let mut world = Simulation::new(seed);
-            let nodes = world.add_servers(count, 3);
+            let nodes = world.add_servers(count, BOOTSTRAP_EXPECT);
             world.cut(&nodes[..minority], &nodes[minority..]);
+
             world.start_all(&nodes);
             world.run_for(20 * SECOND);
+
             let too_many = |reason: &Reason| matches!(reason, Reason::TooManyServers { known, .. } if *known == count);
-            let all_wait = nodes
-                .iter()
-                .all(|node| world.reasons(*node).iter().any(too_many));
+            let case = format!("{minority} of {count} cut off, seed {seed}");
+            for node in &nodes {
+                let waits = world.reasons(*node).iter().any(too_many);
+                assert!(waits, "{case}, host {node}\n{}", world.describe());
+            }
             assert!(
-                all_wait && world.invariants.clusters.is_empty(),
-                "seed {seed}\n{}",
+                world.invariants.clusters.is_empty(),
+                "{case}\n{}",
                 world.describe()
             );
+
             world.heal();
-            await_one_cluster(&mut world, &nodes, seed);
+            assert_one_cluster_forms(&mut world, &nodes, seed);
         }
     }
 }
@@ -59,44 +72,50 @@ fn two_isolated_servers_join_cluster_of_majority() {
     for count in [6, 7, 20] {
         for seed in 0..2 {
             let mut world = Simulation::new(seed);
-            let nodes = world.add_servers(count, 3);
+            let nodes = world.add_servers(count, BOOTSTRAP_EXPECT);
             let (minority, majority) = nodes.split_at(2);
             world.cut(minority, majority);
+
             world.start_all(&nodes);
-            await_one_cluster(&mut world, majority, seed);
+            assert_one_cluster_forms(&mut world, majority, seed);
             assert!(
                 all_decided(&world, minority, "wait"),
-                "seed {seed}\n{}",
+                "{count} servers, seed {seed}\n{}",
                 world.describe()
             );
+
             world.heal();
-            await_one_cluster(&mut world, &nodes, seed);
+            assert_one_cluster_forms(&mut world, &nodes, seed);
         }
     }
 }
 
 #[test]
 fn new_servers_wait_for_listed_cluster_that_is_unreachable() {
-    let mut world = Simulation::new(1);
-    let founders = world.add_servers(3, 3);
+    let seed = 1;
+    let mut world = Simulation::new(seed);
+    let founders = world.add_servers(3, BOOTSTRAP_EXPECT);
     world.bootstrap(&founders, 10 * SECOND);
-    let fresh = world.add_servers(10, 3);
+
+    let fresh = world.add_servers(10, BOOTSTRAP_EXPECT);
     let nodes = [&founders[..], &fresh[..]].concat();
     let seeds: Vec<_> = nodes.iter().copied().map(Simulation::addr_of).collect();
-    fresh
-        .iter()
-        .for_each(|node| world.set_seeds(*node, seeds.clone()));
+    for node in &fresh {
+        world.set_seeds(*node, seeds.clone());
+    }
+
     world.cut(&founders, &fresh);
     world.start_all(&fresh);
     world.run_for(60 * SECOND);
     assert!(all_decided(&world, &fresh, "wait"), "{}", world.describe());
+
     world.heal();
-    await_one_cluster(&mut world, &nodes, 1);
+    assert_one_cluster_forms(&mut world, &nodes, seed);
 }
 
 /// Waits until three of `nodes` are founders and the others join them.
 #[track_caller]
-fn await_one_cluster(world: &mut Simulation, nodes: &[HostIndex], seed: u64) {
+fn assert_one_cluster_forms(world: &mut Simulation, nodes: &[HostIndex], seed: u64) {
     let count = |world: &Simulation, name| {
         nodes
             .iter()
@@ -112,6 +131,7 @@ fn await_one_cluster(world: &mut Simulation, nodes: &[HostIndex], seed: u64) {
         nodes.len(),
         world.describe()
     );
+
     eprintln!("{} servers, seed {seed}: {took:?}", nodes.len());
     assert_invariants(world);
     assert_eq!(world.invariants.clusters.len(), 1);

@@ -9,23 +9,25 @@ use chronik_core::{
 };
 
 use super::{
-    SECOND, ServerBehaviour, all_decided, assert_invariants, bootstrapped_cluster, group,
-    restart_months_later,
+    SECOND, ServerBehaviour, all_decided, assert_decided, assert_invariants, bootstrapped_cluster,
+    group, restart_months_later, three_founders,
 };
 use crate::{
     sim::{HostIndex, Simulation, servers::SimBootstrapSettings},
     support::seed_count,
 };
 
-fn assert_two_of_three(world: &Simulation, nodes: &[HostIndex]) {
+/// The founder whose state directory [`cluster_with_duplicate`] copies.
+const ORIGINAL: HostIndex = 2;
+const OTHER_FOUNDERS: [HostIndex; 2] = [0, 1];
+
+fn assert_quorate_with_two_of_three(world: &Simulation, nodes: &[HostIndex]) {
     for node in nodes {
         let quorum = world.quorum(*node);
         assert_eq!(quorum.status, QuorumStatus::Quorate, "{quorum:?}");
-        assert_eq!(
-            (quorum.voters, quorum.voters_alive, quorum.required),
-            (3, 2, 2),
-            "{quorum:?}"
-        );
+        assert_eq!(quorum.voters, 3, "host {node}: {quorum:?}");
+        assert_eq!(quorum.voters_alive, 2, "host {node}: {quorum:?}");
+        assert_eq!(quorum.required, 2, "host {node}: {quorum:?}");
     }
 }
 
@@ -35,290 +37,309 @@ fn cluster_restarts_months_after_permanent_founder_loss() {
         (ServerBehaviour::Attached, "resume"),
         (ServerBehaviour::Silent, "bootstrap"),
     ] {
-        let (mut world, nodes) = bootstrapped_cluster(1, 3, 3, servers);
-        restart_months_later(&mut world, &nodes, &nodes[1..]);
+        let (mut world, nodes) = three_founders(1, servers);
+        let survivors = &nodes[1..];
+
+        restart_months_later(&mut world, &nodes, survivors);
+
         let up = world.run_until(2 * SECOND, |world| {
             // Agents whose servers never report get the same initial configuration again.
-            all_decided(world, &nodes[1..], word)
-                && nodes[1..]
+            all_decided(world, survivors, word)
+                && survivors
                     .iter()
                     .all(|node| world.quorum(*node).voters_alive == 2)
         });
         assert!(
             up.is_some(),
-            "the survivors wait for the lost founder\n{}",
+            "the survivors do not {word} without the lost founder\n{}",
             world.describe()
         );
-        assert_two_of_three(&world, &nodes[1..]);
+        assert_quorate_with_two_of_three(&world, survivors);
         assert_invariants(&world);
     }
 }
 
 #[test]
 fn two_of_three_continue_with_lower_bootstrap_expect() {
-    let (mut world, nodes) = bootstrapped_cluster(2, 3, 3, ServerBehaviour::Attached);
-    nodes.iter().for_each(|node| {
-        world.change_settings(*node, |plan| *plan = SimBootstrapSettings::expect(2))
-    });
-    restart_months_later(&mut world, &nodes, &nodes[1..]);
-    let up = world.run_until(3 * SECOND, |world| {
-        nodes[1..].iter().all(|node| world.quorum(*node).expect_met)
-    });
-    assert!(up.is_some());
-    assert!(
-        all_decided(&world, &nodes[1..], "resume"),
-        "\n{}",
-        world.describe()
-    );
-    assert_two_of_three(&world, &nodes[1..]);
-    assert_invariants(&world);
-}
+    let (mut world, nodes) = three_founders(2, ServerBehaviour::Attached);
+    let survivors = &nodes[1..];
+    for node in &nodes {
+        world.change_settings(*node, |plan| *plan = SimBootstrapSettings::expect(2));
+    }
 
-fn replaced_months_later(seed: u64) {
-    let (mut world, nodes) = bootstrapped_cluster(seed, 3, 3, ServerBehaviour::Attached);
-    let fourth = world.add_server(
-        SimBootstrapSettings::expect(3),
-        vec![Simulation::addr_of(1)],
-    );
-    restart_months_later(&mut world, &nodes, &[1, 2, fourth]);
+    restart_months_later(&mut world, &nodes, survivors);
+
     let up = world.run_until(3 * SECOND, |world| {
-        [1, 2, fourth]
-            .iter()
-            .all(|node| world.quorum(*node).expect_met)
-            && world.decision_name(fourth) == "join"
+        survivors.iter().all(|node| world.quorum(*node).expect_met)
     });
-    assert!(up.is_some(), "\n{}", world.describe());
-    assert!(all_decided(&world, &nodes[1..], "resume"));
-    assert_two_of_three(&world, &nodes[1..]);
+    assert!(up.is_some(), "{}", world.describe());
+    assert_decided(&world, survivors, "resume");
+    assert_quorate_with_two_of_three(&world, survivors);
     assert_invariants(&world);
 }
 
 #[test]
 fn replacement_joins_two_of_three_months_later() {
-    replaced_months_later(3);
+    let (mut world, nodes) = three_founders(3, ServerBehaviour::Attached);
+    let survivors = &nodes[1..];
+    let fourth = world.add_server(
+        SimBootstrapSettings::expect(3),
+        vec![Simulation::addr_of(survivors[0])],
+    );
+
+    let running = [survivors[0], survivors[1], fourth];
+    restart_months_later(&mut world, &nodes, &running);
+
+    let up = world.run_until(3 * SECOND, |world| {
+        running.iter().all(|node| world.quorum(*node).expect_met)
+            && world.decision_name(fourth) == "join"
+    });
+    assert!(up.is_some(), "\n{}", world.describe());
+    assert_decided(&world, survivors, "resume");
+    assert_quorate_with_two_of_three(&world, survivors);
+    assert_invariants(&world);
 }
 
 #[test]
 fn quorum_requires_majority_of_last_known_voters() {
     for (alive, status) in [(3, QuorumStatus::Quorate), (2, QuorumStatus::Lost)] {
-        let (mut world, nodes) = bootstrapped_cluster(4, 5, 5, ServerBehaviour::Attached);
-        restart_months_later(&mut world, &nodes, &nodes[..alive]);
+        let seed = 4;
+        let (mut world, nodes) = bootstrapped_cluster(seed, 5, 5, ServerBehaviour::Attached);
+
+        let restarted = &nodes[..alive];
+        restart_months_later(&mut world, &nodes, restarted);
         world.run_for(60 * SECOND);
-        let alive = &nodes[..alive];
-        assert!(
-            all_decided(&world, alive, "resume"),
-            "\n{}",
-            world.describe()
-        );
-        assert!(
-            alive
-                .iter()
-                .all(|node| world.quorum(*node).status == status)
-        );
+
+        assert_decided(&world, restarted, "resume");
+        for node in restarted {
+            assert_eq!(
+                world.quorum(*node).status,
+                status,
+                "{alive} of 5, host {node}"
+            );
+        }
         assert_invariants(&world);
     }
 }
 
-fn founder_dies_after_the_vote(seed: u64) {
-    let mut world = Simulation::new(seed);
-    let nodes = world.add_servers(4, 3);
-    world.start_all(&nodes);
-    let voted =
-        |world: &Simulation, node: HostIndex| world.record(node).founding.accepted.is_some();
-    let begun = world.run_until(5 * SECOND, |world| {
-        nodes.iter().any(|node| voted(world, *node))
-    });
-    assert!(begun.is_some(), "seed {seed}");
-    let voter = nodes
-        .iter()
-        .copied()
-        .find(|node| voted(&world, *node))
-        .unwrap();
-    let initial_config = &world
-        .record(voter)
-        .founding
-        .accepted
-        .as_ref()
-        .unwrap()
-        .founding;
-    let founders: BTreeSet<NodeId> = initial_config.ids().collect();
-    let founders: Vec<HostIndex> = nodes
-        .iter()
-        .copied()
-        .filter(|node| founders.contains(&world.id(*node)))
-        .collect();
-    let victim = founders[usize::try_from(seed).unwrap() % founders.len()];
-    world.crash(victim);
-    let others: Vec<HostIndex> = nodes
-        .iter()
-        .copied()
-        .filter(|node| *node != victim)
-        .collect();
-    let decided = world.run_until(25 * SECOND, |world| {
-        others
-            .iter()
-            .all(|node| world.decision_name(*node) != "wait")
-    });
-    assert!(
-        decided.is_some(),
-        "seed {seed}: blocked\n{}",
-        world.describe()
-    );
-    assert_invariants(&world);
-    world.start(victim);
-    assert!(
-        world
-            .run_until(3 * SECOND, |world| world.decision_name(victim) != "wait")
-            .is_some(),
-        "seed {seed}"
-    );
-    assert_invariants(&world);
-}
-
+/// Of four servers, three are proposed as founders, and one of those crashes. The others decide without it.
 #[test]
 fn founder_dies_between_vote_and_bootstrap() {
     for seed in 0..20 {
-        founder_dies_after_the_vote(seed);
-    }
-}
+        let mut world = Simulation::new(seed);
+        let nodes = world.add_servers(4, 3);
+        world.start_all(&nodes);
 
-fn replaced_founder(seed: u64) {
-    let mut world = Simulation::new(seed);
-    let nodes = world.add_servers(3, 3);
-    world.start_all(&nodes);
-    let voted = |world: &Simulation| {
-        nodes
+        let voted =
+            |world: &Simulation, node: HostIndex| world.record(node).founding.accepted.is_some();
+        let begun = world.run_until(5 * SECOND, |world| {
+            nodes.iter().any(|node| voted(world, *node))
+        });
+        assert!(begun.is_some(), "seed {seed}");
+
+        // The first vote names the proposed founders.
+        let voter = nodes
             .iter()
-            .any(|node| world.record(*node).founding.accepted.is_some())
-    };
-    assert!(world.run_until(5 * SECOND, voted).is_some(), "seed {seed}");
-    let victim = usize::try_from(seed).unwrap() % 3;
-    world.crash(victim);
-    world.run_for(40 * SECOND);
-    let replacement = world.add_server(
-        SimBootstrapSettings::expect(3),
-        (0..3).map(Simulation::addr_of).collect(),
-    );
-    world.start(replacement);
-    let alive: Vec<HostIndex> = nodes
-        .iter()
-        .copied()
-        .chain([replacement])
-        .filter(|node| *node != victim)
-        .collect();
-    let decided = world.run_until(30 * SECOND, |world| {
-        alive
+            .copied()
+            .find(|node| voted(&world, *node))
+            .unwrap();
+        let initial_config = &world
+            .record(voter)
+            .founding
+            .accepted
+            .as_ref()
+            .unwrap()
+            .founding;
+        let founders: BTreeSet<NodeId> = initial_config.ids().collect();
+        let founders: Vec<HostIndex> = nodes
             .iter()
-            .all(|node| world.decision_name(*node) != "wait")
-    });
-    assert!(
-        decided.is_some(),
-        "seed {seed}: blocked\n{}",
-        world.describe()
-    );
-    assert_invariants(&world);
+            .copied()
+            .filter(|node| founders.contains(&world.id(*node)))
+            .collect();
+
+        let victim = founders[usize::try_from(seed).unwrap() % founders.len()];
+        world.crash(victim);
+
+        let others: Vec<HostIndex> = nodes
+            .iter()
+            .copied()
+            .filter(|node| *node != victim)
+            .collect();
+        let decided = world.run_until(25 * SECOND, |world| {
+            others
+                .iter()
+                .all(|node| world.decision_name(*node) != "wait")
+        });
+        assert!(
+            decided.is_some(),
+            "seed {seed}: blocked\n{}",
+            world.describe()
+        );
+        assert_invariants(&world);
+
+        world.start(victim);
+        let caught_up = world.run_until(3 * SECOND, |world| world.decision_name(victim) != "wait");
+        assert!(caught_up.is_some(), "seed {seed}");
+        assert_invariants(&world);
+    }
 }
 
 #[test]
 fn replacement_completes_bootstrap_after_founder_dies() {
     for seed in 0..10 {
-        replaced_founder(seed);
+        let mut world = Simulation::new(seed);
+        let nodes = world.add_servers(3, 3);
+        world.start_all(&nodes);
+        let voted = |world: &Simulation| {
+            nodes
+                .iter()
+                .any(|node| world.record(*node).founding.accepted.is_some())
+        };
+        assert!(world.run_until(5 * SECOND, voted).is_some(), "seed {seed}");
+
+        let victim = usize::try_from(seed).unwrap() % 3;
+        world.crash(victim);
+        world.run_for(40 * SECOND);
+
+        let replacement = world.add_server(
+            SimBootstrapSettings::expect(3),
+            (0..3).map(Simulation::addr_of).collect(),
+        );
+        world.start(replacement);
+
+        let alive: Vec<HostIndex> = nodes
+            .iter()
+            .copied()
+            .chain([replacement])
+            .filter(|node| *node != victim)
+            .collect();
+        let decided = world.run_until(30 * SECOND, |world| {
+            alive
+                .iter()
+                .all(|node| world.decision_name(*node) != "wait")
+        });
+        assert!(
+            decided.is_some(),
+            "seed {seed}: blocked\n{}",
+            world.describe()
+        );
+        assert_invariants(&world);
     }
 }
 
+/// The wiped founder does not get its vote back. It waits if it is known to be empty, and otherwise joins as a non-
+/// voter.
 #[test]
 fn server_returns_with_wiped_disk() {
     for (seed, servers) in [(1, ServerBehaviour::Attached), (2, ServerBehaviour::Silent)] {
-        let (mut world, nodes) = bootstrapped_cluster(seed, 3, 3, servers);
+        let (mut world, nodes) = three_founders(seed, servers);
         world.run_for(5 * SECOND);
-        let before = world.id(1);
-        world.crash(1);
-        world.wipe(1);
+        let wiped = nodes[1];
+        let before = world.id(wiped);
+
+        world.crash(wiped);
+        world.wipe(wiped);
         world.run_for(5 * SECOND);
-        world.start(1);
-        assert_ne!(world.id(1), before, "a wiped server must get a new id");
+        world.start(wiped);
+        assert_ne!(world.id(wiped), before, "a wiped server must get a new id");
+
         // Only a server that reports itself is known to be empty.
-        let is_decided = |world: &Simulation| match world.reasons(1) {
-            [] => servers == ServerBehaviour::Silent && world.decision_name(1) == "join",
+        let is_decided = |world: &Simulation| match world.reasons(wiped) {
+            [] => servers == ServerBehaviour::Silent && world.decision_name(wiped) == "join",
             [reason, ..] => {
                 servers == ServerBehaviour::Attached && reason.cause() == "endpoint_in_use"
             }
         };
-        assert!(
-            world.run_until(SECOND, is_decided).is_some(),
-            "\n{}",
-            world.describe()
-        );
+        let decided = world.run_until(SECOND, is_decided);
+        assert!(decided.is_some(), "seed {seed}\n{}", world.describe());
+
         world.run_for(60 * SECOND);
-        assert!(is_decided(&world), "\n{}", world.describe());
+        assert!(is_decided(&world), "seed {seed}\n{}", world.describe());
         if servers == ServerBehaviour::Silent {
-            assert!(group(&world, 1).me.ordinal.is_none() && !group(&world, 1).me.voter);
+            let me = &group(&world, wiped).me;
+            assert_eq!(me.ordinal, None);
+            assert!(!me.voter);
         }
-        assert!(
-            nodes
-                .iter()
-                .all(|node| *node == 1 || world.quorum(*node).voters_alive == 2)
-        );
+        for intact in [nodes[0], nodes[2]] {
+            assert_eq!(
+                world.quorum(intact).voters_alive,
+                2,
+                "seed {seed}, host {intact}"
+            );
+        }
         assert_invariants(&world);
     }
 }
 
 #[test]
 fn wiped_servers_do_not_bootstrap_while_one_survivor_exists() {
-    for (seed, hidden) in [(1, false), (2, true), (3, false), (4, true)] {
-        let (mut world, nodes) = bootstrapped_cluster(seed, 3, 3, ServerBehaviour::Silent);
+    for (seed, is_survivor_cut_off) in [(1, false), (2, true), (3, false), (4, true)] {
+        let (mut world, nodes) = three_founders(seed, ServerBehaviour::Silent);
         world.run_for(5 * SECOND);
-        world.crash(1);
-        world.crash(2);
-        world.wipe(1);
-        world.wipe(2);
-        if hidden {
-            world.cut(&[0], &[1, 2]);
+
+        let survivor = nodes[0];
+        let wiped = &nodes[1..];
+        for node in wiped {
+            world.crash(*node);
         }
-        world.start_all(&nodes[1..]);
+        for node in wiped {
+            world.wipe(*node);
+        }
+        if is_survivor_cut_off {
+            world.cut(&[survivor], wiped);
+        }
+
+        world.start_all(wiped);
         world.run_for(60 * SECOND);
+        let expected = if is_survivor_cut_off { "wait" } else { "join" };
         assert!(
-            all_decided(&world, &nodes[1..], if hidden { "wait" } else { "join" }),
-            "\n{}",
+            all_decided(&world, wiped, expected),
+            "seed {seed}\n{}",
             world.describe()
         );
+
         world.heal();
-        let joined = world.run_until(15 * SECOND, |world| all_decided(world, &nodes[1..], "join"));
+        let joined = world.run_until(15 * SECOND, |world| all_decided(world, wiped, "join"));
         assert!(joined.is_some(), "seed {seed}\n{}", world.describe());
-        assert_eq!(world.decision_name(0), "bootstrap");
+        assert_eq!(world.decision_name(survivor), "bootstrap", "seed {seed}");
         assert_invariants(&world);
     }
 }
 
-fn lost_data(seed: u64) {
-    let (mut world, nodes) = bootstrapped_cluster(seed, 3, 3, ServerBehaviour::Attached);
+#[test]
+fn server_that_lost_data_never_bootstraps_again() {
+    let (mut world, nodes) = three_founders(1, ServerBehaviour::Attached);
+    let emptied = nodes[1];
+    let intact = [nodes[0], nodes[2]];
     world.run_for(5 * SECOND);
-    world.crash(1);
-    world.lose_server_data(1);
-    world.start(1);
+
+    world.crash(emptied);
+    world.lose_server_data(emptied);
+    world.start(emptied);
     world.run_for(30 * SECOND);
+
     assert!(
-        matches!(world.reasons(1), [Reason::ServerStateLost { .. }]),
+        matches!(world.reasons(emptied), [Reason::ServerStateLost { .. }]),
         "\n{}",
         world.describe()
     );
-    assert!(all_decided(&world, &[nodes[0], nodes[2]], "resume"));
+    assert_decided(&world, &intact, "resume");
     assert_invariants(&world);
 }
 
 #[test]
-fn server_that_lost_data_never_bootstraps_again() {
-    lost_data(1);
-}
-
-fn all_leave(seed: u64) {
-    let (mut world, nodes) = bootstrapped_cluster(seed, 3, 3, ServerBehaviour::Attached);
+fn all_servers_leave_in_turn_and_restart() {
+    let (mut world, nodes) = three_founders(1, ServerBehaviour::Attached);
     for node in &nodes {
         world.leave(*node);
         world.run_for(5 * SECOND);
     }
-    assert!(nodes.iter().all(|node| !world.is_running(*node)));
+    for node in &nodes {
+        assert!(!world.is_running(*node), "host {node}");
+    }
+
     world.start_all(&nodes);
+
     let up = world.run_until(5 * SECOND, |world| {
         all_decided(world, &nodes, "resume")
             && nodes
@@ -330,19 +351,17 @@ fn all_leave(seed: u64) {
 }
 
 #[test]
-fn all_servers_leave_in_turn_and_restart() {
-    all_leave(1);
-}
-
-fn other_addresses(seed: u64) {
-    let (mut world, nodes) = bootstrapped_cluster(seed, 3, 3, ServerBehaviour::Attached);
+fn all_servers_restart_at_new_addresses() {
+    let (mut world, nodes) = three_founders(1, ServerBehaviour::Attached);
     world.run_for(5 * SECOND);
+
     let moved = world.add_servers(3, 3);
     for (from, to) in nodes.iter().zip(&moved) {
         world.crash(*from);
         world.clone_disk(*from, *to);
     }
     world.start_all(&moved);
+
     let up = world.run_until(5 * SECOND, |world| {
         moved.iter().all(|node| {
             world.decision_name(*node) == "resume" && world.quorum(*node).voters_alive == 3
@@ -352,24 +371,20 @@ fn other_addresses(seed: u64) {
     assert_invariants(&world);
 }
 
-#[test]
-fn all_servers_restart_at_new_addresses() {
-    other_addresses(1);
-}
-
 /// Starts three servers and a copy of the third, until both report the duplicate id. Returns the simulation and the
 /// copy's host.
-fn copied_record(seed: u64) -> (Simulation, HostIndex) {
-    let (mut world, _) = bootstrapped_cluster(seed, 3, 3, ServerBehaviour::Silent);
+fn cluster_with_duplicate(seed: u64) -> (Simulation, HostIndex) {
+    let (mut world, _) = three_founders(seed, ServerBehaviour::Silent);
     let copy = world.add_server(
         SimBootstrapSettings::expect(3),
         vec![Simulation::addr_of(0)],
     );
-    world.clone_disk(2, copy);
+    world.clone_disk(ORIGINAL, copy);
     world.run_for(SECOND);
+
     world.start(copy);
     let reported = world.run_until(30 * SECOND, |world| {
-        all_decided(world, &[2, copy], "conflict")
+        all_decided(world, &[ORIGINAL, copy], "conflict")
     });
     assert!(reported.is_some(), "\n{}", world.describe());
     assert_eq!(
@@ -380,9 +395,13 @@ fn copied_record(seed: u64) -> (Simulation, HostIndex) {
     (world, copy)
 }
 
+/// A new host starts with a copy of a running founder's state directory, and so with its id.
 #[test]
 fn copied_state_directory_blocks_further_decisions() {
-    copied_record(1);
+    let (world, copy) = cluster_with_duplicate(1);
+
+    assert_decided(&world, &[ORIGINAL, copy], "conflict");
+    assert_eq!(world.decision_name(OTHER_FOUNDERS[0]), "bootstrap");
 }
 
 /// If either of two nodes with the same id stops, the other continues without a restart.
@@ -391,11 +410,17 @@ fn remaining_duplicate_continues_after_other_stops() {
     for (copy_goes, seed) in
         (0..seed_count::scaled(20)).flat_map(|seed| [(true, seed), (false, seed)])
     {
-        let (mut world, copy) = copied_record(seed);
-        let (gone, stays) = if copy_goes { (copy, 2) } else { (2, copy) };
+        let (mut world, copy) = cluster_with_duplicate(seed);
+        let (gone, stays) = if copy_goes {
+            (copy, ORIGINAL)
+        } else {
+            (ORIGINAL, copy)
+        };
+
         // By now the peers know the latest generation of each.
         world.run_for(3 * SECOND);
         world.crash(gone);
+
         // Peers may know the stopped node's generation, so they must learn of a later one at the other address.
         let is_known = |world: &Simulation, node: HostIndex| {
             let member = world.member(node, stays).unwrap();
@@ -403,9 +428,10 @@ fn remaining_duplicate_continues_after_other_stops() {
         };
         let back = world.run_until(30 * SECOND, |world| {
             world.decision_name(stays) == "bootstrap"
-                && [0, 1].iter().all(|node| is_known(world, *node))
+                && OTHER_FOUNDERS.iter().all(|node| is_known(world, *node))
         });
-        let (seen, quorum) = (world.member(0, stays), world.quorum(0));
+        let seen = world.member(OTHER_FOUNDERS[0], stays);
+        let quorum = world.quorum(OTHER_FOUNDERS[0]);
         assert!(
             back.is_some(),
             "seed {seed}, copy stopped: {copy_goes}\n{}\n{seen:?}\n{quorum:?}",
@@ -419,58 +445,56 @@ fn remaining_duplicate_continues_after_other_stops() {
 #[test]
 fn remaining_duplicate_is_reachable_at_its_own_address() {
     for seed in 0..seed_count::scaled(20) {
-        let (mut world, copy) = copied_record(seed);
+        let (mut world, copy) = cluster_with_duplicate(seed);
         world.run_for(3 * SECOND);
-        let has_stopped = [2, copy].map(|node| world.machine(node).gossip().is_duplicate());
-        assert_eq!(
-            has_stopped,
-            [false, true],
-            "seed {seed}: only the copy must stop"
-        );
-        // It notices that the original is gone before the other nodes do.
-        world.cut(&[2], &[copy]);
+        let has_stopped = |node: HostIndex| world.machine(node).gossip().is_duplicate();
+        assert!(!has_stopped(ORIGINAL), "seed {seed}");
+        assert!(has_stopped(copy), "seed {seed}");
+
+        // The copy notices that the original is gone before the other nodes do.
+        world.cut(&[ORIGINAL], &[copy]);
         let goes_on = world.run_until(10 * SECOND, |world| {
             world.decision_name(copy) == "bootstrap"
         });
         assert!(goes_on.is_some(), "seed {seed}\n{}", world.describe());
-        world.crash(2);
+
+        world.crash(ORIGINAL);
         let is_reached = |world: &Simulation| {
             let at = |node: HostIndex| world.member(node, copy).unwrap().addr;
-            at(0) == Simulation::addr_of(copy) && at(1) == Simulation::addr_of(copy)
+            OTHER_FOUNDERS.map(at) == [Simulation::addr_of(copy); 2]
         };
         let known = world.run_until(10 * SECOND, is_reached);
         assert!(
             known.is_some(),
             "seed {seed}\n{}\n{:?}",
             world.describe(),
-            world.member(0, 2)
+            world.member(OTHER_FOUNDERS[0], ORIGINAL)
         );
     }
-}
-
-fn crashes_at_every_write(seed: u64) {
-    let mut world = Simulation::new(seed);
-    let nodes = world.add_servers(3, 3);
-    world.disk.crashes = 150;
-    world.start_all(&nodes);
-    for _ in 0..60 {
-        world.run_for(Duration::from_millis(500));
-        for node in &nodes {
-            if !world.is_running(*node) {
-                world.start(*node);
-            }
-        }
-    }
-    world.disk.crashes = 0;
-    let up = world.run_until(20 * SECOND, |world| all_decided(world, &nodes, "bootstrap"));
-    assert!(up.is_some(), "seed {seed}\n{}", world.describe());
-    assert_invariants(&world);
 }
 
 #[test]
 fn servers_crashing_at_every_write_bootstrap_once() {
     for seed in 0..20 {
-        crashes_at_every_write(seed);
+        let mut world = Simulation::new(seed);
+        let nodes = world.add_servers(3, 3);
+        // Of a thousand writes, this many crash the agent before they are durable, and as many just after.
+        world.disk.crashes = 150;
+
+        world.start_all(&nodes);
+        for _ in 0..60 {
+            world.run_for(Duration::from_millis(500));
+            for node in &nodes {
+                if !world.is_running(*node) {
+                    world.start(*node);
+                }
+            }
+        }
+
+        world.disk.crashes = 0;
+        let up = world.run_until(20 * SECOND, |world| all_decided(world, &nodes, "bootstrap"));
+        assert!(up.is_some(), "seed {seed}\n{}", world.describe());
+        assert_invariants(&world);
     }
 }
 
@@ -478,37 +502,42 @@ fn servers_crashing_at_every_write_bootstrap_once() {
 fn agent_with_unwritable_state_gossips_but_does_not_vote() {
     let mut world = Simulation::new(1);
     let nodes = world.add_servers(3, 3);
-    world.start_all(&nodes[1..]);
+    let late = nodes[0];
+    let healthy = nodes[1];
+    let unwritable = nodes[2];
+    world.start_all(&[healthy, unwritable]);
     world.run_for(60 * SECOND);
-    let before = world.epoch_on_disk(2);
-    world.crash(2);
+    let before = world.epoch_on_disk(unwritable);
+    world.crash(unwritable);
+
     // Its epoch is behind the one that its peers know, so it must renew its identity, which needs a disk write.
-    world.set_epoch_on_disk(2, Epoch(before.0 - 3_600_000));
-    world.unix_ms -= 86_400_000;
-    world.start(2);
-    world.fail_disk(2);
-    let kept = world.record(2).clone();
-    world.start(0);
+    let hour_ms = 3_600_000;
+    let day_ms = 86_400_000;
+    world.set_epoch_on_disk(unwritable, Epoch(before.0 - hour_ms));
+    world.unix_ms -= day_ms;
+    world.start(unwritable);
+    world.fail_disk(unwritable);
+    let kept = world.record(unwritable).clone();
+    world.start(late);
     world.run_for(30 * SECOND);
+
     assert!(
-        world.gossip(2).me().epoch() > kept.epoch,
+        world.gossip(unwritable).me().epoch() > kept.epoch,
         "the node must have renewed its identity"
     );
-    assert_eq!(*world.record(2), kept);
+    assert_eq!(*world.record(unwritable), kept);
     assert!(
-        matches!(world.reasons(2), [Reason::Fault { .. }, ..]),
+        matches!(world.reasons(unwritable), [Reason::Fault { .. }, ..]),
         "\n{}",
         world.describe()
     );
-    assert!(
-        world.all_agree(&nodes) && all_decided(&world, &nodes, "wait"),
-        "\n{}",
-        world.describe()
-    );
+    assert!(world.all_agree(&nodes), "{}", world.describe());
+    assert_decided(&world, &nodes, "wait");
+
     // The two others and a fresh server are enough.
-    world.crash(2);
-    world.wipe(2);
-    world.start(2);
+    world.crash(unwritable);
+    world.wipe(unwritable);
+    world.start(unwritable);
     let up = world.run_until(20 * SECOND, |world| all_decided(world, &nodes, "bootstrap"));
     assert!(up.is_some(), "\n{}", world.describe());
     assert_invariants(&world);
@@ -518,18 +547,31 @@ fn agent_with_unwritable_state_gossips_but_does_not_vote() {
 fn departed_crash_looping_server_does_not_block_others() {
     let mut world = Simulation::new(2);
     let nodes = world.add_servers(4, 3);
-    world.start(0);
+    let steady = nodes[0];
+    let crashing = nodes[1];
+    let late = [nodes[2], nodes[3]];
+
+    // Each start leaves another id in the steady host's member list.
+    world.start(steady);
     for _ in 0..6 {
-        world.start(1);
+        world.start(crashing);
         world.run_for(2 * SECOND);
-        world.crash(1);
-        world.wipe(1);
+        world.crash(crashing);
+        world.wipe(crashing);
         world.run_for(3 * SECOND);
     }
-    world.start(2);
-    world.start(3);
-    let alive = [nodes[0], nodes[2], nodes[3]];
+
+    for node in late {
+        world.start(node);
+    }
+
+    let alive = [steady, late[0], late[1]];
     let up = world.run_until(20 * SECOND, |world| all_decided(world, &alive, "bootstrap"));
-    assert!(up.is_some(), "{:?}\n{}", world.reasons(0), world.describe());
+    assert!(
+        up.is_some(),
+        "{:?}\n{}",
+        world.reasons(steady),
+        world.describe()
+    );
     assert_invariants(&world);
 }

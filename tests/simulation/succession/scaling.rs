@@ -11,14 +11,13 @@ use chronik_core::{
     succession::{HANDOVER_TIMEOUT, Inventory, Participation},
 };
 
-use super::{Cluster, SECOND};
+use super::{Cluster, FOUNDERS, SECOND};
 use crate::{
     sim::{HostIndex, Simulation, servers::SimBootstrapSettings},
     support::seed_count,
 };
 
 const TICK: Duration = Duration::from_millis(20);
-const FOUNDERS: [HostIndex; 3] = [0, 1, 2];
 
 /// Plays the platform, which keeps no record of a terminated host, and the agents' event loops.
 struct Group {
@@ -212,14 +211,16 @@ fn all_voters_hand_over_at_once() {
     for seed in seeds() {
         let mut group = Group::start(seed);
         for _ in 0..3 {
-            let blue = group.cluster.hosts.clone();
+            let old_voters = group.cluster.hosts.clone();
             group.launch(3);
-            group.stop(&blue);
+
+            group.stop(&old_voters);
             group.cluster.assert_full_quorum();
         }
     }
 }
 
+/// The group grows from three hosts to ten, and then the seven oldest stop together.
 #[test]
 fn votes_end_up_with_the_hosts_that_stay() {
     for seed in seeds() {
@@ -259,9 +260,11 @@ fn handover_survives_a_voter_that_has_just_crashed() {
     }
 }
 
+/// The group has only its three voters, so one that stops has no handover to wait for.
 #[test]
 fn voter_without_a_successor_does_not_wait() {
     let group = Group::start(0);
+
     assert!(!group.cluster.world.machine(FOUNDERS[0]).can_hand_over());
 }
 
@@ -272,6 +275,7 @@ fn terminated_majority_is_replaced_in_every_generation() {
         for _ in 0..seed_count::scaled(100) {
             let oldest = group.cluster.hosts[..2].to_vec();
             group.terminate(&oldest);
+
             group.launch(2);
             group.assert_recovers();
         }
@@ -300,17 +304,21 @@ fn hosts_that_never_met_the_voters_start_a_new_list() {
     }
 }
 
+/// Two of the three voters return on the same instances with new ids, which proves that the old ids are gone.
 #[test]
 fn containers_that_restart_without_state_start_a_new_list() {
     let mut group = Group::start(0);
+
     for host in &FOUNDERS[..2] {
         group.power_off(&[*host]);
         group.cluster.world.wipe(*host);
         group.power_on(*host);
     }
+
     group.assert_recovers();
 }
 
+/// A host that is off, or that the provider no longer lists, still exists. Only its termination is proof.
 #[test]
 fn voters_that_may_return_are_not_replaced() {
     let majority = &FOUNDERS[..2];
@@ -327,6 +335,7 @@ fn voters_that_may_return_are_not_replaced() {
     group.assert_recovers();
 }
 
+/// The voters announce another scope than the one that the others can list, so they would be absent even if they ran.
 #[test]
 fn absence_proves_nothing_about_voters_in_another_place() {
     let majority = &FOUNDERS[..2];
@@ -351,8 +360,12 @@ fn hosts_that_missed_a_handover_start_no_second_list() {
     group.stop(&FOUNDERS);
     group.terminate(&FOUNDERS);
     group.run_for(60 * SECOND);
-    assert!(successors.iter().all(|host| group.has_quorum(*host)));
-    assert!(!cut_off.iter().any(|host| group.has_quorum(*host)));
+    for host in successors {
+        assert!(group.has_quorum(host), "successor {host}");
+    }
+    for host in cut_off {
+        assert!(!group.has_quorum(host), "cut-off host {host}");
+    }
 
     group.cluster.world.heal();
     group.assert_recovers();
@@ -380,6 +393,7 @@ fn maintenance_mode_suspends_every_replacement() {
 fn host_that_the_platform_does_not_list_is_pointed_out() {
     let mut group = Group::start(1);
 
+    // This host joins by gossip, but announces no instance of the platform.
     let mistagged = group.cluster.add_host();
     group.run_for(3 * SECOND);
 
@@ -392,6 +406,7 @@ fn host_that_the_platform_does_not_list_is_pointed_out() {
     );
 }
 
+/// The group is scaled to zero each night. The observer outlives it, and meets a new host before three can bootstrap.
 #[test]
 fn observer_passes_the_cluster_on_to_the_first_host_of_the_morning() {
     for seed in seeds() {
@@ -412,6 +427,7 @@ fn observer_passes_the_cluster_on_to_the_first_host_of_the_morning() {
     }
 }
 
+/// Each new set of hosts bootstraps before the observer finds it. The observer keeps only the latest cluster.
 #[test]
 fn observer_follows_a_group_that_has_bootstrapped_again() {
     for seed in seeds() {
@@ -434,12 +450,15 @@ fn observer_follows_a_group_that_has_bootstrapped_again() {
     }
 }
 
+/// New hosts bootstrap a second cluster while the founders are off. Unlike an observer, a founder cannot just follow
+/// it.
 #[test]
 fn voter_of_an_earlier_cluster_still_causes_a_conflict() {
     let [returning, ..] = FOUNDERS;
     let mut group = Group::start(0);
     let observer = group.add_observer();
     group.power_off(&FOUNDERS);
+
     let [newcomer, _, _] = group.launch(3).try_into().unwrap();
     group.assert_recovers();
     group.poll_provider(observer);
@@ -447,5 +466,6 @@ fn voter_of_an_earlier_cluster_still_causes_a_conflict() {
     group.power_on(returning);
     group.poll_provider(returning);
     group.run_for(30 * SECOND);
+
     assert_eq!(group.cluster.world.decision_name(newcomer), "conflict");
 }
