@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::support::{
     cluster::{self, loopback},
     limits,
-    process::{AgentProcess, CliOutput, TestDir, agent_command, run},
+    process::{AgentProcess, TestDir, agent_command, run},
     wait::now,
 };
 
@@ -47,7 +47,7 @@ impl AgentSlot {
 
 /// Returns `count` agent locations, each on its own loopback address so that its ports are free.
 pub(crate) fn agent_slots(count: usize) -> Vec<AgentSlot> {
-    let place = |number: usize| {
+    let slot = |number: usize| {
         let addr = loopback();
         AgentSlot {
             dir: Rc::new(TestDir::new()),
@@ -56,13 +56,13 @@ pub(crate) fn agent_slots(count: usize) -> Vec<AgentSlot> {
             name: format!("node-{number}"),
         }
     };
-    (1..=count).map(place).collect()
+    (1..=count).map(slot).collect()
 }
 
-pub(crate) fn seeds(places: &[AgentSlot]) -> String {
-    places
+pub(crate) fn seeds(slots: &[AgentSlot]) -> String {
+    slots
         .iter()
-        .map(|place| place.gossip.as_str())
+        .map(|slot| slot.gossip.as_str())
         .collect::<Vec<_>>()
         .join(",")
 }
@@ -95,44 +95,39 @@ fn first_reason_code(answer: &Value) -> &str {
 }
 
 /// Starts agents and waits until they agree on an initial configuration. Returns them and the first agent's decision.
-fn bootstrap_cluster(places: &[AgentSlot]) -> (Vec<AgentProcess>, Value) {
-    let seeds = seeds(places);
-    let agents: Vec<AgentProcess> = places
-        .iter()
-        .map(|place| place.start_server(&seeds))
-        .collect();
+fn bootstrap_cluster(slots: &[AgentSlot]) -> (Vec<AgentProcess>, Value) {
+    let seeds = seeds(slots);
+    let agents: Vec<AgentProcess> = slots.iter().map(|slot| slot.start_server(&seeds)).collect();
     let answers: Vec<Value> = agents
         .iter()
         .map(|agent| wait_for_decision(agent, "bootstrap"))
         .collect();
     for answer in &answers {
-        assert_eq!(
-            (&answer["founders"], &answer["cluster_id"]),
-            (&answers[0]["founders"], &answers[0]["cluster_id"])
-        );
+        assert_eq!(answer["founders"], answers[0]["founders"]);
+        assert_eq!(answer["cluster_id"], answers[0]["cluster_id"]);
     }
     (agents, answers[0].clone())
 }
 
 /// Starts agents and waits until they agree on an initial configuration, without requesting the decision as a server
 /// would. Returns them and the first agent's decision.
-pub(crate) fn bootstrap_without_polling(places: &[AgentSlot]) -> (Vec<AgentProcess>, Value) {
-    bootstrap_with_flags(places, &[])
+pub(crate) fn bootstrap_without_polling(slots: &[AgentSlot]) -> (Vec<AgentProcess>, Value) {
+    bootstrap_with_flags(slots, &[])
 }
 
 /// Does the same as `bootstrap_without_polling` with a gossip key, so that an operator directive on one agent applies
 /// to all.
-pub(crate) fn bootstrap_with_key(places: &[AgentSlot]) -> (Vec<AgentProcess>, Value) {
+pub(crate) fn bootstrap_with_key(slots: &[AgentSlot]) -> (Vec<AgentProcess>, Value) {
     bootstrap_with_flags(
-        places,
-        &["--encrypt-key-file", &places[0].dir.gossip_key_file()],
+        slots,
+        &["--encrypt-key-file", &slots[0].dir.gossip_key_file()],
     )
 }
 
-fn bootstrap_with_flags(places: &[AgentSlot], flags: &[&str]) -> (Vec<AgentProcess>, Value) {
-    let seeds = seeds(places);
+fn bootstrap_with_flags(slots: &[AgentSlot], flags: &[&str]) -> (Vec<AgentProcess>, Value) {
+    let seeds = seeds(slots);
     let flags = [&["--bootstrap-expect", "3", "--join", &seeds], flags].concat();
-    let agents: Vec<AgentProcess> = places.iter().map(|place| place.start(&flags)).collect();
+    let agents: Vec<AgentProcess> = slots.iter().map(|slot| slot.start(&flags)).collect();
     let met = |answer: &Value| answer["decision"] == "bootstrap";
     let answers: Vec<Value> = agents
         .iter()
@@ -143,8 +138,8 @@ fn bootstrap_with_flags(places: &[AgentSlot], flags: &[&str]) -> (Vec<AgentProce
 
 /// Bootstraps a cluster and reports it as established. Returns the agents and the first agent's decision before the
 /// report.
-pub(crate) fn establish_cluster(places: &[AgentSlot]) -> (Vec<AgentProcess>, Value) {
-    let (agents, answer) = bootstrap_cluster(places);
+pub(crate) fn establish_cluster(slots: &[AgentSlot]) -> (Vec<AgentProcess>, Value) {
+    let (agents, answer) = bootstrap_cluster(slots);
     assert_eq!(
         run(["bootstrap", "complete", &agents[0].http_flag()]).code,
         0
@@ -159,26 +154,37 @@ pub(crate) fn establish_cluster(places: &[AgentSlot]) -> (Vec<AgentProcess>, Val
 /// until all are confirmed to have no data, and then get `bootstrap` again.
 #[test]
 fn polling_servers_retry_failed_first_start_once_all_are_empty() {
-    let places = agent_slots(3);
-    let (agents, _) = bootstrap_without_polling(&places);
-    let ask = |at: usize, generation: &str| {
-        let id = format!("{generation}-{at}");
+    let slots = agent_slots(3);
+    let (agents, _) = bootstrap_without_polling(&slots);
+    let poll_as_empty_server = |host: usize, generation: &str| {
+        let id = format!("{generation}-{host}");
         let report = json!({"server_id": id, "has_state": false});
-        agents[at].put("/v1/server", &report.to_string());
-        agents[at]
+        agents[host].put("/v1/server", &report.to_string());
+        agents[host]
             .get(&format!("/v1/bootstrap?server_id={id}"))
             .json()
     };
-    for at in 0..3 {
-        assert_eq!(ask(at, "first")["decision"], "bootstrap");
+
+    for host in 0..3 {
+        assert_eq!(
+            poll_as_empty_server(host, "first")["decision"],
+            "bootstrap",
+            "host {host}"
+        );
     }
+
     let mut decided = [false; 3];
     let began = now();
-    assert_eq!(first_reason_code(&ask(0, "second")), "server_state_lost");
+    assert_eq!(
+        first_reason_code(&poll_as_empty_server(0, "second")),
+        "server_state_lost"
+    );
     while decided != [true; 3] {
         assert!(began.elapsed() < TIMEOUT, "got `bootstrap`: {decided:?}");
-        for (at, decided) in decided.iter_mut().enumerate() {
-            *decided = *decided || ask(at, "second")["decision"] == "bootstrap";
+        for (host, decided) in decided.iter_mut().enumerate() {
+            if !*decided {
+                *decided = poll_as_empty_server(host, "second")["decision"] == "bootstrap";
+            }
         }
     }
 }
@@ -187,10 +193,11 @@ fn polling_servers_retry_failed_first_start_once_all_are_empty() {
 #[test]
 fn long_polling_servers_get_decision_immediately() {
     let (addrs, seeds) = cluster::addrs(3);
-    let all = Barrier::new(addrs.len());
-    let wait = |addr: &String| {
+    let all_decided = Barrier::new(addrs.len());
+    let start_and_time_decision = |addr: &String| {
         let agent = cluster::start(addr, addr, &["--join", &seeds, "--bootstrap-expect", "3"]);
-        let (began, mut index) = (now(), 0);
+        let began = now();
+        let mut index = 0;
         loop {
             let answer = agent
                 .get(&format!("/v1/bootstrap?index={index}&wait=20s"))
@@ -202,19 +209,22 @@ fn long_polling_servers_get_decision_immediately() {
         }
         let took = began.elapsed();
         // Keep this agent running until the others have decided.
-        all.wait();
+        all_decided.wait();
         took
     };
+
     let took: Vec<Duration> = thread::scope(|scope| {
         let waiting: Vec<_> = addrs
             .iter()
-            .map(|addr| scope.spawn(|| wait(addr)))
+            .map(|addr| scope.spawn(|| start_and_time_decision(addr)))
             .collect();
         waiting
             .into_iter()
             .map(|waiting| waiting.join().unwrap())
             .collect()
     });
+
+    // A poll that missed the change would have taken its full 20 s.
     assert!(
         took.iter().all(|took| *took < Duration::from_secs(15)),
         "{took:?}"
@@ -223,82 +233,92 @@ fn long_polling_servers_get_decision_immediately() {
 
 #[test]
 fn three_servers_start_in_any_order() {
-    let places = agent_slots(3);
-    let seeds = seeds(&places);
+    let slots = agent_slots(3);
+    let seeds = seeds(&slots);
+
     for order in [[2, 0, 1], [1, 2, 0]] {
         let mut agents: Vec<AgentProcess> = order
             .iter()
-            .map(|at| places[*at].start_server(&seeds))
+            .map(|at| slots[*at].start_server(&seeds))
             .collect();
         let began = now();
         let answers: Vec<Value> = agents
             .iter()
             .map(|agent| wait_for_decision(agent, "bootstrap"))
             .collect();
+
         let took = began.elapsed();
-        limits::check(took < Duration::from_secs(6), &format!("{took:?}"));
+        limits::check(
+            took < Duration::from_secs(6),
+            &format!("{order:?}: {took:?}"),
+        );
+
+        // All agree on the same founders, sorted by id, and each has its own ordinal.
         let ids: Vec<&str> = answers[0]["founders"]
             .as_array()
             .unwrap()
             .iter()
             .map(|founder| founder["id"].as_str().unwrap())
             .collect();
-        assert!(ids.len() == 3 && ids.is_sorted(), "{ids:?}");
+        assert_eq!(ids.len(), 3, "{order:?}: {ids:?}");
+        assert!(ids.is_sorted(), "{order:?}: {ids:?}");
         let mut ordinals: Vec<u64> = answers
             .iter()
             .map(|answer| answer["me"]["ordinal"].as_u64().unwrap())
             .collect();
         ordinals.sort_unstable();
-        assert_eq!(ordinals, [1, 2, 3]);
+        assert_eq!(ordinals, [1, 2, 3], "{order:?}");
         for answer in &answers {
-            assert_eq!(answer["founders"], answers[0]["founders"]);
-            assert_eq!(answer["cluster_id"], answers[0]["cluster_id"]);
-            assert_eq!(
-                (&answer["established"], first_reason_code(answer)),
-                (&json!(false), "server_unknown")
-            );
+            assert_eq!(answer["founders"], answers[0]["founders"], "{order:?}");
+            assert_eq!(answer["cluster_id"], answers[0]["cluster_id"], "{order:?}");
+            assert_eq!(answer["established"], json!(false), "{order:?}");
+            assert_eq!(first_reason_code(answer), "server_unknown", "{order:?}");
         }
+
         // Wipe the agents so that the next round bootstraps a new cluster.
         for agent in &mut agents {
-            assert_eq!(agent.post("/v1/leave", "").status(), 200);
-            assert_eq!(agent.wait_for_exit(), 0);
+            assert_eq!(agent.post("/v1/leave", "").status(), 200, "{order:?}");
+            assert_eq!(agent.wait_for_exit(), 0, "{order:?}");
         }
-        for place in &places {
-            fs::remove_dir_all(place.dir.0.join("state")).unwrap();
+        for slot in &slots {
+            fs::remove_dir_all(slot.dir.0.join("state")).unwrap();
         }
     }
 }
 
 #[test]
 fn decision_survives_restart_and_becomes_resume_after_report() {
-    let places = agent_slots(3);
-    let (mut agents, answer) = bootstrap_cluster(&places);
-    drop(agents.remove(0));
-    let again = places[0].start_server(&seeds(&places));
+    const RESTARTED: usize = 0;
+    const REPORTER: usize = 1;
+
+    let slots = agent_slots(3);
+    let (mut agents, answer) = bootstrap_cluster(&slots);
+
+    drop(agents.remove(RESTARTED));
+    let restarted = slots[RESTARTED].start_server(&seeds(&slots));
+
     assert_eq!(
-        wait_for_decision(&again, "bootstrap")["founders"],
+        wait_for_decision(&restarted, "bootstrap")["founders"],
         answer["founders"]
     );
-    agents.insert(0, again);
+    agents.insert(RESTARTED, restarted);
+
+    // One server reports the cluster as established, naming voters by ordinal or by id.
     let body = json!({"cluster_id": answer["cluster_id"], "config_index": 7,
                       "voters": [{"ordinal": 1}, {"id": answer["founders"][1]["id"]}, {"ordinal": 3}]});
-    let taken = agents[1].put("/v1/bootstrap/established", &body.to_string());
-    assert_eq!(
-        (taken.status(), &taken.json()["decision"]),
-        (200, &json!("resume"))
-    );
+    let response = agents[REPORTER].put("/v1/bootstrap/established", &body.to_string());
+
+    assert_eq!(response.status(), 200);
+    assert_eq!(response.json()["decision"], json!("resume"));
     for agent in &agents {
         let resumed = wait_for_decision(agent, "resume");
-        assert_eq!(
-            (&resumed["established"], &resumed["config_index"]),
-            (&json!(true), &json!(7))
-        );
-        assert_eq!(
-            run(["wait", "--for", "established", &agent.http_flag()]).code,
-            0
-        );
+        assert_eq!(resumed["established"], json!(true), "{resumed}");
+        assert_eq!(resumed["config_index"], json!(7), "{resumed}");
+        let waited = run(["wait", "--for", "established", &agent.http_flag()]);
+        assert_eq!(waited.code, 0, "{waited:?}");
     }
-    let metrics = agents[0].get("/metrics").body;
+
+    let metrics = agents[RESTARTED].get("/metrics").body;
     for line in [
         "chronik_agent_bootstrap_decision{decision=\"resume\"} 1",
         "chronik_agent_established 1",
@@ -309,35 +329,40 @@ fn decision_survives_restart_and_becomes_resume_after_report() {
         );
     }
     assert_eq!(
-        agents[0].get("/v1/info").json()["founding"]["cluster_id"],
+        agents[RESTARTED].get("/v1/info").json()["founding"]["cluster_id"],
         answer["cluster_id"]
     );
 }
 
+/// A new server id after the first start means that the data directory was replaced.
 #[test]
 fn founder_with_new_server_id_must_wait() {
-    let places = agent_slots(3);
-    let (agents, _) = bootstrap_without_polling(&places);
-    let attest = |id: &str| {
+    let slots = agent_slots(3);
+    let (agents, _) = bootstrap_without_polling(&slots);
+    let agent = &agents[0];
+    let report_empty_server = |id: &str| {
         let body = json!({"server_id": id, "has_state": false, "once": true});
-        agents[0].put("/v1/server", &body.to_string()).json()
+        agent.put("/v1/server", &body.to_string()).json()
     };
-    assert_eq!(attest("first")["decision"], "bootstrap");
+
+    assert_eq!(report_empty_server("first")["decision"], "bootstrap");
     assert_eq!(
-        agents[0].get("/v1/bootstrap?server_id=first").json()["decision"],
+        agent.get("/v1/bootstrap?server_id=first").json()["decision"],
         "bootstrap"
     );
-    let lost = attest("second");
-    assert_eq!(
-        (&lost["decision"], first_reason_code(&lost)),
-        (&json!("wait"), "server_state_lost")
-    );
-    assert_eq!(
-        (lost.get("founders"), lost.get("voters"), lost.get("me")),
-        (None, None, None)
-    );
-    assert_eq!(attest("first")["decision"], "bootstrap");
-    let server = agents[0].get("/v1/self").json()["server"].clone();
+
+    let lost = report_empty_server("second");
+
+    // The response withholds everything that the server could start with.
+    assert_eq!(lost["decision"], json!("wait"));
+    assert_eq!(first_reason_code(&lost), "server_state_lost");
+    assert_eq!(lost.get("founders"), None);
+    assert_eq!(lost.get("voters"), None);
+    assert_eq!(lost.get("me"), None);
+
+    // The original directory returns.
+    assert_eq!(report_empty_server("first")["decision"], "bootstrap");
+    let server = agent.get("/v1/self").json()["server"].clone();
     assert_eq!(
         server,
         json!({"server_id": "first", "has_state": false, "cluster_id": null, "up": null})
@@ -348,25 +373,32 @@ fn founder_with_new_server_id_must_wait() {
 /// start history.
 #[test]
 fn second_server_on_same_agent_must_wait() {
-    let places = agent_slots(3);
-    let (agents, _) = bootstrap_without_polling(&places);
-    let attest = |id: &str| {
-        agents[0]
+    let slots = agent_slots(3);
+    let (agents, _) = bootstrap_without_polling(&slots);
+    let agent = &agents[0];
+    let send_heartbeat = |id: &str| {
+        agent
             .put(
                 "/v1/server",
                 &json!({"server_id": id, "has_state": false}).to_string(),
             )
             .json()
     };
-    assert_eq!(attest("first")["decision"], "bootstrap");
-    assert_eq!(attest("first")["decision"], "bootstrap");
-    assert_eq!(first_reason_code(&attest("second")), "another_server");
+
+    // Ownership begins with the second heartbeat.
+    assert_eq!(send_heartbeat("first")["decision"], "bootstrap");
+    assert_eq!(send_heartbeat("first")["decision"], "bootstrap");
+
     assert_eq!(
-        first_reason_code(&agents[0].get("/v1/bootstrap?server_id=second").json()),
+        first_reason_code(&send_heartbeat("second")),
         "another_server"
     );
     assert_eq!(
-        agents[0].get("/v1/bootstrap?server_id=first").json()["decision"],
+        first_reason_code(&agent.get("/v1/bootstrap?server_id=second").json()),
+        "another_server"
+    );
+    assert_eq!(
+        agent.get("/v1/bootstrap?server_id=first").json()["decision"],
         "bootstrap"
     );
 }
@@ -375,14 +407,14 @@ fn second_server_on_same_agent_must_wait() {
 /// to have no data; while one is missing, none does.
 #[test]
 fn failed_first_start_is_retried_once_all_servers_are_empty() {
-    let places = agent_slots(3);
-    let (agents, _) = bootstrap_without_polling(&places);
-    let data = |at: usize| places[at].dir.0.join("data").display().to_string();
-    let exec = |at: usize, timeout: &str, command: &[&str]| {
-        let data = data(at);
+    let slots = agent_slots(3);
+    let (agents, _) = bootstrap_without_polling(&slots);
+    let data = |host: usize| slots[host].dir.0.join("data").display().to_string();
+    let exec = |host: usize, timeout: &str, command: &[&str]| {
+        let data = data(host);
         let exec = [
             "exec",
-            &agents[at].http_flag(),
+            &agents[host].http_flag(),
             "--attest",
             &data,
             "--timeout",
@@ -396,26 +428,34 @@ fn failed_first_start_is_retried_once_all_servers_are_empty() {
             .spawn()
             .unwrap()
     };
-    for at in 0..3 {
-        let log = format!("{}/log", data(at));
+
+    for host in 0..3 {
+        let log = format!("{}/log", data(host));
         assert_eq!(
-            exec(at, "30s", &["touch", &log]).wait().unwrap().code(),
+            exec(host, "30s", &["touch", &log]).wait().unwrap().code(),
             Some(0),
-            "the first start of {at}"
+            "the first start of {host}"
         );
         fs::remove_file(log).unwrap();
     }
+
+    // One server retries alone, and times out.
     let alone = exec(0, "3s", &["echo", "STARTED"])
         .wait_with_output()
         .unwrap();
     let error = String::from_utf8(alone.stderr).unwrap();
+
+    assert_eq!(alone.status.code(), Some(3), "{error}");
     assert!(
-        alone.status.code() == Some(3) && error.contains("are not all confirmed to be empty"),
+        error.contains("are not all confirmed to be empty"),
         "{error}"
     );
+
+    // All three retry together.
     let again: Vec<_> = (0..3)
-        .map(|at| exec(at, "30s", &["echo", "STARTED"]))
+        .map(|host| exec(host, "30s", &["echo", "STARTED"]))
         .collect();
+
     for child in again {
         let output = child.wait_with_output().unwrap();
         assert_eq!(
@@ -427,13 +467,16 @@ fn failed_first_start_is_retried_once_all_servers_are_empty() {
     }
 }
 
+/// A server that arrives after the cluster is established is told to join it, and is not a voter yet.
 #[test]
 fn fourth_server_joins() {
-    let places = agent_slots(4);
-    let (_agents, answer) = establish_cluster(&places[..3]);
-    let fourth = places[3].start_server(&places[1].gossip);
+    let slots = agent_slots(4);
+    let (_agents, answer) = establish_cluster(&slots[..3]);
+
+    let fourth = slots[3].start_server(&slots[1].gossip);
     let began = now();
     let joins = wait_for_decision(&fourth, "join");
+
     limits::check(
         began.elapsed() < Duration::from_secs(4),
         &format!("{:?}", began.elapsed()),
@@ -448,84 +491,94 @@ fn fourth_server_joins() {
 
 #[test]
 fn cluster_restarts_after_permanent_founder_loss() {
-    let places = agent_slots(3);
-    let (agents, answer) = establish_cluster(&places);
+    let slots = agent_slots(3);
+    let (agents, answer) = establish_cluster(&slots);
+
+    // All agents stop, and the first never returns.
     drop(agents);
-    let seeds = seeds(&places);
-    let two: Vec<AgentProcess> = places[1..]
+    let seeds = seeds(&slots);
+    let survivors: Vec<AgentProcess> = slots[1..]
         .iter()
-        .map(|place| place.start_server(&seeds))
+        .map(|slot| slot.start_server(&seeds))
         .collect();
-    for agent in &two {
+
+    for agent in &survivors {
         assert_eq!(
             wait_for_decision(agent, "resume")["cluster_id"],
             answer["cluster_id"]
         );
         let quorum = wait_until(agent, "/v1/quorum", |answer| answer["status"] == "quorate");
-        let counts =
-            ["voters", "voters_alive", "required"].map(|key| quorum[key].as_u64().unwrap());
-        assert_eq!((counts, &quorum["basis"]), ([3, 2, 2], &json!("voters")));
+        assert_eq!(quorum["voters"], 3, "{quorum}");
+        assert_eq!(quorum["voters_alive"], 2, "{quorum}");
+        assert_eq!(quorum["required"], 2, "{quorum}");
+        assert_eq!(quorum["basis"], "voters", "{quorum}");
     }
 }
 
+/// An operator replaces three founders with two of them. Once that cluster has formed, another override or a
+/// reset needs consent to data loss.
 #[test]
 fn operator_can_override_and_reset() {
-    let places = agent_slots(3);
-    let (agents, before) = bootstrap_without_polling(&places);
+    const NODE_1: usize = 0;
+    const NODE_2: usize = 1;
+
+    let slots = agent_slots(3);
+    let (agents, before) = bootstrap_without_polling(&slots);
     let ids: Vec<Value> = agents
         .iter()
         .map(|agent| agent.get("/v1/self").json()["id"].clone())
         .collect();
     let id = |at: usize| ids[at].as_str().unwrap();
-    let two = format!("{},{}", id(0), id(1));
+    let new_founders = format!("{},{}", id(NODE_1), id(NODE_2));
     let run_override = |at: usize| {
         run([
             "bootstrap",
             "override",
             &agents[at].http_flag(),
             "--founders",
-            &two,
+            &new_founders,
             "--yes",
         ])
     };
-    let CliOutput {
-        code,
-        stdout: first_output,
-        stderr: remark,
-    } = run_override(0);
-    assert_eq!(code, 0, "{remark}");
+
+    // Without a gossip key, the override has no effect until it has been run on both new founders.
+    let first_override = run_override(NODE_1);
+
+    assert_eq!(first_override.code, 0, "{first_override:?}");
     assert!(
-        remark.starts_with("This bootstraps a new cluster in place of cluster "),
-        "{remark}"
+        first_override
+            .stderr
+            .starts_with("This bootstraps a new cluster in place of cluster "),
+        "{first_override:?}"
     );
     assert!(
-        remark.contains(
+        first_override.stderr.contains(
             "node-2 does not accept operator commands from other agents without --encrypt-key-file"
         ),
-        "{remark}"
+        "{first_override:?}"
     );
     assert!(
-        first_output.ends_with(" once the same command has been run on those nodes too\n"),
-        "{first_output}"
+        first_override
+            .stdout
+            .ends_with(" once the same command has been run on those nodes too\n"),
+        "{first_override:?}"
     );
-    assert_eq!(
-        wait_until(&agents[1], PEEK_DECISION_PATH, |answer| answer["overrides"]
-            != json!([]))["cluster_id"],
-        before["cluster_id"]
-    );
-    let CliOutput {
-        code,
-        stdout: last_output,
-        stderr: error,
-    } = run_override(1);
+    let pending = wait_until(&agents[NODE_2], PEEK_DECISION_PATH, |answer| {
+        answer["overrides"] != json!([])
+    });
+    assert_eq!(pending["cluster_id"], before["cluster_id"]);
+
+    let second_override = run_override(NODE_2);
+
+    assert_eq!(second_override.code, 0, "{second_override:?}");
     assert!(
-        code == 0 && last_output.ends_with(" will be bootstrapped\n"),
-        "{last_output}{error}"
+        second_override.stdout.ends_with(" will be bootstrapped\n"),
+        "{second_override:?}"
     );
-    let another = |answer: &Value| answer["cluster_id"] != before["cluster_id"];
+    let has_new_cluster = |answer: &Value| answer["cluster_id"] != before["cluster_id"];
     let answers: Vec<Value> = agents
         .iter()
-        .map(|agent| wait_until(agent, PEEK_DECISION_PATH, another))
+        .map(|agent| wait_until(agent, PEEK_DECISION_PATH, has_new_cluster))
         .collect();
     let mut decisions: Vec<&str> = answers
         .iter()
@@ -534,57 +587,56 @@ fn operator_can_override_and_reset() {
     decisions.sort_unstable();
     assert_eq!(decisions, ["bootstrap", "bootstrap", "join"]);
 
+    // The new cluster forms.
     assert_eq!(
-        run(["bootstrap", "complete", &agents[0].http_flag()]).code,
+        run(["bootstrap", "complete", &agents[NODE_1].http_flag()]).code,
         0
     );
     let cluster = answers[0]["cluster_id"].as_str().unwrap();
-    let refused = agents[0].post(
+
+    let refused = agents[NODE_1].post(
         "/v1/bootstrap/override",
-        &json!({"founders": [id(0)]}).to_string(),
+        &json!({"founders": [id(NODE_1)]}).to_string(),
     );
     let expected = format!(
         "cluster {cluster} has already formed: an override would create a second cluster (split brain); if its data is \
          lost anyway, pass --i-will-lose-data"
     );
     assert_eq!(refused.problem(), (409, expected));
-    let refused = agents[0].post("/v1/bootstrap/reset", "{}");
+
+    let refused = agents[NODE_1].post("/v1/bootstrap/reset", "{}");
     let expected = format!(
         "cluster {cluster} has already formed: forgetting it needs \"i_will_lose_data\":true"
     );
     assert_eq!(refused.problem(), (409, expected));
-    let CliOutput {
-        code,
-        stderr: error,
-        ..
-    } = run(["bootstrap", "reset", &agents[0].http_flag(), "--yes"]);
-    assert!(code == 1 && error.contains("has already formed"), "{error}");
 
-    let old = agents[0].get("/v1/self").json()["id"].clone();
-    let CliOutput {
-        code,
-        stdout: out,
-        stderr: error,
-    } = run([
+    let refused = run(["bootstrap", "reset", &agents[NODE_1].http_flag(), "--yes"]);
+    assert_eq!(refused.code, 1, "{refused:?}");
+    assert!(refused.stderr.contains("has already formed"), "{refused:?}");
+
+    // With consent, the agent is reset, and then joins as a new node.
+    let old_id = agents[NODE_1].get("/v1/self").json()["id"].clone();
+    let reset = run([
         "bootstrap",
         "reset",
-        &agents[0].http_flag(),
+        &agents[NODE_1].http_flag(),
         "--i-will-lose-data",
         "--yes",
     ]);
+
+    assert_eq!(reset.code, 0, "{reset:?}");
     assert!(
-        code == 0 && out.starts_with("the agent was reset; its new node id is "),
-        "{out}{error}"
+        reset
+            .stdout
+            .starts_with("the agent was reset; its new node id is "),
+        "{reset:?}"
     );
+
     // The reset agent listens on the same address, where the old instance may still be finishing responses.
     let began = now();
     let is_new = || {
-        let CliOutput {
-            code,
-            stdout: myself,
-            ..
-        } = run(["self", &agents[0].http_flag(), "--format", "json"]);
-        code == 0 && serde_json::from_str::<Value>(&myself).unwrap()["id"] != old
+        let shown = run(["self", &agents[NODE_1].http_flag(), "--format", "json"]);
+        shown.code == 0 && serde_json::from_str::<Value>(&shown.stdout).unwrap()["id"] != old_id
     };
     while !is_new() {
         assert!(
@@ -592,30 +644,37 @@ fn operator_can_override_and_reset() {
             "the agent has not restarted with a new id"
         );
     }
-    assert_eq!(wait_for_decision(&agents[0], "join")["cluster_id"], cluster);
+    assert_eq!(
+        wait_for_decision(&agents[NODE_1], "join")["cluster_id"],
+        cluster
+    );
 }
 
 /// Two of three servers are permanently lost. The cluster is manually repaired to one voter, with a lower configuration
 /// index than the lost servers reported.
 #[test]
 fn operator_voter_list_supersedes_reports_of_lost_servers() {
-    let places = agent_slots(3);
-    let (agents, answer) = establish_cluster(&places);
+    const SURVIVOR: usize = 0;
+    const LOST: usize = 1;
+    const ALSO_LOST: usize = 2;
+
+    let slots = agent_slots(3);
+    let (agents, answer) = establish_cluster(&slots);
     let cluster = answer["cluster_id"].as_str().unwrap();
-    let voters = |ordinals: &[u32], index: u32| {
-        let voters: Vec<Value> = ordinals
+    let three_voters_at_index = |index: u32| {
+        let voters: Vec<Value> = [1, 2, 3]
             .iter()
             .map(|ordinal| json!({"ordinal": ordinal}))
             .collect();
         json!({"cluster_id": cluster, "config_index": index, "voters": voters}).to_string()
     };
     assert_eq!(
-        agents[1]
-            .put("/v1/bootstrap/established", &voters(&[1, 2, 3], 90))
+        agents[LOST]
+            .put("/v1/bootstrap/established", &three_voters_at_index(90))
             .status(),
         200
     );
-    let counts = |agent: &AgentProcess, count: usize| {
+    let wait_for_voter_count = |agent: &AgentProcess, count: usize| {
         let met = |answer: &Value| {
             answer["voters"]
                 .as_array()
@@ -623,39 +682,49 @@ fn operator_voter_list_supersedes_reports_of_lost_servers() {
         };
         wait_until(agent, PEEK_DECISION_PATH, met);
     };
-    let me = agents[0].get("/v1/self").json()["id"]
+
+    let survivor_id = agents[SURVIVOR].get("/v1/self").json()["id"]
         .as_str()
         .unwrap()
         .to_owned();
-    let CliOutput {
-        code,
-        stdout: out,
-        stderr: error,
-    } = run([
+    let adopted = run([
         "bootstrap",
         "adopt",
         "--voter",
-        &me,
+        &survivor_id,
         "--yes",
-        &agents[0].http_flag(),
+        &agents[SURVIVOR].http_flag(),
     ]);
+
+    assert_eq!(adopted.code, 0, "{adopted:?}");
     assert!(
-        code == 0 && out.contains(&format!("cluster {cluster} is adopted")),
-        "{out}{error}"
+        adopted
+            .stdout
+            .contains(&format!("cluster {cluster} is adopted")),
+        "{adopted:?}"
     );
     assert!(
-        error.contains("replacing the voter list that the agents have now"),
-        "{error}"
+        adopted
+            .stderr
+            .contains("replacing the voter list that the agents have now"),
+        "{adopted:?}"
     );
-    agents.iter().for_each(|agent| counts(agent, 1));
+    for agent in &agents {
+        wait_for_voter_count(agent, 1);
+    }
+
+    // A lost server's later report changes nothing, despite its higher index.
     assert_eq!(
-        agents[2]
-            .put("/v1/bootstrap/established", &voters(&[1, 2, 3], 95))
+        agents[ALSO_LOST]
+            .put("/v1/bootstrap/established", &three_voters_at_index(95))
             .status(),
         200
     );
-    agents.iter().for_each(|agent| counts(agent, 1));
-    let quorum = wait_until(&agents[0], "/v1/quorum", |answer| {
+
+    for agent in &agents {
+        wait_for_voter_count(agent, 1);
+    }
+    let quorum = wait_until(&agents[SURVIVOR], "/v1/quorum", |answer| {
         answer["has_quorum"] == true
     });
     assert_eq!(quorum["voters"], 1);
@@ -665,69 +734,70 @@ fn operator_voter_list_supersedes_reports_of_lost_servers() {
 /// the override is cancelled.
 #[test]
 fn refused_override_has_no_effect_and_can_be_cancelled() {
-    let places = agent_slots(3);
-    let (agents, before) = bootstrap_with_key(&places);
+    const OPERATOR: usize = 0;
+    const STARTED: usize = 1;
+    const BYSTANDER: usize = 2;
+
+    let slots = agent_slots(3);
+    let (agents, before) = bootstrap_with_key(&slots);
     let begun =
         json!({"server_id": "s", "has_state": false, "once": true, "begun": true}).to_string();
     assert_eq!(
-        agents[1].put("/v1/server", &begun).json()["decision"],
+        agents[STARTED].put("/v1/server", &begun).json()["decision"],
         "bootstrap"
     );
+
     let ids: Vec<&str> = (0..3)
         .map(|at| before["founders"][at]["id"].as_str().unwrap())
         .collect();
-    let CliOutput {
-        code,
-        stdout: out,
-        stderr: error,
-    } = run([
+    let refused = run([
         "bootstrap",
         "override",
-        &agents[0].http_flag(),
+        &agents[OPERATOR].http_flag(),
         "--founders",
         &ids.join(","),
         "--yes",
     ]);
-    assert_eq!((code, out.as_str()), (1, ""), "{error}");
+
+    assert_eq!(refused.code, 1, "{refused:?}");
+    assert_eq!(refused.stdout, "", "{refused:?}");
     assert!(
-        error.contains(
+        refused.stderr.contains(
             "node-2 has a server that has been started, holds data, or was told to start"
         ),
-        "{error}"
+        "{refused:?}"
     );
-    let waits = |answer: &Value| answer["reasons"][0]["code"] == "override_pending";
-    wait_until(&agents[2], PEEK_DECISION_PATH, waits);
-    let answer = wait_until(&agents[0], PEEK_DECISION_PATH, waits);
+
+    let is_pending = |answer: &Value| answer["reasons"][0]["code"] == "override_pending";
+    wait_until(&agents[BYSTANDER], PEEK_DECISION_PATH, is_pending);
+    let answer = wait_until(&agents[OPERATOR], PEEK_DECISION_PATH, is_pending);
     let offer = &answer["overrides"][0];
-    assert_eq!(
-        (&offer["complete"], &offer["ends"]),
-        (&json!(false), &json!([before["cluster_id"]]))
-    );
+    assert_eq!(offer["complete"], json!(false));
+    assert_eq!(offer["ends"], json!([before["cluster_id"]]));
     assert_eq!(offer["missing"][0]["name"], "node-2");
     assert_eq!(
-        wait_for_decision(&agents[1], "bootstrap")["cluster_id"],
+        wait_for_decision(&agents[STARTED], "bootstrap")["cluster_id"],
         before["cluster_id"],
         "the started founder must keep its cluster"
     );
-    let back = offer["cluster_id"].as_str().unwrap();
-    for agent in [&agents[0], &agents[2]] {
-        assert_eq!(
-            run([
-                "bootstrap",
-                "reset",
-                &agent.http_flag(),
-                "--cluster",
-                back,
-                "--yes"
-            ])
-            .code,
-            0
-        );
-        assert_eq!(
-            wait_until(agent, PEEK_DECISION_PATH, |answer| answer["decision"]
-                == "bootstrap")["cluster_id"],
-            before["cluster_id"]
-        );
+
+    // Forgetting the override's cluster cancels the override.
+    let override_cluster = offer["cluster_id"].as_str().unwrap();
+    for agent in [&agents[OPERATOR], &agents[BYSTANDER]] {
+        let reset = run([
+            "bootstrap",
+            "reset",
+            &agent.http_flag(),
+            "--cluster",
+            override_cluster,
+            "--yes",
+        ]);
+
+        assert_eq!(reset.code, 0, "{reset:?}");
+        let answer = wait_until(agent, PEEK_DECISION_PATH, |answer| {
+            answer["decision"] == "bootstrap"
+        });
+        assert_eq!(answer["cluster_id"], before["cluster_id"], "{answer}");
     }
 }
 
@@ -735,44 +805,54 @@ fn refused_override_has_no_effect_and_can_be_cancelled() {
 /// waits until an operator chooses one.
 #[test]
 fn split_brain_blocks_only_servers_in_neither_cluster() {
-    let places = agent_slots(7);
-    let (mut agents, ours) = bootstrap_cluster(&places[..3]);
-    let (others, theirs) = bootstrap_cluster(&places[3..6]);
+    const OUR_SEED: usize = 0;
+    const THEIR_SEED: usize = 3;
+    const NEWCOMER: usize = 6;
+
+    let slots = agent_slots(7);
+    let (mut agents, ours) = bootstrap_cluster(&slots[..3]);
+    let (others, theirs) = bootstrap_cluster(&slots[3..6]);
     agents.extend(others);
-    let fresh = places[6].start(&[
+
+    // A newcomer contacts both clusters, and the clusters meet.
+    let newcomer = slots[NEWCOMER].start(&[
         "--join-only",
         "--join",
-        &format!("{},{}", places[0].gossip, places[3].gossip),
+        &format!("{},{}", slots[OUR_SEED].gossip, slots[THEIR_SEED].gossip),
     ]);
     assert_eq!(
-        run(["join", &agents[0].http_flag(), &places[3].gossip]).code,
+        run([
+            "join",
+            &agents[OUR_SEED].http_flag(),
+            &slots[THEIR_SEED].gossip
+        ])
+        .code,
         0
     );
+
     for (at, agent) in agents.iter().enumerate() {
-        let shown = |answer: &Value| {
+        let sees_two_clusters = |answer: &Value| {
             answer["reasons"]
                 .as_array()
                 .unwrap()
                 .iter()
                 .any(|reason| reason["code"] == "two_clusters")
         };
-        let answer = wait_until(agent, PEEK_DECISION_PATH, shown);
+        let answer = wait_until(agent, PEEK_DECISION_PATH, sees_two_clusters);
         let own = if at < 3 { &ours } else { &theirs };
-        assert_eq!(
-            (&answer["decision"], &answer["cluster_id"]),
-            (&json!("bootstrap"), &own["cluster_id"])
-        );
+        assert_eq!(answer["decision"], json!("bootstrap"), "agent {at}");
+        assert_eq!(answer["cluster_id"], own["cluster_id"], "agent {at}");
     }
-    let answer = wait_for_decision(&fresh, "conflict");
+
+    let answer = wait_for_decision(&newcomer, "conflict");
     let mut clusters = answer["clusters"].as_array().unwrap().clone();
     clusters.sort_by_key(Value::to_string);
     let mut both = vec![ours["cluster_id"].clone(), theirs["cluster_id"].clone()];
     both.sort_by_key(Value::to_string);
-    assert_eq!(
-        (clusters, first_reason_code(&answer)),
-        (both, "two_clusters")
-    );
-    assert_eq!((answer.get("founders"), answer.get("voters")), (None, None));
+    assert_eq!(clusters, both);
+    assert_eq!(first_reason_code(&answer), "two_clusters");
+    assert_eq!(answer.get("founders"), None);
+    assert_eq!(answer.get("voters"), None);
     assert!(
         answer["reasons"][0]["message"]
             .as_str()
@@ -780,44 +860,44 @@ fn split_brain_blocks_only_servers_in_neither_cluster() {
             .contains("node-1, node-2, node-3"),
         "{answer}"
     );
-    let CliOutput {
-        code: exit,
-        stderr: error,
-        ..
-    } = run(["wait", "--for", "bootstrap", &fresh.http_flag()]);
+
+    let waited = run(["wait", "--for", "bootstrap", &newcomer.http_flag()]);
+    assert_eq!(waited.code, 1, "{waited:?}");
     assert!(
-        exit == 1 && error.starts_with("conflict: split brain: cluster "),
-        "{error}"
+        waited.stderr.starts_with("conflict: split brain: cluster "),
+        "{waited:?}"
     );
+
     let kept = ours["cluster_id"].as_str().unwrap();
-    let CliOutput {
-        code: exit,
-        stdout: out,
-        stderr: error,
-    } = run([
+    let resolved = run([
         "bootstrap",
         "resolve",
         "--keep",
         kept,
         "--yes",
-        &fresh.http_flag(),
+        &newcomer.http_flag(),
     ]);
+
+    assert_eq!(resolved.code, 0, "{resolved:?}");
     assert!(
-        exit == 0
-            && out.contains("without --encrypt-key-file run the same command on every other node"),
-        "{out}{error}"
+        resolved
+            .stdout
+            .contains("without --encrypt-key-file run the same command on every other node"),
+        "{resolved:?}"
     );
     assert_eq!(
-        wait_for_decision(&fresh, "join")["cluster_id"],
+        wait_for_decision(&newcomer, "join")["cluster_id"],
         ours["cluster_id"]
     );
 }
 
+/// node-1 expects three servers and node-2 expects two, so node-1 waits and says who disagrees.
 #[test]
 fn bootstrap_expect_mismatch_names_the_node() {
-    let places = agent_slots(2);
-    let first = places[0].start_server(&seeds(&places));
-    let _second = places[1].start(&["--bootstrap-expect", "2", "--join", &places[0].gossip]);
+    let slots = agent_slots(2);
+    let node_1 = slots[0].start_server(&seeds(&slots));
+    let _node_2 = slots[1].start(&["--bootstrap-expect", "2", "--join", &slots[0].gossip]);
+
     let mismatch = |answer: &Value| {
         let reasons = answer["reasons"].as_array().unwrap();
         reasons.iter().any(|reason| {
@@ -830,39 +910,47 @@ fn bootstrap_expect_mismatch_names_the_node() {
         })
     };
     assert_eq!(
-        wait_until(&first, "/v1/bootstrap", mismatch)["decision"],
+        wait_until(&node_1, "/v1/bootstrap", mismatch)["decision"],
         "wait"
     );
 }
 
 #[test]
 fn join_only_and_cluster_id_never_bootstrap() {
-    let places = agent_slots(6);
-    let patient = places[3].start(&["--join-only", "--bootstrap-expect", "1"]);
+    let slots = agent_slots(6);
+
+    // The agent waits although it expects only itself, until it meets a cluster of others.
+    let join_only = slots[3].start(&["--join-only", "--bootstrap-expect", "1"]);
     assert_eq!(
-        first_reason_code(&wait_for_decision(&patient, "wait")),
+        first_reason_code(&wait_for_decision(&join_only, "wait")),
         "join_only"
     );
-    let (agents, answer) = establish_cluster(&places[..3]);
+
+    let (agents, answer) = establish_cluster(&slots[..3]);
     assert_eq!(
-        run(["join", &patient.http_flag(), &places[0].gossip]).code,
+        run(["join", &join_only.http_flag(), &slots[0].gossip]).code,
         0
     );
-    wait_for_decision(&patient, "join");
+    wait_for_decision(&join_only, "join");
+
     let cluster = answer["cluster_id"].as_str().unwrap();
-    let right = places[4].start(&["--cluster-id", cluster, "--join", &places[0].gossip]);
-    wait_for_decision(&right, "join");
-    let other = "00000000-0000-0000-0000-000000000001";
-    let wrong = places[5].start(&["--cluster-id", other]);
-    let alone = wait_for_decision(&wrong, "wait");
+    let pinned = slots[4].start(&["--cluster-id", cluster, "--join", &slots[0].gossip]);
+    wait_for_decision(&pinned, "join");
+
+    let unknown_cluster = "00000000-0000-0000-0000-000000000001";
+    let pinned_elsewhere = slots[5].start(&["--cluster-id", unknown_cluster]);
+    let alone = wait_for_decision(&pinned_elsewhere, "wait");
     assert!(
         alone["reasons"][0]["message"]
             .as_str()
             .unwrap()
-            .contains(other),
+            .contains(unknown_cluster),
         "{alone}"
     );
-    assert_eq!(wrong.get("/v1/info").json()["config"]["cluster_id"], other);
+    assert_eq!(
+        pinned_elsewhere.get("/v1/info").json()["config"]["cluster_id"],
+        unknown_cluster
+    );
     drop(agents);
 }
 
@@ -871,16 +959,19 @@ fn rejections_name_field_value_and_fix() {
     let agent = AgentProcess::start(&[]);
     let id = "00000000-0000-0000-0000-000000000001";
     let put = |path: &str, body: Value| agent.put(path, &body.to_string()).problem();
-    let established = |body: Value| put("/v1/bootstrap/established", body);
-    let server_id =
+    let report_established = |body: Value| put("/v1/bootstrap/established", body);
+
+    let expected =
         "`server_id`: \"\" is not a valid server id: 1 to 128 bytes without control characters";
     let answer = put("/v1/server", json!({"server_id": "", "has_state": false}));
-    assert_eq!(answer, (400, server_id.to_owned()));
-    let cluster_id = "`cluster_id`: \"x\" is not a valid cluster id: a UUID as `chronik-agent bootstrap` prints it";
+    assert_eq!(answer, (400, expected.to_owned()));
+
+    let expected = "`cluster_id`: \"x\" is not a valid cluster id: a UUID as `chronik-agent bootstrap` prints it";
     assert_eq!(
-        established(json!({"cluster_id": "x"})),
-        (400, cluster_id.to_owned())
+        report_established(json!({"cluster_id": "x"})),
+        (400, expected.to_owned())
     );
+
     for (voter, expected) in [
         (
             json!({"id": "x"}),
@@ -903,16 +994,20 @@ fn rejections_name_field_value_and_fix() {
             "cannot read the body: unknown field `name`",
         ),
     ] {
-        let (status, detail) = established(json!({"cluster_id": id, "voters": [voter]}));
-        assert!(status == 400 && detail.starts_with(expected), "{detail}");
+        let (status, detail) = report_established(json!({"cluster_id": id, "voters": [voter]}));
+        assert_eq!(status, 400, "{voter}: {detail}");
+        assert!(detail.starts_with(expected), "{voter}: {detail}");
     }
+
     let (status, detail) = agent
         .post("/v1/bootstrap/override", r#"{"founders":[]}"#)
         .problem();
+    assert_eq!(status, 400, "{detail}");
     assert!(
-        status == 400 && detail.starts_with("`founders` is empty: send {"),
+        detail.starts_with("`founders` is empty: send {"),
         "{detail}"
     );
+
     let unknown = agent.post(
         "/v1/bootstrap/override",
         &json!({"founders": [id]}).to_string(),
@@ -934,10 +1029,10 @@ pub(crate) fn start_alone(flags: &[&str]) -> AgentProcess {
 /// Verification needs only the file, not an agent. A modified certificate fails it.
 #[test]
 fn certificate_verifies_offline_and_detects_tampering() {
-    let places = agent_slots(3);
-    let (agents, answer) = bootstrap_without_polling(&places);
+    let slots = agent_slots(3);
+    let (agents, answer) = bootstrap_without_polling(&slots);
     let file = |name: &str, text: &str| {
-        let path = places[0].dir.0.join(name);
+        let path = slots[0].dir.0.join(name);
         fs::write(&path, text).unwrap();
         path.to_str().unwrap().to_owned()
     };
@@ -947,41 +1042,49 @@ fn certificate_verifies_offline_and_detects_tampering() {
         .iter()
         .map(|founder| founder["id"].as_str().unwrap())
         .collect();
-    let whole = run(["bootstrap", &agents[1].http_flag(), "--format", "json"]).stdout;
+    let response = run(["bootstrap", &agents[1].http_flag(), "--format", "json"]).stdout;
     drop(agents);
-    let whole_file = file("answer.json", &whole);
-    let CliOutput {
-        code,
-        stdout: out,
-        stderr: error,
-    } = run(["bootstrap", "verify", &whole_file]);
-    assert_eq!((code, error.as_str()), (0, ""));
+    let response_file = file("answer.json", &response);
+
+    let verified = run(["bootstrap", "verify", &response_file]);
+
+    assert_eq!(verified.code, 0);
+    assert_eq!(verified.stderr, "");
     assert!(
-        out.contains(answer["cluster_id"].as_str().unwrap())
-            && out.matches(": signed").count() == 3,
-        "{out}"
+        verified
+            .stdout
+            .contains(answer["cluster_id"].as_str().unwrap()),
+        "{verified:?}"
     );
-    assert!(
-        out.contains("does not prove that it is the only cluster with this name"),
-        "{out}"
-    );
-    let mine = file("mine", &format!("# ours\n{}\n", ids.join("\n")));
     assert_eq!(
-        run(["bootstrap", "verify", &whole_file, "--ids", &mine]).code,
-        0
+        verified.stdout.matches(": signed").count(),
+        3,
+        "{verified:?}"
     );
-    let two = file("two", &ids[..2].join("\n"));
-    let CliOutput {
-        code,
-        stdout: out,
-        stderr: error,
-    } = run(["bootstrap", "verify", &whole_file, "--ids", &two]);
     assert!(
-        code == 1 && out.contains("NOT AMONG YOURS") && error.starts_with("1 of the nodes that"),
-        "{out}{error}"
+        verified
+            .stdout
+            .contains("does not prove that it is the only cluster with this name"),
+        "{verified:?}"
     );
 
-    let certificate = serde_json::from_str::<Value>(&whole).unwrap()["certificate"].clone();
+    // With `--ids`, every signer must be in the given list.
+    let all_ids = file("mine", &format!("# ours\n{}\n", ids.join("\n")));
+    assert_eq!(
+        run(["bootstrap", "verify", &response_file, "--ids", &all_ids]).code,
+        0
+    );
+    let two_ids = file("two", &ids[..2].join("\n"));
+    let unlisted = run(["bootstrap", "verify", &response_file, "--ids", &two_ids]);
+    assert_eq!(unlisted.code, 1, "{unlisted:?}");
+    assert!(unlisted.stdout.contains("NOT AMONG YOURS"), "{unlisted:?}");
+    assert!(
+        unlisted.stderr.starts_with("1 of the nodes that"),
+        "{unlisted:?}"
+    );
+
+    // The certificate also verifies without the response around it.
+    let certificate = serde_json::from_str::<Value>(&response).unwrap()["certificate"].clone();
     assert_eq!(
         run([
             "bootstrap",
@@ -991,6 +1094,8 @@ fn certificate_verifies_offline_and_detects_tampering() {
         .code,
         0
     );
+
+    // A changed address or a missing signature is detected.
     let mut moved = certificate.clone();
     moved["founding"]["founders"][0]["addr"] = json!("10.9.9.9:7946");
     let mut fewer = certificate;
@@ -1002,32 +1107,27 @@ fn certificate_verifies_offline_and_detects_tampering() {
             "too few servers have signed the bootstrap result: 2 of 3",
         ),
     ] {
-        let CliOutput {
-            code,
-            stderr: error,
-            ..
-        } = run([
+        let refused = run([
             "bootstrap",
             "verify",
             &file("changed.json", &changed.to_string()),
         ]);
-        assert!(
-            code == 1 && error.contains("NOT PROVEN") && error.contains(why),
-            "{error}"
-        );
+        assert_eq!(refused.code, 1, "{why}: {refused:?}");
+        assert!(refused.stderr.contains("NOT PROVEN"), "{why}: {refused:?}");
+        assert!(refused.stderr.contains(why), "{why}: {refused:?}");
     }
+
+    // For a file that is no certificate, the error says how to get one.
     for (text, why) in [
         ("{}", "the file has no `certificate`"),
         ("torn", "invalid JSON"),
     ] {
-        let CliOutput {
-            code,
-            stderr: error,
-            ..
-        } = run(["bootstrap", "verify", &file("bad", text)]);
+        let refused = run(["bootstrap", "verify", &file("bad", text)]);
+        assert_eq!(refused.code, 1, "{why}: {refused:?}");
+        assert!(refused.stderr.contains(why), "{why}: {refused:?}");
         assert!(
-            code == 1 && error.contains(why) && error.contains("bootstrap --format json"),
-            "{error}"
+            refused.stderr.contains("bootstrap --format json"),
+            "{why}: {refused:?}"
         );
     }
 }
@@ -1040,37 +1140,49 @@ fn directive_records_author_and_time() {
         answer["decision"] == "bootstrap"
     })["cluster_id"]
         .clone();
-    let (id, at) = (cluster.as_str().unwrap(), agent.http_flag());
+    let id = cluster.as_str().unwrap();
+
     let mut command = agent_command();
-    command.args(["bootstrap", "resolve", "--keep", id, "--yes", &at]);
-    let typed = command
+    command.args([
+        "bootstrap",
+        "resolve",
+        "--keep",
+        id,
+        "--yes",
+        &agent.http_flag(),
+    ]);
+    let resolved = command
         .env_remove("SUDO_USER")
         .env("USER", "ada")
         .output()
         .unwrap();
-    assert!(typed.status.success(), "{typed:?}");
+
+    assert!(resolved.status.success(), "{resolved:?}");
     let directive = agent.get(PEEK_DECISION_PATH).json()["resolved"][0].clone();
-    let here = agent.get("/v1/self").json()["id"].clone();
-    assert_eq!(
-        (&directive["keep"], &directive["by"], &directive["said_at"]),
-        (&cluster, &json!("ada"), &here)
-    );
+    let agent_id = agent.get("/v1/self").json()["id"].clone();
+    assert_eq!(directive["keep"], cluster);
+    assert_eq!(directive["by"], json!("ada"));
+    assert_eq!(directive["said_at"], agent_id);
     assert!(
         directive["at"].as_str().unwrap().starts_with("20"),
         "{directive}"
     );
-    let head = |from: &str| {
+
+    // Over HTTP, an overlong author is rejected and a valid one is recorded.
+    let head_from = |from: &str| {
         format!(
             "POST /v1/bootstrap/resolve HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nFrom: {from}\r\n"
         )
     };
     let body = json!({ "keep": cluster }).to_string();
-    let (status, detail) = agent.send(&head(&"x".repeat(65)), &body).problem();
-    assert!(
-        status == 400 && detail.starts_with("header `From`: "),
-        "{status} {detail}"
+    let (status, detail) = agent.send(&head_from(&"x".repeat(65)), &body).problem();
+    assert_eq!(status, 400, "{status} {detail}");
+    assert!(detail.starts_with("header `From`: "), "{status} {detail}");
+
+    assert_eq!(
+        agent.send(&head_from("grace@example.com"), &body).status(),
+        200
     );
-    assert_eq!(agent.send(&head("grace@example.com"), &body).status(), 200);
     assert!(
         agent.get(PEEK_DECISION_PATH).json()["resolved"]
             .to_string()

@@ -15,115 +15,167 @@ use crate::{
     },
 };
 
+/// Values of `has_state` in a heartbeat.
+const HAS_DATA: bool = true;
+const NO_DATA: bool = false;
+
+/// A read of `/v1/bootstrap` without a server id, as by `wait_for_decision` or `wait`, may come from a monitor.
+/// An empty server that appears afterwards has not lost any data, so it still gets `bootstrap`.
 #[test]
 fn anonymous_read_does_not_block_founder() {
+    const WITH_HEARTBEATS: usize = 0;
+    const WITH_EXEC: usize = 1;
+    const WITH_WAIT: usize = 2;
+
     let (mut agents, _) = bootstrap_without_polling(&agent_slots(3));
-    agents
-        .iter()
-        .for_each(|agent| _ = wait_for_decision(agent, "bootstrap"));
-    assert_eq!(send_heartbeat(&agents[0], "a", false), "bootstrap");
+    for agent in &agents {
+        wait_for_decision(agent, "bootstrap");
+    }
+
     assert_eq!(
-        exec(&agents[1], "data", "echo {{ decision }}").stdout,
+        send_heartbeat(&agents[WITH_HEARTBEATS], "a", NO_DATA),
+        "bootstrap"
+    );
+    assert_eq!(
+        exec_with_data_dir(&agents[WITH_EXEC], "data", "echo {{ decision }}").stdout,
         "bootstrap\n"
     );
 
     // The agent no longer has the report, so the next read is anonymous again.
-    agents[0].kill();
-    agents[0].restart();
-    wait_for_decision(&agents[0], "bootstrap");
-    send_heartbeat(&agents[0], "a", false);
-    wait_for_decision(&agents[0], "bootstrap");
+    agents[WITH_HEARTBEATS].kill();
+    agents[WITH_HEARTBEATS].restart();
+    wait_for_decision(&agents[WITH_HEARTBEATS], "bootstrap");
+    send_heartbeat(&agents[WITH_HEARTBEATS], "a", NO_DATA);
+    wait_for_decision(&agents[WITH_HEARTBEATS], "bootstrap");
 
-    agents[2].kill();
-    agents[2].restart();
+    agents[WITH_WAIT].kill();
+    agents[WITH_WAIT].restart();
     assert_eq!(
-        run(["wait", &agents[2].http_flag(), "--for", "bootstrap"]).code,
+        run(["wait", &agents[WITH_WAIT].http_flag(), "--for", "bootstrap"]).code,
         0
     );
     assert_eq!(
-        exec(&agents[2], "data", "echo {{ decision }}").stdout,
+        exec_with_data_dir(&agents[WITH_WAIT], "data", "echo {{ decision }}").stdout,
         "bootstrap\n"
     );
 }
 
+/// The cluster is established, but two founders' servers have never run: their decisions were only read
+/// anonymously. Each may start empty once. An empty server after that has lost its data.
 #[test]
 fn late_founder_starts_after_read_but_never_after_data_loss() {
+    const WITH_HEARTBEATS: usize = 1;
+    const WITH_EXEC: usize = 2;
+
     let (mut agents, _) = establish_cluster(&agent_slots(3));
-    assert_eq!(send_heartbeat(&agents[1], "first", false), "bootstrap");
+
     assert_eq!(
-        send_heartbeat(&agents[1], "second", false),
+        send_heartbeat(&agents[WITH_HEARTBEATS], "first", NO_DATA),
+        "bootstrap"
+    );
+    assert_eq!(
+        send_heartbeat(&agents[WITH_HEARTBEATS], "second", NO_DATA),
         "server_state_lost",
         "it may have started on the response"
     );
 
-    let data = agents[2].dir.0.join("data");
+    let data = agents[WITH_EXEC].dir.0.join("data");
     assert_eq!(
-        exec(&agents[2], "data", &format!("touch {}/log", data.display())).code,
+        exec_with_data_dir(
+            &agents[WITH_EXEC],
+            "data",
+            &format!("touch {}/log", data.display())
+        )
+        .code,
         0
     );
+
+    // The server's data is lost, and its agent restarts.
     fs::remove_dir_all(data).unwrap();
-    agents[2].kill();
-    agents[2].restart();
-    wait_for_decision(&agents[2], "resume");
-    send_heartbeat(&agents[2], "new", false);
-    wait_until(&agents[2], "/v1/bootstrap", |answer| {
+    agents[WITH_EXEC].kill();
+    agents[WITH_EXEC].restart();
+    wait_for_decision(&agents[WITH_EXEC], "resume");
+    send_heartbeat(&agents[WITH_EXEC], "new", NO_DATA);
+    wait_until(&agents[WITH_EXEC], "/v1/bootstrap", |answer| {
         decision_or_reason(answer) == "server_state_lost"
     });
 }
 
+/// A server starts on a decision that it read without its id. Once it has reported data, a report without data is
+/// a loss.
 #[test]
 fn first_report_protects_server_started_on_anonymous_read() {
     let (agents, _) = bootstrap_without_polling(&agent_slots(3));
-    wait_for_decision(&agents[0], "bootstrap");
-    send_heartbeat(&agents[0], "a", true);
-    assert_eq!(send_heartbeat(&agents[0], "a", false), "server_state_lost");
+    let agent = &agents[0];
+    wait_for_decision(agent, "bootstrap");
+
+    send_heartbeat(agent, "a", HAS_DATA);
+
+    assert_eq!(send_heartbeat(agent, "a", NO_DATA), "server_state_lost");
 }
 
 #[test]
 fn read_is_not_attributed_to_exec_that_started_nothing() {
+    const CURRENT_EXEC: usize = 0;
+    const FIRST_RELEASE_EXEC: usize = 1;
+
     let (agents, _) = bootstrap_without_polling(&agent_slots(3));
+
+    // `exec` fails on its template before it starts a server, and someone then reads the decision anonymously.
     assert_eq!(
-        exec(&agents[0], "wrong", "echo {{ undefined_name }}").code,
+        exec_with_data_dir(&agents[CURRENT_EXEC], "wrong", "echo {{ undefined_name }}").code,
         1
     );
-    wait_for_decision(&agents[0], "bootstrap");
+    wait_for_decision(&agents[CURRENT_EXEC], "bootstrap");
+
+    // That read was not a start, so a server with another directory may still bootstrap.
     assert_eq!(
-        exec(&agents[0], "right", "echo {{ decision }}").stdout,
+        exec_with_data_dir(&agents[CURRENT_EXEC], "right", "echo {{ decision }}").stdout,
         "bootstrap\n"
     );
 
     // The first release's `exec` reports once, and starts the server on an anonymous read.
-    let once = |id: &str| {
+    let report_once = |id: &str| {
         let body = json!({"server_id": id, "has_state": false, "once": true});
-        decision_or_reason(&agents[1].put("/v1/server", &body.to_string()).json())
+        decision_or_reason(
+            &agents[FIRST_RELEASE_EXEC]
+                .put("/v1/server", &body.to_string())
+                .json(),
+        )
     };
-    assert_eq!(once("first"), "bootstrap");
-    wait_for_decision(&agents[1], "bootstrap");
-    assert_eq!(once("second"), "server_state_lost");
+    assert_eq!(report_once("first"), "bootstrap");
+    wait_for_decision(&agents[FIRST_RELEASE_EXEC], "bootstrap");
+    assert_eq!(report_once("second"), "server_state_lost");
 }
 
 #[test]
 fn first_heartbeat_marks_server_up() {
     let agent = start_alone(&[]);
-    let shown = || {
+    let up_in_api = || agent.get("/v1/self").json()["server"]["up"].clone();
+    let up_in_metrics = || {
         let metrics = agent.get("/metrics").body;
-        let sample = metrics
+        metrics
             .lines()
-            .find_map(|line| line.strip_prefix("chronik_agent_server_up "));
-        (
-            agent.get("/v1/self").json()["server"]["up"].clone(),
-            sample.map(str::to_owned),
-        )
+            .find_map(|line| line.strip_prefix("chronik_agent_server_up "))
+            .map(str::to_owned)
     };
+
+    // A report with `once` is not a heartbeat, so it does not say whether the server is up.
     agent.put(
         "/v1/server",
         r#"{"server_id":"a","has_state":false,"once":true}"#,
     );
-    assert_eq!(shown(), (Value::Null, None));
-    send_heartbeat(&agent, "a", false);
-    assert_eq!(shown(), (json!(true), Some("1".to_owned())));
+
+    assert_eq!(up_in_api(), Value::Null);
+    assert_eq!(up_in_metrics(), None);
+
+    send_heartbeat(&agent, "a", NO_DATA);
+
+    assert_eq!(up_in_api(), json!(true));
+    assert_eq!(up_in_metrics(), Some("1".to_owned()));
+
     assert_ne!(
-        send_heartbeat(&agent, "b", false),
+        send_heartbeat(&agent, "b", NO_DATA),
         "another_server",
         "only a repeated heartbeat excludes another server"
     );
@@ -136,57 +188,70 @@ fn reset_reports_what_was_discarded() {
         answer["decision"] == "bootstrap"
     })["cluster_id"]
         .clone();
-    let one = agent
+
+    // A reset that names a cluster forgets only that cluster, and keeps the node id.
+    let partial_reset = agent
         .post(
             "/v1/bootstrap/reset",
             &json!({"cluster_id": cluster}).to_string(),
         )
         .json();
-    assert_eq!(one, json!({"forgotten": "rival", "new_id": null}));
-    let all = agent.post("/v1/bootstrap/reset", "{}").json();
-    assert!(
-        all["forgotten"] == "everything" && all["new_id"].is_string(),
-        "{all}"
-    );
+
+    assert_eq!(partial_reset, json!({"forgotten": "rival", "new_id": null}));
+
+    // A reset that names none forgets everything.
+    let full_reset = agent.post("/v1/bootstrap/reset", "{}").json();
+
+    assert_eq!(full_reset["forgotten"], "everything", "{full_reset}");
+    assert!(full_reset["new_id"].is_string(), "{full_reset}");
 }
 
+/// Without `--attest DIR`, `exec` cannot see whether the server has data. It warns, or refuses if the agent has
+/// `--server`.
 #[test]
 fn exec_without_data_directory_warns_unless_server_is_known() {
     let agent = start_alone(&[]);
-    let echo = |agent: &AgentProcess, what| {
+    let exec_echo = |agent: &AgentProcess, condition| {
         run([
             "exec",
             &agent.http_flag(),
             "--timeout=30s",
             "--for",
-            what,
+            condition,
             "--",
             "echo",
             "{{ decision }}",
         ])
     };
-    let first = echo(&agent, "bootstrap");
+
+    let first = exec_echo(&agent, "bootstrap");
+
+    assert_eq!(first.stdout, "bootstrap\n", "{first:?}");
     assert!(
-        first.stdout == "bootstrap\n" && first.stderr.contains("may be initialised again"),
+        first.stderr.contains("may be initialised again"),
         "{first:?}"
     );
+
     assert_eq!(run(["bootstrap", "complete", &agent.http_flag()]).code, 0);
-    assert_eq!(echo(&agent, "established").stdout, "resume\n");
+
+    assert_eq!(exec_echo(&agent, "established").stdout, "resume\n");
     assert_eq!(
-        send_heartbeat(&agent, "a", false),
+        send_heartbeat(&agent, "a", NO_DATA),
         "server_state_lost",
         "the start was recorded"
     );
 
     let etcd = EtcdStub::start();
-    let refused = echo(&start_alone(&["--server", &etcd.flag()]), "bootstrap");
+    let refused = exec_echo(&start_alone(&["--server", &etcd.flag()]), "bootstrap");
+
+    assert_eq!(refused.code, 64, "{refused:?}");
     assert!(
-        refused.code == 64 && refused.stderr.contains("name it with --attest DIR"),
+        refused.stderr.contains("name it with --attest DIR"),
         "{refused:?}"
     );
 }
 
-/// Sends a heartbeat.
+/// Sends a heartbeat, and returns the decision or the reason to wait.
 fn send_heartbeat(agent: &AgentProcess, id: &str, has_state: bool) -> String {
     decision_or_reason(
         &agent
@@ -208,7 +273,7 @@ fn decision_or_reason(answer: &Value) -> String {
     word.as_str().unwrap().to_owned()
 }
 
-fn exec(agent: &AgentProcess, dir: &str, script: &str) -> CliOutput {
+fn exec_with_data_dir(agent: &AgentProcess, dir: &str, script: &str) -> CliOutput {
     let dir = agent.dir.0.join(dir).display().to_string();
     run([
         "exec",

@@ -21,7 +21,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Allowed memory growth: 1,024 request heads of 16 KiB, plus twice that for allocator overhead.
 const MAX_GROWTH_KB: u64 = 48 * 1024;
 
-fn agent() -> AgentProcess {
+fn start_with_max_open_files() -> AgentProcess {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
     setrlimit(Resource::Nofile, limit).unwrap();
@@ -69,10 +69,11 @@ fn read_rest(stream: &mut TcpStream) -> String {
 /// clients.
 const MAX_LATENCY: Duration = Duration::from_secs(1);
 
+/// A request may have 64 headers and a head of 16 KiB. Beyond that, the status is 431.
 #[test]
 fn request_head_size_and_header_count_are_limited() {
-    let agent = agent();
-    let ask = |more: String| {
+    let agent = start_with_max_open_files();
+    let status_with_headers = |more: String| {
         let mut stream = connect(&agent);
         write!(
             stream,
@@ -90,20 +91,31 @@ fn request_head_size_and_header_count_are_limited() {
             .map(|number| format!("x{number}: y\r\n"))
             .collect::<String>()
     };
-    assert_eq!(ask(headers(60)), "200");
-    assert_eq!(ask(headers(70)), "431");
-    assert_eq!(ask(format!("x: {}\r\n", "y".repeat(12_000))), "200");
-    assert_eq!(ask(format!("x: {}\r\n", "y".repeat(20_000))), "431");
+
+    assert_eq!(status_with_headers(headers(60)), "200");
+    assert_eq!(status_with_headers(headers(70)), "431");
+
+    assert_eq!(
+        status_with_headers(format!("x: {}\r\n", "y".repeat(12_000))),
+        "200"
+    );
+    assert_eq!(
+        status_with_headers(format!("x: {}\r\n", "y".repeat(20_000))),
+        "431"
+    );
     assert_eq!(
         agent.get(&format!("/livez?{}", "x".repeat(9_000))).status(),
         200
     );
 }
 
+/// The agent holds at most 512 long polls, and rejects the other 488 with status 503.
 #[test]
 fn thousand_long_polls_are_cheap_and_wake_promptly() {
-    let agent = agent();
-    let (before, quiet) = (resident_kb(agent.pid()), p99(&agent, 200));
+    let agent = start_with_max_open_files();
+    let before_kb = resident_kb(agent.pid());
+    let quiet_p99 = p99(&agent, 200);
+
     let index = agent
         .get("/v1/bootstrap")
         .header("x-chronik-index")
@@ -111,14 +123,16 @@ fn thousand_long_polls_are_cheap_and_wake_promptly() {
     let head = format!(
         "GET /v1/bootstrap?index={index}&wait=10m HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
     );
-    let ask = |_| {
+    let start_poll = |_| {
         let mut poll = connect(&agent);
         poll.write_all(head.as_bytes()).unwrap();
         poll
     };
-    let mut polls: Vec<_> = (0..1000).map(ask).collect();
-    let busy = p99(&agent, 200);
-    let during = resident_kb(agent.pid());
+    let mut polls: Vec<_> = (0..1000).map(start_poll).collect();
+    let busy_p99 = p99(&agent, 200);
+    let during_kb = resident_kb(agent.pid());
+
+    // A server's report changes the bootstrap response, which wakes the polls.
     let begin = now();
     let put = agent.put(
         "/v1/server",
@@ -127,49 +141,59 @@ fn thousand_long_polls_are_cheap_and_wake_promptly() {
     assert_eq!(put.status(), 200, "{}", put.body);
     let answers: Vec<String> = polls.iter_mut().map(read_rest).collect();
     let woken = begin.elapsed();
+
     let count = |status: &str| {
         answers
             .iter()
             .filter(|answer| answer.starts_with(&format!("HTTP/1.1 {status} ")))
             .count()
     };
-    assert_eq!((count("200"), count("503")), (512, 488));
+    assert_eq!(count("200"), 512);
+    assert_eq!(count("503"), 488);
     eprintln!(
-        "1,000 long polls: RSS {before} -> {during} kB, p99 {quiet:?} -> {busy:?}, 512 woken and read in {woken:?}"
+        "1,000 long polls: RSS {before_kb} -> {during_kb} kB, p99 {quiet_p99:?} -> {busy_p99:?}, 512 woken and read in {woken:?}"
     );
-    check_memory_growth(before, during);
-    limits::check(busy < MAX_LATENCY, &format!("p99 {busy:?}"));
+    check_memory_growth(before_kb, during_kb);
+    limits::check(busy_p99 < MAX_LATENCY, &format!("p99 {busy_p99:?}"));
 }
 
 #[test]
 fn slow_clients_time_out_without_delaying_others() {
-    let agent = agent();
-    let (before, quiet) = (resident_kb(agent.pid()), p99(&agent, 200));
+    let agent = start_with_max_open_files();
+    let before_kb = resident_kb(agent.pid());
+    let quiet_p99 = p99(&agent, 200);
+
     // Send large request heads that never end. With the other slow clients, they use all but 64 connection slots.
-    let ask = |head: &str| {
+    let connect_and_send = |head: &str| {
         let mut stream = connect(&agent);
         stream.write_all(head.as_bytes()).unwrap();
         stream
     };
     let head = format!("GET / HTTP/1.1\r\nx: {}", "y".repeat(15_000));
-    let mut heads: Vec<_> = (0..900).map(|_| ask(&head)).collect();
+    let mut unfinished_heads: Vec<_> = (0..900).map(|_| connect_and_send(&head)).collect();
     let head = "POST /v1/join HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 60000\r\n\r\n{";
-    let mut bodies: Vec<_> = (0..40).map(|_| ask(head)).collect();
-    let mut deaf: Vec<_> = (0..20).map(|_| connect(&agent)).collect();
-    deaf.iter_mut().for_each(fill_socket_buffers);
-    let busy = p99(&agent, 200);
-    let during = resident_kb(agent.pid());
-    eprintln!("960 slow clients: RSS {before} -> {during} kB, p99 {quiet:?} -> {busy:?}");
-    check_memory_growth(before, during);
-    limits::check(busy < MAX_LATENCY, &format!("p99 {busy:?}"));
-    for body in &mut bodies {
+    let mut unfinished_bodies: Vec<_> = (0..40).map(|_| connect_and_send(head)).collect();
+    let mut never_reading: Vec<_> = (0..20).map(|_| connect(&agent)).collect();
+    never_reading.iter_mut().for_each(fill_socket_buffers);
+
+    let busy_p99 = p99(&agent, 200);
+    let during_kb = resident_kb(agent.pid());
+    eprintln!(
+        "960 slow clients: RSS {before_kb} -> {during_kb} kB, p99 {quiet_p99:?} -> {busy_p99:?}"
+    );
+    check_memory_growth(before_kb, during_kb);
+    limits::check(busy_p99 < MAX_LATENCY, &format!("p99 {busy_p99:?}"));
+
+    // Every slow client is eventually disconnected.
+    for body in &mut unfinished_bodies {
         let answer = read_rest(body);
         assert!(answer.starts_with("HTTP/1.1 408 "), "{answer}");
     }
-    heads
-        .iter_mut()
-        .for_each(|head| assert!(!read_rest(head).starts_with("HTTP/1.1 2")));
-    for stream in &mut deaf {
+    for head in &mut unfinished_heads {
+        let answer = read_rest(head);
+        assert!(!answer.starts_with("HTTP/1.1 2"), "{answer}");
+    }
+    for stream in &mut never_reading {
         poll_until(REQUEST_TIMEOUT, || match stream.write(b"x") {
             Err(error) if error.kind() != ErrorKind::WouldBlock => Ok(()),
             _ => Err("a client that does not read is still connected".to_owned()),
@@ -198,19 +222,23 @@ fn fill_socket_buffers(stream: &mut TcpStream) {
     });
 }
 
+/// The agent serves 1,024 connections at a time.
 #[test]
 fn connections_over_limit_wait_and_are_eventually_served() {
-    let agent = agent();
-    let before = resident_kb(agent.pid());
+    let agent = start_with_max_open_files();
+    let before_kb = resident_kb(agent.pid());
+
     let idle: Vec<_> = (0..1100).map(|_| connect(&agent)).collect();
-    let during = resident_kb(agent.pid());
+    let during_kb = resident_kb(agent.pid());
+
     let begin = now();
     // This request is queued behind the idle connections until they time out.
     assert_eq!(agent.get("/livez").status(), 200);
+
     eprintln!(
-        "1,100 idle connections: RSS {before} -> {during} kB, the next was served after {:?}",
+        "1,100 idle connections: RSS {before_kb} -> {during_kb} kB, the next was served after {:?}",
         begin.elapsed()
     );
-    check_memory_growth(before, during);
+    check_memory_growth(before_kb, during_kb);
     drop(idle);
 }

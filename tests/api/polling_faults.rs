@@ -14,41 +14,67 @@ use crate::{
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The hosts, as indexes into a cluster's agents and slots.
+const NODE_1: usize = 0;
+const NODE_2: usize = 1;
+const NODE_3: usize = 2;
+const NEWCOMER: usize = 3;
+
+/// How often each server has started, according to its current data.
+const CURRENT_START_COUNT: u64 = 5;
+
+/// A reinstalled host has a voter's endpoint but none of its data, so it must not start as that voter.
 #[test]
 fn reinstalled_host_waits_until_its_old_voter_is_removed() {
-    let mut cluster = Cluster::start(&[]);
-    cluster.reinstall(2);
-    cluster.poll(2, &empty("new"), "endpoint_in_use");
-    cluster.await_problem("the server of node-3 is held back: it has no data", 2);
+    let mut cluster = Cluster::establish_three(&[]);
 
-    cluster.report(2, &[0, 1, 2]);
-    cluster.await_list(2, 2);
-    cluster.poll(2, &empty("new"), "endpoint_in_use");
+    cluster.reinstall(NODE_3);
 
-    cluster.report(3, &[0, 1]);
-    cluster.poll(2, &empty("new"), "join");
+    cluster.report_until(NODE_3, &empty_server("new"), "endpoint_in_use");
+    cluster.await_problem("the server of node-3 is held back: it has no data");
+    cluster.await_voters_alive(2);
+
+    // A newer voter list that still has the endpoint changes nothing.
+    let config_index = 2;
+    cluster.publish_voters(config_index, &[NODE_1, NODE_2, NODE_3]);
+    cluster.await_config_index(NODE_3, config_index);
+    cluster.report_until(NODE_3, &empty_server("new"), "endpoint_in_use");
+
+    cluster.publish_voters(config_index + 1, &[NODE_1, NODE_2]);
+    cluster.report_until(NODE_3, &empty_server("new"), "join");
+
     // The leader adds the server before its first start, while the old agent is still a failed member.
-    cluster.report(4, &[0, 1, 2]);
-    wait_until(&cluster.agents[2], PEEK_DECISION_PATH, |answer| {
+    cluster.publish_voters(config_index + 2, &[NODE_1, NODE_2, NODE_3]);
+    wait_until(&cluster.agents[NODE_3], PEEK_DECISION_PATH, |answer| {
         answer["me"]["voter"] == true
     });
-    cluster.poll(2, &empty("new"), "join");
+    cluster.report_until(NODE_3, &empty_server("new"), "join");
 }
 
 #[test]
 fn voter_added_before_its_agent_exists_starts_empty_only_once() {
-    let mut cluster = Cluster::start(&[]);
-    cluster.report(2, &[0, 1, 2, 3]);
-    cluster.agents.push(start_agent(&cluster.slots, 3, &[]));
-    cluster.await_list(3, 2);
-    cluster.poll(3, &empty("s3"), "join");
-    cluster.poll(3, &running(3, 5), "resume");
+    let mut cluster = Cluster::establish_three(&[]);
+    let config_index = 2;
+    cluster.publish_voters(config_index, &[NODE_1, NODE_2, NODE_3, NEWCOMER]);
+
+    cluster
+        .agents
+        .push(start_agent(&cluster.slots, NEWCOMER, &[]));
+    cluster.await_config_index(NEWCOMER, config_index);
+
+    cluster.report_until(NEWCOMER, &empty_server("s3"), "join");
+    cluster.report_until(
+        NEWCOMER,
+        &server_with_data(NEWCOMER, CURRENT_START_COUNT),
+        "resume",
+    );
     for agent in &cluster.agents {
         wait_until(agent, "/v1/quorum", |quorum| quorum["voters_alive"] == 4);
     }
+
     // The agent's report of the data, which is stored under its id, must have reached the voters that
     // the next agent asks.
-    let id = cluster.agents[3].get("/v1/self").json()["id"].to_string();
+    let id = cluster.agents[NEWCOMER].get("/v1/self").json()["id"].to_string();
     for slot in &cluster.slots[..3] {
         let state = slot.dir.0.join("state/node.json");
         poll_until(TIMEOUT, || {
@@ -59,22 +85,27 @@ fn voter_added_before_its_agent_exists_starts_empty_only_once() {
                 .ok_or_else(String::new)
         });
     }
-    cluster.reinstall(3);
-    cluster.poll(3, &empty("new"), "endpoint_in_use");
+
+    // The voter has held data, so it may not start empty a second time.
+    cluster.reinstall(NEWCOMER);
+    cluster.report_until(NEWCOMER, &empty_server("new"), "endpoint_in_use");
 }
 
 #[test]
 fn every_agent_reports_servers_that_lost_their_data() {
     // No server answers this driver.
     for flags in [&[][..], &["--server", "hooks=DIR/hooks"]] {
-        let cluster = Cluster::start(flags);
+        let cluster = Cluster::establish_three(flags);
+
         poll_until(TIMEOUT, || {
-            for at in [1, 2] {
-                cluster.poll(at, &empty(&format!("s{at}")), "server_state_lost");
+            for at in [NODE_2, NODE_3] {
+                cluster.report_until(at, &empty_server(&format!("s{at}")), "server_state_lost");
             }
             cluster.check_problem("the server of node-2 has lost its data")?;
             cluster.check_problem("the server of node-3 has lost its data")
         });
+
+        // Two of three voters have no data, so quorum is lost.
         for agent in &cluster.agents {
             wait_until(agent, "/v1/quorum", |quorum| {
                 quorum["has_quorum"] == false
@@ -86,34 +117,50 @@ fn every_agent_reports_servers_that_lost_their_data() {
     }
 }
 
+/// A voter with outdated or foreign data does not count as alive.
 #[test]
 fn held_back_voter_counts_again_with_its_current_data() {
-    let cluster = Cluster::start(&[]);
+    let cluster = Cluster::establish_three(&[]);
     let foreign = json!({"server_id": "x", "has_state": true, "cluster_id": "11111111-2222-3333-4444-555555555555"});
-    cluster.poll(2, &running(2, 1), "server_state_old");
-    cluster.await_problem("the server of node-3 is held back: it has outdated data", 2);
-    cluster.poll(2, &running(2, 5), "resume");
-    wait_until(&cluster.agents[0], "/v1/quorum", |quorum| {
-        quorum["voters_alive"] == 3
-    });
-    cluster.poll(2, &foreign, "server_disagrees");
-    cluster.await_problem(
-        "the server of node-3 is held back: it has the data of another cluster",
-        2,
+    let outdated_start_count = 1;
+
+    cluster.report_until(
+        NODE_3,
+        &server_with_data(NODE_3, outdated_start_count),
+        "server_state_old",
     );
+    cluster.await_problem("the server of node-3 is held back: it has outdated data");
+    cluster.await_voters_alive(2);
+
+    cluster.report_until(
+        NODE_3,
+        &server_with_data(NODE_3, CURRENT_START_COUNT),
+        "resume",
+    );
+    cluster.await_voters_alive(3);
+
+    cluster.report_until(NODE_3, &foreign, "server_disagrees");
+    cluster.await_problem("the server of node-3 is held back: it has the data of another cluster");
+    cluster.await_voters_alive(2);
 }
 
+/// While a server sends heartbeats and listens on its port, a second server id is another server. Once the port
+/// closes, the same report means that the server has crashed and returned without its data.
 #[test]
 fn closed_port_shows_a_crash_before_the_heartbeats_time_out() {
-    let cluster = Cluster::start(&[]);
-    let port = TcpListener::bind(endpoint(&cluster.slots[2])).unwrap();
+    let cluster = Cluster::establish_three(&[]);
+    let port = TcpListener::bind(endpoint(&cluster.slots[NODE_3])).unwrap();
     let heartbeat = json!({"server_id": "s2", "has_state": true});
-    (0..3).for_each(|_| cluster.poll(2, &heartbeat, "resume"));
-    cluster.poll(2, &empty("wiped"), "another_server");
+    for _ in 0..3 {
+        cluster.report_until(NODE_3, &heartbeat, "resume");
+    }
+    cluster.report_until(NODE_3, &empty_server("wiped"), "another_server");
+
     drop(port);
+
     // The heartbeats alone would take 30 s.
     poll_until(Duration::from_secs(25), || {
-        cluster.send(2, &empty("wiped"), "server_state_lost")
+        cluster.send(NODE_3, &empty_server("wiped"), "server_state_lost")
     });
 }
 
@@ -124,7 +171,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn start(flags: &[&str]) -> Self {
+    fn establish_three(flags: &[&str]) -> Self {
         let slots = agent_slots(4);
         let cluster = Self {
             agents: (0..3).map(|at| start_agent(&slots, at, flags)).collect(),
@@ -140,8 +187,10 @@ impl Cluster {
                 it["reasons"].to_string().contains("no server reports")
             });
         }
-        cluster.report(1, &[0, 1, 2]);
-        (0..3).for_each(|at| cluster.poll(at, &running(at, 5), "resume"));
+        cluster.publish_voters(1, &[0, 1, 2]);
+        (0..3).for_each(|at| {
+            cluster.report_until(at, &server_with_data(at, CURRENT_START_COUNT), "resume")
+        });
         cluster
     }
 
@@ -152,11 +201,9 @@ impl Cluster {
     }
 
     /// Reports the voters by endpoint on the first host.
-    fn report(&self, index: u64, voters: &[usize]) {
-        let (index, at) = (
-            format!("--config-index={index}"),
-            self.agents[0].http_flag(),
-        );
+    fn publish_voters(&self, index: u64, voters: &[usize]) {
+        let index = format!("--config-index={index}");
+        let at = self.agents[NODE_1].http_flag();
         let voters = voters
             .iter()
             .map(|at| format!("--voter=raft={}", endpoint(&self.slots[*at])));
@@ -166,7 +213,7 @@ impl Cluster {
         assert_eq!(ended.code, 0, "{ended:?}");
     }
 
-    fn await_list(&self, at: usize, index: u64) {
+    fn await_config_index(&self, at: usize, index: u64) {
         wait_until(&self.agents[at], PEEK_DECISION_PATH, |answer| {
             answer["config_index"] == index
         });
@@ -193,7 +240,8 @@ impl Cluster {
         }
     }
 
-    fn poll(&self, at: usize, report: &Value, expected: &str) {
+    /// Repeats a server's report until it gets the expected decision or reason to wait.
+    fn report_until(&self, at: usize, report: &Value, expected: &str) {
         poll_until(TIMEOUT, || self.send(at, report, expected));
     }
 
@@ -206,8 +254,11 @@ impl Cluster {
         bodies.find(|body| !body.contains(text)).map_or(Ok(()), Err)
     }
 
-    fn await_problem(&self, text: &str, voters_alive: usize) {
+    fn await_problem(&self, text: &str) {
         poll_until(TIMEOUT, || self.check_problem(text));
+    }
+
+    fn await_voters_alive(&self, voters_alive: usize) {
         wait_until(&self.agents[0], "/v1/quorum", |quorum| {
             quorum["voters_alive"] == voters_alive
         });
@@ -231,11 +282,11 @@ fn endpoint(slot: &AgentSlot) -> String {
     slot.gossip.replace(":7946", ":5001")
 }
 
-fn empty(server_id: &str) -> Value {
+fn empty_server(server_id: &str) -> Value {
     json!({"server_id": server_id, "has_state": false})
 }
 
 /// Returns a report that is not a heartbeat, so that it does not expire during a test.
-fn running(at: usize, starts: u64) -> Value {
+fn server_with_data(at: usize, starts: u64) -> Value {
     json!({"server_id": format!("s{at}"), "has_state": true, "starts": starts, "once": true})
 }

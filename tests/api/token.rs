@@ -66,16 +66,18 @@ fn with_token(head: &str, token: &str) -> String {
 #[test]
 fn non_loopback_api_requires_token_file() {
     let ended = run(["--check", "--bind", "127.0.0.1:0", "--http", "0.0.0.0:7000"]);
+
     let expected = "chronik-agent: --http 0.0.0.0:7000 is not a loopback address, so other hosts could make changes \
                     without a token: give --http-token-file FILE, or listen on 127.0.0.1:7000 or unix:PATH\n";
     assert_eq!(ended, CliOutput::failed(64, expected));
+}
+
+#[test]
+fn world_readable_token_file_is_rejected() {
     let dir = TestDir::new();
     let file = write_token(&dir, 0o644);
-    let CliOutput {
-        code,
-        stderr: error,
-        ..
-    } = run([
+
+    let refused = run([
         "--check",
         "--bind",
         "127.0.0.1:0",
@@ -84,88 +86,111 @@ fn non_loopback_api_requires_token_file() {
         "--http-token-file",
         &file,
     ]);
+
     let expected = format!(
         "chronik-agent: --http-token-file {file}: others can read or change it (mode 0644): chmod 640 or 600; for a Kubernetes secret \
          volume, set `defaultMode: 0400`\n"
     );
-    assert_eq!((code, error), (64, expected));
+    assert_eq!(refused.code, 64);
+    assert_eq!(refused.stderr, expected);
 }
 
 #[test]
 fn writes_and_remote_reads_require_token() {
-    let (agent, port) = start_with_token(&[]);
-    let here = agent.http.port();
+    let (agent, public_port) = start_with_token(&[]);
+    let loopback_port = agent.http.port();
     let detail = "this request needs the token in the agent's --http-token-file: send `Authorization: Bearer TOKEN`, or run \
                   the command as a user who can read that file, with --http-token-file FILE";
+
+    // Each request has no token, or one that is wrong in its last character.
     let refused = [
-        send_request(here, "POST /v1/leave"),
+        send_request(loopback_port, "POST /v1/leave"),
         send_request(
-            here,
+            loopback_port,
             &with_token("POST /v1/leave", "correct-horse-battery-stapl"),
         ),
-        send_request(here, "PUT /v1/nothing"),
-        send_request(port, "GET /v1/members"),
-        send_request(port, "GET /metrics"),
-        send_request(port, "GET /ui"),
-        send_request(port, "GET //livez"),
+        send_request(loopback_port, "PUT /v1/nothing"),
+        send_request(public_port, "GET /v1/members"),
+        send_request(public_port, "GET /metrics"),
+        send_request(public_port, "GET /ui"),
+        send_request(public_port, "GET //livez"),
         send_request(
-            port,
+            public_port,
             &with_token("GET /v1/members", "correct-horse-battery-staplf"),
         ),
     ];
-    for response in refused {
+
+    for (case, response) in refused.iter().enumerate() {
         assert_eq!(
             response.header("www-authenticate"),
-            "Bearer realm=\"chronik-agent\""
+            "Bearer realm=\"chronik-agent\"",
+            "request {case}"
         );
-        assert_eq!(response.problem(), (401, detail.to_owned()));
+        assert_eq!(
+            response.problem(),
+            (401, detail.to_owned()),
+            "request {case}"
+        );
     }
+
+    // Probes and local reads need no token.
     for path in ["GET /livez", "GET /readyz"] {
-        assert_eq!(send_request(port, path).status(), 200, "{path}");
+        assert_eq!(send_request(public_port, path).status(), 200, "{path}");
     }
-    assert_eq!(send_request(here, "GET /v1/members").status(), 200);
+    assert_eq!(send_request(loopback_port, "GET /v1/members").status(), 200);
     assert_eq!(
-        send_request(port, &with_token("GET /v1/members", TOKEN)).status(),
+        send_request(public_port, &with_token("GET /v1/members", TOKEN)).status(),
         200
     );
+
     // A cross-origin request is rejected before its token is checked.
     let page = format!(
         "{}Origin: http://evil.example\r\n",
         with_token("GET /v1/members", TOKEN)
     );
-    assert_eq!(send_request(port, &page).status(), 403);
+    assert_eq!(send_request(public_port, &page).status(), 403);
 }
 
+/// Commands on the public listener take the token file from a flag or a variable. `health` needs none.
 #[test]
 fn cli_sends_token() {
     let (mut agent, port) = start_with_token(&[]);
-    let at = format!("--http=127.0.0.1:{port}");
-    let CliOutput {
-        code,
-        stderr: error,
-        ..
-    } = run(["members", &at]);
+    let http_flag = format!("--http=127.0.0.1:{port}");
+
+    let without_token = run(["members", &http_flag]);
+    assert_eq!(without_token.code, 1, "{without_token:?}");
     assert!(
-        code == 1 && error.contains("refused /v1/members: this request needs the token"),
-        "{code} {error}"
+        without_token
+            .stderr
+            .contains("refused /v1/members: this request needs the token"),
+        "{without_token:?}"
     );
+
     let file = agent.dir.0.join("token").display().to_string();
-    assert_eq!(run(["members", &at, "--http-token-file", &file]).code, 0);
-    assert_eq!(run(["health", &at]).code, 0);
+    assert_eq!(
+        run(["members", &http_flag, "--http-token-file", &file]).code,
+        0
+    );
+    assert_eq!(run(["health", &http_flag]).code, 0);
+
     let mut leave = agent_command();
     leave
-        .args(["leave", &at])
+        .args(["leave", &http_flag])
         .env("CHRONIK_AGENT_HTTP_TOKEN_FILE", &file)
         .stdout(Stdio::null());
+
     assert!(leave.status().unwrap().success());
     assert_eq!(agent.wait_for_exit(), 0);
 }
 
+/// Collects the command line, the responses, the commands' output and the most verbose log, and searches them
+/// all.
 #[test]
 fn agent_output_never_contains_token() {
     let (agent, port) = start_with_token(&["--log-level", "trace", "--log-format", "text"]);
     let file = agent.dir.0.join("token").display().to_string();
     let mut outputs = vec![fs::read_to_string(format!("/proc/{}/cmdline", agent.pid())).unwrap()];
+
     let paths = [
         "members",
         "self",
@@ -190,57 +215,50 @@ fn agent_output_never_contains_token() {
             outputs.push(response.body);
         }
     }
+
     // Commands that use the token, correctly and incorrectly.
     for args in [
         ["members", "--http-token-file"],
         ["leave", "--http-token-file"],
         ["--check", "--http-token-file"],
     ] {
-        let CliOutput {
-            stdout: out,
-            stderr: error,
-            ..
-        } = run(args
+        let ended = run(args
             .into_iter()
             .chain([file.as_str(), &format!("--http=127.0.0.1:{port}")]));
-        outputs.extend([out, error]);
+        outputs.extend([ended.stdout, ended.stderr]);
     }
+
+    // The error for a malformed token file must not quote it.
     for broken in [
         format!("{TOKEN}\n{TOKEN}"),
         format!("{TOKEN} {TOKEN}"),
         format!("{TOKEN}\u{e9}"),
     ] {
         fs::write(&file, broken).unwrap();
-        let CliOutput {
-            code,
-            stdout: out,
-            stderr: error,
-        } = run(["members", "--http-token-file", &file]);
-        assert_eq!(code, 64, "{error}");
-        outputs.extend([out, error]);
+        let refused = run(["members", "--http-token-file", &file]);
+        assert_eq!(refused.code, 64, "{refused:?}");
+        outputs.extend([refused.stdout, refused.stderr]);
     }
+
     outputs.push(agent.log());
     for text in &outputs {
         assert!(!text.contains(TOKEN), "{text}");
     }
 }
 
+/// `maintenance token` derives a password from the API token. As a bearer token or a Basic login, it opens only
+/// the two FleetLock routes.
 #[test]
 fn turn_password_allows_only_fleet_lock_requests() {
-    let ((_agent, port), dir) = (start_with_token(&[]), TestDir::new());
+    let (_agent, port) = start_with_token(&[]);
+    let dir = TestDir::new();
+
     // Users keep it in their clients' settings, so it must be the same in every release.
     let password = "6076d84e16fdd665869cb83606ea82dd427b78448de3d2c70cb62fe3c729bdb2";
-    assert_eq!(
-        run([
-            "maintenance",
-            "token",
-            "--http-token-file",
-            &write_token(&dir, 0o600)
-        ])
-        .stdout
-        .trim(),
-        password
-    );
+    let token_file = write_token(&dir, 0o600);
+    let printed = run(["maintenance", "token", "--http-token-file", &token_file]);
+    assert_eq!(printed.stdout.trim(), password);
+
     for (line, secret, is_accepted) in [
         ("POST /v1/pre-reboot", password, true),
         ("POST /v1/steady-state", password, true),
