@@ -34,6 +34,10 @@ fn usage_errors_exit_64_but_help_does_not() {
         "subcommands must reject the agent's flags"
     );
     assert_eq!(run(["--help"]).code, 0);
+}
+
+#[test]
+fn version_flags_print_the_version() {
     assert_eq!(
         run(["--version"]).stdout,
         format!("chronik-agent {}\n", env!("VERSION_WITH_COMMIT"))
@@ -46,12 +50,16 @@ fn usage_errors_exit_64_but_help_does_not() {
 
 #[test]
 fn help_leads_with_a_short_summary() {
-    let (short, long) = (run(["-h"]).stdout, run(["--help"]).stdout);
+    let short = run(["-h"]).stdout;
+    let long = run(["--help"]).stdout;
+
     assert!(short.lines().count() <= 40, "{short}");
     assert!(
         long.starts_with(short.split_once("Use --help").unwrap().0),
         "{long}"
     );
+
+    // Discovery comes first, before any mention of a particular server.
     let before_etcd = short.split_once("etcd").unwrap().0;
     for text in [
         "\"provider=aws tag_key=chronik tag_value=server\"",
@@ -61,9 +69,11 @@ fn help_leads_with_a_short_summary() {
     ] {
         assert!(before_etcd.contains(text), "{text}: {short}");
     }
+
     assert!(run(["discover", "--help"]).stdout.contains("provider=aws"));
 }
 
+/// As in Consul, `agent` runs the agent, flags may have a single dash, and `version` prints the version.
 #[test]
 fn consuls_agent_and_version_commands_work() {
     let flags = [
@@ -73,6 +83,7 @@ fn consuls_agent_and_version_commands_work() {
         "-state-dir",
         UNUSED_STATE_DIR,
     ];
+
     assert_eq!(
         run(["agent"].iter().chain(&flags)),
         CliOutput::succeeded(run(flags).stdout)
@@ -86,15 +97,18 @@ fn invalid_value_error_names_its_source() {
     let file = dir.file("agent.toml", "profile = 'moon'\n");
     let wrong = "--profile \"moon\"";
     let remedy = "is not one of local, lan, wan\n";
+
     assert_eq!(
         run(["--check", "--profile", "moon"]),
         CliOutput::failed(64, format!("chronik-agent: {wrong} {remedy}"))
     );
+
     let from_file = format!("chronik-agent: {wrong} (from {file}) {remedy}");
     assert_eq!(
         run(["--check", "--config", &file]),
         CliOutput::failed(64, from_file)
     );
+
     let output = agent_command()
         .arg("--check")
         .env("CHRONIK_AGENT_PROFILE", "moon")
@@ -108,12 +122,14 @@ fn invalid_value_error_names_its_source() {
 fn invalid_config_key_or_file_exits_64() {
     let dir = TestDir::new();
     let file = dir.file("agent.toml", "clutser = 'x'\n");
+
     let expected =
         format!("chronik-agent: {file}: unknown key `clutser`: did you mean `cluster`?\n");
     assert_eq!(
         run(["--check", "--config", &file]),
         CliOutput::failed(64, expected)
     );
+
     let expected = "chronik-agent: --config /none.toml: cannot be read: No such file or directory (os error 2)\n";
     assert_eq!(
         run(["--check", "--config", "/none.toml"]),
@@ -121,6 +137,7 @@ fn invalid_config_key_or_file_exits_64() {
     );
 }
 
+/// An empty variable counts as unset, so the role keeps its default.
 #[test]
 fn flags_override_environment_which_overrides_file() {
     let dir = TestDir::new();
@@ -128,6 +145,7 @@ fn flags_override_environment_which_overrides_file() {
         "agent.toml",
         "cluster = 'file'\nnode-name = 'file'\nprofile = 'wan'\n[tag]\nzone = 'file'\n",
     );
+
     let output = agent_command()
         .args(["--check", "--config", &file, "--cluster", "flag"])
         .env("CHRONIK_AGENT_CLUSTER", "environment")
@@ -136,6 +154,7 @@ fn flags_override_environment_which_overrides_file() {
         .env("CHRONIK_AGENT_ROLE", "")
         .output()
         .unwrap();
+
     let plan = String::from_utf8(output.stdout).unwrap();
     for line in [
         "cluster     flag",
@@ -158,9 +177,8 @@ const UNUSED_STATE_DIR: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/unused-sta
 fn check_prints_full_startup_plan() {
     let dir = TestDir::new();
     let socket = format!("unix:{}/api", dir.0.display());
-    let CliOutput {
-        code, stdout: plan, ..
-    } = run([
+
+    let checked = run([
         "--check",
         "--bind",
         "127.0.0.1:0",
@@ -179,6 +197,7 @@ fn check_prints_full_startup_plan() {
         "--http",
         &socket,
     ]);
+
     let expected = format!(
         "cluster     chronik\nnode name   box\nrole        server\ngossip      127.0.0.1:0 over UDP and TCP\n\
                     advertised  127.0.0.1:0 (the address that --bind names)\n\
@@ -187,7 +206,8 @@ fn check_prints_full_startup_plan() {
                     bootstrap   once 3 servers are present\nendpoints   raft=:5001\ntags        none\n\
                     seeds       provider=static addrs=127.0.0.2:7946,127.0.0.3:9\n"
     );
-    assert_eq!((code, plan), (0, expected));
+    assert_eq!(checked.code, 0);
+    assert_eq!(checked.stdout, expected);
 }
 
 #[test]
@@ -204,22 +224,23 @@ fn check_reports_that_join_only_overrides_bootstrap_expect() {
             "--bootstrap-expect",
             "3",
         ];
-        let CliOutput {
-            code,
-            stdout: plan,
-            stderr: error,
-        } = run(own.iter().chain(flags));
-        assert_eq!((code, error.as_str()), (0, ""));
-        plan.lines()
+        let checked = run(own.iter().chain(flags));
+        assert_eq!(checked.code, 0);
+        assert_eq!(checked.stderr, "");
+        checked
+            .stdout
+            .lines()
             .find_map(|line| line.strip_prefix("bootstrap   "))
             .unwrap()
             .to_owned()
     };
+
     let overruled = "regardless of --bootstrap-expect 3";
     assert_eq!(
         bootstrap_line(&["--join-only"]),
         format!("never: joins a cluster that others bootstrap, {overruled}")
     );
+
     let id = "0191b3a0-0000-7000-8000-000000000001";
     let expected = format!("never: joins cluster {id} or none, {overruled}");
     assert_eq!(bootstrap_line(&["--cluster-id", id]), expected);
@@ -231,9 +252,8 @@ fn address_in_use_is_reported_immediately() {
     let http = agent.http.to_string();
     let dir = TestDir::new();
     let state = dir.0.join("state").display().to_string();
-    let CliOutput {
-        code, stderr: log, ..
-    } = run([
+
+    let second_agent = run([
         "--bind",
         "127.0.0.1:0",
         "--http",
@@ -241,16 +261,18 @@ fn address_in_use_is_reported_immediately() {
         "--state-dir",
         &state,
     ]);
-    assert_eq!(code, 1);
+
+    assert_eq!(second_agent.code, 1);
     let expected =
         format!("--http {http}: address in use, possibly by another agent: choose another --http");
-    assert!(log.contains(&expected), "{log}");
+    assert!(second_agent.stderr.contains(&expected), "{second_agent:?}");
 }
 
 #[test]
 fn unreachable_agent_error_names_address() {
     let expected = "chronik-agent: cannot reach the agent at http://127.0.0.1:1: connection refused: is it running? \
                     Set its address with --http\n";
+
     for command in [
         "members",
         "quorum",
@@ -266,11 +288,9 @@ fn unreachable_agent_error_names_address() {
             "{command}"
         );
     }
-    let CliOutput {
-        code,
-        stdout: out,
-        stderr: error,
-    } = run([
+
+    // `wait` keeps trying until its timeout.
+    let waited = run([
         "wait",
         "--for",
         "joined",
@@ -281,54 +301,62 @@ fn unreachable_agent_error_names_address() {
     ]);
     let expected = "timed out after 300ms: cannot reach the agent at http://127.0.0.1:1: connection refused: is it \
                     running? Set its address with --http\n";
-    assert_eq!((code, out.as_str(), error.as_str()), (3, "", expected));
+    assert_eq!(waited.code, 3);
+    assert_eq!(waited.stdout, "");
+    assert_eq!(waited.stderr.as_str(), expected);
 }
 
 #[test]
 fn members_prints_lines_table_json_or_template() {
     let agent = AgentProcess::start(&["--tag", "zone=a", "--endpoint", "raft=:5001"]);
     let members = |more: &[&str]| run(["members", &agent.http_flag()].iter().chain(more));
-    let CliOutput {
-        code,
-        stdout: lines,
-        ..
-    } = members(&["--tag", "zone=a"]);
-    let cells: Vec<&str> = lines.trim_end().split('\t').collect();
+
+    // In a pipe, the default is one line of tab-separated cells for each member.
+    let piped = members(&["--tag", "zone=a"]);
+    let cells: Vec<&str> = piped.stdout.trim_end().split('\t').collect();
+    assert_eq!(piped.code, 0, "{piped:?}");
     assert_eq!(
-        (code, &cells[8..]),
-        (0, &[env!("CARGO_PKG_VERSION"), "-"][..]),
-        "{lines}"
+        cells[8..],
+        [env!("CARGO_PKG_VERSION"), "-"][..],
+        "{piped:?}"
     );
     let shown = [cells[0], cells[2], cells[3], cells[5], cells[6]];
     assert_eq!(
         shown,
         ["box", "alive", "server", "raft=127.0.0.1:5001", "zone=a"]
     );
-    let CliOutput { stdout: table, .. } = members(&["--format", "table"]);
+
+    let table = members(&["--format", "table"]).stdout;
     assert!(
-        table.starts_with("The only member is alive.\n\n") && table.contains("*  box "),
+        table.starts_with("The only member is alive.\n\n"),
         "{table}"
     );
+    assert!(table.contains("*  box "), "{table}");
     assert!(table.lines().all(|line| line.len() <= 80), "{table}");
-    let CliOutput { stdout: wide, .. } = members(&["--format", "wide"]);
+
+    let wide = members(&["--format", "wide"]).stdout;
     assert!(wide.contains(" raft=127.0.0.1:5001  zone=a "), "{wide}");
-    let CliOutput { stdout: json, .. } = members(&["--format", "json"]);
+
+    let json = members(&["--format", "json"]).stdout;
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!(json["members"][0]["name"], "box");
+
     let template = |text| members(&["--format", "template", "--template", text]);
     assert_eq!(
         template("{{ name }} {{ endpoints.raft }}").stdout,
         "box 127.0.0.1:5001\n"
     );
-    let CliOutput {
-        code,
-        stderr: error,
-        ..
-    } = template("{{ nmae }}");
+
+    let misspelt = template("{{ nmae }}");
+    assert_eq!(misspelt.code, 1, "{misspelt:?}");
     assert!(
-        code == 1 && error.contains("--template \"{{ nmae }}\": undefined value"),
-        "{error}"
+        misspelt
+            .stderr
+            .contains("--template \"{{ nmae }}\": undefined value"),
+        "{misspelt:?}"
     );
+
+    // Exit code 2 means that no member matches.
     assert_eq!(members(&["--status", "failed"]), CliOutput::failed(2, ""));
     assert_eq!(members(&["--role", "observer", "--format", "json"]).code, 2);
 }
@@ -336,23 +364,29 @@ fn members_prints_lines_table_json_or_template() {
 #[test]
 fn show_commands_print_matching_endpoint() {
     let agent = AgentProcess::start(&[]);
-    let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
-    for (command, expected, line) in [
+    let collapse_spaces = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
+
+    // `quorum` exits with 2 because a lone agent has none.
+    for (command, exit_code, line) in [
         ("quorum", 2, "status forming"),
         ("discovery", 0, "providers -"),
         ("self", 0, "name box"),
         ("info", 0, "config.node_name box"),
     ] {
-        let CliOutput {
-            code, stdout: text, ..
-        } = run([command, &agent.http_flag()]);
+        let shown = run([command, &agent.http_flag()]);
+        assert_eq!(shown.code, exit_code, "{command}: {shown:?}");
         assert!(
-            code == expected && text.lines().any(|found| words(found) == line),
-            "{line} is not in\n{text}"
+            shown
+                .stdout
+                .lines()
+                .any(|found| collapse_spaces(found) == line),
+            "{line} is not in\n{shown:?}"
         );
-        let CliOutput { stdout: json, .. } = run([command, &agent.http_flag(), "--format", "json"]);
-        assert!(json.starts_with("{\"index\":"), "{json}");
+
+        let json = run([command, &agent.http_flag(), "--format", "json"]).stdout;
+        assert!(json.starts_with("{\"index\":"), "{command}: {json}");
     }
+
     assert_eq!(
         run(["health", &agent.http_flag()]),
         CliOutput::succeeded("ok\n")
@@ -372,19 +406,19 @@ fn wait_exits_when_condition_holds_or_on_timeout() {
             what,
         ])
     };
-    let CliOutput {
-        code,
-        stdout: answer,
-        ..
-    } = wait("members=1");
+
+    let satisfied = wait("members=1");
+    assert_eq!(satisfied.code, 0, "{satisfied:?}");
     assert!(
-        code == 0 && answer.starts_with("{\"cluster\":\"chronik\""),
-        "{answer}"
+        satisfied.stdout.starts_with("{\"cluster\":\"chronik\""),
+        "{satisfied:?}"
     );
+
     assert_eq!(
         wait("members=9"),
         CliOutput::failed(3, "timed out after 400ms: 1 of 9 members are alive\n")
     );
+
     let expected =
         "timed out after 400ms: the agent has not been in contact with any other agent\n";
     assert_eq!(wait("joined"), CliOutput::failed(3, expected));
@@ -392,30 +426,33 @@ fn wait_exits_when_condition_holds_or_on_timeout() {
 
 #[test]
 fn quorum_exit_code_reflects_quorum() {
-    let places = agent_slots(3);
-    let (mut agents, _) = establish_cluster(&places);
-    let (first, others) = agents.split_first_mut().unwrap();
-    let quorum = |format: &str| run(["quorum", "--format", format, &first.http_flag()]);
-    let CliOutput {
-        code, stdout: out, ..
-    } = quorum("table");
+    let slots = agent_slots(3);
+    let (mut agents, _) = establish_cluster(&slots);
+    let (survivor, others) = agents.split_first_mut().unwrap();
+    let quorum = |format: &str| run(["quorum", "--format", format, &survivor.http_flag()]);
+
+    let healthy = quorum("table");
+    assert_eq!(healthy.code, 0, "{healthy:?}");
     assert!(
-        code == 0
-            && out.starts_with("There is a quorum: all 3 voters are alive, and 2 are needed.\n"),
-        "{out}"
+        healthy
+            .stdout
+            .starts_with("There is a quorum: all 3 voters are alive, and 2 are needed.\n"),
+        "{healthy:?}"
     );
-    let ways = || match run(["reachability", &first.http_flag()]) {
-        ended
-            if ended
-                .stdout
-                .starts_with("All 3 agents can reach each other over UDP and TCP.\n") =>
-        {
-            Ok(ended.code)
+
+    let (reachability, _) = poll_until(TIMEOUT, || {
+        let ended = run(["reachability", &survivor.http_flag()]);
+        let all_reachable = "All 3 agents can reach each other over UDP and TCP.\n";
+        if ended.stdout.starts_with(all_reachable) {
+            Ok(ended)
+        } else {
+            Err(ended.stdout)
         }
-        ended => Err(ended.stdout),
-    };
-    assert_eq!(poll_until(TIMEOUT, ways).0, 0);
+    });
+    assert_eq!(reachability.code, 0);
+
     others.iter_mut().for_each(AgentProcess::kill);
+
     let lost = || match quorum("table") {
         ended if ended.code == 2 => Ok(ended.stdout),
         ended => Err(ended.stdout),
@@ -425,10 +462,12 @@ fn quorum_exit_code_reflects_quorum() {
     assert_eq!(quorum("json").code, 2);
 }
 
+/// Runs every subcommand on the troubleshooting page. Those that need `--server` may refuse, since these agents
+/// have none.
 #[test]
 fn troubleshooting_commands_pass_on_healthy_cluster() {
-    let places = agent_slots(3);
-    let (agents, _) = establish_cluster(&places);
+    let slots = agent_slots(3);
+    let (agents, _) = establish_cluster(&slots);
     let dir = TestDir::new();
     let file = dir.0.join("agent.json").display().to_string();
     let page = include_str!("../docs/how-to/troubleshooting.md").replace("agent.json", &file);
@@ -436,6 +475,7 @@ fn troubleshooting_commands_pass_on_healthy_cluster() {
         .lines()
         .filter_map(|line| line.strip_prefix("chronik-agent "));
     let commands = commands.filter(|line| !line.starts_with("--"));
+
     for line in commands {
         let words = line.split('#').next().unwrap().split_whitespace();
         let at = agents[0].http_flag();
@@ -450,6 +490,8 @@ fn troubleshooting_commands_pass_on_healthy_cluster() {
             ended => Err(format!("{line}: {ended:?}")),
         });
     }
+
+    // One of the commands wrote a debug bundle.
     let bundle: serde_json::Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
     assert_eq!(bundle["/v1/quorum"]["has_quorum"], true);
 }
@@ -457,14 +499,15 @@ fn troubleshooting_commands_pass_on_healthy_cluster() {
 #[test]
 fn join_and_leave_commands_control_agent() {
     let mut agent = AgentProcess::start(&[]);
+
     // Nothing listens at port 1 of loopback.
-    let CliOutput {
-        code, stdout: out, ..
-    } = run(["join", &agent.http_flag(), "127.0.0.1:1"]);
+    let unreachable = run(["join", &agent.http_flag(), "127.0.0.1:1"]);
+    assert_eq!(unreachable.code, 1, "{unreachable:?}");
     assert!(
-        code == 1 && out.starts_with("127.0.0.1:1 failed: "),
-        "{out}"
+        unreachable.stdout.starts_with("127.0.0.1:1 failed: "),
+        "{unreachable:?}"
     );
+
     let expected = format!(
         "chronik-agent: the agent at http://{} refused /v1/join: \"db1\" is not a valid address: send ADDR or ADDR:PORT; \
          for a host name, use --retry-join\n",
@@ -474,6 +517,7 @@ fn join_and_leave_commands_control_agent() {
         run(["join", &agent.http_flag(), "db1"]),
         CliOutput::failed(1, expected)
     );
+
     assert_eq!(
         run(["leave", &agent.http_flag()]),
         CliOutput::succeeded("the agent has left and is stopping\n")
@@ -485,23 +529,28 @@ fn join_and_leave_commands_control_agent() {
 fn agent_exits_successfully_on_sigterm_and_sigint() {
     for signal in ["TERM", "INT"] {
         let mut agent = AgentProcess::start(&[]);
+
         agent.signal(signal);
+
         assert_eq!(agent.wait_for_exit(), 0, "{signal}");
     }
 }
 
 #[test]
-fn prints_completions_and_man_pages() {
+fn prints_completions() {
     for shell in ["bash", "zsh", "fish"] {
-        let CliOutput {
-            code, stdout: text, ..
-        } = run(["completions", shell]);
-        assert!(
-            code == 0 && text.contains("bootstrap-expect") && text.contains("observer"),
-            "{shell}"
-        );
+        let completions = run(["completions", shell]);
+
+        assert_eq!(completions.code, 0, "{shell}");
+        assert!(completions.stdout.contains("bootstrap-expect"), "{shell}");
+        assert!(completions.stdout.contains("observer"), "{shell}");
     }
+}
+
+#[test]
+fn prints_man_pages() {
     let page = run(["man"]).stdout;
+
     for section in [
         "OPTIONS",
         "SUBCOMMANDS",
@@ -512,7 +561,9 @@ fn prints_completions_and_man_pages() {
     ] {
         assert!(page.contains(&format!(".SH {section}\n")), "{section}");
     }
+
     assert!(run(["man", "wait"]).stdout.contains("wait"));
+
     let expected =
         "chronik-agent: unknown command `nothing`: `chronik-agent --help` lists the commands\n";
     assert_eq!(run(["man", "nothing"]), CliOutput::failed(64, expected));
@@ -520,38 +571,36 @@ fn prints_completions_and_man_pages() {
 
 #[test]
 fn discover_queries_one_provider_once() {
-    let CliOutput {
-        code,
-        stdout: addrs,
-        stderr: remark,
-    } = run(["discover", "10.0.0.1,10.0.0.2:9"]);
-    assert_eq!(
-        (code, addrs.as_str()),
-        (0, "10.0.0.1:7946\tstatic\n10.0.0.2:9\tstatic\n")
-    );
+    let found = run(["discover", "10.0.0.1,10.0.0.2:9"]);
+
+    assert_eq!(found.code, 0);
+    assert_eq!(found.stdout, "10.0.0.1:7946\tstatic\n10.0.0.2:9\tstatic\n");
     assert!(
-        remark.starts_with("2 addresses from provider=static addrs=10.0.0.1,10.0.0.2:9 in "),
-        "{remark}"
+        found
+            .stderr
+            .starts_with("2 addresses from provider=static addrs=10.0.0.1,10.0.0.2:9 in "),
+        "{found:?}"
     );
-    let CliOutput {
-        code, stdout: json, ..
-    } = run(["discover", "--format", "json", "10.0.0.1"]);
-    let mut json: serde_json::Value = serde_json::from_str(&json).unwrap();
+
+    let found = run(["discover", "--format", "json", "10.0.0.1"]);
+
+    let mut json: serde_json::Value = serde_json::from_str(&found.stdout).unwrap();
+    // The duration differs from run to run.
     json["took_s"] = 0.into();
     let expected = serde_json::json!({
         "provider": "static", "spec": "provider=static addrs=10.0.0.1", "addrs": ["10.0.0.1:7946"], "took_s": 0,
         "valid_for_s": null, "warnings": [],
     });
-    assert_eq!((code, json), (0, expected));
-    let CliOutput {
-        code,
-        stderr: error,
-        ..
-    } = run(["discover", "provider=sttic addrs=a"]);
-    assert_eq!(code, 64);
+    assert_eq!(found.code, 0);
+    assert_eq!(json, expected);
+
+    let misspelt = run(["discover", "provider=sttic addrs=a"]);
+    assert_eq!(misspelt.code, 64);
     assert!(
-        error.starts_with("chronik-agent: unknown provider `sttic`"),
-        "{error}"
+        misspelt
+            .stderr
+            .starts_with("chronik-agent: unknown provider `sttic`"),
+        "{misspelt:?}"
     );
 }
 
@@ -570,20 +619,20 @@ fn wait_members_and_join_work_with_two_agents() {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
+
+    // A second agent joins through its seed, which ends the pending `wait`.
     let addr = first.get("/v1/self").json()["addr"]
         .as_str()
         .unwrap()
         .to_owned();
     let second = AgentProcess::start(&["--profile", "local", "--join", &addr]);
+
     let met = wait.wait_with_output().unwrap();
     assert_eq!(met.status.code(), Some(0));
     let members: serde_json::Value = serde_json::from_slice(&met.stdout).unwrap();
     assert_eq!(members["members"].as_array().unwrap().len(), 2);
-    let CliOutput {
-        code,
-        stdout: myself,
-        ..
-    } = run([
+
+    let joined = run([
         "wait",
         &second.http_flag(),
         "--for",
@@ -591,7 +640,9 @@ fn wait_members_and_join_work_with_two_agents() {
         "--timeout",
         "30s",
     ]);
-    assert!(code == 0 && myself.contains("\"joined\":true"), "{myself}");
+    assert_eq!(joined.code, 0, "{joined:?}");
+    assert!(joined.stdout.contains("\"joined\":true"), "{joined:?}");
+
     let seen = second.get("/v1/members").json();
     let seed = seen["members"]
         .as_array()
@@ -601,14 +652,11 @@ fn wait_members_and_join_work_with_two_agents() {
         .unwrap();
     assert_eq!(seed["source"], "static");
 
+    // A third agent has no seeds, and joins by command.
     let third = AgentProcess::start(&["--profile", "local"]);
     let expected = CliOutput::succeeded(format!("{addr} joined\n"));
     assert_eq!(run(["join", &third.http_flag(), &addr]), expected);
-    let CliOutput {
-        code,
-        stderr: error,
-        ..
-    } = run([
+    let waited = run([
         "wait",
         &first.http_flag(),
         "--for",
@@ -616,17 +664,20 @@ fn wait_members_and_join_work_with_two_agents() {
         "--timeout",
         "30s",
     ]);
-    assert_eq!((code, error.as_str()), (0, ""));
+    assert_eq!(waited.code, 0);
+    assert_eq!(waited.stderr, "");
 }
 
+/// An agent measures the round-trip time to its peers, and estimates that between two others from their
+/// coordinates.
 #[test]
 fn rtt_is_measured_estimated_or_unknown() {
     let [a, b, c] = crate::support::cluster::start_trio(&["--profile", "local"]);
-    let json = |agent: &AgentProcess, from: &str, to: &str| {
-        let CliOutput { stdout: text, .. } =
-            run(["rtt", &agent.http_flag(), from, to, "--format", "json"]);
+    let rtt_as_json = |agent: &AgentProcess, from: &str, to: &str| {
+        let text = run(["rtt", &agent.http_flag(), from, to, "--format", "json"]).stdout;
         serde_json::from_str::<serde_json::Value>(&text).unwrap()
     };
+
     // Check one pair as seen from both ends and from the third member, once all have been probed.
     poll_until(Duration::from_secs(30), || {
         for (agent, from, to, basis) in [
@@ -634,7 +685,7 @@ fn rtt_is_measured_estimated_or_unknown() {
             (&b, "a", "b", "measured"),
             (&c, "a", "b", "estimated"),
         ] {
-            let answer = json(agent, from, to);
+            let answer = rtt_as_json(agent, from, to);
             if answer["basis"] != basis
                 || answer["rtt_s"]
                     .as_f64()
@@ -645,38 +696,31 @@ fn rtt_is_measured_estimated_or_unknown() {
         }
         Ok(())
     });
-    let CliOutput {
-        code,
-        stdout: text,
-        stderr: error,
-    } = run(["rtt", &a.http_flag(), "b"]);
+
+    let measured = run(["rtt", &a.http_flag(), "b"]);
+    assert_eq!(measured.code, 0, "{measured:?}");
+    assert!(measured.stdout.starts_with("a <-> b: "), "{measured:?}");
+    assert!(measured.stdout.ends_with(" ms, measured\n"), "{measured:?}");
+
+    let estimated = run(["rtt", &c.http_flag(), "a", "b"]);
+    assert_eq!(estimated.code, 0, "{estimated:?}");
+    assert!(estimated.stdout.starts_with("a <-> b: "), "{estimated:?}");
     assert!(
-        code == 0 && text.starts_with("a <-> b: ") && text.ends_with(" ms, measured\n"),
-        "{text}{error}"
+        estimated.stdout.contains(" ms, estimated, within about "),
+        "{estimated:?}"
     );
-    let CliOutput {
-        code,
-        stdout: text,
-        stderr: error,
-    } = run(["rtt", &c.http_flag(), "a", "b"]);
-    assert!(
-        code == 0
-            && text.starts_with("a <-> b: ")
-            && text.contains(" ms, estimated, within about "),
-        "{text}{error}"
-    );
+
     let unknown =
         "`to=nobody` does not match any member's name or id: /v1/members lists names and ids\n";
     assert_eq!(
         run(["rtt", &a.http_flag(), "nobody"]),
         CliOutput::failed(2, unknown)
     );
-    let CliOutput {
-        code,
-        stderr: error,
-        ..
-    } = run(["rtt", &a.http_flag(), "a"]);
-    assert!(code == 1 && error.contains("are both"), "{error}");
+
+    let to_itself = run(["rtt", &a.http_flag(), "a"]);
+    assert_eq!(to_itself.code, 1, "{to_itself:?}");
+    assert!(to_itself.stderr.contains("are both"), "{to_itself:?}");
+
     let myself = a.get("/v1/self").json();
     assert_eq!(
         myself["coordinate"]["position_s"].as_array().unwrap().len(),
@@ -701,10 +745,13 @@ fn demo_forms_cluster_and_cleans_up() {
     let mut lines = BufReader::new(demo.stdout.take().unwrap())
         .lines()
         .map_while(Result::ok);
+
     // Keep the pipe open, because the demo exits when its output has no reader.
     let met = lines.find(|line| line.contains("running; sees 2 alive"));
     assert!(met.is_some());
+
     send_signal(demo.id(), "INT");
+
     assert_eq!(demo.wait().unwrap().code(), Some(0));
     drop(lines);
     assert_eq!(
@@ -723,39 +770,38 @@ fn check_reports_startup_problems_on_this_host() {
     let api = format!("{addr}:7947");
     let flags = ["--bind", &addr, "--http", &api, "--state-dir", &state];
     let check = || run(["--check"].into_iter().chain(flags));
-    assert_eq!((check().code, dir.0.join("state").exists()), (0, false));
 
+    assert_eq!(check().code, 0);
+    assert!(!dir.0.join("state").exists());
+
+    // Another program holds both ports.
     let taken = [(
         TcpListener::bind(&api).unwrap(),
         UdpSocket::bind((addr.as_str(), 7946)).unwrap(),
     )];
-    let CliOutput {
-        code,
-        stderr: error,
-        ..
-    } = check();
-    let message: Vec<&str> = error.lines().collect();
-    assert_eq!((code, message.len()), (1, 2), "{error}");
+    let ports_taken = check();
+
+    let problems: Vec<&str> = ports_taken.stderr.lines().collect();
+    assert_eq!(ports_taken.code, 1, "{ports_taken:?}");
+    assert_eq!(problems.len(), 2, "{ports_taken:?}");
     assert!(
-        message[0].ends_with("address in use, possibly by another agent: choose another --http"),
-        "{error}"
+        problems[0].ends_with("address in use, possibly by another agent: choose another --http"),
+        "{ports_taken:?}"
     );
     assert!(
-        message[1].contains(&format!("--bind {addr}:7946: cannot listen on UDP")),
-        "{error}"
+        problems[1].contains(&format!("--bind {addr}:7946: cannot listen on UDP")),
+        "{ports_taken:?}"
     );
     drop(taken);
 
     fs::create_dir(&state).unwrap();
     fs::write(format!("{state}/node.json"), "nonsense").unwrap();
-    let CliOutput {
-        code,
-        stderr: error,
-        ..
-    } = check();
+    let corrupt_state = check();
+
+    assert_eq!(corrupt_state.code, 1, "{corrupt_state:?}");
     assert!(
-        code == 1 && error.contains("node.json is unreadable"),
-        "{error}"
+        corrupt_state.stderr.contains("node.json is unreadable"),
+        "{corrupt_state:?}"
     );
     fs::remove_dir_all(&state).unwrap();
 
@@ -771,5 +817,7 @@ fn check_reports_startup_problems_on_this_host() {
     let checked = check();
     agent.kill().unwrap();
     agent.wait().unwrap();
-    assert_eq!((checked.code, checked.stderr.as_str()), (0, ""));
+
+    assert_eq!(checked.code, 0);
+    assert_eq!(checked.stderr, "");
 }

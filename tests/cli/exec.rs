@@ -17,10 +17,13 @@ use crate::{
 /// Timeout for one step, allowing for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// `exec` becomes the command, so the process id stays. It expands placeholders in arguments and variables, and
+/// appends the flags of the etcd template.
 #[test]
 fn exec_runs_command_with_placeholders_expanded() {
     let agent = start_alone(&["--endpoint", "peer=:2380"]);
     let data = agent.dir.0.join("data").display().to_string();
+
     let child = agent_command()
         .args([
             "exec",
@@ -46,6 +49,7 @@ fn exec_runs_command_with_placeholders_expanded() {
         .unwrap();
     let pid = child.id();
     let output = child.wait_with_output().unwrap();
+
     let cluster = agent.get(PEEK_DECISION_PATH).json()["cluster_id"]
         .as_str()
         .unwrap()
@@ -55,11 +59,11 @@ fn exec_runs_command_with_placeholders_expanded() {
          --initial-cluster=box=http://127.0.0.1:2380\n--initial-cluster-token={cluster}\n--initial-cluster-state=new\n"
     );
     assert_eq!(String::from_utf8(output.stdout).unwrap(), expected);
+
+    // `exec` reported an empty directory, and sent no heartbeat.
     let server = agent.get("/v1/self").json()["server"].clone();
-    assert_eq!(
-        (&server["has_state"], &server["up"]),
-        (&json!(false), &Value::Null)
-    );
+    assert_eq!(server["has_state"], json!(false));
+    assert_eq!(server["up"], Value::Null);
 }
 
 #[test]
@@ -67,6 +71,7 @@ fn exec_writes_template_file() {
     let agent = start_alone(&["--endpoint", "kafka=:9092,wal=:9291,raft=:5001"]);
     let file = agent.dir.0.join("chronik.toml").display().to_string();
     let data = format!("data_dir={}", agent.dir.0.join("data").display());
+
     let exec = [
         "exec",
         &agent.http_flag(),
@@ -80,12 +85,10 @@ fn exec_writes_template_file() {
         "cat",
         &file,
     ];
-    let CliOutput {
-        code,
-        stdout: text,
-        stderr: error,
-    } = run(exec);
-    assert_eq!((code, error.as_str()), (0, ""));
+    let printed = run(exec);
+
+    assert_eq!(printed.code, 0);
+    assert_eq!(printed.stderr, "");
     for line in [
         "node_id = 1",
         "[advertise]",
@@ -94,12 +97,14 @@ fn exec_writes_template_file() {
         "id = 1",
     ] {
         assert!(
-            text.lines().any(|found| found == line),
-            "{line} is not in\n{text}"
+            printed.stdout.lines().any(|found| found == line),
+            "{line} is not in\n{printed:?}"
         );
     }
 }
 
+/// The rendered `data_dir` follows `--attest` only once the data is in that directory. Until then it stays
+/// `./data`, with a warning.
 #[test]
 fn chronik_template_keeps_default_data_directory() {
     let agent = start_alone(&["--endpoint", "kafka=:9092,wal=:9291,raft=:5001"]);
@@ -122,22 +127,26 @@ fn chronik_template_keeps_default_data_directory() {
         assert_eq!(ended.code, 0, "{ended:?}");
         ended
     };
+
     assert_eq!(exec(&[]).stdout, "data_dir = \"./data\"\n");
+
     agent.dir.file("data/log", "");
     // In the first release, --attest did not move the data.
     for dir in ["other", "."] {
         let kept = exec(&["--attest", dir]);
+        assert_eq!(kept.stdout, "data_dir = \"./data\"\n", "{dir}: {kept:?}");
         assert!(
-            kept.stdout == "data_dir = \"./data\"\n"
-                && kept.stderr.contains("pass --attest ./data"),
-            "{kept:?}"
+            kept.stderr.contains("pass --attest ./data"),
+            "{dir}: {kept:?}"
         );
     }
+
     let copy = std::process::Command::new("cp")
         .current_dir(&agent.dir.0)
         .args(["-a", "data", "moved"])
         .status();
     assert!(copy.unwrap().success());
+
     assert_eq!(
         exec(&["--attest", "moved"]).stdout,
         "data_dir = \"moved\"\n"
@@ -148,6 +157,8 @@ fn chronik_template_keeps_default_data_directory() {
 /// again.
 #[test]
 fn server_that_failed_before_writing_data_is_restarted() {
+    const MISTYPED: usize = 2;
+
     let (agents, _) = bootstrap_without_polling(&agent_slots(3));
     let exec = |agent: &AgentProcess, command: &str| {
         let data = agent.dir.0.join("data").display().to_string();
@@ -165,20 +176,23 @@ fn server_that_failed_before_writing_data_is_restarted() {
             &script,
         ])
     };
+
     for agent in &agents[..2] {
-        assert_eq!(exec(agent, "touch DATA/log").code, 0);
+        assert_eq!(exec(agent, "touch DATA/log").code, 0, "{}", agent.http);
     }
-    assert_eq!(exec(&agents[2], "exit 64").code, 64);
-    let again = exec(&agents[2], "touch DATA/log && echo written");
-    assert_eq!(
-        (again.code, again.stdout.as_str()),
-        (0, "written\n"),
-        "{again:?}"
-    );
-    fs::remove_file(agents[2].dir.0.join("data/log")).unwrap();
-    let lost = exec(&agents[2], "echo blank");
+
+    // The first start fails before it writes anything, so the second may proceed.
+    assert_eq!(exec(&agents[MISTYPED], "exit 64").code, 64);
+    let again = exec(&agents[MISTYPED], "touch DATA/log && echo written");
+    assert_eq!(again.code, 0, "{again:?}");
+    assert_eq!(again.stdout, "written\n", "{again:?}");
+
+    // Now the server loses data that it wrote, so `exec` waits until its timeout.
+    fs::remove_file(agents[MISTYPED].dir.0.join("data/log")).unwrap();
+    let lost = exec(&agents[MISTYPED], "echo blank");
+    assert_eq!(lost.code, 3, "{lost:?}");
     assert!(
-        lost.code == 3 && lost.stderr.contains("may have lost data of cluster"),
+        lost.stderr.contains("may have lost data of cluster"),
         "{lost:?}"
     );
 }
@@ -188,15 +202,17 @@ fn server_that_failed_before_writing_data_is_restarted() {
 fn exec_renders_files_only_until_server_has_data() {
     let agent = start_alone(&[]);
     let path = |name: &str| agent.dir.0.join(name).display().to_string();
-    let number = agent.dir.file("number.j2", "{{ me.ordinal }}");
-    let list = agent.dir.file(
+    let id_template = agent.dir.file("number.j2", "{{ me.ordinal }}");
+    let config_template = agent.dir.file(
         "list.j2",
         "{% for one in founders %}{{ one.name }} {% endfor %}",
     );
     fs::create_dir(path("data")).unwrap();
+
     let exec = |more: &[&str], script: &str| {
         let data = path("data");
-        let (myid, config) = (path("data/myid"), path("server.cfg"));
+        let myid = path("data/myid");
+        let config = path("server.cfg");
         let ours = [
             "exec",
             &agent.http_flag(),
@@ -205,13 +221,13 @@ fn exec_renders_files_only_until_server_has_data() {
             "--attest",
             &data,
             "--template",
-            &number,
+            &id_template,
         ];
         let files = [
             "--output",
             &myid,
             "--template",
-            &list,
+            &config_template,
             "--output",
             &config,
             "--env",
@@ -228,38 +244,46 @@ fn exec_renders_files_only_until_server_has_data() {
         ];
         run([&ours[..], &files, more, &command].concat())
     };
-    let shown = format!(
+    let print_inputs = format!(
         "echo $# $1 $ID; cat {} {}",
         path("data/myid"),
         path("server.cfg")
     );
+
+    // The server gets one argument, since the empty one is dropped, and `ID=1`. The files hold `1` and `box `.
     let written = "1 bootstrap 1\n1box ";
-    assert_eq!(exec(&[], &shown), CliOutput::succeeded(written));
+    assert_eq!(exec(&[], &print_inputs), CliOutput::succeeded(written));
     assert_eq!(
         agent.get("/v1/self").json()["server"]["has_state"],
         false,
         "rendered files must not count as data"
     );
     assert_eq!(
-        exec(&[], &shown).stdout,
+        exec(&[], &print_inputs).stdout,
         written,
         "a server without data must bootstrap again"
     );
 
-    let newer = format!(
+    let write_data_and_config = format!(
         "touch {}; printf newer >{}",
         path("data/log"),
         path("server.cfg")
     );
-    assert_eq!(exec(&[], &newer).code, 0);
-    let kept = exec(&[], &shown);
+    assert_eq!(exec(&[], &write_data_and_config).code, 0);
+
+    let kept = exec(&[], &print_inputs);
     assert!(kept.stdout.ends_with("\n1newer"), "{kept:?}");
     let expected = format!(
         "{} was not overwritten because the server holds data: pass --rewrite to overwrite it\n",
         path("server.cfg")
     );
     assert_eq!(kept.stderr, expected);
-    assert!(exec(&["--rewrite"], &shown).stdout.ends_with("\n1box "));
+
+    assert!(
+        exec(&["--rewrite"], &print_inputs)
+            .stdout
+            .ends_with("\n1box ")
+    );
 }
 
 #[test]
@@ -280,11 +304,8 @@ fn exec_reports_its_errors() {
         ]
         .concat())
     };
-    let CliOutput {
-        code,
-        stderr: error,
-        ..
-    } = run([
+
+    let no_data_dir = run([
         "exec",
         &agent.http_flag(),
         "--template",
@@ -292,57 +313,53 @@ fn exec_reports_its_errors() {
         "--",
         "etcd",
     ]);
+    assert_eq!(no_data_dir.code, 64, "{no_data_dir:?}");
     assert!(
-        code == 64 && error.contains("name it with --attest DIR"),
-        "{error}"
+        no_data_dir.stderr.contains("name it with --attest DIR"),
+        "{no_data_dir:?}"
     );
-    let CliOutput {
-        code,
-        stderr: error,
-        ..
-    } = exec(&["--", "echo", "{{ leader }}"]);
+
+    let undefined_name = exec(&["--", "echo", "{{ leader }}"]);
+    assert_eq!(undefined_name.code, 1, "{undefined_name:?}");
     assert!(
-        code == 1 && error.contains("argument 1, line 1: `leader` is not defined"),
-        "{error}"
+        undefined_name
+            .stderr
+            .contains("argument 1, line 1: `leader` is not defined"),
+        "{undefined_name:?}"
     );
-    let CliOutput {
-        code,
-        stderr: error,
-        ..
-    } = exec(&["--template", "etcd", "--", "echo"]);
+
+    let no_endpoint = exec(&["--template", "etcd", "--", "echo"]);
     let expected = "chronik-agent: the etcd template, line ";
     let remedy = "box has no endpoint `etcd-peer` or `peer`: start its agent with --endpoint etcd-peer=[HOST]:PORT, and then";
-    assert!(
-        code == 1 && error.starts_with(expected) && error.contains(remedy),
-        "{error}"
-    );
-    let again = format!(
+    assert_eq!(no_endpoint.code, 1, "{no_endpoint:?}");
+    assert!(no_endpoint.stderr.starts_with(expected), "{no_endpoint:?}");
+    assert!(no_endpoint.stderr.contains(remedy), "{no_endpoint:?}");
+    let override_command = format!(
         "bootstrap override --founders {}`\n",
         agent.get("/v1/self").json()["id"].as_str().unwrap()
     );
     assert!(
-        error.ends_with(&again),
-        "changing a founder's endpoints needs an override: {error}"
+        no_endpoint.stderr.ends_with(&override_command),
+        "changing a founder's endpoints needs an override: {no_endpoint:?}"
     );
-    let CliOutput {
-        code,
-        stderr: error,
-        ..
-    } = exec(&["--", "/nonexistent/server"]);
+
+    let no_program = exec(&["--", "/nonexistent/server"]);
+    assert_eq!(no_program.code, 1, "{no_program:?}");
     assert!(
-        code == 1 && error.contains("cannot start \"/nonexistent/server\""),
-        "{error}"
+        no_program
+            .stderr
+            .contains("cannot start \"/nonexistent/server\""),
+        "{no_program:?}"
     );
+
+    // A file template needs `--output`, and `--output` needs a template.
     assert_eq!(exec(&["--template", "chronik", "--", "echo"]).code, 64);
     assert_eq!(exec(&["--output", "/x", "--", "echo"]).code, 64);
-    let waits = AgentProcess::start(&["--join-only"]);
-    let CliOutput {
-        code,
-        stderr: error,
-        ..
-    } = run([
+
+    let join_only = AgentProcess::start(&["--join-only"]);
+    let no_cluster = run([
         "exec",
-        &waits.http_flag(),
+        &join_only.http_flag(),
         "--timeout",
         "300ms",
         "--attest",
@@ -350,10 +367,14 @@ fn exec_reports_its_errors() {
         "--",
         "echo",
     ]);
+    assert_eq!(no_cluster.code, 3, "{no_cluster:?}");
     assert!(
-        code == 3 && error.contains("timed out after 300ms: no cluster is known"),
-        "{error}"
+        no_cluster
+            .stderr
+            .contains("timed out after 300ms: no cluster is known"),
+        "{no_cluster:?}"
     );
+
     let absent = [
         "exec",
         "--http",
@@ -365,14 +386,13 @@ fn exec_reports_its_errors() {
         "--",
         "echo",
     ];
-    let CliOutput {
-        code,
-        stderr: error,
-        ..
-    } = run(absent);
+    let no_agent = run(absent);
+    assert_eq!(no_agent.code, 3, "{no_agent:?}");
     assert!(
-        code == 3 && error.contains("timed out after 300ms: cannot reach the agent"),
-        "{error}"
+        no_agent
+            .stderr
+            .contains("timed out after 300ms: cannot reach the agent"),
+        "{no_agent:?}"
     );
 }
 
@@ -403,11 +423,11 @@ fn node_name_cannot_inject_into_rendered_config() {
             word,
         ])
     };
+
     let refused = exec("{name: \"{{ founders[0].name }}\"}");
-    assert!(
-        refused.code == 1 && refused.stderr.contains("append `| tojson`"),
-        "{refused:?}"
-    );
+    assert_eq!(refused.code, 1, "{refused:?}");
+    assert!(refused.stderr.contains("append `| tojson`"), "{refused:?}");
+
     let quoted = exec("{\"name\": {{ founders[0].name | tojson }}}");
     let read: Value =
         serde_json::from_str(&quoted.stdout).unwrap_or_else(|error| panic!("{error}: {quoted:?}"));
@@ -418,10 +438,10 @@ fn node_name_cannot_inject_into_rendered_config() {
 /// the reason to systemd and extends the start timeout.
 #[test]
 fn exec_and_wait_survive_agent_restart() {
-    let places = agent_slots(2);
-    let seeds = seeds(&places);
+    let slots = agent_slots(2);
+    let seeds = seeds(&slots);
     let flags = ["--bootstrap-expect", "2", "--join", &seeds];
-    let mut first = places[0].start(&flags);
+    let mut first = slots[0].start(&flags);
     let data = first.dir.0.join("data").display().to_string();
     let notify = first.dir.0.join("notify");
     let socket = UnixDatagram::bind(&notify).unwrap();
@@ -435,6 +455,7 @@ fn exec_and_wait_survive_agent_restart() {
             .stderr(Stdio::piped());
         command.spawn().unwrap()
     };
+
     let at = first.http_flag();
     let exec = spawn(&[
         "exec",
@@ -445,7 +466,7 @@ fn exec_and_wait_survive_agent_restart() {
         "echo",
         "{{ decision }}",
     ]);
-    let hear = |wanted: &str| {
+    let await_notification = |wanted: &str| {
         let mut buffer = [0; 1024];
         let (message, _) = poll_until(TIMEOUT, || {
             let length = socket.recv(&mut buffer).unwrap();
@@ -458,38 +479,43 @@ fn exec_and_wait_survive_agent_restart() {
         });
         message
     };
-    let message = hear("1 of 2 hosts");
+
+    let message = await_notification("1 of 2 hosts");
     assert!(
         message.starts_with("EXTEND_TIMEOUT_USEC=30000000\nSTATUS=waiting since 20"),
         "{message}"
     );
     let wait = spawn(&["wait", &at, "--for", "bootstrap"]);
+
     first.kill();
-    hear("cannot reach the agent");
+    await_notification("cannot reach the agent");
     first.restart();
-    hear("1 of 2 hosts");
+    await_notification("1 of 2 hosts");
+
     first.signal("TERM");
     assert_eq!(first.wait_for_exit(), 0);
-    hear("cannot reach the agent");
+    await_notification("cannot reach the agent");
     first.restart();
-    let _second = places[1].start(&flags);
+
+    let _second = slots[1].start(&flags);
 
     let exec = CliOutput::from(exec.wait_with_output().unwrap());
-    assert_eq!(
-        (exec.code, exec.stdout.as_str()),
-        (0, "bootstrap\n"),
-        "{}",
-        exec.stderr
-    );
+    assert_eq!(exec.code, 0, "{}", exec.stderr);
+    assert_eq!(exec.stdout, "bootstrap\n", "{}", exec.stderr);
     assert!(
         exec.stderr.starts_with("waiting since 20"),
         "{}",
         exec.stderr
     );
-    assert!(hear("STATUS=started: bootstrap").starts_with("EXTEND_TIMEOUT_USEC=90000000\n"));
-    let wait = CliOutput::from(wait.wait_with_output().unwrap());
     assert!(
-        wait.code == 0 && wait.stdout.contains("\"decision\":\"bootstrap\""),
+        await_notification("STATUS=started: bootstrap")
+            .starts_with("EXTEND_TIMEOUT_USEC=90000000\n")
+    );
+
+    let wait = CliOutput::from(wait.wait_with_output().unwrap());
+    assert_eq!(wait.code, 0, "{wait:?}");
+    assert!(
+        wait.stdout.contains("\"decision\":\"bootstrap\""),
         "{wait:?}"
     );
 }
@@ -498,7 +524,7 @@ fn exec_and_wait_survive_agent_restart() {
 #[test]
 #[ignore = "needs user namespaces: tests/run --all"]
 fn exec_as_pid_1_exits_promptly_on_signal() {
-    let mut waits = std::process::Command::new("unshare")
+    let mut unshare = std::process::Command::new("unshare")
         .args([
             "--user",
             "--map-root-user",
@@ -520,21 +546,25 @@ fn exec_as_pid_1_exits_promptly_on_signal() {
         .spawn()
         .unwrap();
     let mut line = [0; 13];
-    waits
+    unshare
         .stderr
         .as_mut()
         .unwrap()
         .read_exact(&mut line)
         .unwrap();
     assert_eq!(&line, b"waiting since");
-    let children = format!("/proc/{0}/task/{0}/children", waits.id());
-    let first = fs::read_to_string(children).unwrap();
+
+    // Send SIGTERM to `exec`, which is waiting for an agent that does not exist.
+    let children = format!("/proc/{0}/task/{0}/children", unshare.id());
+    let exec_pid = fs::read_to_string(children).unwrap();
     assert!(
         std::process::Command::new("kill")
-            .arg(first.trim())
+            .arg(exec_pid.trim())
             .status()
             .unwrap()
             .success()
     );
-    assert_eq!(waits.wait().unwrap().code(), Some(143));
+
+    // 143 is 128 plus the number of SIGTERM.
+    assert_eq!(unshare.wait().unwrap().code(), Some(143));
 }

@@ -12,9 +12,13 @@ use crate::{
     },
 };
 
+/// Exit codes of `status`.
+const EXIT_NO_QUORUM: i32 = 2;
+const EXIT_DEGRADED: i32 = 5;
+
 /// Waits until the agent reports this health and these problem codes, and returns the command's result.
 #[track_caller]
-fn status(agent: &AgentProcess, health: &str, codes: &[&str]) -> CliOutput {
+fn await_status(agent: &AgentProcess, health: &str, codes: &[&str]) -> CliOutput {
     let found = |status: &Value| -> Value {
         status["problems"]
             .as_array()
@@ -31,60 +35,66 @@ fn status(agent: &AgentProcess, health: &str, codes: &[&str]) -> CliOutput {
 
 #[test]
 fn status_follows_a_cluster_from_healthy_to_unavailable() {
-    let places = agent_slots(3);
-    let (mut agents, _) = establish_cluster(&places);
-    let healthy = status(&agents[0], "healthy", &[]);
-    let first = "HEALTHY: 3 of 3 voters are alive. The cluster can tolerate 1 failure.\nThis view is partial: ";
-    assert!(
-        healthy.code == 0 && healthy.stdout.starts_with(first),
-        "{healthy:?}"
-    );
+    const WATCHER: usize = 0;
+    const NODE_2: usize = 1;
+    const NODE_3: usize = 2;
 
-    agents[2].kill();
-    let degraded = status(&agents[0], "degraded", &["voter_failed"]);
+    let slots = agent_slots(3);
+    let (mut agents, _) = establish_cluster(&slots);
+
+    let healthy = await_status(&agents[WATCHER], "healthy", &[]);
+    let summary = "HEALTHY: 3 of 3 voters are alive. The cluster can tolerate 1 failure.\nThis view is partial: ";
+    assert_eq!(healthy.code, 0, "{healthy:?}");
+    assert!(healthy.stdout.starts_with(summary), "{healthy:?}");
+
+    agents[NODE_3].kill();
+
+    let degraded = await_status(&agents[WATCHER], "degraded", &["voter_failed"]);
     let fix = "run `systemctl start chronik-agent` on node-3";
-    assert!(
-        degraded.code == 5 && degraded.stdout.contains(fix),
-        "{degraded:?}"
-    );
-    let json = run(["status", "--format", "json", &agents[0].http_flag()]);
+    assert_eq!(degraded.code, EXIT_DEGRADED, "{degraded:?}");
+    assert!(degraded.stdout.contains(fix), "{degraded:?}");
+    let json = run(["status", "--format", "json", &agents[WATCHER].http_flag()]);
     let body: Value = serde_json::from_str(&json.stdout).unwrap();
-    assert_eq!((json.code, &body["failures_tolerated"]), (5, &json!(0)));
+    assert_eq!(json.code, EXIT_DEGRADED);
+    assert_eq!(body["failures_tolerated"], json!(0));
 
-    agents[1].kill();
-    wait_until(&agents[0], "/v1/status", |status| {
-        status["voters"][1]["available"] == false
+    agents[NODE_2].kill();
+
+    wait_until(&agents[WATCHER], "/v1/status", |status| {
+        status["voters"][NODE_2]["available"] == false
     });
-    let lost = run(["status", &agents[0].http_flag()]);
-    assert!(
-        lost.code == 2 && lost.stdout.contains("node-2, node-3"),
-        "{lost:?}"
-    );
+    let lost = run(["status", &agents[WATCHER].http_flag()]);
+    assert_eq!(lost.code, EXIT_NO_QUORUM, "{lost:?}");
+    assert!(lost.stdout.contains("node-2, node-3"), "{lost:?}");
     assert_eq!(
-        run(["status", &agents[1].http_flag()]).code,
+        run(["status", &agents[NODE_2].http_flag()]).code,
         1,
         "that agent is unreachable"
     );
 }
 
+/// An agent that expects three servers but has no seeds is told to set some.
 #[test]
 fn status_shows_what_a_bootstrap_waits_for() {
-    let places = agent_slots(3);
-    let agent = places[0].start(&["--bootstrap-expect", "3"]);
+    let slots = agent_slots(3);
+    let agent = slots[0].start(&["--bootstrap-expect", "3"]);
+
     let forming = run(["status", &agent.http_flag()]);
-    assert!(
-        forming.code == 2 && forming.stdout.starts_with("FORMING: "),
-        "{forming:?}"
-    );
+
+    assert_eq!(forming.code, EXIT_NO_QUORUM, "{forming:?}");
+    assert!(forming.stdout.starts_with("FORMING: "), "{forming:?}");
     assert!(forming.stdout.contains("set --retry-join"), "{forming:?}");
 }
 
+/// The newcomer's gossip key differs from that of its seed.
 #[test]
 fn status_names_the_seeds_and_the_key_of_a_host_that_cannot_join() {
-    let ((addrs, _), dir) = (addrs(2), TestDir::new());
+    let (addrs, _) = addrs(2);
+    let dir = TestDir::new();
     let [theirs, ours] = ["a", "b"].map(|name| dir.private_file(name, &run(["keygen"]).stdout));
     let _seed = start("a", &addrs[0], &["--encrypt-key-file", &theirs]);
-    let new = start(
+
+    let newcomer = start(
         "b",
         &addrs[1],
         &[
@@ -96,16 +106,17 @@ fn status_names_the_seeds_and_the_key_of_a_host_that_cannot_join() {
             "3",
         ],
     );
+
     for text in [
         &format!("no seed is responding: {}", addrs[0]),
         "secrets of another cluster",
     ] {
-        wait_until(&new, "/v1/status", |status| {
+        wait_until(&newcomer, "/v1/status", |status| {
             status["problems"].to_string().contains(text)
         });
     }
     assert!(
-        run(["join", &addrs[0], &new.http_flag()])
+        run(["join", &addrs[0], &newcomer.http_flag()])
             .stdout
             .contains("wrong key")
     );
@@ -116,12 +127,14 @@ fn status_names_a_copied_advertise_address() {
     let (addrs, _) = addrs(3);
     let _seed = start("a", &addrs[0], &[]);
     let owner = start("b", &addrs[1], &["--join", &addrs[0]]);
-    status(&owner, "healthy", &[]);
+    await_status(&owner, "healthy", &[]);
+
     let copy = start(
         "c",
         &addrs[2],
         &["--join", &addrs[0], "--advertise", &addrs[1]],
     );
+
     let expected = format!("c and b both advertise {}", addrs[1]);
     wait_until(&copy, "/v1/status", |status| {
         status["problems"].to_string().contains(&expected)
@@ -132,16 +145,23 @@ fn status_names_a_copied_advertise_address() {
 fn status_without_servers_reports_failed_members() {
     let (addrs, seeds) = addrs(2);
     let flags = ["--join", &seeds, "--profile", "local"];
+
     let first = start("a", &addrs[0], &flags);
-    assert_eq!(status(&first, "degraded", &["no_contact"]).code, 5);
+    assert_eq!(
+        await_status(&first, "degraded", &["no_contact"]).code,
+        EXIT_DEGRADED
+    );
+
     let mut second = start("b", &addrs[1], &flags);
-    assert_eq!(status(&first, "healthy", &[]).code, 0);
+    assert_eq!(await_status(&first, "healthy", &[]).code, 0);
+
     second.kill();
     assert!(
-        status(&first, "degraded", &["member_failed"])
+        await_status(&first, "degraded", &["member_failed"])
             .stdout
             .contains("`chronik-agent forget b`")
     );
+
     assert_eq!(run(["forget", "b", "--yes", &first.http_flag()]).code, 0);
     wait_until(&first, "/v1/status", |status| {
         !status["problems"].to_string().contains("member_failed")
@@ -172,6 +192,8 @@ fn assert_speaks_only_of_agents(agent: &AgentProcess) {
     assert_eq!(found, None, "{text}");
 }
 
+/// Agents that are used only for discovery must not mention servers, writes or data in their log or their
+/// commands, whether the cluster is forming, healthy, degraded or without quorum.
 #[test]
 fn agents_without_a_server_never_speak_of_one() {
     let (addrs, seeds) = addrs(3);
@@ -182,11 +204,15 @@ fn agents_without_a_server_never_speak_of_one() {
 
     let mut second = start("b", &addrs[1], &flags);
     let mut third = start("c", &addrs[2], &flags);
-    assert!(!status(&first, "healthy", &[]).stdout.contains("partial"));
+    assert!(
+        !await_status(&first, "healthy", &[])
+            .stdout
+            .contains("partial")
+    );
     assert_speaks_only_of_agents(&first);
 
     third.kill();
-    status(&first, "degraded", &["voter_failed"]);
+    await_status(&first, "degraded", &["voter_failed"]);
     assert_speaks_only_of_agents(&first);
 
     second.kill();
@@ -196,13 +222,14 @@ fn agents_without_a_server_never_speak_of_one() {
     assert_speaks_only_of_agents(&first);
 }
 
+/// An agent refuses an override once its server has started, so a successful override shows that none has.
 #[test]
 fn waiting_for_a_vote_does_not_count_as_the_start_of_a_server() {
     let agent = AgentProcess::start(&["--bootstrap-expect", "1"]);
     let at = agent.http_flag();
     let myself = agent.get("/v1/self").json();
     let id = myself["id"].as_str().unwrap();
-    status(&agent, "healthy", &[]);
+    await_status(&agent, "healthy", &[]);
 
     run(["wait", "--for", "vote", "--timeout", "1s", &at]);
     let ended = run(["bootstrap", "override", "--yes", "--founders", id, &at]);
@@ -210,6 +237,7 @@ fn waiting_for_a_vote_does_not_count_as_the_start_of_a_server() {
     assert_eq!(ended.code, 0, "{ended:?}");
 }
 
+/// Nothing listens on the `web` endpoint. A host without a check counts as working.
 #[test]
 fn failing_check_shows_on_other_agents_and_degrades_until_one_host_works() {
     let (addrs, _) = addrs(3);
@@ -219,7 +247,7 @@ fn failing_check_shows_on_other_agents_and_degrades_until_one_host_works() {
 
     let _broken = start("broken", &addrs[1], &checked);
 
-    let degraded = status(&watcher, "degraded", &["endpoint_failing"]);
+    let degraded = await_status(&watcher, "degraded", &["endpoint_failing"]);
     assert!(
         degraded.stdout.contains("web fails its check on broken"),
         "{degraded:?}"
@@ -229,33 +257,36 @@ fn failing_check_shows_on_other_agents_and_degrades_until_one_host_works() {
 
     let _working = start("working", &addrs[2], &unchecked);
 
-    status(&watcher, "healthy", &["endpoint_failing"]);
+    await_status(&watcher, "healthy", &["endpoint_failing"]);
 }
 
 #[test]
 fn status_reports_a_failing_provider() {
     let agent = AgentProcess::start(&["--retry-join", "provider=file path=/nonexistent/seeds"]);
-    let failing = status(&agent, "degraded", &["provider_failed"]);
-    assert!(
-        failing.code == 5 && failing.stdout.contains("file (failing)"),
-        "{failing:?}"
-    );
+
+    let failing = await_status(&agent, "degraded", &["provider_failed"]);
+
+    assert_eq!(failing.code, EXIT_DEGRADED, "{failing:?}");
+    assert!(failing.stdout.contains("file (failing)"), "{failing:?}");
 }
 
+/// Two single-node clusters meet. `status` offers a command to keep either, and running one ends the conflict.
 #[test]
 fn status_names_both_clusters_of_a_split_brain() {
-    let places = agent_slots(2);
-    let agents = [0, 1].map(|at| places[at].start(&["--bootstrap-expect", "1"]));
+    let slots = agent_slots(2);
+    let agents = [0, 1].map(|at| slots[at].start(&["--bootstrap-expect", "1"]));
     let ids = agents.each_ref().map(|agent| {
         let status = wait_until(agent, "/v1/status", |status| {
             status["cluster_id"].is_string()
         });
         status["cluster_id"].as_str().unwrap().to_owned()
     });
+
     assert_eq!(
-        run(["join", &agents[0].http_flag(), &places[1].gossip]).code,
+        run(["join", &agents[0].http_flag(), &slots[1].gossip]).code,
         0
     );
+
     let is_split = |status: &Value| status["problems"].to_string().contains("two_clusters");
     wait_until(&agents[0], "/v1/status", is_split);
     let split = run(["status", &agents[0].http_flag()]);
@@ -265,9 +296,10 @@ fn status_names_both_clusters_of_a_split_brain() {
             split
                 .stdout
                 .contains(&format!("`chronik-agent bootstrap resolve --keep {id}`")),
-            "{split:?}"
+            "{id}: {split:?}"
         );
     }
+
     assert_eq!(
         run([
             "bootstrap",
@@ -280,27 +312,39 @@ fn status_names_both_clusters_of_a_split_brain() {
         .code,
         0
     );
+
     wait_until(&agents[0], "/v1/status", |status| !is_split(status));
 }
 
+/// No agent has `--server`. The server of node-3 reports data and then none, and every agent gives the same
+/// advice.
 #[test]
 fn an_agent_without_a_driver_learns_of_data_loss_from_the_voter() {
-    let places = agent_slots(3);
-    let (agents, _) = establish_cluster(&places);
+    const WATCHER: usize = 0;
+    const NODE_3: usize = 2;
+
+    let slots = agent_slots(3);
+    let (agents, _) = establish_cluster(&slots);
     let report = |has_state| {
         let report = json!({"server_id": "s3", "has_state": has_state, "once": true});
         assert_eq!(
-            agents[2].put("/v1/server", &report.to_string()).status(),
+            agents[NODE_3]
+                .put("/v1/server", &report.to_string())
+                .status(),
             200
         );
     };
-    report(true);
-    report(false);
+    let report_data = || report(true);
+    let report_no_data = || report(false);
+
+    report_data();
+    report_no_data();
+
     let fixes = agents.iter().map(|agent| {
         let status = wait_until(agent, "/v1/status", |status| {
             // The server keeps waiting for its decision.
-            report(false);
-            status["voters"][2]["server"] == "data_lost"
+            report_no_data();
+            status["voters"][NODE_3]["server"] == "data_lost"
         });
         status["problems"][0]["fix"].as_str().unwrap().to_owned()
     });
@@ -312,8 +356,9 @@ fn an_agent_without_a_driver_learns_of_data_loss_from_the_voter() {
         );
         assert_eq!(last_resort, "replace the member with the server's own tool");
     }
-    report(true);
-    status(&agents[0], "healthy", &[]);
+
+    report_data();
+    await_status(&agents[WATCHER], "healthy", &[]);
 }
 
 #[test]
@@ -324,6 +369,8 @@ fn wait_prints_a_summary_only_on_a_terminal() {
         0
     );
     assert_eq!(run(["bootstrap", "complete", &agent.http_flag()]).code, 0);
+
+    // `script` runs the command on a pseudo-terminal.
     let on_terminal = |flags: &str| {
         let line = format!(
             "'{}' wait --for vote {} {flags}",
@@ -338,18 +385,23 @@ fn wait_prints_a_summary_only_on_a_terminal() {
         )
         .stdout
     };
+
     let summary = on_terminal("");
     assert!(
-        summary.starts_with("The local server is a voter") && summary.lines().count() == 1,
+        summary.starts_with("The local server is a voter"),
         "{summary}"
     );
+    assert_eq!(summary.lines().count(), 1, "{summary}");
+
+    // On request, or in a pipe, the output is JSON.
     for json in [
         on_terminal("--format json"),
         run(["wait", "--for", "vote", &agent.http_flag()]).stdout,
     ] {
         assert_eq!(
             serde_json::from_str::<Value>(&json).unwrap()["me"]["voter"],
-            true
+            true,
+            "{json}"
         );
     }
 }

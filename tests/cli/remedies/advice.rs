@@ -32,7 +32,7 @@ const NODE: &str = "0191b3a0-0000-7000-8000-000000000001";
 
 /// Returns a fragment of each message, as written in the source, with the way it is tested.
 #[expect(clippy::too_many_lines, reason = "one table")]
-fn rows() -> Vec<(&'static str, AdviceCoverage)> {
+fn advice_table() -> Vec<(&'static str, AdviceCoverage)> {
     use AdviceCoverage::{Command, Flags, Request};
     vec![
         // Status reports.
@@ -373,16 +373,21 @@ fn rows() -> Vec<(&'static str, AdviceCoverage)> {
 }
 
 /// Returns the longest part of a message fragment without placeholders, which appears verbatim in the output.
-fn longest_literal_part(piece: &str) -> &str {
-    let parts = piece.split(['{', '}']).step_by(2);
+fn longest_literal_part(fragment: &str) -> &str {
+    let parts = fragment.split(['{', '}']).step_by(2);
     parts.max_by_key(|part| part.len()).unwrap()
 }
 
+/// For each row about flags, `--check` rejects the wrong flags with the row's message, and accepts every
+/// alternative that the message suggests.
 #[test]
 fn suggested_flags_are_accepted() {
     let dir = TestDir::new();
+
+    // The rows refer to a token file and a hook in `DIR`.
     dir.private_file("token", "0123456789abcdef0123456789abcdef");
     std::os::unix::fs::symlink("/bin/true", dir.0.join("members")).unwrap();
+
     // Use a running agent's state directory, so that the check treats the ports as that agent's own: another test may
     // be using the ports that a message suggests.
     let agent = start_alone(&[]);
@@ -399,18 +404,23 @@ fn suggested_flags_are_accepted() {
         };
         run(own.iter().copied().chain(flags.split_whitespace()))
     };
-    for (piece, row) in rows() {
+
+    for (fragment, row) in advice_table() {
         let AdviceCoverage::Flags(wrong, right) = row else {
             continue;
         };
+
         let refused = check(wrong);
+        assert_eq!(refused.code, 64, "{wrong}: {refused:?}");
         assert!(
-            refused.code == 64 && refused.stderr.contains(longest_literal_part(piece)),
+            refused.stderr.contains(longest_literal_part(fragment)),
             "{wrong}: {refused:?}"
         );
+
         for right in right {
-            let taken = check(right);
-            assert_eq!((taken.code, taken.stderr.as_str()), (0, ""), "{right}");
+            let accepted = check(right);
+            assert_eq!(accepted.code, 0, "{right}");
+            assert_eq!(accepted.stderr, "", "{right}");
         }
     }
 }
@@ -424,10 +434,8 @@ fn start_single_founder() -> (AgentProcess, impl Fn(&str) -> String) {
     });
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     let me = text(&agent.get("/v1/self").json()["id"]);
-    let (cluster, dir) = (
-        text(&answer["cluster_id"]),
-        agent.dir.0.display().to_string(),
-    );
+    let cluster = text(&answer["cluster_id"]);
+    let dir = agent.dir.0.display().to_string();
     let fill = move |text: &str| {
         text.replace("CLUSTER", &cluster)
             .replace("DIR", &dir)
@@ -437,62 +445,71 @@ fn start_single_founder() -> (AgentProcess, impl Fn(&str) -> String) {
     (agent, fill)
 }
 
+/// For each row about HTTP, the wrong request gets the row's message, and the corrected request succeeds.
 #[test]
 fn suggested_requests_are_accepted() {
-    let (agent, fill) = start_single_founder();
-    let ask = |request: &str| {
-        let request = fill(request);
+    let (agent, fill_placeholders) = start_single_founder();
+    let send = |request: &str| {
+        let request = fill_placeholders(request);
         let mut words = request.splitn(3, ' ');
-        let (method, path, body) = (
-            words.next().unwrap(),
-            words.next().unwrap(),
-            words.next().unwrap_or(""),
-        );
-        let kind = if body.is_empty() {
+        let method = words.next().unwrap();
+        let path = words.next().unwrap();
+        let body = words.next().unwrap_or("");
+        let content_type = if body.is_empty() {
             ""
         } else {
             "Content-Type: application/json\r\n"
         };
         agent.send(
-            &format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\n{kind}"),
+            &format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\n{content_type}"),
             body,
         )
     };
-    for (piece, row) in rows() {
+
+    for (fragment, row) in advice_table() {
         let AdviceCoverage::Request(wrong, right) = row else {
             continue;
         };
-        let (_, detail) = ask(wrong).problem();
+
+        let (_, detail) = send(wrong).problem();
         assert!(
-            detail.contains(longest_literal_part(piece)),
+            detail.contains(longest_literal_part(fragment)),
             "{wrong}: {detail}"
         );
-        let taken = ask(right);
-        assert_eq!(taken.status(), 200, "{right}: {}", taken.body);
+
+        let accepted = send(right);
+        assert_eq!(accepted.status(), 200, "{right}: {}", accepted.body);
     }
 }
 
+/// For each row about a command, the wrong command fails with the row's message, and every suggested one
+/// succeeds.
 #[test]
 fn suggested_commands_succeed() {
-    for (piece, row) in rows() {
+    for (fragment, row) in advice_table() {
         let AdviceCoverage::Command(wrong, right) = row else {
             continue;
         };
-        let (agent, fill) = start_single_founder();
+        let (agent, fill_placeholders) = start_single_founder();
         let at = agent.http_flag();
-        let say = |command: &str| run(fill(command).split(' ').chain([at.as_str()]));
-        let refused = say(wrong);
+        let run_on_agent =
+            |command: &str| run(fill_placeholders(command).split(' ').chain([at.as_str()]));
+
+        let refused = run_on_agent(wrong);
+        assert_ne!(refused.code, 0, "{wrong}: {refused:?}");
         assert!(
-            refused.code != 0 && refused.stderr.contains(longest_literal_part(piece)),
+            refused.stderr.contains(longest_literal_part(fragment)),
             "{wrong}: {refused:?}"
         );
+
         for right in right {
-            let taken = say(right);
-            assert_eq!(taken.code, 0, "{right}: {taken:?}");
+            let accepted = run_on_agent(right);
+            assert_eq!(accepted.code, 0, "{right}: {accepted:?}");
         }
     }
 }
 
+/// The maximum that the error states is exact: that many pass, and one more is a usage error.
 #[test]
 fn tag_and_endpoint_counts_are_limited() {
     for (flag, value) in [("--tag", "=a"), ("--endpoint", "=:1")] {
@@ -500,18 +517,24 @@ fn tag_and_endpoint_counts_are_limited() {
             let given = (0..count).flat_map(|n| [flag.to_owned(), format!("n{n}{value}")]);
             run(CHECK_FLAGS.map(str::to_owned).into_iter().chain(given))
         };
+
         let refused = check(65);
         let (_, max) = refused
             .stderr
             .split_once("the maximum is ")
             .unwrap_or_else(|| panic!("{refused:?}"));
         let max = max.split(':').next().unwrap().parse().unwrap();
-        assert_eq!((check(max).code, check(max + 1).code), (0, 64));
+
+        assert_eq!(check(max).code, 0, "{flag}");
+        assert_eq!(check(max + 1).code, 64, "{flag}");
     }
 }
 
 #[test]
 fn datacenter_does_not_count_as_a_tag() {
+    const MAX_TAGS: usize = 64;
+    const EXIT_USAGE: i32 = 64;
+
     let check = |count: usize| {
         let tags = (0..count).map(|number| format!("--tag=k{number}=v"));
         run(CHECK_FLAGS
@@ -520,12 +543,15 @@ fn datacenter_does_not_count_as_a_tag() {
             .chain(tags)
             .chain(["--datacenter=east".to_owned()]))
     };
-    assert_eq!((check(64).code, check(65).code), (0, 64));
+
+    assert_eq!(check(MAX_TAGS).code, 0);
+    assert_eq!(check(MAX_TAGS + 1).code, EXIT_USAGE);
 }
 
+/// The error suggests the right name, which then works. Unrelated variables are ignored.
 #[test]
 fn rejects_misspelt_environment_variable() {
-    let check = |name: &str| {
+    let check_with_variable = |name: &str| {
         CliOutput::from(
             agent_command()
                 .args(CHECK_FLAGS)
@@ -535,15 +561,22 @@ fn rejects_misspelt_environment_variable() {
                 .unwrap(),
         )
     };
-    let refused = check("CHRONIK_AGENT_CLUSTR");
-    let correct = refused
+
+    let refused = check_with_variable("CHRONIK_AGENT_CLUSTR");
+    let suggested = refused
         .stderr
         .split('`')
         .nth(1)
         .unwrap_or_else(|| panic!("{refused:?}"));
-    assert_eq!((refused.code, correct), (64, "CHRONIK_AGENT_CLUSTER"));
-    assert!(check(correct).stdout.starts_with("cluster     x\n"));
-    assert_eq!(check("SOMETHING_ELSE").code, 0);
+    assert_eq!(refused.code, 64);
+    assert_eq!(suggested, "CHRONIK_AGENT_CLUSTER");
+
+    assert!(
+        check_with_variable(suggested)
+            .stdout
+            .starts_with("cluster     x\n")
+    );
+    assert_eq!(check_with_variable("SOMETHING_ELSE").code, 0);
 }
 
 fn keygen() -> String {
@@ -558,16 +591,20 @@ fn key_file_is_accepted_after_suggested_fixes() {
         run(CHECK_FLAGS.into_iter().chain(["--encrypt-key-file", &file]))
     };
     let keys: Vec<String> = (0..9).map(|_| keygen()).collect();
+
     let twice = check(&[keys[0].clone(), keys[0].clone()]);
+    assert_eq!(twice.code, 64, "{twice:?}");
     assert!(
-        twice.code == 64 && twice.stderr.contains("is listed twice: name it once"),
+        twice.stderr.contains("is listed twice: name it once"),
         "{twice:?}"
     );
     let one = check(&keys[..1]);
     assert_eq!(one.code, 0, "{one:?}");
+
     let many = check(&keys);
+    assert_eq!(many.code, 64, "{many:?}");
     assert!(
-        many.code == 64 && many.stderr.contains("more than 8 keys: remove those"),
+        many.stderr.contains("more than 8 keys: remove those"),
         "{many:?}"
     );
     assert_eq!(check(&keys[..8]).code, 0);
@@ -581,17 +618,19 @@ fn key_file_is_accepted_after_suggested_fixes() {
             &dir.private_file("new", &keys.concat()),
         ])
     };
+
     let several = install(&keys[1..3]);
+    assert_eq!(several.code, 1, "{several:?}");
     assert!(
-        several.code == 1
-            && several
-                .stderr
-                .contains("give a file with only the key to install"),
+        several
+            .stderr
+            .contains("give a file with only the key to install"),
         "{several:?}"
     );
     assert_eq!(install(&keys[1..2]).code, 0);
 }
 
+/// An agent with a key and one without cannot join in either direction, and the receiver says why.
 #[test]
 fn agent_joins_once_given_gossip_key() {
     let dir = TestDir::new();
@@ -599,25 +638,29 @@ fn agent_joins_once_given_gossip_key() {
     let (addrs, _) = addrs(2);
     let keyed = start("keyed", &addrs[0], &["--encrypt-key-file", &key]);
     let open = start("open", &addrs[1], &[]);
-    let heard = |agent: &AgentProcess, wanted: &str| {
+    let await_decryption_error = |agent: &AgentProcess, wanted: &str| {
         poll_until(TIMEOUT, || {
             let last = agent.get("/v1/info").json()["encryption"]["last_undecryptable"].to_string();
             last.contains(wanted).then_some(()).ok_or(last)
         });
     };
+
     assert_eq!(run(["join", &open.http_flag(), &addrs[0]]).code, 1);
-    heard(
+    await_decryption_error(
         &keyed,
         "it is not encrypted: give the agent there the cluster's --encrypt-key-file",
     );
+
     assert_eq!(run(["join", &keyed.http_flag(), &addrs[1]]).code, 1);
-    heard(
+    await_decryption_error(
         &open,
         "it is encrypted, and this agent has no key: give it the cluster's --encrypt-key-file",
     );
+
     drop(open);
     let open = start("open", &addrs[1], &["--encrypt-key-file", &key]);
     let joined = run(["join", &open.http_flag(), &addrs[0]]);
+
     assert_eq!(joined.code, 0, "{joined:?}");
     poll_until(TIMEOUT, || {
         all_list_members([&keyed, &open], &[("keyed", "alive"), ("open", "alive")])
@@ -626,8 +669,8 @@ fn agent_joins_once_given_gossip_key() {
 
 #[test]
 fn voters_with_same_endpoint_are_distinguished_by_id() {
-    let places = agent_slots(2);
-    let seeds = seeds(&places);
+    let slots = agent_slots(2);
+    let seeds = seeds(&slots);
     let flags = [
         "--join",
         &seeds,
@@ -636,18 +679,22 @@ fn voters_with_same_endpoint_are_distinguished_by_id() {
         "--endpoint",
         "raft=10.0.0.9:5001",
     ];
-    let agents = [places[0].start(&flags), places[1].start(&flags)];
-    let met = |answer: &Value| answer["decision"] == "bootstrap";
-    let cluster = wait_until(&agents[0], PEEK_DECISION_PATH, met)["cluster_id"].clone();
+    let agents = [slots[0].start(&flags), slots[1].start(&flags)];
+    let has_bootstrapped = |answer: &Value| answer["decision"] == "bootstrap";
+    let cluster =
+        wait_until(&agents[0], PEEK_DECISION_PATH, has_bootstrapped)["cluster_id"].clone();
     let report = |voters: Value| {
         let report = json!({"cluster_id": cluster, "voters": voters});
         agents[0].put("/v1/bootstrap/established", &report.to_string())
     };
+
     let (status, detail) = report(json!([{"endpoint": {"raft": "10.0.0.9:5001"}}])).problem();
+    assert_eq!(status, 409, "{detail}");
     assert!(
-        status == 409 && detail.contains("all advertise that endpoint: name it by id"),
+        detail.contains("all advertise that endpoint: name it by id"),
         "{detail}"
     );
+
     let ids = agents
         .each_ref()
         .map(|agent| json!({"id": agent.get("/v1/self").json()["id"]}));
@@ -656,10 +703,11 @@ fn voters_with_same_endpoint_are_distinguished_by_id() {
 
 #[test]
 fn live_node_can_be_declared_gone_only_after_it_stops() {
-    let places = agent_slots(2);
-    let seeds = seeds(&places);
+    let slots = agent_slots(2);
+    let seeds = seeds(&slots);
     let flags = ["--join", &seeds, "--bootstrap-expect", "3"];
-    let (first, mut second) = (places[0].start(&flags), places[1].start(&flags));
+    let first = slots[0].start(&flags);
+    let mut second = slots[1].start(&flags);
     poll_until(TIMEOUT, || {
         all_list_members([&first], &[("node-1", "alive"), ("node-2", "alive")])
     });
@@ -667,7 +715,7 @@ fn live_node_can_be_declared_gone_only_after_it_stops() {
         .as_str()
         .unwrap()
         .to_owned();
-    let vouch = || {
+    let declare_second_gone = || {
         run([
             "bootstrap",
             "vouch",
@@ -677,43 +725,50 @@ fn live_node_can_be_declared_gone_only_after_it_stops() {
             &first.http_flag(),
         ])
     };
-    let refused = vouch();
+
+    let refused = declare_second_gone();
+    assert_eq!(refused.code, 1, "{refused:?}");
     assert!(
-        refused.code == 1 && refused.stderr.contains("stop it first, and then retry"),
+        refused.stderr.contains("stop it first, and then retry"),
         "{refused:?}"
     );
+
     second.kill();
     poll_until(TIMEOUT, || {
         all_list_members([&first], &[("node-1", "alive"), ("node-2", "failed")])
     });
-    assert_eq!(vouch().code, 0);
+
+    assert_eq!(declare_second_gone().code, 0);
 }
 
 #[test]
 fn nodes_with_same_name_are_distinguished_by_id() {
     let (addrs, seeds) = addrs(3);
-    let [first, twin, other] = std::array::from_fn(|n| {
-        start(["first", "twin", "twin"][n], &addrs[n], &["--join", &seeds])
-    });
-    let both = |members: &Value| members["members"].as_array().unwrap().len() == 3;
-    wait_until(&first, "/v1/members", both);
+    let first = start("first", &addrs[0], &["--join", &seeds]);
+    let twin = start("twin", &addrs[1], &["--join", &seeds]);
+    let other_twin = start("twin", &addrs[2], &["--join", &seeds]);
+    let lists_all = |members: &Value| members["members"].as_array().unwrap().len() == 3;
+    wait_until(&first, "/v1/members", lists_all);
+
     let refused = run(["forget", "twin", "--yes", &first.http_flag()]);
+
     assert_eq!(refused.code, 1);
-    let (_, named) = refused
+    let (_, suggested_ids) = refused
         .stderr
         .split_once("specify one of them by id: ")
         .unwrap_or_else(|| panic!("{refused:?}"));
-    for agent in [&twin, &other] {
+    for agent in [&twin, &other_twin] {
         let id = agent.get("/v1/self").json()["id"]
             .as_str()
             .unwrap()
             .to_owned();
-        assert!(named.contains(&id), "{named}");
+        assert!(suggested_ids.contains(&id), "{suggested_ids}");
+
         // The command now fails because the member is alive, which shows that the id identified it.
-        let meant = run(["forget", &id, "--yes", &first.http_flag()]);
+        let by_id = run(["forget", &id, "--yes", &first.http_flag()]);
         assert!(
-            meant.stderr.contains("is alive: stop its agent first"),
-            "{meant:?}"
+            by_id.stderr.contains("is alive: stop its agent first"),
+            "{by_id:?}"
         );
     }
 }

@@ -570,18 +570,26 @@ fn check_rows(rows: &[(&str, Option<&str>)]) {
     }
 }
 
+/// Every message in the source that names a `chronik-agent` command needs a row in `rows`. Each row must match a
+/// message, and name an existing test unless it is only informational.
 #[test]
 fn every_message_naming_a_command_has_table_row_and_test() {
-    let test = |(piece, row)| match row {
-        MessageCoverage::Test(name) => (piece, Some(name)),
-        MessageCoverage::Informational => (piece, None),
+    let fragment_and_test = |(fragment, row)| match row {
+        MessageCoverage::Test(name) => (fragment, Some(name)),
+        MessageCoverage::Informational => (fragment, None),
     };
-    check_rows(&rows().into_iter().map(test).collect::<Vec<_>>());
+
+    check_rows(
+        &rows()
+            .into_iter()
+            .map(fragment_and_test)
+            .collect::<Vec<_>>(),
+    );
 }
 
 /// Returns the arguments of the first command that a message names, without the program name.
 #[track_caller]
-fn command(message: &str) -> Vec<String> {
+fn suggested_command(message: &str) -> Vec<String> {
     let (_, command) = message
         .split_once("`chronik-agent ")
         .unwrap_or_else(|| panic!("no command in {message}"));
@@ -592,7 +600,7 @@ fn command(message: &str) -> Vec<String> {
 /// Runs the command that a message names against an agent, and asserts that it succeeds.
 #[track_caller]
 fn run_suggested_command(agent: &AgentProcess, message: &str, more: &[&str]) -> CliOutput {
-    let words = command(message);
+    let words = suggested_command(message);
     let at = agent.http_flag();
     let ended = run(words
         .iter()
@@ -616,41 +624,49 @@ fn delete(agent: &AgentProcess, path: &str) -> (u16, String) {
 fn unknown_command_error_points_to_command_list() {
     let ended = run(["man", "forgets"]);
     assert_eq!(ended.code, 64);
-    let listed = run(command(&ended.stderr)).stdout;
+
+    let listed = run(suggested_command(&ended.stderr)).stdout;
     assert!(
         listed
             .lines()
             .any(|line| line.trim().starts_with("forget ")),
         "{listed}"
     );
+
     assert_eq!(run(["man", "forget"]).code, 0);
 }
 
 const UNKNOWN_NODE_ID: &str = "00000000-0000-0000-0000-000000000009";
 
+/// Each request names a node wrongly or not at all. Its error suggests a command, whose output has the valid id.
 #[test]
 fn suggested_command_lists_valid_ids_and_names() {
     let agent = AgentProcess::start(&["--bootstrap-expect", "1"]);
-    let me = agent.get("/v1/self").json()["id"]
+    let valid_id = agent.get("/v1/self").json()["id"]
         .as_str()
         .unwrap()
         .to_owned();
-    let lists = |message: &str| {
+    let assert_suggestion_lists_id = |message: &str| {
         let listed = run_suggested_command(&agent, message, &["--format", "json"]).stdout;
-        assert!(listed.contains(&me), "{listed}");
+        assert!(listed.contains(&valid_id), "{listed}");
     };
+
     let (status, detail) = delete(&agent, "/v1/members/box");
     assert_eq!(status, 400);
-    lists(&detail);
+    assert_suggestion_lists_id(&detail);
+
     let (status, detail) = delete(&agent, &format!("/v1/members/{UNKNOWN_NODE_ID}"));
     assert_eq!(status, 404);
-    lists(&detail);
+    assert_suggestion_lists_id(&detail);
+
     let (status, detail) = agent.post("/v1/bootstrap/override", "{}").problem();
     assert_eq!(status, 400);
-    lists(&detail);
+    assert_suggestion_lists_id(&detail);
+
     let ended = run(["forget", "nobody", "--yes", &agent.http_flag()]);
     assert_eq!(ended.code, 1);
-    lists(&ended.stderr);
+    assert_suggestion_lists_id(&ended.stderr);
+
     let ended = run([
         "bootstrap",
         "adopt",
@@ -660,7 +676,8 @@ fn suggested_command_lists_valid_ids_and_names() {
         &agent.http_flag(),
     ]);
     assert_eq!(ended.code, 1);
-    lists(&ended.stderr);
+    assert_suggestion_lists_id(&ended.stderr);
+
     let ended = run([
         "bootstrap",
         "override",
@@ -670,13 +687,15 @@ fn suggested_command_lists_valid_ids_and_names() {
         &agent.http_flag(),
     ]);
     assert_eq!(ended.code, 1);
-    lists(&ended.stderr);
+    assert_suggestion_lists_id(&ended.stderr);
+
+    // The listed id is accepted.
     assert_eq!(
         run([
             "bootstrap",
             "override",
             "--founders",
-            &me,
+            &valid_id,
             "--yes",
             &agent.http_flag()
         ])
@@ -685,43 +704,53 @@ fn suggested_command_lists_valid_ids_and_names() {
     );
 }
 
+/// Each error about a missing or invalid key names a command, whose output is then accepted in its place.
 #[test]
 fn suggested_commands_generate_and_list_keys() {
     let dir = TestDir::new();
     let check = |flags: &[&str]| run([&CHECK_FLAGS, flags].concat());
-    let needs = check(&["--require-encryption"]);
-    assert_eq!(needs.code, 64, "{needs:?}");
-    let made = run(command(&needs.stderr));
-    assert_eq!(made.code, 0);
+
+    let no_key = check(&["--require-encryption"]);
+    assert_eq!(no_key.code, 64, "{no_key:?}");
+    let generated = run(suggested_command(&no_key.stderr));
+    assert_eq!(generated.code, 0);
+
     for (text, problem) in [
         ("", "there is no key in it"),
         ("x\n", "line 1 is not a valid key"),
     ] {
         let ended = check(&["--encrypt-key-file", &dir.private_file("wrong", text)]);
-        assert!(
-            ended.code == 64 && ended.stderr.contains(problem),
-            "{ended:?}"
-        );
-        let again = dir.private_file("right", &run(command(&ended.stderr)).stdout);
+        assert_eq!(ended.code, 64, "{ended:?}");
+        assert!(ended.stderr.contains(problem), "{ended:?}");
+
+        let new_key_file = dir.private_file("right", &run(suggested_command(&ended.stderr)).stdout);
         assert_eq!(
-            check(&["--encrypt-key-file", &again, "--require-encryption"]).code,
-            0
+            check(&["--encrypt-key-file", &new_key_file, "--require-encryption"]).code,
+            0,
+            "{problem}"
         );
     }
-    let agent =
-        AgentProcess::start(&["--encrypt-key-file", &dir.private_file("key", &made.stdout)]);
+
+    let agent = AgentProcess::start(&[
+        "--encrypt-key-file",
+        &dir.private_file("key", &generated.stdout),
+    ]);
     let (status, detail) = agent.post("/v1/keys/install", "{}").problem();
     assert_eq!(status, 400);
-    let key = run(command(&detail)).stdout;
+
+    let key = run(suggested_command(&detail)).stdout;
     assert_eq!(
         agent
             .post("/v1/keys/install", &json!({"key": key.trim()}).to_string())
             .status(),
         200
     );
+
+    // For a missing or invalid key id, the suggested command lists the ids, which have eight hexadecimal digits.
     for body in ["{}", r#"{"id":"x"}"#] {
         let (status, detail) = agent.post("/v1/keys/use", body).problem();
-        assert_eq!(status, 400);
+        assert_eq!(status, 400, "{body}");
+
         let listed = run_suggested_command(&agent, &detail, &[]).stdout;
         let is_id =
             |word: &&str| word.len() == 8 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -734,14 +763,18 @@ fn suggested_commands_generate_and_list_keys() {
             agent
                 .post("/v1/keys/use", &json!({"id": id}).to_string())
                 .status(),
-            200
+            200,
+            "{body}"
         );
     }
 }
 
+/// The agent knows no cluster, so each `bootstrap` command fails. The command that its error suggests must
+/// succeed.
 #[test]
 fn suggested_command_lists_known_clusters_and_agents() {
     let agent = AgentProcess::start(&["--join-only"]);
+
     let ended = run(["bootstrap", "complete", &agent.http_flag()]);
     assert_eq!(ended.code, 1);
     assert!(
@@ -750,6 +783,7 @@ fn suggested_command_lists_known_clusters_and_agents() {
             .contains("join_only"),
         "the output must explain why no cluster is known"
     );
+
     let ended = run([
         "bootstrap",
         "resolve",
@@ -760,12 +794,13 @@ fn suggested_command_lists_known_clusters_and_agents() {
     ]);
     assert_ne!(ended.code, 0);
     run_suggested_command(&agent, &ended.stderr, &[]);
+
     for words in [
         ["resolve", "--keep", UNKNOWN_NODE_ID],
         ["vouch", "--gone", UNKNOWN_NODE_ID],
     ] {
         let ended = run([&["bootstrap"][..], &words, &["--yes", &agent.http_flag()]].concat());
-        assert_eq!(ended.code, 1);
+        assert_eq!(ended.code, 1, "{words:?}");
         run_suggested_command(&agent, &ended.stderr, &[]);
     }
 }
@@ -781,24 +816,32 @@ fn suggested_commands_forget_member() {
         "--bootstrap-expect",
         "3",
     ];
-    let [a, mut b] = std::array::from_fn(|n| start(["a", "b"][n], &addrs[n], &flags));
+    let a = start("a", &addrs[0], &flags);
+    let mut b = start("b", &addrs[1], &flags);
     poll_until(Duration::from_secs(10), || {
         all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
     });
-    let own = run(["forget", "b", "--yes", &b.http_flag()]);
-    assert!(
-        own.code == 1 && own.stderr.contains("is this agent"),
-        "{own:?}"
-    );
+
+    // A live member cannot be forgotten. Both agents suggest the same command, which makes it leave.
+    let on_itself = run(["forget", "b", "--yes", &b.http_flag()]);
+    assert_eq!(on_itself.code, 1, "{on_itself:?}");
+    assert!(on_itself.stderr.contains("is this agent"), "{on_itself:?}");
     let refused = run(["forget", "b", "--yes", &a.http_flag()]);
     assert_eq!(refused.code, 1);
-    assert_eq!(command(&own.stderr), command(&refused.stderr));
+    assert_eq!(
+        suggested_command(&on_itself.stderr),
+        suggested_command(&refused.stderr)
+    );
+
     run_suggested_command(&b, &refused.stderr, &[]);
     assert_eq!(b.wait_for_exit(), 0);
     poll_until(Duration::from_secs(10), || {
         all_list_members([&a], &[("a", "alive"), ("b", "left")])
     });
+
     assert_eq!(run(["forget", "b", "--yes", &a.http_flag()]).code, 0);
+
+    // A member that crashed can be forgotten, but it may have voted, so a further command is suggested.
     b.restart();
     poll_until(Duration::from_secs(10), || {
         all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
@@ -807,9 +850,11 @@ fn suggested_commands_forget_member() {
     poll_until(Duration::from_secs(30), || {
         all_list_members([&a], &[("a", "alive"), ("b", "failed")])
     });
+
     let forgotten = run(["forget", "b", "--yes", &a.http_flag()]);
+    assert_eq!(forgotten.code, 0, "{forgotten:?}");
     assert!(
-        forgotten.code == 0 && forgotten.stderr.contains("The node may have voted"),
+        forgotten.stderr.contains("The node may have voted"),
         "{forgotten:?}"
     );
     run_suggested_command(
@@ -833,8 +878,8 @@ fn command_suggested_by_exec_adds_missing_endpoint() {
         "1",
     ];
     let agent = AgentProcess::launch(dir.clone(), &flags);
-    let met = |answer: &Value| answer["decision"] == "bootstrap";
-    wait_until(&agent, PEEK_DECISION_PATH, met);
+    let has_bootstrapped = |answer: &Value| answer["decision"] == "bootstrap";
+    wait_until(&agent, PEEK_DECISION_PATH, has_bootstrapped);
     let data = dir.0.join("data").display().to_string();
     let exec = |agent: &AgentProcess| {
         let at = agent.http_flag();
@@ -852,8 +897,11 @@ fn command_suggested_by_exec_adds_missing_endpoint() {
         ];
         CliOutput::from(agent_command().args(args).output().unwrap())
     };
+
     let failed = exec(&agent);
     assert_eq!(failed.code, 1);
+
+    // Restart the agent with the endpoint, and run the override from the error.
     drop(agent);
     let agent = AgentProcess::launch(
         dir.clone(),
@@ -871,24 +919,27 @@ fn command_suggested_by_exec_adds_missing_endpoint() {
             .unwrap(),
         &["--yes"],
     );
-    let filled = exec(&agent);
+
+    let started = exec(&agent);
+    assert_eq!(started.code, 0, "{started:?}");
     assert!(
-        filled.code == 0
-            && filled
-                .stdout
-                .contains("--initial-cluster=box=http://127.0.0.1:2380"),
-        "{filled:?}"
+        started
+            .stdout
+            .contains("--initial-cluster=box=http://127.0.0.1:2380"),
+        "{started:?}"
     );
 }
 
+/// `bootstrap complete` warns about a voter that is named by id or endpoint alone, but not once it is given as
+/// `N=…`.
 #[test]
 fn voter_without_ordinal_is_reported_until_it_has_one() {
-    let places = agent_slots(2);
-    let first = places[0].start(&["--bootstrap-expect", "1"]);
+    let slots = agent_slots(2);
+    let first = slots[0].start(&["--bootstrap-expect", "1"]);
     wait_until(&first, PEEK_DECISION_PATH, |answer| {
         answer["decision"] == "bootstrap"
     });
-    let second = places[1].start(&["--join-only", "--join", &places[0].gossip]);
+    let second = slots[1].start(&["--join-only", "--join", &slots[0].gossip]);
     wait_until(&first, "/v1/members", |answer| {
         answer["members"].as_array().map(Vec::len) == Some(2)
     });
@@ -896,7 +947,7 @@ fn voter_without_ordinal_is_reported_until_it_has_one() {
         .as_str()
         .unwrap()
         .to_owned();
-    let report = |index: &str, voter: &str| {
+    let complete_at_index = |index: &str, voter: &str| {
         run([
             "bootstrap",
             "complete",
@@ -909,27 +960,35 @@ fn voter_without_ordinal_is_reported_until_it_has_one() {
             &first.http_flag(),
         ])
     };
-    let apart = "raft=10.0.0.9:5001";
-    let told = report("1", &id);
+    let agentless_voter = "raft=10.0.0.9:5001";
+
+    let completed = complete_at_index("1", &id);
+    assert_eq!(completed.code, 0, "{completed:?}");
     assert!(
-        told.code == 0 && told.stderr.starts_with("voter node-2 has no number: "),
-        "{told:?}"
+        completed.stderr.starts_with("voter node-2 has no number: "),
+        "{completed:?}"
     );
     assert!(
-        told.stderr
+        completed
+            .stderr
             .contains("set it with --voter N=ID, and list all other voters too"),
-        "{told:?}"
+        "{completed:?}"
     );
-    let told = report("2", &format!("2={id}"));
-    assert_eq!((told.code, told.stderr.as_str()), (0, ""));
-    let told = report("3", apart);
+
+    let completed = complete_at_index("2", &format!("2={id}"));
+    assert_eq!(completed.code, 0);
+    assert_eq!(completed.stderr, "");
+
+    let completed = complete_at_index("3", agentless_voter);
+    assert_eq!(completed.code, 0, "{completed:?}");
     assert!(
-        told.code == 0
-            && told
-                .stderr
-                .starts_with(&format!("voter {apart} has no number: ")),
-        "{told:?}"
+        completed
+            .stderr
+            .starts_with(&format!("voter {agentless_voter} has no number: ")),
+        "{completed:?}"
     );
-    let told = report("4", &format!("3={apart}"));
-    assert_eq!((told.code, told.stderr.as_str()), (0, ""));
+
+    let completed = complete_at_index("4", &format!("3={agentless_voter}"));
+    assert_eq!(completed.code, 0);
+    assert_eq!(completed.stderr, "");
 }

@@ -17,13 +17,16 @@ fn check(arguments: &str) -> CliOutput {
 }
 
 #[track_caller]
-fn assert_says(output: &CliOutput, code: i32, text: &str) {
+fn assert_exit_and_stderr(output: &CliOutput, code: i32, text: &str) {
+    assert_eq!(output.code, code, "expected {text:?}: {output:?}");
     assert!(
-        output.code == code && output.stderr.contains(text),
+        output.stderr.contains(text),
         "expected {text:?}: {output:?}"
     );
 }
 
+/// Quotes reach the agent when no shell is involved, as in a container's argument list. `--check` must print the
+/// same plan with and without them. `|` separates arguments.
 #[test]
 fn quotes_that_no_shell_removed_are_ignored() {
     let spec = "--retry-join|provider=static addrs=a,b";
@@ -44,6 +47,7 @@ fn quotes_that_no_shell_removed_are_ignored() {
             "{quoted}"
         );
     }
+
     if cfg!(feature = "exec") {
         let plan = check("--retry-join|provider=exec|command='/a b'").stdout;
         assert!(
@@ -53,6 +57,7 @@ fn quotes_that_no_shell_removed_are_ignored() {
     }
 }
 
+/// Each mistake in the agent's flags is a usage error with advice. `|` separates arguments.
 #[test]
 fn wrong_arguments_are_answered_with_the_right_ones() {
     for (arguments, advice) in [
@@ -96,8 +101,13 @@ fn wrong_arguments_are_answered_with_the_right_ones() {
         ("--expect|3", "use '--bootstrap-expect N'"),
         ("--port|1", "use '--bind ADDR:PORT'"),
     ] {
-        assert_says(&check(arguments), 64, advice);
+        assert_exit_and_stderr(&check(arguments), 64, advice);
     }
+}
+
+/// Each mistaken command is a usage error with advice. `|` separates arguments.
+#[test]
+fn wrong_commands_are_answered_with_the_right_ones() {
     for (arguments, advice) in [
         ("start", "without a command, the program runs the agent"),
         ("/chronik-agent|--check", "leave out the program's name"),
@@ -109,38 +119,48 @@ fn wrong_arguments_are_answered_with_the_right_ones() {
         ),
         ("discover|provider=static zz=a", "its keys are addrs"),
     ] {
-        assert_says(&run(arguments.split('|')), 64, advice);
+        assert_exit_and_stderr(&run(arguments.split('|')), 64, advice);
     }
-    assert!(
-        !run(["members", "--name", "a"])
-            .stderr
-            .contains("--node-name")
-    );
-    assert!(
-        !run(["provider=aws secret_access_key=hunter2"])
-            .stderr
-            .contains("hunter2")
-    );
 }
 
 #[test]
+fn subcommand_error_does_not_suggest_a_flag_of_the_agent() {
+    let refused = run(["members", "--name", "a"]);
+
+    assert!(!refused.stderr.contains("--node-name"), "{refused:?}");
+}
+
+#[test]
+fn error_for_a_misplaced_spec_does_not_repeat_its_secret() {
+    let refused = run(["provider=aws secret_access_key=hunter2"]);
+
+    assert!(!refused.stderr.contains("hunter2"), "{refused:?}");
+}
+
+/// `--check` accepts arguments that are valid but probably mistaken, and warns about them. `|` separates
+/// arguments.
+#[test]
 fn doubtful_arguments_cause_a_warning() {
-    assert_says(
+    assert_exit_and_stderr(
         &check("--retry-join|aws"),
         0,
         "--retry-join: `aws` is read as a host name",
     );
-    assert_says(
+    assert_exit_and_stderr(
         &check("--node-name=\"a\""),
         0,
         "has quotes, which are part of the name",
     );
-    assert_says(&check("--tag|a=b,c=d"), 0, "repeat --tag for each tag");
+    assert_exit_and_stderr(&check("--tag|a=b,c=d"), 0, "repeat --tag for each tag");
+
     assert_eq!(
         check("--retry-join|a:9092").stderr,
         "",
         "agents on other ports can have any port"
     );
+
+    // An agent on the default gossip port warns about seeds with the port of another service.
+    let check_without_addresses = &CHECK_FLAGS[..3];
     for (flag, seeds, warning) in [
         (
             "--retry-join",
@@ -154,15 +174,16 @@ fn doubtful_arguments_cause_a_warning() {
         ),
     ] {
         // The exit code depends on whether the default port is free.
-        let output = run(CHECK_FLAGS[..3]
-            .iter()
-            .chain(&["--bind", "127.0.0.1", flag, seeds]));
-        assert!(output.stderr.contains(warning), "{output:?}");
+        let output =
+            run(check_without_addresses
+                .iter()
+                .chain(&["--bind", "127.0.0.1", flag, seeds]));
+        assert!(output.stderr.contains(warning), "{flag}: {output:?}");
     }
 }
 
 #[test]
-fn wrong_variables_and_file_keys_are_answered_with_the_right_ones() {
+fn wrong_variables_cause_a_warning_with_the_right_ones() {
     for (name, meant) in [
         ("CHRONIK_RETRY_JOIN", "RETRY_JOIN"),
         ("CHRONIK_AGENT_SEEDS", "RETRY_JOIN"),
@@ -176,13 +197,20 @@ fn wrong_variables_and_file_keys_are_answered_with_the_right_ones() {
             .output()
             .unwrap()
             .into();
-        assert_says(
+
+        assert_exit_and_stderr(
             &output,
             0,
             &format!("{name} (did you mean `CHRONIK_AGENT_{meant}`?)"),
         );
     }
+}
+
+/// Each mistaken line in a configuration file makes `--check` fail with advice.
+#[test]
+fn wrong_file_keys_are_answered_with_the_right_ones() {
     let dir = TestDir::new();
+
     for (line, advice) in [
         ("peers = ['a']", "did you mean `retry-join`?"),
         ("tag_key = 'a'", "did you mean `retry-join`?"),
@@ -197,7 +225,7 @@ fn wrong_variables_and_file_keys_are_answered_with_the_right_ones() {
             "put a provider and its keys in one string",
         ),
     ] {
-        assert_says(
+        assert_exit_and_stderr(
             &check(&format!("--config|{}", dir.file("agent.toml", line))),
             64,
             advice,
@@ -206,56 +234,74 @@ fn wrong_variables_and_file_keys_are_answered_with_the_right_ones() {
 }
 
 #[track_caller]
-fn wait_for(agent: &AgentProcess, text: &str) {
+fn await_status_text(agent: &AgentProcess, text: &str) {
     poll_until(Duration::from_secs(30), || {
         let status = agent.get("/v1/status").body;
         status.contains(text).then_some(()).ok_or(status)
     });
 }
 
+/// node-1 expects three servers. Its advice follows the others from absent through misconfigured to correct.
 #[test]
 fn status_names_the_running_agents_that_cannot_bootstrap() {
-    let places = agent_slots(3);
-    let seeds = seeds(&places);
-    let agent = |n: usize, flags: &[&str]| places[n].start(&[&["--join", &seeds], flags].concat());
+    const NODE_1: usize = 0;
+    const NODE_2: usize = 1;
+    const NODE_3: usize = 2;
+
+    let slots = agent_slots(3);
+    let seeds = seeds(&slots);
+    let start = |n: usize, flags: &[&str]| slots[n].start(&[&["--join", &seeds], flags].concat());
     let expect = ["--bootstrap-expect", "3"];
-    let first = agent(0, &expect);
-    wait_for(
+
+    let first = start(NODE_1, &expect);
+    await_status_text(
         &first,
         "\"start the others with the same --bootstrap-expect, or check the network\"",
     );
-    let (second, third) = (agent(1, &[]), agent(2, &["--role", "observer"]));
-    wait_for(
+
+    let second = start(NODE_2, &[]);
+    let third = start(NODE_3, &["--role", "observer"]);
+
+    await_status_text(
         &first,
         "\"restart the agent with --bootstrap-expect 3 on node-2; then start the others, or check the network; \
          --role observer excludes node-3\"",
     );
+
     drop(third);
-    let third = agent(2, &["--bootstrap-expect", "5"]);
-    wait_for(
+    let third = start(NODE_3, &["--bootstrap-expect", "5"]);
+
+    await_status_text(
         &first,
         "\"restart the agent with --bootstrap-expect 3 on node-2, node-3\"",
     );
+
     drop((second, third));
-    let _others = [agent(1, &expect), agent(2, &expect)];
-    wait_for(&first, "\"healthy\"");
+    let _others = [start(NODE_2, &expect), start(NODE_3, &expect)];
+
+    await_status_text(&first, "\"healthy\"");
 }
 
+/// Two servers are expected, but the second has `--join-only`. Both explain the wait, which ends without that
+/// flag.
 #[test]
 fn status_names_the_agents_that_may_only_join() {
-    let places = agent_slots(2);
-    let flags = ["--join", &seeds(&places), "--bootstrap-expect", "2"];
-    let first = places[0].start(&flags);
-    let second = places[1].start(&[&flags[..], &["--join-only"]].concat());
-    wait_for(
+    let slots = agent_slots(2);
+    let flags = ["--join", &seeds(&slots), "--bootstrap-expect", "2"];
+    let first = slots[0].start(&flags);
+    let second = slots[1].start(&[&flags[..], &["--join-only"]].concat());
+
+    await_status_text(
         &first,
         "check the status on node-2; with --join-only or --cluster-id, an agent does not vote",
     );
-    wait_for(
+    await_status_text(
         &second,
         "only if no cluster has ever existed, leave out --join-only",
     );
+
     drop(second);
-    let _second = places[1].start(&flags);
-    wait_for(&first, "\"healthy\"");
+    let _second = slots[1].start(&flags);
+
+    await_status_text(&first, "\"healthy\"");
 }

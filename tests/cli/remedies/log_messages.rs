@@ -21,7 +21,7 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The lines of an agent's log with this event.
-fn lines(agent: &AgentProcess, event: &str) -> Vec<String> {
+fn log_lines(agent: &AgentProcess, event: &str) -> Vec<String> {
     let mark = format!(" event=\"{event}\"");
     agent
         .log()
@@ -33,8 +33,8 @@ fn lines(agent: &AgentProcess, event: &str) -> Vec<String> {
 
 /// Waits for a log line with this event, asserts that there is only one, and returns it.
 #[track_caller]
-fn line(agent: &AgentProcess, event: &str) -> String {
-    let (lines, _) = poll_until(TIMEOUT, || match lines(agent, event) {
+fn await_single_log_line(agent: &AgentProcess, event: &str) -> String {
+    let (lines, _) = poll_until(TIMEOUT, || match log_lines(agent, event) {
         lines if lines.is_empty() => Err(format!("no {event}:\n{}", agent.log())),
         lines => Ok(lines),
     });
@@ -43,7 +43,7 @@ fn line(agent: &AgentProcess, event: &str) -> String {
 }
 
 /// Returns the hosts named in the log line's suggested fix.
-fn hosts(line: &str) -> Vec<&str> {
+fn hosts_in_fix(line: &str) -> Vec<&str> {
     let remedies = [
         (
             "run `systemctl start chronik-agent` on ",
@@ -59,55 +59,68 @@ fn hosts(line: &str) -> Vec<&str> {
 
 #[test]
 fn quorum_loss_is_logged_once_and_suggested_fix_works() {
-    let places = agent_slots(3);
-    let (mut agents, _) = establish_cluster(&places);
+    let slots = agent_slots(3);
+    let (mut agents, _) = establish_cluster(&slots);
     let (watcher, others) = agents.split_first_mut().unwrap();
-    others[0].kill();
-    let missing = line(watcher, "voter-failed");
+
+    // The loss of one voter is a warning.
+    let node_2 = &mut others[0];
+    node_2.kill();
+
+    let missing = await_single_log_line(watcher, "voter-failed");
+    assert!(missing.contains(" WARN "), "{missing}");
     assert!(
-        missing.contains(" WARN ") && missing.contains("voter unavailable: node-2; 2 of 3"),
+        missing.contains("voter unavailable: node-2; 2 of 3"),
         "{missing}"
     );
-    assert_eq!(hosts(&missing), ["node-2"]);
-    others[0].restart();
+    assert_eq!(hosts_in_fix(&missing), ["node-2"]);
+
+    node_2.restart();
     poll_until(TIMEOUT, || {
         let quorum = watcher.get("/v1/quorum").json();
         (quorum["voters_alive"] == 3)
             .then_some(())
             .ok_or_else(|| quorum.to_string())
     });
+
+    // The loss of both is an error.
     others.iter_mut().for_each(AgentProcess::kill);
-    let lost = line(watcher, "quorum-lost");
+
+    let lost = await_single_log_line(watcher, "quorum-lost");
     // An agent that cannot reach any peer cannot tell whether they have failed or it is cut off.
     let message = [
         "quorum is lost without node-2, node-3: 1 of 3",
         "this agent has no contact with node-2, node-3",
     ];
+    assert!(lost.contains("ERROR"), "{lost}");
     assert!(
-        lost.contains("ERROR") && message.iter().any(|message| lost.contains(message)),
+        message.iter().any(|message| lost.contains(message)),
         "{lost}"
     );
+    assert!(lost.contains(" since=\"20"), "{lost}");
+    assert!(lost.contains(" voters=3 voters_alive=1"), "{lost}");
     assert!(
-        lost.contains(" since=\"20") && lost.contains(" voters=3 voters_alive=1"),
-        "{lost}"
-    );
-    assert!(
-        lines(watcher, "member-failed").len() <= 1,
+        log_lines(watcher, "member-failed").len() <= 1,
         "expected no separate line for each member: {}",
         watcher.log()
     );
-    for host in hosts(&lost) {
+
+    // Restart the hosts that the message names. `others` begins with node-2.
+    for host in hosts_in_fix(&lost) {
         let number: usize = host.strip_prefix("node-").unwrap().parse().unwrap();
         others[number - 2].restart();
     }
-    assert!(line(watcher, "quorum-back").contains("quorum is back after "));
+
+    assert!(await_single_log_line(watcher, "quorum-back").contains("quorum is back after "));
 }
 
 #[test]
 fn json_log_has_stable_field_names_and_numeric_values() {
     let mut agent = AgentProcess::start(&["--log-format", "json", "--http", "127.0.0.1:0"]);
+
     agent.signal("TERM");
     assert_eq!(agent.wait_for_exit(), 0);
+
     let log = agent.log();
     let lines: Vec<Value> = log
         .lines()
@@ -117,28 +130,27 @@ fn json_log_has_stable_field_names_and_numeric_values() {
         .iter()
         .find(|line| line["message"] == "started")
         .unwrap();
-    assert!(
-        started["epoch"].is_u64() && started["name"] == "box",
-        "{started}"
-    );
+    assert!(started["epoch"].is_u64(), "{started}");
+    assert_eq!(started["name"], "box", "{started}");
     assert_eq!(started["version"], env!("CARGO_PKG_VERSION"));
     assert_eq!(lines.last().unwrap()["message"], "stopped");
-    assert!(
-        lines
-            .iter()
-            .all(|line| line["level"].is_string() && line["timestamp"].is_string())
-    );
+    for line in &lines {
+        assert!(line["level"].is_string(), "{line}");
+        assert!(line["timestamp"].is_string(), "{line}");
+    }
 }
 
+/// Three hooks run on the bootstrap decision: one records the event, one hangs and one fails. A fourth is for an
+/// event that does not occur.
 #[test]
 fn event_hooks_receive_matching_events_and_exit_with_agent() {
     let dir = TestDir::new();
     let [events, pid] = ["events", "pid"].map(|name| dir.0.join(name));
-    let keeps = format!("decision=cat >> {}", events.display());
+    let records = format!("decision=cat >> {}", events.display());
     let hangs = format!("decision=echo $$ > {}; sleep 1000", pid.display());
     let mut agent = AgentProcess::start(
         &[
-            ["--bootstrap-expect", "1", "--on", &keeps, "--on", &hangs],
+            ["--bootstrap-expect", "1", "--on", &records, "--on", &hangs],
             [
                 "--on",
                 "decision=echo no such pager >&2; exit 3",
@@ -150,16 +162,14 @@ fn event_hooks_receive_matching_events_and_exit_with_agent() {
         ]
         .concat(),
     );
+
     let (event, _) = poll_until(TIMEOUT, || {
         let text = fs::read_to_string(&events).unwrap_or_default();
         let first = text.lines().next().ok_or("no event")?;
         serde_json::from_str::<Value>(first).map_err(|error| error.to_string())
     });
-    assert_eq!(
-        (&event["event"], &event["level"]),
-        (&"decision".into(), &"info".into()),
-        "{event}"
-    );
+    assert_eq!(event["event"], "decision", "{event}");
+    assert_eq!(event["level"], "info", "{event}");
     assert!(
         event["text"]
             .as_str()
@@ -167,6 +177,7 @@ fn event_hooks_receive_matching_events_and_exit_with_agent() {
             .starts_with("the bootstrap decision for this host is `bootstrap`"),
         "{event}"
     );
+
     let failed = "the command of --on decision=echo … failed: exit status: 3: no such pager";
     poll_until(TIMEOUT, || {
         if agent.log().contains(failed) {
@@ -190,12 +201,14 @@ fn event_hooks_receive_matching_events_and_exit_with_agent() {
     monitor.wait().unwrap();
     assert_eq!(serde_json::from_str::<Value>(&line).unwrap(), event);
 
+    // The hanging hook ends with the agent.
     let pid = fs::read_to_string(&pid).unwrap();
     agent.signal("TERM");
     assert_eq!(agent.wait_for_exit(), 0);
-    let place = Path::new("/proc").join(pid.trim());
+
+    let hook_process = Path::new("/proc").join(pid.trim());
     poll_until(TIMEOUT, || {
-        if place.exists() {
+        if hook_process.exists() {
             Err("the hook is still running".to_owned())
         } else {
             Ok(())

@@ -16,7 +16,7 @@ use crate::{
     cli::remedies::errors::all_test_names,
     support::{
         etcd_stub::EtcdStub,
-        process::{AgentProcess, CliOutput, run},
+        process::{AgentProcess, run},
         wait::poll_until,
     },
 };
@@ -108,17 +108,21 @@ fn rows() -> Vec<(&'static str, ReasonResolution)> {
     ]
 }
 
+/// `rows` says how each of the agent's reasons to wait is resolved. It must be complete, and what it claims must
+/// hold.
 #[test]
 fn every_reason_has_table_row_and_test() {
     let known: BTreeSet<&str> = Reason::TABLE.iter().map(|entry| entry.code).collect();
     let rows = rows();
+
     assert_eq!(
         rows.iter().map(|(code, _)| *code).collect::<BTreeSet<_>>(),
         known
     );
+
     let tests = all_test_names();
-    for (code, end) in rows {
-        match end {
+    for (code, resolution) in rows {
+        match resolution {
             ReasonResolution::Elsewhere(test) => {
                 assert!(tests.contains(test), "{code}: no test {test}")
             }
@@ -143,7 +147,7 @@ fn every_reason_has_table_row_and_test() {
 
 /// Waits until the agent reports the given reason, and returns its message.
 #[track_caller]
-fn message(agent: &AgentProcess, code: &str) -> String {
+fn await_reason(agent: &AgentProcess, code: &str) -> String {
     let reason = |answer: &Value| {
         let reasons = answer["reasons"].as_array().unwrap();
         reasons
@@ -166,10 +170,16 @@ fn await_decision(agent: &AgentProcess, decision: &str) -> Value {
     })
 }
 
-/// Runs the first command quoted in a message, optionally substituting a value for a placeholder.
+/// Runs the first command quoted in a message.
 #[track_caller]
-fn run_suggested_command(agent: &AgentProcess, message: &str, given: Option<(&str, &str)>) {
-    run_named_command(agent, "", message, given);
+fn run_suggested_command(agent: &AgentProcess, message: &str) {
+    run_named_command(agent, "", message, None);
+}
+
+/// Runs the first command quoted in a message, substituting a value for a placeholder.
+#[track_caller]
+fn run_suggested_command_with(agent: &AgentProcess, message: &str, given: (&str, &str)) {
+    run_named_command(agent, "", message, Some(given));
 }
 
 /// Runs the command with the given name that is quoted in a message.
@@ -181,10 +191,10 @@ fn run_named_command(agent: &AgentProcess, name: &str, message: &str, given: Opt
     let (command, _) = command.split_once('`').unwrap();
     let command = format!("{name}{command}");
     let mut words: Vec<&str> = command.split(' ').collect();
-    if let Some((place, value)) = given {
+    if let Some((placeholder, value)) = given {
         words
             .iter_mut()
-            .filter(|word| **word == place)
+            .filter(|word| **word == placeholder)
             .for_each(|word| *word = value);
     }
     let at = agent.http_flag();
@@ -192,12 +202,25 @@ fn run_named_command(agent: &AgentProcess, name: &str, message: &str, given: Opt
     assert_eq!(ended.code, 0, "{words:?}: {}{}", ended.stdout, ended.stderr);
 }
 
-fn attest(agent: &AgentProcess, id: &str, cluster: Option<&Value>) -> Value {
+fn report_empty_server(agent: &AgentProcess, id: &str) -> Value {
+    report_server(agent, id, None)
+}
+
+fn report_server_with_data(agent: &AgentProcess, id: &str, cluster: &Value) -> Value {
+    report_server(agent, id, Some(cluster))
+}
+
+fn report_server(agent: &AgentProcess, id: &str, cluster: Option<&Value>) -> Value {
     let report = json!({"server_id": id, "has_state": cluster.is_some(), "cluster_id": cluster, "once": true});
     agent.put("/v1/server", &report.to_string()).json()
 }
 
-fn report(agent: &AgentProcess, cluster: &Value, index: u32, ordinals: &[u32]) -> (u16, Value) {
+fn report_voters(
+    agent: &AgentProcess,
+    cluster: &Value,
+    index: u32,
+    ordinals: &[u32],
+) -> (u16, Value) {
     let voters: Vec<Value> = ordinals
         .iter()
         .map(|ordinal| json!({"ordinal": ordinal}))
@@ -210,23 +233,26 @@ fn report(agent: &AgentProcess, cluster: &Value, index: u32, ordinals: &[u32]) -
 /// Three seed addresses of dead hosts that stay listed count as three servers too many.
 #[test]
 fn too_many_servers_ends_once_the_dead_are_vouched_for() {
-    let places = agent_slots(6);
-    let all = seeds(&places);
-    let agents: Vec<AgentProcess> = places[..3]
+    let slots = agent_slots(6);
+    let all_seeds = seeds(&slots);
+    let agents: Vec<AgentProcess> = slots[..3]
         .iter()
-        .map(|place| place.start_server(&all))
+        .map(|slot| slot.start_server(&all_seeds))
         .collect();
+
     for agent in &agents {
-        let message = message(agent, "too_many_servers");
-        let dead: Vec<&str> = places[3..]
-            .iter()
-            .map(|place| place.gossip.as_str())
-            .collect();
-        let named = |addr: &&str| {
-            let by = "listed by provider static, number 1 of `chronik-agent discovery`), which never answered";
-            message.contains(&format!("{addr} (silent for ")) && message.contains(by)
-        };
-        assert!(dead.iter().all(named), "{message}");
+        let message = await_reason(agent, "too_many_servers");
+        let dead: Vec<&str> = slots[3..].iter().map(|slot| slot.gossip.as_str()).collect();
+        for addr in &dead {
+            assert!(
+                message.contains(&format!("{addr} (silent for ")),
+                "{addr}: {message}"
+            );
+        }
+        let source = "listed by provider static, number 1 of `chronik-agent discovery`), which never answered";
+        assert!(message.contains(source), "{message}");
+
+        // With one of them declared gone, the three live servers are a majority of the remaining five.
         run_named_command(
             agent,
             "bootstrap vouch",
@@ -234,74 +260,87 @@ fn too_many_servers_ends_once_the_dead_are_vouched_for() {
             Some(("ADDR|ID", dead[0])),
         );
     }
-    agents
-        .iter()
-        .for_each(|agent| _ = await_decision(agent, "bootstrap"));
+
+    for agent in &agents {
+        await_decision(agent, "bootstrap");
+    }
 }
 
 /// The seed gate is strict, and one host that the provider lists is permanently gone.
 #[test]
 fn unheard_seeds_ends_once_the_dead_are_vouched_for() {
-    let places = agent_slots(4);
-    let all = seeds(&places);
+    let slots = agent_slots(4);
+    let all_seeds = seeds(&slots);
     let flags = [
         "--bootstrap-expect",
         "3",
         "--join",
-        &all,
+        &all_seeds,
         "--seed-gate",
         "strict",
     ];
-    let agents: Vec<AgentProcess> = places[..3]
-        .iter()
-        .map(|place| place.start(&flags))
-        .collect();
-    let dead = places[3].gossip.as_str();
+    let agents: Vec<AgentProcess> = slots[..3].iter().map(|slot| slot.start(&flags)).collect();
+    let dead = slots[3].gossip.as_str();
+
     for agent in &agents {
-        let alone = format!("no answer from {dead} (");
-        let is_alone_silent = |answer: &Value| answer["reasons"].to_string().contains(&alone);
-        wait_until(agent, PEEK_DECISION_PATH, is_alone_silent);
-        let message = message(agent, "unheard_seeds");
+        let only_dead_host = format!("no answer from {dead} (");
+        let others_have_answered =
+            |answer: &Value| answer["reasons"].to_string().contains(&only_dead_host);
+        wait_until(agent, PEEK_DECISION_PATH, others_have_answered);
+        let message = await_reason(agent, "unheard_seeds");
         assert!(
             message.contains("listed by provider static, number 1 of `chronik-agent discovery`"),
             "{message}"
         );
+
         run_named_command(agent, "bootstrap vouch", &message, Some(("ADDR", dead)));
-        let here = agent.get("/v1/self").json()["id"].clone();
+
+        let agent_id = agent.get("/v1/self").json()["id"].clone();
         let shown = agent.get(PEEK_DECISION_PATH).json()["vouched"].clone();
-        let word = &shown.as_array().unwrap()[0];
+        let directive = &shown.as_array().unwrap()[0];
         assert_eq!(
-            (&word["gone"], &word["said_at"]),
-            (&json!(dead), &here),
+            directive["gone"],
+            json!(dead),
+            "the directive must be listed while it applies"
+        );
+        assert_eq!(
+            directive["said_at"], agent_id,
             "the directive must be listed while it applies"
         );
     }
-    agents
-        .iter()
-        .for_each(|agent| _ = await_decision(agent, "bootstrap"));
-    let _back = places[3].start(&["--join-only", "--join", &all]);
+
+    for agent in &agents {
+        await_decision(agent, "bootstrap");
+    }
+
+    // The directive ends if the host returns after all.
+    let _back = slots[3].start(&["--join-only", "--join", &all_seeds]);
     wait_until(&agents[0], PEEK_DECISION_PATH, |answer| {
         answer["vouched"].is_null()
     });
 }
 
+/// A corrupt state file makes the agent wait with the reason `fault`. After the suggested reset, it can
+/// bootstrap.
 #[test]
 fn fault_ends_by_a_reset() {
-    let place = &agent_slots(1)[0];
-    drop(place.start(&["--join-only"]));
-    fs::write(place.dir.0.join("state/node.json"), "torn").unwrap();
-    let agent = place.start(&["--bootstrap-expect", "1"]);
-    run_suggested_command(&agent, &message(&agent, "fault"), None);
+    let slot = &agent_slots(1)[0];
+    drop(slot.start(&["--join-only"]));
+    fs::write(slot.dir.0.join("state/node.json"), "torn").unwrap();
+    let agent = slot.start(&["--bootstrap-expect", "1"]);
+
+    run_suggested_command(&agent, &await_reason(&agent, "fault"));
+
     drop(agent);
-    let again = place.start(&["--bootstrap-expect", "1"]);
+    let again = slot.start(&["--bootstrap-expect", "1"]);
     await_decision(&again, "bootstrap");
 }
 
 /// The state file has the previous format and contains a vote.
 #[test]
 fn old_record_ends_by_a_reset() {
-    let place = &agent_slots(1)[0];
-    drop(place.start(&["--join-only"]));
+    let slot = &agent_slots(1)[0];
+    drop(slot.start(&["--join-only"]));
     let id = "0191b3a0-0000-7000-8000-000000000001";
     let json =
         json!({"epoch": 7, "founding": {"node_id": id, "promised": {"round": 3, "node": id}}})
@@ -311,23 +350,25 @@ fn old_record_ends_by_a_reset() {
         .map(|byte| format!("{byte:02x}"))
         .collect();
     let record = format!("chronik-agent record 2 sha256 {sum}\n{json}\n");
-    fs::write(place.dir.0.join("state/node.json"), record).unwrap();
-    let agent = place.start(&["--bootstrap-expect", "1"]);
+    fs::write(slot.dir.0.join("state/node.json"), record).unwrap();
+    let agent = slot.start(&["--bootstrap-expect", "1"]);
+
     run_named_command(
         &agent,
         "bootstrap reset",
-        &message(&agent, "old_record"),
+        &await_reason(&agent, "old_record"),
         None,
     );
+
     drop(agent);
-    let again = place.start(&["--bootstrap-expect", "1"]);
+    let again = slot.start(&["--bootstrap-expect", "1"]);
     await_decision(&again, "bootstrap");
 }
 
 /// Creates a state directory for an agent that has made a Paxos promise.
-fn create_state_with_promise(place: &AgentSlot) {
-    drop(place.start(&["--bootstrap-expect", "3"]));
-    let path = place.dir.0.join("state/node.json");
+fn create_state_with_promise(slot: &AgentSlot) {
+    drop(slot.start(&["--bootstrap-expect", "3"]));
+    let path = slot.dir.0.join("state/node.json");
     let text = fs::read_to_string(&path).unwrap();
     let (head, json) = text.split_once('\n').unwrap();
     let (format, _) = head.rsplit_once(' ').unwrap();
@@ -371,27 +412,34 @@ pub(crate) fn has_new_id(agent: &AgentProcess, former: &str) -> Result<(), Strin
     }
 }
 
-/// The copy may have voted differently, even if it is now gone.
+/// The state of an agent that has voted is copied to a second host. The copy may have voted differently, so the
+/// original neither votes nor accepts an override until it is reset, even once the copy is gone.
 #[test]
 fn key_was_copied_ends_by_a_reset() {
-    let places = agent_slots(4);
-    let all = seeds(&places);
-    let flags = ["--bootstrap-expect", "3", "--join", &all];
-    create_state_with_promise(&places[0]);
-    fs::create_dir(places[1].dir.0.join("state")).unwrap();
+    const ORIGINAL: usize = 0;
+    const COPY: usize = 1;
+
+    let slots = agent_slots(4);
+    let all_seeds = seeds(&slots);
+    let flags = ["--bootstrap-expect", "3", "--join", &all_seeds];
+    create_state_with_promise(&slots[ORIGINAL]);
+    fs::create_dir(slots[COPY].dir.0.join("state")).unwrap();
     fs::copy(
-        places[0].dir.0.join("state/node.json"),
-        places[1].dir.0.join("state/node.json"),
+        slots[ORIGINAL].dir.0.join("state/node.json"),
+        slots[COPY].dir.0.join("state/node.json"),
     )
     .unwrap();
-    let (agent, mut copy) = (places[0].start(&flags), places[1].start(&flags));
-    message(&copy, "duplicate_id");
-    message(&agent, "key_was_copied");
+
+    let agent = slots[ORIGINAL].start(&flags);
+    let mut copy = slots[COPY].start(&flags);
+    await_reason(&copy, "duplicate_id");
+    await_reason(&agent, "key_was_copied");
+
     copy.kill();
     wait_until(&agent, PEEK_DECISION_PATH, |answer| {
         answer["decision"] == "wait"
     });
-    let others = [places[2].start(&flags), places[3].start(&flags)];
+    let others = [slots[2].start(&flags), slots[3].start(&flags)];
     // Three servers are alive, but one of them no longer votes.
     wait_until(&agent, "/v1/members", |answer| {
         let members = answer["members"].as_array().unwrap();
@@ -401,6 +449,7 @@ fn key_was_copied_ends_by_a_reset() {
             .count()
             == 3
     });
+
     let me = agent.get("/v1/self").json()["id"]
         .as_str()
         .unwrap()
@@ -419,62 +468,72 @@ fn key_was_copied_ends_by_a_reset() {
             .contains("state directory was copied or rolled back"),
         "{refused:?}"
     );
-    reset_agent(&agent, &message(&agent, "key_was_copied"));
+
+    reset_agent(&agent, &await_reason(&agent, "key_was_copied"));
+
     assert_bootstrap_together(&[&agent, &others[0], &others[1]]);
 }
 
 /// Peers remember a later start than the restored state file records.
 #[test]
 fn record_rolled_back_ends_by_a_reset() {
-    let places = agent_slots(3);
-    let all = seeds(&places);
-    let flags = ["--bootstrap-expect", "3", "--join", &all];
-    create_state_with_promise(&places[0]);
-    let path = places[0].dir.0.join("state/node.json");
+    const RESTORED: usize = 0;
+
+    let slots = agent_slots(3);
+    let all_seeds = seeds(&slots);
+    let flags = ["--bootstrap-expect", "3", "--join", &all_seeds];
+    create_state_with_promise(&slots[RESTORED]);
+    let path = slots[RESTORED].dir.0.join("state/node.json");
     let backup = fs::read(&path).unwrap();
-    let other = places[1].start(&flags);
-    let agent = places[0].start(&flags);
+    let other = slots[1].start(&flags);
+    let agent = slots[RESTORED].start(&flags);
     wait_until(&other, "/v1/members", |answer| {
         answer["members"].as_array().unwrap().len() == 2
     });
+
     drop(agent);
     fs::write(&path, backup).unwrap();
-    let agent = places[0].start(&flags);
-    let text = message(&agent, "record_rolled_back");
-    let third = places[2].start(&flags);
+    let agent = slots[RESTORED].start(&flags);
+    let text = await_reason(&agent, "record_rolled_back");
+
+    let third = slots[2].start(&flags);
     reset_agent(&agent, &text);
+
     assert_bootstrap_together(&[&agent, &other, &third]);
 }
 
+/// The founders agree on a cluster, and restart with another Raft port before any server has run. The suggested
+/// override bootstraps a new cluster with the new port.
 #[test]
 fn founder_moved_ends_by_an_override() {
-    let places = agent_slots(3);
-    let all = seeds(&places);
-    let start = |place: &AgentSlot, port: &str| {
-        place.start(&[
+    let slots = agent_slots(3);
+    let all_seeds = seeds(&slots);
+    let start = |slot: &AgentSlot, port: &str| {
+        slot.start(&[
             "--bootstrap-expect",
             "3",
             "--join",
-            &all,
+            &all_seeds,
             "--endpoint",
             &format!("raft=:{port}"),
         ])
     };
-    let agents: Vec<AgentProcess> = places.iter().map(|place| start(place, "5001")).collect();
+    let agents: Vec<AgentProcess> = slots.iter().map(|slot| start(slot, "5001")).collect();
     let before = agents
         .iter()
         .map(|agent| await_decision(agent, "bootstrap"))
         .next_back()
         .unwrap();
+
     drop(agents);
-    let agents: Vec<AgentProcess> = places.iter().map(|place| start(place, "5002")).collect();
-    agents
-        .iter()
-        .enumerate()
-        .for_each(|(at, agent)| _ = attest(agent, &format!("s{at}"), None));
+    let agents: Vec<AgentProcess> = slots.iter().map(|slot| start(slot, "5002")).collect();
+    for (at, agent) in agents.iter().enumerate() {
+        report_empty_server(agent, &format!("s{at}"));
+    }
+
     let moved: Vec<String> = agents
         .iter()
-        .map(|agent| message(agent, "founder_moved"))
+        .map(|agent| await_reason(agent, "founder_moved"))
         .collect();
     wait_until(&agents[0], "/v1/members", |answer| {
         let members = answer["members"].as_array().unwrap();
@@ -484,15 +543,16 @@ fn founder_moved_ends_by_an_override() {
             .count()
             == 3
     });
+
     // Every agent's message gives the command, and without a gossip key it must be run on each.
-    agents
-        .iter()
-        .zip(&moved)
-        .for_each(|(agent, moved)| run_suggested_command(agent, moved, None));
+    for (agent, message) in agents.iter().zip(&moved) {
+        run_suggested_command(agent, message);
+    }
+
     for (at, agent) in agents.iter().enumerate() {
-        attest(agent, &format!("s{at}"), None);
+        report_empty_server(agent, &format!("s{at}"));
         let after = await_decision(agent, "bootstrap");
-        assert_ne!(after["cluster_id"], before["cluster_id"]);
+        assert_ne!(after["cluster_id"], before["cluster_id"], "agent {at}");
         assert!(after["founders"].to_string().contains(":5002"), "{after}");
     }
 }
@@ -500,51 +560,64 @@ fn founder_moved_ends_by_an_override() {
 /// One of the founders in an operator's override is permanently gone.
 #[test]
 fn override_pending_ends_by_an_override_of_those_that_live() {
-    let places = agent_slots(3);
-    let (mut agents, before) = bootstrap_with_key(&places);
+    const OPERATOR: usize = 0;
+    const SURVIVOR: usize = 1;
+    const LOST: usize = 2;
+
+    let slots = agent_slots(3);
+    let (mut agents, before) = bootstrap_with_key(&slots);
     let ids: Vec<String> = (0..3)
         .map(|at| before["founders"][at]["id"].as_str().unwrap().to_owned())
         .collect();
-    agents[2].kill();
-    let all = ids.join(",");
+
+    agents[LOST].kill();
+    let founders = ids.join(",");
     let ended = run([
         "bootstrap",
         "override",
-        &agents[0].http_flag(),
+        &agents[OPERATOR].http_flag(),
         "--founders",
-        &all,
+        &founders,
         "--yes",
     ]);
+
     assert_eq!(ended.code, 3, "{ended:?}");
     assert!(
         ended.stderr.contains("node-3 has not answered"),
         "{ended:?}"
     );
-    let text = message(&agents[0], "override_pending");
-    message(&agents[1], "override_pending");
+    let text = await_reason(&agents[OPERATOR], "override_pending");
+    await_reason(&agents[SURVIVOR], "override_pending");
     assert!(text.contains("node-3 has not answered"), "{text}");
-    run_suggested_command(&agents[0], &text, None);
+
+    // The suggested override names only the two live founders.
+    run_suggested_command(&agents[OPERATOR], &text);
+
     for agent in &agents[..2] {
         let answer = await_decision(agent, "bootstrap");
-        assert_eq!(answer["founders"].as_array().unwrap().len(), 2);
+        assert_eq!(answer["founders"].as_array().unwrap().len(), 2, "{answer}");
     }
-    agents[2].restart();
-    await_decision(&agents[2], "join");
+
+    agents[LOST].restart();
+    await_decision(&agents[LOST], "join");
 }
 
 /// The server's directory is restored from a backup of an earlier start.
 #[test]
 fn server_state_old_ends_with_an_empty_directory_and_a_new_server() {
-    let places = agent_slots(3);
-    let (agents, _) = bootstrap_without_polling(&places);
-    let data = agents[1].dir.0.join("data");
-    let backup = agents[1].dir.0.join("backup");
+    const REPORTER: usize = 0;
+    const RESTORED: usize = 1;
+
+    let slots = agent_slots(3);
+    let (agents, _) = bootstrap_without_polling(&slots);
+    let data = agents[RESTORED].dir.0.join("data");
+    let backup = agents[RESTORED].dir.0.join("backup");
     let wal = data.join("wal").display().to_string();
     let exec = |command: &str| {
         let dir = data.display().to_string();
         run([
             "exec",
-            &agents[1].http_flag(),
+            &agents[RESTORED].http_flag(),
             "--timeout",
             "10s",
             "--attest",
@@ -555,14 +628,17 @@ fn server_state_old_ends_with_an_empty_directory_and_a_new_server() {
             command,
         ])
     };
+
     assert_eq!(exec(&format!("echo 1 > {wal}")).code, 0);
     assert_eq!(
-        run(["bootstrap", "complete", &agents[0].http_flag()]).code,
+        run(["bootstrap", "complete", &agents[REPORTER].http_flag()]).code,
         0
     );
-    agents
-        .iter()
-        .for_each(|agent| _ = await_decision(agent, "resume"));
+    for agent in &agents {
+        await_decision(agent, "resume");
+    }
+
+    // Take a backup, start the server once more, and restore the backup.
     let copy = |from: &std::path::Path, to: &std::path::Path| {
         fs::create_dir(to).unwrap();
         for entry in fs::read_dir(from).unwrap() {
@@ -578,27 +654,25 @@ fn server_state_old_ends_with_an_empty_directory_and_a_new_server() {
     );
     fs::remove_dir_all(&data).unwrap();
     copy(&backup, &data);
+
     let waits = exec(&format!("echo 3 >> {wal}"));
-    assert!(
-        waits.code == 3 && waits.stderr.contains("from a backup"),
-        "{waits:?}"
-    );
-    let text = message(&agents[1], "server_state_old");
+    assert_eq!(waits.code, 3, "{waits:?}");
+    assert!(waits.stderr.contains("from a backup"), "{waits:?}");
+    let text = await_reason(&agents[RESTORED], "server_state_old");
     assert!(text.contains("move its data directory aside"), "{text}");
+
+    // Follow the advice.
     fs::rename(&data, data.with_extension("old")).unwrap();
-    run_suggested_command(&agents[1], &text, None);
-    let at = agents[1].http_flag();
+    run_suggested_command(&agents[RESTORED], &text);
+
+    let at = agents[RESTORED].http_flag();
     poll_until(Duration::from_secs(30), || {
         // The agent is briefly unavailable.
-        let CliOutput {
-            stdout: out,
-            stderr: error,
-            ..
-        } = run(["bootstrap", &at, "--format", "json"]);
-        if out.contains(r#""decision":"join""#) {
+        let shown = run(["bootstrap", &at, "--format", "json"]);
+        if shown.stdout.contains(r#""decision":"join""#) {
             Ok(())
         } else {
-            Err(out + &error)
+            Err(shown.stdout + &shown.stderr)
         }
     });
     assert_eq!(exec("true").code, 0, "the server must join as a new member");
@@ -607,8 +681,8 @@ fn server_state_old_ends_with_an_empty_directory_and_a_new_server() {
 /// All servers were restored at once, so no newer data exists.
 #[test]
 fn server_state_old_ends_where_the_count_is_deleted() {
-    let places = agent_slots(1);
-    let agent = places[0].start(&["--bootstrap-expect", "1"]);
+    let slots = agent_slots(1);
+    let agent = slots[0].start(&["--bootstrap-expect", "1"]);
     await_decision(&agent, "bootstrap");
     let data = agent.dir.0.join("data");
     let dir = data.display().to_string();
@@ -626,19 +700,25 @@ fn server_state_old_ends_where_the_count_is_deleted() {
             &format!("echo 1 >> {dir}/wal"),
         ])
     };
+
     assert_eq!(exec().code, 0);
     assert_eq!(run(["bootstrap", "complete", &agent.http_flag()]).code, 0);
+
+    // Roll the start counter back by one start, as a restore would. `exec` then waits until its timeout.
     let starts = data.join(".chronik-server-starts");
     let before = fs::read(&starts).unwrap();
     assert_eq!(exec().code, 0);
     fs::write(&starts, before).unwrap();
     assert_eq!(exec().code, 3);
-    let text = message(&agent, "server_state_old");
+
+    // Delete the file that the message names.
+    let text = await_reason(&agent, "server_state_old");
     let file = text
         .split(' ')
         .find(|word| word.starts_with(".chronik-"))
         .unwrap();
     fs::remove_file(data.join(file)).unwrap();
+
     assert_eq!(exec().code, 0);
     assert_eq!(
         exec().code,
@@ -647,95 +727,120 @@ fn server_state_old_ends_where_the_count_is_deleted() {
     );
 }
 
+/// The agent says that it knows nothing of its server until the server's first report.
 #[test]
 fn server_unknown_ends_once_it_is_attested() {
-    let places = agent_slots(3);
-    let (agents, _) = bootstrap_without_polling(&places);
-    assert!(message(&agents[0], "server_unknown").contains("PUT /v1/server"));
-    assert_eq!(attest(&agents[0], "s1", None)["reasons"], json!([]));
+    let slots = agent_slots(3);
+    let (agents, _) = bootstrap_without_polling(&slots);
+    let agent = &agents[0];
+    assert!(await_reason(agent, "server_unknown").contains("PUT /v1/server"));
+
+    let answer = report_empty_server(agent, "s1");
+
+    assert_eq!(answer["reasons"], json!([]));
 }
 
+/// New agents find servers that already have data, so they must not bootstrap. The suggested command adopts the
+/// existing cluster.
 #[test]
 fn server_holds_data_ends_by_adopting_its_cluster() {
-    let places = agent_slots(3);
-    let all = seeds(&places);
-    let agents: Vec<AgentProcess> = places
+    let slots = agent_slots(3);
+    let all_seeds = seeds(&slots);
+    let agents: Vec<AgentProcess> = slots
         .iter()
-        .map(|place| place.start_server(&all))
+        .map(|slot| slot.start_server(&all_seeds))
         .collect();
     let with_data = json!({"server_id": "old", "has_state": true, "once": true}).to_string();
-    agents
-        .iter()
-        .for_each(|agent| assert_eq!(agent.put("/v1/server", &with_data).status(), 200));
+    for agent in &agents {
+        let response = agent.put("/v1/server", &with_data);
+        assert_eq!(response.status(), 200, "{}", agent.http);
+    }
     wait_until(&agents[0], "/v1/members", |answer| {
         answer["members"].as_array().unwrap().len() == 3
     });
-    run_suggested_command(&agents[0], &message(&agents[0], "server_holds_data"), None);
-    agents
-        .iter()
-        .for_each(|agent| _ = await_decision(agent, "resume"));
+
+    run_suggested_command(&agents[0], &await_reason(&agents[0], "server_holds_data"));
+
+    for agent in &agents {
+        await_decision(agent, "resume");
+    }
 }
 
+/// One agent claims that a cluster exists, so three new servers are told to join it. That agent dies before
+/// anyone confirms the claim. After the suggested reset, the three bootstrap.
 #[test]
 fn claim_unconfirmed_ends_by_giving_the_cluster_up() {
-    let places = agent_slots(4);
-    let all = seeds(&places[..3]);
-    let mut reporter = places[3].start(&["--join-only", "--join", &all]);
-    attest(
+    let slots = agent_slots(4);
+    let all_seeds = seeds(&slots[..3]);
+    let mut reporter = slots[3].start(&["--join-only", "--join", &all_seeds]);
+    report_server_with_data(
         &reporter,
         "s",
-        Some(&json!("11111111-2222-3333-4444-555555555555")),
+        &json!("11111111-2222-3333-4444-555555555555"),
     );
-    let agents: Vec<AgentProcess> = places[..3]
+    let agents: Vec<AgentProcess> = slots[..3]
         .iter()
-        .map(|place| place.start_server(&all))
+        .map(|slot| slot.start_server(&all_seeds))
         .collect();
-    agents
-        .iter()
-        .for_each(|agent| _ = await_decision(agent, "join"));
+    for agent in &agents {
+        await_decision(agent, "join");
+    }
+
     reporter.kill();
     for agent in &agents {
         run_named_command(
             agent,
             "bootstrap reset",
-            &message(agent, "claim_unconfirmed"),
+            &await_reason(agent, "claim_unconfirmed"),
             None,
         );
     }
-    agents
-        .iter()
-        .for_each(|agent| _ = await_decision(agent, "bootstrap"));
+
+    for agent in &agents {
+        await_decision(agent, "bootstrap");
+    }
 }
 
 /// An agent that reported a cluster is permanently gone; the alternative fix is to forget that agent.
 #[test]
 fn claim_unconfirmed_ends_by_forgetting_who_made_it() {
-    let places = agent_slots(4);
-    let all = seeds(&places[..3]);
-    let key = places[0].dir.gossip_key_file();
+    let slots = agent_slots(4);
+    let all_seeds = seeds(&slots[..3]);
+    let key = slots[0].dir.gossip_key_file();
     let flags = ["--encrypt-key-file", key.as_str()];
-    let mut reporter = places[3].start(&[&["--join-only", "--join", &all][..], &flags].concat());
-    attest(
+    let mut reporter =
+        slots[3].start(&[&["--join-only", "--join", &all_seeds][..], &flags].concat());
+    report_server_with_data(
         &reporter,
         "s",
-        Some(&json!("11111111-2222-3333-4444-555555555555")),
+        &json!("11111111-2222-3333-4444-555555555555"),
     );
-    let start = |place: &AgentSlot| {
-        place.start(&[&["--bootstrap-expect", "3", "--join", &all][..], &flags].concat())
+    let start = |slot: &AgentSlot| {
+        slot.start(
+            &[
+                &["--bootstrap-expect", "3", "--join", &all_seeds][..],
+                &flags,
+            ]
+            .concat(),
+        )
     };
-    let agents: Vec<AgentProcess> = places[..3].iter().map(start).collect();
-    agents
-        .iter()
-        .for_each(|agent| _ = await_decision(agent, "join"));
+    let agents: Vec<AgentProcess> = slots[..3].iter().map(start).collect();
+    for agent in &agents {
+        await_decision(agent, "join");
+    }
+
     reporter.kill();
-    let text = message(&agents[0], "claim_unconfirmed");
+    let text = await_reason(&agents[0], "claim_unconfirmed");
     let named = text.split(' ').next().unwrap().to_owned();
     // The message shows its id if it failed before its metadata arrived.
     assert!(named == "node-4" || named.len() == 36, "{text}");
+
     run_named_command(&agents[0], "forget", &text, Some(("NODE", &named)));
-    agents
-        .iter()
-        .for_each(|agent| _ = await_decision(agent, "bootstrap"));
+    for agent in &agents {
+        await_decision(agent, "bootstrap");
+    }
+
+    // A forgotten agent can still return.
     reporter.restart();
     for agent in &agents {
         let is_back = |answer: &Value| answer["members"].to_string().contains("node-4");
@@ -743,12 +848,20 @@ fn claim_unconfirmed_ends_by_forgetting_who_made_it() {
     }
 }
 
+/// A server reports the id of another cluster. Its agent rejects that, and says so until the server reports the
+/// right id.
 #[test]
 fn server_disagrees_ends_with_the_right_report() {
-    let places = agent_slots(3);
-    let (agents, answer) = establish_cluster(&places);
-    let other = json!("11111111-2222-3333-4444-555555555555");
-    let (status, problem) = report(&agents[1], &other, 9, &[1]);
+    const BYSTANDER: usize = 0;
+    const REPORTER: usize = 1;
+
+    let slots = agent_slots(3);
+    let (agents, answer) = establish_cluster(&slots);
+
+    let other_cluster = json!("11111111-2222-3333-4444-555555555555");
+    let config_index = 9;
+    let (status, problem) = report_voters(&agents[REPORTER], &other_cluster, config_index, &[1]);
+
     assert_eq!(status, 409);
     assert!(
         problem["detail"]
@@ -757,30 +870,48 @@ fn server_disagrees_ends_with_the_right_report() {
             .contains("use the cluster id "),
         "{problem}"
     );
-    assert!(message(&agents[1], "server_disagrees").contains("correct the cluster id"));
+    assert!(await_reason(&agents[REPORTER], "server_disagrees").contains("correct the cluster id"));
+
+    let config_index = 1;
     assert_eq!(
-        report(&agents[1], &answer["cluster_id"], 1, &[1, 2, 3]).0,
+        report_voters(
+            &agents[REPORTER],
+            &answer["cluster_id"],
+            config_index,
+            &[1, 2, 3]
+        )
+        .0,
         200
     );
-    assert_eq!(await_decision(&agents[1], "resume")["reasons"], json!([]));
+
     assert_eq!(
-        await_decision(&agents[0], "resume")["reasons"],
+        await_decision(&agents[REPORTER], "resume")["reasons"],
+        json!([])
+    );
+    assert_eq!(
+        await_decision(&agents[BYSTANDER], "resume")["reasons"],
         json!([]),
         "the wrong report must not spread"
     );
 }
 
+/// etcd lists two members, but an operator publishes a list of one with a higher index. Once that is retracted,
+/// etcd's list applies.
 #[test]
 fn members_differ_ends_with_the_wrong_report() {
-    let places = agent_slots(2);
-    let all = seeds(&places);
+    const ETCD_INDEX: u32 = 7;
+
+    let slots = agent_slots(2);
+    let all_seeds = seeds(&slots);
     let stub = EtcdStub::start();
-    let peers = [peer(&places[0]), peer(&places[1])];
-    stub.set_members(7, &[&peers[0], &peers[1]]);
-    let asked = places[0].start(&["--join", &all, "--server", &stub.flag()]);
-    let other = places[1].start(&["--join", &all, "--endpoint", "peer=:2380"]);
-    adopt(&other, 1000, &peers[1..]);
-    let message = message(&asked, "members_differ");
+    let peers = [peer(&slots[0]), peer(&slots[1])];
+    stub.set_members(ETCD_INDEX, &[&peers[0], &peers[1]]);
+    let beside_etcd = slots[0].start(&["--join", &all_seeds, "--server", &stub.flag()]);
+    let publisher = slots[1].start(&["--join", &all_seeds, "--endpoint", "peer=:2380"]);
+
+    adopt(&publisher, 1000, &peers[1..]);
+
+    let message = await_reason(&beside_etcd, "members_differ");
     assert!(
         message.contains("only in the server's list: node-1; only in the agent's list: none"),
         "{message}"
@@ -789,117 +920,156 @@ fn members_differ_ends_with_the_wrong_report() {
         message.ends_with("`chronik-agent bootstrap retract` on the node that published it"),
         "{message}"
     );
-    assert_eq!(run(["bootstrap", "retract", &other.http_flag()]).code, 0);
-    let answer = wait_until(&asked, PEEK_DECISION_PATH, |answer| {
+
+    assert_eq!(
+        run(["bootstrap", "retract", &publisher.http_flag()]).code,
+        0
+    );
+
+    let answer = wait_until(&beside_etcd, PEEK_DECISION_PATH, |answer| {
         answer["reasons"] == json!([])
     });
-    assert_eq!(
-        (
-            &answer["config_index"],
-            &answer["voters"].as_array().map(Vec::len)
-        ),
-        (&json!(7), &Some(2))
-    );
+    assert_eq!(answer["config_index"], json!(ETCD_INDEX));
+    assert_eq!(answer["voters"].as_array().map(Vec::len), Some(2));
 }
 
+/// A voter that was removed still has its data, so it waits. With an empty directory, it may join again.
 #[test]
 fn removed_voter_ends_with_an_empty_directory() {
-    let places = agent_slots(3);
-    let (agents, answer) = establish_cluster(&places);
+    let slots = agent_slots(3);
+    let (agents, answer) = establish_cluster(&slots);
     let cluster = &answer["cluster_id"];
     let removed = agents
         .iter()
         .find(|agent| await_decision(agent, "resume")["me"]["ordinal"] == 2)
         .unwrap();
-    attest(removed, "s2", Some(cluster));
+    report_server_with_data(removed, "s2", cluster);
     let other = agents
         .iter()
         .find(|agent| agent.http != removed.http)
         .unwrap();
-    assert_eq!(report(other, cluster, 5, &[1, 3]).0, 200);
-    assert!(message(removed, "removed_voter").contains("move its data directory aside"));
-    attest(removed, "s2-new", None);
+
+    // Another server reports a voter list without ordinal 2.
+    let config_index = 5;
+    assert_eq!(report_voters(other, cluster, config_index, &[1, 3]).0, 200);
+
+    assert!(await_reason(removed, "removed_voter").contains("move its data directory aside"));
+
+    report_empty_server(removed, "s2-new");
+
     await_decision(removed, "join");
 }
 
+/// Two servers report different voters, by ordinal, at the same index. No agent reports quorum until they agree.
 #[test]
 fn voters_differ_ends_with_the_next_report() {
-    let places = agent_slots(3);
-    let (agents, answer) = establish_cluster(&places);
+    let slots = agent_slots(3);
+    let (agents, answer) = establish_cluster(&slots);
     let cluster = &answer["cluster_id"];
-    report(&agents[0], cluster, 4, &[1, 2]);
-    report(&agents[2], cluster, 4, &[2, 3]);
-    let quorum = |met: bool| {
+    let config_index = 4;
+    let reporter = &agents[0];
+    let dissenter = &agents[2];
+    let await_has_quorum = |expected: bool| {
         for agent in &agents {
-            wait_until(agent, "/v1/quorum", |answer| answer["has_quorum"] == met);
+            wait_until(agent, "/v1/quorum", |answer| {
+                answer["has_quorum"] == expected
+            });
         }
     };
-    quorum(false);
-    report(&agents[2], cluster, 4, &[1, 2]);
-    quorum(true);
+
+    report_voters(reporter, cluster, config_index, &[1, 2]);
+    report_voters(dissenter, cluster, config_index, &[2, 3]);
+
+    await_has_quorum(false);
+
+    report_voters(dissenter, cluster, config_index, &[1, 2]);
+
+    await_has_quorum(true);
 }
 
 /// Starts two three-node clusters, and one agent that belongs to neither. With a gossip key, an operator command on one
 /// agent reaches all.
 fn two_clusters() -> (Vec<AgentSlot>, Vec<AgentProcess>, [Value; 2]) {
-    let places = agent_slots(7);
-    let key = places[0].dir.gossip_key_file();
-    let start = |place: &AgentSlot, flags: &[&str], seeds: &str| {
-        place.start(&[flags, &["--join", seeds, "--encrypt-key-file", &key]].concat())
+    let slots = agent_slots(7);
+    let key = slots[0].dir.gossip_key_file();
+    let start = |slot: &AgentSlot, flags: &[&str], seeds: &str| {
+        slot.start(&[flags, &["--join", seeds, "--encrypt-key-file", &key]].concat())
     };
     let expect = ["--bootstrap-expect", "3"];
-    let halves = [&places[..3], &places[3..6]];
+    let halves = [&slots[..3], &slots[3..6]];
     let mut agents: Vec<AgentProcess> = halves
         .iter()
-        .flat_map(|half| half.iter().map(|place| start(place, &expect, &seeds(half))))
+        .flat_map(|half| half.iter().map(|slot| start(slot, &expect, &seeds(half))))
         .collect();
     let clusters = [0, 3].map(|at| await_decision(&agents[at], "bootstrap")["cluster_id"].clone());
-    agents
-        .iter()
-        .for_each(|agent| _ = await_decision(agent, "bootstrap"));
+    for agent in &agents {
+        await_decision(agent, "bootstrap");
+    }
     // Fetch the decisions as the servers would, so that each agent commits to its own cluster.
-    agents
-        .iter()
-        .for_each(|agent| assert_eq!(agent.get("/v1/bootstrap").status(), 200));
-    let both = format!("{},{}", places[0].gossip, places[3].gossip);
-    agents.push(start(&places[6], &["--join-only"], &both));
+    for agent in &agents {
+        assert_eq!(agent.get("/v1/bootstrap").status(), 200);
+    }
+    let both = format!("{},{}", slots[0].gossip, slots[3].gossip);
+    agents.push(start(&slots[6], &["--join-only"], &both));
     poll_until(Duration::from_secs(10), || {
-        let joined = run(["join", &agents[0].http_flag(), &places[3].gossip]);
+        let joined = run(["join", &agents[0].http_flag(), &slots[3].gossip]);
         if joined.code == 0 {
             Ok(())
         } else {
             Err(joined.stdout)
         }
     });
-    (places, agents, clusters)
+    (slots, agents, clusters)
 }
 
+/// An agent that belongs to neither of two clusters logs the conflict. The suggested command keeps the cluster of
+/// the first three agents, which the outsider then joins.
 #[test]
 fn two_clusters_ends_by_resolving_them() {
-    let (_places, agents, [kept, _]) = two_clusters();
-    let message = message(&agents[6], "two_clusters");
-    await_decision(&agents[6], "conflict");
-    assert!(agents[6].log().contains(&format!(
+    const OUTSIDER: usize = 6;
+
+    let (_slots, agents, [kept, _]) = two_clusters();
+
+    let message = await_reason(&agents[OUTSIDER], "two_clusters");
+    await_decision(&agents[OUTSIDER], "conflict");
+    assert!(agents[OUTSIDER].log().contains(&format!(
         "ERROR chronik_agent::notice: {message} event=\"conflict\""
     )));
-    run_suggested_command(&agents[6], &message, Some(("ID", kept.as_str().unwrap())));
-    assert_eq!(await_decision(&agents[6], "join")["cluster_id"], kept);
+
+    run_suggested_command_with(&agents[OUTSIDER], &message, ("ID", kept.as_str().unwrap()));
+
+    assert_eq!(
+        await_decision(&agents[OUTSIDER], "join")["cluster_id"],
+        kept
+    );
     let is_settled = |answer: &Value| !answer["reasons"].to_string().contains("two_clusters");
-    agents[..3]
-        .iter()
-        .for_each(|agent| _ = wait_until(agent, PEEK_DECISION_PATH, is_settled));
+    for agent in &agents[..3] {
+        wait_until(agent, PEEK_DECISION_PATH, is_settled);
+    }
 }
 
+/// An operator keeps one of two clusters. A server of the other may join the kept one once its directory is
+/// empty.
 #[test]
 fn cluster_given_up_ends_with_an_empty_directory() {
-    let (_places, agents, [kept, _]) = two_clusters();
-    let of_both = message(&agents[6], "two_clusters");
-    run_suggested_command(&agents[6], &of_both, Some(("ID", kept.as_str().unwrap())));
-    let given_up = message(&agents[3], "cluster_given_up");
+    const IN_ABANDONED_CLUSTER: usize = 3;
+    const OUTSIDER: usize = 6;
+
+    let (_slots, agents, [kept, _]) = two_clusters();
+    let conflict = await_reason(&agents[OUTSIDER], "two_clusters");
+
+    run_suggested_command_with(&agents[OUTSIDER], &conflict, ("ID", kept.as_str().unwrap()));
+
+    let given_up = await_reason(&agents[IN_ABANDONED_CLUSTER], "cluster_given_up");
     assert!(
         given_up.contains("move its data directory aside"),
         "{given_up}"
     );
-    attest(&agents[3], "new", None);
-    assert_eq!(await_decision(&agents[3], "join")["cluster_id"], kept);
+
+    report_empty_server(&agents[IN_ABANDONED_CLUSTER], "new");
+
+    assert_eq!(
+        await_decision(&agents[IN_ABANDONED_CLUSTER], "join")["cluster_id"],
+        kept
+    );
 }
