@@ -102,10 +102,14 @@ fn main() -> Result<()> {
     )?)
 }
 
+/// The example starts two agents. The second finds the first through `provider=inventory`, whose `password` is
+/// registered as a secret.
 #[test]
 fn agent_joins_through_the_registered_provider() {
+    let reported_spec = run_in_temporary_directory().unwrap();
+
     assert_eq!(
-        run_in_temporary_directory().unwrap(),
+        reported_spec,
         "provider=inventory password=<redacted> rack=7"
     );
 }

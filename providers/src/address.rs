@@ -272,14 +272,9 @@ mod tests {
             ("_gossip._udp.example.com", "_gossip._udp.example.com", None),
         ] {
             let address: Address = text.parse().unwrap();
-            assert_eq!(
-                (
-                    address.host.to_string().as_str(),
-                    address.port.map(u16::from)
-                ),
-                (host, port),
-                "{text}"
-            );
+
+            assert_eq!(address.host.to_string().as_str(), host, "{text}");
+            assert_eq!(address.port.map(u16::from), port, "{text}");
         }
     }
 
@@ -309,9 +304,11 @@ mod tests {
     fn rejects_invalid_addresses() {
         let assert_fault =
             |text: &str, fault| assert_eq!(text.parse::<Address>(), Err(fault), "{text}");
+
         assert_fault("[::1", AddressFault::Bracket);
         assert_fault("[10.0.0.1]:1", AddressFault::NotIpv6);
         assert_fault("[::1]7946", AddressFault::Port);
+
         for text in [
             "a:0",
             "a:65536",
@@ -324,9 +321,12 @@ mod tests {
         ] {
             assert_fault(text, AddressFault::Port);
         }
+
         for text in ["", ".", ":1"] {
             assert_fault(text, AddressFault::NoHost);
         }
+
+        // The last two exceed the limits of 63 characters for a label and 253 for a name.
         for text in [
             "a..b",
             "-a",
@@ -339,6 +339,7 @@ mod tests {
         ] {
             assert_fault(text, AddressFault::Name);
         }
+
         assert_fault("10.0.0.256", AddressFault::NotIpv4);
     }
 }

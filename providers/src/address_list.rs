@@ -312,6 +312,7 @@ fn is_json(text: &str) -> bool {
 mod tests {
     use super::*;
 
+    /// Returns the addresses, each as `HOST` or `HOST PORT`, and the warnings.
     fn read(document: &str) -> Result<(Vec<String>, Vec<String>), String> {
         let listed = ParsedAddressList::read(document.as_bytes(), &str::to_owned)?;
         let shown = |addr: &Address| match addr.port {
@@ -323,7 +324,8 @@ mod tests {
 
     #[test]
     fn parses_every_supported_list_format() {
-        let one = ["10.0.0.1 7946", "node-2.example.com", "fd00::1 1"];
+        let expected = ["10.0.0.1 7946", "node-2.example.com", "fd00::1 1"];
+
         for document in [
             "10.0.0.1:7946\nnode-2.example.com\n[fd00::1]:1\n",
             "# servers\r\n10.0.0.1:7946,node-2.example.com # two\r\n\r\n\t[fd00::1]:1",
@@ -338,23 +340,29 @@ mod tests {
             "[\n  {\"targets\": [\"10.0.0.1:7946\", \"node-2.example.com\"], \"labels\": {\"env\": \"prod\"}},\n  \
              {\"targets\": [\"[fd00::1]:1\"]}\n]\n",
         ] {
-            assert_eq!(
-                read(document),
-                Ok((one.map(str::to_owned).to_vec(), vec![])),
-                "{document}"
-            );
+            let (addrs, warnings) = read(document).expect(document);
+
+            assert_eq!(addrs, expected, "{document}");
+            assert!(warnings.is_empty(), "{document}: {warnings:?}");
         }
-        let first = Ok((vec!["fd00::1 1".to_owned()], vec![]));
-        assert_eq!(
-            read("[fd00::1]:1"),
-            first,
-            "an IPv6 address also begins with a bracket"
-        );
+    }
+
+    #[test]
+    fn leading_bracket_of_an_ipv6_address_does_not_start_json() {
+        let (addrs, warnings) = read("[fd00::1]:1").unwrap();
+
+        assert_eq!(addrs, ["fd00::1 1"]);
+        assert!(warnings.is_empty(), "{warnings:?}");
+    }
+
+    #[test]
+    fn empty_json_list_gives_neither_addresses_nor_warnings() {
         for empty in ["[]", " [ ]\n", r#"[{"targets": []}]"#] {
             assert_eq!(read(empty), Ok((vec![], vec![])), "{empty}");
         }
     }
 
+    /// The lines are the output of `dig` and `host`.
     #[test]
     fn extracts_target_from_dns_records() {
         for (line, addr) in [
@@ -373,27 +381,33 @@ mod tests {
             ),
             ("a.test has IPv6 address fd00::1", "fd00::1"),
         ] {
-            assert_eq!(read(line), Ok((vec![addr.to_owned()], vec![])), "{line}");
+            let (addrs, warnings) = read(line).expect(line);
+
+            assert_eq!(addrs, [addr], "{line}");
+            assert!(warnings.is_empty(), "{line}: {warnings:?}");
         }
     }
 
     #[test]
     fn truncates_long_list_with_warning() {
-        let (addrs, warnings) = read(
-            &(1..=20_000)
-                .map(|port| format!("a:{port} "))
-                .collect::<String>(),
-        )
-        .unwrap();
-        assert_eq!(
-            (addrs.len(), addrs.last().unwrap().as_str()),
-            (MAX_ADDRS, "a 16384")
-        );
+        let document: String = (1..=20_000).map(|port| format!("a:{port} ")).collect();
+
+        let (addrs, warnings) = read(&document).unwrap();
+
+        assert_eq!(addrs.len(), MAX_ADDRS);
+        assert_eq!(addrs.last().unwrap().as_str(), "a 16384");
         assert_eq!(
             warnings,
             ["more than 16384 addresses: only the first 16384 are used"]
         );
-        let (_, warnings) = read(&format!("a{}", " 8301".repeat(100))).unwrap();
+    }
+
+    #[test]
+    fn reports_the_first_eight_invalid_entries_and_counts_the_rest() {
+        let host_and_100_numbers = format!("a{}", " 8301".repeat(100));
+
+        let (_, warnings) = read(&host_and_100_numbers).unwrap();
+
         assert_eq!(
             warnings[0],
             "line 1: `8301` is a number, not an address: write a port as HOST:PORT"
@@ -402,7 +416,12 @@ mod tests {
             warnings[MAX_REPORTED..],
             ["92 more entries are not addresses"]
         );
+    }
+
+    #[test]
+    fn rejects_json_with_too_many_values() {
         let json = format!("[{}\"a\"]", "\"a\",".repeat(MAX_JSON_VALUES));
+
         assert_eq!(
             read(&json).unwrap_err(),
             "has more than the limit of 131072 JSON values"
@@ -412,13 +431,14 @@ mod tests {
     #[test]
     fn skips_invalid_entry_with_warning() {
         let bad_port = "has a bad port: a port is a number from 1 to 65535";
-        let listed = read("10.0.0.1\n\n10.0.0.2:x 10.0.0.3\n").unwrap();
-        assert_eq!(listed.0, ["10.0.0.1", "10.0.0.3"]);
-        assert_eq!(listed.1, [format!("line 3: `10.0.0.2:x` {bad_port}")]);
-        assert_eq!(
-            read(r#"["a", "b:0"]"#).unwrap().1,
-            [format!("`b:0` {bad_port}")]
-        );
+
+        let (addrs, warnings) = read("10.0.0.1\n\n10.0.0.2:x 10.0.0.3\n").unwrap();
+        assert_eq!(addrs, ["10.0.0.1", "10.0.0.3"]);
+        assert_eq!(warnings, [format!("line 3: `10.0.0.2:x` {bad_port}")]);
+
+        // A JSON entry has no line number.
+        let (_, warnings) = read(r#"["a", "b:0"]"#).unwrap();
+        assert_eq!(warnings, [format!("`b:0` {bad_port}")]);
     }
 
     #[test]
@@ -441,11 +461,16 @@ mod tests {
         ] {
             assert_eq!(read(document), Err(fault.to_owned()), "{document}");
         }
-        assert!(read("[1]").is_err() && read("[[]]").is_err() && read(r#"[{"a": 1}]"#).is_err());
-        assert!(
-            ParsedAddressList::read(b"a\nb\xff", &str::to_owned)
-                .unwrap_err()
-                .contains("line 2 is not valid UTF-8")
-        );
+
+        for document in ["[1]", "[[]]", r#"[{"a": 1}]"#] {
+            assert!(read(document).is_err(), "{document}");
+        }
+    }
+
+    #[test]
+    fn rejects_document_that_is_not_utf8() {
+        let error = ParsedAddressList::read(b"a\nb\xff", &str::to_owned).unwrap_err();
+
+        assert!(error.contains("line 2 is not valid UTF-8"), "{error}");
     }
 }

@@ -56,6 +56,7 @@ mod tests {
     #[test]
     fn expands_home_directory_and_rejects_other_references() {
         let home = Some(Path::new("/home/me"));
+
         for (text, expected) in [
             ("~", "/home/me"),
             ("~//a", "/home/me/a"),
@@ -66,16 +67,15 @@ mod tests {
         ] {
             assert_eq!(expand(Path::new(text), home), Ok(expected.into()), "{text}");
         }
+
         for (text, home, cause) in [
             ("~/a", None, "HOME is not set"),
             ("~bob/a", home, "`~bob`, which is not expanded"),
             ("$STATE/a", home, "`$STATE`, which is not expanded"),
             ("''", home, "is blank"),
         ] {
-            assert!(
-                expand(Path::new(text), home).unwrap_err().contains(cause),
-                "{text}"
-            );
+            let error = expand(Path::new(text), home).unwrap_err();
+            assert!(error.contains(cause), "{text}: {error}");
         }
     }
 }

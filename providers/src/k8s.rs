@@ -239,10 +239,16 @@ mod tests {
                 .map(ToString::to_string)
                 .collect::<Vec<_>>()
         };
-        let found = seeds(&pods, false, 7946);
+
+        let host_network = false;
+        let found = seeds(&pods, host_network, 7946);
         assert_eq!(shown(&found), ["10.1.0.1:7946", "[fd00::2]:7946"]);
         assert_eq!(found.instances[&found.addrs[0]].zone.as_deref(), Some("a"));
-        assert_eq!(shown(&seeds(&pods, true, 1)), ["10.0.0.1:1"]);
+
+        // On the host's network, the two pods share the address of their node.
+        let host_network = true;
+        assert_eq!(shown(&seeds(&pods, host_network, 1)), ["10.0.0.1:1"]);
+
         assert_eq!(pending(&pods), ["the pod pod-2 has no address yet"]);
     }
 
@@ -253,6 +259,7 @@ mod tests {
 
     #[test]
     fn pod_is_gone_once_it_is_deleted_or_has_ended() {
+        // The pod `relabelled` is still in the namespace, but no longer matches the selector.
         let selected =
             only_pod(json!({"metadata": {"uid": "evicted"}, "status": {"phase": "Failed"}}));
         let all_uids = ["evicted", "relabelled"].map(str::to_owned).into();
@@ -265,6 +272,7 @@ mod tests {
         );
     }
 
+    /// The surviving pod shows that the members keep their data, so a deleted one can run again under another UID.
     #[test]
     fn pod_of_a_statefulset_with_volumes_may_return() {
         let owner =
@@ -286,6 +294,7 @@ mod tests {
             r#"provider=k8s namespace=db label_selector="app=etcd,tier in (a, b)" host_network=T"#,
         )
         .unwrap();
+
         for (spec, value) in [
             ("namespace=../secrets", "../secrets"),
             ("host_network=maybe", "maybe"),
@@ -293,7 +302,7 @@ mod tests {
             let error = Spec::parse(&format!("provider=k8s {spec}"))
                 .unwrap_err()
                 .to_string();
-            assert!(error.contains(value), "{error}");
+            assert!(error.contains(value), "{spec}: {error}");
         }
     }
 
@@ -302,13 +311,13 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("kubeconfig");
         std::fs::write(&path, "users: [{name: a, user: {token: s3cret}\n").unwrap();
+
         let error = Spec::parse(&format!("provider=k8s kubeconfig={}", path.display()))
             .unwrap()
             .check_files();
+
         let error = error.unwrap_err();
-        assert!(
-            error.contains("not a valid kubeconfig") && !error.contains("s3cret"),
-            "{error}"
-        );
+        assert!(error.contains("not a valid kubeconfig"), "{error}");
+        assert!(!error.contains("s3cret"), "{error}");
     }
 }

@@ -133,8 +133,9 @@ mod tests {
             ),
             ("x-amz-security-token:".to_owned(), "x-amz-security-token:"),
         ];
+
         for (text, masked) in cases {
-            assert_eq!(mask(&text), masked);
+            assert_eq!(mask(&text), masked, "{text}");
         }
     }
 

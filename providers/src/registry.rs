@@ -410,13 +410,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn provider_name_lists_match_registrations() {
-        let built: Vec<_> = ENABLED_PROVIDERS
-            .iter()
-            .map(|built| built.schema.provider)
-            .collect();
-        assert!(built.iter().all(|name| NAMES.contains(name)), "{built:?}");
+    fn every_enabled_provider_is_in_the_list_of_names() {
+        for enabled in ENABLED_PROVIDERS {
+            let name = enabled.schema.provider;
+            assert!(NAMES.contains(&name), "{name}");
+        }
+    }
+
+    #[test]
+    fn every_provider_except_static_has_a_cargo_feature() {
         let manifest = include_str!("../Cargo.toml");
+
         for name in NAMES.into_iter().filter(|name| *name != "static") {
             assert!(
                 manifest.contains(&format!("\n{} = [", feature(name))),

@@ -143,6 +143,8 @@ mod tests {
     use super::*;
     use crate::address::HostName;
 
+    const DEFAULT_PORT: u16 = 1;
+
     /// Returns a name with an overlong label, so that its lookup fails before any DNS query is sent.
     fn unresolvable_address() -> Address {
         Address {
@@ -153,37 +155,42 @@ mod tests {
 
     #[tokio::test]
     async fn failed_lookup_is_a_warning_if_others_succeed() {
-        let seeds = HostNameResolver::new(1)
+        let seeds = HostNameResolver::new(DEFAULT_PORT)
             .look_up(&[unresolvable_address(), "10.0.0.1:2".parse().unwrap()])
             .await
             .unwrap();
+
         assert_eq!(seeds.addrs, ["10.0.0.1:2".parse().unwrap()]);
         let [warning] = seeds.warnings.as_slice() else {
             panic!("{seeds:?}")
         };
+
+        // The unresolvable name is one label of 64 letters.
         let expected = format!("{}: the name cannot be looked up: ", "a".repeat(64));
         assert!(warning.starts_with(&expected), "{warning}");
     }
 
     #[tokio::test]
     async fn fails_if_no_name_resolves() {
-        let error = HostNameResolver::new(1)
+        let error = HostNameResolver::new(DEFAULT_PORT)
             .look_up(&[unresolvable_address(), unresolvable_address()])
             .await
             .unwrap_err();
+
+        // Both failures are reported on one line.
         assert_eq!(error.lines().count(), 1, "{error}");
     }
 
     /// Simulates lookups that take the given numbers of milliseconds, and returns the indexes of those that finish in
     /// time.
-    async fn finished_in_time(names: &HostNameResolver, took: &[u64]) -> Vec<usize> {
+    async fn indexes_finished_in_time(resolver: &HostNameResolver, took: &[u64]) -> Vec<usize> {
         let lookups = stream::iter(took.iter().enumerate()).map(async |(index, took)| {
             timeout(Duration::from_millis(*took), std::future::pending::<()>())
                 .await
                 .ok();
             (index, Ok(vec![SocketAddr::from(([10, 0, 0, 1], 1))]))
         });
-        let answers = names
+        let answers = resolver
             .gather(lookups.buffer_unordered(MAX_CONCURRENT_LOOKUPS))
             .await;
         let mut indexes: Vec<_> = answers.into_iter().map(|(index, _)| index).collect();
@@ -193,35 +200,33 @@ mod tests {
 
     #[tokio::test]
     async fn slow_lookups_are_skipped_on_first_poll_and_awaited_on_next() {
-        let names = HostNameResolver {
+        let resolver = HostNameResolver {
             soft_timeout: Duration::from_millis(50),
             hard_timeout: Duration::from_secs(10),
-            ..HostNameResolver::new(1)
+            ..HostNameResolver::new(DEFAULT_PORT)
         };
-        assert_eq!(
-            finished_in_time(&names, &[0, 200]).await,
-            [0],
-            "the first poll skips slow lookups"
-        );
-        assert_eq!(
-            finished_in_time(&names, &[0, 200]).await,
-            [0, 1],
-            "the next poll waits for all"
-        );
-        assert_eq!(finished_in_time(&names, &[0, 0]).await, [0, 1]);
-        assert_eq!(
-            finished_in_time(&names, &[200, 60_000]).await,
-            [0],
-            "it waits for the first address"
-        );
-        let names = HostNameResolver {
+        let instant_ms = 0;
+        let slow_ms = 200;
+        let hanging_ms = 60_000;
+
+        let finished = indexes_finished_in_time(&resolver, &[instant_ms, slow_ms]).await;
+        assert_eq!(finished, [0], "the first poll skips slow lookups");
+
+        let finished = indexes_finished_in_time(&resolver, &[instant_ms, slow_ms]).await;
+        assert_eq!(finished, [0, 1], "the next poll waits for all");
+
+        // After a fast poll, the resolver no longer waits for all.
+        let finished = indexes_finished_in_time(&resolver, &[instant_ms, instant_ms]).await;
+        assert_eq!(finished, [0, 1]);
+
+        let finished = indexes_finished_in_time(&resolver, &[slow_ms, hanging_ms]).await;
+        assert_eq!(finished, [0], "it waits for the first address");
+
+        let resolver = HostNameResolver {
             hard_timeout: Duration::from_millis(100),
-            ..names
+            ..resolver
         };
-        assert_eq!(
-            finished_in_time(&names, &[0, 60_000]).await,
-            [0],
-            "the hard timeout ends the wait"
-        );
+        let finished = indexes_finished_in_time(&resolver, &[instant_ms, hanging_ms]).await;
+        assert_eq!(finished, [0], "the hard timeout ends the wait");
     }
 }

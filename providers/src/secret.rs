@@ -136,6 +136,7 @@ mod tests {
     #[test]
     fn inline_secret_is_read_and_redacted_in_debug() {
         let given = parse("hunter2");
+
         assert_eq!(given.read("k").unwrap().expose(), "hunter2");
         assert_eq!(format!("{given:?}"), "Given(<redacted>)");
     }
@@ -145,10 +146,12 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("secret");
         let source = parse(&format!("file:{}", path.display()));
+
         for secret in ["one", "two"] {
             std::fs::write(&path, format!("{secret}\n")).unwrap();
             assert_eq!(source.read("k").unwrap().expose(), secret);
         }
+
         std::fs::write(&path, " \n").unwrap();
         let problem = format!("secret_access_key: {} is empty", path.display());
         assert_eq!(
@@ -159,8 +162,14 @@ mod tests {
 
     #[test]
     fn reads_secret_from_environment_variable() {
+        // Cargo sets this variable to the crate's directory.
         let manifest = parse("env:CARGO_MANIFEST_DIR").read("k").unwrap();
+
         assert!(manifest.expose().ends_with("providers"));
+    }
+
+    #[test]
+    fn error_names_the_missing_variable_or_file() {
         assert_eq!(
             read_error("env:CHRONIK_NO_SUCH"),
             "secret_access_key: the environment variable CHRONIK_NO_SUCH is not set: set it, or use file:PATH"

@@ -91,6 +91,7 @@ mod tests {
             "/livez",
         ];
         let statuses = ["alive", "suspect", "failed", "left"];
+
         for (word, known, meant) in [
             ("clutser", &flags[..], "cluster"),
             ("bootstrap_expect", &flags, "bootstrap-expect"),

@@ -287,11 +287,15 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn decoding_keeps_surrounding_spaces() {
         assert_eq!(decode(b" a ").unwrap(), " a ");
     }
 
     #[test]
-    fn other_bytes_are_rejected_with_the_cause() {
+    fn invalid_text_is_rejected_with_the_cause() {
         for (bytes, cause) in [
             (&b"a\r\nb\xe4"[..], "line 2 is not valid UTF-8"),
             (b"#\xe4", "line 1 is not valid UTF-8"),
@@ -303,6 +307,10 @@ mod tests {
             let error = decode(bytes).unwrap_err().to_string();
             assert!(error.contains(cause), "{bytes:?}: {error}");
         }
+    }
+
+    #[test]
+    fn invalid_utf8_is_tolerated_only_in_a_comment() {
         assert_eq!(
             decode_commented(b" # M\xfcller\na").unwrap(),
             " # M\u{fffd}ller\na"
@@ -312,8 +320,12 @@ mod tests {
 
     #[test]
     fn input_over_the_limit_is_rejected_instead_of_truncated() {
-        assert!(read_into(&[b'a'; 1024][..], 1024, &mut Vec::new()).is_ok());
-        let error = read_into(io::repeat(b'a'), 1024, &mut Vec::new()).unwrap_err();
+        let limit = 1024;
+
+        let at_limit = read_into(&[b'a'; 1024][..], limit, &mut Vec::new());
+        assert!(at_limit.is_ok());
+
+        let error = read_into(io::repeat(b'a'), limit, &mut Vec::new()).unwrap_err();
         assert_eq!(error.to_string(), "it is larger than the limit of 1 KiB");
     }
 
@@ -328,19 +340,34 @@ mod tests {
                 .unwrap()
                 .success()
         );
+        let size_limit = 1024;
+
         thread::scope(|scope| {
             scope.spawn(|| fs::write(&path, "a\r\n").unwrap());
-            assert_eq!(read(&path, 1024).unwrap(), "a\n");
+            assert_eq!(read(&path, size_limit).unwrap(), "a\n");
         });
-        assert_eq!(read(&path, 1024).unwrap_err().kind(), ErrorKind::TimedOut);
+
+        // The writer is gone, and the read must not block for ever.
+        assert_eq!(
+            read(&path, size_limit).unwrap_err().kind(),
+            ErrorKind::TimedOut
+        );
     }
 
     #[test]
-    fn quotes_and_excess_length_are_removed() {
-        assert_eq!(
-            ["'a'", "\"a b\"", "\"a\",\"b\"", "\""].map(unquoted),
-            ["a", "a b", "\"a\",\"b\"", "\""]
-        );
-        assert_eq!([abridged("abcd", 4), abridged("aüüüb", 4)], ["abcd", "a…b"]);
+    fn only_quotes_around_the_whole_text_are_removed() {
+        assert_eq!(unquoted("'a'"), "a");
+        assert_eq!(unquoted("\"a b\""), "a b");
+
+        assert_eq!(unquoted("\"a\",\"b\""), "\"a\",\"b\"");
+        assert_eq!(unquoted("\""), "\"");
+    }
+
+    #[test]
+    fn text_over_the_limit_loses_its_middle() {
+        let limit = 4;
+
+        assert_eq!(abridged("abcd", limit), "abcd");
+        assert_eq!(abridged("aüüüb", limit), "a…b");
     }
 }

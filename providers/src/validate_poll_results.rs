@@ -335,16 +335,18 @@ mod tests {
             ),
             ("10.0.0.1:0", "10.0.0.1:0 has the invalid port 0: ignored"),
         ];
+
         for (addr, warning) in bad {
             let answer = check(seeds(&[addr, "10.0.0.2:1"]), Reach::All).unwrap();
-            assert_eq!(
-                (addr_strings(&answer), answer.warnings),
-                (vec!["10.0.0.2:1".to_owned()], vec![warning.to_owned()])
-            );
+            assert_eq!(addr_strings(&answer), ["10.0.0.2:1"], "{addr}");
+            assert_eq!(answer.warnings, [warning], "{addr}");
+
+            // Without a valid address beside it, the poll fails.
             let alone = check(seeds(&[addr]), Reach::All).unwrap_err();
             assert_eq!(
                 alone,
-                format!("none of the 1 addresses listed can be a seed: {warning}")
+                format!("none of the 1 addresses listed can be a seed: {warning}"),
+                "{addr}"
             );
         }
     }
@@ -354,12 +356,15 @@ mod tests {
         let listed = [
             "[fd00::1]:1",
             "10.0.0.2:1",
+            // The previous address again, mapped to IPv6.
             "[::ffff:10.0.0.2]:1",
             "169.254.1.1:1",
             "127.0.0.1:2",
             "[::1]:2",
         ];
+
         let answer = check(seeds(&listed), Reach::All).unwrap();
+
         assert_eq!(
             addr_strings(&answer),
             [
@@ -370,33 +375,37 @@ mod tests {
                 "[::1]:2"
             ]
         );
-        assert_eq!(
-            (answer.valid_for, answer.warnings),
-            (Some(Duration::from_secs(1)), vec![])
-        );
-        assert_eq!(
-            check(Seeds::default(), Reach::V4),
-            Ok(Seeds::default()),
-            "an empty list is not an error"
-        );
+        assert!(answer.warnings.is_empty(), "{answer:?}");
+
+        // The provider's validity period is passed on unchanged.
+        assert_eq!(answer.valid_for, Some(Duration::from_secs(1)));
+    }
+
+    #[test]
+    fn empty_list_is_not_an_error() {
+        assert_eq!(check(Seeds::default(), Reach::V4), Ok(Seeds::default()));
     }
 
     #[test]
     fn keeps_only_families_reachable_from_bind_address() {
         let reach = |bound: &str| Reach::of(bound.parse().unwrap());
         let both = || seeds(&["10.0.0.1:1", "[fd00::1]:1"]);
-        for (bound, taken) in [
+
+        for (bound, reachable) in [
             ("0.0.0.0:7946", vec!["10.0.0.1:1"]),
             ("10.0.0.9:7946", vec!["10.0.0.1:1"]),
             ("[fd00::9]:7946", vec!["[fd00::1]:1"]),
             ("[::]:7946", vec!["10.0.0.1:1", "[fd00::1]:1"]),
         ] {
             let answer = check(both(), reach(bound)).unwrap();
-            assert_eq!(
-                (addr_strings(&answer), answer.warnings.len()),
-                (taken.iter().map(|t| String::from(*t)).collect(), 0)
-            );
+
+            assert_eq!(addr_strings(&answer), reachable, "{bound}");
+            assert!(answer.warnings.is_empty(), "{bound}: {answer:?}");
         }
+    }
+
+    #[test]
+    fn fails_if_no_seed_is_of_a_reachable_family() {
         assert_eq!(
             check(seeds(&["[fd00::1]:1"]), Reach::V4).unwrap_err(),
             "none of the 1 addresses listed can be a seed: this agent listens only on IPv4, but [fd00::1]:1 is IPv6: \
@@ -406,7 +415,7 @@ mod tests {
 
     #[test]
     fn limits_addresses_and_warnings() {
-        let many = (0..=MAX_ADDRS).map(|n| {
+        let one_too_many = (0..=MAX_ADDRS).map(|n| {
             SocketAddr::from((
                 [10, 0, u8::try_from(n >> 8).unwrap(), n.to_le_bytes()[0]],
                 1,
@@ -415,29 +424,30 @@ mod tests {
         let warnings = (0..100)
             .map(|n| format!("{n} {}\n", "long ".repeat(1_000)))
             .collect();
+
         let answer = check(
             Seeds {
-                addrs: many.collect(),
+                addrs: one_too_many.collect(),
                 warnings,
                 ..Seeds::default()
             },
             Reach::All,
         )
         .unwrap();
-        assert_eq!(
-            (answer.addrs.len(), answer.warnings.len()),
-            (MAX_ADDRS, MAX_WARNINGS + 1)
-        );
+
+        assert_eq!(answer.addrs.len(), MAX_ADDRS);
+
+        // The dropped address adds a warning. Of those 101, the first 16 are kept, and a last line counts the rest.
+        assert_eq!(answer.warnings.len(), MAX_WARNINGS + 1);
         assert_eq!(
             answer.warnings.last().map(String::as_str),
             Some("85 more warnings")
         );
-        assert!(
-            answer
-                .warnings
-                .iter()
-                .all(|warning| warning.chars().count() <= MAX_CHARS + 1)
-        );
+
+        // The extra character is the ellipsis.
+        for warning in &answer.warnings {
+            assert!(warning.chars().count() <= MAX_CHARS + 1, "{warning}");
+        }
     }
 
     /// A provider that never answers.
@@ -460,16 +470,15 @@ mod tests {
 
     #[tokio::test]
     async fn hanging_poll_times_out() {
-        let longest = Duration::from_millis(1);
         let checked = ValidatingProvider {
             name: "mute",
             provider: Box::new(HangingProvider),
             reach: Reach::All,
-            timeout: longest,
+            timeout: Duration::from_millis(1),
         };
-        assert_eq!(
-            checked.discover().await.unwrap_err().to_string(),
-            "mute: no answer within 1ms"
-        );
+
+        let error = checked.discover().await.unwrap_err();
+
+        assert_eq!(error.to_string(), "mute: no answer within 1ms");
     }
 }

@@ -222,6 +222,8 @@ mod tests {
 
     use super::*;
 
+    /// The endpoint returns empty pages with the same token for ever. A lookup by id must be complete, whereas the list
+    /// of all instances may end early.
     #[tokio::test]
     async fn repeated_page_token_fails_only_a_lookup_by_id() {
         let credentials =

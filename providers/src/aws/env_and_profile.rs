@@ -199,6 +199,7 @@ mod tests {
 
         let loaded = futures_util::FutureExt::now_or_never(source::load(&env, &fs, &files));
         let profiles = EnvConfigSections::parse(loaded.unwrap().unwrap()).unwrap();
+
         assert!(profiles.is_empty());
     }
 
@@ -206,7 +207,9 @@ mod tests {
         let files = EnvConfigFiles::builder()
             .with_contents(EnvConfigFileKind::Config, config)
             .build();
-        let (env, fs) = (Env::from_slice(&[]), Fs::from_slice(&[]));
+        let env = Env::from_slice(&[]);
+        let fs = Fs::from_slice(&[]);
+
         let loaded = source::load(&env, &fs, &files);
         let source = futures_util::FutureExt::now_or_never(loaded)
             .unwrap()
@@ -220,7 +223,10 @@ mod tests {
 
     #[test]
     fn parse_error_names_the_line() {
-        let error = settings("[profile x\n", "x").profiles.unwrap_err();
+        let unclosed_header = "[profile x\n";
+
+        let error = settings(unclosed_header, "x").profiles.unwrap_err();
+
         assert!(error.contains("line 1"), "{error}");
     }
 }

@@ -364,16 +364,24 @@ mod tests {
     #[test]
     fn reports_clock_skew_in_minutes() {
         let ours = SystemTime::UNIX_EPOCH + Duration::from_secs(10_000);
-        let message = |seconds: u64| {
+        let error_if_ec2_is_at = |seconds: u64| {
             Skew::between(ours, SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
                 .error_message(Service::Ec2)
         };
-        assert_eq!(message(10_000), None);
-        assert_eq!(message(10_240), None);
+
+        // A difference of up to four minutes is tolerated.
+        assert_eq!(error_if_ec2_is_at(10_000), None);
+        assert_eq!(error_if_ec2_is_at(10_240), None);
+
         let behind = "this host's clock is 5 min behind EC2's: set it with NTP";
-        assert_eq!(message(10_301).as_deref(), Some(behind));
+        assert_eq!(error_if_ec2_is_at(10_301).as_deref(), Some(behind));
+
         let ahead = "this host's clock is 10 min ahead of EC2's: set it with NTP";
-        assert_eq!(message(9_400).as_deref(), Some(ahead));
+        assert_eq!(error_if_ec2_is_at(9_400).as_deref(), Some(ahead));
+    }
+
+    #[test]
+    fn invalid_date_header_gives_no_skew() {
         assert_eq!(Skew::from_date_header("no date"), None);
     }
 }

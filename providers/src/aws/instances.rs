@@ -400,10 +400,13 @@ mod tests {
             .build()
     }
 
-    fn seeds(addr_type: AddrType) -> (Vec<String>, Vec<String>) {
+    /// Returns the addresses and the warnings for two instances that have these IPv6 addresses.
+    fn list(ipv6_by_instance: [&[&str]; 2], addr_type: AddrType) -> (Vec<String>, Vec<String>) {
         let mut listing = Ec2InstanceListing::default();
-        listing.add(&instance(&["2001:db8::1", "fd00::1", "fd00::1"]), addr_type);
-        listing.add(&instance(&["2001:db8::2", "junk"]), addr_type);
+        for ipv6 in ipv6_by_instance {
+            listing.add(&instance(ipv6), addr_type);
+        }
+
         let seeds = listing.into_seeds(addr_type, 7946);
         (
             seeds.addrs.iter().map(ToString::to_string).collect(),
@@ -413,23 +416,24 @@ mod tests {
 
     #[test]
     fn private_v6_selects_unique_local_and_public_v6_selects_all() {
-        let junk = "i-1 has the address `junk`, which is invalid".to_owned();
+        let ipv6_by_instance: [&[&str]; 2] = [
+            &["2001:db8::1", "fd00::1", "fd00::1"],
+            &["2001:db8::2", "junk"],
+        ];
+        let invalid = "i-1 has the address `junk`, which is invalid";
+        let missing = "1 of 2 instances have no private_v6 address; 1 of them have an IPv6 address: \
+            addr_type=public_v6 selects those";
+
+        let (addrs, warnings) = list(ipv6_by_instance, AddrType::PrivateV6);
+        assert_eq!(addrs, ["[fd00::1]:7946"]);
+        assert_eq!(warnings, [invalid, missing]);
+
+        let (addrs, warnings) = list(ipv6_by_instance, AddrType::PublicV6);
         assert_eq!(
-            seeds(AddrType::PrivateV6),
-            (
-                vec!["[fd00::1]:7946".to_owned()],
-                vec![
-                    junk.clone(),
-                    "1 of 2 instances have no private_v6 address; 1 of them have an IPv6 address: \
-                     addr_type=public_v6 selects those"
-                        .to_owned()
-                ]
-            )
+            addrs,
+            ["[2001:db8::1]:7946", "[2001:db8::2]:7946", "[fd00::1]:7946"]
         );
-        let all = ["[2001:db8::1]:7946", "[2001:db8::2]:7946", "[fd00::1]:7946"]
-            .map(str::to_owned)
-            .to_vec();
-        assert_eq!(seeds(AddrType::PublicV6), (all, vec![junk]));
+        assert_eq!(warnings, [invalid]);
     }
 
     #[test]
@@ -446,11 +450,13 @@ mod tests {
             .state(state)
             .placement(placement);
         let bare = Instance::builder().private_ip_address("10.0.0.2");
+        let port = 1;
+
         let mut listing = Ec2InstanceListing::default();
-        [known, bare]
-            .into_iter()
-            .for_each(|instance| listing.add(&instance.build(), AddrType::PrivateV4));
-        let seeds = listing.into_seeds(AddrType::PrivateV4, 1);
+        listing.add(&known.build(), AddrType::PrivateV4);
+        listing.add(&bare.build(), AddrType::PrivateV4);
+        let seeds = listing.into_seeds(AddrType::PrivateV4, port);
+
         let zone = Some("eu-central-1a".to_owned());
         let known = InstanceInfo {
             id: "i-1".to_owned(),
@@ -471,13 +477,20 @@ mod tests {
 
     #[test]
     fn deduplicates_private_v4_and_warns_of_missing_public_v4() {
-        assert_eq!(
-            seeds(AddrType::PrivateV4),
-            (vec!["10.0.0.1:7946".to_owned()], vec![])
-        );
-        let none = "2 of 2 instances have no public_v4 address; 2 of them have an IPv6 address: \
-         addr_type=public_v6 selects those"
-            .to_owned();
-        assert_eq!(seeds(AddrType::PublicV4), (vec![], vec![none]));
+        // Both instances also have the private address 10.0.0.1, and no public IPv4 address.
+        let ipv6_by_instance: [&[&str]; 2] = [
+            &["2001:db8::1", "fd00::1", "fd00::1"],
+            &["2001:db8::2", "junk"],
+        ];
+
+        let (addrs, warnings) = list(ipv6_by_instance, AddrType::PrivateV4);
+        assert_eq!(addrs, ["10.0.0.1:7946"]);
+        assert!(warnings.is_empty(), "{warnings:?}");
+
+        let (addrs, warnings) = list(ipv6_by_instance, AddrType::PublicV4);
+        let missing = "2 of 2 instances have no public_v4 address; 2 of them have an IPv6 address: \
+            addr_type=public_v6 selects those";
+        assert!(addrs.is_empty(), "{addrs:?}");
+        assert_eq!(warnings, [missing]);
     }
 }

@@ -47,16 +47,15 @@ mod tests {
     fn mode_selects_the_address_unless_an_endpoint_is_given() {
         let endpoint =
             |url: Option<&str>, mode: &str| endpoint(url.map(str::to_owned), Some(mode.to_owned()));
+
         assert_eq!(endpoint(None, "IPv4").unwrap(), "http://169.254.169.254");
         assert_eq!(endpoint(None, "IPv6").unwrap(), "http://[fd00:ec2::254]");
         assert_eq!(
             endpoint(Some("http://[::1]:1"), "IPv4").unwrap(),
             "http://[::1]:1"
         );
-        assert!(
-            endpoint(None, "6")
-                .unwrap_err()
-                .contains("write IPv4 or IPv6")
-        );
+
+        let error = endpoint(None, "6").unwrap_err();
+        assert!(error.contains("write IPv4 or IPv6"), "{error}");
     }
 }

@@ -197,10 +197,13 @@ mod tests {
 
     #[test]
     fn parses_region_from_task_metadata() {
-        let ask = |response: &str| parse_task_region(response).map(|region| region.to_string());
+        let region_in =
+            |response: &str| parse_task_region(response).map(|region| region.to_string());
+
         let arn =
             "HTTP/1.0 200 OK\r\nA: b\r\n\r\n{\"TaskARN\":\"arn:aws:ecs:eu-north-1:1:task/c/t\"}";
-        assert_eq!(ask(arn), Ok("eu-north-1".to_owned()));
+        assert_eq!(region_in(arn), Ok("eu-north-1".to_owned()));
+
         for (response, error) in [
             ("", "the response is not valid HTTP"),
             ("HTTP/1.1 404 Not Found\r\n\r\n", "HTTP 404"),
@@ -210,7 +213,7 @@ mod tests {
                 "the TaskARN arn:aws has no region",
             ),
         ] {
-            assert_eq!(ask(response), Err(error.to_owned()));
+            assert_eq!(region_in(response), Err(error.to_owned()), "{response:?}");
         }
     }
 }

@@ -110,6 +110,7 @@ fn partition_endpoint(region: &Region, is_dual_stack: bool) -> Option<String> {
 mod tests {
     use super::*;
 
+    /// A region under `amazonaws.com` needs no explicit endpoint.
     #[test]
     fn endpoint_is_in_the_partition_of_the_region() {
         for (name, is_dual_stack, expected) in [
@@ -131,11 +132,10 @@ mod tests {
                 Some("https://s3.us-isob-east-1.sc2s.sgov.gov"),
             ),
         ] {
-            assert_eq!(
-                partition_endpoint(&Region::new(name), is_dual_stack).as_deref(),
-                expected
-            );
-            assert!(expected.is_none_or(region::is_aws_endpoint));
+            let endpoint = partition_endpoint(&Region::new(name), is_dual_stack);
+
+            assert_eq!(endpoint.as_deref(), expected, "{name}");
+            assert!(expected.is_none_or(region::is_aws_endpoint), "{name}");
         }
     }
 }

@@ -276,6 +276,8 @@ mod tests {
     #[test]
     fn instance_id_cannot_leave_its_path() {
         assert_eq!(id_segments("project/zone/7"), ["project", "zone", "7"]);
+
+        // The segments become part of a URL, so an id with an empty or relative one is rejected as a whole.
         for id in ["", "a//b", "a/../b", "a/./b"] {
             assert!(id_segments(id).is_empty(), "{id}");
         }

@@ -161,15 +161,26 @@ mod tests {
 
     #[test]
     fn keeps_first_three_name_servers_in_order() {
-        let text = "# c\n; x\nnameserver\t10.0.0.2  # trailing\nnameserver not-an-ip\nnameserver ::1\nnameserver 10.0.0.1\nnameserver 10.0.0.9\n";
+        let text = "# c\n\
+            ; x\n\
+            nameserver\t10.0.0.2  # trailing\n\
+            nameserver not-an-ip\n\
+            nameserver ::1\n\
+            nameserver 10.0.0.1\n\
+            nameserver 10.0.0.9\n";
+
         assert_eq!(servers(text), ["10.0.0.2:53", "[::1]:53", "10.0.0.1:53"]);
-        for none in [
+    }
+
+    #[test]
+    fn falls_back_to_localhost_without_a_valid_name_server() {
+        for text in [
             "",
             "# nothing\nsearch test\n",
             "nameserver\n",
             "nameserver x\n",
         ] {
-            assert_eq!(servers(none), ["127.0.0.1:53"], "{none:?}");
+            assert_eq!(servers(text), ["127.0.0.1:53"], "{text:?}");
         }
     }
 
@@ -177,15 +188,18 @@ mod tests {
     fn resolves_ipv6_zone_to_interface_index() {
         assert_eq!(servers("nameserver fe80::53%7"), ["[fe80::53%7]:53"]);
         assert_eq!(servers("nameserver fe80::53%lo"), ["[fe80::53%1]:53"]);
-        for none in ["fe80::53%no-such-link", "fe80::53%../../etc", "10.0.0.1%lo"] {
+
+        // A server with an invalid zone is skipped, which leaves the default.
+        for invalid in ["fe80::53%no-such-link", "fe80::53%../../etc", "10.0.0.1%lo"] {
             assert_eq!(
-                servers(&format!("nameserver {none}")),
+                servers(&format!("nameserver {invalid}")),
                 ["127.0.0.1:53"],
-                "{none}"
+                "{invalid}"
             );
         }
     }
 
+    /// Shows why interface names are replaced with their indexes before the `resolv_conf` crate parses the file.
     #[test]
     fn the_parser_alone_rejects_common_interface_names() {
         for zone in ["br-lan", "eth0.100"] {
@@ -201,29 +215,32 @@ mod tests {
         assert_eq!(search("search a b.c\n"), ["a.", "b.c."]);
         assert_eq!(search("search a b\ndomain c.d.\n"), ["c.d."]);
         assert_eq!(search("search a\nsearch\n"), Vec::<String>::new());
-        assert_eq!(
-            search(&format!("search {}\n", "a ".repeat(20))).len(),
-            MAX_SEARCH
-        );
+    }
+
+    #[test]
+    fn long_search_list_is_truncated() {
+        let twenty_domains = format!("search {}\n", "a ".repeat(20));
+
+        assert_eq!(search(&twenty_domains).len(), MAX_SEARCH);
     }
 
     #[test]
     fn parses_ndots_and_use_vc_options() {
-        let conf = |text: &str| {
+        for (text, ndots, transport) in [
+            (
+                "options timeout:5 ndots:5 rotate gibberish\n",
+                5,
+                Transport::Udp,
+            ),
+            // As in the C library, `ndots` is at most 15.
+            ("options ndots:99\noptions use-vc\n", 15, Transport::Tcp),
+            // Invalid values leave the default.
+            ("options ndots:x ndots:-1 ndots\n", 1, Transport::Udp),
+        ] {
             let conf = ResolvConf::parse(text);
-            (conf.ndots, conf.transport)
-        };
-        assert_eq!(
-            conf("options timeout:5 ndots:5 rotate gibberish\n"),
-            (5, Transport::Udp)
-        );
-        assert_eq!(
-            conf("options ndots:99\noptions use-vc\n"),
-            (15, Transport::Tcp)
-        );
-        assert_eq!(
-            conf("options ndots:x ndots:-1 ndots\n"),
-            (1, Transport::Udp)
-        );
+
+            assert_eq!(conf.ndots, ndots, "{text}");
+            assert_eq!(conf.transport, transport, "{text}");
+        }
     }
 }

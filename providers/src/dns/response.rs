@@ -183,8 +183,10 @@ mod tests {
         Name::from_ascii(text).unwrap()
     }
 
-    fn a(owner: &str, last: u8, ttl: u32) -> Record {
-        Record::from_rdata(name(owner), ttl, RData::A(A::new(10, 0, 0, last)))
+    const QUERIED: &str = "m.test.";
+
+    fn a_record(owner: &str, ip: &str, ttl: u32) -> Record {
+        Record::from_rdata(name(owner), ttl, RData::A(A(ip.parse().unwrap())))
     }
 
     fn cname(owner: &str, target: &str, ttl: u32) -> Record {
@@ -196,7 +198,7 @@ mod tests {
         Record::from_rdata(name("test."), 30, RData::SOA(data))
     }
 
-    /// Classifies a response to a query for `m.test.` that has these answer and authority records.
+    /// Classifies a response to a query for [`QUERIED`] that has these answer and authority records.
     fn classify_records(
         code: ResponseCode,
         answers: Vec<Record>,
@@ -205,10 +207,10 @@ mod tests {
         let mut message = Message::query();
         message.metadata.response_code = code;
         (message.answers, message.authorities) = (answers, authorities);
-        classify_response(&message, &name("m.test."), RecordType::A)
+        classify_response(&message, &name(QUERIED), RecordType::A)
     }
 
-    fn records(answers: Vec<Record>) -> Vec<(String, u32)> {
+    fn addresses_and_ttls(answers: Vec<Record>) -> Vec<(String, u32)> {
         let class = classify_records(ResponseCode::NoError, answers, vec![]);
         let DnsResponseClass::Answer(ConclusiveDnsAnswer::Records(records)) = class else {
             panic!("{class:?}")
@@ -221,83 +223,116 @@ mod tests {
 
     #[test]
     fn ignores_records_for_other_names() {
-        let first = [("10.0.0.1".to_owned(), 30)];
-        assert_eq!(
-            records(vec![a("x.test.", 6, 1), a("M.test.", 1, 30)]),
-            first
-        );
-        assert_eq!(
-            classify_records(ResponseCode::NoError, vec![a("x.test.", 6, 1)], vec![]),
-            DnsResponseClass::Empty,
-            "alone"
-        );
+        let ttl = 30;
+        let expected = [("10.0.0.1".to_owned(), ttl)];
+        let unrelated = a_record("x.test.", "10.0.0.6", 1);
+
+        // The query is for `m.test.`, and names are compared without case.
+        let mixed = vec![unrelated.clone(), a_record("M.test.", "10.0.0.1", ttl)];
+        assert_eq!(addresses_and_ttls(mixed), expected);
+
+        let only_unrelated = classify_records(ResponseCode::NoError, vec![unrelated], vec![]);
+        assert_eq!(only_unrelated, DnsResponseClass::Empty);
+
         let chain = vec![
-            a("Y.other.", 1, 30),
+            a_record("Y.other.", "10.0.0.1", ttl),
             cname("x.test.", "y.OTHER.", 60),
-            cname("m.test.", "X.test.", 60),
+            cname(QUERIED, "X.test.", 60),
         ];
-        assert_eq!(records(chain), first, "behind aliases, in any order");
+        assert_eq!(
+            addresses_and_ttls(chain),
+            expected,
+            "behind aliases, in any order"
+        );
     }
 
     #[test]
     fn ttl_is_minimum_over_cname_chain() {
-        assert_eq!(
-            records(vec![cname("m.test.", "x.", 5), a("x.", 1, 30)])[0].1,
-            5
-        );
-        assert_eq!(records(vec![a("m.test.", 1, MAX_TTL)])[0].1, MAX_TTL);
-        assert_eq!(
-            records(vec![a("m.test.", 1, MAX_TTL + 6)])[0].1,
-            0,
-            "RFC 2181, 8"
-        );
+        let alias_ttl = 5;
+        let address_ttl = 30;
+        let chain = vec![
+            cname(QUERIED, "x.", alias_ttl),
+            a_record("x.", "10.0.0.1", address_ttl),
+        ];
+
+        let (_, ttl) = addresses_and_ttls(chain)[0];
+
+        assert_eq!(ttl, alias_ttl);
+    }
+
+    /// See RFC 2181, section 8.
+    #[test]
+    fn ttl_above_the_maximum_counts_as_zero() {
+        for (sent, expected) in [(MAX_TTL, MAX_TTL), (MAX_TTL + 6, 0)] {
+            let (_, ttl) = addresses_and_ttls(vec![a_record(QUERIED, "10.0.0.1", sent)])[0];
+
+            assert_eq!(ttl, expected, "{sent}");
+        }
     }
 
     #[test]
     fn follows_cname_without_records_and_stops_at_loop() {
-        let alias = |answers| classify_records(ResponseCode::NoError, answers, vec![]);
+        let classify = |answers| classify_records(ResponseCode::NoError, answers, vec![]);
+
+        // The response has no address for the alias's target, so that name is to be queried next.
         let next = ConclusiveDnsAnswer::Alias(WithTtl {
             data: name("x."),
             ttl: 5,
         });
         assert_eq!(
-            alias(vec![cname("m.test.", "x.", 5)]),
+            classify(vec![cname(QUERIED, "x.", 5)]),
             DnsResponseClass::Answer(next)
         );
-        let circle = vec![cname("m.test.", "x.", 5), cname("x.", "m.test.", 5)];
+
+        // A loop of aliases must end, without records.
+        let circle = vec![cname(QUERIED, "x.", 5), cname("x.", QUERIED, 5)];
         assert!(matches!(
-            alias(circle),
+            classify(circle),
             DnsResponseClass::Empty | DnsResponseClass::Answer(ConclusiveDnsAnswer::Alias(_))
         ));
     }
 
+    /// From a server without recursion, the proof is NXDOMAIN, or an SOA among the authority records.
     #[test]
     fn empty_response_without_proof_is_not_a_negative_answer() {
-        use ResponseCode::{NXDomain, NoError, Refused, ServFail};
-        let absent = |absence| DnsResponseClass::Answer(ConclusiveDnsAnswer::Negative(absence));
-        assert_eq!(
-            classify_records(NoError, vec![], vec![]),
-            DnsResponseClass::Empty
-        );
-        assert_eq!(
-            classify_records(NoError, vec![], vec![a("test.", 1, 1)]),
-            DnsResponseClass::Empty,
-            "a referral"
-        );
-        assert_eq!(
-            classify_records(NoError, vec![], vec![soa()]),
-            absent(NegativeAnswerKind::NoData)
-        );
-        assert_eq!(
-            classify_records(NXDomain, vec![], vec![]),
-            absent(NegativeAnswerKind::NxDomain),
-            "as for the C library"
-        );
-        for code in [Refused, ServFail] {
-            assert_eq!(
-                classify_records(code, vec![a("m.test.", 1, 1)], vec![]),
-                DnsResponseClass::ErrorCode(code)
-            );
+        use ResponseCode::{NXDomain, NoError};
+        let negative = |kind| DnsResponseClass::Answer(ConclusiveDnsAnswer::Negative(kind));
+
+        for (case, code, authorities, expected) in [
+            ("no records", NoError, vec![], DnsResponseClass::Empty),
+            (
+                "a referral",
+                NoError,
+                vec![a_record("test.", "10.0.0.1", 1)],
+                DnsResponseClass::Empty,
+            ),
+            (
+                "an SOA",
+                NoError,
+                vec![soa()],
+                negative(NegativeAnswerKind::NoData),
+            ),
+            (
+                "NXDOMAIN alone, as for the C library",
+                NXDomain,
+                vec![],
+                negative(NegativeAnswerKind::NxDomain),
+            ),
+        ] {
+            let class = classify_records(code, vec![], authorities);
+
+            assert_eq!(class, expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn error_code_overrides_the_records_of_a_response() {
+        for code in [ResponseCode::Refused, ResponseCode::ServFail] {
+            let answers = vec![a_record(QUERIED, "10.0.0.1", 1)];
+
+            let class = classify_records(code, answers, vec![]);
+
+            assert_eq!(class, DnsResponseClass::ErrorCode(code), "{code}");
         }
     }
 }

@@ -110,7 +110,10 @@ mod tests {
 
     #[test]
     fn candidate_order_matches_libc() {
-        let conf = conf(&["ns.svc.", "svc."], 2);
+        let ndots = 2;
+        let conf = conf(&["ns.svc.", "svc."], ndots);
+
+        // A name with fewer than `ndots` dots between its labels is tried as written last.
         assert_eq!(
             candidate_strings("a.", DnsSearchMode::Search, &conf),
             ["a.ns.svc.", "a.svc.", "a."]
@@ -119,22 +122,31 @@ mod tests {
             candidate_strings("a.b.", DnsSearchMode::Search, &conf),
             ["a.b.ns.svc.", "a.b.svc.", "a.b."]
         );
+
+        // With enough dots, it is tried first.
         assert_eq!(
             candidate_strings("a.b.c.", DnsSearchMode::Search, &conf),
             ["a.b.c.", "a.b.c.ns.svc.", "a.b.c.svc."]
         );
+
         for search_mode in [DnsSearchMode::FullyQualified, DnsSearchMode::NoSearch] {
-            assert_eq!(candidate_strings("a.", search_mode, &conf), ["a."]);
+            assert_eq!(
+                candidate_strings("a.", search_mode, &conf),
+                ["a."],
+                "{search_mode:?}"
+            );
         }
+    }
+
+    #[test]
+    fn search_domain_is_skipped_if_the_name_would_be_too_long() {
         let long = format!("{}.", ["a".repeat(60).as_str(); 4].join("."));
-        assert_eq!(
-            candidate_strings(
-                &long,
-                DnsSearchMode::Search,
-                &self::conf(&["example.com."], 1)
-            ),
-            [long]
-        );
+        let ndots = 1;
+        let conf = conf(&["example.com."], ndots);
+
+        let candidates = candidate_strings(&long, DnsSearchMode::Search, &conf);
+
+        assert_eq!(candidates, [long]);
     }
 
     #[test]
@@ -148,14 +160,18 @@ mod tests {
             )
             .contains("search=yes")
         };
-        let searching = conf(&["ns.svc."], 5);
+        let ndots = 5;
+        let searching = conf(&["ns.svc."], ndots);
+
         assert!(hinted("a.b.svc.", DnsSearchMode::NoSearch, &searching));
+
+        // There is no hint for a fully qualified name, for one with `ndots` dots, or without search domains.
         assert!(!hinted(
             "a.b.svc.",
             DnsSearchMode::FullyQualified,
             &searching
         ));
         assert!(!hinted("a.b.c.d.e.f.", DnsSearchMode::NoSearch, &searching));
-        assert!(!hinted("a.", DnsSearchMode::NoSearch, &conf(&[], 5)));
+        assert!(!hinted("a.", DnsSearchMode::NoSearch, &conf(&[], ndots)));
     }
 }

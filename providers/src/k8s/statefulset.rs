@@ -141,17 +141,25 @@ mod tests {
         let pod =
             from_value(json!({"metadata": {"labels": {"controller-revision-hash": "a"}}})).unwrap();
         let rolling = |partition: u32| json!({"rollingUpdate": {"partition": partition}});
-        for (strategy, observed, revision, expected) in [
+        let pod_ordinal = 1;
+
+        for (strategy, observed_generation, update_revision, expected) in [
+            // The rollout of revision `b` has reached the pod.
             (rolling(1), 2, "b", Some(true)),
+            // The pod's ordinal is below the partition.
             (rolling(2), 2, "b", Some(false)),
+            // The pod already has the revision.
             (rolling(0), 2, "a", Some(false)),
+            // The controller has not seen generation 2 yet.
             (rolling(0), 1, "b", Some(false)),
+            // Without a rolling update, there is no answer.
             (json!({"type": "OnDelete"}), 2, "b", None),
         ] {
-            let status = json!({"observedGeneration": observed, "updateRevision": revision});
+            let status = json!({"observedGeneration": observed_generation, "updateRevision": update_revision});
             let set = json!({"metadata": {"generation": 2}, "spec": {"updateStrategy": strategy}, "status": status});
+
             assert_eq!(
-                is_outdated(&from_value(set.clone()).unwrap(), &pod, 1),
+                is_outdated(&from_value(set.clone()).unwrap(), &pod, pod_ordinal),
                 expected,
                 "{set}"
             );

@@ -458,6 +458,7 @@ mod tests {
     fn syntax_errors_report_their_column() {
         let assert_fault =
             |text, message: &str| assert_eq!(outcome(text), Err(message.to_owned()), "{text}");
+
         assert_fault(
             "provider=aws foo",
             &format!("14: {}", GrammarFault::MissingEquals),
@@ -484,6 +485,8 @@ mod tests {
             "a= b=c",
             "1: `a` has no value: write a=VALUE, or a=\"\" for an empty one",
         );
+
+        // Quotes and escape sequences.
         assert_fault(
             "key=\"a",
             "5: this quote is not closed: add another \" where the text ends",
@@ -500,6 +503,7 @@ mod tests {
             r#"key="\u00"#,
             &format!("6: {}", GrammarFault::UnterminatedEscape),
         );
+
         for text in [
             r#"key="\q""#,
             r#"key="\x4""#,
@@ -509,6 +513,7 @@ mod tests {
         ] {
             assert_fault(text, &format!("6: {}", GrammarFault::UnknownEscape));
         }
+
         assert_fault(r#"key="\xff""#, &format!("5: {}", GrammarFault::NotText));
     }
 
@@ -521,7 +526,8 @@ mod tests {
             "secret=\"hunter2\\q\"",
         ] {
             let fault = outcome(text).unwrap_err();
-            assert!(!fault.contains("hunter2"), "{fault}");
+
+            assert!(!fault.contains("hunter2"), "{text}: {fault}");
         }
     }
 
@@ -533,6 +539,7 @@ mod tests {
                 print(&mut text, key, value).unwrap();
                 text.push(' ');
             }
+
             let read: BTreeMap<_, _> = outcome(&text).unwrap().into_iter().collect();
             prop_assert_eq!(read, pairs);
         }

@@ -25,12 +25,12 @@ pub(super) const LONG_TTL: u32 = 604_800;
 
 /// The behaviour of a simulated name server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Play {
+pub(super) enum Behaviour {
     Good,
     /// Answers correctly after this many milliseconds.
-    Slow(u64),
+    DelayMs(u64),
     /// Drops this many datagrams, and answers correctly from then on.
-    Lose(usize),
+    LoseDatagrams(usize),
     Code(ResponseCode),
     /// Returns this code without repeating the question.
     WithoutQuestion(ResponseCode),
@@ -48,9 +48,9 @@ pub(super) enum Play {
     Silent,
     Closed,
     /// Truncates its UDP response, and refuses TCP connections.
-    Cut,
+    TruncatedWithoutTcp,
     /// Truncates its UDP response, and answers in full over TCP.
-    CutUdp,
+    TruncatedOverUdp,
     /// Returns more records than the advertised UDP payload size allows.
     Oversized,
     /// Answers correctly, and adds a record for another name.
@@ -78,7 +78,7 @@ pub(super) struct NameServer {
 
 impl NameServer {
     /// Starts a server on a port that is free for both UDP and TCP.
-    pub(super) fn start(play: Play) -> Self {
+    pub(super) fn start(behaviour: Behaviour) -> Self {
         let (tcp, udp) = loop {
             let tcp = TcpSocket::new_v4().unwrap();
             tcp.bind(([127, 0, 0, 1], 0).into()).unwrap();
@@ -87,20 +87,23 @@ impl NameServer {
             }
         };
         let addr = udp.local_addr().unwrap();
-        if play == Play::Closed {
+        if behaviour == Behaviour::Closed {
             // The socket keeps the port reserved, but the kernel rejects datagrams from all other senders.
             udp.connect(addr).unwrap();
         }
         udp.set_nonblocking(true).unwrap();
         let (log, received) = watch::channel(BTreeSet::new());
-        let responder = Responder { play, log };
+        let responder = Responder { behaviour, log };
         let mut tasks = JoinSet::new();
         tasks.spawn(
             responder
                 .clone()
                 .serve_udp(UdpSocket::from_std(udp).unwrap()),
         );
-        if matches!(play, Play::Closed | Play::Cut) {
+        if matches!(
+            behaviour,
+            Behaviour::Closed | Behaviour::TruncatedWithoutTcp
+        ) {
             tasks.spawn(async move {
                 let _reserved = tcp;
                 std::future::pending().await
@@ -128,18 +131,18 @@ impl NameServer {
 
 #[derive(Clone)]
 struct Responder {
-    play: Play,
+    behaviour: Behaviour,
     log: watch::Sender<BTreeSet<Received>>,
 }
 
 impl Responder {
     async fn serve_udp(self, socket: UdpSocket) {
-        let mut to_lose = if let Play::Lose(count) = self.play {
+        let mut to_lose = if let Behaviour::LoseDatagrams(count) = self.behaviour {
             count
         } else {
             0
         };
-        let delay = Duration::from_millis(if let Play::Slow(ms) = self.play {
+        let delay = Duration::from_millis(if let Behaviour::DelayMs(ms) = self.behaviour {
             ms
         } else {
             0
@@ -192,45 +195,47 @@ impl Responder {
             Record::from_rdata(name.clone(), LONG_TTL, RData::A(A::new(10, 0, 0, last)))
         };
         message.metadata.message_type = MessageType::Response;
-        message.metadata.recursion_available = self.play != Play::Lame;
-        match self.play {
-            Play::Silent => return None,
-            Play::EdnsSilent if has_edns => return None,
-            Play::Code(code) => {
+        message.metadata.recursion_available = self.behaviour != Behaviour::Lame;
+        match self.behaviour {
+            Behaviour::Silent => return None,
+            Behaviour::EdnsSilent if has_edns => return None,
+            Behaviour::Code(code) => {
                 // The upper bits of a code are carried in the EDNS record.
                 message.edns.get_or_insert_default();
                 message.metadata.response_code = code;
             }
-            Play::EdnsCode(code) if has_edns => message.metadata.response_code = code,
-            Play::WithoutQuestion(code) => {
+            Behaviour::EdnsCode(code) if has_edns => message.metadata.response_code = code,
+            Behaviour::WithoutQuestion(code) => {
                 (message.queries, message.metadata.response_code) = (vec![], code)
             }
-            Play::RefusalWithWrongId => {
+            Behaviour::RefusalWithWrongId => {
                 (message.queries, message.metadata.response_code) = (vec![], ResponseCode::Refused);
                 message.metadata.id ^= 1;
             }
-            Play::WrongQuestion => {
+            Behaviour::WrongQuestion => {
                 message.queries[0].set_query_type(RecordType::AAAA);
                 message.answers.push(a(&name, 1));
             }
-            Play::Cut | Play::CutUdp if transport == Transport::Udp => {
+            Behaviour::TruncatedWithoutTcp | Behaviour::TruncatedOverUdp
+                if transport == Transport::Udp =>
+            {
                 message.metadata.truncation = true
             }
-            Play::NoData => {
+            Behaviour::NoData => {
                 let soa = SOA::new(name.clone(), name.clone(), 1, 2, 3, 4, 5);
                 message
                     .authorities
                     .push(Record::from_rdata(name, 1, RData::SOA(soa)));
             }
-            Play::Lame | Play::NoDataWithoutSoa => {}
-            Play::Oversized => message.answers.extend((1..=120).map(|last| a(&name, last))),
-            Play::Unrelated => message
+            Behaviour::Lame | Behaviour::NoDataWithoutSoa => {}
+            Behaviour::Oversized => message.answers.extend((1..=120).map(|last| a(&name, last))),
+            Behaviour::Unrelated => message
                 .answers
                 .extend([a(&name, 1), a(&name.base_name(), 2)]),
             _ => message.answers.push(a(&name, 1)),
         }
         let mut response = message.to_vec().ok()?;
-        if self.play == Play::Malformed {
+        if self.behaviour == Behaviour::Malformed {
             response.pop();
         }
         Some(response)

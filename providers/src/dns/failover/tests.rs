@@ -11,17 +11,21 @@ use hickory_resolver::{
 use tokio::runtime::Handle;
 
 use super::{
-    fixture::{LONG_TTL, NameServer, Play},
+    fixture::{Behaviour, LONG_TTL, NameServer},
     *,
 };
 use crate::dns::single_query::SocketDnsNetwork;
+
+/// How many servers hickory queries in parallel.
+const ONE_AT_A_TIME: usize = 1;
+const TWO_AT_A_TIME: usize = 2;
 
 fn name() -> Name {
     Name::from_ascii("m.test.").unwrap()
 }
 
 /// Starts simulated servers with these behaviours, and returns a client for them.
-fn servers(behaviours: &[Play]) -> (NameServerPool, Vec<NameServer>) {
+fn servers(behaviours: &[Behaviour]) -> (NameServerPool, Vec<NameServer>) {
     let running: Vec<_> = behaviours.iter().copied().map(NameServer::start).collect();
     (
         NameServerPool::new(
@@ -36,7 +40,9 @@ fn servers(behaviours: &[Play]) -> (NameServerPool, Vec<NameServer>) {
 
 /// Returns the result of one query, and the number of queries that each server received, not counting retransmissions.
 /// Errors show each server's position instead of its port.
-async fn query_servers(behaviours: &[Play]) -> (Result<ConclusiveDnsAnswer, String>, Vec<usize>) {
+async fn query_servers(
+    behaviours: &[Behaviour],
+) -> (Result<ConclusiveDnsAnswer, String>, Vec<usize>) {
     let (servers, running) = servers(behaviours);
     let answer = servers
         .query(&name(), RecordType::A)
@@ -62,7 +68,7 @@ async fn query_servers(behaviours: &[Play]) -> (Result<ConclusiveDnsAnswer, Stri
 }
 
 /// Resolves the name with hickory's own `Resolver`, which queries `parallel` servers at a time, in the given order.
-async fn ask_hickory(behaviours: &[Play], parallel: usize) -> Result<Lookup, NetError> {
+async fn ask_hickory(behaviours: &[Behaviour], parallel: usize) -> Result<Lookup, NetError> {
     let (_, running) = servers(behaviours);
     let configs = running.iter().map(|server| {
         let mut config = NameServerConfig::udp_and_tcp(server.addr.ip());
@@ -83,7 +89,7 @@ async fn ask_hickory(behaviours: &[Play], parallel: usize) -> Result<Lookup, Net
 }
 
 /// Asserts that our failover finds the records with each list of servers, and that hickory alone does not.
-async fn assert_only_ours_resolves(rows: &[&[Play]], parallel: usize) {
+async fn assert_only_ours_resolves(rows: &[&[Behaviour]], parallel: usize) {
     let results = rows.iter().map(async |behaviours| {
         tokio::join!(query_servers(behaviours), ask_hickory(behaviours, parallel))
     });
@@ -100,52 +106,54 @@ async fn assert_only_ours_resolves(rows: &[&[Play]], parallel: usize) {
 /// possibly later (resolv.conf(5), multiple name servers).
 #[tokio::test]
 async fn resolves_if_any_server_works() {
-    use Play::{
-        Closed, Code, Cut, CutUdp, EdnsCode, EdnsSilent, Good, Lame, Lose, NoData, Silent, Slow,
+    use Behaviour::{
+        Closed, Code, DelayMs, EdnsCode, EdnsSilent, Good, Lame, LoseDatagrams, NoData, Silent,
+        TruncatedOverUdp, TruncatedWithoutTcp,
     };
     use ResponseCode::{BADVERS, FormErr, NXDomain, NotImp, Refused, ServFail};
-    let fail = Code(ServFail);
-    let rows: &[&[Play]] = &[
+
+    // Each row lists the behaviours of the servers, in the configured order.
+    let rows: &[&[Behaviour]] = &[
         &[Good],
-        &[fail, Good],
+        &[Code(ServFail), Good],
         &[Code(Refused), Good],
         &[Code(NotImp), Good],
         &[Code(FormErr), Good],
         &[Lame, Good],
         &[Closed, Good],
-        &[Cut, Good],
-        &[CutUdp],
+        &[TruncatedWithoutTcp, Good],
+        &[TruncatedOverUdp],
         &[Silent, Good],
         &[Silent, Silent, Good],
-        &[fail, fail, Good],
-        &[Silent, fail, Good],
+        &[Code(ServFail), Code(ServFail), Good],
+        &[Silent, Code(ServFail), Good],
         &[Closed, Code(Refused), Good],
-        &[Good, fail],
+        &[Good, Code(ServFail)],
         &[Good, Code(NXDomain)],
-        &[Slow(10), fail],
-        &[Slow(10), Code(NXDomain)],
-        &[Slow(300), Code(NXDomain)],
-        &[Slow(300), NoData],
+        &[DelayMs(10), Code(ServFail)],
+        &[DelayMs(10), Code(NXDomain)],
+        &[DelayMs(300), Code(NXDomain)],
+        &[DelayMs(300), NoData],
         // The first server is slow enough for the next to be queried, but the second's answer must not override the
         // first's.
-        &[Slow(1_500), Code(NXDomain)],
-        &[Slow(1_500), fail],
-        &[Slow(1_500)],
-        &[Slow(4_500)],
-        &[Lose(1)],
-        &[Lose(4)],
-        &[Lose(1), Code(NXDomain)],
+        &[DelayMs(1_500), Code(NXDomain)],
+        &[DelayMs(1_500), Code(ServFail)],
+        &[DelayMs(1_500)],
+        &[DelayMs(4_500)],
+        &[LoseDatagrams(1)],
+        &[LoseDatagrams(4)],
+        &[LoseDatagrams(1), Code(NXDomain)],
         &[EdnsCode(FormErr)],
         &[EdnsCode(NotImp)],
         &[EdnsCode(BADVERS)],
         &[EdnsCode(ServFail)],
         &[EdnsSilent],
-        &[Play::Malformed, Good],
+        &[Behaviour::Malformed, Good],
     ];
-    for (behaviours, (answer, asked)) in rows
-        .iter()
-        .zip(join_all(rows.iter().map(|behaviours| query_servers(behaviours))).await)
-    {
+
+    let results = join_all(rows.iter().map(|behaviours| query_servers(behaviours))).await;
+
+    for (behaviours, (answer, asked)) in rows.iter().zip(results) {
         assert!(
             matches!(answer, Ok(ConclusiveDnsAnswer::Records(_))),
             "{behaviours:?}: {answer:?}, asked {asked:?}"
@@ -155,54 +163,55 @@ async fn resolves_if_any_server_works() {
 
 #[tokio::test]
 async fn queries_servers_in_order_until_one_answers() {
-    use Play::{Code, EdnsCode, Good, NoData, Silent};
+    use Behaviour::{Code, EdnsCode, Good, NoData, Silent};
     use ResponseCode::{FormErr, NXDomain, ServFail};
+
+    // Each row has the servers' behaviours and the number of queries that each receives. A negative answer is final. A
+    // server that fails or is silent gets a second query, without EDNS.
     let rows = [
         (vec![Good, Good], vec![1, 0]),
         (vec![Code(ServFail), Good, Good], vec![2, 1, 0]),
         (vec![Code(NXDomain), Good], vec![1, 0]),
         (vec![NoData, Good], vec![1, 0]),
-        (vec![Play::NoDataWithoutSoa, Good], vec![1, 0]),
+        (vec![Behaviour::NoDataWithoutSoa, Good], vec![1, 0]),
         (vec![Code(ServFail), Code(NXDomain)], vec![2, 1]),
         (vec![Code(ServFail); 2], vec![2, 2]),
         (vec![EdnsCode(FormErr)], vec![2]),
         (vec![Silent, Code(NXDomain)], vec![2, 1]),
     ];
-    let asked = join_all(rows.iter().map(|(behaviours, _)| query_servers(behaviours))).await;
-    for ((behaviours, times), (answer, asked)) in rows.into_iter().zip(asked) {
-        assert_eq!(asked, times, "{behaviours:?}: {answer:?}");
+
+    let results = join_all(rows.iter().map(|(behaviours, _)| query_servers(behaviours))).await;
+
+    for ((behaviours, expected_counts), (answer, query_counts)) in rows.into_iter().zip(results) {
+        assert_eq!(query_counts, expected_counts, "{behaviours:?}: {answer:?}");
     }
 }
 
 /// Checks that once the first query of a poll has found a server unresponsive, later queries do not wait for it.
 #[tokio::test]
 async fn unresponsive_server_is_tried_last_in_later_queries() {
-    let (servers, running) = servers(&[Play::Silent, Play::Good]);
+    let (servers, running) = servers(&[Behaviour::Silent, Behaviour::Good]);
+    let silent = &running[0];
+    let working = &running[1];
+
     let names = resolve_twenty_names(&servers).await;
-    assert!(
-        running[0]
-            .queries()
-            .iter()
-            .all(|query| query.name == names[0]),
-        "{:?}",
-        running[0].queries()
-    );
-    assert_eq!(running[1].queries().len(), 20);
+
+    for query in silent.queries() {
+        assert_eq!(query.name, names[0], "{query:?}");
+    }
+    assert_eq!(working.queries().len(), 20);
 }
 
 /// Checks that only the first query of a poll waits for a server that ignores EDNS.
 #[tokio::test]
 async fn edns_is_not_used_again_with_a_server_that_ignores_it() {
-    let (servers, running) = servers(&[Play::EdnsSilent]);
+    let (servers, running) = servers(&[Behaviour::EdnsSilent]);
+
     resolve_twenty_names(&servers).await;
-    assert_eq!(
-        running[0]
-            .queries()
-            .iter()
-            .filter(|query| query.has_edns)
-            .count(),
-        1
-    );
+
+    let queries = running[0].queries();
+    let edns_queries = queries.iter().filter(|query| query.has_edns);
+    assert_eq!(edns_queries.count(), 1);
 }
 
 async fn resolve_twenty_names(servers: &NameServerPool) -> Vec<Name> {
@@ -210,79 +219,89 @@ async fn resolve_twenty_names(servers: &NameServerPool) -> Vec<Name> {
         .map(|n| Name::from_ascii(format!("m{n}.test.")).unwrap())
         .collect();
     for name in &names {
-        assert!(matches!(
-            servers.query(name, RecordType::A).await,
-            Ok(ConclusiveDnsAnswer::Records(_))
-        ));
+        let answer = servers.query(name, RecordType::A).await;
+        assert!(
+            matches!(answer, Ok(ConclusiveDnsAnswer::Records(_))),
+            "{name}: {answer:?}"
+        );
     }
     names
 }
 
 #[tokio::test]
 async fn returns_negative_answer_or_error_if_no_server_has_records() {
-    use Play::{Closed, Code, Cut, Lame, NoData, Silent};
+    use Behaviour::{Closed, Code, Lame, NoData, Silent, TruncatedWithoutTcp};
     use ResponseCode::{BADVERS, NXDomain, Refused, ServFail};
-    let absent = |absence| Ok(ConclusiveDnsAnswer::Negative(absence));
-    let nobody = |message: &str| Err(format!("no name server answers for m.test.: {message}"));
+    let negative = |absence| Ok(ConclusiveDnsAnswer::Negative(absence));
+    let failure = |message: &str| Err(format!("no name server answers for m.test.: {message}"));
+
+    // Each row has the servers' behaviours and the outcome. In an error, a server's port stands for its position. A
+    // lame server returns an empty response that proves nothing.
     let rows = [
         (
             vec![Code(ServFail), Code(NXDomain)],
-            absent(NegativeAnswerKind::NxDomain),
+            negative(NegativeAnswerKind::NxDomain),
         ),
         (
             vec![Silent, Code(NXDomain)],
-            absent(NegativeAnswerKind::NxDomain),
+            negative(NegativeAnswerKind::NxDomain),
         ),
-        (vec![Lame, NoData], absent(NegativeAnswerKind::NoData)),
-        (vec![Lame, Lame], absent(NegativeAnswerKind::NoData)),
+        (vec![Lame, NoData], negative(NegativeAnswerKind::NoData)),
+        (vec![Lame, Lame], negative(NegativeAnswerKind::NoData)),
         (
             vec![Lame, Silent],
-            nobody("127.0.0.1:1 returned an empty response, 127.0.0.1:2 did not respond"),
+            failure("127.0.0.1:1 returned an empty response, 127.0.0.1:2 did not respond"),
         ),
         (
             vec![Code(Refused), Closed, Silent],
-            nobody(
+            failure(
                 "127.0.0.1:1 returned REFUSED, 127.0.0.1:2 is not a name server: the port is closed, \
                  127.0.0.1:3 did not respond",
             ),
         ),
         (
-            vec![Play::WithoutQuestion(Refused)],
-            nobody("127.0.0.1:1 returned REFUSED"),
+            vec![Behaviour::WithoutQuestion(Refused)],
+            failure("127.0.0.1:1 returned REFUSED"),
+        ),
+        // A response that cannot be matched to the query is ignored.
+        (
+            vec![Behaviour::WithoutQuestion(NXDomain)],
+            failure("127.0.0.1:1 did not respond"),
         ),
         (
-            vec![Play::WithoutQuestion(NXDomain)],
-            nobody("127.0.0.1:1 did not respond"),
+            vec![Behaviour::WithoutQuestion(ResponseCode::NoError)],
+            failure("127.0.0.1:1 did not respond"),
         ),
         (
-            vec![Play::WithoutQuestion(ResponseCode::NoError)],
-            nobody("127.0.0.1:1 did not respond"),
+            vec![Behaviour::RefusalWithWrongId],
+            failure("127.0.0.1:1 did not respond"),
         ),
         (
-            vec![Play::RefusalWithWrongId],
-            nobody("127.0.0.1:1 did not respond"),
+            vec![Behaviour::WrongQuestion],
+            failure("127.0.0.1:1 did not respond"),
         ),
+        (vec![Code(BADVERS)], failure("127.0.0.1:1 returned BADVERS")),
         (
-            vec![Play::WrongQuestion],
-            nobody("127.0.0.1:1 did not respond"),
-        ),
-        (vec![Code(BADVERS)], nobody("127.0.0.1:1 returned BADVERS")),
-        (
-            vec![Cut],
-            nobody(
+            vec![TruncatedWithoutTcp],
+            failure(
                 "127.0.0.1:1 sent a truncated response and the TCP retry failed (connection refused)",
             ),
         ),
     ];
-    let asked = join_all(rows.iter().map(|(behaviours, _)| query_servers(behaviours))).await;
-    for ((behaviours, outcome), (answer, asked)) in rows.into_iter().zip(asked) {
+
+    let results = join_all(rows.iter().map(|(behaviours, _)| query_servers(behaviours))).await;
+
+    for ((behaviours, outcome), (answer, asked)) in rows.into_iter().zip(results) {
         assert_eq!(answer, outcome, "{behaviours:?}, asked {asked:?}");
     }
 }
 
 #[tokio::test]
 async fn a_malformed_response_is_reported_with_its_server() {
-    let error = query_servers(&[Play::Malformed]).await.0.unwrap_err();
+    let (answer, _) = query_servers(&[Behaviour::Malformed]).await;
+
+    // The port stands for the server's position in the list.
+    let error = answer.unwrap_err();
     assert!(
         error.contains("127.0.0.1:1 sent an invalid response: "),
         "{error}"
@@ -293,20 +312,27 @@ async fn a_malformed_response_is_reported_with_its_server() {
 #[tokio::test]
 async fn a_dropped_query_leaves_no_tasks() {
     let tasks = || Handle::current().metrics().num_alive_tasks();
+
     for transport in [Transport::Udp, Transport::Tcp] {
-        let server = NameServer::start(Play::Silent);
+        let server = NameServer::start(Behaviour::Silent);
         let servers = NameServerPool::new(
             Arc::new(SocketDnsNetwork),
             transport,
             DEFAULT_TIMEOUTS,
             [server.addr],
         );
-        let (before, name) = (tasks(), name());
+        let before = tasks();
+        let name = name();
+
+        // Drop the query once it has reached the server and spawned a task.
         tokio::select! {
             answer = servers.query(&name, RecordType::A) => panic!("{transport:?}: {answer:?}"),
             () = until(|| !server.queries().is_empty() && tasks() > before) => {}
         }
+
         until(|| tasks() == before).await;
+
+        // The server's own tasks must end before the next round counts them.
         drop(server);
         until(|| tasks() == 0).await;
     }
@@ -322,64 +348,87 @@ async fn until(condition: impl Fn() -> bool) {
     timeout(DEFAULT_TIMEOUTS.total, wait).await.unwrap();
 }
 
+/// Shows why the provider has its own failover: the hickory library's resolver never reaches the working server.
 #[tokio::test]
 async fn hickory_alone_stops_at_the_first_bad_server() {
-    use Play::{Code, Good, Lame};
+    use Behaviour::{Code, Good, Lame};
     use ResponseCode::{Refused, ServFail};
-    assert!(ask_hickory(&[Good], 1).await.is_ok());
+
+    assert!(ask_hickory(&[Good], ONE_AT_A_TIME).await.is_ok());
+
     assert_only_ours_resolves(
         &[
             &[Code(ServFail), Good],
             &[Code(Refused), Good],
             &[Lame, Good],
         ],
-        1,
+        ONE_AT_A_TIME,
     )
     .await;
 }
 
+/// Unlike our failover, the hickory library's resolver times out on a silent first server. With parallel queries, it
+/// lets the second server's NXDOMAIN override the first server's slow answer.
 #[tokio::test]
 async fn hickory_alone_needs_a_prompt_first_server() {
-    use Play::{Code, Good, Silent, Slow};
+    use Behaviour::{Code, DelayMs, Good, Silent};
+
     tokio::join!(
-        assert_only_ours_resolves(&[&[Silent, Good]], 1),
-        assert_only_ours_resolves(&[&[Slow(1_500), Code(ResponseCode::NXDomain)]], 2),
+        assert_only_ours_resolves(&[&[Silent, Good]], ONE_AT_A_TIME),
+        assert_only_ours_resolves(
+            &[&[DelayMs(1_500), Code(ResponseCode::NXDomain)]],
+            TWO_AT_A_TIME
+        ),
     );
 }
 
+/// Unlike our client, the hickory library's resolver fails if the server rejects or ignores EDNS, or exceeds the
+/// advertised UDP payload size.
 #[tokio::test]
 async fn hickory_alone_misses_answers_of_a_single_server() {
-    use Play::{EdnsCode, EdnsSilent, Oversized};
+    use Behaviour::{EdnsCode, EdnsSilent, Oversized};
+
     assert_only_ours_resolves(
         &[
             &[EdnsCode(ResponseCode::FormErr)],
             &[EdnsSilent],
             &[Oversized],
         ],
-        1,
+        ONE_AT_A_TIME,
     )
     .await;
 }
 
+/// The hickory library's resolver reports a closed port and a refusal as timeouts, and hides a failed TCP retry.
 /// `returns_negative_answer_or_error_if_no_server_has_records` checks our messages for the same servers.
 #[tokio::test]
 async fn hickory_alone_loses_the_cause_of_a_failure() {
-    let (closed, refused, cut) = tokio::join!(
-        ask_hickory(&[Play::Closed], 1),
-        ask_hickory(&[Play::WithoutQuestion(ResponseCode::Refused)], 1),
-        ask_hickory(&[Play::Cut], 1),
+    let (closed, refused, truncated) = tokio::join!(
+        ask_hickory(&[Behaviour::Closed], ONE_AT_A_TIME),
+        ask_hickory(
+            &[Behaviour::WithoutQuestion(ResponseCode::Refused)],
+            ONE_AT_A_TIME
+        ),
+        ask_hickory(&[Behaviour::TruncatedWithoutTcp], ONE_AT_A_TIME),
     );
+
     assert!(matches!(closed, Err(NetError::Timeout)), "{closed:?}");
     assert!(matches!(refused, Err(NetError::Timeout)), "{refused:?}");
-    assert!(matches!(cut, Err(NetError::Truncated)), "{cut:?}");
+    assert!(
+        matches!(truncated, Err(NetError::Truncated)),
+        "{truncated:?}"
+    );
 }
 
+/// The server returns the requested record and one for another name, both with `LONG_TTL`. Our client keeps only the
+/// first, unchanged, unlike the hickory library's resolver.
 #[tokio::test]
 async fn hickory_alone_returns_unrelated_records_and_caps_ttls() {
     let ((ours, _), hickory) = tokio::join!(
-        query_servers(&[Play::Unrelated]),
-        ask_hickory(&[Play::Unrelated], 1)
+        query_servers(&[Behaviour::Unrelated]),
+        ask_hickory(&[Behaviour::Unrelated], ONE_AT_A_TIME)
     );
+
     let Ok(ConclusiveDnsAnswer::Records(ours)) = ours else {
         panic!("{ours:?}")
     };
@@ -387,6 +436,7 @@ async fn hickory_alone_returns_unrelated_records_and_caps_ttls() {
         ours.iter().map(|record| record.ttl).collect::<Vec<_>>(),
         [LONG_TTL]
     );
+
     let hickory = hickory.unwrap();
     assert!(
         hickory.answers().iter().any(|record| record.name != name()),
