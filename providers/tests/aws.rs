@@ -13,7 +13,7 @@ use crate::{
     aws_faults::error_document,
     aws_instances::{Fleet, FleetPollSummary},
     black_hole::BlackHole,
-    example_process::{Output, discover},
+    example_process::{EXIT_NO_ADDRESSES, EXIT_POLL_FAILED, ONE_POLL, Output, discover},
     http_double::{HttpDouble, Reply},
     imds::{self, Role},
     moto::Moto,
@@ -47,16 +47,21 @@ fn single_error_line(output: &Output, code: i32) -> &str {
     let [line] = output.stderr_lines.as_slice() else {
         panic!("not one line: {output:?}")
     };
-    assert_eq!((output.code, output.addrs.len()), (code, 0), "{output:?}");
+    assert_eq!(output.code, code, "{output:?}");
+    assert_eq!(output.addrs.len(), 0, "{output:?}");
     line
 }
 
+/// The mock of EC2 has 270 running instances tagged `chronik=server`, and a few others. `assert_finds` polls with the
+/// given keys, and expects the given type of address of exactly the instances that match the predicate.
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn filters_and_paginates_270_instances() {
     let fleet = Fleet::start();
-    let tag = |i: &Value, key: &str, value: &str| i["tags"][key] == value;
-    let server = |i: &Value| tag(i, "chronik", "server") && i["state"] == "running";
+    let tag = |instance: &Value, key: &str, value: &str| instance["tags"][key] == value;
+    let server =
+        |instance: &Value| tag(instance, "chronik", "server") && instance["state"] == "running";
+
     // go-discover reads only the first page. moto paginates, so the next assertion proves that all pages are read.
     assert_eq!(fleet.first_page_len, 100);
     let all = FleetPollSummary {
@@ -72,49 +77,41 @@ fn filters_and_paginates_270_instances() {
         "private_v4",
         &server,
     );
+
+    // A value may have wildcards.
     fleet.assert_finds("tag.chronik=serv*", "private_v4", &server);
-    let any_case = |i: &Value| server(i) || tag(i, "chronik", "Server");
-    assert_eq!(
-        fleet
-            .assert_finds("tag.chronik=?erver", "private_v4", &any_case)
-            .addrs,
-        275
+    let any_case = |instance: &Value| server(instance) || tag(instance, "chronik", "Server");
+    let found = fleet.assert_finds("tag.chronik=?erver", "private_v4", &any_case);
+    assert_eq!(found.addrs, 275);
+
+    // An instance must have all of the tags.
+    let prod = |instance: &Value| server(instance) && tag(instance, "env", "prod");
+    let found = fleet.assert_finds(
+        "tag_key=chronik tag_value=server tag.env=prod",
+        "private_v4",
+        &prod,
     );
-    let prod = |i: &Value| server(i) && tag(i, "env", "prod");
-    assert_eq!(
-        fleet
-            .assert_finds(
-                "tag_key=chronik tag_value=server tag.env=prod",
-                "private_v4",
-                &prod
-            )
-            .addrs,
-        5
+    assert_eq!(found.addrs, 5);
+
+    let owned = |instance: &Value| prod(instance) && tag(instance, "Owner Name", "a=b");
+    let found = fleet.assert_finds(
+        "tag.chronik=server \"tag.Owner Name\"='a=b'",
+        "private_v4",
+        &owned,
     );
-    let owned = |i: &Value| prod(i) && tag(i, "Owner Name", "a=b");
-    assert_eq!(
-        fleet
-            .assert_finds(
-                "tag.chronik=server \"tag.Owner Name\"='a=b'",
-                "private_v4",
-                &owned
-            )
-            .addrs,
-        2
-    );
-    let stopped = |i: &Value| {
-        tag(i, "chronik", "server") && (i["state"] == "stopped" || i["state"] == "running")
+    assert_eq!(found.addrs, 2);
+
+    let running_or_stopped = |instance: &Value| {
+        tag(instance, "chronik", "server")
+            && (instance["state"] == "stopped" || instance["state"] == "running")
     };
-    assert_eq!(
-        fleet
-            .assert_finds(
-                "tag.chronik=server states=running,stopped",
-                "private_v4",
-                &stopped
-            )
-            .addrs,
-        274
+    let found = fleet.assert_finds(
+        "tag.chronik=server states=running,stopped",
+        "private_v4",
+        &running_or_stopped,
     );
+    assert_eq!(found.addrs, 274);
+
     check_address_types(&fleet, &server);
 }
 
@@ -132,7 +129,8 @@ fn check_address_types(fleet: &Fleet, server: &dyn Fn(&Value) -> bool) {
             warnings: bare
         }
     );
-    let v6 = |i: &Value| i["tags"]["chronik"] == "v6";
+
+    let v6 = |instance: &Value| instance["tags"]["chronik"] == "v6";
     let all = FleetPollSummary {
         addrs: 6,
         warnings: vec![],
@@ -141,59 +139,64 @@ fn check_address_types(fleet: &Fleet, server: &dyn Fn(&Value) -> bool) {
         fleet.assert_finds("tag.chronik=v6 addr_type=public_v6", "v6", &v6),
         all
     );
+
     let private = fleet.poll("tag.chronik=v6 addr_type=private_v6");
     assert_eq!(
-        single_error_line(&private, 2),
+        single_error_line(&private, EXIT_NO_ADDRESSES),
         "warning: 3 of 3 instances have no private_v6 address; 3 of them have an IPv6 address: addr_type=public_v6 selects those"
     );
+
     let nobody = fleet.poll("tag.chronik=nobody");
-    assert_eq!(
-        (nobody.code, nobody.addrs.len(), nobody.stderr_lines.len()),
-        (2, 0, 0)
-    );
+    assert_eq!(nobody.code, EXIT_NO_ADDRESSES);
+    assert!(nobody.addrs.is_empty(), "{nobody:?}");
+    assert!(nobody.stderr_lines.is_empty(), "{nobody:?}");
+
     let port = fleet.poll("tag.env=prod port=1");
-    assert!(
-        port.addrs.len() == 5 && port.addrs.iter().all(|addr| addr.ends_with(":1")),
-        "{port:?}"
-    );
+    assert_eq!(port.addrs.len(), 5, "{port:?}");
+    for addr in &port.addrs {
+        assert!(addr.ends_with(":1"), "{port:?}");
+    }
 }
 
+/// The mock of EC2 has one instance, and checks signatures. The user `reader` may list instances, and `nobody` may not.
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
-fn signatures_and_permissions() {
+fn distinguishes_wrong_credentials_from_missing_permission() {
     let moto = Moto::start();
     let users = moto.fill("users", &[]);
     let key = |user: &str, half: &str| users[user][half].as_str().unwrap().to_owned();
-    let ask = |id: &str, secret: &str, more: &str| {
+    let poll = |id: &str, secret: &str, more: &str| {
         let spec = format!(
             "provider=aws tag.chronik=server endpoint={} region=us-east-1 access_key_id={id} secret_access_key={secret:?} {more}",
             moto.url
         );
         discover(
             &spec,
-            1,
+            ONE_POLL,
             &[("CHRONIK_SECRET", key("reader", "secret").as_str())],
         )
     };
-    let (id, secret) = (key("reader", "id"), key("reader", "secret"));
-    assert_eq!(ask(&id, &secret, "").addrs.len(), 1);
-    assert_eq!(ask(&id, "env:CHRONIK_SECRET", "").addrs.len(), 1);
+
+    let id = key("reader", "id");
+    let secret = key("reader", "secret");
+    assert_eq!(poll(&id, &secret, "").addrs.len(), 1);
+    assert_eq!(poll(&id, "env:CHRONIK_SECRET", "").addrs.len(), 1);
+
     let wrong = "error: aws: the credentials are wrong: check access key, secret and session token, and this \
         host's clock (AuthFailure: AWS was not able to validate the provided access credentials, HTTP 401";
-    for output in [
-        ask(&id, "wrong", ""),
-        ask("AKIAWRONG", &secret, ""),
-        ask(&id, &secret, "session_token=x"),
+    for (case, output) in [
+        ("wrong secret", poll(&id, "wrong", "")),
+        ("wrong key id", poll("AKIAWRONG", &secret, "")),
+        ("wrong token", poll(&id, &secret, "session_token=x")),
     ] {
-        assert!(
-            single_error_line(&output, 4).starts_with(wrong),
-            "{output:?}"
-        );
+        let line = single_error_line(&output, EXIT_POLL_FAILED);
+        assert!(line.starts_with(wrong), "{case}: {output:?}");
     }
-    let nobody = ask(&key("nobody", "id"), &key("nobody", "secret"), "");
+
+    let nobody = poll(&key("nobody", "id"), &key("nobody", "secret"), "");
     let denied = "error: aws: not allowed: the role or user needs the permission ec2:DescribeInstances (AccessDenied: ";
     assert!(
-        single_error_line(&nobody, 4).starts_with(denied),
+        single_error_line(&nobody, EXIT_POLL_FAILED).starts_with(denied),
         "{nobody:?}"
     );
 }
@@ -205,13 +208,13 @@ fn filters_ecs_tasks_by_family_cluster_and_tag() {
     let moto = Moto::start();
     let made = moto.fill("tasks", &[]);
     let addr = |task: &str| made[task][0].as_str().unwrap().to_owned() + ":7946";
-    let ask = |keys: &str| {
+    let poll = |keys: &str| {
         let output = discover(
             &format!(
                 "provider=aws service=ecs {keys} endpoint={} {REGION_AND_CREDENTIALS}",
                 moto.url
             ),
-            1,
+            ONE_POLL,
             &[],
         );
         assert_eq!(output.stderr_lines, [""; 0], "{output:?}");
@@ -220,22 +223,31 @@ fn filters_ecs_tasks_by_family_cluster_and_tag() {
             .into_iter()
             .collect::<std::collections::BTreeSet<_>>()
     };
-    let [one, two, other] = ["chronik a", "chronik b", "other a"].map(addr);
-    assert_eq!(ask("ecs_family=chronik"), [one.clone(), two].into());
-    assert_eq!(ask("tag.chronik=a"), [one.clone(), other.clone()].into());
-    assert_eq!(ask("tag.chronik=a ecs_cluster=two"), [other].into());
-    assert_eq!(ask("tag.chronik=a ecs_family=chronik"), [one].into());
-    assert_eq!(ask("ecs_family=nobody"), [].into());
+
+    // Each task is named for its family and the value of its tag `chronik`. Only the last is in the cluster `two`.
+    let [chronik_a, chronik_b, other_a] = ["chronik a", "chronik b", "other a"].map(addr);
+    assert_eq!(
+        poll("ecs_family=chronik"),
+        [chronik_a.clone(), chronik_b].into()
+    );
+    assert_eq!(
+        poll("tag.chronik=a"),
+        [chronik_a.clone(), other_a.clone()].into()
+    );
+    assert_eq!(poll("tag.chronik=a ecs_cluster=two"), [other_a].into());
+    assert_eq!(poll("tag.chronik=a ecs_family=chronik"), [chronik_a].into());
+    assert_eq!(poll("ecs_family=nobody"), [].into());
+
     let unknown = discover(
         &format!(
             "provider=aws service=ecs ecs_family=a ecs_cluster=none endpoint={} {REGION_AND_CREDENTIALS}",
             moto.url
         ),
-        1,
+        ONE_POLL,
         &[],
     );
     assert!(
-        single_error_line(&unknown, 4)
+        single_error_line(&unknown, EXIT_POLL_FAILED)
             .starts_with("error: aws: ECS refused the request (ClusterNotFoundException")
     );
 }
@@ -246,28 +258,29 @@ fn reads_region_and_role_from_instance_metadata() {
     let ec2 = HttpDouble::start(|request, _| {
         let signed = request.header("authorization").unwrap_or_default();
         let token = request.header("x-amz-security-token").unwrap_or_default();
-        assert!(
-            signed.contains("Credential=ASIAROLE/") && signed.contains("/us-east-1/ec2/"),
-            "{signed}"
-        );
+        assert!(signed.contains("Credential=ASIAROLE/"), "{signed}");
+        assert!(signed.contains("/us-east-1/ec2/"), "{signed}");
         assert_eq!(token, "session");
         assert!(request.body.contains("MaxResults=1000"), "{}", request.body);
         Reply::Response(200, "", ONE_INSTANCE.to_owned())
     });
+
+    // The metadata service gives the region us-east-1, and a role with the key ASIAROLE and the token `session`.
     let imds = imds::start(Role::Attached);
     let spec = format!("provider=aws tag.a=b endpoint={}", ec2.url());
-    let env = [("AWS_EC2_METADATA_SERVICE_ENDPOINT", imds.url())];
-    let env = env.each_ref().map(|(name, value)| (*name, value.as_str()));
-    let output = discover(&spec, 3, &env);
-    assert_eq!(
-        (output.code, output.addrs),
-        (0, vec!["10.0.0.1:7946".to_owned(); 3])
+    let imds_url = imds.url();
+    let polls = 3;
+
+    let output = discover(
+        &spec,
+        polls,
+        &[("AWS_EC2_METADATA_SERVICE_ENDPOINT", &imds_url)],
     );
-    assert_eq!(
-        (ec2.requests(), ec2.connections()),
-        (3, 1),
-        "one client for all polls"
-    );
+
+    assert_eq!(output.code, 0);
+    assert_eq!(output.addrs, ["10.0.0.1:7946"; 3]);
+    assert_eq!(ec2.requests(), 3);
+    assert_eq!(ec2.connections(), 1, "one client for all polls");
     assert_eq!(
         imds.requests(),
         4,
@@ -280,13 +293,15 @@ fn reads_region_and_role_from_instance_metadata() {
 fn reports_instance_without_iam_role() {
     let imds = imds::start(Role::Missing);
     let url = imds.url();
+
     let output = discover(
         "provider=aws tag.a=b",
-        1,
+        ONE_POLL,
         &[("AWS_EC2_METADATA_SERVICE_ENDPOINT", &url)],
     );
+
     assert_eq!(
-        single_error_line(&output, 4),
+        single_error_line(&output, EXIT_POLL_FAILED),
         "error: aws: no credentials in the spec, the AWS_* environment, a profile, a web identity, ECS or instance \
          metadata: give the instance a role that allows ec2:DescribeInstances (received 404 from IMDS)"
     );
@@ -294,15 +309,16 @@ fn reports_instance_without_iam_role() {
 
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
-fn no_region_anywhere() {
+fn reports_that_no_source_has_a_region() {
     let output = discover(
         "provider=aws tag.a=b",
-        1,
+        ONE_POLL,
         &[("AWS_EC2_METADATA_DISABLED", "true")],
     );
+
     let reason = "AWS_EC2_METADATA_DISABLED disables instance metadata)";
     assert_eq!(
-        single_error_line(&output, 4),
+        single_error_line(&output, EXIT_POLL_FAILED),
         format!("{NO_REGION}{reason}")
     );
 }
@@ -314,11 +330,17 @@ fn finds_region_and_role_that_appear_after_startup() {
     let ec2 = HttpDouble::start(|_, _| Reply::Response(200, "", ONE_INSTANCE.to_owned()));
     let imds = imds::start_late().url();
     let spec = format!("provider=aws tag.a=b endpoint={}", ec2.url());
-    let output = discover(&spec, 3, &[("AWS_EC2_METADATA_SERVICE_ENDPOINT", &imds)]);
-    assert_eq!(
-        (output.code, output.addrs),
-        (0, vec!["10.0.0.1:7946".to_owned()])
+    let polls = 3;
+
+    let output = discover(
+        &spec,
+        polls,
+        &[("AWS_EC2_METADATA_SERVICE_ENDPOINT", &imds)],
     );
+
+    // The first poll lacks the region, the second lacks the role, and the third succeeds.
+    assert_eq!(output.code, 0);
+    assert_eq!(output.addrs, ["10.0.0.1:7946"]);
     let [region, role] = output.stderr_lines.as_slice() else {
         panic!("{:?}", output.stderr_lines)
     };
@@ -332,23 +354,23 @@ fn finds_region_and_role_that_appear_after_startup() {
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn reports_why_credentials_are_unavailable() {
-    let (good, broken) = (
-        write_temp_file("good", "[profile a]\n"),
-        write_temp_file("broken", "garbage\n[profile x\n"),
-    );
+    let good = write_temp_file("good", "[profile a]\n");
+    let broken = write_temp_file("broken", "garbage\n[profile x\n");
     let assert_fails = |keys: &str, env: &[(&str, &str)], message: &str| {
         let spec = format!("provider=aws tag.a=b region=us-east-1 {keys}");
         let output = discover(
             &spec,
-            1,
+            ONE_POLL,
             &[&[("AWS_EC2_METADATA_DISABLED", "true")], env].concat(),
         );
-        let line = single_error_line(&output, 4);
+        let line = single_error_line(&output, EXIT_POLL_FAILED);
         assert!(
             line.starts_with(&format!("error: aws: {message}")),
             "{line}"
         );
     };
+
+    // The environment, and then the spec, names a profile that does not exist.
     let undefined = "profile `nope` was not defined: could not find source profile nope";
     let nothing = "no credentials in the spec, the AWS_* environment, a profile, a web identity, ECS or instance metadata: \
         give the instance a role that allows ec2:DescribeInstances (";
@@ -357,15 +379,18 @@ fn reports_why_credentials_are_unavailable() {
         &[("AWS_PROFILE", "nope"), ("AWS_CONFIG_FILE", &good)],
         &format!("{nothing}{undefined}"),
     );
+
     let named = "the profile `nope` provides no credentials: check the AWS configuration files (";
     assert_fails(
         "profile=nope",
         &[("AWS_CONFIG_FILE", &good)],
         &format!("{named}{undefined}"),
     );
+
     let unreadable =
         format!("the AWS configuration files cannot be parsed: error parsing {broken} on line 1");
     assert_fails("", &[("AWS_CONFIG_FILE", &broken)], &unreadable);
+
     let web = [
         ("AWS_WEB_IDENTITY_TOKEN_FILE", "/no/such"),
         ("AWS_ROLE_ARN", "arn:aws:iam::1:role/x"),
@@ -375,6 +400,8 @@ fn reports_why_credentials_are_unavailable() {
         &web,
         "AWS_WEB_IDENTITY_TOKEN_FILE=/no/such cannot be read: No such file",
     );
+
+    // Nothing listens at the address of the container's credential service.
     let port = crate::daemon::free_port();
     let ecs = format!("http://127.0.0.1:{port}/x");
     let service = format!("the container's credential service at {ecs} returned no credentials (");
@@ -388,6 +415,7 @@ fn reports_why_credentials_are_unavailable() {
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn region_sources_are_tried_in_order() {
+    // EC2 rejects every request, with the region of its signature as the message.
     let ec2 = HttpDouble::start(|request, _| {
         let signed = request.header("authorization").unwrap_or_default();
         let region = signed.split('/').nth(2).unwrap_or_default();
@@ -396,6 +424,7 @@ fn region_sources_are_tried_in_order() {
         );
         Reply::Response(400, "", code)
     });
+
     let ecs = HttpDouble::start(|request, _| match request.path.as_str() {
         "/v4/x/task" => Reply::Response(
             200,
@@ -404,17 +433,19 @@ fn region_sources_are_tried_in_order() {
         ),
         _ => Reply::Response(404, "", String::new()),
     });
-    let (imds, ecs) = (imds::start(Role::Attached).url(), ecs.url() + "/v4/x");
+    let imds = imds::start(Role::Attached).url();
+    let ecs = ecs.url() + "/v4/x";
     let profile = "region = ap-south-1\naws_access_key_id = AKIAPROFILE\naws_secret_access_key = x";
     let config = write_temp_file("region", &format!("[profile there]\n{profile}\n"));
     let always = [
         ("AWS_EC2_METADATA_SERVICE_ENDPOINT", imds.as_str()),
         ("AWS_CONFIG_FILE", config.as_str()),
     ];
-    let seen = |keys: &str, env: &[(&str, &str)]| {
+
+    let region_used = |keys: &str, env: &[(&str, &str)]| {
         let spec = format!("provider=aws tag.a=b endpoint={} {keys}", ec2.url());
-        let output = discover(&spec, 1, &[&always, env].concat());
-        let line = single_error_line(&output, 4).to_owned();
+        let output = discover(&spec, ONE_POLL, &[&always, env].concat());
+        let line = single_error_line(&output, EXIT_POLL_FAILED).to_owned();
         line.split("Seen: ")
             .nth(1)
             .unwrap_or(&line)
@@ -424,31 +455,38 @@ fn region_sources_are_tried_in_order() {
             .to_owned()
     };
     let task = ("ECS_CONTAINER_METADATA_URI_V4", ecs.as_str());
-    let (variable, old) = (
-        ("AWS_REGION", "us-west-2"),
-        ("AWS_DEFAULT_REGION", "us-west-1"),
-    );
+    let aws_region = ("AWS_REGION", "us-west-2");
+    let default_region = ("AWS_DEFAULT_REGION", "us-west-1");
     let profile = ("AWS_PROFILE", "there");
-    assert_eq!(seen("", &[]), "us-east-1", "instance metadata");
-    assert_eq!(seen("", &[task]), "eu-north-1", "the ECS task");
-    assert_eq!(seen("", &[task, profile]), "ap-south-1", "the profile");
+
+    // Each added source overrides the earlier ones.
+    assert_eq!(region_used("", &[]), "us-east-1", "instance metadata");
+    assert_eq!(region_used("", &[task]), "eu-north-1", "the ECS task");
     assert_eq!(
-        seen("profile=there", &[task]),
+        region_used("", &[task, profile]),
+        "ap-south-1",
+        "the profile"
+    );
+    assert_eq!(
+        region_used("profile=there", &[task]),
         "ap-south-1",
         "the profile in the spec"
     );
     assert_eq!(
-        seen("", &[task, profile, old]),
+        region_used("", &[task, profile, default_region]),
         "us-west-1",
         "AWS_DEFAULT_REGION"
     );
     assert_eq!(
-        seen("", &[task, profile, old, variable]),
+        region_used("", &[task, profile, default_region, aws_region]),
         "us-west-2",
         "AWS_REGION"
     );
     assert_eq!(
-        seen("region=eu-west-1", &[task, profile, old, variable]),
+        region_used(
+            "region=eu-west-1",
+            &[task, profile, default_region, aws_region]
+        ),
         "eu-west-1",
         "the spec"
     );
@@ -457,6 +495,7 @@ fn region_sources_are_tried_in_order() {
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn spec_profile_overrides_environment_keys() {
+    // Only the profile's key finds an instance.
     let ec2 = HttpDouble::start(|request, _| {
         let signed = request.header("authorization").unwrap_or_default();
         let known = if signed.contains("Credential=AKIAPROFILE/") {
@@ -477,22 +516,30 @@ fn spec_profile_overrides_environment_keys() {
         ("AWS_SECRET_ACCESS_KEY", "x"),
         ("PATH", "/usr/bin:/bin"),
     ];
-    let ask = |keys: &str| {
+    let poll = |keys: &str| {
         discover(
             &format!(
                 "provider=aws tag.a=b region=a endpoint={} {keys}",
                 ec2.url()
             ),
-            1,
+            ONE_POLL,
             &env,
         )
     };
-    let named = ask("profile=there");
-    assert_eq!((named.code, named.stderr_lines.len()), (0, 0), "{named:?}");
-    assert_eq!(ask("").code, 2, "without profile=, the environment wins");
-    let missing = ask("profile=nope");
+
+    let named = poll("profile=there");
+    assert_eq!(named.code, 0, "{named:?}");
+    assert_eq!(named.stderr_lines.len(), 0, "{named:?}");
+
+    assert_eq!(
+        poll("").code,
+        EXIT_NO_ADDRESSES,
+        "without profile=, the environment wins"
+    );
+
+    let missing = poll("profile=nope");
     assert!(
-        single_error_line(&missing, 4).contains("`nope`"),
+        single_error_line(&missing, EXIT_POLL_FAILED).contains("`nope`"),
         "{missing:?}"
     );
 }
@@ -502,16 +549,21 @@ fn spec_profile_overrides_environment_keys() {
 async fn instance_metadata_timeout_suggests_hop_limit() {
     let hole = BlackHole::open().await;
     let env = [("AWS_EC2_METADATA_SERVICE_ENDPOINT", hole.url.as_str())];
-    let output = discover("provider=aws tag.a=b region=us-east-1", 1, &env);
+
+    // The spec has a region, so the request for credentials times out.
+    let output = discover("provider=aws tag.a=b region=us-east-1", ONE_POLL, &env);
     let hint =
         "; in a container, the instance's metadata hop limit (HttpPutResponseHopLimit) must be 2)";
-    assert!(single_error_line(&output, 4).ends_with(hint), "{output:?}");
-    let output = discover("provider=aws tag.a=b", 1, &env);
-    let line = single_error_line(&output, 4);
     assert!(
-        line.starts_with(NO_REGION) && line.ends_with(hint),
-        "{line}"
+        single_error_line(&output, EXIT_POLL_FAILED).ends_with(hint),
+        "{output:?}"
     );
+
+    // Without a region in the spec, the request for the region times out.
+    let output = discover("provider=aws tag.a=b", ONE_POLL, &env);
+    let line = single_error_line(&output, EXIT_POLL_FAILED);
+    assert!(line.starts_with(NO_REGION), "{line}");
+    assert!(line.ends_with(hint), "{line}");
 }
 
 /// Simulates the rotation of a secret file: after a rejected request, the next poll rereads the file.
@@ -531,10 +583,12 @@ async fn rereads_secret_file_after_rejection() {
         path
     );
     let provider = Spec::parse(&spec).unwrap().connect(7946).unwrap();
+
     assert_eq!(
         provider.discover().await.unwrap_err().kind,
         FailureKind::Rejected
     );
+
     std::fs::write(&path, "new\n").unwrap();
     assert_eq!(
         provider.discover().await.unwrap().addrs,
@@ -545,11 +599,11 @@ async fn rereads_secret_file_after_rejection() {
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn aws_polls_share_a_cluster_wide_rate_limit() {
-    let cadence = Spec::parse("provider=aws tag.a=b")
-        .unwrap()
-        .connect(1)
-        .unwrap()
-        .cadence();
+    let default_port = 1;
+    let spec = Spec::parse("provider=aws tag.a=b").unwrap();
+
+    let cadence = spec.connect(default_port).unwrap().cadence();
+
     let wanted = Cadence {
         floor: Duration::from_secs(15),
         settled: Duration::from_secs(300),

@@ -13,9 +13,10 @@ use crate::{
 
 const CLUSTERS: usize = 40;
 
+/// The account has 40 ECS clusters, and the task of cluster N has the address 10.0.0.N.
 #[tokio::test]
 async fn refresh_searches_the_matching_clusters_and_one_more() {
-    let account = Account::discovered_in(&["3", "20"]).await;
+    let account = Account::polled_with_servers_in(&["3", "20"]).await;
     let calls_before = account.ecs.requests();
 
     for _ in 0..10 {
@@ -26,9 +27,10 @@ async fn refresh_searches_the_matching_clusters_and_one_more() {
     assert_eq!(account.ecs.requests() - calls_before, 1 + 10 * 6);
 }
 
+/// Each refresh searches one further ECS cluster in turn. The task of cluster N has the address 10.0.0.N.
 #[tokio::test]
 async fn refresh_finds_another_cluster_within_one_round() {
-    let account = Account::discovered_in(&["3"]).await;
+    let account = Account::polled_with_servers_in(&["3"]).await;
 
     account.run_task("1", "server");
     for _ in 0..CLUSTERS {
@@ -38,9 +40,10 @@ async fn refresh_finds_another_cluster_within_one_round() {
     assert_eq!(account.refresh().await, ["10.0.0.1", "10.0.0.3"]);
 }
 
+/// Unlike a refresh, a full poll searches every ECS cluster. The task of cluster N has the address 10.0.0.N.
 #[tokio::test]
 async fn discover_finds_another_cluster_at_once() {
-    let account = Account::discovered_in(&["3"]).await;
+    let account = Account::polled_with_servers_in(&["3"]).await;
 
     account.run_task("20", "server");
     let seeds = account.provider.discover().await.unwrap();
@@ -48,14 +51,13 @@ async fn discover_finds_another_cluster_at_once() {
     assert_eq!(ips(&seeds), ["10.0.0.3", "10.0.0.20"]);
 }
 
+/// The only ECS cluster with a known server is deleted. The task of cluster N has the address 10.0.0.N.
 #[tokio::test]
 async fn refresh_follows_the_tasks_out_of_a_deleted_cluster() {
-    let account = Account::discovered_in(&["3"]).await;
+    let account = Account::polled_with_servers_in(&["3"]).await;
 
     account.run_task("20", "server");
-    account.roles.send_modify(|roles| {
-        roles.remove("3");
-    });
+    account.delete_cluster("3");
 
     assert_eq!(account.refresh().await, ["10.0.0.20"]);
 }
@@ -71,7 +73,7 @@ struct Account {
 
 impl Account {
     /// Creates an account with servers in `clusters`, and polls it once.
-    async fn discovered_in(clusters: &[&str]) -> Self {
+    async fn polled_with_servers_in(clusters: &[&str]) -> Self {
         let (roles, current) = watch::channel(Roles::new());
         let ecs = HttpDouble::start(move |request, _| reply(request, &current.borrow()));
         let url = ecs.url();
@@ -99,6 +101,12 @@ impl Account {
     fn run_task(&self, cluster: &str, role: &'static str) {
         self.roles.send_modify(|roles| {
             roles.insert(cluster.to_owned(), role);
+        });
+    }
+
+    fn delete_cluster(&self, cluster: &str) {
+        self.roles.send_modify(|roles| {
+            roles.remove(cluster);
         });
     }
 

@@ -7,11 +7,13 @@ use crate::{
     http_double::{HttpDouble, Reply},
 };
 
-/// The stored format.
-const REFERENCES: [&str; 2] = ["111/us-east-1/i-1", "111/us-east-1/vol-1"];
+/// The instance and its volume in the stored format: account, region and id.
+const INSTANCE_AND_VOLUME: [&str; 2] = ["111/us-east-1/i-1", "111/us-east-1/vol-1"];
 const DISK: &str =
     "<blockDeviceMapping><item><ebs><volumeId>vol-1</volumeId></ebs></item></blockDeviceMapping>";
 
+/// EC2 describes the instance i-1 in each state, with or without its volume. While an instance starts or terminates,
+/// its list of volumes may be incomplete, and is not used.
 #[tokio::test]
 async fn lists_volumes_only_while_they_are_attached() {
     for (state, disk, is_known) in [
@@ -22,45 +24,76 @@ async fn lists_volumes_only_while_they_are_attached() {
         ("shutting-down", DISK, false),
         ("terminated", "", false),
     ] {
-        let found = answering(instance(state, disk))
+        let found = provider_receiving(instance(state, disk))
             .volumes(&["i-1".to_owned()])
             .await
             .unwrap();
-        let expected = is_known.then(|| REFERENCES.map(str::to_owned).to_vec());
+
+        let expected = is_known.then(|| INSTANCE_AND_VOLUME.map(str::to_owned).to_vec());
         assert_eq!(found.get("i-1"), expected.as_ref(), "{state} {disk}");
     }
 }
 
+/// Each row has EC2's replies about an instance and its volume, and what remains of them. `None` means that both are
+/// gone.
 #[tokio::test]
 async fn instance_and_volume_must_both_be_gone() {
     let kept = Some("its volume vol-1 still exists");
-    for (instance, volume, expected) in [
-        (instance("terminated", ""), deleted(), None),
-        (forgotten(), deleted(), None),
-        (forgotten(), volume("deleted"), None),
-        (forgotten(), volume("available"), kept),
-        (instance("terminated", ""), volume("in-use"), kept),
+
+    for (case, instance, volume, expected) in [
         (
+            "terminated, volume unknown",
+            instance("terminated", ""),
+            volume_not_found(),
+            None,
+        ),
+        (
+            "both unknown",
+            instance_not_found(),
+            volume_not_found(),
+            None,
+        ),
+        (
+            "volume deleted",
+            instance_not_found(),
+            volume("deleted"),
+            None,
+        ),
+        (
+            "volume detached",
+            instance_not_found(),
+            volume("available"),
+            kept,
+        ),
+        (
+            "volume in use",
+            instance("terminated", ""),
+            volume("in-use"),
+            kept,
+        ),
+        (
+            "stopped",
             instance("stopped", ""),
-            deleted(),
+            volume_not_found(),
             Some("its instance i-1 is stopped"),
         ),
         (
+            "shutting down",
             instance("shutting-down", ""),
-            deleted(),
+            volume_not_found(),
             Some("its instance i-1 is shutting-down"),
         ),
     ] {
-        assert_eq!(
-            remains(&REFERENCES, instance, volume)
-                .await
-                .unwrap()
-                .as_deref(),
-            expected
-        );
+        let remaining = remains(&INSTANCE_AND_VOLUME, instance, volume)
+            .await
+            .unwrap();
+
+        assert_eq!(remaining.as_deref(), expected, "{case}");
     }
 }
 
+/// The provider asks about i-1 in the account 111 and the region us-east-1. "Not found" proves nothing if the stored
+/// references (`ACCOUNT/REGION/ID`) point elsewhere or are incomplete, so something may remain.
 #[tokio::test]
 async fn absence_counts_only_in_the_recorded_account_and_region() {
     for references in [
@@ -71,38 +104,47 @@ async fn absence_counts_only_in_the_recorded_account_and_region() {
         &["111/us-east-1/i-1", "vol-1"],
         &[],
     ] {
-        assert!(
-            remains(references, forgotten(), deleted())
-                .await
-                .unwrap()
-                .is_some(),
-            "{references:?}"
-        );
-    }
-    let empty_account = answering(response("DescribeInstances", "<reservationSet/>"));
-    assert!(
-        empty_account
-            .remains("i-1", &REFERENCES.map(str::to_owned))
+        let remaining = remains(references, instance_not_found(), volume_not_found())
             .await
-            .unwrap()
-            .is_some()
-    );
+            .unwrap();
+
+        assert!(remaining.is_some(), "{references:?}");
+    }
+
+    // A response without instances does not show which account answered.
+    let empty_account = provider_receiving(response("DescribeInstances", "<reservationSet/>"));
+    let references = INSTANCE_AND_VOLUME.map(str::to_owned);
+    let remaining = empty_account.remains("i-1", &references).await.unwrap();
+    assert!(remaining.is_some());
 }
 
+/// If EC2's reply about the instance or its volume is a refusal or says nothing, they must not count as gone.
 #[tokio::test]
 async fn failed_request_is_no_proof() {
     let denied = || Reply::Response(403, "", error_document("UnauthorizedOperation"));
+
     for (instance, volume, expected) in [
-        (denied(), deleted(), "the permission ec2:DescribeInstances"),
-        (forgotten(), denied(), "the permission ec2:DescribeVolumes"),
         (
-            forgotten(),
+            denied(),
+            volume_not_found(),
+            "the permission ec2:DescribeInstances",
+        ),
+        (
+            instance_not_found(),
+            denied(),
+            "the permission ec2:DescribeVolumes",
+        ),
+        (
+            instance_not_found(),
             response("DescribeVolumes", "<volumeSet/>"),
             "did not say whether vol-1 exists",
         ),
     ] {
-        let error = remains(&REFERENCES, instance, volume).await.unwrap_err();
-        assert!(error.message.contains(expected), "{error}");
+        let error = remains(&INSTANCE_AND_VOLUME, instance, volume)
+            .await
+            .unwrap_err();
+
+        assert!(error.message.contains(expected), "{expected}: {error}");
     }
 }
 
@@ -116,18 +158,19 @@ async fn inventory_includes_stopped_instances_or_fails() {
             "=stopped",
             "=shutting-down",
         ];
-        assert!(
-            states.iter().all(|state| request.body.contains(state)),
-            "{}",
-            request.body
-        );
+        for state in states {
+            assert!(request.body.contains(state), "{state}: {}", request.body);
+        }
         instance("stopped", "<privateIpAddress>10.0.0.1</privateIpAddress>")
     });
+
     assert_eq!(
         provider(&ec2.url()).inventory().await.unwrap().addrs,
         ["10.0.0.1:7946".parse().unwrap()]
     );
-    let error = answering(instance("stopped", ""))
+
+    // An inventory must be complete, so an instance without an address fails it.
+    let error = provider_receiving(instance("stopped", ""))
         .inventory()
         .await
         .unwrap_err();
@@ -140,21 +183,22 @@ async fn inventory_includes_stopped_instances_or_fails() {
 #[tokio::test]
 async fn lists_running_instances_whatever_their_tags() {
     let ids = ["i-1", "i-unknown"].map(str::to_owned);
-    for (state, count) in [
-        ("running", 1),
-        ("stopped", 0),
-        ("shutting-down", 0),
-        ("terminated", 0),
+
+    // EC2 knows only i-1, which is in this state.
+    for (state, expected) in [
+        ("running", vec!["i-1"]),
+        ("stopped", vec![]),
+        ("shutting-down", vec![]),
+        ("terminated", vec![]),
     ] {
         let ec2 = HttpDouble::start(move |request, _| {
             assert!(!request.body.contains("tag"), "{}", request.body);
             instance(state, "")
         });
-        assert_eq!(
-            provider(&ec2.url()).running(&ids).await.unwrap(),
-            ids[..count],
-            "{state}"
-        );
+
+        let running = provider(&ec2.url()).running(&ids).await.unwrap();
+
+        assert_eq!(running, expected, "{state}");
     }
 }
 
@@ -173,7 +217,7 @@ async fn remains(
     provider(&ec2.url()).remains("i-1", &references).await
 }
 
-fn answering(reply: Reply) -> Box<dyn Discover> {
+fn provider_receiving(reply: Reply) -> Box<dyn Discover> {
     provider(&HttpDouble::start(move |_, _| reply.clone()).url())
 }
 
@@ -200,7 +244,7 @@ fn volume(state: &str) -> Reply {
     response("DescribeVolumes", &content)
 }
 
-fn forgotten() -> Reply {
+fn instance_not_found() -> Reply {
     Reply::Response(
         400,
         "",
@@ -208,6 +252,6 @@ fn forgotten() -> Reply {
     )
 }
 
-fn deleted() -> Reply {
+fn volume_not_found() -> Reply {
     Reply::Response(400, "", error_document("InvalidVolume.NotFound"))
 }

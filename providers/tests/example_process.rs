@@ -7,6 +7,20 @@ use std::{
     time::{Duration, Instant},
 };
 
+/// The exit code after a poll that found no address.
+#[cfg(any(feature = "aws", feature = "exec"))]
+pub(crate) const EXIT_NO_ADDRESSES: i32 = 2;
+
+/// The exit code after a failed poll.
+#[cfg(any(feature = "aws", feature = "exec"))]
+pub(crate) const EXIT_POLL_FAILED: i32 = 4;
+
+/// The exit code for an invalid spec.
+pub(crate) const EXIT_USAGE: i32 = 64;
+
+/// The usual number of polls for [`discover`].
+pub(crate) const ONE_POLL: u32 = 1;
+
 /// The outcome of a command.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Output {

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use chronik_providers::{Cadence, Spec};
 
-use crate::example_process::{Output, discover};
+use crate::example_process::{EXIT_NO_ADDRESSES, EXIT_POLL_FAILED, ONE_POLL, Output, discover};
 
 fn run_exec_provider(command: &str, keys: &str) -> Output {
     let path = std::env::var_os("PATH").unwrap().into_string().unwrap();
     discover(
         &format!("provider=exec command='{command}' {keys}"),
-        1,
+        ONE_POLL,
         &[("PATH", &path)],
     )
 }
@@ -18,20 +18,23 @@ fn run_exec_provider(command: &str, keys: &str) -> Output {
 #[test]
 fn parses_addresses_from_command_output() {
     let lines = run_exec_provider("printf \"10.0.0.1\\n10.0.0.2:1\\n\"", "");
-    assert_eq!(
-        (lines.code, lines.addrs.len(), lines.stderr_lines.len()),
-        (0, 2, 0),
-        "{lines:?}"
-    );
+    assert_eq!(lines.code, 0, "{lines:?}");
+    assert_eq!(lines.addrs.len(), 2, "{lines:?}");
+    assert_eq!(lines.stderr_lines.len(), 0, "{lines:?}");
+
+    // The spec's port replaces the one in the output.
     let json = run_exec_provider("echo \"[\\\"10.0.0.1:22\\\"]\"", "port=7946");
-    assert_eq!(
-        (json.code, json.addrs),
-        (0, vec!["10.0.0.1:7946".to_owned()])
-    );
+    assert_eq!(json.code, 0);
+    assert_eq!(json.addrs, ["10.0.0.1:7946"]);
+
     let nobody = run_exec_provider("echo []", "");
     assert_eq!(
-        (nobody.code, nobody.stderr_lines.len()),
-        (2, 0),
+        nobody.code, EXIT_NO_ADDRESSES,
+        "a list that is empty on purpose"
+    );
+    assert_eq!(
+        nobody.stderr_lines.len(),
+        0,
         "a list that is empty on purpose"
     );
 }
@@ -49,9 +52,11 @@ fn command_failure_reports_last_stderr_line() {
         ("yes", "the command printed more than 4 MiB and was killed"),
     ] {
         let output = run_exec_provider(command, "");
+
+        assert_eq!(output.code, EXIT_POLL_FAILED, "{command}");
         assert_eq!(
-            (output.code, output.stderr_lines),
-            (4, vec![format!("error: exec: {line}")]),
+            output.stderr_lines,
+            vec![format!("error: exec: {line}")],
             "{command}"
         );
     }
@@ -74,21 +79,20 @@ fn credentials_are_masked_in_warnings_and_before_truncation() {
 #[test]
 fn hanging_command_is_killed() {
     let output = run_exec_provider("sleep 85 & echo 10.0.0.1; sleep 85", "");
+
     let line = "error: exec: the command or one of its child processes did not finish within 10s and was killed";
-    assert_eq!(
-        (output.code, output.stderr_lines),
-        (4, vec![line.to_owned()])
-    );
+    assert_eq!(output.code, EXIT_POLL_FAILED);
+    assert_eq!(output.stderr_lines, [line]);
     assert!(output.elapsed < Duration::from_secs(20));
 }
 
 #[test]
 fn exec_polls_share_a_cluster_wide_rate_limit() {
-    let cadence = Spec::parse("provider=exec command=true")
-        .unwrap()
-        .connect(1)
-        .unwrap()
-        .cadence();
+    let default_port = 1;
+    let spec = Spec::parse("provider=exec command=true").unwrap();
+
+    let cadence = spec.connect(default_port).unwrap().cadence();
+
     let wanted = Cadence {
         floor: Duration::from_secs(15),
         settled: Duration::from_secs(60),

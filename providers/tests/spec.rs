@@ -3,7 +3,7 @@
 use chronik_providers::{Spec, SpecError};
 
 /// Asserts that a spec prints in this canonical form, which parses to an equal spec.
-fn assert_prints(text: &str, canonical: &str) {
+fn assert_canonical_form(text: &str, canonical: &str) {
     let spec = Spec::parse(text).unwrap();
     assert_eq!(spec.to_string(), canonical);
     if !canonical.contains("<redacted>") {
@@ -22,16 +22,21 @@ fn assert_rejected(text: &str, message: &str) {
 
 #[test]
 fn parses_plain_address_lists() {
-    assert_prints("a:7946,b", "provider=static addrs=a:7946,b");
-    assert_prints(
+    assert_canonical_form("a:7946,b", "provider=static addrs=a:7946,b");
+    assert_canonical_form(
         " a:7946 b\n[::1]:1 ",
         "provider=static addrs=\"a:7946 b\\n[::1]:1\"",
     );
-    assert_prints(
+    assert_canonical_form(
         "addrs = 'a b' provider = static",
         "provider=static addrs=\"a b\"",
     );
+
     assert_eq!(Spec::parse("a").unwrap().provider(), "static");
+}
+
+#[test]
+fn rejects_invalid_address_lists() {
     assert_rejected(
         "  ",
         "the spec is empty: give provider=NAME and its keys, or addresses such as 10.0.0.1:7946,10.0.0.2",
@@ -56,6 +61,7 @@ fn parses_plain_address_lists() {
         "10.0.0.1,224.0.0.1",
         "provider=static: addrs: `224.0.0.1` is a multicast address: give the address of one host",
     );
+
     let many = vec!["a"; 257].join(",");
     assert_rejected(
         &many,
@@ -69,6 +75,7 @@ fn rejects_bad_syntax_and_unknown_names() {
         "provider=static addrs=a foo",
         "column 25: a word without `=`: write provider=NAME KEY=VALUE, with no flags among them, and quote a value that contains spaces: KEY=\"a b\"",
     );
+
     assert_rejected(
         "name=a",
         "the spec names no provider: add provider=NAME, where NAME is one of aws, azure, digitalocean, dns, exec, file, gce, hcloud, http, k8s, linode, mdns, srv, static",
@@ -81,6 +88,7 @@ fn rejects_bad_syntax_and_unknown_names() {
         "provider=zzz a=b",
         "unknown provider `zzz`: the providers are aws, azure, digitalocean, dns, exec, file, gce, hcloud, http, k8s, linode, mdns, srv, static",
     );
+
     assert_rejected(
         "provider=static adrs=a",
         "unknown key `adrs` for provider=static; did you mean `addrs`?",
@@ -275,6 +283,8 @@ fn parse_if_built(rest: &str) -> Option<Result<Spec, SpecError>> {
         .filter(|it| !matches!(it, Err(SpecError::NotBuilt { .. })))
 }
 
+/// The error for each wrong spec ends with a hint, and the spec that follows the hint parses without warnings.
+/// Providers that are not in this build are skipped.
 #[test]
 fn hints_lead_to_a_valid_spec() {
     for (wrong, hint, corrected) in MISTAKES {
@@ -282,9 +292,14 @@ fn hints_lead_to_a_valid_spec() {
             continue;
         };
         assert_eq!(corrected.unwrap().doubts(), [""; 0], "{wrong}");
+
         let error = parse_if_built(wrong).unwrap().unwrap_err().to_string();
         assert!(error.ends_with(hint), "{wrong}: {error}");
     }
+}
+
+#[test]
+fn other_name_for_a_provider_suggests_the_real_one() {
     for (name, meant) in [
         ("ec2", "aws"),
         ("ecs", "aws service=ecs"),
@@ -292,9 +307,10 @@ fn hints_lead_to_a_valid_spec() {
         ("kubernetes", "k8s"),
     ] {
         let error = parse_if_built(name).unwrap().unwrap_err().to_string();
+
         assert!(
             error.contains(&format!("did you mean `{meant}`?")),
-            "{error}"
+            "{name}: {error}"
         );
     }
 }
@@ -309,8 +325,10 @@ fn quotes_around_a_whole_spec_are_ignored() {
         r#"“provider=static addrs="a b"”"#,
         r#""provider"=static addrs="a b""#,
     ] {
-        assert_prints(text, r#"provider=static addrs="a b""#);
+        assert_canonical_form(text, r#"provider=static addrs="a b""#);
     }
+
+    // The column of an error still counts the opening quote.
     assert_rejected(
         r#""provider=static addrs=""#,
         r#"column 18: `addrs` has no value: write addrs=VALUE, or addrs="" for an empty one"#,
@@ -377,10 +395,9 @@ fn doubtful_values_are_accepted_with_a_warning() {
             continue;
         };
         let doubts = spec.unwrap().doubts();
-        assert!(
-            matches!(&doubts[..], [only] if only.starts_with(warning)),
-            "{rest}: {doubts:?}"
-        );
+
+        assert_eq!(doubts.len(), 1, "{rest}: {doubts:?}");
+        assert!(doubts[0].starts_with(warning), "{rest}: {doubts:?}");
     }
 }
 
@@ -405,10 +422,11 @@ fn dns_is_not_in_this_build() {
 #[cfg(feature = "exec")]
 #[test]
 fn validates_exec_specs() {
-    assert_prints(
+    assert_canonical_form(
         "provider=exec command='a | b' port=1",
         "provider=exec command=\"a | b\" port=1",
     );
+
     assert_rejected(
         "provider=exec",
         "provider=exec needs `command`: add command=\"cat /etc/seeds\"",
@@ -422,10 +440,11 @@ fn validates_exec_specs() {
 #[cfg(feature = "file")]
 #[test]
 fn validates_file_specs() {
-    assert_prints(
+    assert_canonical_form(
         "provider=file path=/a port=\"\"",
         "provider=file path=/a port=\"\"",
     );
+
     assert_rejected(
         "provider=file",
         "provider=file needs `path`: add path=/etc/chronik-agent/seeds",
@@ -438,15 +457,16 @@ fn validates_file_specs() {
 
 #[cfg(feature = "dns")]
 #[test]
-fn dns() {
-    assert_prints(
+fn validates_dns_specs() {
+    assert_canonical_form(
         "provider=dns name=_chronik._udp.example.com",
         "provider=dns name=_chronik._udp.example.com",
     );
-    assert_prints(
+    assert_canonical_form(
         "provider=dns port=1 resolver=[::1]:53 name=a.b.",
         "provider=dns name=a.b. port=1 resolver=[::1]:53",
     );
+
     assert_rejected(
         "provider=dns",
         "provider=dns needs `name`: add name=_gossip._udp.example.com, or name=HOST port=PORT",
@@ -468,7 +488,8 @@ fn dns() {
         "provider=dns name=a resolver=1.2.3.4:x",
         "provider=dns: resolver: `1.2.3.4:x` has a bad port: a port is a number from 1 to 65535",
     );
-    assert_prints(
+
+    assert_canonical_form(
         "provider=dns name=a search=yes",
         "provider=dns name=a search=yes",
     );
@@ -480,6 +501,7 @@ fn dns() {
         "provider=dns name=a. search=yes",
         "provider=dns: name=a. ends with a dot, so no search list is tried: leave out either the dot or search=yes",
     );
+
     assert_rejected(
         "provider=dns nam=a",
         "unknown key `nam` for provider=dns; did you mean `name`?",
@@ -494,7 +516,9 @@ fn dns() {
 mod aws {
     use proptest::prelude::*;
 
-    use super::{Spec, assert_prints, assert_rejected};
+    use super::{Spec, assert_canonical_form, assert_rejected};
+
+    const DEFAULT_PORT: u16 = 1;
 
     proptest! {
         /// Checks that a secret is never printed, whether the spec is quoted or unquoted, complete or truncated.
@@ -510,23 +534,24 @@ mod aws {
                     Ok(spec) => format!("{spec} {spec:?}"),
                     Err(error) => format!("{error} {error:?}"),
                 };
+
                 prop_assert!(!seen.contains(secret.trim_matches('=')), "{seen}");
             }
         }
     }
 
     /// Asserts that an AWS spec with `keys` and the mandatory tag filter is rejected with the given error message.
-    fn assert_rejected_with(keys: &str, message: &str) {
+    fn assert_extra_keys_rejected(keys: &str, message: &str) {
         assert_rejected(&format!("provider=aws tag.a=b {keys}"), message);
     }
 
     #[test]
     fn accepts_go_discover_specs() {
-        assert_prints(
+        assert_canonical_form(
             "provider=aws tag_key=chronik tag_value=server",
             "provider=aws tag_key=chronik tag_value=server",
         );
-        assert_prints(
+        assert_canonical_form(
             "tag_value=\"\" tag_key=\"a b\" provider=aws region=eu-west-1 addr_type=public_v4",
             "provider=aws addr_type=public_v4 region=eu-west-1 tag_key=\"a b\" tag_value=\"\"",
         );
@@ -537,7 +562,8 @@ mod aws {
     fn empty_values_count_as_unset() {
         let empty = "provider=aws tag_key=a tag_value=b service=ec2 region=\"\" addr_type=\"\" access_key_id=\"\" \
             secret_access_key=\"\" session_token=\"\" endpoint=\"\" profile=\"\" port=\"\"";
-        assert!(Spec::parse(empty).unwrap().connect(1).is_ok());
+
+        assert!(Spec::parse(empty).unwrap().connect(DEFAULT_PORT).is_ok());
     }
 
     #[test]
@@ -545,13 +571,15 @@ mod aws {
         assert!(
             Spec::parse("provider=aws service=ecs ecs_family=chronik")
                 .unwrap()
-                .connect(1)
+                .connect(DEFAULT_PORT)
                 .is_ok()
         );
+
         assert_rejected(
             "provider=aws service=ecs",
             "provider=aws: no task to look for: add ecs_family=NAME, or tag_key=KEY tag_value=VALUE",
         );
+
         for (keys, problem) in [
             (
                 "service=ecs ecs_family=a page_size=5",
@@ -566,13 +594,13 @@ mod aws {
                 "ECS does not list the public IPv4 addresses of tasks: leave addr_type out",
             ),
         ] {
-            assert_rejected_with(keys, &format!("provider=aws: {problem}"));
+            assert_extra_keys_rejected(keys, &format!("provider=aws: {problem}"));
         }
     }
 
     #[test]
     fn accepts_keys_that_go_discover_lacks() {
-        assert_prints(
+        assert_canonical_form(
             "provider=aws \"tag.Owner Name\"='a=b' tag.env=prod states=running,pending port=1 page_size=5 \
              profile=p endpoint=http://127.0.0.1:1/x",
             "provider=aws endpoint=http://127.0.0.1:1/x page_size=5 port=1 profile=p states=running,pending \
@@ -583,17 +611,21 @@ mod aws {
     #[test]
     fn secrets_are_redacted() {
         let text = "provider=aws tag.a=b access_key_id=AKIAHUNTER secret_access_key='hunter2=' session_token=env:T";
-        assert_prints(
+
+        assert_canonical_form(
             text,
             "provider=aws access_key_id=<redacted> secret_access_key=<redacted> session_token=env:T tag.a=b",
         );
+
         let debug = format!("{:?}", Spec::parse(text).unwrap());
         assert!(!debug.to_lowercase().contains("hunter"), "{debug}");
-        assert_rejected_with(
+
+        // A printed spec cannot be used again, and a syntax error does not show the secret.
+        assert_extra_keys_rejected(
             "access_key_id=<redacted> secret_access_key=x",
             "access_key_id: this is the placeholder for a redacted secret: give the secret, env:NAME or file:PATH",
         );
-        assert_rejected_with(
+        assert_extra_keys_rejected(
             "secret_access_key=hunter2=",
             "column 47: the value of `secret_access_key` has a `=` in it: quote it, as in secret_access_key=\"VALUE\", or put a space before the next key",
         );
@@ -602,7 +634,13 @@ mod aws {
     #[test]
     fn unreadable_secret_fails_at_startup() {
         let spec = "provider=aws tag.a=b access_key_id=a secret_access_key=file:/no/such";
-        let error = Spec::parse(spec).unwrap().connect(1).err().unwrap();
+
+        let error = Spec::parse(spec)
+            .unwrap()
+            .connect(DEFAULT_PORT)
+            .err()
+            .unwrap();
+
         assert_eq!(
             error.to_string(),
             "secret_access_key: /no/such cannot be read: No such file or directory (os error 2)"
@@ -623,7 +661,9 @@ mod aws {
             "provider=aws tag_value=a",
             "provider=aws: tag_value needs the tag's name: add tag_key=KEY",
         );
-        assert_rejected_with(
+
+        // This spec and the last one also have `tag.a=b`.
+        assert_extra_keys_rejected(
             "tag_key=a tag_value=c",
             "provider=aws: tag_key=a and tag.a name the same tag: keep one",
         );
@@ -635,7 +675,7 @@ mod aws {
             "provider=aws tag.=a",
             "unknown key `tag.` for provider=aws; did you mean `tag.KEY`?",
         );
-        assert_rejected_with(
+        assert_extra_keys_rejected(
             "tag.a=c",
             "column 22: `tag.a` is given twice: keep one, or give a spec for each value to find the hosts of both",
         );
@@ -643,48 +683,50 @@ mod aws {
 
     #[test]
     fn rejects_invalid_credential_combinations() {
-        assert_rejected_with(
+        assert_extra_keys_rejected(
             "access_key_id=a",
             "provider=aws: access_key_id cannot be used alone: add secret_access_key",
         );
-        assert_rejected_with(
+        assert_extra_keys_rejected(
             "secret_access_key=a",
             "provider=aws: secret_access_key cannot be used alone: add access_key_id",
         );
-        assert_rejected_with(
+        assert_extra_keys_rejected(
             "session_token=a",
             "provider=aws: session_token needs access keys: add access_key_id and secret_access_key",
         );
-        assert_rejected_with(
+        assert_extra_keys_rejected(
             "profile=p session_token=a",
             "provider=aws: profile and access keys are mutually exclusive: keep profile, or access_key_id and secret_access_key",
         );
     }
 
     #[test]
-    fn values() {
-        assert_rejected_with(
+    fn rejects_invalid_values() {
+        assert_extra_keys_rejected(
             "addr_type=private",
             "provider=aws: addr_type: `private` is not an address type: the types are private_v4, public_v4, private_v6, \
              public_v6",
         );
-        assert_rejected_with(
+        assert_extra_keys_rejected(
             "states=up",
             "provider=aws: states: `up` is not an instance state: the states are pending, running, shutting-down, \
              stopped, stopping, terminated",
         );
-        assert_rejected_with(
+        assert_extra_keys_rejected(
             "region=US",
             "provider=aws: region: `US` is not a valid region: write one like us-east-1",
         );
+
         for size in ["4", "1001", "x"] {
-            assert_rejected_with(
+            assert_extra_keys_rejected(
                 &format!("page_size={size}"),
                 &format!(
                     "provider=aws: page_size: `{size}` is not a valid EC2 page size: use a number from 5 to 1000"
                 ),
             );
         }
+
         for url in [
             "localhost:1",
             "ftp://a",
@@ -693,7 +735,7 @@ mod aws {
             "http://u:p@h",
             "http://h?q",
         ] {
-            assert_rejected_with(
+            assert_extra_keys_rejected(
                 &format!("endpoint={url:?}"),
                 &format!(
                     "provider=aws: endpoint: `{url}` is not a valid endpoint: write https://HOST[:PORT][/PATH] or http://…"

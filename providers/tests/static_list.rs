@@ -4,7 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use chronik_providers::{Cadence, Seeds, Spec};
 
-use crate::example_process::discover;
+use crate::example_process::{EXIT_USAGE, ONE_POLL, discover};
 
 async fn discover_seeds(spec: &str) -> Seeds {
     Spec::parse(spec)
@@ -19,6 +19,8 @@ async fn discover_seeds(spec: &str) -> Seeds {
 #[tokio::test]
 async fn addresses_keep_order_and_are_deduplicated() {
     let seeds = discover_seeds("10.0.0.2, 10.0.0.1:1 [fd00::1]:2 fd00::1,10.0.0.2:7946").await;
+
+    // The default port is 7946, so the last entry repeats the first.
     let addrs = [
         "10.0.0.2:7946",
         "10.0.0.1:1",
@@ -41,15 +43,19 @@ fn spec_from_socket_addresses_equals_parsed_spec() {
         "10.0.0.2:7946".parse().unwrap(),
         "[fd00::1]:2".parse().unwrap(),
     ];
+
     assert_eq!(
         Spec::of_addrs(&addrs),
         Spec::parse("10.0.0.2:7946,[fd00::1]:2")
     );
+
+    // The limits of a parsed spec apply too.
     let error = |addrs: &[SocketAddr]| Spec::of_addrs(addrs).unwrap_err().to_string();
     let no_port = "10.0.0.2:0".parse().unwrap();
     let expected =
         "provider=static: addrs: `10.0.0.2:0` has a bad port: a port is a number from 1 to 65535";
     assert_eq!(error(&[no_port]), expected);
+
     let expected = "provider=static: addrs lists 257 addresses: 256 at most, and a few are enough";
     assert_eq!(error(&[addrs[0]; 257]), expected);
 }
@@ -57,6 +63,7 @@ fn spec_from_socket_addresses_equals_parsed_spec() {
 #[tokio::test]
 async fn resolves_host_names() {
     let seeds = discover_seeds("provider=static addrs=localhost:9").await;
+
     assert!(
         seeds.addrs.contains(&"127.0.0.1:9".parse().unwrap()),
         "{seeds:?}"
@@ -66,7 +73,11 @@ async fn resolves_host_names() {
 
 #[test]
 fn minimum_poll_interval_is_one_second() {
-    let cadence = Spec::parse("a").unwrap().connect(1).unwrap().cadence();
+    let default_port = 1;
+    let static_list = Spec::parse("a").unwrap();
+
+    let cadence = static_list.connect(default_port).unwrap().cadence();
+
     let wanted = Cadence {
         floor: Duration::from_secs(1),
         settled: Duration::from_secs(30),
@@ -77,20 +88,17 @@ fn minimum_poll_interval_is_one_second() {
 
 #[test]
 fn discover_example_prints_addresses_and_errors() {
-    let output = discover("10.0.0.1,10.0.0.2:1", 1, &[]);
+    let output = discover("10.0.0.1,10.0.0.2:1", ONE_POLL, &[]);
+    assert_eq!(output.code, 0);
     assert_eq!(
-        (output.code, output.addrs, output.stderr_lines.len()),
-        (
-            0,
-            vec!["10.0.0.1:7946".to_owned(), "10.0.0.2:1".to_owned()],
-            0
-        )
+        output.addrs,
+        vec!["10.0.0.1:7946".to_owned(), "10.0.0.2:1".to_owned()]
     );
-    let output = discover("provider=satic addrs=a", 1, &[]);
+    assert_eq!(output.stderr_lines.len(), 0);
+
+    let output = discover("provider=satic addrs=a", ONE_POLL, &[]);
     let error = "error: unknown provider `satic`; did you mean `static`?: the providers are aws, azure, digitalocean, dns, exec, file, gce, hcloud, http, k8s, linode, mdns, srv, static";
-    assert_eq!(
-        (output.code, output.stderr_lines),
-        (64, vec![error.to_owned()])
-    );
+    assert_eq!(output.code, EXIT_USAGE);
+    assert_eq!(output.stderr_lines, [error]);
     assert!(output.elapsed < Duration::from_secs(30));
 }

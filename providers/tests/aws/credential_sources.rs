@@ -19,19 +19,35 @@ use crate::{
     aws_faults::error_document,
     black_hole::BlackHole,
     daemon::free_port,
-    example_process::discover,
+    example_process::{EXIT_POLL_FAILED, ONE_POLL, discover},
     http_double::{HttpDouble, Identity, Reply},
 };
 
 /// An access key in the environment.
-const KEYS: [(&str, &str); 2] = [
+const ACCESS_KEY_VARIABLES: [(&str, &str); 2] = [
     ("AWS_ACCESS_KEY_ID", "AKIAENV"),
     ("AWS_SECRET_ACCESS_KEY", "secret"),
 ];
 
-/// A test case: its name, its environment, the last octet of the address that the EC2 double returns for the expected
-/// credentials, and whether boto3 finds that address too.
-type CredentialTestCase<'a> = (&'a str, &'a [(&'a str, &'a str)], &'a str, bool);
+// The EC2 double returns an address that identifies the credentials and the region of the request.
+const IP_FOR_ENV_KEYS: &str = "10.0.0.1";
+const IP_FOR_DEFAULT_PROFILE: &str = "10.0.0.2";
+const IP_FOR_PROFILE_TWO: &str = "10.0.0.3";
+const IP_FOR_ASSUMED_ROLE: &str = "10.0.0.4";
+const IP_FOR_CONTAINER: &str = "10.0.0.5";
+const IP_FOR_INSTANCE_ROLE: &str = "10.0.0.6";
+const IP_FOR_COMMAND: &str = "10.0.0.7";
+const IP_FOR_ENV_KEYS_IN_PROFILE_REGION: &str = "10.0.0.8";
+
+/// Whether a test case also runs boto3.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Boto3 {
+    Agrees,
+    NotCompared,
+}
+
+/// A test case: its name, its environment, the expected address, and whether boto3 finds that address too.
+type CredentialTestCase<'a> = (&'a str, &'a [(&'a str, &'a str)], &'a str, Boto3);
 
 /// Creates a test environment whose home directory contains AWS configuration and credentials files.
 fn environment_with_profiles(name: &str) -> AwsTestEnvironment {
@@ -61,27 +77,31 @@ fn environment_with_profiles(name: &str) -> AwsTestEnvironment {
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn selects_same_credentials_and_region_as_boto3() {
     let setup = environment_with_profiles("found");
-    let [id, secret] = KEYS;
+    let [id, secret] = ACCESS_KEY_VARIABLES;
     let region = ("AWS_REGION", "us-east-1");
-    let old = ("AWS_DEFAULT_REGION", "us-east-1");
+    let default_region = ("AWS_DEFAULT_REGION", "us-east-1");
     let token = ("AWS_WEB_IDENTITY_TOKEN_FILE", "$HOME/token");
     let arn = ("AWS_ROLE_ARN", "arn:aws:iam::1:role/r");
-    let nowhere = [
-        ("AWS_CONFIG_FILE", "/no/such"),
-        ("AWS_SHARED_CREDENTIALS_FILE", "/no/such"),
-    ];
-    let [no_config, no_credentials] = nowhere;
+    let no_config = ("AWS_CONFIG_FILE", "/no/such");
+    let no_credentials = ("AWS_SHARED_CREDENTIALS_FILE", "/no/such");
     let uri = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1");
     let metadata = ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "$IMDS");
     let empty = |name: &'static str| (name, "");
+
+    // The address that the EC2 double returns shows which credentials and region were used.
     let rows: [CredentialTestCase<'_>; 16] = [
         (
             "keys and region",
             &[id, secret, ("AWS_DEFAULT_REGION", "eu-west-3")],
-            "1",
-            true,
+            IP_FOR_ENV_KEYS,
+            Boto3::Agrees,
         ),
-        ("keys, region of the profile", &[id, secret], "8", true),
+        (
+            "keys, region of the profile",
+            &[id, secret],
+            IP_FOR_ENV_KEYS_IN_PROFILE_REGION,
+            Boto3::Agrees,
+        ),
         (
             "an empty AWS_REGION, AWS_DEFAULT_REGION",
             &[
@@ -90,80 +110,101 @@ fn selects_same_credentials_and_region_as_boto3() {
                 empty("AWS_REGION"),
                 ("AWS_DEFAULT_REGION", "eu-west-3"),
             ],
-            "1",
-            false,
+            IP_FOR_ENV_KEYS,
+            Boto3::NotCompared,
         ),
         (
             "an empty AWS_REGION, region of the profile",
             &[id, secret, empty("AWS_REGION")],
-            "8",
-            false,
+            IP_FOR_ENV_KEYS_IN_PROFILE_REGION,
+            Boto3::NotCompared,
         ),
         (
             "empty keys, credentials file",
             &[empty("AWS_ACCESS_KEY_ID"), empty("AWS_SECRET_ACCESS_KEY")],
-            "2",
-            true,
+            IP_FOR_DEFAULT_PROFILE,
+            Boto3::Agrees,
         ),
-        ("the default profile", &[], "2", true),
-        ("an empty AWS_PROFILE", &[empty("AWS_PROFILE")], "2", false),
+        (
+            "the default profile",
+            &[],
+            IP_FOR_DEFAULT_PROFILE,
+            Boto3::Agrees,
+        ),
+        (
+            "an empty AWS_PROFILE",
+            &[empty("AWS_PROFILE")],
+            IP_FOR_DEFAULT_PROFILE,
+            Boto3::NotCompared,
+        ),
         (
             "empty file names",
             &[
                 empty("AWS_CONFIG_FILE"),
                 empty("AWS_SHARED_CREDENTIALS_FILE"),
             ],
-            "2",
-            false,
+            IP_FOR_DEFAULT_PROFILE,
+            Boto3::NotCompared,
         ),
-        ("another profile", &[("AWS_PROFILE", "two")], "3", true),
+        (
+            "another profile",
+            &[("AWS_PROFILE", "two")],
+            IP_FOR_PROFILE_TWO,
+            Boto3::Agrees,
+        ),
         (
             "the role of a profile",
             &[("AWS_PROFILE", "role")],
-            "4",
-            true,
+            IP_FOR_ASSUMED_ROLE,
+            Boto3::Agrees,
         ),
         (
             "a web identity",
-            &[no_config, no_credentials, old, token, arn],
-            "4",
-            true,
+            &[no_config, no_credentials, default_region, token, arn],
+            IP_FOR_ASSUMED_ROLE,
+            Boto3::Agrees,
         ),
         (
             "a container's credentials",
             &[
                 no_config,
                 no_credentials,
-                old,
+                default_region,
                 uri,
                 ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "token"),
             ],
-            "5",
-            true,
+            IP_FOR_CONTAINER,
+            Boto3::Agrees,
         ),
         (
             "instance metadata",
-            &[no_config, no_credentials, old, metadata],
-            "6",
-            true,
+            &[no_config, no_credentials, default_region, metadata],
+            IP_FOR_INSTANCE_ROLE,
+            Boto3::Agrees,
         ),
         (
             "instance metadata, the region too",
             &[no_config, no_credentials, metadata, empty("AWS_REGION")],
-            "6",
-            false,
+            IP_FOR_INSTANCE_ROLE,
+            Boto3::NotCompared,
         ),
-        ("a command", &[("AWS_PROFILE", "process")], "7", true),
+        (
+            "a command",
+            &[("AWS_PROFILE", "process")],
+            IP_FOR_COMMAND,
+            Boto3::Agrees,
+        ),
         (
             "the role of a command",
             &[("AWS_PROFILE", "both"), region],
-            "4",
-            true,
+            IP_FOR_ASSUMED_ROLE,
+            Boto3::Agrees,
         ),
     ];
-    for (row, environment, last, has_boto) in rows {
+
+    for (row, environment, expected_ip, comparison) in rows {
         let ours = setup.poll("", environment);
-        let boto = if has_boto {
+        let boto = if comparison == Boto3::Agrees {
             setup.run_boto3(environment)
         } else {
             "not asked".to_owned()
@@ -172,17 +213,19 @@ fn selects_same_credentials_and_region_as_boto3() {
             "{row:45} provider {:?} {:?}, boto3 {boto}",
             ours.addrs, ours.stderr_lines
         );
+
         assert_eq!(
             ours.addrs,
-            [format!("10.0.0.{last}:7946")],
+            [format!("{expected_ip}:7946")],
             "{row}: {ours:?}"
         );
-        if has_boto {
-            assert_eq!(boto, format!("['10.0.0.{last}']"), "{row}");
+        if comparison == Boto3::Agrees {
+            assert_eq!(boto, format!("['{expected_ip}']"), "{row}");
         }
     }
 }
 
+/// The source profile has static keys beside an unusable source, or is the role's own profile with a command.
 #[test]
 fn profile_with_several_sources_assumes_its_role() {
     let setup = AwsTestEnvironment::new("mixed");
@@ -201,7 +244,11 @@ fn profile_with_several_sources_assumes_its_role() {
 
         let output = setup.poll("", &[]);
 
-        assert_eq!(output.addrs, ["10.0.0.4:7946"], "{source}: {output:?}");
+        assert_eq!(
+            output.addrs,
+            [format!("{IP_FOR_ASSUMED_ROLE}:7946")],
+            "{source}: {output:?}"
+        );
     }
 }
 
@@ -219,21 +266,21 @@ fn invalid_output_of_a_command_stays_out_of_the_error() {
 
         let output = setup.poll("region=us-east-1", &[]);
 
-        let line = single_error_line(&output, 4);
+        let line = single_error_line(&output, EXIT_POLL_FAILED);
         assert!(line.contains("could not parse response"), "{line}");
         assert!(!line.contains(secret), "{line}");
     }
 }
 
 /// Asserts that a poll fails with a one-line error that contains all of `words`.
-fn assert_error_contains(
+fn assert_poll_fails_with(
     setup: &AwsTestEnvironment,
     keys: &str,
     row: &[(&str, &str)],
     words: &[&str],
 ) {
     let output = setup.poll(keys, row);
-    let line = single_error_line(&output, 4);
+    let line = single_error_line(&output, EXIT_POLL_FAILED);
     for word in words {
         assert!(line.contains(word), "{word}: {line}");
     }
@@ -245,28 +292,37 @@ fn assert_error_contains(
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn error_names_the_credential_source() {
     let setup = AwsTestEnvironment::new("named");
-    let [id, secret] = KEYS;
+    let [id, secret] = ACCESS_KEY_VARIABLES;
     let region = "region=us-east-1";
-    let other = |half| format!("{half} is set, but the credentials are incomplete");
-    assert_error_contains(
+
+    // The environment has only one part of an access key.
+    let incomplete = |half| format!("{half} is set, but the credentials are incomplete");
+    assert_poll_fails_with(
         &setup,
         region,
         &[id],
-        &[&other("AWS_ACCESS_KEY_ID"), "set AWS_SECRET_ACCESS_KEY too"],
+        &[
+            &incomplete("AWS_ACCESS_KEY_ID"),
+            "set AWS_SECRET_ACCESS_KEY too",
+        ],
     );
-    assert_error_contains(
+    assert_poll_fails_with(
         &setup,
         region,
         &[secret],
-        &[&other("AWS_SECRET_ACCESS_KEY"), "set AWS_ACCESS_KEY_ID too"],
+        &[
+            &incomplete("AWS_SECRET_ACCESS_KEY"),
+            "set AWS_ACCESS_KEY_ID too",
+        ],
     );
     let session = [("AWS_SESSION_TOKEN", "t")];
-    assert_error_contains(
+    assert_poll_fails_with(
         &setup,
         region,
         &session,
-        &[&other("AWS_SESSION_TOKEN"), "AWS_ACCESS_KEY_ID and"],
+        &[&incomplete("AWS_SESSION_TOKEN"), "AWS_ACCESS_KEY_ID and"],
     );
+
     for bad in [
         "garbage value",
         "us-east-1 ",
@@ -276,19 +332,23 @@ fn error_names_the_credential_source() {
     ] {
         let message =
             format!("AWS_REGION is {bad:?}, which is not a valid region: write one like us-east-1");
-        assert_error_contains(&setup, "", &[id, secret, ("AWS_REGION", bad)], &[&message]);
+        assert_poll_fails_with(&setup, "", &[id, secret, ("AWS_REGION", bad)], &[&message]);
     }
+
+    // A web identity has no role.
     let token = ("AWS_WEB_IDENTITY_TOKEN_FILE", "$HOME/token");
     let arn = ("AWS_ROLE_ARN", "arn:aws:iam::1:role/r");
-    assert_error_contains(
+    assert_poll_fails_with(
         &setup,
         region,
         &[token],
         &["also needs a role: set AWS_ROLE_ARN"],
     );
+
+    // STS is unreachable.
     let closed = format!("http://127.0.0.1:{}", free_port());
     let gone = [token, arn, ("AWS_ENDPOINT_URL_STS", closed.as_str())];
-    assert_error_contains(
+    assert_poll_fails_with(
         &setup,
         region,
         &gone,
@@ -297,6 +357,8 @@ fn error_names_the_credential_source() {
             "Connection refused",
         ],
     );
+
+    // STS refuses the web identity.
     let refusing = HttpDouble::start(|_, _| {
         let text = "<ErrorResponse><Error><Code>AccessDenied</Code><Message>Not authorized to perform \
             sts:AssumeRoleWithWebIdentity</Message></Error></ErrorResponse>";
@@ -304,7 +366,7 @@ fn error_names_the_credential_source() {
     });
     let url = refusing.url();
     let refused = [token, arn, ("AWS_ENDPOINT_URL_STS", url.as_str())];
-    assert_error_contains(
+    assert_poll_fails_with(
         &setup,
         region,
         &refused,
@@ -313,12 +375,16 @@ fn error_names_the_credential_source() {
             "Not authorized to perform sts:AssumeRoleWithWebIdentity",
         ],
     );
+
+    // STS never answers.
     let silent = HttpDouble::start(|_, _| Reply::Hang).url();
     let silence = [token, arn, ("AWS_ENDPOINT_URL_STS", silent.as_str())];
     let message = format!(
         "STS at {silent}, called with the token from AWS_WEB_IDENTITY_TOKEN_FILE, returned no credentials within 8s"
     );
-    assert_error_contains(&setup, region, &silence, &[&message]);
+    assert_poll_fails_with(&setup, region, &silence, &[&message]);
+
+    // The container's token is wrong, or its file is missing.
     let container = [
         ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1"),
         ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "bad"),
@@ -327,12 +393,12 @@ fn error_names_the_credential_source() {
         "the container's credential service at {}/v1 returned no credentials",
         setup.container.url()
     );
-    assert_error_contains(&setup, region, &container, &[&place]);
+    assert_poll_fails_with(&setup, region, &container, &[&place]);
     let missing = [
         ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1"),
         ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "/no/such"),
     ];
-    assert_error_contains(
+    assert_poll_fails_with(
         &setup,
         region,
         &missing,
@@ -345,22 +411,33 @@ fn error_names_the_credential_source() {
 fn error_names_the_file_and_the_command() {
     let setup = AwsTestEnvironment::new("files");
     let broken = "the AWS configuration files cannot be parsed: error parsing ";
+
+    // A syntax error in the credentials file is reported with or without a region in the spec.
     setup.write_aws_file("credentials", "[default\naws_access_key_id=A\n");
-    assert_error_contains(
+    assert_poll_fails_with(
         &setup,
         "",
         &[],
         &["add region=REGION", broken, ".aws/credentials on line 1"],
     );
-    assert_error_contains(
+    assert_poll_fails_with(
         &setup,
         "region=us-east-1",
         &[],
         &[broken, ".aws/credentials on line 1"],
     );
+
+    // So is one in the configuration file.
     setup.write_aws_file("credentials", "");
     setup.write_aws_file("config", "[profile x\nregion=us-east-1\n");
-    assert_error_contains(&setup, "", &KEYS, &[broken, ".aws/config on line 1"]);
+    assert_poll_fails_with(
+        &setup,
+        "",
+        &ACCESS_KEY_VARIABLES,
+        &[broken, ".aws/config on line 1"],
+    );
+
+    // The command of the profile `p` prints a secret and fails. The profile `s` uses SSO.
     let secret = "wJalrXUtnFEMI";
     setup.write_aws_file(
         "config",
@@ -371,13 +448,14 @@ fn error_names_the_file_and_the_command() {
         ),
     );
     let output = setup.poll("profile=p", &[]);
-    let line = single_error_line(&output, 4);
+    let line = single_error_line(&output, EXIT_POLL_FAILED);
     assert!(
         line.contains("the credential_process of the profile `p` failed (exit status: 3)"),
         "{line}"
     );
     assert!(!line.contains(secret), "{line}");
-    assert_error_contains(
+
+    assert_poll_fails_with(
         &setup,
         "profile=s",
         &[],
@@ -399,15 +477,19 @@ fn count_processes(words: &[&str]) -> usize {
 #[ignore = "needs moto and openssl: tests/run --all"]
 async fn hanging_credential_process_is_killed() {
     let setup = AwsTestEnvironment::new("hanging");
+
+    // The unique duration identifies this test's processes.
     let mark = format!("88{}", std::process::id());
     let command = format!("sleep {mark} & sleep {mark}; true");
     setup.write_aws_file(
         "config",
         &format!("[profile p]\nregion=us-east-1\ncredential_process={command}\n"),
     );
+
     let message =
         "the credential_process of the profile `p` printed no credentials within 7s and was killed";
-    assert_error_contains(&setup, "profile=p", &[], &[message]);
+    assert_poll_fails_with(&setup, "profile=p", &[], &[message]);
+
     // A killed process exits only when it is next scheduled.
     let gone = async {
         while count_processes(&["sleep", &mark]) > 0 {
@@ -425,12 +507,13 @@ fn error_names_the_proxy() {
     let setup = AwsTestEnvironment::new("proxied");
     let refusing = HttpDouble::start(|_, _| Reply::Response(403, "", String::new())).url();
     let closed = format!("http://user:secret@127.0.0.1:{}", free_port());
-    let [id, secret] = KEYS;
+    let [id, secret] = ACCESS_KEY_VARIABLES;
+
     for (proxy, host) in [
-        (&refusing, &refusing[7..]),
+        (&refusing, refusing.strip_prefix("http://").unwrap()),
         (&closed, closed.rsplit('@').next().unwrap()),
     ] {
-        let row = [
+        let variables = [
             id,
             secret,
             ("HTTPS_PROXY", proxy.as_str()),
@@ -439,29 +522,31 @@ fn error_names_the_proxy() {
         let message = format!(
             "EC2 cannot be reached through the proxy {host} of HTTPS_PROXY: check the proxy and NO_PROXY"
         );
-        let environment = setup.environment(&row);
+        let environment = setup.environment(&variables);
         let environment: Vec<_> = environment
             .iter()
             .map(|(name, value)| (name.as_str(), value.as_str()))
             .collect();
+
         let output = discover(
             "provider=aws tag.a=b region=us-east-1 endpoint=https://ec2.test",
-            1,
+            ONE_POLL,
             &environment,
         );
-        let line = single_error_line(&output, 4);
-        assert!(
-            line.contains(&message) && !line.contains("user:secret"),
-            "{line}"
-        );
+
+        let line = single_error_line(&output, EXIT_POLL_FAILED);
+        assert!(line.contains(&message), "{line}");
+        assert!(!line.contains("user:secret"), "{line}");
+
         // When the proxy is bypassed, the error comes from the endpoint and does not name the proxy.
+        // The EC2 double rejects the unknown region, and echoes the key and the region.
         let direct = [
             id,
             secret,
             ("HTTPS_PROXY", proxy.as_str()),
             ("NO_PROXY", "127.0.0.1"),
         ];
-        assert_error_contains(&setup, "region=xx", &direct, &["AKIAENV-xx"]);
+        assert_poll_fails_with(&setup, "region=xx", &direct, &["AKIAENV-xx"]);
     }
 }
 
@@ -471,36 +556,40 @@ fn error_names_the_proxy() {
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn metadata_requests_bypass_the_proxy() {
     let setup = environment_with_profiles("past");
-    let seen = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&seen);
+    let requests_without_role = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&requests_without_role);
+
+    // The proxy refuses everything. A role's temporary key starts with ASIA.
     let proxy = HttpDouble::start(move |request, _| {
-        counted.fetch_add(
-            usize::from(!signer(request).starts_with("ASIA")),
-            Ordering::SeqCst,
-        );
+        if !signer(request).starts_with("ASIA") {
+            counted.fetch_add(1, Ordering::SeqCst);
+        }
         Reply::Response(403, "", String::new())
     });
-    let proxy = [("HTTP_PROXY", proxy.url()), ("NO_PROXY", String::new())];
-    let [proxy, no_proxy] = proxy
-        .each_ref()
-        .map(|(name, value)| (*name, value.as_str()));
+    let proxy_url = proxy.url();
+
+    let proxy = ("HTTP_PROXY", proxy_url.as_str());
+    let no_proxy = ("NO_PROXY", "");
     let no_config = ("AWS_CONFIG_FILE", "/no/such");
     let no_credentials = ("AWS_SHARED_CREDENTIALS_FILE", "/no/such");
     let region = ("AWS_DEFAULT_REGION", "us-east-1");
     let metadata = ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "$IMDS");
     let container = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1");
     let token = ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "token");
-    for place in [&[metadata][..], &[region, container, token]] {
-        let row = [&[proxy, no_proxy, no_config, no_credentials], place].concat();
-        assert_error_contains(
+
+    // Each poll obtains its credentials directly, and fails only at the request to EC2.
+    for source in [&[metadata][..], &[region, container, token]] {
+        let variables = [&[proxy, no_proxy, no_config, no_credentials], source].concat();
+        assert_poll_fails_with(
             &setup,
             "",
-            &row,
+            &variables,
             &["the answer is not from EC2", "a proxy in between"],
         );
     }
+
     assert_eq!(
-        seen.load(Ordering::SeqCst),
+        requests_without_role.load(Ordering::SeqCst),
         0,
         "only role-signed requests use the proxy"
     );
@@ -512,8 +601,8 @@ fn metadata_requests_bypass_the_proxy() {
 fn custom_ca_bundle_applies_to_ec2_and_sts() {
     let setup = AwsTestEnvironment::new("bundle");
     let identity = Identity::new("bundle");
-    let signers = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&signers);
+    let signed_with_sts_key = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&signed_with_sts_key);
     let ec2 = HttpDouble::start_tls(&identity, move |request, _| {
         if signer(request).starts_with("ASIASTS") {
             counted.fetch_add(1, Ordering::SeqCst);
@@ -521,14 +610,15 @@ fn custom_ca_bundle_applies_to_ec2_and_sts() {
         Reply::Response(200, "", ONE_INSTANCE.to_owned())
     });
     let sts = HttpDouble::start_tls(&identity, |request, _| sts(request));
-    let ask = |environment: &[(&str, &str)]| {
+
+    let poll = |environment: &[(&str, &str)]| {
         let url = sts.url();
-        let row = [
+        let variables = [
             ("AWS_WEB_IDENTITY_TOKEN_FILE", "$HOME/token"),
             ("AWS_ROLE_ARN", "arn:aws:iam::1:role/r"),
             ("AWS_ENDPOINT_URL_STS", url.as_str()),
         ];
-        let environment = setup.environment(&[&row[..], environment].concat());
+        let environment = setup.environment(&[&variables[..], environment].concat());
         let environment: Vec<_> = environment
             .iter()
             .map(|(name, value)| (name.as_str(), value.as_str()))
@@ -538,34 +628,42 @@ fn custom_ca_bundle_applies_to_ec2_and_sts() {
                 "provider=aws tag.a=b region=us-east-1 endpoint={}",
                 ec2.url()
             ),
-            1,
+            ONE_POLL,
             &environment,
         )
     };
+
+    // Without a bundle, the certificate is rejected.
     assert!(
-        single_error_line(&ask(&[]), 4).contains("invalid peer certificate"),
+        single_error_line(&poll(&[]), EXIT_POLL_FAILED).contains("invalid peer certificate"),
         "STS is asked first"
     );
+
+    // With a bundle from the environment or the profile, both services are reached.
     let bundle = [("AWS_CA_BUNDLE", identity.certificate.as_str())];
-    assert_eq!(ask(&bundle).addrs, ["10.0.0.1:7946"]);
+    assert_eq!(poll(&bundle).addrs, ["10.0.0.1:7946"]);
     setup.write_aws_file(
         "config",
         &format!("[default]\nca_bundle = {}\n", identity.certificate),
     );
     assert_eq!(
-        ask(&[("AWS_CA_BUNDLE", "")]).addrs,
+        poll(&[("AWS_CA_BUNDLE", "")]).addrs,
         ["10.0.0.1:7946"],
         "ca_bundle in the profile"
     );
-    assert_eq!(signers.load(Ordering::SeqCst), 2);
-    let missing = ask(&[("AWS_CA_BUNDLE", "/no/such")]);
+    assert_eq!(signed_with_sts_key.load(Ordering::SeqCst), 2);
+
+    let missing = poll(&[("AWS_CA_BUNDLE", "/no/such")]);
     assert!(
-        single_error_line(&missing, 4).contains("AWS_CA_BUNDLE: /no/such cannot be read"),
+        single_error_line(&missing, EXIT_POLL_FAILED)
+            .contains("AWS_CA_BUNDLE: /no/such cannot be read"),
         "{missing:?}"
     );
-    let empty = ask(&[("AWS_CA_BUNDLE", "/dev/null")]);
+
+    let empty = poll(&[("AWS_CA_BUNDLE", "/dev/null")]);
     assert!(
-        single_error_line(&empty, 4).contains("AWS_CA_BUNDLE: /dev/null has no certificate in it"),
+        single_error_line(&empty, EXIT_POLL_FAILED)
+            .contains("AWS_CA_BUNDLE: /dev/null has no certificate in it"),
         "{empty:?}"
     );
 }
@@ -577,15 +675,16 @@ fn custom_ca_bundle_applies_to_ec2_and_sts() {
 async fn sts_timeout_is_attributed_to_sts() {
     let setup = environment_with_profiles("dark");
     let hole = BlackHole::open().await;
-    let row = [
+    let variables = [
         ("AWS_PROFILE", "role"),
         ("AWS_ENDPOINT_URL_STS", hole.url.as_str()),
     ];
-    let place = format!(
+
+    let message = format!(
         "aws: STS at {}, called to assume the role of the profile `role`,",
         hole.url
     );
-    assert_error_contains(&setup, "", &row, &[&place]);
+    assert_poll_fails_with(&setup, "", &variables, &[&message]);
 }
 
 /// Checks that clock skew is distinguished from a wrong key, using the `Date` header of EC2's response.
@@ -614,9 +713,11 @@ fn distinguishes_clock_skew_from_wrong_key() {
             ec2.url(),
             crate::aws::REGION_AND_CREDENTIALS
         );
-        let output = discover(&spec, 1, &[]);
+
+        let output = discover(&spec, ONE_POLL, &[]);
+
         assert!(
-            single_error_line(&output, 4).contains(message),
+            single_error_line(&output, EXIT_POLL_FAILED).contains(message),
             "{output:?}"
         );
     }

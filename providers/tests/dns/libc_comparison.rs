@@ -51,41 +51,51 @@ fn resolv_conf(row: &str) -> String {
     servers + "options timeout:1\n"
 }
 
+/// Each row lists the name servers for `resolv.conf`, of which at least one works. The zone has two members, under a
+/// host name and as a service.
 #[test]
 #[ignore = "needs name servers and namespaces: tests/run --all"]
 fn resolves_whenever_libc_does() {
     let network = IsolatedDnsNetwork::start();
     let members: [IpAddr; 2] = ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse().unwrap());
+
     for row in SERVER_COMBINATIONS {
         network.write_resolv_conf(&resolv_conf(row));
+
         let hosts = network.run_provider("provider=dns name=m.svc.test");
         let service = network.run_provider("provider=dns name=_c._udp.svc.test");
         let c_library = network.resolve_with_libc("m.svc.test");
         println!("{row:24} hosts {hosts:?}, service {service:?}, C library {c_library:?}");
+
         assert_eq!(c_library, members, "{row}");
         assert_eq!(hosts, ["10.0.0.1:7946", "10.0.0.2:7946"], "{row}");
         assert_eq!(service, ["10.0.0.1:7001", "10.0.0.2:7002"], "{row}");
     }
 }
 
+/// The server has the host name `m` and the service `_c._udp` in its zone `svc.test`.
 #[test]
 #[ignore = "needs name servers and namespaces: tests/run --all"]
 fn search_list_is_used_only_if_enabled() {
     let network = IsolatedDnsNetwork::start();
     let members: [IpAddr; 2] = ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse().unwrap());
+
     for (search, ndots) in [("svc.test", 1), ("x.svc.test svc.test", 5)] {
         network.write_resolv_conf(&format!(
             "nameserver 127.0.0.11\nsearch {search}\noptions ndots:{ndots}\n"
         ));
+
         assert_eq!(network.resolve_with_libc("m"), members, "{search}");
         let found = network.run_provider("provider=dns name=m search=yes");
         assert_eq!(found, ["10.0.0.1:7946", "10.0.0.2:7946"], "{search}");
         let service = network.run_provider("provider=dns name=_c._udp search=yes");
         assert_eq!(service, ["10.0.0.1:7001", "10.0.0.2:7002"], "{search}");
+
+        // Without `search=yes`, the name is queried as written, which is outside the server's zone.
         let [error] = &network.run_provider("provider=dns name=m")[..] else {
             panic!("more than a line")
         };
-        assert!(error.contains("returned REFUSED"), "{error}");
+        assert!(error.contains("returned REFUSED"), "{search}: {error}");
     }
 }
 
@@ -94,6 +104,8 @@ fn search_list_is_used_only_if_enabled() {
 #[ignore = "needs name servers and namespaces: tests/run --all"]
 fn error_names_each_failing_name_server() {
     let network = IsolatedDnsNetwork::start();
+
+    // The first server fails DNSSEC validation, the second lacks the zone, and the third is not running.
     network.write_resolv_conf(&resolv_conf("bogus foreign closed"));
     let message = "error: dns: no name server answers for m.svc.test.: 127.0.0.12 returned SERVFAIL, \
         127.0.0.18 returned REFUSED, 127.0.0.99 is not a name server: the port is closed";
@@ -101,6 +113,7 @@ fn error_names_each_failing_name_server() {
         network.run_provider("provider=dns name=m.svc.test"),
         [message]
     );
+
     // Without a `nameserver` line, the local host is queried, as the C library does.
     network.write_resolv_conf("");
     let message = "error: dns: no name server answers for m.svc.test.: 127.0.0.1 is not a name server: the port is closed";
@@ -115,8 +128,11 @@ fn error_names_each_failing_name_server() {
 fn link_local_name_server_is_reached_through_its_interface() {
     let mut network = IsolatedDnsNetwork::start();
     network.serve_link_local();
+
+    // The server listens on the interface named `black-hole`. It is queried over UDP, and with `use-vc` over TCP.
     for options in ["", "options use-vc\n"] {
         network.write_resolv_conf(&format!("nameserver fe80::53%black-hole\n{options}"));
+
         assert_eq!(
             network.resolve_with_libc("m.svc.test").len(),
             2,
