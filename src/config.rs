@@ -375,35 +375,47 @@ mod tests {
     const ID: &str = "0191b3a0-0000-7000-8000-000000000001";
 
     #[test]
-    fn bootstrap_flags_restrict_founders_and_policy() {
+    fn founders_set_the_expected_count_and_allow_a_bootstrap() {
         let config = resolve([("founders", ID), ("seed-gate", "strict")]).unwrap();
+
         assert_eq!(
             config.terms().map(|expectation| expectation.expect()),
             Some(1)
         );
-        assert_eq!(
-            (config.seed_gate, config.admission),
-            (SeedGate::Strict, BootstrapPolicy::Found)
-        );
-        let joins = |flags: &[(&str, &str)]| resolve(flags.iter().copied()).unwrap().admission;
+        assert_eq!(config.seed_gate, SeedGate::Strict);
+        assert_eq!(config.admission, BootstrapPolicy::Found);
+    }
+
+    #[test]
+    fn join_only_and_cluster_id_restrict_the_bootstrap_policy() {
+        let policy = |flags: &[(&str, &str)]| resolve(flags.iter().copied()).unwrap().admission;
+
         // All servers can share one config file: the count describes the cluster, not this node.
         assert_eq!(
-            joins(&[("join-only", "true"), ("bootstrap-expect", "3")]),
+            policy(&[("join-only", "true"), ("bootstrap-expect", "3")]),
             BootstrapPolicy::JoinOnly
         );
+
         let alone = [
             ("join-only", "true"),
             ("bootstrap-expect", "1"),
             ("join", "10.0.0.1"),
         ];
-        assert_eq!(joins(&alone), BootstrapPolicy::JoinOnly);
-        assert_eq!(joins(&[("join-only", "false")]), BootstrapPolicy::Found);
+        assert_eq!(policy(&alone), BootstrapPolicy::JoinOnly);
+
+        assert_eq!(policy(&[("join-only", "false")]), BootstrapPolicy::Found);
+
         let only = BootstrapPolicy::Only(ID.parse().unwrap());
-        assert_eq!(joins(&[("cluster-id", ID), ("join-only", "true")]), only);
+        assert_eq!(policy(&[("cluster-id", ID), ("join-only", "true")]), only);
+    }
+
+    #[test]
+    fn rejects_invalid_join_only_and_cluster_id() {
         assert_eq!(
             resolve([("join-only", "maybe")]).unwrap_err(),
             "--join-only \"maybe\" is neither true nor false"
         );
+
         let expected = "--cluster-id \"x\" is not a valid cluster id: write a UUID as `chronik-agent bootstrap` prints it";
         assert_eq!(resolve([("cluster-id", "x")]).unwrap_err(), expected);
     }
@@ -414,8 +426,10 @@ mod tests {
 
     #[test]
     fn non_loopback_api_requires_token_file() {
-        let guarded = |http: &str| resolve([("http", http), ("http-token-file", "/t")]).is_ok();
-        let open = |http: &str| resolve([("http", http)]).is_ok();
+        let valid_with_token =
+            |http: &str| resolve([("http", http), ("http-token-file", "/t")]).is_ok();
+        let valid_without_token = |http: &str| resolve([("http", http)]).is_ok();
+
         for http in [
             "127.0.0.1:1",
             "127.9.9.9:1",
@@ -423,11 +437,16 @@ mod tests {
             "[::ffff:127.0.0.1]:1",
             "unix:/x",
         ] {
-            assert!(open(http) && guarded(http), "{http}");
+            assert!(valid_without_token(http), "{http}");
+            assert!(valid_with_token(http), "{http}");
         }
+
         for http in ["0.0.0.0:1", "[::]:1", "10.0.0.1:1", "[::ffff:10.0.0.1]:1"] {
-            assert!(!open(http) && guarded(http), "{http}");
+            assert!(!valid_without_token(http), "{http}");
+            assert!(valid_with_token(http), "{http}");
         }
+
+        // One exposed address is enough to require the token.
         assert!(resolve([("http", "127.0.0.1:1"), ("http", "10.0.0.1:1")]).is_err());
     }
 
@@ -435,18 +454,19 @@ mod tests {
     fn debug_output_contains_no_secrets() {
         let spec =
             "provider=aws tag_key=a tag_value=b access_key_id=AKIA secret_access_key=hush-hush";
+
         // A build without the AWS provider rejects the spec, and its error must not leak the secret either.
         let config = resolve([("retry-join", spec), ("http-token-file", "/t")]);
+
         let printed = format!("{config:?}");
-        assert!(
-            printed.contains("retry") && !printed.contains("hush-hush"),
-            "{printed}"
-        );
+        assert!(printed.contains("retry"), "{printed}");
+        assert!(!printed.contains("hush-hush"), "{printed}");
     }
 
     #[test]
     fn defaults_form_a_valid_configuration() {
         let config = resolve([]).unwrap();
+
         assert_eq!(config.cluster.as_str(), "chronik");
         assert_eq!(config.node_name.as_str(), "box");
         assert_eq!(config.bind, "0.0.0.0:7946".parse().unwrap());
@@ -460,17 +480,20 @@ mod tests {
         );
         assert_eq!(config.bootstrap_expect, None);
         assert!(config.retry_join.is_empty());
-        let flags = Config::new(ConfigBuilder::default(), &host()).unwrap();
-        assert_eq!(
-            format!("{flags:?}"),
-            format!("{config:?}"),
-            "the builder has the same defaults"
-        );
+    }
+
+    #[test]
+    fn builder_has_the_defaults_of_the_command_line() {
+        let from_flags = resolve([]).unwrap();
+        let from_builder = Config::new(ConfigBuilder::default(), &host()).unwrap();
+
+        assert_eq!(format!("{from_builder:?}"), format!("{from_flags:?}"));
     }
 
     #[test]
     fn builder_is_validated_like_the_command_line() {
         let exposed = vec![HttpAddr::Tcp("10.0.0.1:1".parse().unwrap())];
+
         let error = Config::new(
             ConfigBuilder {
                 http: exposed,
@@ -479,13 +502,19 @@ mod tests {
             &host(),
         )
         .unwrap_err();
+
         assert!(
             error
                 .to_string()
                 .starts_with("--http 10.0.0.1:1 is not a loopback address"),
             "{error}"
         );
+    }
+
+    #[test]
+    fn builder_rejects_a_join_address_with_port_0() {
         let join = vec!["10.0.0.1:0".parse().unwrap()];
+
         let error = Config::new(
             ConfigBuilder {
                 join,
@@ -494,13 +523,14 @@ mod tests {
             &host(),
         )
         .unwrap_err();
+
         let expected = "--join: provider=static: addrs: `10.0.0.1:0` has a bad port: a port is a number from 1 to 65535";
         assert_eq!(error.to_string(), expected);
     }
 
     #[test]
-    fn node_name_and_state_dir_default_from_host() {
-        let flags = || ConfigBuilder {
+    fn invalid_host_name_is_an_error_unless_a_node_name_is_given() {
+        let named = ConfigBuilder {
             node_name: Some("n1".parse().unwrap()),
             ..ConfigBuilder::default()
         };
@@ -508,10 +538,12 @@ mod tests {
             name: "\n".to_owned(),
             ..host()
         };
+
         assert_eq!(
-            Config::new(flags(), &bad_name).unwrap().node_name.as_str(),
+            Config::new(named, &bad_name).unwrap().node_name.as_str(),
             "n1"
         );
+
         let error = Config::new(ConfigBuilder::default(), &bad_name)
             .unwrap_err()
             .to_string();
@@ -519,10 +551,15 @@ mod tests {
             error,
             "the host's name \"\\n\" cannot be a node name: give one with --node-name"
         );
+    }
+
+    #[test]
+    fn given_state_dir_overrides_the_default() {
         let elsewhere = ConfigBuilder {
             state_dir: Some("/s".into()),
             ..ConfigBuilder::default()
         };
+
         assert_eq!(
             Config::new(elsewhere, &host()).unwrap().state_dir,
             PathBuf::from("/s")
@@ -537,11 +574,13 @@ mod tests {
             ..host()
         };
         assert_eq!(user.state_dir(), Some("/xdg/chronik-agent".into()));
+
         let root = Host {
             is_root: true,
             ..user
         };
         assert_eq!(root.state_dir(), Some("/var/lib/chronik-agent".into()));
+
         let nobody = Host {
             home: None,
             ..host()
@@ -555,7 +594,9 @@ mod tests {
     #[test]
     fn rejects_too_many_join_addresses() {
         let addrs: Vec<_> = (1..=257).map(|port| format!("10.0.0.1:{port}")).collect();
+
         let error = resolve(addrs.iter().map(|addr| ("join", addr.as_str()))).unwrap_err();
+
         let expected =
             "--join: provider=static: addrs lists 257 addresses: 256 at most, and a few are enough";
         assert_eq!(error, expected);
@@ -572,22 +613,29 @@ mod tests {
                 .collect::<Vec<_>>()
                 .join(" ")
         };
+
         assert_eq!(endpoints(&[("server", "etcd")]), "peer=:2380 client=:2379");
         assert_eq!(
             endpoints(&[("server", "etcd"), ("endpoint", "etcd-peer=db1:1")]),
             "etcd-peer=db1:1 client=:2379"
         );
         assert_eq!(endpoints(&[]), "");
+    }
+
+    #[test]
+    fn rejects_invalid_server_settings() {
         let error = resolve([("server", "ectd")]).unwrap_err();
         assert_eq!(
             error,
             "--server \"ectd\" is not a known kind of server: did you mean `etcd`?"
         );
+
         let error = resolve([("server", "etcd"), ("role", "observer")]).unwrap_err();
         assert!(
             error.starts_with("--server etcd=http://127.0.0.1:2379 sets a local server"),
             "{error}"
         );
+
         let error = resolve([("server", "etcd=https://127.0.0.1:1")]).unwrap_err();
         let needs = if cfg!(feature = "tls") {
             "needs --server-ca-file FILE"
@@ -595,6 +643,7 @@ mod tests {
             "needs TLS, which this build"
         };
         assert!(error.contains(needs), "{error}");
+
         let error = resolve([("server-key-file", "/k")]).unwrap_err();
         assert!(
             error.starts_with("--server-cert-file and --server-key-file go together"),
@@ -609,7 +658,9 @@ mod tests {
             ("join", "10.0.0.1"),
             ("join", "10.0.0.2:9"),
         ];
+
         let specs = resolve(flags).unwrap().seed_specs();
+
         assert_eq!(
             specs,
             [
@@ -626,6 +677,7 @@ mod tests {
             ("retry-join", "provider=sttic addrs=a"),
         ])
         .unwrap_err();
+
         let expected = "--retry-join number 2: unknown provider `sttic`";
         assert!(error.starts_with(expected), "{error}");
     }
@@ -667,7 +719,11 @@ mod tests {
                  node-1.example.com",
             ),
         ] {
-            assert_eq!(resolve([(flag, value)]).unwrap_err(), expected);
+            assert_eq!(
+                resolve([(flag, value)]).unwrap_err(),
+                expected,
+                "--{flag} {value}"
+            );
         }
     }
 
@@ -720,6 +776,7 @@ mod tests {
             ),
         ] {
             let error = resolve(flags).unwrap_err();
+
             assert!(error.starts_with(expected), "{error}");
         }
     }

@@ -111,10 +111,12 @@ mod tests {
     #[test]
     fn client_flags_use_same_env_variables_as_agent() {
         let command = ApiFlags::augment_args(clap::Command::new("client"));
+
         for arg in command.get_arguments() {
             let name = arg.get_long().unwrap();
             let flag = FLAGS.iter().find(|flag| flag.name == name).unwrap();
-            assert_eq!(arg.get_env().unwrap(), flag.variable().as_str());
+
+            assert_eq!(arg.get_env().unwrap(), flag.variable().as_str(), "--{name}");
         }
     }
 }

@@ -263,10 +263,12 @@ mod tests {
     use super::*;
     use crate::cli::commands::program;
 
+    /// `-for` and `-timeout` gain a dash. The program's name, `-h`, values and everything after `--` do not.
     #[test]
     fn rewrites_only_long_flags_before_exec_command() {
         let words = "-agent exec -h -for=quorum -timeout 1s --rewrite - -15 -- etcd -name a";
         let expected = "-agent exec -h --for=quorum --timeout 1s --rewrite - -15 -- etcd -name a";
+
         assert_eq!(
             with_double_dashes(words.split(' ').map(OsString::from)).join(" ".as_ref()),
             expected
@@ -279,21 +281,22 @@ mod tests {
             ("tag.owner's team=x", r#""tag.owner's team"="x""#),
             (r#"tag.a "b" \c=x"#, r#""tag.a \"b\" \\c"="x""#),
         ] {
-            assert_eq!(with_quoted_value(pair), expected);
+            assert_eq!(with_quoted_value(pair), expected, "{pair}");
         }
     }
 
+    /// Either would be ambiguous, because a long flag may also be written with one dash.
     #[test]
     fn commands_have_no_short_flags_or_dash_prefixed_values() {
         let mut commands = vec![program()];
+
         while let Some(command) = commands.pop() {
             for arg in command.get_arguments() {
-                assert!(
-                    arg.get_short().is_none() && !arg.is_allow_hyphen_values_set(),
-                    "{}",
-                    arg.get_id()
-                );
+                let id = arg.get_id();
+                assert!(arg.get_short().is_none(), "{id}");
+                assert!(!arg.is_allow_hyphen_values_set(), "{id}");
             }
+
             commands.extend(command.get_subcommands().cloned());
         }
     }

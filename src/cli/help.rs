@@ -337,7 +337,7 @@ mod tests {
     use crate::cli::commands;
 
     #[test]
-    fn every_command_is_in_one_group_and_every_example_parses() {
+    fn every_command_is_in_one_group() {
         let program = commands::program();
         let mut grouped: Vec<&str> = GROUPS
             .iter()
@@ -345,12 +345,20 @@ mod tests {
             .collect();
         grouped.extend(COMMON_COMMANDS);
         grouped.sort_unstable();
+
         let mut defined: Vec<&str> = program.get_subcommands().map(Command::get_name).collect();
         defined.sort_unstable();
+
         assert_eq!(grouped, defined);
+    }
+
+    #[test]
+    fn every_flag_in_the_short_help_exists() {
+        let program = commands::program();
         let first_steps = FIRST_STEPS
             .iter()
             .flat_map(|(command, _)| command.split_whitespace());
+
         for flag in COMMON_FLAGS
             .split_whitespace()
             .chain(first_steps)
@@ -363,6 +371,10 @@ mod tests {
                 "{flag}"
             );
         }
+    }
+
+    #[test]
+    fn every_example_parses_as_its_command() {
         for (name, example, _) in EXAMPLES {
             // A quoted argument is always the last one.
             let (plain, quoted) = example.split_once('\'').unwrap_or((example, ""));
@@ -371,8 +383,10 @@ mod tests {
                 .into_iter()
                 .chain(plain.split_whitespace())
                 .chain(quoted);
+
             let parsed = commands::program().try_get_matches_from(words);
             let parsed = parsed.unwrap_or_else(|error| panic!("{example}: {error}"));
+
             assert_eq!(
                 parsed.subcommand_name().unwrap_or_default(),
                 *name,

@@ -267,6 +267,7 @@ mod tests {
         assert_eq!("bootstrap".parse(), Ok(Condition::Bootstrap));
         assert_eq!("established".parse(), Ok(Condition::Established));
         assert_eq!("vote".parse(), Ok(Condition::Vote));
+
         for wrong in ["members", "members=x", "quorum=1", ""] {
             assert!(wrong.parse::<Condition>().is_err(), "{wrong}");
         }

@@ -126,7 +126,9 @@ mod tests {
             ("bind", "10.0.0.1:2"),
             ("endpoint", "raft=:5001"),
         ]);
+
         let (followed, changes) = before.follow(&next).unwrap();
+
         let message: Vec<String> = changes.iter().map(ToString::to_string).collect();
         assert_eq!(
             message,
@@ -137,9 +139,12 @@ mod tests {
                 "--bind stays 10.0.0.1:1 until a restart, and is 10.0.0.1:2 then",
             ]
         );
-        assert_eq!((followed.bind, &followed.tags), (before.bind, &next.tags));
+        assert_eq!(followed.bind, before.bind);
+        assert_eq!(followed.tags, next.tags);
         assert!(followed.retry_join.is_empty());
-        assert_eq!(followed.follow(&followed).unwrap().1, []);
+
+        let (_, repeated_changes) = followed.follow(&followed).unwrap();
+        assert_eq!(repeated_changes, []);
     }
 
     #[test]
@@ -149,16 +154,18 @@ mod tests {
             ("voters", "3"),
             ("replace-failed", "never"),
         ]);
-        for (server, expected) in [("etcd", (5, "10m")), ("nats", (3, "never"))] {
+
+        // The new settings raise --voters, and leave --replace-failed at its default.
+        for (server, voters, replace_failed) in [("etcd", 5, "10m"), ("nats", 3, "never")] {
             let (followed, _) = before
                 .follow(&config(&[("server", server), ("voters", "5")]))
                 .unwrap();
+
+            assert_eq!(followed.voters.unwrap().get(), voters, "{server}");
             assert_eq!(
-                (
-                    followed.voters.unwrap().get(),
-                    &*followed.replace_failed.to_string()
-                ),
-                expected
+                followed.replace_failed.to_string(),
+                replace_failed,
+                "{server}"
             );
         }
     }
@@ -166,23 +173,23 @@ mod tests {
     #[test]
     fn changed_hook_arguments_require_restart() {
         let before = config(&[("on", "decision=page --team a")]);
+
         let (followed, changes) = before
             .follow(&config(&[("on", "decision=page --team b")]))
             .unwrap();
-        assert_eq!(
-            changes
-                .iter()
-                .map(|change| change.waits)
-                .collect::<Vec<_>>(),
-            [true]
-        );
+
+        assert_eq!(changes.len(), 1);
+        assert!(changes[0].waits, "the change waits for a restart");
         assert_eq!(followed.reactions, before.reactions);
     }
 
     #[test]
     fn rejects_reload_that_conflicts_with_non_reloadable_settings() {
         let before = config(&[("http", "10.0.0.1:1"), ("http-token-file", "/t")]);
+
+        // The token would go at once, but the exposed address stays until a restart.
         let error = before.follow(&config(&[])).unwrap_err().to_string();
+
         assert!(
             error.starts_with("--http 10.0.0.1:1 is not a loopback address"),
             "{error}"

@@ -185,21 +185,24 @@ mod tests {
     #[test]
     fn parses_hook_and_hides_its_arguments() {
         let hook: EventHook = "quorum-lost=curl -H token=x https://page".parse().unwrap();
+
+        assert_eq!(hook.event, EventName::QuorumLost);
+        assert_eq!(hook.to_string(), "quorum-lost=curl …");
+    }
+
+    #[test]
+    fn suggests_correction_for_misspelt_event() {
+        let error = "quorum-lots=x".parse::<EventHook>().unwrap_err();
+
         assert_eq!(
-            (hook.event, hook.to_string().as_str()),
-            (EventName::QuorumLost, "quorum-lost=curl …")
-        );
-        assert_eq!(
-            "quorum-lots=x"
-                .parse::<EventHook>()
-                .unwrap_err()
-                .split(": ")
-                .last(),
+            error.split(": ").last(),
             Some("did you mean `quorum-lost`?")
         );
-        assert!(
-            "quorum-lost".parse::<EventHook>().is_err()
-                && "quorum-lost= ".parse::<EventHook>().is_err()
-        );
+    }
+
+    #[test]
+    fn hook_needs_a_command() {
+        assert!("quorum-lost".parse::<EventHook>().is_err());
+        assert!("quorum-lost= ".parse::<EventHook>().is_err());
     }
 }

@@ -367,6 +367,7 @@ mod tests {
             "cluster = 'blue'\nbootstrap-expect = 3\nhttp = ['127.0.0.1:1', 'unix:/x']\njoin = 'a'\n\
              endpoint = ['raft=:5001']\n[tag]\nzone = 'a'\nrack = 7\n",
         );
+
         let expected = [
             ("bootstrap-expect", vec!["3"]),
             ("cluster", vec!["blue"]),
@@ -406,12 +407,14 @@ mod tests {
         }
     }
 
+    /// TOML assigns every key below a header to that table. One that looks like a setting gets an error or a warning.
     #[test]
     fn reports_setting_misplaced_below_table_header() {
         let outcome = |text: &str| match parse(Path::new("agent.toml"), text) {
             Ok(parsed) => ("accepted", parsed.warnings.concat()),
             Err(error) => ("rejected", error.to_string()),
         };
+
         for (table, line, expected) in [
             ("tag", "encrypt-key-file = '/k'", "rejected"),
             ("tag", "  Require_Encryption = true", "rejected"),
@@ -423,26 +426,28 @@ mod tests {
             ("tag", "role = 'observer'", "accepted"),
         ] {
             let (result, message) = outcome(&format!("[{table}]\n{line}\n"));
+
             let key = line.split_whitespace().next().unwrap();
-            assert!(
-                result == expected && message.contains(&format!("line 2: `{key}` is below")),
-                "{line}: {message}"
-            );
+            let complaint = format!("line 2: `{key}` is below");
+            assert_eq!(result, expected, "{line}: {message}");
+            assert!(message.contains(&complaint), "{line}: {message}");
         }
+
+        // These are clearly meant as tags, so they get no warning.
         for deliberate in [
             "[tag]\nrole = 'db'",
             "tag = { cluster = 'a' }",
             "tag.cluster = 'a'",
             "tag = ['join-only=1']",
         ] {
-            assert_eq!(
-                outcome(deliberate),
-                ("accepted", String::new()),
-                "{deliberate}"
-            );
+            let (result, warnings) = outcome(deliberate);
+
+            assert_eq!(result, "accepted", "{deliberate}");
+            assert_eq!(warnings, "", "{deliberate}");
         }
     }
 
+    /// A value may be a secret, for which `hush` stands here.
     #[test]
     fn errors_name_the_cause_without_quoting_values() {
         for (text, cause) in [
@@ -463,10 +468,9 @@ mod tests {
             ("[tag]\nzones = ['hush']", "`tag.zones` must be one value"),
         ] {
             let error = parsed(text).unwrap_err();
-            assert!(
-                error.contains(cause) && !error.contains("hush"),
-                "{text}: {error}"
-            );
+
+            assert!(error.contains(cause), "{text}: {error}");
+            assert!(!error.contains("hush"), "{text}: {error}");
         }
     }
 
@@ -495,6 +499,7 @@ mod tests {
             parsed("http = [true]"),
             Err("--config agent.toml: `http` must be a string or a list of strings".to_owned())
         );
+
         let broken = parsed("cluster = ").unwrap_err();
         assert!(
             broken.starts_with("--config agent.toml: TOML parse error at line 1, column 11"),

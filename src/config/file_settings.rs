@@ -94,24 +94,26 @@ mod tests {
 
     #[test]
     fn paths_become_absolute() {
-        let here = std::env::current_dir()
+        let absolute = std::env::current_dir()
             .unwrap()
             .join("b")
             .display()
             .to_string();
+
         for (flag, text, expected) in [
-            ("backup", "./b", &*here),
-            ("restore-from", "b", &here),
+            ("backup", "./b", &*absolute),
+            ("restore-from", "b", &absolute),
             ("backup", "s3://b", "s3://b"),
+            // This is not a valid backup location, so it is kept for the parser to report.
             ("backup", "b", "b"),
         ] {
-            assert_eq!(
-                from_options(&Options::from_flags([(flag, text)]))[flag],
-                [expected]
-            );
+            let settings = from_options(&Options::from_flags([(flag, text)]));
+
+            assert_eq!(settings[flag], [expected], "--{flag} {text}");
         }
     }
 
+    /// A value that looks like a number, a boolean or TOML syntax is unchanged after it is written and read back.
     #[test]
     fn values_stay_text() {
         for text in [
@@ -124,7 +126,12 @@ mod tests {
             let settings = ["node-name", "on", "auto-defrag"]
                 .map(|name| (name, vec![text.to_owned()]))
                 .into();
-            assert_eq!(parse("file", &to_toml(&settings)).unwrap(), settings);
+
+            assert_eq!(
+                parse("file", &to_toml(&settings)).unwrap(),
+                settings,
+                "{text:?}"
+            );
         }
     }
 }

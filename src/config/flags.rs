@@ -859,11 +859,13 @@ mod tests {
 
     #[test]
     fn every_flag_round_trips_and_sets_only_its_own_field() {
+        // `SAMPLES` must have values for every flag, in the same order.
         let names: Vec<_> = FLAGS.iter().map(|flag| flag.name).collect();
         assert_eq!(
             names,
             SAMPLES.iter().map(|(name, _)| *name).collect::<Vec<_>>()
         );
+
         for (flag, (_, sample)) in FLAGS.iter().zip(SAMPLES) {
             let mut flags = ParsedFlags::default();
             let given = RawFlagValues {
@@ -871,7 +873,9 @@ mod tests {
                 values: to_strings(*sample),
                 origin: Origin::Flag,
             };
+
             (flag.set)(&mut flags, &given).unwrap();
+
             assert_eq!(flag.show_parsed(&flags), *sample, "{}", flag.name);
             assert_ne!(
                 flag.show_parsed(&ParsedFlags::default()),
@@ -879,6 +883,7 @@ mod tests {
                 "{} has a sample like its default",
                 flag.name
             );
+
             for other in FLAGS.iter().filter(|other| other.name != flag.name) {
                 let changed = format!("{} changes {}", flag.name, other.name);
                 assert_eq!(
@@ -902,7 +907,9 @@ mod tests {
                 values: Vec::new(),
                 origin: Origin::Flag,
             };
+
             (flag.set)(&mut flags, &given).unwrap();
+
             assert_eq!(
                 flag.show_parsed(&flags),
                 flag.show_parsed(&ParsedFlags::default()),
@@ -915,11 +922,17 @@ mod tests {
     #[test]
     fn defaults_are_shown_in_the_help() {
         let help = |name: &str| find_flag(name).unwrap().help();
+
         assert!(help("bind").ends_with("on the same port [default: 0.0.0.0:7946]"));
         assert!(help("http").ends_with(" [default: 127.0.0.1:7947]"));
         assert!(help("log-level").ends_with(" [default: info]"));
         assert!(help("node-name").ends_with(" [default: the host's name]"));
-        assert!(!help("join-only").contains("default") && !help("tag").contains("default"));
+        assert!(!help("join-only").contains("default"));
+        assert!(!help("tag").contains("default"));
+    }
+
+    #[test]
+    fn variable_is_named_after_its_flag() {
         assert_eq!(
             find_flag("retry-join").unwrap().variable(),
             "CHRONIK_AGENT_RETRY_JOIN"

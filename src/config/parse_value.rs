@@ -465,6 +465,7 @@ mod tests {
         ] {
             assert_eq!(bind(text), Ok(expected.parse().unwrap()), "{text}");
         }
+
         for text in [
             "eth0",
             "10.0.0.1:99999",
@@ -491,6 +492,7 @@ mod tests {
                 "{text}"
             );
         }
+
         assert!(log_level("info, chronik_agent=debug").is_ok());
     }
 
@@ -500,9 +502,10 @@ mod tests {
             ("chronik-agent=debug", "chronik_agent=debug"),
             ("WARNING", "warn"),
             ("err, chronik-core = Debug", "chronik_core=debug,error"),
+            // If only unknown modules are named, the rest keeps logging at `info`.
             ("chronik_agnet=debug", "chronik_agnet=debug,info"),
         ] {
-            assert_eq!(log_level(text).unwrap().to_string(), expected);
+            assert_eq!(log_level(text).unwrap().to_string(), expected, "{text}");
         }
     }
 
@@ -518,6 +521,7 @@ mod tests {
         }
         assert_eq!(seed_addr("10.0.0.1:0"), Err(invalid_port("0")));
 
+        // Here the address itself is wrong.
         for text in ["db1:7946", "10.0.0.256:7946", "fd00::1:zz", "10.0.0.1:1:2"] {
             let error = seed_addr(text).unwrap_err();
             assert!(error.starts_with("is not an IP address"), "{text}: {error}");
@@ -538,6 +542,7 @@ mod tests {
     #[test]
     fn advertise_takes_addresses_interfaces_and_networks() {
         let ip = |text: &str| text.parse().unwrap();
+
         for (text, expected) in [
             ("10.0.0.1", Advertise::Addr(ip("10.0.0.1"), None)),
             ("10.0.0.1:9", Advertise::Addr(ip("10.0.0.1"), Some(9))),
@@ -556,6 +561,7 @@ mod tests {
         ] {
             assert_eq!(advertise(text), Ok(expected), "{text}");
         }
+
         for text in [
             "0.0.0.0",
             "10.0.0.300",
@@ -573,6 +579,7 @@ mod tests {
     #[test]
     fn http_takes_tcp_and_unix() {
         let tcp = |text: &str| HttpAddr::Tcp(text.parse().unwrap());
+
         assert_eq!(http("127.0.0.1:7947"), Ok(tcp("127.0.0.1:7947")));
         assert_eq!(http("http://localhost:1/"), Ok(tcp("127.0.0.1:1")));
         assert_eq!(http("[::1]:1"), Ok(tcp("[::1]:1")));
@@ -580,11 +587,10 @@ mod tests {
             http("unix:/run/a.sock"),
             Ok(HttpAddr::Unix("/run/a.sock".into()))
         );
-        assert!(
-            http("unix:").is_err()
-                && http("79470").is_err()
-                && http("unix:/".to_owned().as_str()).is_ok()
-        );
+
+        assert!(http("unix:").is_err());
+        assert!(http("79470").is_err());
+        assert!(http("unix:/").is_ok());
     }
 
     #[test]
@@ -597,16 +603,19 @@ mod tests {
             ("raft=[fd00::1]:5001", Some("[fd00::1]"), 5001),
         ] {
             let endpoint = endpoint(text).unwrap();
-            assert_eq!(
-                (endpoint.host.as_deref(), endpoint.port),
-                (host, port),
-                "{text}"
-            );
+
+            assert_eq!(endpoint.host.as_deref(), host, "{text}");
+            assert_eq!(endpoint.port, port, "{text}");
         }
+    }
+
+    #[test]
+    fn rejects_malformed_endpoint() {
         assert_eq!(
             endpoint("raft=fd00::1:5001").unwrap_err(),
             "has an IPv6 address without brackets: write [fd00::1]:5001"
         );
+
         for text in [
             "raft",
             "raft=",
@@ -621,8 +630,9 @@ mod tests {
 
     #[test]
     fn rejects_endpoint_with_invalid_host() {
-        let name = "is not a valid host name: use labels of 1 to 63 letters, digits, `-` and `_` with dots between them, 253 characters \
+        let bad_name = "is not a valid host name: use labels of 1 to 63 letters, digits, `-` and `_` with dots between them, 253 characters \
                     at most (international names in their xn-- form)";
+
         for (host, message) in [
             (
                 "10.0.0.256",
@@ -632,15 +642,16 @@ mod tests {
                 "10.0.0",
                 "is not a valid IPv4 address: write four numbers from 0 to 255 with dots between them",
             ),
-            ("-x", name),
-            ("a b", name),
-            ("db1..example.com", name),
+            ("-x", bad_name),
+            ("a b", bad_name),
+            ("db1..example.com", bad_name),
             (
                 "[10.0.0.1]",
                 "has no IPv6 address between its brackets: write [IPv6]:PORT",
             ),
         ] {
             let error = endpoint(&format!("raft={host}:5001")).unwrap_err();
+
             assert_eq!(error, format!("has no valid host: `{host}` {message}"));
         }
     }
@@ -652,13 +663,17 @@ mod tests {
             Ok(("note".parse().unwrap(), "a=b".to_owned()))
         );
         assert_eq!(tag("zone="), Ok(("zone".parse().unwrap(), String::new())));
-        assert!(tag("zone").is_err() && tag("a b=c").is_err() && tag("a=b\nc").is_err());
+
+        assert!(tag("zone").is_err());
+        assert!(tag("a b=c").is_err());
+        assert!(tag("a=b\nc").is_err());
     }
 
     #[test]
     fn mistyped_log_level_is_not_treated_as_module() {
         for text in ["info,chronik_agent=debug", " Info, chronik_agent=debug"] {
             let levels = log_level(text).unwrap();
+
             assert!(
                 levels.would_enable("chronik_agent::agent", &Level::DEBUG),
                 "{text}"
@@ -666,6 +681,8 @@ mod tests {
             assert!(levels.would_enable("hyper", &Level::INFO), "{text}");
             assert!(!levels.would_enable("hyper", &Level::DEBUG), "{text}");
         }
-        assert!(log_level("inof").is_err() && log_level("chronik_agent=loud").is_err());
+
+        assert!(log_level("inof").is_err());
+        assert!(log_level("chronik_agent=loud").is_err());
     }
 }

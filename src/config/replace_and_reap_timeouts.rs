@@ -99,23 +99,31 @@ mod tests {
         for text in ["never", "10m", "5s", "1h 30m"] {
             assert_eq!(text.parse::<ReplaceFailed>().unwrap().to_string(), text);
         }
-        for (server, usual) in [
+    }
+
+    #[test]
+    fn default_of_replace_failed_depends_on_the_server() {
+        for (kind, expected) in [
             (None, "10m"),
             (Some("etcd"), "10m"),
             (Some("chronik"), "never"),
         ] {
-            let server = server.map(|server| server.parse().unwrap());
-            assert_eq!(
-                ReplaceFailed::default_for(server.as_ref()).to_string(),
-                usual
-            );
+            let server = kind.map(|kind| kind.parse().unwrap());
+
+            let default = ReplaceFailed::default_for(server.as_ref());
+
+            assert_eq!(default.to_string(), expected, "{kind:?}");
         }
+    }
+
+    #[test]
+    fn replace_failed_rejects_other_values() {
         for wrong in ["10", "soon", ""] {
+            let error = wrong.parse::<ReplaceFailed>().unwrap_err();
+
             assert!(
-                wrong
-                    .parse::<ReplaceFailed>()
-                    .unwrap_err()
-                    .starts_with("is neither a duration nor")
+                error.starts_with("is neither a duration nor"),
+                "{wrong}: {error}"
             );
         }
     }
@@ -126,6 +134,7 @@ mod tests {
             assert_eq!(text.parse::<ReapAfter>().unwrap().to_string(), text);
         }
         assert_eq!(ReapAfter::default().to_string(), "1day");
+
         for (wrong, why) in [
             ("never", "is not a"),
             ("24", "is not a"),

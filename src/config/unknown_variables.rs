@@ -138,6 +138,7 @@ mod tests {
     fn suggests_correction_for_misspelt_variable() {
         let wrong =
             ["REQUIRE_ENCRYPION", "ENCRYPT_KEYFILE", "CONFG"].map(|rest| format!("{PREFIX}{rest}"));
+
         let expected = "unknown environment variables CHRONIK_AGENT_REQUIRE_ENCRYPION (did you mean \
                         `CHRONIK_AGENT_REQUIRE_ENCRYPTION`?), CHRONIK_AGENT_ENCRYPT_KEYFILE (did you mean \
                         `CHRONIK_AGENT_ENCRYPT_KEY_FILE`?), CHRONIK_AGENT_CONFG (did you mean \
@@ -148,10 +149,12 @@ mod tests {
         );
     }
 
+    /// A misspelt variable stops the agent if the intended setting protects it and is not given in another way. The
+    /// cluster's name and `--join-only` protect only an agent that may bootstrap.
     #[test]
     fn typo_is_fatal_only_for_safety_critical_settings() {
         let bootstraps = ("bootstrap-expect", "3");
-        for (name, flags, stops) in [
+        for (name, flags, is_fatal) in [
             ("BIN", &[][..], false),
             ("LOG_LEVL", &[], false),
             ("CLUSTER_IP", &[bootstraps], false),
@@ -165,12 +168,17 @@ mod tests {
             ("JOINONLY", &[bootstraps, ("join-only", "true")], false),
         ] {
             let options = Options::from_flags(flags.iter().copied());
+
             assert_eq!(
                 check(&[format!("{PREFIX}{name}")], &options).is_err(),
-                stops,
+                is_fatal,
                 "{name} {flags:?}"
             );
         }
+    }
+
+    #[test]
+    fn finds_variable_despite_missing_letter_or_lower_case() {
         assert_eq!(
             find_similar_variable("CHRONIK_AGENT_BIN").as_deref(),
             Some("CHRONIK_AGENT_BIND")
@@ -181,6 +189,8 @@ mod tests {
         );
     }
 
+    /// Kubernetes sets the `PORT` and `SERVICE` variables for a Service named chronik-agent. `VERSION` is unknown, but
+    /// resembles no setting.
     #[test]
     fn ignores_service_link_and_unrelated_variables() {
         let others = [
@@ -192,11 +202,16 @@ mod tests {
             "VERSION",
         ];
         let others = others.map(|rest| format!("{PREFIX}{rest}"));
+
         assert_eq!(check_error(&others.each_ref().map(String::as_str)), None);
         assert_eq!(
             unknown_variables(&others).collect::<Vec<_>>(),
             ["CHRONIK_AGENT_VERSION"]
         );
+    }
+
+    #[test]
+    fn accepts_every_known_variable() {
         assert_eq!(
             check_error(
                 &known_variables()

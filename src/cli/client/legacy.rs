@@ -101,24 +101,29 @@ fn insert_defaults(value: &mut Value, defaults: Value) {
 mod tests {
     use super::*;
 
+    /// An older agent has rejected a part of a request. The client retries without it, or gives up with `None`.
     #[test]
     fn stripping_unsupported_parts_never_changes_request_meaning() {
         let reduced = |path: &str, body: &'static str, detail: &str| {
             strip_unsupported(path, &body.into(), detail)
         };
-        let adopt =
+
+        // A field may be dropped while it is false.
+        let unknown_adopt =
             "cannot read the body: unknown field `adopt`, expected one of `cluster_id`, `voters`";
         let path = "/v1/bootstrap/established";
         assert_eq!(
-            reduced(path, r#"{"adopt":false}"#, adopt),
+            reduced(path, r#"{"adopt":false}"#, unknown_adopt),
             Some((path.to_owned(), "{}".into()))
         );
-        assert_eq!(reduced(path, r#"{"adopt":true}"#, adopt), None);
+        assert_eq!(reduced(path, r#"{"adopt":true}"#, unknown_adopt), None);
         assert_eq!(
-            reduced(path, "{}", adopt),
+            reduced(path, "{}", unknown_adopt),
             None,
             "nothing is left to remove"
         );
+
+        // Without the id, the reset could apply to another cluster.
         assert_eq!(
             reduced(
                 "/v1/bootstrap/reset",
@@ -127,13 +132,21 @@ mod tests {
             ),
             None
         );
-        let look = "unknown query key `look`: known here: index, wait";
-        let poll = reduced("/v1/bootstrap?look=true&server_id=a&index=3", "", look);
+
+        // `look` and `server_id` only control what the agent records, so both are dropped.
+        let unknown_look = "unknown query key `look`: known here: index, wait";
+        let poll = reduced(
+            "/v1/bootstrap?look=true&server_id=a&index=3",
+            "",
+            unknown_look,
+        );
         assert_eq!(
             poll,
             Some(("/v1/bootstrap?index=3".to_owned(), Bytes::new()))
         );
-        assert_eq!(reduced("/v1/bootstrap?index=3", "", look), None);
+        assert_eq!(reduced("/v1/bootstrap?index=3", "", unknown_look), None);
+
+        // Without the filter, the answer would differ.
         assert_eq!(
             reduced("/v1/members?tag=a", "", "unknown query key `tag`"),
             None

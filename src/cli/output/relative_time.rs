@@ -59,7 +59,11 @@ mod tests {
     #[test]
     fn formats_age_in_two_largest_units() {
         for (seconds, text) in [(0, "0s"), (12, "12s"), (200, "3m 20s"), (90_061, "1day 1h")] {
-            assert_eq!(format_short_duration(Duration::from_secs(seconds)), text);
+            assert_eq!(
+                format_short_duration(Duration::from_secs(seconds)),
+                text,
+                "{seconds} s"
+            );
         }
     }
 }

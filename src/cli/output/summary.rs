@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn quorum_summary_ends_with_suggested_fix() {
-        let missing = |name: &str| UnavailableVoter {
+        let departed = |name: &str| UnavailableVoter {
             id: None,
             name: name.to_owned(),
             status: Some(MemberStatus::Left),
@@ -230,20 +230,23 @@ mod tests {
             expect: None,
             expect_met: false,
             basis: Basis::Voters,
-            missing: vec![missing("n2"), missing("n3")],
+            missing: vec![departed("n2"), departed("n3")],
             stale: false,
             reasons: vec![],
         };
+
         assert_eq!(
             quorum(&lost),
             "NO QUORUM: 1 of 3 voters is alive, and 2 are needed. n2 left, n3 left. Run \
              `systemctl start chronik-agent` on n2, n3; `chronik-agent status` shows any further step."
         );
+
+        // If a voter's agent is alive, it is the server that needs a start.
         let since = Some(Time("2026-01-01T00:00:00Z".parse().unwrap()));
         let silent = UnavailableVoter {
             status: Some(MemberStatus::Alive),
             since,
-            ..missing("n2")
+            ..departed("n2")
         };
         let lost = Quorum {
             missing: vec![silent],
@@ -258,6 +261,8 @@ mod tests {
             message.ends_with(" Start the server on n2, or restart it if it is already running."),
             "{message}"
         );
+
+        // The other states have nothing to start.
         let reasons = vec!["the agent at 10.0.0.2:7946 has this node's id".to_owned()];
         let conflict = Quorum {
             status: QuorumStatus::Conflict,
@@ -269,14 +274,16 @@ mod tests {
             quorum(&conflict),
             "NO QUORUM: the agent at 10.0.0.2:7946 has this node's id."
         );
+
         let before_bootstrap = Quorum {
             status: QuorumStatus::Forming,
             basis: Basis::Expect,
-            missing: vec![missing("n2")],
+            missing: vec![departed("n2")],
             reasons: vec![],
             ..lost
         };
         assert!(quorum(&before_bootstrap).starts_with("There is no cluster yet"));
+
         let back = Quorum {
             status: QuorumStatus::Quorate,
             voters_alive: 3,

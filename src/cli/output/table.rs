@@ -132,7 +132,9 @@ mod tests {
             "status": "lost", "expect": null, "ok": true, "none": [], "one": ["a"], "two": ["a", "b"],
             "missing": [{"name": "node-1", "since": "now"}], "limits": {"body_bytes": 7},
         });
-        let (mut out, mut err) = (Vec::new(), Vec::new());
+        let mut out = Vec::new();
+        let mut err = Vec::new();
+
         show_fields(
             &mut Output {
                 out: &mut out,
@@ -142,6 +144,7 @@ mod tests {
             &value,
         )
         .unwrap();
+
         let expected = [
             "status             lost",
             "expect             -",
@@ -163,11 +166,15 @@ mod tests {
     #[test]
     fn wraps_cells_on_narrow_terminal() {
         let rows = [vec!["field".to_owned(), "words that do not fit".to_owned()]];
-        let text = format_aligned(&rows, Some(20));
+
+        let width: u16 = 20;
+        let text = format_aligned(&rows, Some(width));
+        assert!(text.lines().count() > 1, "{text}");
         assert!(
-            text.lines().count() > 1 && text.lines().all(|line| line.len() <= 20),
+            text.lines().all(|line| line.len() <= usize::from(width)),
             "{text}"
         );
+
         assert_eq!(format_aligned(&rows, None), "field  words that do not fit");
     }
 }

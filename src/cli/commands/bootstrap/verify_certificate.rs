@@ -206,6 +206,7 @@ mod tests {
     fn ids_may_be_quoted_separated_by_commas_and_commented() {
         let [a, b] = [1, 2].map(|n| format!("0191b3a0-0000-7000-8000-00000000000{n}"));
         let both = BTreeSet::from([&a, &b].map(|id| id.parse().unwrap()));
+
         for text in [
             format!("# ours\n{a} # db1\n\n {b}"),
             format!("{a},{b}"),
@@ -213,6 +214,8 @@ mod tests {
         ] {
             assert_eq!(parse_ids(&text).unwrap(), both, "{text}");
         }
+
+        // A name is not an id, and the error points to its line.
         assert!(matches!(
             parse_ids(&format!("{a}\ndb2")),
             Err(VerifyInputError::Id { line: 2, .. })

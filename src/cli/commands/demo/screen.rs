@@ -148,31 +148,37 @@ mod tests {
 
     #[test]
     fn prints_one_line_per_change_to_pipe() {
-        let (mut screen, mut out) = (screen(DemoOutputKind::Pipe), Vec::new());
-        screen
-            .draw(&mut out, &[row("a", "1 alive"), row("b", "1 alive")])
-            .unwrap();
-        screen
-            .draw(&mut out, &[row("a", "1 alive"), row("b", "1 alive")])
-            .unwrap();
-        screen
-            .draw(&mut out, &[row("a", "2 alive"), row("b", "1 alive")])
-            .unwrap();
+        let mut screen = screen(DemoOutputKind::Pipe);
+        let mut out = Vec::new();
+        let initial = [row("a", "1 alive"), row("b", "1 alive")];
+        let a_changed = [row("a", "2 alive"), row("b", "1 alive")];
+
+        screen.draw(&mut out, &initial).unwrap();
+        screen.draw(&mut out, &initial).unwrap();
+        screen.draw(&mut out, &a_changed).unwrap();
+
         let text = String::from_utf8(out).unwrap();
-        let (rest, end) = ("running; sees", "; quorum no, 1 of 3; server waiting\n");
-        assert_eq!(
-            text,
-            format!("q ends all\na {rest} 1 alive{end}b {rest} 1 alive{end}a {rest} 2 alive{end}")
+        let expected = concat!(
+            "q ends all\n",
+            "a running; sees 1 alive; quorum no, 1 of 3; server waiting\n",
+            "b running; sees 1 alive; quorum no, 1 of 3; server waiting\n",
+            "a running; sees 2 alive; quorum no, 1 of 3; server waiting\n",
         );
+        assert_eq!(text, expected);
     }
 
     #[test]
     fn redraws_terminal_in_place() {
-        let (mut screen, mut out) = (screen(DemoOutputKind::Terminal), Vec::new());
+        let mut screen = screen(DemoOutputKind::Terminal);
+        let mut out = Vec::new();
+
         screen.draw(&mut out, &[row("a", "1 alive")]).unwrap();
         screen.draw(&mut out, &[row("a", "2 alive")]).unwrap();
+
+        // Each frame has three lines, and the second frame erases the first.
         let text = String::from_utf8(out).unwrap();
-        assert_eq!(text.matches("\x1b[3A\x1b[J").count(), 1, "{text}");
+        let erase_three_lines = "\x1b[3A\x1b[J";
+        assert_eq!(text.matches(erase_three_lines).count(), 1, "{text}");
         assert_eq!(text.matches('\n').count(), 6);
     }
 }
