@@ -138,7 +138,13 @@ impl VoterCount {
 mod tests {
     use super::*;
 
-    fn survived(voters: &[(&str, &str, bool)], tolerated: Option<usize>) -> Vec<(String, bool)> {
+    const ALIVE: bool = true;
+    const DOWN: bool = false;
+
+    fn survives_loss_by_domain(
+        voters: &[(&str, &str, bool)],
+        tolerated: Option<usize>,
+    ) -> Vec<(String, bool)> {
         let named = |name: &str| (!name.is_empty()).then(|| name.to_owned());
         let voters = voters
             .iter()
@@ -152,10 +158,13 @@ mod tests {
     #[test]
     fn zones_with_the_same_name_in_two_datacenters_are_separate() {
         let voters = [
-            ("east", "a", true),
-            ("east", "b", true),
-            ("west", "a", true),
+            ("east", "a", ALIVE),
+            ("east", "b", ALIVE),
+            ("west", "a", ALIVE),
         ];
+        let tolerated_failures = Some(1);
+
+        // Each domain, and whether the quorum survives its loss.
         let expected = [
             ("datacenter east", false),
             ("zone a in east", true),
@@ -164,22 +173,26 @@ mod tests {
             ("zone a in west", true),
         ];
         assert_eq!(
-            survived(&voters, Some(1)),
+            survives_loss_by_domain(&voters, tolerated_failures),
             expected.map(|(name, survives)| (name.to_owned(), survives))
         );
     }
 
     #[test]
     fn voters_that_are_already_down_use_up_the_tolerance() {
-        let voters = [("", "a", true), ("", "b", false), ("", "", true)];
+        // Each voter's datacenter, zone and state. An empty name is unknown.
+        let voters = [("", "a", ALIVE), ("", "b", DOWN), ("", "", ALIVE)];
+        let tolerated_failures = Some(0);
+
+        // Losing zone b costs nothing more, because its voter is already down.
         assert_eq!(
-            survived(&voters, Some(0)),
+            survives_loss_by_domain(&voters, tolerated_failures),
             [("zone a".to_owned(), false), ("zone b".to_owned(), true)]
         );
-        assert!(
-            survived(&voters, None)
-                .iter()
-                .all(|(_, survives)| !survives)
-        );
+
+        // Without a tolerance, no loss counts as survivable.
+        for (domain, survives) in survives_loss_by_domain(&voters, None) {
+            assert!(!survives, "{domain}");
+        }
     }
 }

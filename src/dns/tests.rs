@@ -25,62 +25,73 @@ use crate::{
 };
 
 const ORIGIN: &str = "chronik.internal.";
-const LOCAL: Transport = Transport::Udp {
+const LOOPBACK_UDP: Transport = Transport::Udp {
     client: IpAddr::V4(Ipv4Addr::LOCALHOST),
 };
-const REMOTE: Transport = Transport::Udp { client: ipv4(1) };
+const REMOTE_UDP: Transport = Transport::Udp { client: ipv4(1) };
 
 #[test]
 fn tcp_and_loopback_carry_every_service_with_its_address() {
-    // The last targets of 400 are beyond the reach of a pointer.
+    // The last targets of 400 are beyond the reach of a name compression pointer.
     for (count, ip) in [(200, ipv4 as fn(u16) -> IpAddr), (200, ipv6), (400, ipv6)] {
         let zone = fleet(count, ip);
-        for transport in [Transport::Tcp, LOCAL] {
+        for (protocol, transport) in [("TCP", Transport::Tcp), ("UDP", LOOPBACK_UDP)] {
+            let case = format!("{count} members from {} over {protocol}", ip(1));
+
             let response = ask(&zone, &query("_web._tcp.", SRV, Some(u16::MAX)), transport);
 
-            assert!(!response.metadata.truncation);
-            assert_eq!(answers(&response).len(), usize::from(count));
-            assert_eq!(response.additionals.len(), usize::from(count));
+            assert!(!response.metadata.truncation, "{case}");
+            assert_eq!(answers(&response).len(), usize::from(count), "{case}");
+            assert_eq!(response.additionals.len(), usize::from(count), "{case}");
             for (service, address) in response.answers.iter().zip(&response.additionals) {
                 assert_eq!(
                     service.data.to_string(),
-                    format!("0 1 8080 {}", address.name)
+                    format!("0 1 8080 {}", address.name),
+                    "{case}"
                 );
             }
         }
     }
 }
 
+/// A client accepts 512 bytes unless it states a size with EDNS. A remote client gets less than it accepts.
 #[test]
 fn truncated_answer_has_the_records_that_fit() {
     let zone = fleet(200, ipv6);
     for (transport, accepted, count) in [
-        (LOCAL, None, 16),
-        (LOCAL, Some(4096), 144),
-        (REMOTE, Some(4096), 42),
+        (LOOPBACK_UDP, None, 16),
+        (LOOPBACK_UDP, Some(4096), 144),
+        (REMOTE_UDP, Some(4096), 42),
     ] {
         let response = ask(&zone, &query("members.", AAAA, accepted), transport);
 
-        assert!(response.metadata.truncation);
-        assert_eq!(response.answers.len(), count);
-        assert_eq!(response.edns.is_some(), accepted.is_some());
+        let case = format!("{count} records in {accepted:?} bytes");
+        assert!(response.metadata.truncation, "{case}");
+        assert_eq!(response.answers.len(), count, "{case}");
+        assert_eq!(response.edns.is_some(), accepted.is_some(), "{case}");
     }
 }
 
 #[test]
 fn no_response_exceeds_the_accepted_size() {
     let zone = fleet(20, ipv4);
+
     for accepted in 512..1400 {
         let request = query("_web._tcp.", SRV, Some(accepted)).to_vec().unwrap();
 
-        let encoded = zone.respond(&request, LOCAL).unwrap();
+        let encoded = zone.respond(&request, LOOPBACK_UDP).unwrap();
 
         let response = Message::from_vec(&encoded).unwrap();
-        assert!(encoded.len() <= usize::from(accepted));
-        assert_eq!(response.metadata.truncation, response.answers.len() < 20);
+        let lacks_members = response.answers.len() < 20;
+        assert!(encoded.len() <= usize::from(accepted), "{accepted} bytes");
+        assert_eq!(
+            response.metadata.truncation, lacks_members,
+            "{accepted} bytes"
+        );
     }
 }
 
+/// Over many queries, the truncated answers cover all 200 addresses, but always the nine SRV records that fit.
 #[test]
 fn truncation_rotates_addresses_but_keeps_the_same_services() {
     let zone = fleet(200, ipv4);
@@ -90,20 +101,21 @@ fn truncation_rotates_addresses_but_keeps_the_same_services() {
         let mut seen = BTreeSet::new();
         for id in 0..200 {
             request.metadata.id = id;
-            seen.extend(answers(&ask(&zone, &request, REMOTE)));
+            seen.extend(answers(&ask(&zone, &request, REMOTE_UDP)));
         }
 
         assert_eq!(seen.len(), count, "{name}");
     }
 }
 
+/// The only member, web-1, has the tag `env=Prod` and an endpoint named `kafka.internal`.
 #[test]
 fn dotted_endpoint_is_answered_under_every_name() {
     let zone = fleet(1, ipv4);
     for parent in ["", "members.", "WEB-1.node.", "env.tag.", "prod.env.tag."] {
         let name = format!("_kafka.internal._tcp.{parent}");
 
-        let response = ask(&zone, &query(&name, SRV, None), LOCAL);
+        let response = ask(&zone, &query(&name, SRV, None), LOOPBACK_UDP);
 
         let expected = "0 1 9093 kafka.example.com.".to_owned();
         assert_eq!(answers(&response), [expected].into(), "{name}");
@@ -118,20 +130,26 @@ fn absence_is_reported_only_from_a_complete_view() {
     cut_off.completeness = Completeness::CutOff;
     let zones = [fleet(1, ipv4), zone_of(&cut_off), joining()];
 
+    // The codes are those of a complete, a cut-off and a joining view. The only member is web-1.
     for (name, kind, expected) in [
         ("members.", A, [NoError, NoError, ServFail]),
         ("members.", AAAA, [NoError, NoError, ServFail]),
         ("_web._tcp.", SRV, [NoError, NoError, ServFail]),
+        // These names have no records, but there are names below them.
         ("tag.", A, [NoError, ServFail, ServFail]),
         ("internal._tcp.members.", A, [NoError, ServFail, ServFail]),
+        // These names do not exist.
         ("tcp.members.", A, [NXDomain, ServFail, ServFail]),
         ("web-2.node.", A, [NXDomain, ServFail, ServFail]),
         ("10-0-0.ip.", A, [NXDomain, ServFail, ServFail]),
+        // No leader is known.
         ("leader.", A, [ServFail; 3]),
     ] {
         let request = query(name, kind, None);
 
-        let responses = zones.each_ref().map(|zone| ask(zone, &request, LOCAL));
+        let responses = zones
+            .each_ref()
+            .map(|zone| ask(zone, &request, LOOPBACK_UDP));
 
         assert_eq!(
             responses.map(|it| it.metadata.response_code),
@@ -143,26 +161,28 @@ fn absence_is_reported_only_from_a_complete_view() {
 
 #[test]
 fn draining_member_keeps_only_its_own_name() {
+    // web-1 at 10.0.0.1 drains, and web-2 at 10.0.0.2 does not.
     let mut view = view(2, ipv4);
     view.members[0].is_draining = true;
     let zone = zone_of(&view);
 
     for (name, expected) in [("members.", "10.0.0.2"), ("web-1.node.", "10.0.0.1")] {
-        let response = ask(&zone, &query(name, A, None), LOCAL);
+        let response = ask(&zone, &query(name, A, None), LOOPBACK_UDP);
 
         assert_eq!(answers(&response), [expected.to_owned()].into(), "{name}");
     }
 }
 
+/// The target of an SRV record spells out its address, so resolving it needs no members.
 #[test]
 fn target_resolves_before_the_agent_has_joined() {
     for (name, kind, ip) in [
         ("10-0-0-7.ip.", A, ipv4(7)),
         ("fd000000000000000000000000000007.ip.", AAAA, ipv6(7)),
     ] {
-        let response = ask(&joining(), &query(name, kind, None), LOCAL);
+        let response = ask(&joining(), &query(name, kind, None), LOOPBACK_UDP);
 
-        assert_eq!(response.answers[0].data, RData::from(ip));
+        assert_eq!(response.answers[0].data, RData::from(ip), "{name}");
     }
 }
 
@@ -171,6 +191,7 @@ fn damaged_query_gets_a_well_formed_response_or_none() {
     let zone = fleet(1, ipv4);
     let valid = query("members.", A, Some(1232)).to_vec().unwrap();
 
+    // Cut the query at each position, and overwrite each byte with values that are special in DNS.
     let mut damaged = Vec::new();
     for at in 0..valid.len() {
         damaged.push(valid[..at].to_vec());
@@ -182,8 +203,9 @@ fn damaged_query_gets_a_well_formed_response_or_none() {
     }
 
     for request in damaged {
-        let response = zone.respond(&request, LOCAL);
+        let response = zone.respond(&request, LOOPBACK_UDP);
 
+        // A query has a whole 12-byte header, in which the response bit is clear.
         let is_query = request.len() >= 12 && request[2] < 0x80;
         let is_well_formed = response.map(|bytes| Message::from_vec(&bytes).is_ok());
         assert_eq!(is_well_formed, is_query.then_some(true), "{request:?}");
@@ -196,6 +218,7 @@ fn zone_is_reused_while_the_lists_are_unchanged() {
     let source = super::ZoneSource::new(ipv4(1), (*api.handle).clone());
     let first = source.zone();
 
+    // Publish a new snapshot with the same contents as the first.
     snapshots.send_replace(fixture::snapshot(7).into());
 
     assert!(std::sync::Arc::ptr_eq(&first, &source.zone()));

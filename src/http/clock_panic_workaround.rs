@@ -137,9 +137,11 @@ mod tests {
 
     #[tokio::test]
     async fn reads_a_request_within_the_limits() {
+        // Three bytes follow the headers: the body `{}` and a stray `x`.
         let read = async |headers: &str| {
             read_request(format!("PUT /a?b HTTP/1.1\r\n{headers}\r\n\r\n{{}}x").as_bytes()).await
         };
+
         let request = read("Content-Length: 2").await.unwrap();
         assert_eq!(
             format!("{} {}", request.method(), request.uri()),
@@ -151,6 +153,7 @@ mod tests {
                 .unwrap(),
             "{}"
         );
+
         for (headers, status) in [
             ("Content-Length: 4", 400),
             ("Content-Length: -1", 400),

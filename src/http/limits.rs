@@ -80,6 +80,8 @@ mod tests {
                 long_polls: 512
             }
         );
+
+        // The API gets a quarter of the descriptors, and long polls get half of those.
         assert_eq!(
             ApiConcurrencyLimits::from_fd_limit(256),
             ApiConcurrencyLimits {

@@ -111,8 +111,10 @@ mod tests {
 
     #[test]
     fn matching_etag_returns_304() {
+        // The ETag consists of the agent's epoch, which is 5 in the sample, and the index.
         let snapshot = fixture::snapshot(7);
         let answer = IndexedResponse::new(&snapshot, 7, Bytes::from_static(b"{}"));
+
         for (sent, status) in [
             (r#"W/"5-7""#, StatusCode::NOT_MODIFIED),
             (r#""1-1", "5-7""#, StatusCode::NOT_MODIFIED),
@@ -122,10 +124,16 @@ mod tests {
         ] {
             let mut request = HeaderMap::new();
             request.insert(IF_NONE_MATCH, HeaderValue::try_from(sent).unwrap());
+
             let response = answer.to_response(&request);
+
             assert_eq!(response.status(), status, "{sent}");
-            assert_eq!(response.headers().get(ETAG).unwrap(), r#"W/"5-7""#);
-            assert_eq!(response.headers().get(INDEX_HEADER).unwrap(), "7");
+            assert_eq!(
+                response.headers().get(ETAG).unwrap(),
+                r#"W/"5-7""#,
+                "{sent}"
+            );
+            assert_eq!(response.headers().get(INDEX_HEADER).unwrap(), "7", "{sent}");
         }
     }
 }

@@ -756,6 +756,7 @@ mod tests {
     #[test]
     fn unknown_path_suggests_nearest_or_lists_all() {
         let paths = ["/v1/keys", "/v1/keys/install"];
+
         for (path, detail) in [
             (
                 "/v1/keyz",
@@ -768,7 +769,8 @@ mod tests {
         ] {
             assert_eq!(
                 unknown_path(path, &paths),
-                Problem::new(StatusCode::NOT_FOUND, detail)
+                Problem::new(StatusCode::NOT_FOUND, detail),
+                "{path}"
             );
         }
     }

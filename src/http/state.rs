@@ -141,8 +141,10 @@ mod tests {
         let (api, snapshots, _stop) = fixture::api();
         let limit = api.shared.limits.long_polls;
         let query = query("index=7&wait=10m");
+
         let polled = api.snapshot(&query, index);
         let changed = async {
+            // Once the poll waits, publish a snapshot with the current index, and then one with a new index.
             while api.shared.long_poll_permits.available_permits() == limit {
                 tokio::task::yield_now().await;
             }
@@ -150,6 +152,7 @@ mod tests {
             snapshots.send_replace(Arc::new(fixture::snapshot(8)));
         };
         let (polled, ()) = tokio::join!(polled, changed);
+
         assert_eq!(polled.unwrap().membership.index, 8);
         assert_eq!(api.shared.long_poll_permits.available_permits(), limit);
     }
@@ -157,24 +160,23 @@ mod tests {
     #[tokio::test]
     async fn non_current_index_returns_immediately() {
         let (api, _snapshots, _stop) = fixture::api();
+        let current_index = 7;
+
         for text in ["index=6&wait=10m", "index=900&wait=10m", ""] {
-            assert_eq!(
-                api.snapshot(&query(text), index)
-                    .await
-                    .unwrap()
-                    .membership
-                    .index,
-                7,
-                "{text}"
-            );
+            let snapshot = api.snapshot(&query(text), index).await.unwrap();
+
+            assert_eq!(snapshot.membership.index, current_index, "{text}");
         }
     }
 
+    /// The index stays at 7, so each poll returns the unchanged snapshot.
     #[tokio::test]
     async fn long_poll_ends_on_timeout_and_on_shutdown() {
         let (api, _snapshots, stop) = fixture::api();
+
         let waited = api.snapshot(&query("index=7&wait=1ms"), index).await;
         assert_eq!(waited.unwrap().membership.index, 7);
+
         stop.send_replace(true);
         let ended = api.snapshot(&query("index=7&wait=10m"), index).await;
         assert_eq!(ended.unwrap().membership.index, 7);
@@ -184,19 +186,21 @@ mod tests {
     async fn rejects_long_polls_above_limit() {
         let (api, _snapshots, _stop) = fixture::api();
         let limit = api.shared.limits.long_polls;
-        let taken = api
+        let all_permits = api
             .shared
             .long_poll_permits
             .try_acquire_many(u32::try_from(limit).unwrap());
+
         let refused = api
             .snapshot(&query("index=7&wait=10m"), index)
             .await
             .unwrap_err();
+
         let detail = "512 requests are already waiting for a change: retry later, or omit `index`";
         assert_eq!(
             refused,
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, detail)
         );
-        drop(taken);
+        drop(all_permits);
     }
 }

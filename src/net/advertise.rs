@@ -374,6 +374,7 @@ mod tests {
         addrs.iter().map(addr).collect()
     }
 
+    /// An address on an interface that is down, or a /32, is probably a virtual IP that other hosts have too.
     #[test]
     fn likely_shared_addresses_rank_last() {
         let chosen = |addrs: &[(&str, &str)]| {
@@ -383,18 +384,24 @@ mod tests {
                 .ip()
                 .to_string()
         };
-        let services = ("kube-ipvs0-down", "10.96.0.1/32");
-        assert_eq!(chosen(&[services, ("eth0", "203.0.113.9")]), "203.0.113.9");
+
+        let kubernetes_service = ("kube-ipvs0-down", "10.96.0.1/32");
+        assert_eq!(
+            chosen(&[kubernetes_service, ("eth0", "203.0.113.9")]),
+            "203.0.113.9"
+        );
         assert_eq!(
             chosen(&[("eth0", "10.0.0.5/32"), ("eth0", "10.0.0.20")]),
             "10.0.0.20"
         );
+
         // In some clouds, a host has only /32 addresses.
         assert_eq!(
             chosen(&[("eth0", "203.0.113.9/32"), ("ens10", "10.0.0.2/32")]),
             "10.0.0.2"
         );
-        assert_eq!(chosen(&[services]), "10.96.0.1");
+
+        assert_eq!(chosen(&[kubernetes_service]), "10.96.0.1");
     }
 
     fn typical_interfaces() -> Vec<InterfaceAddr> {
@@ -411,7 +418,7 @@ mod tests {
     }
 
     #[track_caller]
-    fn chosen(
+    fn assert_advertises(
         asked: Option<Advertise>,
         bound: &str,
         interfaces: &[InterfaceAddr],
@@ -425,23 +432,27 @@ mod tests {
         assert_eq!(choice, Ok(expected));
     }
 
+    /// Each case gives `--advertise`, the bound address and the interfaces, then the expected address and reason.
     #[test]
     fn advertise_flag_takes_precedence() {
         let ip = "198.51.100.7".parse().unwrap();
         let because = "selected by --advertise";
-        chosen(
+
+        assert_advertises(
             Some(Advertise::Addr(ip, None)),
             "0.0.0.0:7946",
             &typical_interfaces(),
             ("198.51.100.7:7946", because),
         );
-        chosen(
+
+        assert_advertises(
             Some(Advertise::Addr(ip, Some(9))),
             "0.0.0.0:7946",
             &typical_interfaces(),
             ("198.51.100.7:9", because),
         );
-        chosen(
+
+        assert_advertises(
             Some(Advertise::Interface("eth1".to_owned(), None)),
             "0.0.0.0:7946",
             &typical_interfaces(),
@@ -450,7 +461,8 @@ mod tests {
                 "the address of eth1, selected by --advertise",
             ),
         );
-        chosen(
+
+        assert_advertises(
             Some(Advertise::Network(
                 "172.16.0.0/12".parse().unwrap(),
                 Some(1),
@@ -467,6 +479,7 @@ mod tests {
     #[test]
     fn rejects_address_family_the_socket_does_not_support() {
         let asked = Advertise::Addr("198.51.100.7".parse().unwrap(), None);
+
         let error = choose(
             Some(&asked),
             "[::1]:7946".parse().unwrap(),
@@ -478,7 +491,9 @@ mod tests {
             error.starts_with("--advertise 198.51.100.7: --bind [::1]:7946 does not support"),
             "{error}"
         );
-        chosen(
+
+        // A dual-stack socket supports the same address.
+        assert_advertises(
             Some(asked),
             "[::]:7946",
             &typical_interfaces(),
@@ -489,13 +504,15 @@ mod tests {
     #[test]
     fn dual_stack_socket_advertises_ipv4_on_ipv4_only_host() {
         let interfaces = host(&[("lo", "127.0.0.1"), ("eth0", "10.1.2.3")]);
+
         let choice = choose(None, "[::]:7946".parse().unwrap(), &interfaces).unwrap();
+
         assert_eq!(choice.addr, "10.1.2.3:7946".parse().unwrap());
     }
 
     #[test]
     fn advertises_specific_bind_address() {
-        chosen(
+        assert_advertises(
             None,
             "127.0.0.1:7946",
             &typical_interfaces(),
@@ -503,9 +520,10 @@ mod tests {
         );
     }
 
+    /// Without `--advertise`, a private address is preferred to a public one, and that to loopback.
     #[test]
     fn defaults_to_most_reachable_address_of_bound_family() {
-        chosen(
+        assert_advertises(
             None,
             "0.0.0.0:7946",
             &typical_interfaces(),
@@ -514,7 +532,8 @@ mod tests {
                 "the private address of eth0, preferred to 3 more; --advertise picks another",
             ),
         );
-        chosen(
+
+        assert_advertises(
             None,
             "[::]:7946",
             &typical_interfaces(),
@@ -523,8 +542,9 @@ mod tests {
                 "the private address of eth0, preferred to 5 more; --advertise picks another",
             ),
         );
+
         let public = host(&[("lo", "127.0.0.1"), ("eth0", "203.0.113.9")]);
-        chosen(
+        assert_advertises(
             None,
             "0.0.0.0:1",
             &public,
@@ -533,7 +553,8 @@ mod tests {
                 "the address of eth0, because this host has no private address, preferred to 1 more; --advertise picks another",
             ),
         );
-        chosen(
+
+        assert_advertises(
             None,
             "0.0.0.0:1",
             &host(&[("lo", "127.0.0.1")]),
@@ -546,40 +567,51 @@ mod tests {
 
     #[test]
     fn ipv6_only_host_binds_dual_stack() {
-        let any = |text: &str| text.parse::<SocketAddr>().unwrap();
-        let alone = host(&[
+        let addr = |text: &str| text.parse::<SocketAddr>().unwrap();
+        let ipv6_only = host(&[
             ("lo", "127.0.0.1"),
             ("lo", "::1"),
             ("eth0", "fe80::1"),
             ("eth0", "fd00::3"),
         ]);
-        assert_eq!(bound_for(any("0.0.0.0:7946"), &alone), any("[::]:7946"));
+
         assert_eq!(
-            bound_for(any("127.0.0.1:7946"), &alone),
-            any("127.0.0.1:7946"),
+            bound_for(addr("0.0.0.0:7946"), &ipv6_only),
+            addr("[::]:7946")
+        );
+        assert_eq!(
+            bound_for(addr("127.0.0.1:7946"), &ipv6_only),
+            addr("127.0.0.1:7946"),
             "a specific address is kept"
         );
+
+        // A host that has IPv4, only loopback or no address at all keeps the IPv4 wildcard.
         for interfaces in [
             typical_interfaces(),
             host(&[("lo", "127.0.0.1"), ("lo", "::1")]),
             vec![],
         ] {
             assert_eq!(
-                bound_for(any("0.0.0.0:7946"), &interfaces),
-                any("0.0.0.0:7946")
+                bound_for(addr("0.0.0.0:7946"), &interfaces),
+                addr("0.0.0.0:7946"),
+                "{interfaces:?}"
             );
         }
     }
 
     #[test]
     fn switches_address_only_from_loopback_or_a_vanished_one() {
-        let (bound, lo) = ("0.0.0.0:7946".parse().unwrap(), ("lo", "127.0.0.1"));
-        let next = |asked: Option<&Advertise>, now: &str, interfaces: &[(&str, &str)]| {
-            moved(asked, bound, now.parse().unwrap(), &host(interfaces))
+        let bound = "0.0.0.0:7946".parse().unwrap();
+        let lo = ("lo", "127.0.0.1");
+        // Returns the address to switch to, given `--advertise`, the current address and the host's interfaces.
+        let next = |asked: Option<&Advertise>, current: &str, interfaces: &[(&str, &str)]| {
+            moved(asked, bound, current.parse().unwrap(), &host(interfaces))
                 .map(|next| next.addr.to_string())
         };
-        let (first, second) = (("eth0", "10.1.2.3"), ("eth1", "10.9.9.9"));
+        let first = ("eth0", "10.1.2.3");
+        let second = ("eth1", "10.9.9.9");
         let at = |addr: &str| Some(addr.to_owned());
+
         assert_eq!(
             next(None, "127.0.0.1:7946", &[lo]),
             None,
@@ -593,6 +625,7 @@ mod tests {
             next(None, "127.0.0.1:7946", &[lo, ("eth0", "fd00::3")]),
             at("[fd00::3]:7946")
         );
+
         assert_eq!(
             next(None, "10.1.2.3:7946", &[lo, first, second]),
             None,
@@ -607,6 +640,7 @@ mod tests {
             None,
             "there is no replacement yet"
         );
+
         let eth0 = Advertise::Interface("eth0".to_owned(), None);
         assert_eq!(
             next(Some(&eth0), "10.1.2.3:7946", &[lo, second]),
@@ -621,6 +655,7 @@ mod tests {
             ),
             at("10.1.2.4:7946")
         );
+
         let fixed = Advertise::Addr("10.1.2.3".parse().unwrap(), None);
         assert_eq!(
             next(Some(&fixed), "10.1.2.3:7946", &[lo, second]),
@@ -637,16 +672,19 @@ mod tests {
                 .unwrap_err()
                 .to_string()
         };
+
         assert_eq!(
             error(Advertise::Interface("wlan0".to_owned(), None)),
             "--advertise wlan0: no interface of that name has a usable address here; available: lo, docker0, eth1, \
              eth0; specify one of these, a network or an address"
         );
+
         assert_eq!(
             error(Advertise::Network("192.168.0.0/16".parse().unwrap(), None)),
             "--advertise 192.168.0.0/16: no address of this host is in that network; available: 127.0.0.1, \
              172.17.0.1, ::1, 203.0.113.9, 10.1.2.3, fd00::3; specify one of these"
         );
+
         assert_eq!(choose(None, bound, &[]), Err(AdvertiseError::Nothing));
     }
 }

@@ -116,24 +116,40 @@ pub(crate) fn route_source(to: SocketAddr) -> Option<IpAddr> {
 mod tests {
     use super::*;
 
-    fn chosen(seeds: &[(&str, bool, bool)]) -> Option<String> {
-        let seed = |&(ip, is_instance, is_member): &(&str, bool, bool)| Seed {
-            addr: SocketAddr::new(ip.parse().unwrap(), 7946),
-            is_instance,
-            is_member,
-            is_alias: false,
-        };
+    // The addresses of the host in `chosen_instead_of`.
+    const DEFAULT_ROUTE_IP: &str = "10.0.2.15";
+    const SECOND_NETWORK_IP: &str = "192.168.56.11";
+    const VIRTUAL_IP: &str = "192.168.56.100";
+    const VIRTUAL_IP_WITHOUT_NETWORK: &str = "192.168.56.101";
+    const VPN_IP: &str = "100.70.0.1";
 
-        let seeds: Vec<_> = seeds.iter().map(seed).collect();
-        chosen_instead_of("10.0.2.15", &seeds)
-    }
-
-    fn alias(ip: &str) -> Seed {
+    fn listed(ip: &str) -> Seed {
         Seed {
             addr: SocketAddr::new(ip.parse().unwrap(), 7946),
             is_instance: false,
             is_member: false,
+            is_alias: false,
+        }
+    }
+
+    fn cloud_instance(ip: &str) -> Seed {
+        Seed {
+            is_instance: true,
+            ..listed(ip)
+        }
+    }
+
+    fn live_member(ip: &str) -> Seed {
+        Seed {
+            is_member: true,
+            ..listed(ip)
+        }
+    }
+
+    fn alias(ip: &str) -> Seed {
+        Seed {
             is_alias: true,
+            ..listed(ip)
         }
     }
 
@@ -147,17 +163,17 @@ mod tests {
         };
         let interfaces = [
             interface("lo", "127.0.0.1", true),
-            interface("eth0", "10.0.2.15", true),
-            interface("eth1", "192.168.56.11", true),
-            interface("eth1", "192.168.56.100", true),
-            interface("eth1", "192.168.56.101", false),
-            interface("tailscale0", "100.70.0.1", false),
+            interface("eth0", DEFAULT_ROUTE_IP, true),
+            interface("eth1", SECOND_NETWORK_IP, true),
+            interface("eth1", VIRTUAL_IP, true),
+            interface("eth1", VIRTUAL_IP_WITHOUT_NETWORK, false),
+            interface("tailscale0", VPN_IP, false),
         ];
         let route_source = |to: SocketAddr| match to.ip().to_string() {
-            ip if ip == "192.168.56.101" || ip == "127.0.0.1" => Some(to.ip()),
-            ip if ip.starts_with("192.168.56.") => "192.168.56.11".parse().ok(),
-            ip if ip.starts_with("100.70.") => "100.70.0.1".parse().ok(),
-            _ => "10.0.2.15".parse().ok(),
+            ip if ip == VIRTUAL_IP_WITHOUT_NETWORK || ip == "127.0.0.1" => Some(to.ip()),
+            ip if ip.starts_with("192.168.56.") => SECOND_NETWORK_IP.parse().ok(),
+            ip if ip.starts_with("100.70.") => VPN_IP.parse().ok(),
+            _ => DEFAULT_ROUTE_IP.parse().ok(),
         };
 
         let chosen = choose(
@@ -170,64 +186,88 @@ mod tests {
         Some(chosen.addr.ip().to_string())
     }
 
+    /// A provider lists addresses of this host as seeds. With `None`, the host keeps advertising its current one.
     #[test]
     fn prefers_a_listed_address_unless_it_may_be_virtual() {
+        let chosen = |seeds: &[Seed]| chosen_instead_of(DEFAULT_ROUTE_IP, seeds);
+
         assert_eq!(
-            chosen(&[("192.168.56.11", false, false)]).as_deref(),
-            Some("192.168.56.11")
+            chosen(&[listed(SECOND_NETWORK_IP)]).as_deref(),
+            Some(SECOND_NETWORK_IP)
         );
+
+        // An address that looks virtual counts only if a cloud lists it as an instance.
         assert_eq!(
-            chosen(&[("192.168.56.101", true, false)]).as_deref(),
-            Some("192.168.56.101")
+            chosen(&[cloud_instance(VIRTUAL_IP_WITHOUT_NETWORK)]).as_deref(),
+            Some(VIRTUAL_IP_WITHOUT_NETWORK)
         );
-        for ip in ["192.168.56.100", "192.168.56.101", "127.0.0.1"] {
-            assert_eq!(chosen(&[(ip, false, false)]), None, "{ip}");
+        for ip in [VIRTUAL_IP, VIRTUAL_IP_WITHOUT_NETWORK, "127.0.0.1"] {
+            assert_eq!(chosen(&[listed(ip)]), None, "{ip}");
         }
+
+        // The current address stays if it is listed too.
         assert_eq!(
-            chosen(&[("192.168.56.11", false, false), ("10.0.2.15", false, false)]),
+            chosen(&[listed(SECOND_NETWORK_IP), listed(DEFAULT_ROUTE_IP)]),
             None
         );
     }
 
     #[test]
     fn listed_vpn_address_counts_if_it_leads_to_another_seed() {
-        let seeds = [("100.70.0.1", false, false), ("100.70.0.2", false, false)];
-        assert_eq!(chosen(&seeds).as_deref(), Some("100.70.0.1"));
+        let vpn_peer = listed("100.70.0.2");
+
+        let chosen = chosen_instead_of(DEFAULT_ROUTE_IP, &[listed(VPN_IP), vpn_peer]);
+
+        assert_eq!(chosen.as_deref(), Some(VPN_IP));
     }
 
     #[test]
     fn follows_the_route_to_a_balancer_on_a_second_network() {
-        let chosen = chosen_instead_of("10.0.2.15", &[alias("192.168.56.200")]);
-        assert_eq!(chosen.as_deref(), Some("192.168.56.11"));
+        let balancer = alias("192.168.56.200");
+
+        let chosen = chosen_instead_of(DEFAULT_ROUTE_IP, &[balancer]);
+
+        assert_eq!(chosen.as_deref(), Some(SECOND_NETWORK_IP));
     }
 
     #[test]
     fn ignores_a_balancer_beyond_the_default_route() {
-        assert_eq!(
-            chosen_instead_of("192.168.56.11", &[alias("198.51.100.7")]),
-            None
-        );
+        let balancer = alias("198.51.100.7");
+
+        let chosen = chosen_instead_of(SECOND_NETWORK_IP, &[balancer]);
+
+        assert_eq!(chosen, None, "the advertised address stays");
     }
 
     #[test]
     fn ignores_its_own_virtual_ip_although_it_answers() {
-        assert_eq!(
-            chosen_instead_of("10.0.2.15", &[alias("192.168.56.101")]),
-            None
-        );
+        let answering_seed = alias(VIRTUAL_IP_WITHOUT_NETWORK);
+
+        let chosen = chosen_instead_of(DEFAULT_ROUTE_IP, &[answering_seed]);
+
+        assert_eq!(chosen, None, "the advertised address stays");
     }
 
     #[test]
     fn follows_the_routes_to_members_but_not_to_silent_seeds() {
-        assert_eq!(chosen(&[("192.168.56.12", false, false)]), None);
+        let chosen = |seeds: &[Seed]| chosen_instead_of(DEFAULT_ROUTE_IP, seeds);
+        let on_second_network = "192.168.56.12";
+        let on_default_network = "10.0.2.16";
+
+        assert_eq!(chosen(&[listed(on_second_network)]), None);
         assert_eq!(
-            chosen(&[("192.168.56.12", false, true)]).as_deref(),
-            Some("192.168.56.11")
+            chosen(&[live_member(on_second_network)]).as_deref(),
+            Some(SECOND_NETWORK_IP)
         );
+
+        // The current address stays if it also leads to a member, or if the route is over loopback.
         assert_eq!(
-            chosen(&[("192.168.56.12", false, true), ("10.0.2.16", false, true)]),
+            chosen(&[
+                live_member(on_second_network),
+                live_member(on_default_network)
+            ]),
             None
         );
-        assert_eq!(chosen(&[("127.0.0.1", false, true)]), None);
+        assert_eq!(chosen(&[live_member("127.0.0.1")]), None);
     }
 }

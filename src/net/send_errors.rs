@@ -58,21 +58,17 @@ mod tests {
 
     #[test]
     fn only_local_errors_have_a_troubleshooting_hint() {
-        let has_remedy = |error: Errno| remedy(error).is_some();
-        assert!(
-            [
-                Errno::PERM,
-                Errno::ADDRNOTAVAIL,
-                Errno::INVAL,
-                Errno::NOBUFS
-            ]
-            .into_iter()
-            .all(has_remedy)
-        );
-        assert!(
-            ![Errno::CONNREFUSED, Errno::HOSTUNREACH, Errno::TIMEDOUT]
-                .into_iter()
-                .any(has_remedy)
-        );
+        for local in [
+            Errno::PERM,
+            Errno::ADDRNOTAVAIL,
+            Errno::INVAL,
+            Errno::NOBUFS,
+        ] {
+            assert!(remedy(local).is_some(), "{local:?}");
+        }
+
+        for remote in [Errno::CONNREFUSED, Errno::HOSTUNREACH, Errno::TIMEDOUT] {
+            assert!(remedy(remote).is_none(), "{remote:?}");
+        }
     }
 }

@@ -65,9 +65,12 @@ mod tests {
 
     #[test]
     fn includes_instance_details_for_each_address() {
+        // The sample's provider has found one cloud instance.
         let snapshot = fixture::snapshot(1);
+
         let shown =
             serde_json::to_value(provider(&snapshot, &snapshot.discovery.providers[0])).unwrap();
+
         let instance =
             serde_json::json!({"id": "i-0123", "state": "running", "zone": "eu-central-1a"});
         assert_eq!(

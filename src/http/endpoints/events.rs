@@ -299,6 +299,16 @@ mod tests {
     use crate::{http::fixture, notice};
     use chronik_core::membership::MemberStatus;
 
+    /// The id after the sample's full state: its epoch, then the indexes of the members, the quorum and the bootstrap.
+    const UP_TO_DATE: &str = "5-7-0-1";
+
+    #[derive(Debug)]
+    struct ReceivedEvent {
+        name: String,
+        id: String,
+        data: String,
+    }
+
     async fn subscribe(api: &Api, last: Option<&str>) -> Body {
         let id = last.map(|last| {
             (
@@ -316,8 +326,8 @@ mod tests {
         body
     }
 
-    /// Reads the next `count` events and returns the name, id and data of each.
-    async fn read_events(body: &mut Body, count: usize) -> Vec<[String; 3]> {
+    /// Reads the next `count` events.
+    async fn read_events(body: &mut Body, count: usize) -> Vec<ReceivedEvent> {
         let mut text = String::new();
         while text.matches("\n\n").count() < count {
             let frame = body.frame().await.unwrap().unwrap();
@@ -327,19 +337,23 @@ mod tests {
             let line = event.lines().find_map(|line| line.strip_prefix(name));
             line.unwrap_or_default().to_owned()
         };
-        let fields = |event| ["event: ", "id: ", "data: "].map(|name| field(event, name));
+        let fields = |event| ReceivedEvent {
+            name: field(event, "event: "),
+            id: field(event, "id: "),
+            data: field(event, "data: "),
+        };
         text.trim_end().split("\n\n").map(fields).collect()
     }
 
-    fn names(events: &[[String; 3]]) -> Vec<[&str; 2]> {
+    fn names_and_ids(events: &[ReceivedEvent]) -> Vec<[&str; 2]> {
         events
             .iter()
-            .map(|[name, id, _]| [name.as_str(), id.as_str()])
+            .map(|event| [event.name.as_str(), event.id.as_str()])
             .collect()
     }
 
     /// Returns the next snapshot, in which node 2 is alive again and node 3 has been removed.
-    fn next_snapshot(before: &Snapshot) -> Arc<Snapshot> {
+    fn with_node_2_back_and_node_3_gone(before: &Snapshot) -> Arc<Snapshot> {
         let mut membership = Membership::clone(&before.membership);
         membership.index += 1;
         membership.members.get_mut(&fixture::id(2)).unwrap().status = MemberStatus::Alive;
@@ -351,14 +365,17 @@ mod tests {
         .into()
     }
 
+    /// An event's id holds the agent's epoch and the indexes of the members, quorum and bootstrap sent so far.
     #[tokio::test]
     async fn sends_full_state_then_each_change() {
         let (api, snapshots, stop) = fixture::api();
-        let (cache, same) = (&api.shared.response_cache, api.handle.snapshot());
+        let cache = &api.shared.response_cache;
+        let initial = api.handle.snapshot();
+
         let mut body = subscribe(&api, None).await;
         let state = read_events(&mut body, 3).await;
         assert_eq!(
-            names(&state),
+            names_and_ids(&state),
             [
                 ["members", "5-7-0-0"],
                 ["quorum", "5-7-0-0"],
@@ -366,30 +383,30 @@ mod tests {
             ]
         );
         assert_eq!(
-            state[0][2].as_bytes(),
-            members::cached_body(&api, &same).trim_ascii_end()
+            state[0].data.as_bytes(),
+            members::cached_body(&api, &initial).trim_ascii_end()
         );
         assert_eq!(
-            state[1][2].as_bytes(),
-            quorum::cached_body(cache, &same).trim_ascii_end()
+            state[1].data.as_bytes(),
+            quorum::cached_body(cache, &initial).trim_ascii_end()
         );
         assert_eq!(
-            state[2][2].as_bytes(),
-            bootstrap::cached_body(cache, &same).trim_ascii_end()
+            state[2].data.as_bytes(),
+            bootstrap::cached_body(cache, &initial).trim_ascii_end()
         );
-        snapshots.send_replace(next_snapshot(&api.handle.snapshot()));
+
+        snapshots.send_replace(with_node_2_back_and_node_3_gone(&api.handle.snapshot()));
         let changes = read_events(&mut body, 2).await;
         assert_eq!(
-            names(&changes),
+            names_and_ids(&changes),
             [["member", ""], ["gone", "5-8-0-1"]],
             "only the last event has an id"
         );
-        assert!(
-            changes[0][2].contains(r#""name":"node-2""#)
-                && changes[0][2].contains(r#""status":"alive""#)
-        );
+        assert!(changes[0].data.contains(r#""name":"node-2""#));
+        assert!(changes[0].data.contains(r#""status":"alive""#));
         let gone = serde_json::json!({"id": fixture::id(3), "name": "node-3"}).to_string();
-        assert_eq!(changes[1][2], gone);
+        assert_eq!(changes[1].data, gone);
+
         stop.send_replace(true);
         assert!(body.frame().await.is_none(), "shutdown ends the stream");
     }
@@ -397,17 +414,23 @@ mod tests {
     #[tokio::test]
     async fn reconnecting_client_receives_missed_changes() {
         let (api, snapshots, _stop) = fixture::api();
-        let mut body = subscribe(&api, Some("5-7-0-1")).await;
-        snapshots.send_replace(next_snapshot(&api.handle.snapshot()));
+
+        // A client that has missed nothing gets only the changes. They raise the members' index in the id to 8.
+        let mut body = subscribe(&api, Some(UP_TO_DATE)).await;
+        snapshots.send_replace(with_node_2_back_and_node_3_gone(&api.handle.snapshot()));
         assert_eq!(
-            names(&read_events(&mut body, 2).await),
+            names_and_ids(&read_events(&mut body, 2).await),
             [["member", ""], ["gone", "5-8-0-1"]]
         );
-        let mut body = subscribe(&api, Some("5-7-0-1")).await;
+
+        // The same id is now behind, so the client gets the whole list of members.
+        let mut body = subscribe(&api, Some(UP_TO_DATE)).await;
         assert_eq!(
-            names(&read_events(&mut body, 1).await),
+            names_and_ids(&read_events(&mut body, 1).await),
             [["members", "5-8-0-1"]]
         );
+
+        // An id from another epoch of the agent, or a malformed one, counts as none.
         for foreign in ["4-8-0-1", "rubbish", "5"] {
             let mut body = subscribe(&api, Some(foreign)).await;
             assert_eq!(
@@ -421,7 +444,9 @@ mod tests {
     #[tokio::test]
     async fn sends_each_new_notice_once_and_each_new_verdict() {
         let (api, snapshots, _stop) = fixture::api();
-        let mut body = subscribe(&api, Some("5-7-0-1")).await;
+        let mut body = subscribe(&api, Some(UP_TO_DATE)).await;
+
+        // Of three notices, the first is about the past and is not sent. A notice's number ends its event id.
         let mut next = fixture::snapshot(7);
         let lost = notice::Event::new(
             &notice::VOTER_DATA_LOST,
@@ -436,11 +461,13 @@ mod tests {
                 ..lost.clone()
             });
         }
+
         api.handle.operator.advance_verdict_index();
         snapshots.send_replace(next.into());
+
         let events = read_events(&mut body, 3).await;
         assert_eq!(
-            names(&events),
+            names_and_ids(&events),
             [
                 ["notice", "5-7-0-1-2"],
                 ["notice", "5-7-0-1-3"],
@@ -448,12 +475,14 @@ mod tests {
             ]
         );
         assert!(
-            events[0][2].contains(r#""cause":"data_lost""#),
+            events[0].data.contains(r#""cause":"data_lost""#),
             "{events:?}"
         );
+
+        // A client that reconnects after notice 2 gets only notice 3.
         let mut body = subscribe(&api, Some("5-7-0-1-2")).await;
         assert_eq!(
-            names(&read_events(&mut body, 1).await),
+            names_and_ids(&read_events(&mut body, 1).await),
             [["notice", "5-7-0-1-3"]]
         );
     }
@@ -462,8 +491,10 @@ mod tests {
     async fn event_streams_count_towards_long_poll_limit() {
         let (api, _snapshots, _stop) = fixture::api();
         let limit = api.shared.limits.long_polls;
+
         let body = subscribe(&api, None).await;
         assert_eq!(api.shared.long_poll_permits.available_permits(), limit - 1);
+
         drop(body);
         assert_eq!(api.shared.long_poll_permits.available_permits(), limit);
     }

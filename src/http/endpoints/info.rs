@@ -284,6 +284,7 @@ mod tests {
     #[test]
     fn serialises_counters_by_name() {
         let shown = serde_json::to_string(&fixture::counters()).unwrap();
+
         let expected = concat!(
             r#"{"datagrams_in":1,"datagrams_out":2,"bytes_in":3,"bytes_out":4,"exchanges_in":5,"exchanges_out":6,"#,
             r#""refused":7,"foreign":8,"undecryptable":9,"replayed":10,"challenged":11,"withheld":12,"renewals":13,"#,

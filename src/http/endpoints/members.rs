@@ -244,6 +244,7 @@ mod tests {
     #[test]
     fn serialises_every_member_field() {
         let versions = [(fixture::id(1), "1.2.3".into())].into();
+
         let shown = serde_json::to_value(members(
             &fixture::snapshot(7),
             &View::default(),
@@ -251,6 +252,7 @@ mod tests {
             &Filter::default(),
         ))
         .unwrap();
+
         let expected = serde_json::json!({
             "cluster": "chronik", "self": fixture::id(1), "index": 7, "complete": false,
             "members": [
@@ -277,8 +279,10 @@ mod tests {
 
     #[test]
     fn member_must_match_all_filters() {
+        // node-1 is a live server in zone a, node-2 a failed observer, and node-3 a suspect server in zone b.
         let snapshot = fixture::snapshot(7);
-        for (query, expected) in [
+
+        for (filters, expected) in [
             ("status=alive,failed", vec!["node-1", "node-2"]),
             ("role=server", vec!["node-1", "node-3"]),
             ("role=server&tag=zone=b", vec!["node-3"]),
@@ -286,22 +290,24 @@ mod tests {
             ("tag=none=", vec![]),
         ] {
             let query = Query::parse(
-                &format!("/?{query}").parse().unwrap(),
+                &format!("/?{filters}").parse().unwrap(),
                 &["status", "role", "tag"],
             )
             .unwrap();
+
             let shown = members(
                 &snapshot,
                 &View::default(),
                 &MemberVersions::new(),
                 &Filter::from_query(&query).unwrap(),
             );
+
             let names: Vec<&str> = shown
                 .members
                 .iter()
                 .map(|it| it.member.name.as_str())
                 .collect();
-            assert_eq!(names, expected);
+            assert_eq!(names, expected, "{filters}");
         }
     }
 }

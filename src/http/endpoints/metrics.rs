@@ -730,7 +730,7 @@ mod tests {
 
     #[test]
     fn output_matches_golden_file() {
-        let view = AgentMetricsCollector {
+        let collector = AgentMetricsCollector {
             snapshot: Arc::new(fixture::snapshot(7)),
             status: fixture::api().0.handle.status(&fixture::snapshot(7)),
             has_heartbeat: false,
@@ -747,9 +747,11 @@ mod tests {
             },
         };
         let mut registry = Registry::with_prefix("chronik_agent");
-        registry.register_collector(Box::new(view));
+        registry.register_collector(Box::new(collector));
+
         let mut text = String::new();
         prometheus_text::encode(&mut text, &registry).unwrap();
+
         // Ignore the log line counter, which other tests also increment.
         let lines = text
             .lines()

@@ -146,65 +146,78 @@ mod tests {
 
     #[test]
     fn prefers_measured_rtt_to_estimate() {
-        let (mut snapshot, third) = (fixture::snapshot(7), fixture::id(3).to_string());
+        let mut snapshot = fixture::snapshot(7);
+        let node_3_id = fixture::id(3).to_string();
         let query = |snapshot: &Snapshot, from, to| {
             serde_json::to_value(rtt(snapshot, from, Some(to)).unwrap()).unwrap()
         };
-        let end = |number| serde_json::json!({"id": fixture::id(number), "name": format!("node-{number}")});
+        let node = |number| serde_json::json!({"id": fixture::id(number), "name": format!("node-{number}")});
+
+        // This agent, node-1, has measured its round trip to node-2. That serves both directions.
         let measured = serde_json::json!({
-            "from": end(1), "to": end(2), "rtt_s": 0.001, "basis": "measured", "relative_error": null,
+            "from": node(1), "to": node(2), "rtt_s": 0.001, "basis": "measured", "relative_error": null,
         });
         assert_eq!(query(&snapshot, None, "node-2"), measured);
         assert_eq!(
             query(&snapshot, Some("node-2"), "node-1")["basis"],
             "measured"
         );
+
+        // Between two other members, an estimate needs both coordinates, and node-3 has none yet.
         let unknown = serde_json::json!({
-            "from": end(2), "to": end(3), "rtt_s": null, "basis": null, "relative_error": null,
+            "from": node(2), "to": node(3), "rtt_s": null, "basis": null, "relative_error": null,
         });
-        assert_eq!(query(&snapshot, Some("node-2"), &third), unknown);
+        assert_eq!(query(&snapshot, Some("node-2"), &node_3_id), unknown);
+
         let members = &mut Arc::make_mut(&mut snapshot.membership).members;
         // Sample member 2 is 5 ms from the origin and has a height of 1 ms.
         members.get_mut(&fixture::id(3)).unwrap().coordinate =
             Coordinate::new([0.0; 3], 0.002, 0.4).ok();
         let estimated = serde_json::json!({
-            "from": end(2), "to": end(3), "rtt_s": 0.008, "basis": "estimated", "relative_error": 0.4,
+            "from": node(2), "to": node(3), "rtt_s": 0.008, "basis": "estimated", "relative_error": 0.4,
         });
         assert_eq!(query(&snapshot, Some("node-2"), "node-3"), estimated);
     }
 
     #[test]
     fn rejects_ambiguous_unknown_identical_or_missing_member() {
+        // This agent is node-1. Both of its peers are made live members named node-2.
         let mut snapshot = fixture::snapshot(7);
         let members = &mut Arc::make_mut(&mut snapshot.membership).members;
         members.get_mut(&fixture::id(2)).unwrap().status =
             chronik_core::membership::MemberStatus::Alive;
         Arc::make_mut(&mut members.get_mut(&fixture::id(3)).unwrap().metadata).name =
             "node-2".parse().unwrap();
-        let (two, three) = (fixture::id(2), fixture::id(3));
+
+        let refused = |from, to| rtt(&snapshot, from, to).unwrap_err();
+
+        let [two, three] = [2, 3].map(fixture::id);
         let conflict =
             format!("`to=node-2` is the name of 2 members: send one of their ids, {two}, {three}");
-        let refused = |from, to| rtt(&snapshot, from, to).unwrap_err();
         assert_eq!(
             refused(None, Some("node-2")),
             Problem::new(StatusCode::CONFLICT, conflict)
         );
+
         let unknown = "`from=node1` does not match any member's name or id: did you mean `node-1`?";
         assert_eq!(
             refused(Some("node1"), Some("x")),
             Problem::new(StatusCode::NOT_FOUND, unknown)
         );
+
         let unknown =
             "`to=x` does not match any member's name or id: /v1/members lists names and ids";
         assert_eq!(
             refused(None, Some("x")),
             Problem::new(StatusCode::NOT_FOUND, unknown)
         );
+
         let same = format!(
             "`from` and `to` are both {}: name two members",
             fixture::id(1)
         );
         assert_eq!(refused(None, Some("node-1")), Problem::bad_request(same));
+
         let missing = "`to` is missing: send /v1/rtt?to=NAME, or from= and to=";
         assert_eq!(refused(None, None), Problem::bad_request(missing));
     }

@@ -117,6 +117,7 @@ mod tests {
             )
             .is_ok()
         };
+
         assert!(accepts(Version::HTTP_10, &[]));
         assert!(!accepts(Version::HTTP_11, &[]));
         assert!(!accepts(Version::HTTP_10, &[(HOST, "evil.example")]));
@@ -130,6 +131,7 @@ mod tests {
     fn accepts_only_loopback_local_and_allowed_hosts() {
         let local = "10.0.0.5".parse().unwrap();
         let allowed = ["node-1.example.com".to_owned(), "192.0.2.1".to_owned()];
+
         for ours in [
             "localhost",
             "localhost:7947",
@@ -145,6 +147,7 @@ mod tests {
         ] {
             assert!(is_allowed_host(ours, local, &allowed), "{ours}");
         }
+
         for foreign in [
             "",
             "evil.example",

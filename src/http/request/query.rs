@@ -143,14 +143,18 @@ mod tests {
     #[test]
     fn long_poll_requires_index_and_limits_wait() {
         let poll = |text| query(text).and_then(|query| query.poll());
+
         let wait = Duration::from_secs(2);
         assert_eq!(
             poll("index=7&wait=2s"),
             Ok(Some(LongPollParams { index: 7, wait }))
         );
+
         let wait = DEFAULT_LONG_POLL_WAIT;
         assert_eq!(poll("index=7"), Ok(Some(LongPollParams { index: 7, wait })));
+
         assert_eq!(poll(""), Ok(None));
+
         for (text, detail) in [
             (
                 "wait=2s",
@@ -170,23 +174,30 @@ mod tests {
             ),
             ("index=1&index=2", "`index` is given twice: give it once"),
         ] {
-            assert_eq!(poll(text), Err(Problem::bad_request(detail)));
+            assert_eq!(poll(text), Err(Problem::bad_request(detail)), "{text}");
         }
     }
 
     #[test]
-    fn suggests_nearest_match_for_unknown_key_or_value() {
+    fn suggests_nearest_match_for_unknown_key() {
         let detail = "unknown query key `state`: did you mean `status`?";
         assert_eq!(
             query("state=alive").unwrap_err(),
             Problem::bad_request(detail)
         );
+
         let detail = "unknown query key `q`: valid keys: status, role, tag, index, wait";
         assert_eq!(query("q=1").unwrap_err(), Problem::bad_request(detail));
+    }
+
+    #[test]
+    fn parses_choices_and_suggests_nearest_match_for_unknown_value() {
         let statuses = |text| query(text).and_then(|query| query.choices::<MemberStatus>("status"));
+
         let expected = vec![MemberStatus::Alive, MemberStatus::Left];
         assert_eq!(statuses("status=alive&status=left"), Ok(expected.clone()));
         assert_eq!(statuses("status=alive,left"), Ok(expected));
+
         let detail =
             "`status=fail` is not one of alive, suspect, failed, left: did you mean `failed`?";
         assert_eq!(statuses("status=fail"), Err(Problem::bad_request(detail)));

@@ -81,6 +81,8 @@ mod tests {
     fn serialises_body_once_per_snapshot() {
         let cache = ApiResponseCache::new();
         let [old, new] = [7, 8].map(|index| Arc::new(fixture::snapshot(index)));
+
+        // Returns the snapshot's cached body, or `text` if there is none yet.
         let render = |snapshot, text: &'static str| {
             cache
                 .entry(snapshot)
@@ -88,8 +90,10 @@ mod tests {
                 .get_or_init(|| Bytes::from_static(text.as_bytes()))
                 .clone()
         };
+
         assert_eq!(render(&old, "old"), "old");
         assert_eq!(render(&old, "again"), "old");
+
         assert_eq!(render(&new, "new"), "new");
         assert_eq!(
             render(&old, "late"),

@@ -91,12 +91,13 @@ mod tests {
                 is_root: true,
                 ..Host::default()
             };
-            let settings = settings(&Config::resolve(&Options::from_flags(flags), &host).unwrap());
+
+            let settings =
+                settings(&Config::resolve(&Options::from_flags(flags.clone()), &host).unwrap());
+
             let shown = settings.cluster_id.map(|id| id.to_string());
-            assert_eq!(
-                (shown.as_deref(), settings.join_only),
-                (cluster_id, join_only)
-            );
+            assert_eq!(shown.as_deref(), cluster_id, "{flags:?}");
+            assert_eq!(settings.join_only, join_only, "{flags:?}");
         }
     }
 }
