@@ -236,13 +236,15 @@ mod tests {
         }
     }
 
+    /// Release 0.6.0 uses the last entry for an endpoint.
     #[test]
     fn drain_follows_the_results_so_that_release_0_6_0_obeys_it() {
         let web: EndpointName = "web".parse().unwrap();
         let results = CheckResults::from([(web.clone(), CheckState::Passing)]);
         let endpoints = Endpoints::from([(web, "10.0.0.1:80".to_owned())]);
+        let is_draining = true;
 
-        let announced = encode(&results, &endpoints, true).unwrap();
+        let announced = encode(&results, &endpoints, is_draining).unwrap();
 
         assert_eq!(announced, "web=passing,web=draining,chronik.host=draining");
     }
@@ -254,8 +256,13 @@ mod tests {
             ("a=http", "a=http:/"),
             ("a=http:/x?y=1,2", "a=http:/x?y=1,2"),
         ] {
-            assert_eq!(text.parse::<EndpointCheck>().unwrap().to_string(), shown);
+            assert_eq!(
+                text.parse::<EndpointCheck>().unwrap().to_string(),
+                shown,
+                "{text}"
+            );
         }
+
         for text in [
             "a",
             "=tcp",

@@ -359,27 +359,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tag_and_history_keep_their_formats() {
+    fn tag_keeps_its_format_and_ignores_unknown_fields() {
         let tag = "g=02,01 c=0b,0a b=age1x s=0a r=2";
-        assert_eq!(
-            Fingerprints::decode(&format!("{tag} later=1"))
-                .encode()
-                .unwrap(),
-            tag
-        );
-        let line = "# chronik-agent revision 4 replacing [g=02] retired [g=01 c=0a b=age1x]\n";
-        assert_eq!(History::find(line).unwrap().to_string(), line);
-        assert!((HISTORY.len()..line.len() - 1).all(|cut| History::find(&line[..cut]).is_none()));
+
+        let decoded = Fingerprints::decode(&format!("{tag} later=1"));
+
+        assert_eq!(decoded.encode().unwrap(), tag);
     }
 
     #[test]
+    fn history_keeps_its_format_and_is_ignored_if_truncated() {
+        let line = "# chronik-agent revision 4 replacing [g=02] retired [g=01 c=0a b=age1x]\n";
+        assert_eq!(History::find(line).unwrap().to_string(), line);
+
+        for cut in HISTORY.len()..line.len() - 1 {
+            let truncated = &line[..cut];
+            assert!(History::find(truncated).is_none(), "{truncated}");
+        }
+    }
+
+    /// Each case has the tags of hosts x, y and z. They list the ids of the gossip key (`g`), the CA (`c`), the
+    /// server's loaded CA (`s`), the backup key (`b`) and the admin API key (`a`), and the secrets file's revision
+    /// (`r`).
+    #[test]
     fn lagging_hosts_are_named() {
         for (tags, expected) in [
+            // A secret that a host lacks or has not read is not a difference.
             (["g=1 c=a s=a", "g=1 c=?", "g=1"], None),
             (
                 ["c=b", "c=b", "c=b,a"],
                 Some("z differ from those of x, y: the CA is b (also accepting a), not b"),
             ),
+            // The newest revision counts for more than the majority.
             (
                 ["b=2 r=2", "b=1 r=1", "b=1"],
                 Some("y, z differ from those of x: the backup key is 1, not 2"),
@@ -393,12 +404,15 @@ mod tests {
                 .map(Fingerprints::decode)
                 .into_iter()
                 .zip(["x", "y", "z"].map(|it| vec![it]));
+
             let found = differences(&Vec::from_iter(hosts))
                 .into_iter()
                 .map(|it| it.message);
+
             assert_eq!(
                 Vec::from_iter(found),
-                Vec::from_iter(expected.map(|it| format!("the secrets of {it}")))
+                Vec::from_iter(expected.map(|it| format!("the secrets of {it}"))),
+                "{tags:?}"
             );
         }
     }

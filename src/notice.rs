@@ -882,13 +882,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fills_placeholders_once_and_truncates_name_lists() {
+    fn placeholder_inside_a_value_is_not_filled() {
         let values = [("a", "{b}".to_owned()), ("b", "2".to_owned())];
+
         assert_eq!(
             fill_placeholders("{a} and {b}: `x`", &values),
             "{b} and 2: `x`"
         );
+    }
+
+    #[test]
+    fn list_of_names_is_truncated_after_ten() {
         let many = (1..=12).map(|number| format!("n{number}"));
+
         assert_eq!(
             join_names(many),
             "n1, n2, n3, n4, n5, n6, n7, n8, n9, n10 and 2 more"
@@ -905,17 +911,15 @@ mod tests {
         let at = |seconds| begin + Duration::from_secs(seconds);
         let mut history = History::default();
         let mut add = |row, at, since| history.add(Event::new(row, (at, since), vec![], None, &[]));
+
         add(&QUORUM_LOST, at(12), at(10));
         add(&QUORUM_RESTORED, at(20), at(20));
         add(&QUORUM_LOST, at(31), at(30));
+
+        // An outage counts from its start, not from its report: 10 to 20, and 30 until now.
         assert_eq!(history.quorum_away(at(33)), Duration::from_secs(13));
-        assert_eq!(
-            (
-                history.count(EventName::QuorumLost),
-                history.count(EventName::Conflict)
-            ),
-            (2, 0)
-        );
+        assert_eq!(history.count(EventName::QuorumLost), 2);
+        assert_eq!(history.count(EventName::Conflict), 0);
     }
 
     #[test]

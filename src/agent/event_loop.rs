@@ -975,22 +975,26 @@ mod tests {
 
     #[test]
     fn second_move_does_not_turn_the_restart_into_an_exit() {
+        // A first change of address has begun a leave, which is to end in a restart.
         let mut leaving = LeaveProgress::default();
         leaving.request_restart();
         leaving.deadline = Some(now());
 
         leaving.request_restart();
+
         assert!(leaving.is_moving);
     }
 
     #[test]
     fn move_does_not_restart_an_agent_that_is_stopping() {
+        // The deadline shows that a leave has already begun.
         let mut leaving = LeaveProgress {
             deadline: Some(now()),
             ..LeaveProgress::default()
         };
 
         leaving.request_restart();
+
         assert!(!leaving.is_moving);
     }
 }

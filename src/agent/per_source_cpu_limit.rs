@@ -184,24 +184,29 @@ mod tests {
             reason = "tests need an arbitrary start time"
         )]
         let begin = Instant::now();
-        let (greedy, other) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([10, 0, 0, 2]));
+        let greedy = IpAddr::from([10, 0, 0, 1]);
+        let other = IpAddr::from([10, 0, 0, 2]);
         let mut limiter = CpuLimiter::default();
         let set_usage = |limiter: &mut CpuLimiter, used, at| {
             limiter.sources.insert(greedy, SourceCpuUsage { used, at })
         };
         assert!(limiter.allow(greedy, begin));
+
         set_usage(&mut limiter, BURST_ALLOWANCE, begin);
-        assert!(!limiter.allow(greedy, begin) && limiter.allow(other, begin));
+        assert!(!limiter.allow(greedy, begin));
+        assert!(limiter.allow(other, begin));
         assert_eq!(limiter.usage(begin)[0].refused, 1);
+
         assert!(
             limiter.allow(greedy, begin + Duration::from_millis(1)),
             "the allowance refills over time"
         );
+
+        // A source that has used twice its allowance must first pay off the excess.
         set_usage(&mut limiter, 2 * BURST_ALLOWANCE, begin);
-        assert!(
-            !limiter.allow(greedy, begin + BURST_ALLOWANCE * SHARE_DIVISOR)
-                && limiter.allow(greedy, begin + BURST_ALLOWANCE * SHARE_DIVISOR * 2)
-        );
+        let refill_time = BURST_ALLOWANCE * SHARE_DIVISOR;
+        assert!(!limiter.allow(greedy, begin + refill_time));
+        assert!(limiter.allow(greedy, begin + refill_time * 2));
     }
 
     #[test]
@@ -211,14 +216,16 @@ mod tests {
             reason = "tests need an arbitrary start time"
         )]
         let begin = Instant::now();
+        let heaviest = IpAddr::from([9, 9, 9, 9]);
         let mut limiter = CpuLimiter::default();
         limiter.sources.insert(
-            IpAddr::from([9, 9, 9, 9]),
+            heaviest,
             SourceCpuUsage {
                 used: BURST_ALLOWANCE * 9,
                 at: begin,
             },
         );
+
         for number in 0..10_000_u32 {
             limiter.charge(
                 IpAddr::from(number.to_be_bytes()),
@@ -226,9 +233,10 @@ mod tests {
                 begin,
             );
         }
+
         assert_eq!(limiter.sources.len(), MAX_SOURCES);
         assert!(
-            limiter.sources.contains_key(&IpAddr::from([9, 9, 9, 9])),
+            limiter.sources.contains_key(&heaviest),
             "the heaviest source is not evicted"
         );
     }

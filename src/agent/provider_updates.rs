@@ -94,15 +94,23 @@ mod tests {
     fn pause_follows_only_a_long_rescan_and_is_limited() {
         let ended = now();
         let millis = Duration::from_millis;
+
+        // After a short rescan of the seeds, the queued result is available at once.
         assert!(after_rescan(millis(10), ended).try_recv(ended).is_some());
 
+        // A longer one causes a pause of four times its length, up to 5 s.
         for (took, pause) in [(100, 400), (60_000, 5_000)] {
             let mut updates = after_rescan(millis(took), ended);
-            assert!(updates.try_recv(ended + millis(pause - 1)).is_none());
-            assert!(updates.try_recv(ended + millis(pause)).is_some());
+
+            let just_before = updates.try_recv(ended + millis(pause - 1));
+            assert!(just_before.is_none(), "rescan of {took} ms");
+
+            let at_the_end = updates.try_recv(ended + millis(pause));
+            assert!(at_the_end.is_some(), "rescan of {took} ms");
         }
     }
 
+    /// One result is queued, and the pause is four times as long as the rescan before it.
     #[tokio::test]
     async fn waiting_result_arrives_after_the_pause() {
         let ended = now();

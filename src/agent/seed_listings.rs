@@ -90,25 +90,31 @@ mod tests {
 
     #[test]
     fn partial_poll_does_not_renew_the_addresses_that_it_keeps() {
-        let (mut tracker, first) = (SeedListingTracker::default(), now());
+        let [kept, also_kept, added] = [1, 2, 3];
+        let mut tracker = SeedListingTracker::default();
+        let first = now();
         let later = first + Duration::from_secs(60);
-        tracker.update(&[report("aws", &[1, 2], Some(first))]);
+        tracker.update(&[report("aws", &[kept, also_kept], Some(first))]);
+
         let warnings = vec![Seeds::PARTIAL.to_owned()];
         let partial = ProviderReport {
             warnings,
-            ..report("aws", &[1, 2, 3], Some(later))
+            ..report("aws", &[kept, also_kept, added], Some(later))
         };
         let listed = tracker.update(&[partial]).listed_at;
         assert_eq!(
             listed,
-            [(addr(1), first), (addr(2), first), (addr(3), later)].into()
+            [
+                (addr(kept), first),
+                (addr(also_kept), first),
+                (addr(added), later)
+            ]
+            .into()
         );
-        assert_eq!(
-            tracker
-                .update(&[report("aws", &[1], Some(later))])
-                .listed_at,
-            [(addr(1), later)].into()
-        );
+
+        let complete = report("aws", &[kept], Some(later));
+        let listed = tracker.update(&[complete]).listed_at;
+        assert_eq!(listed, [(addr(kept), later)].into());
     }
 
     #[test]
@@ -118,8 +124,14 @@ mod tests {
                 .update(&[report])
                 .finds_all_hosts
         };
-        assert!(finds_all(report("aws", &[1], Some(now()))));
-        assert!(finds_all(report("static", &[], None)));
-        assert!(!finds_all(report("static", &[1], Some(now()))));
+
+        let cloud_inventory = report("aws", &[1], Some(now()));
+        assert!(finds_all(cloud_inventory));
+
+        let unread_manual_list = report("static", &[], None);
+        assert!(finds_all(unread_manual_list));
+
+        let manual_list = report("static", &[1], Some(now()));
+        assert!(!finds_all(manual_list));
     }
 }

@@ -47,23 +47,26 @@ mod tests {
 
     #[test]
     fn only_a_large_fleet_at_rest_skips_snapshots() {
+        let [small_fleet, large_fleet, huge_fleet] = [40, 200, 10_000];
         let started = now();
         let schedule = SnapshotSchedule::new(started);
         let taken = started + SETTLE_TIME;
 
-        assert!(schedule.is_due(taken, 40, taken + SECOND));
-        assert!(!schedule.is_due(taken, 200, taken + SECOND));
-        assert!(schedule.is_due(taken, 10_000, taken + MAX_INTERVAL));
+        // At rest, the interval grows with the number of members, up to a limit.
+        assert!(schedule.is_due(taken, small_fleet, taken + SECOND));
+        assert!(!schedule.is_due(taken, large_fleet, taken + SECOND));
+        assert!(schedule.is_due(taken, huge_fleet, taken + MAX_INTERVAL));
     }
 
     #[test]
     fn activity_ends_the_rest_at_once() {
+        let large_fleet = 200;
         let started = now();
         let mut schedule = SnapshotSchedule::new(started);
         let taken = started + SETTLE_TIME;
 
         schedule.record_activity(taken);
 
-        assert!(schedule.is_due(taken, 200, taken));
+        assert!(schedule.is_due(taken, large_fleet, taken));
     }
 }

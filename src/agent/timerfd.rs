@@ -105,25 +105,30 @@ mod tests {
     #[tokio::test]
     async fn wakes_at_most_recently_set_deadline() {
         const MS: Duration = Duration::from_millis(1);
-        for mut timer in [
-            DeadlineTimer::new(),
-            DeadlineTimer {
-                timer: None,
-                armed_for: None,
-            },
-        ] {
+        let fallback = DeadlineTimer {
+            timer: None,
+            armed_for: None,
+        };
+
+        for (kind, mut timer) in [("timerfd", DeadlineTimer::new()), ("fallback", fallback)] {
             let start = now();
-            assert!(time_until_wake(&mut timer, start, 20 * MS).await >= 20 * MS);
+            let waited = time_until_wake(&mut timer, start, 20 * MS).await;
+            assert!(waited >= 20 * MS, "{kind}: {waited:?}");
+
+            // Set a distant deadline, and stop waiting for it.
             let start = now();
             let cancelled =
                 tokio::time::timeout(20 * MS, time_until_wake(&mut timer, start, 10_000 * MS))
                     .await;
-            cancelled.expect_err("the timer fired early");
+            assert!(cancelled.is_err(), "{kind}: the timer fired early");
+
             let sooner = time_until_wake(&mut timer, start, 40 * MS).await;
-            assert!(sooner >= 40 * MS && sooner < 9_000 * MS, "{sooner:?}");
+            assert!(sooner >= 40 * MS, "{kind}: {sooner:?}");
+            assert!(sooner < 9_000 * MS, "{kind}: {sooner:?}");
+
             assert!(
                 time_until_wake(&mut timer, start, 10 * MS).await < 9_000 * MS,
-                "a past deadline returns immediately"
+                "{kind}: a past deadline returns immediately"
             );
         }
     }

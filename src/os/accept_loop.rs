@@ -99,9 +99,12 @@ mod tests {
     fn ended_connections_do_not_accumulate() {
         let mut queue = EvictionQueue::default();
         let _open = queue.register();
+
         for _ in 0..1_000 {
             drop(queue.register());
         }
+
+        // The open connection remains, and so does the last ended one, until the next is registered.
         assert_eq!(queue.0.len(), 2);
     }
 
@@ -111,8 +114,11 @@ mod tests {
         let [gone, mut oldest, mut next] = [(); 3].map(|()| queue.register());
         drop(gone);
         assert_eq!(queue.count(), 2);
+
         queue.evict_oldest();
-        assert!(oldest.try_recv().is_ok() && next.try_recv().is_err());
+
+        assert!(oldest.try_recv().is_ok(), "the oldest is told to close");
+        assert!(next.try_recv().is_err(), "the next stays open");
         assert_eq!(queue.count(), 1);
     }
 
@@ -120,9 +126,15 @@ mod tests {
     fn failures_are_logged_once_a_minute_with_suppressed_count() {
         let begin = now();
         let mut failures = AcceptFailures::default();
-        let logged: Vec<_> = (0..1_201)
-            .filter_map(|tenth| failures.record(begin + tenth * ACCEPT_ERROR_DELAY))
-            .collect();
-        assert_eq!(logged, [0, 599, 599]);
+
+        // Accepting fails ten times a second for two minutes.
+        let mut suppressed_counts = Vec::new();
+        for tenth in 0..1_201 {
+            if let Some(suppressed) = failures.record(begin + tenth * ACCEPT_ERROR_DELAY) {
+                suppressed_counts.push(suppressed);
+            }
+        }
+
+        assert_eq!(suppressed_counts, [0, 599, 599]);
     }
 }

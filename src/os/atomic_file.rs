@@ -287,29 +287,35 @@ mod tests {
         (disk.possible_contents(path), done)
     }
 
+    /// The five steps of a replacement are: create, write, sync, rename, and sync the directory.
     #[test]
     fn crash_at_any_step_leaves_old_or_new_file_intact() {
-        let (old, new) = (Some(b"the old one".to_vec()), Some(b"the new one".to_vec()));
+        let old = Some(b"the old one".to_vec());
+        let new = Some(b"the new one".to_vec());
+        let skips_sync = false;
+
         for steps in 0..=STEPS {
-            let (found, done) = crash_after(steps, false);
+            let (possible_contents, done) = crash_after(steps, skips_sync);
+
             let expected: BTreeSet<_> = match steps {
                 0..=3 => [old.clone()].into(),
                 4 => [old.clone(), new.clone()].into(),
                 _ => [new.clone()].into(),
             };
-            assert_eq!(
-                (found, done),
-                (expected, steps == STEPS),
-                "crash before step {steps}"
-            );
+            assert_eq!(possible_contents, expected, "crash before step {steps}");
+            assert_eq!(done, steps == STEPS, "crash before step {steps}");
         }
     }
 
     #[test]
     fn skipping_sync_is_detected_as_torn_file() {
-        let (found, _) = crash_after(4, true);
+        let steps_through_rename = 4;
+        let skips_sync = true;
+
+        let (possible_contents, _) = crash_after(steps_through_rename, skips_sync);
+
         assert!(
-            found.contains(&Some(b"the new".to_vec())),
+            possible_contents.contains(&Some(b"the new".to_vec())),
             "the simulated disk must be able to tear a file"
         );
     }
@@ -318,21 +324,23 @@ mod tests {
     fn replacement_has_requested_mode_despite_leftover_temp_file() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path();
-        let (path, left) = (dir.join("secret"), dir.join(".secret.chronik-agent"));
+        let path = dir.join("secret");
+        let leftover = dir.join(".secret.chronik-agent");
         fs::write(dir.join("secret.new"), "an operator's own").unwrap();
         fs::write(&path, "the old one").unwrap();
-        fs::write(&left, "half of a much longer one").unwrap();
-        fs::set_permissions(&left, Permissions::from_mode(0o644)).unwrap();
+        fs::write(&leftover, "half of a much longer one").unwrap();
+        fs::set_permissions(&leftover, Permissions::from_mode(0o644)).unwrap();
+
         replace(&path, b"the new one", 0o600).unwrap();
+
         assert_eq!(fs::read(&path).unwrap(), b"the new one");
-        assert_eq!(
-            (fs::metadata(&path).unwrap().mode() & 0o777, left.exists()),
-            (0o600, false)
-        );
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
+        assert!(!leftover.exists());
         assert_eq!(
             fs::read(dir.join("secret.new")).unwrap(),
             b"an operator's own"
         );
+
         let new = dir.join("secret.new");
         replace(&new, b"the next one", 0o600).unwrap();
         assert_eq!(

@@ -48,8 +48,15 @@ mod tests {
 
     #[test]
     fn ordinal_needs_the_exact_name_of_the_statefulset() {
-        let ordinals =
-            ["db-0", "db-12", "db-a-1", "db-01", "db", "xdb-1"].map(|pod| pod_ordinal(pod, "db"));
-        assert_eq!(ordinals, [Some(0), Some(12), None, None, None, None]);
+        for (pod, ordinal) in [
+            ("db-0", Some(0)),
+            ("db-12", Some(12)),
+            ("db-a-1", None),
+            ("db-01", None),
+            ("db", None),
+            ("xdb-1", None),
+        ] {
+            assert_eq!(pod_ordinal(pod, "db"), ordinal, "{pod}");
+        }
     }
 }

@@ -96,8 +96,10 @@ mod tests {
     fn sees_a_listener_until_it_closes() {
         let listener = TcpListener::bind("127.99.0.1:0").unwrap();
         let addr = listener.local_addr().unwrap();
+
         assert!(is_listening(addr).unwrap());
         assert!(!is_listening(([127, 99, 0, 2], addr.port()).into()).unwrap());
+
         drop(listener);
         assert!(!is_listening(addr).unwrap());
     }

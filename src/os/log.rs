@@ -251,14 +251,26 @@ mod tests {
         }
     }
 
+    /// Returns a log without colours or priorities.
+    fn plain_log(sink: BlockingSink) -> Log {
+        Log::with_sink(sink, false, false).unwrap()
+    }
+
     #[test]
     fn blocked_sink_drops_and_counts_lines_without_blocking() {
         let (sink, read) = sync_channel(0);
-        let log = Log::with_sink(BlockingSink(sink), false, false).unwrap();
+        let log = plain_log(BlockingSink(sink));
         let long = "x".repeat(MAX_QUEUED_BYTES / 8 - LINE_OVERHEAD);
-        (0..32).for_each(|_| log.enqueue(long.clone().into_bytes()));
+
+        // Nothing reads from the sink yet, and the queue has room for eight of these lines.
+        for _ in 0..32 {
+            log.enqueue(long.clone().into_bytes());
+        }
         log.flush();
-        let (mut whole, mut lost) = (0, 0);
+
+        // Each line either arrives whole, or is counted in a warning that begins with the number of lost lines.
+        let mut whole = 0;
+        let mut lost = 0;
         while whole + lost < 32 {
             let text = read.recv_timeout(Duration::from_secs(10)).unwrap();
             match text.split_once("\"message\":\"") {
@@ -268,6 +280,8 @@ mod tests {
                 None => whole += u64::from(text == long),
             }
         }
+
+        // The writer may have taken up to two lines off the queue before it blocked.
         assert!(
             (8..=10).contains(&whole),
             "{whole} went through, {lost} were lost"
@@ -277,11 +291,13 @@ mod tests {
     #[test]
     fn event_with_control_characters_stays_on_one_line() {
         let (sink, read) = sync_channel(8);
-        let log = Log::with_sink(BlockingSink(sink), false, false).unwrap();
+        let log = plain_log(BlockingSink(sink));
+
         log.make_writer()
             .write_all(b"INFO name=\x1b[2J\nINFO forged\n")
             .unwrap();
         log.flush();
+
         let text: String = read.try_iter().collect();
         assert_eq!(text, "INFO name=\\u{1b}[2J\\u{a}INFO forged\n");
     }
@@ -290,9 +306,13 @@ mod tests {
     fn failing_sink_counts_dropped_lines_without_panicking() {
         let (sink, read) = sync_channel(0);
         drop(read);
-        let log = Log::with_sink(BlockingSink(sink), false, false).unwrap();
-        (0..3).for_each(|_| log.enqueue(b"a line\n".to_vec()));
+        let log = plain_log(BlockingSink(sink));
+
+        for _ in 0..3 {
+            log.enqueue(b"a line\n".to_vec());
+        }
         log.flush();
+
         assert_eq!(log.0.dropped.load(Ordering::Relaxed), 3);
     }
 }

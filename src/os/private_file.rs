@@ -182,6 +182,8 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("private");
         fs::write(&path, "secret").unwrap();
+
+        // The group may read the file.
         for mode in [0o400, 0o600, 0o640, 0o440] {
             fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
             assert!(
@@ -189,6 +191,8 @@ mod tests {
                 "{mode:o}"
             );
         }
+
+        // The group may not write it, and others may have no access.
         for mode in [0o644, 0o660, 0o620, 0o601] {
             fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
             for owner in [
@@ -199,7 +203,7 @@ mod tests {
                 let opened = open(&path, owner);
                 assert!(
                     matches!(opened, Err(PrivateFileError::TooPermissive { mode: reported }) if reported == mode),
-                    "{opened:?}"
+                    "{mode:o}: {opened:?}"
                 );
             }
         }
@@ -207,19 +211,33 @@ mod tests {
 
     #[test]
     fn owner_must_be_current_user_or_root() {
-        assert!(check_owner(7, 7).is_ok() && check_owner(0, 7).is_ok());
-        let (others, read_by_root) = (check_owner(8, 7), check_owner(8, 0));
+        const ROOT: u32 = 0;
+        const USER: u32 = 7;
+        const STRANGER: u32 = 8;
+
+        assert!(check_owner(USER, USER).is_ok());
+        assert!(check_owner(ROOT, USER).is_ok());
+
+        let read_by_user = check_owner(STRANGER, USER);
         assert!(
             matches!(
-                others,
-                Err(PrivateFileError::WrongOwner { owner: 8, user: 7 })
+                read_by_user,
+                Err(PrivateFileError::WrongOwner {
+                    owner: STRANGER,
+                    user: USER
+                })
             ),
-            "{others:?}"
+            "{read_by_user:?}"
         );
+
+        let read_by_root = check_owner(STRANGER, ROOT);
         assert!(
             matches!(
                 read_by_root,
-                Err(PrivateFileError::WrongOwner { owner: 8, user: 0 })
+                Err(PrivateFileError::WrongOwner {
+                    owner: STRANGER,
+                    user: ROOT
+                })
             ),
             "{read_by_root:?}"
         );
@@ -231,7 +249,9 @@ mod tests {
         let path = temp.path().join("private-dir");
         fs::create_dir_all(&path).unwrap();
         fs::set_permissions(&path, Permissions::from_mode(0o700)).unwrap();
+
         let opened = open(&path, AllowedOwner::CurrentUserOrRoot);
+
         assert!(matches!(opened, Err(PrivateFileError::Io(_))), "{opened:?}");
     }
 }

@@ -57,16 +57,29 @@ mod tests {
 
     #[test]
     fn parses_proc_stat_fields() {
+        // The process is named `a) b`. It has used 250 user and 50 system ticks, and has 500 resident pages.
         let stat =
             "7 (a) b) S 1 7 7 0 -1 4194560 900 0 0 0 250 50 0 0 20 0 3 0 99 4096000 500 1844 0";
+
         let read = ProcessStats::parse(stat).unwrap();
+
         assert_eq!(read.resident_bytes, 500 * page_size() as u64);
         assert_eq!(
             read.cpu_time,
             Duration::from_secs(300) / u32::try_from(clock_ticks_per_second()).unwrap()
         );
+    }
+
+    #[test]
+    fn rejects_truncated_proc_stat() {
         assert!(ProcessStats::parse("7 (a) S").is_none());
+    }
+
+    #[test]
+    fn current_process_has_memory_and_open_files() {
         let now = ProcessStats::current().unwrap();
-        assert!(now.resident_bytes > 0 && now.open_fds > 2, "{now:?}");
+
+        assert!(now.resident_bytes > 0, "{now:?}");
+        assert!(now.open_fds > 2, "{now:?}");
     }
 }

@@ -219,25 +219,34 @@ mod tests {
 
     #[test]
     fn enforces_per_source_and_total_limits_and_releases_on_drop() {
-        let quota = Quota::new("test", 100, 40);
+        let total_limit = 100;
+        let source_limit = 40;
+        let quota = Quota::new("test", total_limit, source_limit);
         let from = |last: u8| IpAddr::from([10, 0, 0, last]);
+
+        // One source can reach its own limit, but not exceed it.
         let mut first = quota.reserve(from(1), 30).unwrap();
         assert_eq!(
             quota.reserve(from(1), 11).unwrap_err(),
             QuotaRejection::Source
         );
         first.grow(from(1), 10).unwrap();
+
+        // The remaining 60 are enough for three of the 98 other sources.
         let others: Vec<_> = (2..100)
             .filter_map(|last| quota.reserve(from(last), 20).ok())
             .collect();
-        assert_eq!((others.len(), quota.usage().used), (3, 100));
+        assert_eq!(others.len(), 3);
+        assert_eq!(quota.usage().used, 100);
         assert_eq!(
             quota.reserve(from(200), 1).unwrap_err(),
             QuotaRejection::All
         );
+
         drop(others);
         assert_eq!(quota.usage().used, 40);
         assert!(quota.usage().refused > 90);
+
         drop(first);
         assert_eq!(quota.usage().used, 0);
     }
@@ -245,11 +254,14 @@ mod tests {
     #[test]
     fn ipv6_prefix_and_mapped_ipv4_count_as_one_source() {
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
+
+        // An IPv6 source is a /64 network.
         assert_eq!(
             source_key(ip("fd00::1:2")),
             source_key(ip("fd00::ffff:0:0:9"))
         );
         assert_ne!(source_key(ip("fd00::1")), source_key(ip("fd00:0:0:1::1")));
+
         assert_eq!(source_key(ip("::ffff:10.0.0.1")), ip("10.0.0.1"));
     }
 }

@@ -136,14 +136,25 @@ mod tests {
     #[test]
     fn detects_stall_only_after_consecutive_missed_heartbeats() {
         let mut detector = StallDetector::default();
-        assert!((1..100).all(|beats| detector.check(beats) == StallCheck::Alive));
-        assert!((1..MAX_MISSED_CHECKS).all(|_| detector.check(99) == StallCheck::Alive));
+
+        for beats in 1..100 {
+            assert_eq!(detector.check(beats), StallCheck::Alive, "beat {beats}");
+        }
+
+        // The count of heartbeats stays at 99 for one check less than the limit.
+        for missed in 1..MAX_MISSED_CHECKS {
+            assert_eq!(detector.check(99), StallCheck::Alive, "miss {missed}");
+        }
         assert_eq!(
             detector.check(100),
             StallCheck::Alive,
             "a late heartbeat resets the count"
         );
-        assert!((1..MAX_MISSED_CHECKS).all(|_| detector.check(100) == StallCheck::Alive));
+
+        // It then stays at 100 until the limit is reached.
+        for missed in 1..MAX_MISSED_CHECKS {
+            assert_eq!(detector.check(100), StallCheck::Alive, "miss {missed}");
+        }
         assert_eq!(detector.check(100), StallCheck::Stalled);
     }
 
@@ -151,7 +162,9 @@ mod tests {
     fn stops_monitoring_when_task_ends() {
         let heartbeat = WatchdogHeartbeat::default();
         let watched = Arc::downgrade(&heartbeat.0);
+
         drop(heartbeat);
+
         assert_eq!(monitor_heartbeat(&watched), WatchdogExit::TaskEnded);
     }
 }

@@ -162,12 +162,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn validates_token_format_and_matches_bearer_header() {
+    fn debug_output_hides_the_token() {
         let token = Token::parse("0123456789abcdef\n").unwrap();
+
         assert_eq!(format!("{token:?}"), "<redacted>");
+    }
+
+    #[test]
+    fn matches_only_a_bearer_header_with_the_exact_token() {
+        let token = Token::parse("0123456789abcdef\n").unwrap();
+
         for header in ["Bearer 0123456789abcdef", "bearer 0123456789abcdef"] {
             assert!(token.matches_header(header.as_bytes()), "{header}");
         }
+
         for header in [
             "",
             "Bearer",
@@ -178,6 +186,10 @@ mod tests {
         ] {
             assert!(!token.matches_header(header.as_bytes()), "{header}");
         }
+    }
+
+    #[test]
+    fn validates_token_length_and_characters() {
         for (text, expected) in [
             (
                 "",
@@ -198,9 +210,8 @@ mod tests {
         ] {
             assert_eq!(Token::parse(text).unwrap_err(), expected, "{text:?}");
         }
-        assert!(
-            Token::parse(&"a".repeat(MAX_LEN)).is_ok()
-                && Token::parse(&"a".repeat(MAX_LEN + 1)).is_err()
-        );
+
+        assert!(Token::parse(&"a".repeat(MAX_LEN)).is_ok());
+        assert!(Token::parse(&"a".repeat(MAX_LEN + 1)).is_err());
     }
 }

@@ -27,6 +27,7 @@ mod tests {
     #[test]
     fn version_1_loads_and_is_written_back_unchanged() {
         assert_eq!(STORE_RECORD.version(), ClusterRecord::VERSION);
+
         for (fixture, has_owner) in [
             ("recovery-1", false),
             ("recovery-1-owned", true),
@@ -35,18 +36,20 @@ mod tests {
             let golden = Path::new(env!("CARGO_MANIFEST_DIR"))
                 .join("tests/golden")
                 .join(fixture);
-            let (record, temp) = (read(&golden).unwrap(), tempfile::tempdir().unwrap());
-            assert!(
-                record.order.is_some()
-                    && record.last_recovery.is_some()
-                    && !record.replaced().is_empty()
-            );
+            let temp = tempfile::tempdir().unwrap();
+
+            let record = read(&golden).unwrap();
+            assert!(record.order.is_some(), "{fixture}");
+            assert!(record.last_recovery.is_some(), "{fixture}");
+            assert!(!record.replaced().is_empty(), "{fixture}");
+
             write(temp.path(), Some(&record)).unwrap();
             assert_eq!(
                 fs::read(STORE_RECORD.path(temp.path())).unwrap(),
-                fs::read(STORE_RECORD.path(&golden)).unwrap()
+                fs::read(STORE_RECORD.path(&golden)).unwrap(),
+                "{fixture}"
             );
-            assert_eq!(record.deployment.is_some(), has_owner);
+            assert_eq!(record.deployment.is_some(), has_owner, "{fixture}");
         }
     }
 }

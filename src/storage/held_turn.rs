@@ -56,7 +56,9 @@ mod tests {
         let golden = r#"{"version":1,"id":7,"owner":"cli","timeout_s":900,"until":"reboot"}"#;
         let dir = tempfile::tempdir().unwrap();
         fs::write(TURN.path(dir.path()), golden).unwrap();
+
         save(dir.path(), load(dir.path())).unwrap();
+
         assert_eq!(fs::read_to_string(TURN.path(dir.path())).unwrap(), golden);
     }
 }

@@ -190,6 +190,7 @@ mod tests {
     #[test]
     fn read_only_key_file_points_to_its_source() {
         let explained = |errno: rustix::io::Errno| explain_read_only(errno.into()).to_string();
+
         assert!(explained(rustix::io::Errno::ROFS).contains("the file is read-only"));
         assert!(!explained(rustix::io::Errno::NOSPC).contains("the file is read-only"));
     }
@@ -201,17 +202,22 @@ mod tests {
         let path = dir.join("keys");
         let keyring = Keyring::single(Key::new(Zeroizing::new([1; 32])));
         fs::write(&path, "\u{feff}# of rack 4\r\n\r\n# until May\r\n").unwrap();
-        let next = ["keys.new", "keys~", "keys.old", "keys.tmp"].map(|name| dir.join(name));
-        next.iter()
-            .for_each(|path| fs::write(path, "mine").unwrap());
+        let siblings = ["keys.new", "keys~", "keys.old", "keys.tmp"].map(|name| dir.join(name));
+        for sibling in &siblings {
+            fs::write(sibling, "mine").unwrap();
+        }
+
         write(&path, &keyring).unwrap();
+
         let text = fs::read_to_string(&path).unwrap();
         assert_eq!(
             text,
             format!("# of rack 4\n# until May\n{}", *keyring.to_text())
         );
-        assert!(next.iter().all(|path| fs::read(path).unwrap() == b"mine"));
-        assert_eq!(fs::read_dir(dir).unwrap().count(), 1 + next.len());
+        for sibling in &siblings {
+            assert_eq!(fs::read(sibling).unwrap(), b"mine", "{sibling:?}");
+        }
+        assert_eq!(fs::read_dir(dir).unwrap().count(), 1 + siblings.len());
     }
 
     #[test]
@@ -221,6 +227,7 @@ mod tests {
         let path = dir.join("keys");
         let mut keyring = Keyring::single(Key::new(Zeroizing::new([1; 32])));
         fs::write(&path, keyring.to_text().as_bytes()).unwrap();
+
         for mode in [0o644, 0o660, 0o620, 0o601] {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
             let error = read(&path).unwrap_err().to_string();
@@ -232,12 +239,19 @@ mod tests {
                 "{error}"
             );
         }
+
         fs::set_permissions(&path, fs::Permissions::from_mode(0o440)).unwrap();
         assert_eq!(read(&path).unwrap(), keyring);
         let before = version(&path);
-        assert_eq!(version(&path), before);
+        assert_eq!(
+            version(&path),
+            before,
+            "an untouched file keeps its version"
+        );
+
         keyring.install(Key::new(Zeroizing::new([2; 32]))).unwrap();
         write(&path, &keyring).unwrap();
+
         assert_eq!(read(&path).unwrap(), keyring);
         assert_ne!(version(&path), before);
         assert_eq!(

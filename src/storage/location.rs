@@ -230,10 +230,15 @@ mod tests {
 
     #[test]
     fn copy_in_a_record_of_version_1_stays_a_copy_even_at_home() {
+        // The agent that wrote this record had seen its original running, which proved its state to be a copy.
         let record = fixture();
-        assert!(record.findings.saw_original && !record.belongs_at(&record.home));
+
+        assert!(record.findings.saw_original);
+        assert!(!record.belongs_at(&record.home));
     }
 
+    /// State is at home in the very same directory, or on the same machine with the same address. It never is in
+    /// another Kubernetes namespace or StatefulSet.
     #[test]
     fn state_belongs_to_its_directory_or_host_within_its_workload() {
         let text = |text: &str| Some(text.to_owned());
@@ -242,18 +247,18 @@ mod tests {
             statefulset: text("a"),
             ..fixture().home
         };
-        let (addr, rebooted) = (
-            "10.9.9.9:7946".parse().unwrap(),
-            Location {
-                directory: None,
-                ..home.clone()
-            },
-        );
+        let other_addr = "10.9.9.9:7946".parse().unwrap();
+        // After a reboot, the directory cannot be recognised, so only the host counts.
+        let rebooted = Location {
+            directory: None,
+            ..home.clone()
+        };
+
         for (here, belongs) in [
             (rebooted.clone(), true),
             (
                 Location {
-                    addr,
+                    addr: other_addr,
                     ..home.clone()
                 },
                 true,
@@ -267,7 +272,7 @@ mod tests {
             ),
             (
                 Location {
-                    addr,
+                    addr: other_addr,
                     ..rebooted.clone()
                 },
                 false,

@@ -44,11 +44,12 @@ mod tests {
     #[test]
     fn version_1_opens_whole() {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/membership-1");
+
         let history = load(&dir);
-        assert_eq!(
-            history.size.map(|size| (size.voters, size.limit)),
-            Some((4, Some(3)))
-        );
+        let size = history.size.unwrap();
+        assert_eq!(size.voters, 4);
+        assert_eq!(size.limit, Some(3));
+
         let written = serde_json::to_string_pretty(&Stored {
             version: MEMBERSHIP.version(),
             history,

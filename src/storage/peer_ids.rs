@@ -48,10 +48,13 @@ mod tests {
     fn version_1_is_read_and_written() {
         let golden = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("tests/golden/state/auxiliary-files/peer-ids-1");
-        let [first, second, other] =
+        let [first, second, unknown] =
             ["10.0.0.2:7946", "[fd00::3]:7946", "10.0.0.9:7946"].map(|addr| addr.parse().unwrap());
-        let id = "5b1f0c52-7e0a-8c41-9d36-2f8a4be07c19".parse().unwrap();
-        assert_eq!(load(&golden, &[first, other]), [(first, id)].into());
+        let first_id = "5b1f0c52-7e0a-8c41-9d36-2f8a4be07c19".parse().unwrap();
+
+        // The file has ids for `first` and `second`. Only those of the requested addresses are loaded.
+        assert_eq!(load(&golden, &[first, unknown]), [(first, first_id)].into());
+
         let dir = tempfile::tempdir().unwrap();
         save(dir.path(), load(&golden, &[first, second])).unwrap();
         assert_eq!(

@@ -59,6 +59,8 @@ mod tests {
     fn released_record_keeps_server_out_until_voters_is_raised() {
         let fixtures = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("tests/golden/state/auxiliary-files/d1215ab");
+
+        // `removed` was written without --voters, and `removed-with-voters` with --voters 3.
         for (case, voters, stays_out) in [
             ("removed", None, true),
             ("removed", Some(5), true),
@@ -79,6 +81,7 @@ mod tests {
             )
             .unwrap();
             config.flags.voters = voters.map(|count: u16| count.try_into().unwrap());
+
             assert!(exists(&config), "{case}");
             assert_eq!(
                 is_in_effect(&config),

@@ -48,7 +48,9 @@ mod tests {
         let expected = RunningSettings::default()
             .shared("cluster_name", "production")
             .own("server_name", "n1");
+
         assert_eq!(load(&dir), expected);
+
         let written = serde_json::to_string_pretty(&Stored {
             version: SETTINGS.version(),
             settings: expected,

@@ -306,6 +306,7 @@ mod tests {
         let path = temp.path().join("state");
         let dir = StateDir::open(&path).unwrap();
         assert_eq!(dir.node().unwrap(), None, "a first start");
+
         dir.keep_node(&record()).unwrap();
         assert_eq!(dir.node().unwrap(), Some(record()));
     }
@@ -315,9 +316,11 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("state");
         let first = StateDir::open(&path).unwrap();
+
         let error = StateDir::open(&path).unwrap_err().to_string();
         let holder = format!("in use by another agent (process {})", std::process::id());
         assert!(error.contains(&holder), "{error}");
+
         drop(first);
         StateDir::open(&path).unwrap();
     }
@@ -329,6 +332,7 @@ mod tests {
         let dir = StateDir::open(&path).unwrap();
         dir.keep_node(&record()).unwrap();
         let whole = fs::read(path.join("node.json")).unwrap();
+
         for length in 0..whole.len() {
             fs::write(path.join("node.json"), &whole[..length]).unwrap();
             assert!(
@@ -336,6 +340,7 @@ mod tests {
                 "cut to {length} bytes"
             );
         }
+
         for position in 0..whole.len() {
             let mut flipped = whole.clone();
             flipped[position] ^= 1;
@@ -352,6 +357,7 @@ mod tests {
         let error = StateDir::open(Path::new("/proc/nowhere"))
             .unwrap_err()
             .to_string();
+
         assert!(
             error.starts_with("--state-dir /proc/nowhere: cannot make the directory: "),
             "{error}"
@@ -374,7 +380,9 @@ mod tests {
         fs::write(path.join("node.json"), "").unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o777)).unwrap();
         fs::set_permissions(path.join("node.json"), fs::Permissions::from_mode(0o666)).unwrap();
+
         let _dir = StateDir::open(&path).unwrap();
+
         let modes = [".", "node.json", "lock"].map(|name| mode(&path.join(name)));
         assert_eq!(modes, [0o700, 0o600, 0o600]);
     }
@@ -386,11 +394,16 @@ mod tests {
         fs::create_dir(&path).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
         fs::write(path.join("passwd"), "").unwrap();
+
         let error = StateDir::open(&path).unwrap_err().to_string();
+
         let expected = "is open to others (mode 0755) and contains the unrelated entry \"passwd\": give the agent \
                         a directory of its own, or chmod 700 this one";
         assert!(error.ends_with(expected), "{error}");
-        assert_eq!((mode(&path), path.join("lock").exists()), (0o755, false));
+        assert_eq!(mode(&path), 0o755);
+        assert!(!path.join("lock").exists());
+
+        // The suggested fix works.
         fs::set_permissions(&path, fs::Permissions::from_mode(0o700)).unwrap();
         StateDir::open(&path).unwrap();
     }

@@ -111,6 +111,8 @@ mod tests {
         std::fs::write(SUCCESSION.path(dir.path()), golden).unwrap();
 
         let record = load(dir.path()).unwrap().unwrap();
+
+        // Damage the file, so that only the save below can restore it.
         std::fs::write(SUCCESSION.path(dir.path()), "{").unwrap();
         assert!(
             matches!(load(dir.path()), Err(StateError::Damaged { .. })),

@@ -76,11 +76,13 @@ mod tests {
 
     #[test]
     fn new_identity_does_not_repeat_the_events_of_the_old_one() {
+        // The file belongs to `NODE`, and has one event in its outbox.
+        let sent_ms = 7;
         let dir = tempfile::tempdir().unwrap();
         fs::write(EVENTS.path(dir.path()), GOLDEN).unwrap();
 
         let mut record = UserEventRecord::load(dir.path(), PEER.parse().unwrap());
 
-        assert!(record.outbox.announce(7).is_none());
+        assert!(record.outbox.announce(sent_ms).is_none());
     }
 }

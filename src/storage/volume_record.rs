@@ -30,34 +30,47 @@ pub(crate) fn read(state_dir: &Path, is_safe_without: bool) -> io::Result<Volume
 mod tests {
     use super::*;
 
+    /// False, so that `read` fails on a damaged file, instead of returning an empty record.
+    const IS_SAFE_WITHOUT_RECORD: bool = false;
+
     #[test]
     fn record_of_version_2_opens_and_each_version_keeps_its_format() {
         let golden =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/auxiliary-files");
-        let fixture = read(&golden.join("volumes-2"), false).unwrap();
-        assert!(fixture.is_superseded("host-1-old") && !fixture.is_superseded("host-1-new"));
+
+        let fixture = read(&golden.join("volumes-2"), IS_SAFE_WITHOUT_RECORD).unwrap();
+        assert!(fixture.is_superseded("host-1-old"));
+        assert!(!fixture.is_superseded("host-1-new"));
+
         for dir in ["volumes-1", "volumes-2"].map(|dir| golden.join(dir)) {
             assert_eq!(
-                serde_json::to_vec(&read(&dir, false).unwrap()).unwrap(),
-                std::fs::read(VOLUMES.path(&dir)).unwrap()
+                serde_json::to_vec(&read(&dir, IS_SAFE_WITHOUT_RECORD).unwrap()).unwrap(),
+                std::fs::read(VOLUMES.path(&dir)).unwrap(),
+                "{dir:?}"
             );
         }
     }
 
+    /// The record says that `/var/lib/etcd` was on a volume of its own, which is missing unless it is mounted.
     #[test]
     fn record_of_version_1_opens() {
         let fixture = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("tests/golden/state/auxiliary-files/volumes-1");
-        let is_missing = |table| {
+        let is_missing = |mount_table| {
             let location =
-                chronik_core::launch::volume::locate_in(table, Path::new("/var/lib/etcd")).unwrap();
+                chronik_core::launch::volume::locate_in(mount_table, Path::new("/var/lib/etcd"))
+                    .unwrap();
             let dirs = [("/var/lib/etcd".to_owned(), location)].into();
-            read(&fixture, false)
+            read(&fixture, IS_SAFE_WITHOUT_RECORD)
                 .unwrap()
                 .find_missing(&dirs, &fixture)
                 .is_some()
         };
-        assert!(is_missing("1 0 8:1 / /"));
-        assert!(!is_missing("1 0 8:1 / /\n2 1 8:2 / /var/lib/etcd"));
+
+        let only_root = "1 0 8:1 / /";
+        assert!(is_missing(only_root));
+
+        let root_and_volume = "1 0 8:1 / /\n2 1 8:2 / /var/lib/etcd";
+        assert!(!is_missing(root_and_volume));
     }
 }

@@ -15,112 +15,138 @@ use super::{
 use crate::http::fixture;
 
 const DAY_MS: u64 = 86_400_000;
+const RECEIVER: u8 = 1;
+const SENDER: u8 = 2;
+const OTHER_SENDER: u8 = 3;
+// What a sender's clock shows at second 0. The receiver's shows `DAY_MS`.
+const CLOCK_BEHIND: u64 = 0;
+const CLOCK_AHEAD: u64 = 2 * DAY_MS;
 const NOTHING: [&str; 0] = [];
 
 #[test]
 fn event_arrives_once_whatever_the_senders_clock_shows() {
-    for clock_ms in [0, DAY_MS, 2 * DAY_MS] {
-        let mut sender = Sender::new(2, clock_ms);
+    for clock_ms in [CLOCK_BEHIND, DAY_MS, CLOCK_AHEAD] {
+        let mut sender = Sender::new(SENDER, clock_ms);
         let mut receiver = Receiver::knowing(&mut sender);
 
-        sender.send("v1", 1);
+        sender.send_at("v1", 1);
 
-        assert_eq!(receiver.read([sender.record(1)], 1), ["v1"]);
-        assert_eq!(receiver.read([sender.record(9)], 9), NOTHING);
+        assert_eq!(
+            receiver.read_at([sender.record_at(1)], 1),
+            ["v1"],
+            "clock at {clock_ms} ms"
+        );
+        assert_eq!(
+            receiver.read_at([sender.record_at(9)], 9),
+            NOTHING,
+            "clock at {clock_ms} ms"
+        );
     }
 }
 
 #[test]
 fn restarted_member_gets_only_what_it_has_missed() {
-    let mut sender = Sender::new(2, 0);
+    let mut sender = Sender::new(SENDER, CLOCK_BEHIND);
     let mut receiver = Receiver::knowing(&mut sender);
-    sender.send("v1", 1);
-    receiver.read([sender.record(1)], 1);
+    sender.send_at("v1", 1);
+    receiver.read_at([sender.record_at(1)], 1);
 
-    sender.send("v2", 2);
+    sender.send_at("v2", 2);
+    // The receiver restarts from its stored inbox.
     let stored = serde_json::to_string(&receiver.inbox).unwrap();
     receiver.inbox = serde_json::from_str(&stored).unwrap();
 
-    assert_eq!(receiver.read([sender.record(300)], 300), ["v2"]);
+    assert_eq!(receiver.read_at([sender.record_at(300)], 300), ["v2"]);
 }
 
 #[test]
 fn new_member_that_meets_the_sender_late_gets_only_the_events_after_its_join() {
-    let mut sender = Sender::new(2, 2 * DAY_MS);
-    let mut other_newcomer = Sender::new(3, 0);
+    let mut sender = Sender::new(SENDER, CLOCK_AHEAD);
+    let mut other_newcomer = Sender::new(OTHER_SENDER, CLOCK_BEHIND);
     let mut receiver = Receiver::new();
 
-    sender.send("before", 0);
-    receiver.read([other_newcomer.record(1)], 1);
-    sender.send("after", 30);
+    sender.send_at("before", 0);
+    // The receiver joins at second 1, when it first sees another member.
+    receiver.read_at([other_newcomer.record_at(1)], 1);
+    sender.send_at("after", 30);
 
-    assert_eq!(receiver.read([sender.record(40)], 42), ["after"]);
+    assert_eq!(receiver.read_at([sender.record_at(40)], 42), ["after"]);
 }
 
+/// A placeholder, named after its id, stands for a member whose tags have not arrived. If it counted, an event from
+/// before the receiver's join would later look new.
 #[test]
 fn placeholder_does_not_count_as_a_record_without_events() {
-    let mut sender = Sender::new(2, 0);
-    let mut placeholder = sender.record(0);
+    let mut sender = Sender::new(SENDER, CLOCK_BEHIND);
+    let mut placeholder = sender.record_at(0);
     Arc::make_mut(&mut placeholder.metadata).name = sender.id.to_string().parse().unwrap();
     let mut receiver = Receiver::new();
 
-    sender.send("before", 0);
-    receiver.read([placeholder], 1);
+    sender.send_at("before", 0);
+    receiver.read_at([placeholder], 1);
 
-    assert_eq!(receiver.read([sender.record(2)], 2), NOTHING);
+    assert_eq!(receiver.read_at([sender.record_at(2)], 2), NOTHING);
 }
 
+/// A sender that has left cannot withdraw its events, so the receiver ignores them after about five minutes.
 #[test]
 fn events_of_a_departed_sender_expire() {
     for (second, expected) in [(300, vec!["v1"]), (400, vec![])] {
-        let mut sender = Sender::new(2, 0);
+        let mut sender = Sender::new(SENDER, CLOCK_BEHIND);
         let mut receiver = Receiver::knowing(&mut sender);
 
-        sender.send("v1", 0);
+        sender.send_at("v1", 0);
         let departed = Member {
             status: MemberStatus::Left,
             since: receiver.start,
-            ..sender.record(0)
+            ..sender.record_at(0)
         };
 
-        assert_eq!(receiver.read([departed], second), expected);
+        assert_eq!(
+            receiver.read_at([departed], second),
+            expected,
+            "second {second}"
+        );
     }
 }
 
 #[test]
 fn fresh_event_arrives_after_a_long_partition() {
-    let mut sender = Sender::new(2, 0);
+    let mut sender = Sender::new(SENDER, CLOCK_BEHIND);
     let mut receiver = Receiver::knowing(&mut sender);
 
-    sender.send("v1", 900);
+    sender.send_at("v1", 900);
+    // The event first arrives while the sender still counts as failed, as it has for 900 seconds.
     let still_failed = Member {
         status: MemberStatus::Failed,
         since: receiver.start,
-        ..sender.record(901)
+        ..sender.record_at(901)
     };
-    receiver.read([still_failed], 901);
+    receiver.read_at([still_failed], 901);
 
-    assert_eq!(receiver.read([sender.record(902)], 902), ["v1"]);
+    assert_eq!(receiver.read_at([sender.record_at(902)], 902), ["v1"]);
 }
 
 #[test]
 fn missed_events_of_two_senders_arrive_in_causal_order() {
-    let mut behind = Sender::new(2, 0);
-    let mut ahead = Sender::new(3, 2 * DAY_MS);
+    let mut behind = Sender::new(SENDER, CLOCK_BEHIND);
+    let mut ahead = Sender::new(OTHER_SENDER, CLOCK_AHEAD);
     let mut receiver = Receiver::knowing(&mut behind);
 
-    behind.seen_ltime = ahead.send("v1", 100).ltime;
-    behind.send("v2", 101);
+    // `behind` sends v2 after it has seen v1, although its clock shows an earlier time.
+    behind.seen_ltime = ahead.send_at("v1", 100).ltime;
+    behind.send_at("v2", 101);
 
-    let records = [behind.record(102), ahead.record(102)];
-    assert_eq!(receiver.read(records, 102), ["v1", "v2"]);
+    let records = [behind.record_at(102), ahead.record_at(102)];
+    assert_eq!(receiver.read_at(records, 102), ["v1", "v2"]);
 }
 
 #[test]
 fn tag_keeps_its_format_and_expires() {
-    let mut sender = Sender::new(2, 0);
+    let clock_ms = 0;
+    let mut sender = Sender::new(SENDER, clock_ms);
 
-    sender.send("a\nb", 1);
+    sender.send_at("a\nb", 1);
 
     assert_eq!(
         sender.outbox.announce(1000).unwrap().tag,
@@ -129,6 +155,7 @@ fn tag_keeps_its_format_and_expires() {
     assert!(sender.outbox.announce(1000 + RETENTION_MS).is_none());
 }
 
+/// The outbox limits both the number and the size of its events. The oldest, from second 0, expires at second 300.
 #[test]
 fn full_outbox_says_when_it_has_room() {
     for (payload, capacity) in [(String::new(), 32), ("x".repeat(512), 7)] {
@@ -139,20 +166,25 @@ fn full_outbox_says_when_it_has_room() {
             add(second * 1000).unwrap();
         }
 
-        assert_eq!(add(100_000), Err(OutboxFull { retry_after_s: 200 }));
-        assert!(add(300_000).is_ok());
+        assert_eq!(
+            add(100_000),
+            Err(OutboxFull { retry_after_s: 200 }),
+            "capacity {capacity}"
+        );
+        assert!(add(300_000).is_ok(), "capacity {capacity}");
     }
 }
 
 #[test]
 fn invalid_event_of_a_peer_is_ignored() {
-    let mut sender = Sender::new(2, 0);
+    let mut sender = Sender::new(SENDER, CLOCK_BEHIND);
     let mut receiver = Receiver::knowing(&mut sender);
 
-    sender.send("a\0b", 1);
-    sender.send("v2", 1);
+    // A payload may not contain NUL.
+    sender.send_at("a\0b", 1);
+    sender.send_at("v2", 1);
 
-    assert_eq!(receiver.read([sender.record(1)], 1), ["v2"]);
+    assert_eq!(receiver.read_at([sender.record_at(1)], 1), ["v2"]);
 }
 
 struct Sender {
@@ -172,7 +204,7 @@ impl Sender {
         }
     }
 
-    fn send(&mut self, payload: &str, second: u64) -> UserEvent {
+    fn send_at(&mut self, payload: &str, second: u64) -> UserEvent {
         let now_ms = self.clock_ms + second * 1000;
         let name = "deploy".to_owned();
         let added = self
@@ -181,7 +213,7 @@ impl Sender {
         added.unwrap()
     }
 
-    fn record(&mut self, second: u64) -> Member {
+    fn record_at(&mut self, second: u64) -> Member {
         let mut member = fixture::snapshot(0).membership.members[&self.id].clone();
         member.status = MemberStatus::Alive;
 
@@ -209,13 +241,13 @@ impl Receiver {
 
     fn knowing(sender: &mut Sender) -> Self {
         let mut receiver = Self::new();
-        receiver.read([sender.record(0)], 0);
+        receiver.read_at([sender.record_at(0)], 0);
         receiver
     }
 
     /// Returns the payloads of the new events.
-    fn read(&mut self, others: impl IntoIterator<Item = Member>, second: u64) -> Vec<String> {
-        let me = Sender::new(1, 0).record(0);
+    fn read_at(&mut self, others: impl IntoIterator<Item = Member>, second: u64) -> Vec<String> {
+        let me = Sender::new(RECEIVER, 0).record_at(0);
         let members = others.into_iter().chain([me]);
         let membership = Membership {
             index: 0,
@@ -224,7 +256,9 @@ impl Receiver {
 
         let now = self.start + Duration::from_secs(second);
         let now_ms = DAY_MS + second * 1000;
-        let received = self.inbox.read(&membership, fixture::id(1), now, now_ms);
+        let received = self
+            .inbox
+            .read(&membership, fixture::id(RECEIVER), now, now_ms);
         received.into_iter().map(|one| one.event.payload).collect()
     }
 }

@@ -90,6 +90,8 @@ mod tests {
     async fn failures_wait_for_a_complete_view_and_leave_out_the_members_that_are_back() {
         let handlers = Handler::all(&[AnyEventHook::parse("*=cat").unwrap()]);
         let mut dispatcher = Dispatcher::new(handlers.clone());
+
+        // The event reports that all three members failed, but only node-2 is still failed in the snapshot.
         let snapshot = fixture::snapshot(0);
         let everyone = snapshot
             .membership
@@ -100,10 +102,12 @@ mod tests {
         let times = (snapshot.taken, snapshot.taken);
         let failure = Event::new(&notice::FAILED, times, everyone, None, &[]);
 
-        dispatcher.dispatch(vec![failure], &snapshot.membership, false);
+        let is_view_complete = false;
+        dispatcher.dispatch(vec![failure], &snapshot.membership, is_view_complete);
         assert!(handlers[0].queue.borrow().is_empty());
 
-        dispatcher.dispatch(vec![], &snapshot.membership, true);
+        let is_view_complete = true;
+        dispatcher.dispatch(vec![], &snapshot.membership, is_view_complete);
         assert_eq!(handlers[0].next_batch().await[0].sentence, "node-2 failed");
     }
 }

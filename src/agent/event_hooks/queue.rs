@@ -65,6 +65,7 @@ mod tests {
         os::clock::now,
     };
 
+    /// A run holds the queue positions of the events for one call of a handler. User events never share a run.
     #[test]
     fn runs_keep_the_order_and_have_one_type() {
         let runs = runs_of(&[JOINED, JOINED, LEFT, JOINED, USER, USER]);
@@ -76,6 +77,7 @@ mod tests {
     fn new_list_replaces_the_waiting_one() {
         let runs = runs_of(&[SERVERS_CHANGED, LEFT, SERVERS_CHANGED]);
 
+        // The list of servers that was queued at position 0 is never delivered.
         assert_eq!(runs, [[1], [2]]);
     }
 
@@ -86,6 +88,7 @@ mod tests {
 
         let runs = runs_of(&templates);
 
+        // The list of servers, at position 0, survives although it is the oldest event. Joins fill the other places.
         assert_eq!(runs[0], [0]);
         assert_eq!(runs[1].len(), MAX_QUEUED - 1);
     }

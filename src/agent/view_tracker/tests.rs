@@ -17,43 +17,49 @@ use crate::{
     view::Completeness::{Complete, CutOff, Joining},
 };
 
+/// The number of the member whose agent leaves or fails. The observing agent is member 1.
+const DEPARTED: u8 = 3;
+
+/// The member's service keeps answering probes, so the member stays in the view until the hold ends.
 #[test]
 fn service_outlives_its_agent_for_a_limited_time() {
     for (status, hold) in [(Left, 60), (Failed, 300)] {
         let mut fleet = Fleet::of(3);
 
-        fleet.set(3..=3, status);
-        fleet.wait(hold - 1);
-        assert_eq!(fleet.view(), (Complete, 3));
+        fleet.set_one(DEPARTED, status);
+        fleet.wait_seconds(hold - 1);
+        assert_eq!(fleet.completeness_and_size(), (Complete, 3), "{status:?}");
 
-        fleet.wait(1);
-        assert_eq!(fleet.view(), (Complete, 2));
+        fleet.wait_seconds(1);
+        assert_eq!(fleet.completeness_and_size(), (Complete, 2), "{status:?}");
     }
 }
 
 #[test]
 fn service_goes_with_its_first_failed_probe() {
     let mut fleet = Fleet::of(3);
-    fleet.services = Pending;
+    fleet.service_ports = Pending;
 
-    fleet.set(3..=3, Left);
-    assert_eq!(fleet.view(), (Complete, 3));
+    fleet.set_one(DEPARTED, Left);
+    assert_eq!(fleet.completeness_and_size(), (Complete, 3));
 
-    fleet.services = Refused;
+    fleet.service_ports = Refused;
     fleet.update();
-    assert_eq!(fleet.view(), (Complete, 2));
+    assert_eq!(fleet.completeness_and_size(), (Complete, 2));
 }
 
 #[test]
 fn new_agent_at_the_same_address_replaces_the_old_one() {
+    let successor = 4;
     let mut fleet = Fleet::of(4);
-    fleet.member(4).addr = fleet.member(3).addr;
+    fleet.member(successor).addr = fleet.member(DEPARTED).addr;
 
-    fleet.set(3..=3, Left);
+    fleet.set_one(DEPARTED, Left);
 
-    assert_eq!(fleet.view(), (Complete, 3));
+    assert_eq!(fleet.completeness_and_size(), (Complete, 3));
 }
 
+/// Members without endpoints cannot be probed. An agent that is itself cut off must not drop them as failed.
 #[test]
 fn isolated_agent_keeps_members_without_endpoints_while_it_loses_and_regains_them() {
     let mut fleet = Fleet::of(5);
@@ -62,21 +68,32 @@ fn isolated_agent_keeps_members_without_endpoints_while_it_loses_and_regains_the
             .endpoints
             .clear();
     }
+    // The agent has stopped hearing from its peers.
     Arc::make_mut(&mut fleet.snapshot.quorum).stale = true;
 
     for number in 2..=5 {
-        fleet.set(number..=number, Failed);
-        assert_eq!(fleet.view(), (CutOff, 5));
+        fleet.set_one(number, Failed);
+        assert_eq!(
+            fleet.completeness_and_size(),
+            (CutOff, 5),
+            "lost member {number}"
+        );
     }
 
+    // The network heals, and the peers return one by one.
     Arc::make_mut(&mut fleet.snapshot.quorum).stale = false;
-    fleet.wait(120);
+    fleet.wait_seconds(120);
     for number in 2..=5 {
-        fleet.wait(2);
-        assert_eq!(fleet.view(), (CutOff, 5));
-        fleet.set(number..=number, Alive);
+        fleet.wait_seconds(2);
+        assert_eq!(
+            fleet.completeness_and_size(),
+            (CutOff, 5),
+            "before member {number} returns"
+        );
+        fleet.set_one(number, Alive);
     }
-    assert_eq!(fleet.view(), (Complete, 5));
+
+    assert_eq!(fleet.completeness_and_size(), (Complete, 5));
 }
 
 #[test]
@@ -84,13 +101,20 @@ fn minority_is_cut_off_for_as_long_as_the_other_services_work() {
     for first_lost in [2, 4] {
         let mut fleet = Fleet::of(10);
 
+        // Most agents seem to fail, but their services keep answering probes.
         fleet.set(first_lost..=10, Failed);
-        fleet.wait(1_000);
+        fleet.wait_seconds(1_000);
 
-        assert_eq!(fleet.view(), (CutOff, 10));
+        assert_eq!(
+            fleet.completeness_and_size(),
+            (CutOff, 10),
+            "lost members {first_lost} to 10"
+        );
     }
 }
 
+/// The evidence against a partition is that other peers remain, that the members left, or that their hosts refuse
+/// connections.
 #[test]
 fn scale_in_with_any_evidence_is_complete_at_once() {
     for (remaining, status, ports) in [
@@ -100,26 +124,32 @@ fn scale_in_with_any_evidence_is_complete_at_once() {
         (1, Failed, Refused),
     ] {
         let mut fleet = Fleet::of(10);
-        fleet.services = ports;
-        fleet.gossip = ports;
+        fleet.service_ports = ports;
+        fleet.gossip_ports = ports;
 
         fleet.set(remaining + 1..=10, status);
         fleet.update();
 
-        assert_eq!(fleet.view(), (Complete, remaining.into()));
+        assert_eq!(
+            fleet.completeness_and_size(),
+            (Complete, remaining.into()),
+            "{remaining} remain, the others are {status:?} and {ports:?}"
+        );
     }
 }
 
 #[test]
 fn sole_survivor_drops_silent_services_at_once_and_stops_doubting_later() {
+    let only_peer = 2;
     let mut fleet = Fleet::of(2);
-    fleet.services = Unreachable;
+    fleet.service_ports = Unreachable;
 
-    fleet.set(2..=2, Failed);
-    assert_eq!(fleet.view(), (CutOff, 1));
+    fleet.set_one(only_peer, Failed);
+    assert_eq!(fleet.completeness_and_size(), (CutOff, 1));
 
-    fleet.wait(303);
-    assert_eq!(fleet.view(), (Complete, 1));
+    // Silence may mean a partition, which the agent assumes for about five minutes.
+    fleet.wait_seconds(303);
+    assert_eq!(fleet.completeness_and_size(), (Complete, 1));
 }
 
 #[test]
@@ -127,36 +157,42 @@ fn restarted_agent_waits_for_the_members_that_it_remembers() {
     let mut fleet = Fleet::remembering(5);
 
     for number in 2..=5 {
-        fleet.wait(10);
-        assert_eq!(fleet.tracker.current().members(), None);
-        fleet.set(number..=number, Alive);
+        fleet.wait_seconds(10);
+        assert_eq!(
+            fleet.tracker.current().members(),
+            None,
+            "before member {number} returns"
+        );
+        fleet.set_one(number, Alive);
     }
 
-    assert_eq!(fleet.view(), (Complete, 5));
+    assert_eq!(fleet.completeness_and_size(), (Complete, 5));
 }
 
 #[test]
 fn restarted_agent_gives_up_on_members_that_do_not_return() {
     let mut fleet = Fleet::remembering(10);
 
+    // Only two of its nine former peers return.
     fleet.set(2..=3, Alive);
-    fleet.wait(15);
+    fleet.wait_seconds(15);
 
-    assert_eq!(fleet.view(), (Complete, 3));
+    assert_eq!(fleet.completeness_and_size(), (Complete, 3));
 }
 
 #[test]
 fn restarted_agent_probes_the_members_that_are_still_restarting() {
+    let running_peer = 2;
     let mut fleet = Fleet::remembering(3);
-    fleet.services = Pending;
+    fleet.service_ports = Pending;
 
-    fleet.set(2..=2, Alive);
-    fleet.set(3..=3, Left);
-    assert_eq!(fleet.view(), (Joining, 2));
+    fleet.set_one(running_peer, Alive);
+    fleet.set_one(DEPARTED, Left);
+    assert_eq!(fleet.completeness_and_size(), (Joining, 2));
 
-    fleet.services = Open;
+    fleet.service_ports = Open;
     fleet.update();
-    assert_eq!(fleet.view(), (Complete, 3));
+    assert_eq!(fleet.completeness_and_size(), (Complete, 3));
 }
 
 #[test]
@@ -164,12 +200,15 @@ fn restarted_agent_does_not_revive_a_dropped_member_whose_address_answers() {
     for status in [Left, Failed] {
         let mut fleet = Fleet::of(2);
 
-        fleet.set(3..=3, status);
+        // Gossip reports a third member that this agent does not remember. Its service port is open.
+        fleet.set_one(DEPARTED, status);
 
-        assert_eq!(fleet.view(), (Complete, 2));
+        assert_eq!(fleet.completeness_and_size(), (Complete, 2), "{status:?}");
     }
 }
 
+/// An agent that is among its own seeds finds nobody else. With a static list, it accepts after five minutes that it is
+/// alone.
 #[test]
 fn only_a_static_seed_stops_searching() {
     for (provider, expected) in [("static", Complete), ("aws", Joining)] {
@@ -182,22 +221,25 @@ fn only_a_static_seed_stops_searching() {
         fleet.snapshot.discovery = Arc::new(discovery);
         fleet.snapshot.joined = false;
 
-        fleet.wait(290);
-        assert_eq!(fleet.view(), (Joining, 1));
+        fleet.wait_seconds(290);
+        assert_eq!(fleet.completeness_and_size(), (Joining, 1), "{provider}");
 
-        fleet.wait(20);
-        assert_eq!(fleet.view(), (expected, 1));
+        fleet.wait_seconds(20);
+        assert_eq!(fleet.completeness_and_size(), (expected, 1), "{provider}");
     }
 }
 
 #[test]
 fn agent_without_clients_probes_nothing_in_a_large_fleet() {
+    let departed = 40;
     let mut fleet = Fleet::of(40);
 
-    fleet.set(40..=40, Left);
+    fleet.set_one(departed, Left);
 
-    assert_eq!(fleet.tracker.wanted_ports(&fleet.snapshot, true).len(), 1);
-    assert_eq!(fleet.tracker.wanted_ports(&fleet.snapshot, false).len(), 0);
+    for (has_clients, probes) in [(true, 1), (false, 0)] {
+        let ports = fleet.tracker.wanted_ports(&fleet.snapshot, has_clients);
+        assert_eq!(ports.len(), probes, "has clients: {has_clients}");
+    }
 }
 
 /// Numbered web servers, as the agent of the first sees them.
@@ -205,9 +247,9 @@ struct Fleet {
     tracker: ViewTracker,
     snapshot: Snapshot,
     /// The result of each probe of an endpoint.
-    services: PortState,
+    service_ports: PortState,
     /// The result of each probe of a gossip port.
-    gossip: PortState,
+    gossip_ports: PortState,
 }
 
 impl Fleet {
@@ -226,8 +268,8 @@ impl Fleet {
         let mut fleet = Self {
             tracker: ViewTracker::new((2..=size).map(fixture::id).collect(), &snapshot),
             snapshot,
-            services: Open,
-            gossip: Unreachable,
+            service_ports: Open,
+            gossip_ports: Unreachable,
         };
         fleet.member(1);
         fleet
@@ -240,6 +282,10 @@ impl Fleet {
         members.entry(new.id).or_insert(new)
     }
 
+    fn set_one(&mut self, number: u8, status: MemberStatus) {
+        self.set(number..=number, status);
+    }
+
     fn set(&mut self, numbers: RangeInclusive<u8>, status: MemberStatus) {
         for number in numbers {
             self.member(number).status = status;
@@ -248,7 +294,7 @@ impl Fleet {
         self.update();
     }
 
-    fn wait(&mut self, seconds: u32) {
+    fn wait_seconds(&mut self, seconds: u32) {
         for _ in 0..seconds {
             self.snapshot.taken += Duration::from_secs(1);
             self.update();
@@ -261,9 +307,9 @@ impl Fleet {
         let mut ports = PortStates::new();
         for (id, addr) in self.tracker.wanted_ports(&self.snapshot, true).into_keys() {
             let state = if addr.port() == 80 {
-                self.services
+                self.service_ports
             } else {
-                self.gossip
+                self.gossip_ports
             };
             ports.insert((id, addr), state);
         }
@@ -271,7 +317,7 @@ impl Fleet {
     }
 
     /// Returns the view's completeness and its number of members.
-    fn view(&self) -> (Completeness, usize) {
+    fn completeness_and_size(&self) -> (Completeness, usize) {
         let view = self.tracker.current();
         (view.completeness, view.members.len())
     }

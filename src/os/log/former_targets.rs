@@ -306,9 +306,11 @@ mod tests {
         translate(&filter.parse().unwrap()).would_enable(target, &Level::DEBUG)
     }
 
+    /// The event loop and the reconciler were once below `host`. The HTTP server never was.
     #[test]
     fn former_prefix_selects_the_moved_modules_only() {
         let filter = "info,chronik_agent::host=debug";
+
         assert!(logs_debug(filter, "chronik_agent::agent::event_loop"));
         assert!(logs_debug(
             filter,
@@ -321,6 +323,7 @@ mod tests {
     fn module_that_moved_twice_has_both_former_paths() {
         for former in ["host::reporter", "reconciler"] {
             let filter = format!("chronik_agent=info,chronik_agent::{former}=debug");
+
             assert!(
                 logs_debug(
                     &filter,
@@ -331,9 +334,11 @@ mod tests {
         }
     }
 
+    /// All three modules were once below `host`, where the reconciler was `host::reporter`.
     #[test]
     fn longest_prefix_applies() {
         let filter = "chronik_agent::host=debug,chronik_agent::host::reporter=warn,chronik_agent::agent::event_loop=off";
+
         assert!(logs_debug(filter, "chronik_agent::agent::persist"));
         assert!(!logs_debug(
             filter,
@@ -350,6 +355,7 @@ mod tests {
                 .replace("chronik_core", "src/core")
                 .replace("chronik_providers", "providers/src")
                 .replace("::", "/");
+
             assert!(
                 Path::new(env!("CARGO_MANIFEST_DIR"))
                     .join(file + ".rs")

@@ -148,24 +148,33 @@ where
 mod tests {
     use super::*;
 
+    /// The arguments describe standard error and its device, followed by `JOURNAL_STREAM`, `NO_COLOR` and `TERM`.
     #[test]
     fn detects_journal_by_device_and_colour_by_terminal() {
+        const TERMINAL: bool = true;
+        const NO_TERMINAL: bool = false;
+
         assert_eq!(
-            LogDestination::from_environment(false, "9:71", ["9:71", "", ""]),
+            LogDestination::from_environment(NO_TERMINAL, "9:71", ["9:71", "", ""]),
             LogDestination::Journal
         );
+
+        // The variable is inherited, and names another device.
         assert_eq!(
-            LogDestination::from_environment(true, "9:72", ["9:71", "", "xterm"]),
+            LogDestination::from_environment(TERMINAL, "9:72", ["9:71", "", "xterm"]),
             LogDestination::ColourTerminal
         );
+
         for [no_color, term] in [["1", "xterm"], ["", "dumb"]] {
             assert_eq!(
-                LogDestination::from_environment(true, "", ["", no_color, term]),
-                LogDestination::Plain
+                LogDestination::from_environment(TERMINAL, "", ["", no_color, term]),
+                LogDestination::Plain,
+                "NO_COLOR={no_color} TERM={term}"
             );
         }
+
         assert_eq!(
-            LogDestination::from_environment(false, "", ["", "", "xterm"]),
+            LogDestination::from_environment(NO_TERMINAL, "", ["", "", "xterm"]),
             LogDestination::Plain
         );
     }

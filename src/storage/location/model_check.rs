@@ -151,6 +151,7 @@ fn move_that_waits(rule: Rule) -> Option<String> {
     None
 }
 
+/// Each search tries every sequence of observations on the rule `judge`, and returns a counterexample if there is one.
 #[test]
 fn copy_waits_and_move_resumes() {
     assert_eq!(copy_that_starts(judge), None);
@@ -159,6 +160,7 @@ fn copy_waits_and_move_resumes() {
 
 #[test]
 fn every_mutant_is_caught() {
+    // Each of these rules ignores one earlier finding or one piece of evidence, and so lets a copied volume start.
     let careless: [Rule; 8] = [
         |earlier, now| {
             judge(
@@ -233,9 +235,12 @@ fn every_mutant_is_caught() {
             )
         },
     ];
+
     for (number, mutant) in careless.into_iter().enumerate() {
         assert!(copy_that_starts(mutant).is_some(), "mutant {number}");
     }
+
+    // This rule takes any occupant of the old address for the original, and so keeps a moved volume waiting.
     let stubborn: Rule = |earlier, now| {
         judge(
             Findings {

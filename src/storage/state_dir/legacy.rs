@@ -42,19 +42,25 @@ mod tests {
 
     #[test]
     fn legacy_record_is_empty_without_vote_or_cluster() {
-        let first = r#""promised":null,"accepted":null,"cluster":null,"rival":null,"claim":null"#;
-        let second = r#""cluster_name":"chronik","promised":null,"accepted":null,"notes":null,"shelved":{},
+        let first_format =
+            r#""promised":null,"accepted":null,"cluster":null,"rival":null,"claim":null"#;
+        let second_format = r#""cluster_name":"chronik","promised":null,"accepted":null,"notes":null,"shelved":{},
             "knowledge":{"foundings":{},"reports":{},"retired":[],"words":{}}"#;
-        assert!(is_empty_with(first) && is_empty_with(second));
+        assert!(is_empty_with(first_format));
+        assert!(is_empty_with(second_format));
+
         let voted = format!(r#""promised":{{"round":3,"node":"{ID}"}}"#);
-        let reported = second.replace(r#""reports":{}"#, r#""reports":{"a":{"number":1}}"#);
-        let shelved = second.replace(
+        let reported = second_format.replace(r#""reports":{}"#, r#""reports":{"a":{"number":1}}"#);
+        let shelved = second_format.replace(
             r#""shelved":{}"#,
             r#""shelved":{"other":{"promised":{"round":1}}}"#,
         );
         for founding in [&voted, &reported, &shelved] {
             assert!(!is_empty_with(founding), "{founding}");
         }
-        assert!(!is_empty_record(b"{}") && !is_empty_record(b"no JSON"));
+
+        // What cannot be read as a record does not count as empty.
+        assert!(!is_empty_record(b"{}"));
+        assert!(!is_empty_record(b"no JSON"));
     }
 }

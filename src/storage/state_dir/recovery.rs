@@ -83,11 +83,19 @@ mod tests {
         let request = json!({"node_id": id, "cluster_id": id, "generation": 1, "report_number": 2, "reported_index": 9});
         let request: RecoveryRequest = serde_json::from_value(request).unwrap();
         let at = |minutes: u64| SystemTime::UNIX_EPOCH + Duration::from_secs(60 * minutes);
+
         store(&dir, Some(request), at(100)).unwrap();
         store(&dir, Some(request), at(150)).unwrap();
+
+        // The request is valid within an hour of minute 100, in either direction, because the clock may be set back.
         for (minutes, has_expired) in [(159, false), (161, true), (39, true)] {
-            assert_eq!(load(&dir, at(minutes)), Some((request, has_expired)));
+            assert_eq!(
+                load(&dir, at(minutes)),
+                Some((request, has_expired)),
+                "minute {minutes}"
+            );
         }
+
         store(&dir, None, at(150)).unwrap();
         assert_eq!(load(&dir, at(150)), None);
     }
@@ -100,6 +108,7 @@ mod tests {
         let path = temp.path().join("released-recovery");
         let dir = StateDir::open(&path).unwrap();
         fs::write(path.join("recovery.json"), &released).unwrap();
+
         let request = json!({
             "node_id": "37425e7e-8a38-8f1e-bca6-e9c7fb67fdb0",
             "cluster_id": "9fc1c6f9-f167-f14e-5874-80de15122b52",
@@ -109,11 +118,12 @@ mod tests {
         });
         let request: RecoveryRequest = serde_json::from_value(request).unwrap();
         let requested_at = SystemTime::UNIX_EPOCH + Duration::new(1_798_252_374, 847_771_307);
-        assert_eq!(load(&dir, requested_at), Some((request, false)));
-        assert_eq!(
-            load(&dir, requested_at + 2 * LIFETIME),
-            Some((request, true))
-        );
+
+        for (now, has_expired) in [(requested_at, false), (requested_at + 2 * LIFETIME, true)] {
+            assert_eq!(load(&dir, now), Some((request, has_expired)), "{now:?}");
+        }
+
+        // Clear the request first, so that the file is written anew.
         store(&dir, None, requested_at).unwrap();
         store(&dir, Some(request), requested_at).unwrap();
         assert_eq!(fs::read(path.join("recovery.json")).unwrap(), released);
