@@ -45,16 +45,24 @@ mod tests {
     #[test]
     fn delay_grows_to_maximum_and_is_never_zero() {
         let mut rng = StdRng::seed_from_u64(1);
-        let backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
-        let mut waits = |failures| {
+        let initial = Duration::from_millis(500);
+        let maximum = Duration::from_secs(8);
+        let backoff = Backoff::new(initial, maximum);
+        let mut range_after = |failures| {
             let waits: Vec<_> = (0..500).map(|_| backoff.wait(failures, &mut rng)).collect();
             (*waits.iter().min().unwrap(), *waits.iter().max().unwrap())
         };
-        let (least, max) = waits(0);
-        assert!(least >= Duration::from_millis(125) && max <= Duration::from_millis(500));
+
+        // A delay is random, but at least a quarter of the initial ceiling.
+        let (shortest, longest) = range_after(0);
+        assert!(shortest >= initial / 4, "{shortest:?}");
+        assert!(longest <= initial, "{longest:?}");
+
+        // The ceiling doubles with each failure, so four of them reach the maximum.
         for failures in [4, 60, u32::MAX] {
-            let (_, max) = waits(failures);
-            assert!(max > Duration::from_secs(7) && max <= Duration::from_secs(8));
+            let (_, longest) = range_after(failures);
+            assert!(longest > Duration::from_secs(7), "{failures}: {longest:?}");
+            assert!(longest <= maximum, "{failures}: {longest:?}");
         }
     }
 }

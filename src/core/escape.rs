@@ -55,6 +55,8 @@ mod tests {
             shown("a\nb\u{1b}[2J\u{202e}c\u{200b}\u{9b}31m"),
             "a\\u{a}b\\u{1b}[2J\\u{202e}c\\u{200b}\\u{9b}31m"
         );
+
+        // Emoji and some scripts need the zero-width joiner, so this text is returned as it is.
         let fine = "Zürich 東京 \u{1f469}\u{200d}\u{1f4bb} स्‍थ";
         assert!(matches!(shown(fine), Cow::Borrowed(text) if text == fine));
     }

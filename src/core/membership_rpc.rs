@@ -546,6 +546,14 @@ mod tests {
     use super::*;
     use crate::membership::Reach;
 
+    const REQUESTER: u8 = 1;
+    const RESPONDER: u8 = 2;
+    const SILENT: u8 = 3;
+    const NOT_ASKED: u8 = 4;
+    const REACHED_BY_STREAM: u8 = 5;
+    const UNAUTHORISED: u8 = 8;
+    const INACTIVE: u8 = 9;
+
     fn id(number: u8) -> NodeId {
         let mut bytes = [7; 16];
         bytes[15] = number;
@@ -564,15 +572,15 @@ mod tests {
         RpcContext {
             server: ReportedServerState::Waiting,
             number: Some(3),
-            is_active: &|node| node != id(9),
+            is_active: &|node| node != id(INACTIVE),
             way: &|to| {
-                (to == id(5)).then_some(ProbedPath {
+                (to == id(REACHED_BY_STREAM)).then_some(ProbedPath {
                     to,
                     by: Some(Reach::Stream),
                     rtt_us: None,
                 })
             },
-            may_wish: &|node| node != id(8),
+            may_wish: &|node| node != id(UNAUTHORISED),
         }
     }
 
@@ -582,72 +590,101 @@ mod tests {
 
     #[test]
     fn survey_retries_once_and_returns_received_reports() {
-        let (mut requester, mut responder, now) = (new_rpc(1), new_rpc(2), now());
+        let mut requester = new_rpc(1);
+        let mut responder = new_rpc(2);
+        let now = now();
         responder.note_applied(Some(7));
-        let number = requester.survey([id(2), id(3)].into(), &[id(2), id(9)].into(), now);
+
+        // Two agents are asked, and one of them answers.
+        let survey = requester.survey(
+            [id(RESPONDER), id(SILENT)].into(),
+            &[id(RESPONDER), id(INACTIVE)].into(),
+            now,
+        );
         let (to, request) = requester.poll_talk().unwrap();
-        assert_eq!(to, id(2));
+        assert_eq!(to, id(RESPONDER));
         assert_eq!(
-            responder.handle(id(1), &request, &view(), now),
+            responder.handle(id(REQUESTER), &request, &view(), now),
             RpcDispatch::Here
         );
         let (to, answer) = responder.poll_talk().unwrap();
-        assert_eq!(to, id(1));
-        requester.handle(id(4), &answer, &view(), now);
-        requester.handle(id(2), &answer, &view(), now);
-        assert_eq!(requester.poll_talk().map(|(to, _)| to), Some(id(3)));
-        assert_eq!(
-            (requester.poll_event(), requester.poll_talk()),
-            (None, None)
-        );
+        assert_eq!(to, id(REQUESTER));
+
+        // A copy of the answer from a third node does not count, so the survey stays open.
+        requester.handle(id(NOT_ASKED), &answer, &view(), now);
+        requester.handle(id(RESPONDER), &answer, &view(), now);
+        assert_eq!(requester.poll_talk().map(|(to, _)| to), Some(id(SILENT)));
+        assert_eq!(requester.poll_event(), None);
+        assert_eq!(requester.poll_talk(), None);
+
         requester.handle_timeout(now + RESEND_DELAY);
         assert_eq!(
             requester.poll_talk().map(|(to, _)| to),
-            Some(id(3)),
+            Some(id(SILENT)),
             "only the unresponsive agent is retried"
         );
+
         requester.handle_timeout(now + SURVEY_TIMEOUT);
-        let Some(Event::Surveyed(of, reports)) = requester.poll_event() else {
+        let Some(Event::Surveyed(finished, reports)) = requester.poll_event() else {
             panic!("the survey did not finish")
         };
-        assert_eq!(
-            (of, reports.keys().copied().collect::<Vec<_>>()),
-            (number, vec![id(2)])
-        );
+        assert_eq!(finished, survey);
+        assert_eq!(reports.keys().copied().collect::<Vec<_>>(), [id(RESPONDER)]);
     }
 
     #[test]
     fn concurrent_surveys_each_get_their_responses() {
-        let (mut requester, mut responder, now) = (new_rpc(1), new_rpc(2), now());
-        let numbers = [(); 2].map(|()| requester.survey([id(2)].into(), &BTreeSet::new(), now));
-        for number in numbers {
-            responder.handle(id(1), &requester.poll_talk().unwrap().1, &view(), now);
-            requester.handle(id(2), &responder.poll_talk().unwrap().1, &view(), now);
-            assert!(
-                matches!(requester.poll_event(), Some(Event::Surveyed(of, reports)) if of == number && reports.len() == 1)
-            );
+        let mut requester = new_rpc(1);
+        let mut responder = new_rpc(2);
+        let now = now();
+        let surveys =
+            [(); 2].map(|()| requester.survey([id(RESPONDER)].into(), &BTreeSet::new(), now));
+
+        for survey in surveys {
+            let (_, request) = requester.poll_talk().unwrap();
+            responder.handle(id(REQUESTER), &request, &view(), now);
+            let (_, answer) = responder.poll_talk().unwrap();
+            requester.handle(id(RESPONDER), &answer, &view(), now);
+
+            let Some(Event::Surveyed(finished, reports)) = requester.poll_event() else {
+                panic!("survey {survey} did not finish")
+            };
+            assert_eq!(finished, survey);
+            assert_eq!(reports.len(), 1, "survey {survey}");
         }
     }
 
     #[test]
     fn survey_omits_unresponsive_agent() {
-        let (mut requester, now) = (new_rpc(1), now());
-        let number = requester.survey([id(3)].into(), &BTreeSet::new(), now);
+        let mut requester = new_rpc(1);
+        let now = now();
+        let survey = requester.survey([id(SILENT)].into(), &BTreeSet::new(), now);
         assert!(requester.poll_talk().is_some());
+
         requester.handle_timeout(now + RESEND_DELAY);
         assert_eq!(
             requester.poll_talk().map(|(to, _)| to),
-            Some(id(3)),
+            Some(id(SILENT)),
             "the request is resent"
         );
+
         requester.handle_timeout(now + SURVEY_TIMEOUT);
         assert_eq!(
             requester.poll_event(),
-            Some(Event::Surveyed(number, BTreeMap::new()))
+            Some(Event::Surveyed(survey, BTreeMap::new()))
         );
         assert_eq!(requester.poll_timeout(), None);
+    }
+
+    #[test]
+    fn bootstrap_message_is_left_to_the_caller() {
+        let sender = id(3);
+        let empty_cbor_map = [0xa0];
+
+        let dispatch = new_rpc(1).handle(sender, &empty_cbor_map, &view(), now());
+
         assert_eq!(
-            requester.handle(id(3), &[0xa0], &view(), now),
+            dispatch,
             RpcDispatch::Foreign,
             "a top-level CBOR map is a bootstrap message"
         );
@@ -655,50 +692,67 @@ mod tests {
 
     #[test]
     fn status_report_has_server_state_and_inactive_nodes() {
-        let (mut requester, mut responder, now) = (new_rpc(1), new_rpc(2), now());
+        let mut requester = new_rpc(1);
+        let mut responder = new_rpc(2);
+        let now = now();
         responder.note_applied(Some(7));
-        let number = requester.survey([id(2)].into(), &[id(5), id(9)].into(), now);
+
+        // The responder answers from `view()`, in which its server waits and has number 3.
+        let survey = requester.survey(
+            [id(RESPONDER)].into(),
+            &[id(REACHED_BY_STREAM), id(INACTIVE)].into(),
+            now,
+        );
         let (_, request) = requester.poll_talk().unwrap();
-        responder.handle(id(1), &request, &view(), now);
+        responder.handle(id(REQUESTER), &request, &view(), now);
         let (_, answer) = responder.poll_talk().unwrap();
-        requester.handle(id(2), &answer, &view(), now);
-        let Some(Event::Surveyed(of, reports)) = requester.poll_event() else {
+        requester.handle(id(RESPONDER), &answer, &view(), now);
+
+        let Some(Event::Surveyed(finished, reports)) = requester.poll_event() else {
             panic!("the survey did not finish")
         };
-        let report = &reports[&id(2)];
-        assert_eq!(
-            (of, report.server, report.applied),
-            (number, ReportedServerState::Waiting, Some(7))
-        );
+        let report = &reports[&id(RESPONDER)];
+        assert_eq!(finished, survey);
+        assert_eq!(report.server, ReportedServerState::Waiting);
+        assert_eq!(report.applied, Some(7));
         assert_eq!(report.number, Some(3));
-        assert!(report.has_away(id(9)) && !report.has_away(id(5)));
+        assert!(report.has_away(id(INACTIVE)));
+        assert!(!report.has_away(id(REACHED_BY_STREAM)));
         assert_eq!(
             report.ways,
             [ProbedPath {
-                to: id(5),
+                to: id(REACHED_BY_STREAM),
                 by: Some(Reach::Stream),
                 rtt_us: None
             }]
         );
     }
 
+    /// A request without a ticket returns a plan and a ticket. Repeating it with that ticket makes the change.
     #[test]
     fn applying_plan_requires_its_single_use_ticket() {
-        let (mut requests, mut leader, now) = (new_rpc(1), new_rpc(2), now());
-        let mut round_trip = |ticket, at| {
-            requests.wish(id(2), ChangeOperation::Remove, "c".to_owned(), ticket);
-            let (_, request) = requests.poll_talk().unwrap();
-            leader.handle(id(1), &request, &view(), at);
+        const LEADER: u8 = 2;
+        const BYSTANDER: u8 = 3;
+        let mut requester = new_rpc(1);
+        let mut leader = new_rpc(2);
+        let now = now();
+
+        // Asks the leader to remove server "c", and returns the outcome.
+        let mut request_removal = |ticket, at| {
+            requester.wish(id(LEADER), ChangeOperation::Remove, "c".to_owned(), ticket);
+            let (_, request) = requester.poll_talk().unwrap();
+            leader.handle(id(REQUESTER), &request, &view(), at);
+
+            // The leader agrees to every request that passes the ticket check.
             let verdict = if ticket.is_some() {
                 ChangeResultKind::Made
             } else {
                 ChangeResultKind::Plan
             };
             if let Some(Event::Wished(from, request)) = leader.poll_event() {
-                assert_eq!(
-                    (from, request.verb, request.node.as_str()),
-                    (id(1), ChangeOperation::Remove, "c")
-                );
+                assert_eq!(from, id(REQUESTER));
+                assert_eq!(request.verb, ChangeOperation::Remove);
+                assert_eq!(request.node, "c");
                 let result = ChangeResult {
                     verdict,
                     text: "first".to_owned(),
@@ -706,39 +760,45 @@ mod tests {
                 };
                 leader.answer_wish(from, &request, result, at);
             }
+
             let (_, outcome) = leader.poll_talk().unwrap();
-            requests.handle(id(3), &outcome, &view(), at);
+            requester.handle(id(BYSTANDER), &outcome, &view(), at);
             assert_eq!(
-                requests.poll_event(),
+                requester.poll_event(),
                 None,
                 "a response from the wrong node is ignored"
             );
-            requests.handle(id(2), &outcome, &view(), at);
-            let Some(Event::Outcome(_, outcome)) = requests.poll_event() else {
+            requester.handle(id(LEADER), &outcome, &view(), at);
+            let Some(Event::Outcome(_, outcome)) = requester.poll_event() else {
                 panic!("no response")
             };
             outcome
         };
-        let plan = round_trip(None, now);
+
+        let plan = request_removal(None, now);
+        assert_eq!(plan.verdict, ChangeResultKind::Plan);
+        assert_eq!(plan.text, "first");
+
         assert_eq!(
-            (plan.verdict, plan.text.as_str()),
-            (ChangeResultKind::Plan, "first")
+            request_removal(plan.ticket, now).verdict,
+            ChangeResultKind::Made
         );
-        assert_eq!(round_trip(plan.ticket, now).verdict, ChangeResultKind::Made);
         assert_eq!(
-            round_trip(plan.ticket, now).verdict,
+            request_removal(plan.ticket, now).verdict,
             ChangeResultKind::Refused,
             "a ticket is single-use"
         );
-        let late = round_trip(None, now);
+
+        let late = request_removal(None, now);
         assert_eq!(
-            round_trip(late.ticket, now + TICKET_LIFETIME).verdict,
+            request_removal(late.ticket, now + TICKET_LIFETIME).verdict,
             ChangeResultKind::Refused,
             "the ticket has expired"
         );
-        requests.wish(id(2), ChangeOperation::Add, "d".to_owned(), None);
-        let (_, request) = requests.poll_talk().unwrap();
-        leader.handle(id(8), &request, &view(), now);
+
+        requester.wish(id(LEADER), ChangeOperation::Add, "d".to_owned(), None);
+        let (_, request) = requester.poll_talk().unwrap();
+        leader.handle(id(UNAUTHORISED), &request, &view(), now);
         assert_eq!(leader.poll_event(), None, "an unauthorised node is refused");
     }
 }

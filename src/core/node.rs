@@ -372,9 +372,11 @@ mod tests {
     fn id_round_trips_through_text_and_nil_is_rejected() {
         let id = NodeId::try_from([7; 16]).unwrap();
         assert_eq!(id.to_string().parse(), Ok(id));
+
         assert!(NodeId::try_from([0; 16]).is_err());
     }
 
+    /// The next epoch is the time on the clock, unless the previous epoch has already reached it.
     #[test]
     fn epoch_never_decreases() {
         assert_eq!(Epoch::next(None, 50), Epoch(50));
@@ -390,15 +392,21 @@ mod tests {
     #[test]
     fn invalid_name_error_states_the_rule() {
         let error = "two words".parse::<ClusterName>().unwrap_err();
+
         assert_eq!(
             error.to_string(),
             r#""two words" is not a valid cluster name: 1 to 32 of the characters a-z A-Z 0-9 - _ ."#
         );
-        assert!("".parse::<NodeName>().is_err() && "".parse::<ClusterName>().is_err());
-        assert!(
-            "a".repeat(32).parse::<ClusterName>().is_ok()
-                && "a".repeat(33).parse::<ClusterName>().is_err()
-        );
+    }
+
+    #[test]
+    fn empty_overlong_or_unprintable_names_are_rejected() {
+        assert!("".parse::<NodeName>().is_err());
+        assert!("".parse::<ClusterName>().is_err());
+
+        assert!("a".repeat(32).parse::<ClusterName>().is_ok());
+        assert!("a".repeat(33).parse::<ClusterName>().is_err());
+
         for text in ["line\nbreak", "\u{1b}[2J", "n\u{202e}2", "n\u{200b}"] {
             assert!(text.parse::<NodeName>().is_err(), "{text:?}");
             assert!(check_tag_value(text).is_err(), "{text:?}");
@@ -414,8 +422,9 @@ mod tests {
             "[fe80::1%eth0]:1",
             "a_b-c.example.com:80",
         ] {
-            assert_eq!(check_endpoint(fine), Ok(()));
+            assert_eq!(check_endpoint(fine), Ok(()), "{fine}");
         }
+
         for wrong in [
             "",
             ":1",
@@ -437,7 +446,7 @@ mod tests {
             "{{ x }}:1",
             "$HOST:1",
         ] {
-            let error = check_endpoint(wrong).unwrap_err();
+            let error = check_endpoint(wrong).expect_err(wrong);
             assert_eq!(error.value, wrong);
         }
     }

@@ -524,6 +524,14 @@ mod tests {
         }
     }
 
+    fn established_with_voters(voters: usize) -> Status {
+        founding(Some(voters), true)
+    }
+
+    fn before_bootstrap() -> Status {
+        founding(None, false)
+    }
+
     /// Returns every combination of conditions for `count` servers.
     fn all_combinations(count: u32) -> impl Iterator<Item = Vec<SimulatedVoterState>> {
         (0..ALL.len().pow(count)).map(move |number| {
@@ -533,6 +541,7 @@ mod tests {
         })
     }
 
+    /// A view is stale after this node was paused or cut off. It then has no quorum, unless there is only one voter.
     #[test]
     fn majority_is_correct_for_every_combination_of_voter_states() {
         for count in 1..=4_u32 {
@@ -541,35 +550,43 @@ mod tests {
                     [(false, false), (false, true), (true, false), (true, true)]
                 {
                     let (membership, unheard) = view(&servers);
-                    let (voters, unheard) = (servers.len(), is_stale.then_some(&unheard));
+                    let voters = servers.len();
+                    let unheard = is_stale.then_some(&unheard);
+                    let expect = 2;
+
                     let quorum = Quorum::assess(
                         &membership,
                         &founding(Some(voters), established),
-                        NonZeroU16::new(2),
+                        NonZeroU16::new(expect),
                         unheard,
                         None,
                     );
-                    let number = |wanted: &[SimulatedVoterState]| {
+
+                    let count_of = |wanted: &[SimulatedVoterState]| {
                         servers.iter().filter(|is| wanted.contains(is)).count()
                     };
                     // Recent contact matters only when the view is stale.
-                    let alive = number(&[Healthy, Suspect])
-                        + if is_stale {
-                            0
-                        } else {
-                            number(&[NoRecentContact])
-                        };
+                    let presumed_alive = if is_stale {
+                        0
+                    } else {
+                        count_of(&[NoRecentContact])
+                    };
+                    let alive = count_of(&[Healthy, Suspect]) + presumed_alive;
+                    // Until the cluster is established, a server that is down may still be starting.
                     let starting = if established {
                         0
                     } else {
-                        number(&[ServerDown])
+                        count_of(&[ServerDown])
                     };
-                    let status = match (alive * 2 > voters, (alive + starting) * 2 > voters) {
+                    let has_majority = alive * 2 > voters;
+                    let may_get_majority = (alive + starting) * 2 > voters;
+                    let status = match (has_majority, may_get_majority) {
                         (true, _) if is_stale && voters > 1 => QuorumStatus::Lost,
                         (true, _) => QuorumStatus::Quorate,
                         (false, true) => QuorumStatus::Forming,
                         (false, false) => QuorumStatus::Lost,
                     };
+
                     let case = format!(
                         "{servers:?}, stale: {is_stale}, established: {established}: {quorum:?}"
                     );
@@ -579,33 +596,27 @@ mod tests {
                         status == QuorumStatus::Quorate,
                         "{case}"
                     );
-                    assert_eq!(
-                        (quorum.voters, quorum.voters_alive, quorum.required),
-                        (voters, alive, voters / 2 + 1),
-                        "{case}"
-                    );
-                    assert_eq!(
-                        (quorum.missing.len(), quorum.stale),
-                        (voters - alive, is_stale),
-                        "{case}"
-                    );
+                    assert_eq!(quorum.voters, voters, "{case}");
+                    assert_eq!(quorum.voters_alive, alive, "{case}");
+                    assert_eq!(quorum.required, voters / 2 + 1, "{case}");
+                    assert_eq!(quorum.missing.len(), voters - alive, "{case}");
+                    assert_eq!(quorum.stale, is_stale, "{case}");
                     assert_eq!(
                         quorum.reasons.len(),
                         voters - alive + usize::from(is_stale),
                         "{case}"
                     );
-                    let there = number(&[Healthy, Suspect, ServerDown])
-                        + if is_stale {
-                            0
-                        } else {
-                            number(&[NoRecentContact])
-                        };
-                    assert_eq!(quorum.expect_met, there >= 2, "{case}");
+
+                    // `--bootstrap-expect` counts agents, whether or not their servers are up.
+                    let agents = count_of(&[Healthy, Suspect, ServerDown]) + presumed_alive;
+                    assert_eq!(quorum.expect_met, agents >= usize::from(expect), "{case}");
                 }
             }
         }
     }
 
+    /// Until there is a voter list, `--bootstrap-expect` stands for the number of voters, and its majority is
+    /// required.
     #[test]
     fn servers_are_counted_against_expect_before_bootstrap() {
         for servers in all_combinations(3) {
@@ -618,35 +629,31 @@ mod tests {
             ] {
                 for is_stale in [false, true] {
                     let (membership, unheard) = view(&servers);
+
                     let quorum = Quorum::assess(
                         &membership,
-                        &founding(None, false),
+                        &before_bootstrap(),
                         expect.and_then(NonZeroU16::new),
                         is_stale.then_some(&unheard),
                         None,
                     );
+
+                    // Only the agent has to be up. Recent contact matters only when the view is stale.
                     let is_available = |is: &&SimulatedVoterState| match is {
                         Healthy | Suspect | ServerDown => true,
                         NoRecentContact => !is_stale,
                         Failed | Left | Unknown => false,
                     };
-                    let (alive, expected) = (
-                        servers.iter().filter(is_available).count(),
-                        usize::from(expect.unwrap_or(0)),
-                    );
+                    let alive = servers.iter().filter(is_available).count();
+                    let expected = usize::from(expect.unwrap_or(0));
                     let seen = servers.iter().filter(|is| **is != Unknown).count();
+
                     let case =
                         format!("{servers:?}, stale: {is_stale}, expected: {expect:?}: {quorum:?}");
-                    assert_eq!(
-                        (quorum.status, quorum.required),
-                        (QuorumStatus::Forming, required),
-                        "{case}"
-                    );
-                    assert_eq!(
-                        (quorum.voters, quorum.voters_alive),
-                        (expected, alive.min(expected)),
-                        "{case}"
-                    );
+                    assert_eq!(quorum.status, QuorumStatus::Forming, "{case}");
+                    assert_eq!(quorum.required, required, "{case}");
+                    assert_eq!(quorum.voters, expected, "{case}");
+                    assert_eq!(quorum.voters_alive, alive.min(expected), "{case}");
                     assert_eq!(
                         quorum.expect_met,
                         expect.is_some() && alive >= expected,
@@ -670,63 +677,77 @@ mod tests {
         let assess = |bootstrap: &Status, duplicate| {
             Quorum::assess(&membership, bootstrap, None, None, duplicate)
         };
-        let mut bootstrap = founding(Some(3), true);
+        let mut bootstrap = established_with_voters(3);
         assert!(assess(&bootstrap, None).has_quorum());
         assert_eq!(
             Quorum::known_voters(&membership, &bootstrap),
             [0, 1, 2].map(id)
         );
-        let twice = assess(&bootstrap, Some(([10, 0, 0, 1], 7946).into()));
-        assert_eq!(
-            (twice.status, twice.reasons.len()),
-            (QuorumStatus::Conflict, 1)
-        );
+
+        // Another agent uses this node's id.
+        let duplicated = assess(&bootstrap, Some(([10, 0, 0, 1], 7946).into()));
+        assert_eq!(duplicated.status, QuorumStatus::Conflict);
+        assert_eq!(duplicated.reasons.len(), 1);
+
         bootstrap.remarks = vec![Reason::VotersDiffer {
             one: DisplayList(vec![]),
             other: DisplayList(vec![]),
         }];
         assert_eq!(assess(&bootstrap, None).status, QuorumStatus::Lost);
+
+        // The voter list is unknown.
         bootstrap.cluster.as_mut().unwrap().voters.clear();
         bootstrap.remarks.clear();
-        let nobody = assess(&bootstrap, None);
-        assert_eq!(
-            (nobody.status, nobody.reasons.len()),
-            (QuorumStatus::Lost, 1),
-            "the voter list is unknown"
-        );
+        let without_voters = assess(&bootstrap, None);
+        assert_eq!(without_voters.status, QuorumStatus::Lost);
+        assert_eq!(without_voters.reasons.len(), 1);
     }
 
     #[test]
     fn index_increases_only_on_change() {
         let (membership, _) = view(&[Healthy; 3]);
-        let assess =
-            |voters| Quorum::assess(&membership, &founding(Some(voters), true), None, None, None);
-        let mut quorum = assess(3);
+        let with_voters = |voters| {
+            Quorum::assess(
+                &membership,
+                &established_with_voters(voters),
+                None,
+                None,
+                None,
+            )
+        };
+        let mut quorum = with_voters(3);
         let now = now();
-        assert!(!quorum.update(assess(3), now));
+
+        assert!(!quorum.update(with_voters(3), now));
         assert_eq!(quorum.index, 0);
-        assert!(quorum.update(assess(4), now));
-        assert!(quorum.update(assess(3), now));
-        assert_eq!((quorum.index, quorum.voters), (2, 3));
+
+        assert!(quorum.update(with_voters(4), now));
+        assert!(quorum.update(with_voters(3), now));
+        assert_eq!(quorum.index, 2, "one step for each change");
+        assert_eq!(quorum.voters, 3);
     }
 
     #[test]
     fn voter_is_missing_since_its_server_became_unresponsive() {
-        let bootstrap = founding(Some(3), true);
+        let bootstrap = established_with_voters(3);
         let begin = now();
         let assess = |servers: &[SimulatedVoterState]| {
             Quorum::assess(&view(servers).0, &bootstrap, None, None, None)
         };
         let mut quorum = assess(&[Healthy; 3]);
-        for (servers, seconds, since) in [
+
+        // The third voter keeps its time when another fails, and gets a new one when it fails again.
+        for (servers, seconds, third_missing_since) in [
             ([Healthy, Healthy, ServerDown], 5, Some(5)),
             ([Healthy, ServerDown, ServerDown], 9, Some(5)),
             ([Healthy; 3], 12, None),
             ([Healthy, Healthy, ServerDown], 20, Some(20)),
         ] {
             quorum.update(assess(&servers), begin + Duration::from_secs(seconds));
+
             let last = quorum.missing.last().map(|missing| missing.since.unwrap());
-            assert_eq!(last, since.map(|since| begin + Duration::from_secs(since)));
+            let expected = third_missing_since.map(|since| begin + Duration::from_secs(since));
+            assert_eq!(last, expected, "at {seconds} s");
         }
     }
 }

@@ -101,30 +101,23 @@ mod tests {
 
     #[test]
     fn cluster_accepts_its_own_version_and_the_next() {
-        let is_too_new = [
-            "2.5.0",
-            "3.8.45",
-            "3.9.1",
-            "3.10.0-rc.1",
-            "3.11.0",
-            "4.9.0",
-            "unknown",
-        ]
-        .map(|it| {
-            Mismatch::of(MinorVersion::parse(it), MinorVersion::parse("3.9.0"))
-                .map(Mismatch::is_too_new)
-        });
-        assert_eq!(
-            is_too_new,
-            [
-                Some(false),
-                Some(false),
-                None,
-                None,
-                Some(true),
-                Some(true),
-                None
-            ]
-        );
+        const ACCEPTED: Option<bool> = None;
+        const TOO_OLD: Option<bool> = Some(false);
+        const TOO_NEW: Option<bool> = Some(true);
+        let cluster = "3.9.0";
+
+        for (server, expected) in [
+            ("2.5.0", TOO_OLD),
+            ("3.8.45", TOO_OLD),
+            ("3.9.1", ACCEPTED),
+            ("3.10.0-rc.1", ACCEPTED),
+            ("3.11.0", TOO_NEW),
+            ("4.9.0", TOO_NEW),
+            ("unknown", ACCEPTED),
+        ] {
+            let mismatch = Mismatch::of(MinorVersion::parse(server), MinorVersion::parse(cluster));
+
+            assert_eq!(mismatch.map(Mismatch::is_too_new), expected, "{server}");
+        }
     }
 }

@@ -27,29 +27,27 @@ mod tests {
     use super::*;
     use crate::{membership::MemberStatus, node::Role};
 
-    fn check<T: StringEnum + Display + PartialEq + std::fmt::Debug>() {
+    fn assert_names_are_unique_and_round_trip<
+        T: StringEnum + Display + PartialEq + std::fmt::Debug,
+    >() {
         let words: BTreeSet<_> = T::ALL.iter().map(|value| value.word()).collect();
         let meanings: BTreeSet<_> = T::ALL.iter().map(|value| value.meaning()).collect();
-        assert_eq!(
-            (words.len(), meanings.len()),
-            (T::ALL.len(), T::ALL.len()),
-            "names and descriptions are unique"
-        );
+        assert_eq!(words.len(), T::ALL.len(), "names are unique");
+        assert_eq!(meanings.len(), T::ALL.len(), "descriptions are unique");
+
         for value in T::ALL {
-            assert_eq!(
-                (T::named(value.word()), value.to_string()),
-                (Some(*value), value.word().to_owned())
-            );
-            assert!(
-                value.word().bytes().all(|byte| byte.is_ascii_lowercase())
-                    && value.meaning().contains(' ')
-            );
+            let word = value.word();
+            assert_eq!(T::named(word), Some(*value), "{value:?}");
+            assert_eq!(value.to_string(), word, "{value:?}");
+            assert!(word.bytes().all(|byte| byte.is_ascii_lowercase()), "{word}");
+            assert!(value.meaning().contains(' '), "{value:?}");
         }
     }
 
+    /// Each value also needs a lowercase name and a description of its own.
     #[test]
     fn values_parse_from_their_display_names() {
-        check::<MemberStatus>();
-        check::<Role>();
+        assert_names_are_unique_and_round_trip::<MemberStatus>();
+        assert_names_are_unique_and_round_trip::<Role>();
     }
 }

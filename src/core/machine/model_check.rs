@@ -347,11 +347,17 @@ fn find_violation(mutant: Option<Mutant>) -> Option<(bool, SeedProgram, [Step; 3
     })
 }
 
+/// Runs a lone founder through every sequence of three events at its seed, for each program that may listen there. It
+/// must wait while the listed seed is unchecked or incompatible and not declared gone, and must bootstrap otherwise.
 #[test]
 fn only_incompatible_or_unchecked_seeds_block_bootstrap() {
-    assert_eq!(find_violation(None), None);
+    let no_mutant = None;
+
+    assert_eq!(find_violation(no_mutant), None);
 }
 
+/// With each injected bug, the model check must find a run in which the agent wrongly bootstraps despite its seed, or
+/// wrongly waits for it.
 #[test]
 fn each_mutant_is_caught() {
     for mutant in [
@@ -366,10 +372,15 @@ fn each_mutant_is_caught() {
 
 #[test]
 fn wait_reason_names_incompatible_peer_until_upgraded() {
+    const FOUNDER: u8 = 1;
+    const SEED: u8 = 2;
+
     for is_keyed in [false, true] {
+        // The only founder dials its seed, where an agent with an older protocol answers.
         let mut model = SeedCheckModel::new(is_keyed, SeedProgram::Older, None);
         model.take_step(Step::Answer);
         model.wait();
+
         let reasons: Vec<_> = model
             .machine
             .founding()
@@ -381,20 +392,27 @@ fn wait_reason_names_incompatible_peer_until_upgraded() {
         let expected = "incompatible agent at 10.0.0.2:7946 (older protocol version); it may belong to a running cluster, so no \
                         cluster is bootstrapped: upgrade the older agent; if that peer is gone or unrelated, remove it from the \
                         seeds or run `chronik-agent bootstrap vouch --gone ADDR` (on every waiting agent if there is no gossip key)";
-        assert_eq!(reasons, [expected]);
-        let mut upgraded = gossip(2, is_keyed, model.now);
+        assert_eq!(reasons, [expected], "keyed: {is_keyed}");
+
+        // A current agent takes the seed's place, and answers the next dials.
+        let mut upgraded = gossip(SEED, is_keyed, model.now);
         model.end_dials(|model, dial| {
             upgraded
-                .handle_request(addr(1), &mut dial.frame.to_vec(), model.now)
+                .handle_request(addr(FOUNDER), &mut dial.frame.to_vec(), model.now)
                 .ok_or(DialError::Closed)
         });
         let version = model
             .machine
             .gossip()
-            .agent_version(key(2).id())
+            .agent_version(key(SEED).id())
             .map(AsRef::as_ref);
-        assert_eq!(version, Some(env!("CARGO_PKG_VERSION")));
+        assert_eq!(
+            version,
+            Some(env!("CARGO_PKG_VERSION")),
+            "keyed: {is_keyed}"
+        );
+
         model.wait();
-        assert!(model.has_bootstrapped());
+        assert!(model.has_bootstrapped(), "keyed: {is_keyed}");
     }
 }

@@ -105,36 +105,51 @@ mod tests {
 
     #[test]
     fn changes_refresh_immediately_and_ages_once_a_second() {
+        const FIRST_VIEW: u64 = 1;
+        const SECOND_VIEW: u64 = 2;
         #[expect(
             clippy::disallowed_methods,
             reason = "tests need an arbitrary start time"
         )]
         let now = Instant::now();
         let mut tracker = RefreshTracker::new(now);
-        assert_eq!(tracker.poll_refresh(1, now), RefreshReason::Changed);
-        tracker.mark_seen(1);
-        assert!(tracker.take_outdated() && !tracker.take_outdated());
         assert_eq!(
-            tracker.poll_refresh(1, now + AGE_CHECK_INTERVAL / 2),
+            tracker.poll_refresh(FIRST_VIEW, now),
+            RefreshReason::Changed
+        );
+
+        tracker.mark_seen(FIRST_VIEW);
+        assert!(tracker.take_outdated());
+        assert!(!tracker.take_outdated(), "taking the flag clears it");
+
+        // Within the interval, only a new version of the membership causes a refresh.
+        assert_eq!(
+            tracker.poll_refresh(FIRST_VIEW, now + AGE_CHECK_INTERVAL / 2),
             RefreshReason::NotDue
         );
         assert_eq!(
-            tracker.poll_refresh(2, now + AGE_CHECK_INTERVAL / 2),
+            tracker.poll_refresh(SECOND_VIEW, now + AGE_CHECK_INTERVAL / 2),
             RefreshReason::Changed
         );
-        tracker.mark_seen(2);
+
+        tracker.mark_seen(SECOND_VIEW);
         assert_eq!(
-            tracker.poll_refresh(2, now + AGE_CHECK_INTERVAL),
+            tracker.poll_refresh(SECOND_VIEW, now + AGE_CHECK_INTERVAL),
             RefreshReason::NotDue,
             "the last refresh was half a second ago"
         );
         assert_eq!(
-            tracker.poll_refresh(2, now + AGE_CHECK_INTERVAL + AGE_CHECK_INTERVAL / 2),
+            tracker.poll_refresh(
+                SECOND_VIEW,
+                now + AGE_CHECK_INTERVAL + AGE_CHECK_INTERVAL / 2
+            ),
             RefreshReason::Aged
         );
+
+        // A forced refresh needs neither a new version nor a full interval.
         tracker.force_refresh();
         assert_eq!(
-            tracker.poll_refresh(2, now + AGE_CHECK_INTERVAL * 2),
+            tracker.poll_refresh(SECOND_VIEW, now + AGE_CHECK_INTERVAL * 2),
             RefreshReason::Changed
         );
     }

@@ -218,6 +218,7 @@ mod tests {
             ..blank.clone()
         };
         let mut server = LocalServerTracker::default();
+
         server.record_report(report(false), now);
         server.record_report(report(true), now);
         assert_eq!(
@@ -225,15 +226,18 @@ mod tests {
             None,
             "differing reports are no heartbeat"
         );
+
         server.record_report(report(true), now);
         assert_eq!(server.is_up(now), Some(true));
         assert_eq!(server.is_up(now + HEARTBEAT_TIMEOUT * 2), Some(false));
+
         server.mark_unresponsive();
         assert_eq!(
             server.is_up(now),
             Some(false),
             "the server did not respond to polls"
         );
+
         server.record_report(
             ServerReport {
                 once: true,
@@ -246,20 +250,25 @@ mod tests {
             Some(false),
             "a one-off report is not a heartbeat"
         );
+
         server.record_report(report(true), now);
         assert_eq!(server.is_up(now), Some(true));
+
+        // An unknown state is neither up nor down, and does not time out.
         server.mark_unresponsive();
         server.mark_unknown();
-        assert_eq!(
-            [server.is_up(now), server.is_up(now + HEARTBEAT_TIMEOUT * 2)],
-            [None, None]
-        );
+        assert_eq!(server.is_up(now), None);
+        assert_eq!(server.is_up(now + HEARTBEAT_TIMEOUT * 2), None);
+
         server.record_report(report(true), now);
         assert_eq!(server.is_up(now), Some(true));
     }
 
+    /// To limit disk writes, a server's progress counter is saved at an interval that doubles from 2 s to 60 s.
     #[test]
     fn progress_is_recorded_periodically_and_before_it_regresses() {
+        const ONE_OFF: bool = true;
+        const HEARTBEAT: bool = false;
         #[expect(
             clippy::disallowed_methods,
             reason = "tests need an arbitrary start time"
@@ -273,6 +282,7 @@ mod tests {
             ..running.clone()
         };
         let mut server = LocalServerTracker::default();
+        // Reports a counter, and returns the counters to store.
         let mut recorded = |starts, once, now| -> Vec<u64> {
             let (before, recorded) = server.record_report(report(starts, once), now);
             before
@@ -281,26 +291,40 @@ mod tests {
                 .filter_map(|report| report.starts)
                 .collect()
         };
-        assert_eq!(recorded(5, true, now), [5]);
-        assert_eq!(recorded(6, false, at(1)), [5]);
-        assert_eq!(recorded(9, false, at(2)), [9], "two seconds have passed");
-        assert_eq!(recorded(12, false, at(5)), [9]);
-        assert_eq!(recorded(13, false, at(6)), [13], "the interval has doubled");
-        assert_eq!(recorded(15, false, at(7)), [13]);
+
+        // The stored counter stays the same until the next save is due.
+        assert_eq!(recorded(5, ONE_OFF, now), [5]);
+        assert_eq!(recorded(6, HEARTBEAT, at(1)), [5]);
         assert_eq!(
-            recorded(7, true, at(8)),
+            recorded(9, HEARTBEAT, at(2)),
+            [9],
+            "two seconds have passed"
+        );
+        assert_eq!(recorded(12, HEARTBEAT, at(5)), [9]);
+        assert_eq!(
+            recorded(13, HEARTBEAT, at(6)),
+            [13],
+            "the interval has doubled"
+        );
+        assert_eq!(recorded(15, HEARTBEAT, at(7)), [13]);
+
+        // When the counter goes back, its last unsaved value is stored first, so that a restore can be detected.
+        assert_eq!(
+            recorded(7, ONE_OFF, at(8)),
             [15, 7],
             "its data was replaced while it was down"
         );
-        assert_eq!(recorded(8, false, at(9)), [7]);
+        assert_eq!(recorded(8, HEARTBEAT, at(9)), [7]);
         assert_eq!(
-            recorded(3, false, at(10)),
+            recorded(3, HEARTBEAT, at(10)),
             [8, 3],
             "a heartbeat reports less progress"
         );
-        let notes = (0..600)
-            .filter(|second| recorded(100 + second, false, at(100 + second)) == [100 + second]);
-        assert_eq!(notes.count(), 13, "recordings in ten minutes");
+
+        // The counter now rises every second.
+        let recordings = (0..600)
+            .filter(|second| recorded(100 + second, HEARTBEAT, at(100 + second)) == [100 + second]);
+        assert_eq!(recordings.count(), 13, "recordings in ten minutes");
     }
 
     #[test]
@@ -312,6 +336,7 @@ mod tests {
         let now = Instant::now();
         let mut server = LocalServerTracker::default();
         assert_eq!(server.is_up(now), None);
+
         server.mark_unresponsive();
         assert_eq!(server.is_up(now), Some(false));
     }

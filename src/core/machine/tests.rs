@@ -22,6 +22,14 @@ use crate::{
 };
 
 const SECOND: Duration = Duration::from_secs(1);
+/// The number of the node under test.
+const THIS_NODE: u8 = 0;
+
+// A member's part in the bootstrap, as `[may_vote, has_voted]`.
+const NEVER_VOTES: [bool; 2] = [false, false];
+const MAY_VOTE: [bool; 2] = [true, false];
+const HAS_VOTED: [bool; 2] = [true, true];
+const NO_LONGER_VOTES: [bool; 2] = [false, true];
 
 fn now() -> Instant {
     #[expect(
@@ -157,38 +165,62 @@ fn reasons(machine: &Machine) -> Vec<&'static str> {
         .collect()
 }
 
+/// Bootstrap must count every peer that may vote or may have voted, even one that is down.
 #[test]
 fn every_possible_voter_is_counted() {
     use MemberStatus::{Alive, Failed, Left, Suspect};
+    const COUNTED: bool = true;
+    const IGNORED: bool = false;
     let now = now();
     let gossip = gossip(now);
-    let mut members = vec![
-        (member(0, Alive, [true; 2], now), false),
-        (member(1, Alive, [true, false], now), true),
-        (member(2, Suspect, [false; 2], now), false),
-        (member(3, Left, [false, true], now), true),
-        (member(4, Left, [true, false], now), false),
-        (member(5, Alive, [true; 2], now), false),
-        (member(6, Failed, [true; 2], now), true),
-        (member(7, Failed, [true; 2], now), false),
-        (member(8, Alive, [true; 2], now), true),
-        (member(9, Failed, [true; 2], now), false),
-        (member(10, Failed, [true; 2], now), true),
-        (member(11, Failed, [true; 2], now), true),
-        (member(12, Failed, [true; 2], now), true),
-    ];
-    let observer = Metadata {
+
+    let alive = member(1, Alive, MAY_VOTE, now);
+    let suspect = member(2, Suspect, NEVER_VOTES, now);
+    let left_after_voting = member(3, Left, NO_LONGER_VOTES, now);
+    let left_before_voting = member(4, Left, MAY_VOTE, now);
+    let mut observer = member(5, Alive, HAS_VOTED, now);
+    observer.metadata = Arc::new(Metadata {
         role: Role::Observer,
         ..metadata("n5")
-    };
-    members[5].0.metadata = Arc::new(observer);
-    members[6].0.metadata = Arc::new(Metadata::placeholder(id(6)));
-    // Members 7 and 9 have had their addresses taken over by other nodes.
-    members[7].0.addr = addr(8);
-    members[9].0.addr = addr(10);
-    members[10].0.epoch = Epoch(2);
+    });
+    let mut without_metadata = member(6, Failed, HAS_VOTED, now);
+    without_metadata.metadata = Arc::new(Metadata::placeholder(without_metadata.id));
+    let expected_contacts = [
+        (alive.id, Contact::Reported),
+        (suspect.id, Contact::Reported),
+        (left_after_voting.id, Contact::Remembered),
+        (without_metadata.id, Contact::Remembered),
+    ];
+
+    // A failed member is gone for good once a live or later node has its address.
+    let mut replaced_by_live = member(7, Failed, HAS_VOTED, now);
+    let live_successor = member(8, Alive, HAS_VOTED, now);
+    replaced_by_live.addr = live_successor.addr;
+    let mut replaced_by_later = member(9, Failed, HAS_VOTED, now);
+    let mut later_successor = member(10, Failed, HAS_VOTED, now);
+    replaced_by_later.addr = later_successor.addr;
+    later_successor.epoch = Epoch(2);
+
     // These two share an address and an epoch, so neither is known to have replaced the other.
-    members[11].0.addr = addr(12);
+    let mut twin = member(11, Failed, HAS_VOTED, now);
+    let other_twin = member(12, Failed, HAS_VOTED, now);
+    twin.addr = other_twin.addr;
+
+    let members = [
+        (member(THIS_NODE, Alive, HAS_VOTED, now), IGNORED),
+        (alive, COUNTED),
+        (suspect, IGNORED),
+        (left_after_voting, COUNTED),
+        (left_before_voting, IGNORED),
+        (observer, IGNORED),
+        (without_metadata, COUNTED),
+        (replaced_by_live, IGNORED),
+        (live_successor, COUNTED),
+        (replaced_by_later, IGNORED),
+        (later_successor, COUNTED),
+        (twin, COUNTED),
+        (other_twin, COUNTED),
+    ];
     let counted: Vec<NodeId> = members
         .iter()
         .filter(|(_, counts)| *counts)
@@ -199,6 +231,7 @@ fn every_possible_voter_is_counted() {
         .map(|(member, _)| (member.id, member))
         .collect();
     let membership = Membership { index: 1, members };
+
     let builder = PeerViewBuilder {
         gossip: &gossip,
         membership: &membership,
@@ -208,45 +241,51 @@ fn every_possible_voter_is_counted() {
         duplicate: None,
     };
     let peer_view = builder.build(now);
+
     assert_eq!(
         peer_view.counted.ids.keys().copied().collect::<Vec<_>>(),
         counted
     );
     assert_eq!(peer_view.nodes.len(), 12, "the view excludes this node");
-    let contacts = [1, 2, 3, 6].map(|number| peer_view.nodes[&id(number)].contact);
-    assert_eq!(
-        contacts,
-        [
-            Contact::Reported,
-            Contact::Reported,
-            Contact::Remembered,
-            Contact::Remembered
-        ],
-        "no member is in direct contact"
-    );
+    // No member has been heard from directly.
+    for (peer, contact) in expected_contacts {
+        assert_eq!(peer_view.nodes[&peer].contact, contact, "{peer}");
+    }
 }
 
 #[test]
 fn seed_of_no_known_member_counts_as_unresponsive() {
+    const MEMBER: u8 = 1;
+    const FORGOTTEN: u8 = 2;
+    const STRANGER: u8 = 3;
+    const LISTED_LATER: u8 = 5;
     let now = now();
-    let (gossip, one) = (gossip(now), member(1, MemberStatus::Alive, [true; 2], now));
+    let gossip = gossip(now);
+    let known = member(MEMBER, MemberStatus::Alive, HAS_VOTED, now);
     let membership = Membership {
         index: 1,
-        members: [(one.id, one)].into(),
+        members: [(known.id, known)].into(),
     };
     let forgotten = [(
-        id(2),
+        id(FORGOTTEN),
         LastNodeGeneration {
             epoch: Epoch(1),
             bump: 0,
-            addr: addr(2),
+            addr: addr(FORGOTTEN),
         },
     )]
     .into();
     let v6: SocketAddr = "[fd00::4]:7946".parse().unwrap();
-    let listed = [addr(0), addr(1), addr(2), addr(3), v6];
+    let listed = [
+        addr(THIS_NODE),
+        addr(MEMBER),
+        addr(FORGOTTEN),
+        addr(STRANGER),
+        v6,
+    ];
     let seeds = peer_view::build_seed_list(&Seeds::new(), listed.map(Seed::from), now);
-    let of = |both_families| {
+
+    let silent_seeds = |both_families| {
         let seed_wait = SeedWaitPolicy {
             both_families,
             ..SeedWaitPolicy::default()
@@ -265,13 +304,19 @@ fn seed_of_no_known_member_counts_as_unresponsive() {
             .counted
             .silent
             .into_iter()
-            .filter(|silent| *silent != addr(0))
+            .filter(|silent| *silent != addr(THIS_NODE))
             .collect::<Vec<_>>()
     };
-    assert_eq!(of(false), [addr(3)]);
-    assert_eq!(of(true), [addr(3), v6]);
-    let later =
-        peer_view::build_seed_list(&seeds, [addr(3), addr(5)].map(Seed::from), now + SECOND);
+
+    // This node uses IPv4, so the IPv6 seed counts only with `both_families`.
+    assert_eq!(silent_seeds(false), [addr(STRANGER)]);
+    assert_eq!(silent_seeds(true), [addr(STRANGER), v6]);
+
+    let later = peer_view::build_seed_list(
+        &seeds,
+        [addr(STRANGER), addr(LISTED_LATER)].map(Seed::from),
+        now + SECOND,
+    );
     let since: Vec<_> = later
         .values()
         .map(|SeedListing { since, .. }| *since)
@@ -285,12 +330,14 @@ fn seed_of_no_known_member_counts_as_unresponsive() {
 
 #[test]
 fn peer_view_goes_stale_when_seeds_or_contact_change() {
+    const PEER: u8 = 1;
+    const NEW_SEED: u8 = 3;
     let now = now();
     let mut machine = machine(now);
     machine
         .membership
         .members
-        .insert(id(1), member(1, MemberStatus::Alive, [true; 2], now));
+        .insert(id(PEER), member(PEER, MemberStatus::Alive, HAS_VOTED, now));
     let peer_view = machine.peer_view_builder().build(now);
     machine.bootstrap.handle_sightings(peer_view, now);
     assert!(
@@ -298,18 +345,21 @@ fn peer_view_goes_stale_when_seeds_or_contact_change() {
             .peer_view_builder()
             .has_aged(&machine.bootstrap, now)
     );
-    machine.seeds.listed = peer_view::build_seed_list(&Seeds::new(), [Seed::from(addr(3))], now);
+
+    machine.seeds.listed =
+        peer_view::build_seed_list(&Seeds::new(), [Seed::from(addr(NEW_SEED))], now);
     assert!(
         machine
             .peer_view_builder()
             .has_aged(&machine.bootstrap, now),
         "new unresponsive seed"
     );
+
     machine.seeds.listed.clear();
     machine
         .membership
         .members
-        .insert(id(1), member(1, MemberStatus::Failed, [true; 2], now));
+        .insert(id(PEER), member(PEER, MemberStatus::Failed, HAS_VOTED, now));
     assert!(
         machine
             .peer_view_builder()
@@ -321,18 +371,23 @@ fn peer_view_goes_stale_when_seeds_or_contact_change() {
 #[test]
 fn strict_seed_gate_waits_for_pending_provider() {
     let now = now();
-    let mut machine = machine(now);
-    for unheard in [true, false] {
-        machine.note_unheard_providers(unheard);
-        machine.finish_input(now);
-        assert_eq!(reasons(&machine).contains(&"unheard_seeds"), unheard);
-    }
+    let mut machine = machine_with_gate(3, SeedGate::Strict, now);
+
+    machine.note_unheard_providers(true);
+    machine.finish_input(now);
+    assert!(reasons(&machine).contains(&"unheard_seeds"));
+
+    machine.note_unheard_providers(false);
+    machine.finish_input(now);
+    assert!(!reasons(&machine).contains(&"unheard_seeds"));
+
     machine.set_seeds(["[fd00::4]:7946".parse::<SocketAddr>().unwrap()], now);
     machine.finish_input(now);
     assert!(
         !reasons(&machine).contains(&"unheard_seeds"),
         "a seed of the other IP family is ignored"
     );
+
     machine.await_both_families();
     machine.refresh_tracker.force_refresh();
     machine.finish_input(now);
@@ -345,39 +400,55 @@ fn patient_seed_gate_waits_for_the_first_poll_but_not_for_a_failed_provider() {
     let mut machine = machine_with_gate(3, SeedGate::Patient, now);
     machine.note_unheard_providers(true);
 
-    for is_running in [true, false] {
-        machine.note_first_poll_running(is_running);
-        machine.finish_input(now);
-        assert_eq!(reasons(&machine).contains(&"unheard_seeds"), is_running);
-    }
+    machine.note_first_poll_running(true);
+    machine.finish_input(now);
+    assert!(reasons(&machine).contains(&"unheard_seeds"));
+
+    // The poll ends, and the provider still has no result.
+    machine.note_first_poll_running(false);
+    machine.finish_input(now);
+    assert!(!reasons(&machine).contains(&"unheard_seeds"));
 }
 
 #[test]
 fn failed_write_is_a_fault_until_retry_succeeds() {
     let now = now();
     let mut machine = machine(now);
-    assert!(machine.fault().is_none() && machine.is_durable() && !machine.awaits_save());
+    assert!(machine.fault().is_none());
+    assert!(machine.is_durable());
+    assert!(!machine.awaits_save());
+
     machine.epoch_state.begin(Epoch(2));
     assert!(machine.awaits_save(), "the new epoch is not on disk");
     let save = machine.poll_save().unwrap();
     assert_eq!(save.record().epoch, Epoch(2));
+
     machine.save_failed("disk full".to_owned(), now);
+    assert!(machine.fault().is_some());
+    assert!(machine.founding().fault.is_some());
     assert!(
-        machine.fault().is_some() && machine.founding().fault.is_some() && !machine.awaits_save()
+        !machine.awaits_save(),
+        "a failed write must not block gossip"
     );
+
     machine.saved(save, now);
-    assert!(machine.fault().is_none() && !machine.awaits_save());
+    assert!(machine.fault().is_none());
+    assert!(!machine.awaits_save());
 }
 
 #[test]
 fn unresponsive_server_is_down_and_another_may_start() {
     let now = now();
     let mut machine = machine(now);
+
+    // Server "a" repeats its report, which counts as a heartbeat.
     machine.server_attests(empty_server_report("a"), now);
     machine.server_attests(empty_server_report("a"), now);
     machine.finish_input(now);
     let up = |machine: &Machine| machine.founding().server.as_ref().unwrap().up;
     assert_eq!(up(&machine), Some(true));
+
+    // While it is up, server "b" on the same host is told to wait, and "a" itself is not.
     let other = "b".to_owned().try_into().unwrap();
     let codes = |decision: Decision| {
         decision
@@ -402,18 +473,20 @@ fn unresponsive_server_is_down_and_another_may_start() {
         .founding()
         .decision_for(Some(&empty_server_report("a").server_id));
     assert_eq!(own, machine.founding().decision);
+
+    // A report from "b" does not displace "a", and the status keeps its index while nothing happens.
     machine.server_attests(empty_server_report("b"), now);
     machine.finish_input(now);
     let index = machine.founding().index;
     machine.finish_input(now);
     assert_eq!(machine.founding().index, index);
+
+    // Once "a" stops responding, it no longer blocks "b".
     machine.server_is_silent(now);
     machine.finish_input(now);
     let server = machine.founding().server.clone().unwrap();
-    assert_eq!(
-        (server.report, server.up),
-        (empty_server_report("a"), Some(false))
-    );
+    assert_eq!(server.report, empty_server_report("a"));
+    assert_eq!(server.up, Some(false));
     assert_eq!(machine.founding().index, index + 1);
     assert_ne!(
         codes(machine.server_asks(Some(&other), now)),
@@ -427,31 +500,37 @@ fn provider_zone_is_used_unless_zone_tag_is_set() {
     let mut machine = machine(now);
     let zone = |machine: &Machine| zone_of(&machine.gossip.own_metadata().tags);
     assert_eq!(zone(&machine), None);
+
+    // Other tags and endpoints do not set a zone.
     let rack: Tags = [("rack".parse().unwrap(), "7".to_owned())].into();
     let endpoints: Endpoints = [("raft".parse().unwrap(), "10.0.0.1:5001".to_owned())].into();
     machine.announce([].into(), rack.clone(), now).unwrap();
     machine.announce(endpoints.clone(), rack, now).unwrap();
-    assert_eq!(
-        (zone(&machine), &machine.gossip.own_metadata().endpoints),
-        (None, &endpoints)
-    );
-    for _ in 0..2 {
+    assert_eq!(zone(&machine), None);
+    assert_eq!(machine.gossip.own_metadata().endpoints, endpoints);
+
+    // The first zone that a provider reports becomes the tag, which later reports do not change.
+    for poll in 0..2 {
         machine.note_zone("west", now);
-        assert_eq!(zone(&machine).as_deref(), Some("west"));
+        assert_eq!(zone(&machine).as_deref(), Some("west"), "poll {poll}");
     }
+
     machine.note_zone("east", now);
     assert_eq!(zone(&machine).as_deref(), Some("west"));
-    assert_eq!(machine.gossip.own_metadata().tags.len(), 2);
+    assert_eq!(machine.gossip.own_metadata().tags.len(), 2, "rack and zone");
 }
 
 #[test]
 fn reserved_tags_survive_a_reload_and_displace_a_large_tag_only_while_they_are_set() {
     use crate::{gossip::MAX_METADATA, membership::ReservedTag};
-    let (now, value) = (now(), "v".repeat(300));
+    let now = now();
+    let value = "v".repeat(300);
     let mut machine = machine(now);
-    ReservedTag::ALL
-        .iter()
-        .for_each(|tag| machine.set_tag(*tag, Some(&value), now));
+    for tag in ReservedTag::ALL {
+        machine.set_tag(*tag, Some(&value), now);
+    }
+
+    // A reload accepts a user's tag that fits by itself, even if it does not fit beside the reserved tags.
     let large = |size| Tags::from([("large".parse().unwrap(), "v".repeat(size))]);
     machine
         .announce([].into(), large(MAX_METADATA - 200), now)
@@ -461,14 +540,15 @@ fn reserved_tags_survive_a_reload_and_displace_a_large_tag_only_while_they_are_s
             .announce([].into(), large(MAX_METADATA), now)
             .is_err()
     );
-    assert!(
-        ReservedTag::ALL
-            .iter()
-            .all(|tag| tag.of(&machine.gossip.own_metadata().tags) == Some(&value))
-    );
-    ReservedTag::ALL
-        .iter()
-        .for_each(|tag| machine.set_tag(*tag, None, now));
+    for tag in ReservedTag::ALL {
+        let announced = tag.of(&machine.gossip.own_metadata().tags);
+        assert_eq!(announced, Some(value.as_str()), "{}", tag.name());
+    }
+
+    // Clearing the reserved tags makes room for the user's tag.
+    for tag in ReservedTag::ALL {
+        machine.set_tag(*tag, None, now);
+    }
     assert_eq!(
         machine.gossip.own_metadata().tags,
         large(MAX_METADATA - 200)
@@ -476,12 +556,13 @@ fn reserved_tags_survive_a_reload_and_displace_a_large_tag_only_while_they_are_s
 }
 
 /// Returns a machine whose local server has cluster data and sends heartbeats.
-fn established(now: Instant) -> Machine {
+fn machine_with_running_server(now: Instant) -> Machine {
     let mut machine = machine(now);
     assert!(
         machine.has_aged(now),
         "always true until a cluster is known"
     );
+
     let report = ServerReport {
         has_state: true,
         cluster_id: Some([7; 16].into()),
@@ -490,36 +571,47 @@ fn established(now: Instant) -> Machine {
     machine.server_attests(report.clone(), now);
     machine.server_attests(report, now);
     assert!(!machine.is_durable(), "the server's report is not on disk");
+
     save(&mut machine, now);
-    assert!(machine.is_durable() && machine.founding().cluster.is_some());
+    assert!(machine.is_durable());
+    assert!(machine.founding().cluster.is_some());
     machine
 }
 
+/// `has_aged` is true when the status needs a refresh although the membership has not changed.
 #[test]
 fn missed_heartbeats_are_detected_without_input() {
     let now = now();
-    let mut machine = established(now);
+    let mut machine = machine_with_running_server(now);
     assert!(!machine.has_aged(now));
+
+    // The server's last heartbeat expires after 30 seconds.
     let later = now + 31 * SECOND;
     assert!(machine.has_aged(later));
+
     // Gossip's pause detection would also trigger a refresh, so rule that out.
     machine.quorum.stale = machine.gossip.is_stale(later);
     machine.finish_input(later);
     assert_eq!(machine.founding().server.as_ref().unwrap().up, Some(false));
+
+    // A stale view needs a refresh in any case.
     machine.quorum.stale = true;
     assert!(machine.has_aged(later));
 }
 
+/// A server whose progress counter (`starts`) goes back is told to wait. Its reports may then come from a waiting
+/// launcher, so only an answer to the driver's poll shows that it runs.
 #[test]
 fn held_back_server_is_down_unless_it_answers_its_driver() {
     let now = now();
-    let mut machine = established(now);
+    let mut machine = machine_with_running_server(now);
     let running = machine.founding().server.clone().unwrap().report;
-    for (starts, has_answered, is_up) in [
-        (9, false, true),
-        (4, false, false),
-        (4, true, true),
-        (4, false, false),
+
+    for (case, starts, has_answered, is_up) in [
+        ("running", 9, false, true),
+        ("rolled back", 4, false, false),
+        ("answers a poll", 4, true, true),
+        ("stops answering", 4, false, false),
     ] {
         machine.server_attests(
             ServerReport {
@@ -531,10 +623,11 @@ fn held_back_server_is_down_unless_it_answers_its_driver() {
         machine.server_was_polled(has_answered);
         save(&mut machine, now + 3 * SECOND);
         machine.finish_input(now + 3 * SECOND);
+
         assert_eq!(
             machine.gossip.own_metadata().founding.server_up,
             Some(is_up),
-            "{:?}",
+            "{case}: {:?}",
             reasons(&machine)
         );
     }
@@ -543,52 +636,71 @@ fn held_back_server_is_down_unless_it_answers_its_driver() {
 #[test]
 fn metadata_and_status_report_reflect_cluster_and_server_state() {
     let now = now();
-    let machine = established(now);
+    let machine = machine_with_running_server(now);
+
     let summary = machine.gossip.own_metadata().founding;
-    assert_eq!(
-        (summary.cluster_id, summary.attestation),
-        (Some([7; 16].into()), Attestation::HoldsData)
-    );
+    let servers_cluster_id = [7; 16];
+    assert_eq!(summary.cluster_id, Some(servers_cluster_id.into()));
+    assert_eq!(summary.attestation, Attestation::HoldsData);
     assert_eq!(machine.account(now).server, ReportedServerState::Begun);
-    let mut waiting = self::machine(now);
-    assert_eq!(waiting.account(now).server, ReportedServerState::Unknown);
-    waiting.server_attests(empty_server_report("a"), now);
+}
+
+#[test]
+fn empty_server_is_reported_as_waiting_only_after_its_launcher_asks() {
+    let now = now();
+    let mut machine = machine(now);
+    assert_eq!(machine.account(now).server, ReportedServerState::Unknown);
+
+    machine.server_attests(empty_server_report("a"), now);
     assert_eq!(
-        waiting.account(now).server,
+        machine.account(now).server,
         ReportedServerState::Unknown,
         "no launcher is waiting"
     );
-    waiting.server_attests(
+
+    // A one-off report comes from a launcher.
+    machine.server_attests(
         ServerReport {
             once: true,
             ..empty_server_report("a")
         },
         now,
     );
-    assert_eq!(waiting.account(now).server, ReportedServerState::Waiting);
+    assert_eq!(machine.account(now).server, ReportedServerState::Waiting);
 }
 
 #[test]
-fn direct_contact_lasts_three_probe_rounds_and_follows_gossip() {
-    assert_eq!(
-        [3, 10].map(|members| peer_view::direct_contact_window(SECOND, members)),
-        [9 * SECOND, 30 * SECOND]
-    );
-    assert_eq!(peer_view::direct_contact_window(SECOND, 1), 5 * SECOND);
+fn direct_contact_lasts_three_probe_rounds_and_at_least_five_seconds() {
+    let probe_period = SECOND;
+
+    // A round probes each member once.
+    for (members, expected) in [(3, 9 * SECOND), (10, 30 * SECOND), (1, 5 * SECOND)] {
+        let window = peer_view::direct_contact_window(probe_period, members);
+        assert_eq!(window, expected, "{members} members");
+    }
+}
+
+#[test]
+fn cached_last_contact_follows_gossip() {
+    const PEER: u8 = 1;
     let now = now();
     let mut machine = machine(now);
     let member = Member {
         last_heard: Some(now),
-        ..member(1, MemberStatus::Alive, [true; 2], now)
+        ..member(PEER, MemberStatus::Alive, HAS_VOTED, now)
     };
-    machine.membership.members.insert(id(1), member);
+    machine.membership.members.insert(id(PEER), member);
+
     machine.refresh_contact();
-    assert_eq!(machine.membership().members[&id(1)].last_heard, None);
+
+    // Gossip has never heard from this peer, and its record replaces the cached time.
+    assert_eq!(machine.membership().members[&id(PEER)].last_heard, None);
 }
 
 #[test]
 fn bootstrap_certificate_is_published_and_reused() {
     let mut now = now();
+    // The only founder bootstraps by itself as time passes.
     let mut machine = machine_expecting(1, now);
     while machine.founding().certificate.is_none() {
         now += SECOND / 10;
@@ -597,8 +709,11 @@ fn bootstrap_certificate_is_published_and_reused() {
         save(&mut machine, now);
     }
     let shown = machine.founding().certificate.clone().unwrap();
+
     machine.refresh_tracker.mark_outdated();
     machine.finish_input(now);
+
+    // The rebuilt status shares the certificate instead of copying it.
     assert!(Arc::ptr_eq(
         &shown,
         machine.founding().certificate.as_ref().unwrap()
@@ -608,25 +723,31 @@ fn bootstrap_certificate_is_published_and_reused() {
 #[test]
 fn reachability_is_reported_only_for_active_members() {
     let now = now();
-    let to = |status| way_to(&member(1, status, [true; 2], now)).map(|way| way.to);
-    assert_eq!(
-        [MemberStatus::Alive, MemberStatus::Failed].map(to),
-        [Some(id(1)), None]
-    );
+    let alive = member(1, MemberStatus::Alive, HAS_VOTED, now);
+    let failed = member(1, MemberStatus::Failed, HAS_VOTED, now);
+
+    assert_eq!(way_to(&alive).map(|way| way.to), Some(alive.id));
+    assert_eq!(way_to(&failed).map(|way| way.to), None);
 }
 
 /// Without a gossip encryption key, an untrusted peer could otherwise request membership changes.
 #[test]
 fn answers_surveys_and_accepts_change_requests_only_from_voters() {
+    const VOTER: u8 = 1;
+    const NON_VOTER: u8 = 2;
     let now = now();
-    let (mut machine, mut other) = (established(now), machine(now));
-    for (number, status) in [(1, MemberStatus::Alive), (2, MemberStatus::Failed)] {
-        machine
+    let mut responder = machine_with_running_server(now);
+    let mut requester = machine(now);
+    for (number, status) in [
+        (VOTER, MemberStatus::Alive),
+        (NON_VOTER, MemberStatus::Failed),
+    ] {
+        responder
             .membership
             .members
-            .insert(id(number), member(number, status, [true; 2], now));
+            .insert(id(number), member(number, status, HAS_VOTED, now));
     }
-    let voters = vec![VoterRef::Id(id(1)).into()];
+    let voters = vec![VoterRef::Id(id(VOTER)).into()];
     let report = EstablishedReport {
         cluster_id: [7; 16].into(),
         config_index: Some(1),
@@ -634,9 +755,10 @@ fn answers_surveys_and_accepts_change_requests_only_from_voters() {
         highest_number: None,
         adopt: false,
     };
-    machine.bootstrap.established(&report, now).unwrap();
-    save(&mut machine, now);
-    let take = |machine: &mut Machine, from, bytes: &[u8]| {
+    responder.bootstrap.established(&report, now).unwrap();
+    save(&mut responder, now);
+
+    let deliver = |machine: &mut Machine, from, bytes: &[u8]| {
         let Machine {
             rpc,
             gossip,
@@ -656,69 +778,90 @@ fn answers_surveys_and_accepts_change_requests_only_from_voters() {
             RpcDispatch::Here
         );
     };
-    other
-        .rpc
-        .survey([id(0)].into(), &[id(0), id(1), id(2)].into(), now);
-    let (_, request) = other.rpc.poll_talk().unwrap();
-    take(&mut machine, id(1), &request);
-    let (_, response) = machine.rpc.poll_talk().unwrap();
-    take(&mut other, id(0), &response);
-    let Some(membership_rpc::Event::Surveyed(_, reports)) = other.rpc.poll_event() else {
+
+    // The responder, which is `THIS_NODE`, is asked for its view of all three nodes.
+    requester.rpc.survey(
+        [id(THIS_NODE)].into(),
+        &[id(THIS_NODE), id(VOTER), id(NON_VOTER)].into(),
+        now,
+    );
+    let (_, request) = requester.rpc.poll_talk().unwrap();
+    deliver(&mut responder, id(VOTER), &request);
+    let (_, response) = responder.rpc.poll_talk().unwrap();
+    deliver(&mut requester, id(THIS_NODE), &response);
+    let Some(membership_rpc::Event::Surveyed(_, reports)) = requester.rpc.poll_event() else {
         panic!("the survey did not finish")
     };
-    let account = &reports[&id(0)];
-    assert_eq!(
-        [0, 1, 2].map(|number| account.has_away(id(number))),
-        [false, false, true]
-    );
+
+    // It reports the failed member as away, and a network path to the live one.
+    let account = &reports[&id(THIS_NODE)];
+    assert!(!account.has_away(id(THIS_NODE)));
+    assert!(!account.has_away(id(VOTER)));
+    assert!(account.has_away(id(NON_VOTER)));
     assert_eq!(
         account.ways.iter().map(|way| way.to).collect::<Vec<_>>(),
-        [id(1)]
+        [id(VOTER)]
     );
-    for (from, is_accepted) in [(1, true), (2, false)] {
-        other.rpc.wish(
-            id(0),
+
+    // Both peers ask it to remove a server.
+    for (from, is_accepted) in [(VOTER, true), (NON_VOTER, false)] {
+        requester.rpc.wish(
+            id(THIS_NODE),
             membership_rpc::ChangeOperation::Remove,
             "c".to_owned(),
             None,
         );
-        let (_, request) = other.rpc.poll_talk().unwrap();
-        take(&mut machine, id(from), &request);
-        assert_eq!(machine.rpc.poll_event().is_some(), is_accepted);
+        let (_, request) = requester.rpc.poll_talk().unwrap();
+        deliver(&mut responder, id(from), &request);
+        assert_eq!(
+            responder.rpc.poll_event().is_some(),
+            is_accepted,
+            "from {from}"
+        );
     }
 }
 
 #[test]
 fn member_is_reaped_only_if_no_vote_depends_on_it() {
+    const PEER: u8 = 2;
     let now = now();
-    let failed = |votes| member(2, MemberStatus::Failed, votes, now);
-    assert!(may_reap(&failed([false, false]), None));
-    assert!(!may_reap(&failed([true, false]), None) && !may_reap(&failed([false, true]), None));
+    let failed = |votes| member(PEER, MemberStatus::Failed, votes, now);
+
+    // Before a cluster is known, the bootstrap may depend on any member that takes part.
+    assert!(may_reap(&failed(NEVER_VOTES), None));
+    assert!(!may_reap(&failed(MAY_VOTE), None));
+    assert!(!may_reap(&failed(NO_LONGER_VOTES), None));
+
+    // In an established cluster, a non-voter is reaped once it has failed.
     let running = Cluster {
         established: true,
-        ..established(now).founding().cluster.clone().unwrap()
+        ..machine_with_running_server(now)
+            .founding()
+            .cluster
+            .clone()
+            .unwrap()
     };
-    assert!(may_reap(&failed([true, true]), Some(&running)));
+    assert!(may_reap(&failed(HAS_VOTED), Some(&running)));
     assert!(!may_reap(
-        &member(2, MemberStatus::Suspect, [false, false], now),
+        &member(PEER, MemberStatus::Suspect, NEVER_VOTES, now),
         Some(&running)
     ));
+
+    // It is kept if the cluster is not established yet, or lists it as a voter.
     let voter = bootstrap::Voter {
-        id: Some(id(2)),
+        id: Some(id(PEER)),
         ordinal: None,
         name: None,
         endpoints: Endpoints::new(),
     };
-    for cluster in [
-        Cluster {
-            established: false,
-            ..running.clone()
-        },
-        Cluster {
-            voters: vec![voter],
-            ..running
-        },
-    ] {
-        assert!(!may_reap(&failed([false, false]), Some(&cluster)));
-    }
+    let starting = Cluster {
+        established: false,
+        ..running.clone()
+    };
+    let with_voter = Cluster {
+        voters: vec![voter],
+        ..running
+    };
+    assert!(!may_reap(&failed(NEVER_VOTES), Some(&starting)));
+    assert!(!may_reap(&failed(NEVER_VOTES), Some(&with_voter)));
 }

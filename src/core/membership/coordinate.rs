@@ -142,47 +142,65 @@ mod tests {
             match Coordinate::from_bytes(&bytes) {
                 Ok(coordinate) => {
                     prop_assert_eq!(coordinate.to_bytes(), bytes);
-                    let (position, height, error) = (coordinate.position(), coordinate.height(), coordinate.error());
-                    prop_assert_eq!(Coordinate::new(position, height, error), Ok(coordinate));
+
+                    let rebuilt = Coordinate::new(coordinate.position(), coordinate.height(), coordinate.error());
+                    prop_assert_eq!(rebuilt, Ok(coordinate));
+
+                    // The round trip to itself is twice the height, which is at most 655 ms.
                     prop_assert!(coordinate.round_trip(&coordinate) < Duration::from_secs(2));
                 }
-                Err(ImpossibleCoordinate) => prop_assert!(
-                    bytes.chunks(3).take(3).any(|three| three[0].abs_diff(0) >= 0x1e && three[0] <= 0xe1)
-                ),
+                Err(ImpossibleCoordinate) => {
+                    // An axis is a signed 24-bit number of microseconds. Beyond two seconds, its top byte is in this range.
+                    let is_too_far = |axis: &[u8]| (0x1e..=0xe1).contains(&axis[0]);
+                    prop_assert!(bytes.chunks(3).take(3).any(is_too_far));
+                }
             }
         }
     }
 
+    /// An axis ranges from -2 to 2 s, the height from 0 to 0.655 s, and the error from 0 to 1.
     #[test]
     fn rejects_non_finite_and_out_of_range_values() {
         let new = |axis, height, error| Coordinate::new([0.0, axis, 0.0], height, error);
         assert!(new(-1.9, 0.6, 1.0).is_ok());
-        for wrong in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY, 2.1, -2.1, 1e300] {
-            assert_eq!(new(wrong, 0.0, 0.0), Err(ImpossibleCoordinate), "{wrong}");
+
+        for axis in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY, 2.1, -2.1, 1e300] {
+            assert_eq!(new(axis, 0.0, 0.0), Err(ImpossibleCoordinate), "{axis}");
         }
-        for wrong in [f64::NAN, f64::INFINITY, -0.1, 0.7] {
-            assert_eq!(new(0.0, wrong, 0.0), Err(ImpossibleCoordinate), "{wrong}");
+        for height in [f64::NAN, f64::INFINITY, -0.1, 0.7] {
+            assert_eq!(new(0.0, height, 0.0), Err(ImpossibleCoordinate), "{height}");
         }
-        for wrong in [f64::NAN, f64::INFINITY, -0.1, 1.1] {
-            assert_eq!(new(0.0, 0.0, wrong), Err(ImpossibleCoordinate), "{wrong}");
+        for error in [f64::NAN, f64::INFINITY, -0.1, 1.1] {
+            assert_eq!(new(0.0, 0.0, error), Err(ImpossibleCoordinate), "{error}");
         }
-        let far = [0x7f, 0xff, 0xff, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-        assert_eq!(Coordinate::from_bytes(&far), Err(ImpossibleCoordinate));
-        let far = [0, 0, 0, 0x80, 0, 0, 0, 0, 0, 0, 0, 0];
-        assert_eq!(Coordinate::from_bytes(&far), Err(ImpossibleCoordinate));
+
+        // The encoding of an axis, a signed 24-bit number, can exceed that range.
+        let highest_x = [0x7f, 0xff, 0xff, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+        assert_eq!(
+            Coordinate::from_bytes(&highest_x),
+            Err(ImpossibleCoordinate)
+        );
+        let lowest_y = [0, 0, 0, 0x80, 0, 0, 0, 0, 0, 0, 0, 0];
+        assert_eq!(Coordinate::from_bytes(&lowest_y), Err(ImpossibleCoordinate));
     }
 
     #[test]
     fn accepts_coordinate_at_maximum_distance() {
+        // The first axis takes three bytes, and all other fields are zero.
         let [_, bytes @ ..] = MAX_DISTANCE_US.to_be_bytes();
         let farthest: Vec<u8> = bytes.into_iter().chain([0; Coordinate::LEN - 3]).collect();
+
         assert!(Coordinate::from_bytes(farthest.as_slice().try_into().unwrap()).is_ok());
     }
 
     #[test]
     fn round_trip_is_distance_plus_both_heights() {
-        let one = Coordinate::new([0.003, 0.0, 0.0], 0.001, 0.1).unwrap();
-        let other = Coordinate::new([0.0, -0.004, 0.0], 0.002, 0.1).unwrap();
+        let error = 0.1;
+        let at = |position, height| Coordinate::new(position, height, error).unwrap();
+        let one = at([0.003, 0.0, 0.0], 0.001);
+        let other = at([0.0, -0.004, 0.0], 0.002);
+
+        // The positions are 5 ms apart, and the heights add 1 ms and 2 ms.
         assert_eq!(one.round_trip(&other), Duration::from_millis(8));
         assert_eq!(other.round_trip(&one), Duration::from_millis(8));
     }

@@ -128,20 +128,29 @@ mod tests {
 
     #[test]
     fn outage_needs_two_recent_failures_and_no_live_member() {
+        // Counts the members lost in an outage of "b". Each is (datacenter, status, second at which that began).
         let lost = |members: &[_]| unreachable(&membership(members)).get("b").map(Vec::len);
+
         assert_eq!(
             lost(&[("a", Alive, 0), ("b", Failed, 100), ("b", Failed, 102)]),
             Some(2)
         );
         assert_eq!(
             lost(&[("b", Failed, 0), ("b", Failed, 100), ("b", Suspect, 102)]),
-            Some(2)
+            Some(2),
+            "the suspect counts, and the old failure does not"
         );
+
         assert_eq!(
             lost(&[("b", Failed, 100), ("b", Failed, 100), ("b", Alive, 0)]),
-            None
+            None,
+            "a member is still alive"
         );
-        assert_eq!(lost(&[("b", Suspect, 100), ("b", Suspect, 100)]), None);
+        assert_eq!(
+            lost(&[("b", Suspect, 100), ("b", Suspect, 100)]),
+            None,
+            "no failure is confirmed"
+        );
         assert_eq!(
             lost(&[("b", Failed, 100), ("b", Left, 100)]),
             None,
@@ -156,14 +165,11 @@ mod tests {
 
     #[test]
     fn servers_without_a_datacenter_or_that_left_do_not_add_one() {
-        assert!(!spans_several(&membership(&[
-            ("a", Alive, 0),
-            ("", Alive, 0),
-            ("b", Left, 0)
-        ])));
-        assert!(spans_several(&membership(&[
-            ("a", Alive, 0),
-            ("b", Failed, 0)
-        ])));
+        const NO_DATACENTER: &str = "";
+        let b_has_left = membership(&[("a", Alive, 0), (NO_DATACENTER, Alive, 0), ("b", Left, 0)]);
+        assert!(!spans_several(&b_has_left));
+
+        let b_has_failed = membership(&[("a", Alive, 0), ("b", Failed, 0)]);
+        assert!(spans_several(&b_has_failed), "a failed server still counts");
     }
 }

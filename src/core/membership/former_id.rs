@@ -61,8 +61,11 @@ mod tests {
     use super::*;
     use crate::signing::fixture::key;
 
+    /// A migrated member announces its former id in a tag. An id that cannot be resolved is returned unchanged.
     #[test]
     fn former_id_resolves_only_if_unambiguous() {
+        const ACTIVE: bool = true;
+        const DOWN: bool = false;
         let former: NodeId = "0191b3a0-0000-7000-8000-000000000001".parse().unwrap();
         let [one, other] = [1, 2].map(|number| key(number).id());
         let tagged = |id: NodeId| {
@@ -79,13 +82,17 @@ mod tests {
                 former,
             )
         };
+
+        // Every listed member claims `former`. Among several, only the active ones count.
         assert_eq!(resolved(&[]), former);
-        assert_eq!(resolved(&[(one, false)]), one);
-        assert_eq!(resolved(&[(one, false), (other, true)]), other);
-        assert_eq!(resolved(&[(one, true), (other, true)]), former);
+        assert_eq!(resolved(&[(one, DOWN)]), one);
+        assert_eq!(resolved(&[(one, DOWN), (other, ACTIVE)]), other);
+        assert_eq!(resolved(&[(one, ACTIVE), (other, ACTIVE)]), former);
+
+        // An id that is derived from a key cannot be claimed as a former id.
         let claims_key_id = tagged(one);
         assert_eq!(
-            resolve_among([(other, &claims_key_id, true)].into_iter(), one),
+            resolve_among([(other, &claims_key_id, ACTIVE)].into_iter(), one),
             one
         );
     }

@@ -23,6 +23,12 @@ const DNS: PollIntervals = PollIntervals {
 };
 const LISTED: PollOutcome = PollOutcome::Listed { valid_for: None };
 
+const SEED: u16 = 0;
+const ME: u16 = 1;
+const PEER: u16 = 2;
+const PROVIDER_WORKS: bool = false;
+const PROVIDER_FAILS: bool = true;
+
 #[expect(
     clippy::disallowed_methods,
     reason = "tests need an arbitrary start time"
@@ -71,7 +77,7 @@ fn fleet(members: impl IntoIterator<Item = Member>) -> Membership {
     }
 }
 
-/// One agent, whose provider lists the member with the number 0.
+/// One agent, whose provider lists only [`SEED`].
 struct Agent {
     number: u16,
     schedule: PollSchedule,
@@ -95,7 +101,7 @@ impl Agent {
             membership,
             quorum: &quorum,
             has_cluster: true,
-            seeds: &[addr(0)],
+            seeds: &[addr(SEED)],
         };
         self.schedule.handle_view(&view, self.now);
         self.schedule
@@ -122,17 +128,19 @@ impl Agent {
     }
 }
 
+/// Agents must meet within 60 seconds of being listed, of which five are left for connecting.
 #[test]
 fn lone_agent_never_waits_longer_than_55_seconds_or_less_than_the_floor() {
-    let alone = fleet([member(1, SPEC, false)]);
+    let alone = fleet([member(ME, SPEC, PROVIDER_WORKS)]);
+
     for intervals in [EC2, DNS] {
         for outcome in [LISTED, PollOutcome::Failed, PollOutcome::Throttled] {
-            let mut agent = Agent::new(1);
+            let mut agent = Agent::new(ME);
             for _ in 0..200 {
                 let wait = agent.poll(intervals, outcome, &alone);
                 assert!(
                     (intervals.floor..=55 * SECOND).contains(&wait),
-                    "{outcome:?}: {wait:?}"
+                    "{intervals:?}, {outcome:?}: {wait:?}"
                 );
             }
         }
@@ -141,10 +149,14 @@ fn lone_agent_never_waits_longer_than_55_seconds_or_less_than_the_floor() {
 
 #[test]
 fn agent_is_settled_from_its_first_poll_after_joining_until_it_is_alone() {
-    let alone = fleet([member(1, SPEC, false)]);
-    let pair = fleet([member(1, SPEC, false), member(2, SPEC, false)]);
-    let mut agent = Agent::new(1);
+    let alone = fleet([member(ME, SPEC, PROVIDER_WORKS)]);
+    let pair = fleet([
+        member(ME, SPEC, PROVIDER_WORKS),
+        member(PEER, SPEC, PROVIDER_WORKS),
+    ]);
+    let mut agent = Agent::new(ME);
 
+    // The agent finds its peer only after this poll, whose result may not list this host yet.
     agent.poll(EC2, LISTED, &pair);
     assert!(!agent.schedule.is_settled());
 
@@ -157,21 +169,29 @@ fn agent_is_settled_from_its_first_poll_after_joining_until_it_is_alone() {
 
 #[test]
 fn ttl_shortens_the_interval_down_to_five_seconds() {
-    let pair = fleet([member(1, SPEC, false), member(2, SPEC, false)]);
+    let pair = fleet([
+        member(ME, SPEC, PROVIDER_WORKS),
+        member(PEER, SPEC, PROVIDER_WORKS),
+    ]);
+
     for (ttl, expected) in [(7, 7), (0, 5)] {
         let outcome = PollOutcome::Listed {
             valid_for: Some(ttl * SECOND),
         };
-        assert_eq!(Agent::new(1).poll(DNS, outcome, &pair), expected * SECOND);
+        let wait = Agent::new(ME).poll(DNS, outcome, &pair);
+
+        assert_eq!(wait, expected * SECOND, "TTL of {ttl} s");
     }
 }
 
 /// The figures in the manual. EC2 refills its bucket for `DescribeInstances` with 20 calls per second.
 #[test]
 fn thousand_agents_stay_within_the_rate_limit_of_ec2() {
+    // Sums the rates of all agents, each taken from the wait after its third poll.
     let calls_per_second = |outcome, view_of: &dyn Fn(u16) -> Arc<Membership>| -> f64 {
         let rate = |number| {
-            let (mut agent, membership) = (Agent::new(number), view_of(number));
+            let mut agent = Agent::new(number);
+            let membership = view_of(number);
             let waits: Vec<_> = (0..3)
                 .map(|_| agent.poll(EC2, outcome, &membership))
                 .collect();
@@ -179,49 +199,63 @@ fn thousand_agents_stay_within_the_rate_limit_of_ec2() {
         };
         (0..1_000).map(rate).sum()
     };
-    let healthy = Arc::new(fleet((0..1_000).map(|number| member(number, SPEC, false))));
-    let failing = Arc::new(fleet((0..1_000).map(|number| member(number, SPEC, true))));
-    let alone = |number| Arc::new(fleet([member(number, SPEC, false)]));
+    let healthy = Arc::new(fleet(
+        (0..1_000).map(|number| member(number, SPEC, PROVIDER_WORKS)),
+    ));
+    let failing = Arc::new(fleet(
+        (0..1_000).map(|number| member(number, SPEC, PROVIDER_FAILS)),
+    ));
+    let alone = |number| Arc::new(fleet([member(number, SPEC, PROVIDER_WORKS)]));
 
-    let rates = [
-        calls_per_second(LISTED, &|_| healthy.clone()),
-        calls_per_second(PollOutcome::Throttled, &|_| failing.clone()),
-        calls_per_second(LISTED, &alone),
-    ];
-    assert!(
-        rates[0] < 0.16 && rates[1] < 2.1 && rates[2] < 19.2,
-        "{rates:?}"
-    );
+    let when_healthy = calls_per_second(LISTED, &|_| healthy.clone());
+    let when_throttled = calls_per_second(PollOutcome::Throttled, &|_| failing.clone());
+    let when_isolated = calls_per_second(LISTED, &alone);
+
+    assert!(when_healthy < 0.16, "{when_healthy}");
+    assert!(when_throttled < 2.1, "{when_throttled}");
+    assert!(when_isolated < 19.2, "{when_isolated}");
 }
 
+/// Of the agents with the same spec and datacenter, the three with the lowest ids poll for the rest.
 #[test]
 fn agent_takes_over_from_members_that_cannot_poll_for_it() {
-    let others_with =
-        |change: &dyn Fn(u16) -> Member| fleet((1..4).map(change).chain([member(9, SPEC, false)]));
-    let working = others_with(&|number| member(number, SPEC, false));
+    const STANDBY: u16 = 9;
+    let others_with = |change: &dyn Fn(u16) -> Member| {
+        fleet(
+            (1..4)
+                .map(change)
+                .chain([member(STANDBY, SPEC, PROVIDER_WORKS)]),
+        )
+    };
+    let working = others_with(&|number| member(number, SPEC, PROVIDER_WORKS));
     let in_other_datacenter = |number| {
-        let mut member = member(number, SPEC, false);
+        let mut member = member(number, SPEC, PROVIDER_WORKS);
         ReservedTag::Datacenter.write(&mut Arc::make_mut(&mut member.metadata).tags, Some("west"));
         member
     };
+    let failing = |number| member(number, SPEC, PROVIDER_FAILS);
+    let with_other_spec = |number| member(number, "provider=aws tag_key=other", PROVIDER_WORKS);
+    let failed = |number| Member {
+        status: MemberStatus::Failed,
+        ..member(number, SPEC, PROVIDER_WORKS)
+    };
 
-    for changed in [
-        others_with(&|number| member(number, SPEC, true)),
-        others_with(&|number| member(number, "provider=aws tag_key=other", false)),
-        others_with(&in_other_datacenter),
-        others_with(&|number| Member {
-            status: MemberStatus::Failed,
-            ..member(number, SPEC, false)
-        }),
+    for (case, changed) in [
+        ("failing provider", others_with(&failing)),
+        ("other spec", others_with(&with_other_spec)),
+        ("other datacenter", others_with(&in_other_datacenter)),
+        ("failed members", others_with(&failed)),
     ] {
-        let mut agent = Agent::new(9);
-        assert!(
-            agent.poll(EC2, LISTED, &working) < 16 * SECOND,
-            "the first result may lack this host"
-        );
-        assert!(agent.poll(EC2, LISTED, &working) > 500 * SECOND);
+        // The first result may lack this host, so the agent polls once more before it relies on the others.
+        let mut agent = Agent::new(STANDBY);
+        let first_wait = agent.poll(EC2, LISTED, &working);
+        assert!(first_wait < 16 * SECOND, "{case}");
+        let standby_wait = agent.poll(EC2, LISTED, &working);
+        assert!(standby_wait > 500 * SECOND, "{case}");
+
         agent.now += 60 * SECOND;
-        assert!(agent.see(&changed) <= 10 * SECOND);
+        let takeover_wait = agent.see(&changed);
+        assert!(takeover_wait <= 10 * SECOND, "{case}");
     }
 }
 
@@ -230,17 +264,20 @@ fn death_of_a_seed_brings_the_next_poll_forward() {
     let with_seed = |status| {
         let seed = Member {
             status,
-            ..member(0, SPEC, false)
+            ..member(SEED, SPEC, PROVIDER_WORKS)
         };
-        fleet([seed, member(1, SPEC, false), member(2, SPEC, false)])
+        fleet([
+            seed,
+            member(ME, SPEC, PROVIDER_WORKS),
+            member(PEER, SPEC, PROVIDER_WORKS),
+        ])
     };
-    let mut agent = Agent::new(1);
-    assert!(agent.poll(EC2, LISTED, &with_seed(MemberStatus::Alive)) >= 20 * SECOND);
+    let mut agent = Agent::new(ME);
+    let regular_wait = agent.poll(EC2, LISTED, &with_seed(MemberStatus::Alive));
+    assert!(regular_wait >= 20 * SECOND);
 
-    agent.now += 14 * SECOND;
-    assert_eq!(
-        agent.see(&with_seed(MemberStatus::Failed)),
-        SECOND,
-        "the floor still applies"
-    );
+    agent.now += EC2.floor - SECOND;
+    let remaining_wait = agent.see(&with_seed(MemberStatus::Failed));
+
+    assert_eq!(remaining_wait, SECOND, "the floor still applies");
 }

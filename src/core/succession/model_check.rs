@@ -307,26 +307,40 @@ fn has_disjoint_quorums(order: Order, mutant: Option<Mutant>) -> bool {
     false
 }
 
+/// Two proposers each try to remove a different one of three voters. However requests are lost, repeated or
+/// reordered, and whichever voters restart, they never choose different voter lists.
 #[test]
 fn competing_ballots_choose_one_list() {
-    assert!(!chooses_two_lists(None));
+    let no_mutant = None;
+
+    assert!(!chooses_two_lists(no_mutant));
 }
 
+/// Two voters are replaced in turn, each removed before its successor is added. Whichever nodes have learned of each
+/// change, no split of the network gives both sides a quorum.
 #[test]
 fn no_partition_has_two_quorums() {
-    assert!(!has_disjoint_quorums(Order::RemoveFirst, None));
+    let no_mutant = None;
+
+    assert!(!has_disjoint_quorums(Order::RemoveFirst, no_mutant));
 }
 
+/// Two voters hand over in turn, each removed after its successor is added. Whichever nodes have learned of each
+/// change, no split of the network gives both sides a quorum.
 #[test]
 fn no_partition_has_two_quorums_during_a_handover() {
-    assert!(!has_disjoint_quorums(Order::AddFirst, None));
+    let no_mutant = None;
+
+    assert!(!has_disjoint_quorums(Order::AddFirst, no_mutant));
 }
 
+/// Each injected bug must make its model check find a violation, which shows that the checks can fail.
 #[test]
 fn each_mutant_is_caught() {
     for mutant in [Mutant::ForgetsVotes, Mutant::HidesAcceptedVote] {
         assert!(chooses_two_lists(Some(mutant)), "{mutant:?}");
     }
+
     for mutant in [Mutant::ReplacesInOneStep, Mutant::SilentFormerVoter] {
         assert!(
             has_disjoint_quorums(Order::RemoveFirst, Some(mutant)),
@@ -335,9 +349,16 @@ fn each_mutant_is_caught() {
     }
 }
 
+/// A ballot may add or remove only one voter, so that the old and the new majority overlap.
 #[test]
 fn voter_ignores_a_change_of_two_voters() {
+    const NEWCOMER: usize = 3;
     let mut nodes = start();
-    run_ballot(&mut nodes, 3, voters(&[0, 1, 3]), &voters(&[0, 1, 2]));
-    assert_eq!(nodes[3].list().index, 0);
+    let founders = voters(&[0, 1, 2]);
+    let with_one_replaced = voters(&[0, 1, NEWCOMER]);
+
+    // The newcomer's proposal reaches every founder.
+    run_ballot(&mut nodes, NEWCOMER, with_one_replaced, &founders);
+
+    assert_eq!(nodes[NEWCOMER].list().index, 0, "no new list is chosen");
 }

@@ -250,13 +250,18 @@ fn reaches_two_quorums(bounds: Bounds, mutant: Option<Mutant>) -> bool {
     false
 }
 
+/// A host may start a new voter list once the old majority is terminated. In no order of launches, terminations,
+/// handovers and roll calls can the running hosts be split into two sides that both have a quorum.
 #[test]
 fn new_list_never_makes_a_second_quorum() {
+    let no_mutant = None;
+
     for bounds in [HANDOVERS, RIVAL_CALLERS, SURVIVING_VOTER] {
-        assert!(!reaches_two_quorums(bounds, None), "{bounds:?}");
+        assert!(!reaches_two_quorums(bounds, no_mutant), "{bounds:?}");
     }
 }
 
+/// With each bug injected into the start of a new voter list, the model check must find two quorums.
 #[test]
 fn each_mutant_is_caught() {
     for (bounds, mutant) in [
@@ -268,16 +273,19 @@ fn each_mutant_is_caught() {
     }
 }
 
+/// Before a host replaces a voter list whose voters are terminated, every running host must answer its roll call.
 #[test]
 fn roll_call_reaches_every_host_of_a_large_group() {
+    const ONLY_VOTER: usize = 0;
     const CALLER: usize = 1;
     let mut group = Group::new(Bounds {
         hosts: 100,
         ..HANDOVERS
     })
-    .terminate(0);
+    .terminate(ONLY_VOTER);
     let nodes = &mut group.nodes;
 
+    // Closing the old list starts the roll call, and a reply may release further calls.
     let mut calls = nodes[CALLER]
         .close(&group.terminated, group.running, 0)
         .unwrap();
