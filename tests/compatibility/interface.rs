@@ -17,32 +17,32 @@ const ENUMERATED_LABELS: [&str; 7] = [
     "budget", "decision", "event", "level", "provider", "quantile", "status",
 ];
 
+/// Every route, field and value in a release's recorded OpenAPI document still exists, with no new demand on clients.
 #[test]
 fn http_api_is_backward_compatible() {
     let current = openapi::facts(&document(&ReleaseBinary::default()));
-    check(
+
+    assert_compatible_with_every_release(
         "openapi.json",
         |text| openapi::facts(&serde_json::from_str(text).unwrap()),
         &current,
     );
 }
 
+/// Everything that a release's recorded command line accepted is still offered, and nothing more is required.
 #[test]
 fn commands_flags_variables_and_config_keys_are_backward_compatible() {
-    check(
-        "command-line.txt",
-        interface_facts::parse,
-        &command_line(&ReleaseBinary::default()),
-    );
+    let current = command_line(&ReleaseBinary::default());
+
+    assert_compatible_with_every_release("command-line.txt", interface_facts::parse, &current);
 }
 
+/// A running agent still exports every metric and label that was recorded for a release.
 #[test]
 fn metrics_and_labels_are_backward_compatible() {
-    check(
-        "metrics.txt",
-        interface_facts::parse,
-        &metrics(&ReleaseBinary::default()),
-    );
+    let current = metrics(&ReleaseBinary::default());
+
+    assert_compatible_with_every_release("metrics.txt", interface_facts::parse, &current);
 }
 
 pub(super) fn record(program: &ReleaseBinary, release: &str) {
@@ -61,7 +61,11 @@ pub(super) fn record(program: &ReleaseBinary, release: &str) {
     .unwrap();
 }
 
-fn check(file: &str, parse: impl Fn(&str) -> InterfaceFacts, current: &InterfaceFacts) {
+fn assert_compatible_with_every_release(
+    file: &str,
+    parse: impl Fn(&str) -> InterfaceFacts,
+    current: &InterfaceFacts,
+) {
     for path in directories(&golden("interface"))
         .iter()
         .map(|release| release.join(file))

@@ -35,15 +35,18 @@ pub(super) fn breaking_changes(released: &InterfaceFacts, current: &InterfaceFac
         .collect()
 }
 
+/// An interface has one fact per line. `b ! requires x` is a demand that the subject `b` makes on clients.
 #[test]
 fn facts_may_only_be_added_and_requirements_only_dropped() {
     let released = parse("a\nb\nb ! requires x");
+
+    // `b` drops its demand. `c` may make one, because no released client uses it.
+    let compatible = parse("a\nb\nc\nc ! requires y");
+    assert_eq!(breaking_changes(&released, &compatible), [""; 0]);
+
+    let incompatible = parse("b\nb ! requires y");
     assert_eq!(
-        breaking_changes(&released, &parse("a\nb\nc\nc ! requires y")),
-        [""; 0]
-    );
-    assert_eq!(
-        breaking_changes(&released, &parse("b\nb ! requires y")),
+        breaking_changes(&released, &incompatible),
         ["removed: a", "new: b ! requires y"]
     );
 }

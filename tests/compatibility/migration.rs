@@ -20,6 +20,9 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(90);
 const BACKUP: &str = "state/node.record-1.json";
 const EXPECT_THREE: &[&str] = &["--bootstrap-expect", "3"];
+const OBSERVER: &[&str] = &["--role", "observer"];
+/// The case of a host that has no state directory to migrate.
+const NEW_HOST: &str = "";
 
 fn fixture(case: &str, node: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -34,16 +37,19 @@ fn state_in(path: &Path) -> Value {
     serde_json::from_str::<Value>(text.split_once('\n').unwrap().1).unwrap()["founding"].take()
 }
 
-fn stored(case: &str, node: &str) -> Value {
+fn legacy_state(case: &str, node: &str) -> Value {
     state_in(&fixture(case, node).join("node.json"))
 }
 
 fn former_id(case: &str, node: &str) -> String {
-    stored(case, node)["node_id"].as_str().unwrap().to_owned()
+    legacy_state(case, node)["node_id"]
+        .as_str()
+        .unwrap()
+        .to_owned()
 }
 
-/// A directory with a copy of a fixture. An empty `case` gives a new host.
-fn install(case: &str, node: &str) -> TestDir {
+/// A directory with a copy of a fixture, or with no state for [`NEW_HOST`].
+fn legacy_state_dir(case: &str, node: &str) -> TestDir {
     let dir = TestDir::new();
     fs::create_dir(dir.0.join("state")).unwrap();
     for file in fs::read_dir(fixture(case, node))
@@ -58,17 +64,17 @@ fn install(case: &str, node: &str) -> TestDir {
 }
 
 /// Hosts `a` to `f`, with the endpoints that they have in the fixtures.
-struct FixtureHosts {
+struct LegacyHosts {
     addrs: Vec<String>,
 }
 
-impl FixtureHosts {
+impl LegacyHosts {
     fn new() -> Self {
         Self { addrs: addrs(6).0 }
     }
 
     fn start(&self, case: &str, node: &str, flags: &[&str]) -> AgentProcess {
-        self.start_in(install(case, node), node, flags)
+        self.start_in(legacy_state_dir(case, node), node, flags)
     }
 
     fn start_in(&self, dir: TestDir, node: &str, flags: &[&str]) -> AgentProcess {
@@ -139,6 +145,7 @@ fn column(list: &Value, field: &str) -> Vec<Value> {
         .collect()
 }
 
+/// Each case is a state directory in the legacy format, named after the stage that its node had reached.
 #[test]
 fn every_legacy_record_keeps_votes_cluster_and_decision() {
     for (case, node, decision) in [
@@ -155,55 +162,56 @@ fn every_legacy_record_keeps_votes_cluster_and_decision() {
         ("adopted", "a", "resume"),
         ("conflict", "a", "conflict"),
     ] {
-        let (before, flags) = (
-            stored(case, node),
-            if node == "e" {
-                &["--role", "observer"]
-            } else {
-                EXPECT_THREE
-            },
-        );
-        let mut agent = FixtureHosts::new().start(case, node, flags);
-        let first_id = id(&agent);
+        let label = format!("{case}/{node}");
+        let before = legacy_state(case, node);
+        let is_observer = node == "e";
+        let flags = if is_observer { OBSERVER } else { EXPECT_THREE };
+
+        // The first start migrates the record and gives the node a new id, which survives a restart.
+        let mut agent = LegacyHosts::new().start(case, node, flags);
+        let new_id = id(&agent);
         agent.kill();
         agent.restart();
         let myself = agent.get("/v1/self").json();
-        assert_eq!(
-            (&myself["id"], &myself["former_id"]),
-            (&first_id, &before["node_id"]),
-            "{case}/{node}"
-        );
+        assert_eq!(myself["id"], new_id, "{label}");
+        assert_eq!(myself["former_id"], before["node_id"], "{label}");
+
+        // The old record is backed up, and the new one has its votes.
         let backup = fs::read(agent.dir.0.join(BACKUP)).unwrap();
         assert_eq!(
             backup,
-            fs::read(fixture(case, node).join("node.json")).unwrap()
+            fs::read(fixture(case, node).join("node.json")).unwrap(),
+            "{label}"
         );
         let after = state_in(&agent.dir.0.join("state/node.json"));
-        assert_eq!(
-            (&after["promised"], &after["accepted"]),
-            (&before["promised"], &before["accepted"])
-        );
+        assert_eq!(after["promised"], before["promised"], "{label}");
+        assert_eq!(after["accepted"], before["accepted"], "{label}");
 
-        let (response, cluster) = (await_decision(&agent, decision), &before["cluster"]);
+        let response = await_decision(&agent, decision);
+        let cluster = &before["cluster"];
         if decision == "conflict" {
             assert_eq!(
                 response["clusters"],
-                json!([cluster["id"], before["rival"]])
+                json!([cluster["id"], before["rival"]]),
+                "{label}"
             );
         } else if decision != "wait" {
-            assert_eq!(response["cluster_id"], cluster["id"], "{case}/{node}");
+            assert_eq!(response["cluster_id"], cluster["id"], "{label}");
             for field in ["established", "config_index"] {
-                assert_eq!(response[field], cluster[field], "{case}/{node}");
+                assert_eq!(response[field], cluster[field], "{label}: {field}");
             }
             for field in ["name", "addr", "endpoints"] {
                 assert_eq!(
                     column(&response["founders"], field),
-                    column(&cluster["founding"]["founders"], field)
+                    column(&cluster["founding"]["founders"], field),
+                    "{label}: {field}"
                 );
             }
+
+            // In the voter list, only this node's own id has changed.
             let rename = |id: Value| {
                 if id == before["node_id"] {
-                    first_id.clone()
+                    new_id.clone()
                 } else {
                     id
                 }
@@ -212,23 +220,28 @@ fn every_legacy_record_keeps_votes_cluster_and_decision() {
                 .into_iter()
                 .map(rename)
                 .collect();
-            assert_eq!(column(&response["voters"], "id"), voters, "{case}/{node}");
+            assert_eq!(column(&response["voters"], "id"), voters, "{label}");
             assert_eq!(
                 column(&response["voters"], "ordinal"),
-                column(&cluster["voters"], "ordinal")
+                column(&cluster["voters"], "ordinal"),
+                "{label}"
             );
         }
     }
 }
 
+/// The etcd of a migrated cluster may have been initialised with any token, so its own cluster id (`group`) need not
+/// be the one that the agent would derive.
 #[test]
 fn etcd_initialised_with_other_token_is_not_treated_as_foreign() {
-    let hosts = FixtureHosts::new();
+    let hosts = LegacyHosts::new();
     let server = format!("--server=etcd=http://{}:2379", hosts.addrs[5]);
     let agent = hosts.start("established", "a", &["--bootstrap-expect=3", &server]);
+
     let request =
         json!({"server_id": "etcd-a", "has_state": true, "once": true, "group": "1234abcd"});
     let response = agent.put("/v1/server", &request.to_string()).json();
+
     assert_eq!(response["decision"], "resume", "{response}");
     assert!(
         !column(&response["reasons"], "code").contains(&json!("server_disagrees")),
@@ -238,8 +251,9 @@ fn etcd_initialised_with_other_token_is_not_treated_as_foreign() {
 
 #[test]
 fn check_accepts_legacy_record_without_modifying_it() {
-    let dir = install("established", "d");
+    let dir = legacy_state_dir("established", "d");
     let state = dir.0.join("state");
+
     let ended = run([
         "--check",
         "--bind=127.0.0.1:0",
@@ -247,96 +261,125 @@ fn check_accepts_legacy_record_without_modifying_it() {
         "--state-dir",
         state.to_str().unwrap(),
     ]);
+
     assert_eq!(ended.code, 0, "{}", ended.stderr);
-    assert_eq!(fs::read_dir(&state).unwrap().count(), 2);
+    assert_eq!(fs::read_dir(&state).unwrap().count(), 2, "no file is added");
     for file in ["node.json", "peers.json"] {
         assert_eq!(
             fs::read(state.join(file)).unwrap(),
-            fs::read(fixture("established", "d").join(file)).unwrap()
+            fs::read(fixture("established", "d").join(file)).unwrap(),
+            "{file}"
         );
     }
 }
 
 #[test]
 fn interrupted_migration_is_retried() {
-    let dir = install("established", "a");
+    let dir = legacy_state_dir("established", "a");
     let original = fs::read_to_string(dir.0.join("state/node.json")).unwrap();
     // A directory in place of the temporary file makes the last step fail.
     let obstacle = dir.0.join("state/.node.json.chronik-agent");
     fs::create_dir(&obstacle).unwrap();
     let state = dir.0.join("state");
+
     let ended = run([
         "--bind=127.0.0.1:0",
         "--http=127.0.0.1:0",
         "--state-dir",
         state.to_str().unwrap(),
     ]);
+
+    assert_ne!(ended.code, 0, "{ended:?}");
     assert!(
-        ended.code != 0 && ended.stderr.contains("node.json: cannot write it"),
+        ended.stderr.contains("node.json: cannot write it"),
         "{ended:?}"
     );
     for file in ["state/node.json", BACKUP] {
-        assert_eq!(fs::read_to_string(dir.0.join(file)).unwrap(), original);
+        assert_eq!(
+            fs::read_to_string(dir.0.join(file)).unwrap(),
+            original,
+            "{file}"
+        );
     }
+
+    // The next start succeeds, even with the half-written temporary file that a crash would leave.
     fs::remove_dir(&obstacle).unwrap();
     fs::write(&obstacle, "chronik-agent keyed rec").unwrap();
-    await_decision(
-        &FixtureHosts::new().start_in(dir, "a", EXPECT_THREE),
-        "resume",
-    );
+    let agent = LegacyHosts::new().start_in(dir, "a", EXPECT_THREE);
+    await_decision(&agent, "resume");
 }
 
+/// If the legacy record shows that the server was ever launched, an empty server has lost its data and must wait.
 #[test]
 fn migrated_server_starts_only_with_its_data() {
-    let launched = stored("launched", "a")["claim"]["server_id"].take();
-    let launched = launched.as_str().unwrap();
+    const HAS_DATA: bool = true;
+    const EMPTY: bool = false;
+    let launched_id = legacy_state("launched", "a")["claim"]["server_id"].take();
+    let launched_id = launched_id.as_str().unwrap();
+
     for (case, node, server_id, has_state, expected) in [
-        ("decided", "a", "new", false, "bootstrap"),
-        ("override", "a", "s1", false, "bootstrap"),
-        ("launched", "a", launched, true, "bootstrap"),
-        ("launched", "a", launched, false, "wait server_state_lost"),
-        ("established", "a", launched, true, "resume"),
+        ("decided", "a", "new", EMPTY, "bootstrap"),
+        ("override", "a", "s1", EMPTY, "bootstrap"),
+        ("launched", "a", launched_id, HAS_DATA, "bootstrap"),
+        (
+            "launched",
+            "a",
+            launched_id,
+            EMPTY,
+            "wait server_state_lost",
+        ),
+        ("established", "a", launched_id, HAS_DATA, "resume"),
         (
             "established",
             "a",
-            launched,
-            false,
+            launched_id,
+            EMPTY,
             "wait server_state_lost",
         ),
-        ("established", "d", "d", true, "resume"),
-        ("established", "d", "d", false, "wait server_state_lost"),
+        ("established", "d", "d", HAS_DATA, "resume"),
+        ("established", "d", "d", EMPTY, "wait server_state_lost"),
     ] {
-        let agent = FixtureHosts::new().start(case, node, EXPECT_THREE);
+        let agent = LegacyHosts::new().start(case, node, EXPECT_THREE);
+
+        let decision_and_reasons = attest(&agent, server_id, has_state);
+
         assert_eq!(
-            attest(&agent, server_id, has_state),
-            expected,
+            decision_and_reasons, expected,
             "{case}/{node}, has data: {has_state}"
         );
     }
 }
 
+/// Before the upgrade, one founder had accepted an initial configuration without learning the outcome. The migrated
+/// agents must complete that bootstrap instead of starting another.
 #[test]
 fn accepted_config_completes_with_same_cluster_id() {
-    let hosts = FixtureHosts::new();
+    let hosts = LegacyHosts::new();
     let agents = [("accepted", "a"), ("blank", "b"), ("blank", "c")];
     let agents = agents.map(|(case, node)| hosts.start(case, node, EXPECT_THREE));
+
     for (ordinal, agent) in (1..).zip(&agents) {
         let response = await_decision(agent, "bootstrap");
         assert_eq!(
             response["cluster_id"],
-            stored("accepted", "a")["accepted"]["founding"]["id"]
+            legacy_state("accepted", "a")["accepted"]["founding"]["id"],
+            "founder {ordinal}"
         );
         assert_eq!(response["me"]["ordinal"], ordinal);
     }
 }
 
+/// Migration gives each node a new id, but a `--founders` list with the old ids keeps working.
 #[test]
 fn founders_can_be_named_by_former_ids() {
-    let (hosts, nodes) = (FixtureHosts::new(), ["a", "b", "c"]);
+    let hosts = LegacyHosts::new();
+    let nodes = ["a", "b", "c"];
     let flags = [
         "--founders",
         &nodes.map(|node| former_id("blank", node)).join(","),
     ];
+
+    // With two of three founders upgraded, the reason for waiting names the third.
     let mut agents = vec![
         hosts.start("blank", "a", &flags),
         hosts.start("blank", "b", &flags),
@@ -348,25 +391,32 @@ fn founders_can_be_named_by_former_ids() {
     wait_for_response(&agents[0], PEEK_DECISION_PATH, |response| {
         response["reasons"].to_string().contains(&missing)
     });
+
+    // Once it is upgraded too, all agree on the founders, under their new ids.
     agents.push(hosts.start("blank", "c", &flags));
     let founders = column(&await_decision(&agents[0], "bootstrap")["founders"], "id");
-    for agent in &agents {
+    for (node, agent) in nodes.iter().zip(&agents) {
         assert_eq!(
             column(&await_decision(agent, "bootstrap")["founders"], "id"),
-            founders
+            founders,
+            "{node}"
         );
-        assert!(founders.contains(&id(agent)));
+        assert!(founders.contains(&id(agent)), "{node}");
     }
 }
 
+/// The legacy records show three launched servers whose cluster was never established. If all of them report an empty
+/// data directory, there is nothing to lose, and the bootstrap may begin again.
 #[test]
 fn launched_founders_restart_once_all_are_empty() {
-    let hosts = FixtureHosts::new();
+    const EMPTY: bool = false;
+    let hosts = LegacyHosts::new();
     let agents = ["a", "b", "c"].map(|node| hosts.start("launched", node, EXPECT_THREE));
+
     poll_until(TIMEOUT, || {
         let decisions = agents
             .each_ref()
-            .map(|agent| attest(agent, "emptied", false));
+            .map(|agent| attest(agent, "emptied", EMPTY));
         decisions
             .iter()
             .any(|it| it == "bootstrap")
@@ -375,24 +425,29 @@ fn launched_founders_restart_once_all_are_empty() {
     });
 }
 
+/// In the legacy records, `a`, `b` and `c` founded the cluster, and the voters at index 7 are `a`, `b` and `d`. Voter
+/// `b` never returns. The story runs without and with a gossip key.
 #[test]
 fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
     let keys = TestDir::new();
     let key = keys.gossip_key_file();
+
     for flags in [
         EXPECT_THREE.to_vec(),
         [EXPECT_THREE, &["--encrypt-key-file", &key]].concat(),
     ] {
-        let hosts = FixtureHosts::new();
+        let hosts = LegacyHosts::new();
         let [former_a, former_b, former_d, former_e] =
             ["a", "b", "d", "e"].map(|it| former_id("established", it));
         let [a, d] = ["a", "d"].map(|node| hosts.start("established", node, &flags));
         let observer = hosts.start(
             "established",
             "e",
-            &[&["--role", "observer"], &flags[2..]].concat(),
+            &[OBSERVER, &flags[EXPECT_THREE.len()..]].concat(),
         );
-        let joiner = hosts.start("", "f", &flags);
+        let joiner = hosts.start(NEW_HOST, "f", &flags);
+
+        // Everyone learns the new ids of the two migrated voters, which are a quorum.
         let agents = [&a, &d, &observer, &joiner];
         for agent in agents {
             let voters = [id(&a), json!(former_b), id(&d)];
@@ -404,12 +459,13 @@ fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
         }
         assert_eq!(
             await_decision(&joiner, "join")["cluster_id"],
-            stored("established", "a")["cluster"]["id"]
+            legacy_state("established", "a")["cluster"]["id"]
         );
         wait_for_response(&a, &format!("/v1/rtt?to={former_e}"), |rtt| {
             rtt["to"]["id"] == id(&observer)
         });
 
+        // `bootstrap complete` takes a voter's ordinal, endpoint or former id.
         let complete = |agent: &AgentProcess, index: &str, voters: &[&str]| {
             let mut words = vec![
                 "bootstrap".to_owned(),
@@ -427,6 +483,8 @@ fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
             json!([]),
             "the same list with the same index"
         );
+
+        // The joiner replaces `b` at the next index.
         complete(
             &d,
             "8",
@@ -438,6 +496,7 @@ fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
             });
         }
 
+        // A member can be forgotten by its former id, unless it is alive.
         assert_eq!(run(["forget", &a.http_flag(), "--yes", &former_b]).code, 0);
         let alive = a.send(
             &format!("DELETE /v1/members/{former_d} HTTP/1.1\r\nHost: localhost\r\n"),
@@ -448,6 +507,8 @@ fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
             "{}",
             alive.body
         );
+
+        // `bootstrap adopt` takes former ids too.
         let adopted = run([
             "bootstrap",
             "adopt",
@@ -467,66 +528,85 @@ fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
 
 #[test]
 fn empty_report_keeps_migrated_voters() {
-    let agent = FixtureHosts::new().start("established", "d", EXPECT_THREE);
+    const MIGRATED_INDEX: u64 = 7;
+    let agent = LegacyHosts::new().start("established", "d", EXPECT_THREE);
     let before = await_decision(&agent, "resume");
+
     let report = json!({"cluster_id": before["cluster_id"], "config_index": 1, "voters": []});
     let after = agent
         .put("/v1/bootstrap/established", &report.to_string())
         .json();
-    assert_eq!(
-        (&after["voters"], &after["config_index"]),
-        (&before["voters"], &json!(7))
-    );
+
+    assert_eq!(after["voters"], before["voters"]);
+    assert_eq!(after["config_index"], MIGRATED_INDEX);
 }
 
 #[test]
 fn restored_backup_is_migrated_again_and_rejoins() {
-    let hosts = FixtureHosts::new();
-    let [a, mut b] = ["a", "b"].map(|node| hosts.start("established", node, EXPECT_THREE));
-    wait_for_response(&a, PEEK_DECISION_PATH, |response| {
-        response["voters"][1]["id"] == id(&b)
+    let hosts = LegacyHosts::new();
+    let [peer, mut restored] =
+        ["a", "b"].map(|node| hosts.start("established", node, EXPECT_THREE));
+    wait_for_response(&peer, PEEK_DECISION_PATH, |response| {
+        response["voters"][1]["id"] == id(&restored)
     });
-    let first = id(&b);
-    b.kill();
-    fs::rename(b.dir.0.join(BACKUP), b.dir.0.join("state/node.json")).unwrap();
-    b.restart();
-    assert_ne!(id(&b), first);
-    for agent in [&a, &b] {
+    let first_id = id(&restored);
+
+    // The operator puts back the legacy record that the migration had saved.
+    restored.kill();
+    fs::rename(
+        restored.dir.0.join(BACKUP),
+        restored.dir.0.join("state/node.json"),
+    )
+    .unwrap();
+    restored.restart();
+
+    // The second migration gives the node another id, which takes the same place in the voter list.
+    assert_ne!(id(&restored), first_id);
+    for agent in [&peer, &restored] {
         wait_for_response(agent, PEEK_DECISION_PATH, |response| {
-            response["voters"][1]["id"] == id(&b) && response["decision"] == "resume"
+            response["voters"][1]["id"] == id(&restored) && response["decision"] == "resume"
         });
         wait_for_response(agent, "/v1/quorum", |quorum| quorum["status"] == "quorate");
     }
 }
 
+/// In the legacy record, the agent had decided on one cluster, and its server then reported another.
 #[test]
 fn migrated_conflict_is_cleared_by_resolve_or_retract() {
-    let kept = stored("conflict", "a")["cluster"]["id"].take();
+    let kept = legacy_state("conflict", "a")["cluster"]["id"].take();
     for remedy in [
         &["resolve", "--keep", kept.as_str().unwrap(), "--yes"][..],
         &["retract"],
     ] {
-        let agent = FixtureHosts::new().start("conflict", "a", EXPECT_THREE);
+        let agent = LegacyHosts::new().start("conflict", "a", EXPECT_THREE);
         await_decision(&agent, "conflict");
+
         let ended = run([&["bootstrap"], remedy, &[&agent.http_flag()]].concat());
-        assert_eq!(ended.code, 0, "{}", ended.stderr);
-        assert_eq!(await_decision(&agent, "bootstrap")["cluster_id"], kept);
+
+        assert_eq!(ended.code, 0, "{remedy:?}: {}", ended.stderr);
+        assert_eq!(
+            await_decision(&agent, "bootstrap")["cluster_id"],
+            kept,
+            "{remedy:?}"
+        );
     }
 }
 
+/// In the legacy record, `bootstrap override` had made `a` the only founder.
 #[test]
 fn override_accepts_former_ids_and_migrated_override_reaches_new_hosts() {
-    let hosts = FixtureHosts::new();
-    let (a, joiner) = (
-        hosts.start("override", "a", EXPECT_THREE),
-        hosts.start("", "b", EXPECT_THREE),
-    );
+    let hosts = LegacyHosts::new();
+    let founder = hosts.start("override", "a", EXPECT_THREE);
+
+    let joiner = hosts.start(NEW_HOST, "b", EXPECT_THREE);
     assert_eq!(
         column(&await_decision(&joiner, "join")["founders"], "id"),
-        [id(&a)]
+        [id(&founder)]
     );
+
+    // Another override names the founder by its id from before the migration.
     let request = json!({"founders": [former_id("override", "a")], "i_will_lose_data": true});
-    let response = a
+    let response = founder
         .post("/v1/bootstrap/override", &request.to_string())
         .json();
     assert_eq!(response["complete"], true, "{response}");

@@ -39,30 +39,35 @@ const MISSING: [(&str, &str); 9] = [
     ("", "driver"),
 ];
 
+/// A proxy makes a current agent look like the first release: it rejects newer request fields, and omits newer
+/// response fields.
 #[test]
 fn commands_work_against_first_release_agent() {
     let agent = start_alone(&[]);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let at = format!("--http={}", listener.local_addr().unwrap());
+    let proxy_flag = format!("--http={}", listener.local_addr().unwrap());
     let upstream = agent.http_flag().trim_start_matches("--http=").to_owned();
-    // It ends with the test's process.
+    // The thread ends with the test's process.
     thread::spawn(move || {
         listener
             .incoming()
             .map_while(Result::ok)
-            .for_each(|stream| serve(stream, &upstream))
+            .for_each(|stream| serve_as_first_release(stream, &upstream))
     });
     let succeeds = |command: &[&str], more: &[&str]| {
-        let ended = run([command, &[&at], more].concat());
+        let ended = run([command, &[&proxy_flag], more].concat());
         assert_eq!(ended.code, 0, "{command:?}: {ended:?}");
         ended.stdout
     };
+
+    // The current commands take a cluster of one through its bootstrap, its server's launch and completion.
     let id = agent.get("/v1/self").json()["id"]
         .as_str()
         .unwrap()
         .to_owned();
     succeeds(&["bootstrap", "override"], &["--yes", "--founders", &id]);
     assert!(succeeds(&["bootstrap"], &["--format=json"]).contains(r#""decision":"bootstrap""#));
+
     let data = agent.dir.0.join("data").display().to_string();
     let exec = [
         "--timeout=30s",
@@ -73,6 +78,7 @@ fn commands_work_against_first_release_agent() {
         "{{ decision }}",
     ];
     assert_eq!(succeeds(&["exec"], &exec), "bootstrap\n");
+
     succeeds(&["bootstrap", "complete"], &[]);
     assert_eq!(
         succeeds(&["health"], &["--for=vote"]),
@@ -80,7 +86,7 @@ fn commands_work_against_first_release_agent() {
     );
 }
 
-fn serve(mut stream: TcpStream, upstream: &str) {
+fn serve_as_first_release(mut stream: TcpStream, upstream: &str) {
     let mut reader = BufReader::new(&stream);
     let head: Vec<String> = reader
         .by_ref()

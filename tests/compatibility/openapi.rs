@@ -170,6 +170,7 @@ fn text(value: &Value) -> &str {
 
 #[test]
 fn schema_compatibility_differs_for_requests_and_responses() {
+    // The API has one route, whose request and response share a schema.
     let document = |schema: Value| {
         let message = json!({"content": {"json": {"schema": {"$ref": "#/components/schemas/S"}}}});
         let operation = json!({"requestBody": message, "responses": {"200": message}});
@@ -180,19 +181,26 @@ fn schema_compatibility_differs_for_requests_and_responses() {
     let with_a = |a: Value| document(json!({"properties": {"a": a}}));
     let released = with_a(json!({"type": "string", "enum": ["on"]}));
 
+    // A new value or optional field breaks nothing.
     let grown = json!({"properties": {"a": {"type": "string", "enum": ["on", "off"]}, "b": {}}});
     assert_eq!(breaking_changes(&released, &document(grown)), [""; 0]);
+
+    // A newly required field breaks only requests.
     let required =
         json!({"properties": {"a": {"type": "string", "const": "on"}}, "required": ["a"]});
     assert_eq!(
         breaking_changes(&released, &document(required)),
         ["new: PUT /x body json $ ! requires a"]
     );
+
+    // A newly nullable field breaks only responses.
     let nullable = with_a(json!({"type": ["string", "null"], "enum": ["on"]}));
     assert_eq!(
         breaking_changes(&released, &nullable),
         ["new: PUT /x 200 json $.a ! may be null"]
     );
+
+    // A removed value breaks both.
     assert_eq!(
         breaking_changes(
             &released,

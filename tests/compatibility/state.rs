@@ -37,7 +37,8 @@ const RECORDED_ADDRS: [&str; 4] = [
 /// File contents by name: the records of a state directory, and the gossip key file.
 type StateDirFiles = BTreeMap<String, String>;
 
-/// One test, because all fixtures use the same addresses.
+/// Each fixture is a state directory that a release wrote, with that release's API responses in `expected.json`.
+/// They share one test, because they all use the same addresses.
 #[test]
 fn released_state_loads_and_is_written_back_unchanged() {
     for fixture in directories(&golden(FIXTURES))
@@ -48,8 +49,12 @@ fn released_state_loads_and_is_written_back_unchanged() {
         let expected: Value =
             serde_json::from_str(&files.remove("expected.json").unwrap()).unwrap();
         let cluster = expected["self"]["cluster"].as_str().unwrap();
-        let (responses, written) = open(&ReleaseBinary::default(), &files, cluster);
-        let (mut expected_facts, mut actual_facts) = (InterfaceFacts::new(), InterfaceFacts::new());
+
+        let (responses, written) = run_agent_on(&ReleaseBinary::default(), &files, cluster);
+
+        // The current agent still returns every value that the release did.
+        let mut expected_facts = InterfaceFacts::new();
+        let mut actual_facts = InterfaceFacts::new();
         leaves("", &expected, &mut expected_facts);
         leaves("", &responses, &mut actual_facts);
         let lost: Vec<_> = expected_facts.difference(&actual_facts).collect();
@@ -59,7 +64,9 @@ fn released_state_loads_and_is_written_back_unchanged() {
             fixture.display()
         );
 
-        let (before, after) = (body(&files["node.json"]), body(&written["node.json"]));
+        // It rewrites the record with a later epoch, and with the same bootstrap state, fields and types.
+        let before = body(&files["node.json"]);
+        let after = body(&written["node.json"]);
         assert!(
             after["epoch"].as_u64() > before["epoch"].as_u64(),
             "{}: not rewritten",
@@ -80,16 +87,23 @@ fn released_state_loads_and_is_written_back_unchanged() {
     }
 }
 
+/// That release refuses unknown fields, so the current agent may write only the fields, types and enum values (the
+/// layout) that the release's own fixtures have.
 #[test]
 fn new_state_is_readable_by_rollback_release() {
     let released = directories(&golden(FIXTURES).join(ROLLBACK_RELEASE));
     let released: Vec<_> = released.iter().map(|fixture| read_files(fixture)).collect();
+
+    // Collect the files that a current agent writes at each stage of a cluster's life.
     let stages = life_cycle(&ReleaseBinary::default(), &addrs(4).0);
-    let (released, current) = (layout(&released), layout(stages.values()));
+    let released = layout(&released);
+    let current = layout(stages.values());
+    // This field appears only after a server has started, which shows that the stages got that far.
     assert!(
         current.contains("node.json.founding.notes.last_start.number is a number"),
         "{current:#?}"
     );
+
     // The release also reads these values, although no fixture has them.
     let is_known =
         |fact: &&String| fact.ends_with(".told = nobody") || fact.ends_with(".told = anybody");
@@ -106,7 +120,7 @@ fn new_state_is_readable_by_rollback_release() {
 pub(super) fn record(program: &ReleaseBinary, release: &str) {
     for (stage, files) in life_cycle(program, &RECORDED_ADDRS.map(str::to_owned)) {
         let cluster = body(&files["node.json"])["founding"]["cluster_name"].clone();
-        let (responses, _) = open(program, &files, cluster.as_str().unwrap_or("chronik"));
+        let (responses, _) = run_agent_on(program, &files, cluster.as_str().unwrap_or("chronik"));
         let dir = golden(FIXTURES).join(release).join(stage);
         fs::create_dir_all(&dir).unwrap();
         fs::write(dir.join("expected.json"), format!("{responses}\n")).unwrap();
@@ -118,7 +132,11 @@ pub(super) fn record(program: &ReleaseBinary, release: &str) {
 
 /// Starts an agent on a copy of `files` and waits until it has contacted every stored peer. Returns the API's view of
 /// its state, and the files that it leaves behind.
-fn open(program: &ReleaseBinary, files: &StateDirFiles, cluster: &str) -> (Value, StateDirFiles) {
+fn run_agent_on(
+    program: &ReleaseBinary,
+    files: &StateDirFiles,
+    cluster: &str,
+) -> (Value, StateDirFiles) {
     let dir = TestDir::new();
     fs::create_dir(dir.0.join("state")).unwrap();
     for (name, text) in files {

@@ -13,6 +13,7 @@ use crate::support::process::{TestDir, agent_command};
 fn demo_starts_and_stops_real_etcd() {
     require_commands(&[("etcd", "etcd-server")]);
     let dir = TestDir::new();
+
     let mut demo = agent_command();
     let demo = demo
         .args(["demo", "--server", "etcd"])
@@ -23,13 +24,12 @@ fn demo_starts_and_stops_real_etcd() {
         .lines()
         .map_while(Result::ok);
     assert!(lines.any(|line| line.ends_with("quorum yes, 3 of 3; server up (leader)")));
-    assert!(
-        Command::new("kill")
-            .args(["-INT", &demo.id().to_string()])
-            .status()
-            .unwrap()
-            .success()
-    );
+
+    // Ctrl-C ends the demo.
+    let pid = demo.id().to_string();
+    let interrupted = Command::new("kill").args(["-INT", &pid]).status().unwrap();
+    assert!(interrupted.success());
+
     assert_eq!(demo.wait().unwrap().code(), Some(0));
     assert_eq!(
         std::fs::read_dir(&dir.0).unwrap().count(),

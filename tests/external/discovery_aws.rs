@@ -76,15 +76,16 @@ fn forward(mut from: TcpStream, mut to: TcpStream, blocked: &Arc<AtomicBool>) {
     });
 }
 
-fn provider(agent: &AgentProcess) -> Value {
+fn provider_status(agent: &AgentProcess) -> Value {
     agent.get("/v1/discovery").json()["providers"][0].clone()
 }
 
 #[test]
 #[ignore = "needs moto: tests/run --all"]
 fn instances_discover_each_other_despite_ec2_outage() {
+    // Three instances reach a mock EC2 through a proxy.
     let moto = Moto::start();
-    let gate = BlockableProxy::in_front_of(
+    let proxy = BlockableProxy::in_front_of(
         moto.url
             .trim_start_matches("http://")
             .trim_end_matches('/')
@@ -97,8 +98,9 @@ fn instances_discover_each_other_despite_ec2_outage() {
     let spec = format!(
         "provider=aws tag_key=chronik tag_value=server region=us-east-1 endpoint=http://{} access_key_id=any \
          secret_access_key=hunter2",
-        gate.addr
+        proxy.addr
     );
+
     // With five servers expected and only three present, the agents poll at the maximum rate.
     let flags = ["--retry-join", &spec, "--bootstrap-expect", "5"];
     let begin = now();
@@ -110,6 +112,7 @@ fn instances_discover_each_other_despite_ec2_outage() {
         "all agents list three members {:?} after the first start",
         begin.elapsed()
     );
+
     // Each agent learns its zone from EC2 and publishes it as a tag.
     poll_until(limits::timeout(5 * SECOND), || {
         let members = a.get("/v1/members").json();
@@ -127,7 +130,7 @@ fn instances_discover_each_other_despite_ec2_outage() {
             .then_some(())
             .ok_or_else(|| format!("{zones:?}"))
     });
-    let instance = provider(&a)["instances"][format!("{}:7946", addrs[1])].clone();
+    let instance = provider_status(&a)["instances"][format!("{}:7946", addrs[1])].clone();
     assert!(
         instance["id"]
             .as_str()
@@ -136,22 +139,25 @@ fn instances_discover_each_other_despite_ec2_outage() {
     );
     assert_eq!(instance["state"], "running");
 
-    // `d` has no seeds: only the others can find it.
-    let d = start("d", &addrs[3], &[]);
+    // The newcomer has no seeds: only the others can find it.
+    let newcomer = start("d", &addrs[3], &[]);
     moto.fill("servers", &instances[3..]);
     let all = [&ALL_ALIVE[..], &[("d", "alive")]].concat();
-    let (_, took) = poll_until(40 * SECOND, || all_list_members([&a, &b, &c, &d], &all));
+    let (_, took) = poll_until(40 * SECOND, || {
+        all_list_members([&a, &b, &c, &newcomer], &all)
+    });
     println!("found {took:?} after its instance ran");
 
+    // Once the provider lists all four, EC2 becomes unreachable.
     let (before, _) = poll_until(70 * SECOND, || {
-        let found = provider(&a);
+        let found = provider_status(&a);
         (found["addrs"].as_array().unwrap().len() == 4)
             .then_some(found.clone())
             .ok_or_else(|| found.to_string())
     });
-    gate.blocked.store(true, Ordering::Relaxed);
+    proxy.blocked.store(true, Ordering::Relaxed);
     let (failing, _) = poll_until(90 * SECOND, || {
-        let found = provider(&a);
+        let found = provider_status(&a);
         found["error"]
             .is_string()
             .then_some(found.clone())
@@ -162,30 +168,49 @@ fn instances_discover_each_other_despite_ec2_outage() {
         failing["addrs"], before["addrs"],
         "the last successful result must be kept"
     );
-    poll_until(20 * SECOND, || all_list_members([&a, &b, &c, &d], &all));
-    gate.blocked.store(false, Ordering::Relaxed);
+    poll_until(20 * SECOND, || {
+        all_list_members([&a, &b, &c, &newcomer], &all)
+    });
+
+    // EC2 returns.
+    proxy.blocked.store(false, Ordering::Relaxed);
     let (_, took) = poll_until(90 * SECOND, || {
-        let found = provider(&a);
+        let found = provider_status(&a);
         (found["error"].is_null() && found["failures"] == 0)
             .then_some(())
             .ok_or_else(|| found.to_string())
     });
     println!("the provider recovered {took:?} after the outage ended");
-    poll_until(20 * SECOND, || all_list_members([&a, &b, &c, &d], &all));
-    for agent in [&a, &b, &c, &d] {
+    poll_until(20 * SECOND, || {
+        all_list_members([&a, &b, &c, &newcomer], &all)
+    });
+
+    // No member was ever declared failed, and the secret key appears nowhere.
+    for agent in [&a, &b, &c, &newcomer] {
         assert!(!agent.log().contains("status=failed"), "{}", agent.log());
-        assert!(!agent.log().contains("hunter2"), "a secret in the log");
         assert!(
-            !agent.get("/v1/info").body.contains("hunter2")
-                && !agent.get("/v1/discovery").body.contains("hunter2")
+            !agent.log().contains("hunter2"),
+            "a secret in the log of {}",
+            agent.http
         );
+        for path in ["/v1/info", "/v1/discovery"] {
+            assert!(
+                !agent.get(path).body.contains("hunter2"),
+                "a secret at {}{path}",
+                agent.http
+            );
+        }
     }
 }
 
 #[test]
 #[ignore = "needs moto: tests/run --all"]
 fn mistyped_provider_key_gets_suggestion_before_startup() {
+    const USAGE_ERROR: i32 = 64;
     let spec = "provider=aws tag_kye=chronik tag_value=server";
+
+    let output = run(["--retry-join", spec]);
+
     let expected = "chronik-agent: --retry-join number 1: unknown key `tag_kye` for provider=aws; did you mean `tag_key`?\n";
-    assert_eq!(run(["--retry-join", spec]), CliOutput::failed(64, expected));
+    assert_eq!(output, CliOutput::failed(USAGE_ERROR, expected));
 }

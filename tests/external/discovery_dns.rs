@@ -41,7 +41,7 @@ fn start_dns_trio(knot: &Knot, expect: &str) -> ([AgentProcess; 3], Duration) {
     (agents, begin.elapsed())
 }
 
-fn provider(agent: &AgentProcess) -> Value {
+fn provider_status(agent: &AgentProcess) -> Value {
     agent.get("/v1/discovery").json()["providers"][0].clone()
 }
 
@@ -49,14 +49,19 @@ fn provider(agent: &AgentProcess) -> Value {
 #[ignore = "needs Knot DNS: tests/run --all"]
 fn running_agents_discover_agent_added_to_dns() {
     let knot = Knot::start();
-    let ([a, b, c], took) = start_dns_trio(&knot, "4");
+    let bootstrap_expect = "4";
+    let ([a, b, c], took) = start_dns_trio(&knot, bootstrap_expect);
     println!("all agents list three members {took:?} after the first start");
+
+    // The newcomer has no seeds: only the others can find it.
     let (addr, _) = addrs(1);
-    // `d` has no seeds: only the others can find it.
-    let d = start("d", &addr[0], &[]);
+    let newcomer = start("d", &addr[0], &[]);
     add_records(&knot, "d", &addr[0]);
+
     let all = [&ALL_ALIVE[..], &[("d", "alive")]].concat();
-    let (_, took) = poll_until(20 * SECOND, || all_list_members([&a, &b, &c, &d], &all));
+    let (_, took) = poll_until(20 * SECOND, || {
+        all_list_members([&a, &b, &c, &newcomer], &all)
+    });
     println!("found {took:?} after it was listed");
     assert_eq!(a.get("/v1/quorum").json()["expect_met"], true);
 }
@@ -65,20 +70,21 @@ fn running_agents_discover_agent_added_to_dns() {
 #[ignore = "needs Knot DNS: tests/run --all"]
 fn name_server_outage_does_not_affect_cluster() {
     let mut knot = Knot::start();
-    let ([a, b, c], _) = start_dns_trio(&knot, "3");
-    let before = provider(&a);
-    assert_eq!(
-        (&before["error"], before["addrs"].as_array().unwrap().len()),
-        (&Value::Null, 3)
-    );
+    let bootstrap_expect = "3";
+    let ([a, b, c], _) = start_dns_trio(&knot, bootstrap_expect);
+    let before = provider_status(&a);
+    assert_eq!(before["error"], Value::Null);
+    assert_eq!(before["addrs"].as_array().unwrap().len(), 3);
+
     knot.stop();
     let (failing, _) = poll_until(20 * SECOND, || {
-        let found = provider(&a);
+        let found = provider_status(&a);
         found["error"]
             .is_string()
             .then_some(found.clone())
             .ok_or_else(|| found.to_string())
     });
+
     assert_eq!(
         failing["addrs"], before["addrs"],
         "the last successful result must be kept"
@@ -86,19 +92,23 @@ fn name_server_outage_does_not_affect_cluster() {
     let error = failing["error"].as_str().unwrap();
     println!("meanwhile: {error}");
     assert!(error.contains(NAME), "{error}");
+    assert!(failing["failures"].as_u64() >= Some(1), "{failing}");
     assert!(
-        failing["failures"].as_u64() >= Some(1) && failing["next"].is_string(),
-        "{failing}"
+        failing["next"].is_string(),
+        "no retry is planned: {failing}"
     );
     poll_until(20 * SECOND, || all_list_members([&a, &b, &c], &ALL_ALIVE));
+
     knot.resume();
     let (_, took) = poll_until(40 * SECOND, || {
-        let found = provider(&a);
+        let found = provider_status(&a);
         (found["error"].is_null() && found["failures"] == 0)
             .then_some(())
             .ok_or_else(|| found.to_string())
     });
     println!("the provider recovered {took:?} after the outage ended");
+
+    // No member was declared failed at any time.
     poll_until(20 * SECOND, || all_list_members([&a, &b, &c], &ALL_ALIVE));
     for agent in [&a, &b, &c] {
         assert!(!agent.log().contains("status=failed"), "{}", agent.log());

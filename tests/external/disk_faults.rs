@@ -56,7 +56,7 @@ fn state(agent: &AgentProcess) -> PathBuf {
 }
 
 /// Fills the disk with one file and returns its path; removing the file frees the space.
-fn fill(agent: &AgentProcess) -> PathBuf {
+fn fill_disk(agent: &AgentProcess) -> PathBuf {
     let path = state(agent).join("filler");
     let mut file = fs::File::create(&path).unwrap();
     let full = (0..10_000)
@@ -152,7 +152,7 @@ fn agreed_cluster_id(agents: &[&AgentProcess]) -> Result<String, String> {
 }
 
 /// Reports the cluster as established; returns the HTTP status and the error detail, if any.
-fn establish(at: SocketAddr, cluster: &str, index: u32) -> (u16, String) {
+fn report_established(at: SocketAddr, cluster: &str, index: u32) -> (u16, String) {
     let head = "PUT /v1/bootstrap/established HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n";
     let body = format!(
         r#"{{"cluster_id":"{cluster}","config_index":{index},"voters":[{{"ordinal":1}},{{"ordinal":2}},{{"ordinal":3}}]}}"#
@@ -170,7 +170,7 @@ fn config_index(agent: &AgentProcess) -> u64 {
 }
 
 /// Starts `c` through `wrapper`; returns the addresses and the seeds of all three agents, too.
-fn start_c(wrapper: &[&str]) -> (AgentProcess, Vec<String>, String) {
+fn start_faulty_host(wrapper: &[&str]) -> (AgentProcess, Vec<String>, String) {
     let (addrs, seeds) = addrs(3);
     let flags = [
         "--node-name",
@@ -190,7 +190,7 @@ fn start_c(wrapper: &[&str]) -> (AgentProcess, Vec<String>, String) {
 }
 
 /// Starts `a` and `b`, with healthy disks.
-fn start_others(addrs: &[String], seeds: &str) -> [AgentProcess; 2] {
+fn start_healthy_hosts(addrs: &[String], seeds: &str) -> [AgentProcess; 2] {
     let flags = ["--join", seeds, "--bootstrap-expect", "3"];
     [start("a", &addrs[0], &flags), start("b", &addrs[1], &flags)]
 }
@@ -199,33 +199,36 @@ fn start_others(addrs: &[String], seeds: &str) -> [AgentProcess; 2] {
 #[ignore = "needs root and strace: tests/run --all"]
 fn full_disk_is_reported_and_blocks_voting_until_freed() {
     require_disk_fault_tools();
-    let (c, addrs, seeds) = start_c(&SMALL_DISK);
-    let filler = fill(&c);
-    let record = || fs::read(state(&c).join("node.json")).unwrap();
+    let (faulty, addrs, seeds) = start_faulty_host(&SMALL_DISK);
+    let filler = fill_disk(&faulty);
+    let record = || fs::read(state(&faulty).join("node.json")).unwrap();
     let before = record();
-    let [a, b] = start_others(&addrs, &seeds);
-    let (message, _) = poll_until(TIMEOUT, || fault(&c));
-    let path = c.dir.0.join("state/node.json");
+
+    // When its peers arrive, the agent cannot store its vote. It reports that, and keeps running.
+    let [a, b] = start_healthy_hosts(&addrs, &seeds);
+    let (message, _) = poll_until(TIMEOUT, || fault(&faulty));
+    let path = faulty.dir.0.join("state/node.json");
     let expected = format!(
         "--state-dir {}: cannot write it: No space left on device (os error 28); free some disk space",
         path.display()
     );
     assert!(message.contains(&expected), "{message}");
-    poll_until(TIMEOUT, || all_list_members([&a, &b, &c], &ALL_ALIVE));
-    assert_eq!(c.get("/livez").status(), 200);
+    poll_until(TIMEOUT, || all_list_members([&a, &b, &faulty], &ALL_ALIVE));
+    assert_eq!(faulty.get("/livez").status(), 200);
     assert!(
-        c.get("/metrics")
+        faulty
+            .get("/metrics")
             .body
             .contains("bootstrap_reason{code=\"fault\"} 1\n")
     );
-    let attested = c.put(
+
+    // Nobody bootstraps meanwhile.
+    let attested = faulty.put(
         "/v1/server",
         r#"{"server_id":"s3","has_state":false,"cluster_id":null}"#,
     );
-    assert_eq!(
-        (attested.status(), attested.json()["decision"].as_str()),
-        (200, Some("wait"))
-    );
+    assert_eq!(attested.status(), 200);
+    assert_eq!(attested.json()["decision"], "wait");
     assert_eq!(record(), before, "the old state file must stay intact");
     for agent in [&a, &b] {
         assert_eq!(
@@ -234,40 +237,44 @@ fn full_disk_is_reported_and_blocks_voting_until_freed() {
             "three are needed, and one cannot vote"
         );
     }
+
+    // Freeing the space is enough to recover.
     fs::remove_file(filler).unwrap();
-    let (cluster, took) = poll_until(RECOVERY_TIMEOUT, || agreed_cluster_id(&[&a, &b, &c]));
+    let (cluster, took) = poll_until(RECOVERY_TIMEOUT, || agreed_cluster_id(&[&a, &b, &faulty]));
     eprintln!("bootstrapped {took:.2?} after disk space was freed");
-    poll_until(TIMEOUT, || no_fault(&c));
+    poll_until(TIMEOUT, || no_fault(&faulty));
     assert_ne!(record(), before);
     let recovered = "the state file was written: this agent can take part in bootstrap again";
-    assert!(c.log().contains(recovered), "{}", c.log());
+    assert!(faulty.log().contains(recovered), "{}", faulty.log());
     assert_eq!(
-        c.log().matches("ERROR").count(),
+        faulty.log().matches("ERROR").count(),
         1,
         "the error must be logged only once"
     );
+
     // After bootstrap, a report that is not on disk is not acknowledged.
-    let (filler, before) = (fill(&c), record());
-    let (status, detail) = establish(c.http, &cluster, 1);
+    let filler = fill_disk(&faulty);
+    let before = record();
+    let reported_index = 1;
+    let (status, detail) = report_established(faulty.http, &cluster, reported_index);
     assert_eq!(status, 503, "{detail}");
-    assert!(
-        detail.starts_with("not on disk yet: ") && detail.contains("free some disk space"),
-        "{detail}"
-    );
-    assert_eq!(
-        (record(), bootstrap(&c)["established"].as_bool()),
-        (before, Some(false))
-    );
+    assert!(detail.starts_with("not on disk yet: "), "{detail}");
+    assert!(detail.contains("free some disk space"), "{detail}");
+    assert_eq!(record(), before);
+    assert_eq!(bootstrap(&faulty)["established"], false);
+
+    // The pending report is written once there is space.
     fs::remove_file(filler).unwrap();
     poll_until(RECOVERY_TIMEOUT, || {
-        if config_index(&c) == 1 {
-            no_fault(&c)
+        if config_index(&faulty) == u64::from(reported_index) {
+            no_fault(&faulty)
         } else {
             Err("not written".to_owned())
         }
     });
-    assert_eq!(bootstrap(&c)["decision"], "resume");
-    assert_resets_only_if_written(&c);
+    assert_eq!(bootstrap(&faulty)["decision"], "resume");
+
+    assert_resets_only_if_written(&faulty);
 }
 
 /// Asserts that a reset that cannot be written changes nothing and says so, and that an acknowledged reset is on disk.
@@ -279,7 +286,9 @@ fn assert_resets_only_if_written(agent: &AgentProcess) {
             .to_owned()
     };
     let reset = || agent.post("/v1/bootstrap/reset", r#"{"i_will_lose_data":true}"#);
-    let (filler, before) = (fill(agent), id());
+
+    let filler = fill_disk(agent);
+    let before = id();
     let (status, detail) = reset().problem();
     assert_eq!(status, 503, "{detail}");
     assert!(
@@ -287,11 +296,11 @@ fn assert_resets_only_if_written(agent: &AgentProcess) {
         "{detail}"
     );
     assert!(detail.contains("free some disk space"), "{detail}");
+
     fs::remove_file(filler).unwrap();
-    assert_eq!(
-        (id(), bootstrap(agent)["decision"].as_str()),
-        (before, Some("resume"))
-    );
+    assert_eq!(id(), before);
+    assert_eq!(bootstrap(agent)["decision"], "resume");
+
     let done = reset();
     assert_eq!(done.status(), 200);
     let new_id = done.json()["new_id"].as_str().unwrap().to_owned();
@@ -301,67 +310,81 @@ fn assert_resets_only_if_written(agent: &AgentProcess) {
     assert_eq!(record.founding.node_id().to_string(), new_id);
 }
 
+/// Each step reports the voter list with the next config index, from 1 to 5. The agent must store a report before it
+/// acknowledges it.
 #[test]
 #[ignore = "needs root and strace: tests/run --all"]
 fn read_only_broken_or_slow_disk_loses_no_acknowledged_write() {
     require_disk_fault_tools();
-    let (mut c, addrs, seeds) = start_c(&MOUNT_NAMESPACE);
-    let [a, b] = start_others(&addrs, &seeds);
-    let (cluster, _) = poll_until(TIMEOUT, || agreed_cluster_id(&[&a, &b, &c]));
-    let id = c.get("/v1/self").json()["id"].clone();
-    assert_eq!(establish(c.http, &cluster, 1), (200, String::new()));
+    let (mut faulty, addrs, seeds) = start_faulty_host(&MOUNT_NAMESPACE);
+    let [a, b] = start_healthy_hosts(&addrs, &seeds);
+    let (cluster, _) = poll_until(TIMEOUT, || agreed_cluster_id(&[&a, &b, &faulty]));
+    let id = faulty.get("/v1/self").json()["id"].clone();
+    assert_eq!(
+        report_established(faulty.http, &cluster, 1),
+        (200, String::new())
+    );
+
     // The disk is read-only, as the kernel makes it after an error.
     run_in_namespace(
-        &c,
+        &faulty,
         "mount --bind \"$0\" \"$0\" && mount -o remount,bind,ro \"$0\"",
     );
-    assert_refused(
-        &c,
+    assert_report_refused(
+        &faulty,
         &cluster,
         2,
         "Read-only file system (os error 30); find out why the file system is mounted read-only",
     );
-    assert!(
-        c.get("/v1/bootstrap").json()["decision"] == "resume",
+    assert_eq!(
+        bootstrap(&faulty)["decision"],
+        "resume",
         "the server must still resume"
     );
-    run_in_namespace(&c, "umount \"$0\"");
-    poll_until(RECOVERY_TIMEOUT, || no_fault(&c));
+
+    run_in_namespace(&faulty, "umount \"$0\"");
+    poll_until(RECOVERY_TIMEOUT, || no_fault(&faulty));
     assert_eq!(
-        config_index(&c),
+        config_index(&faulty),
         2,
         "the pending report must be written after recovery"
     );
+
     // The disk is broken, and the agent crashes before it recovers.
-    let broken = FsyncFaultInjector::new(&c, "error=EIO");
-    assert_refused(
-        &c,
+    let broken = FsyncFaultInjector::new(&faulty, "error=EIO");
+    assert_report_refused(
+        &faulty,
         &cluster,
         3,
         "Input/output error (os error 5); check the disk",
     );
-    poll_until(TIMEOUT, || all_list_members([&a, &b, &c], &ALL_ALIVE));
-    c.kill();
+    poll_until(TIMEOUT, || all_list_members([&a, &b, &faulty], &ALL_ALIVE));
+
+    faulty.kill();
     drop(broken);
-    c.restart();
-    assert_eq!(c.get("/v1/self").json()["id"], id);
-    assert!(config_index(&c) >= 2, "an acknowledged report is lost");
-    assert_eq!(agreed_cluster_id(&[&c]), Ok(cluster.clone()));
-    let broken = FsyncFaultInjector::new(&c, "error=EIO");
-    assert_refused(&c, &cluster, 4, "Input/output error");
+    faulty.restart();
+    assert_eq!(faulty.get("/v1/self").json()["id"], id);
+    assert!(config_index(&faulty) >= 2, "an acknowledged report is lost");
+    assert_eq!(agreed_cluster_id(&[&faulty]), Ok(cluster.clone()));
+
+    // The disk breaks again, and recovers while the agent runs.
+    let broken = FsyncFaultInjector::new(&faulty, "error=EIO");
+    assert_report_refused(&faulty, &cluster, 4, "Input/output error");
     drop(broken);
-    poll_until(RECOVERY_TIMEOUT, || no_fault(&c));
-    assert_eq!(config_index(&c), 4);
+    poll_until(RECOVERY_TIMEOUT, || no_fault(&faulty));
+    assert_eq!(config_index(&faulty), 4);
+
     // The disk is slow: the file and its directory are synced, 2 s each, and only the caller waits for that.
-    let slow = FsyncFaultInjector::new(&c, "delay_exit=2s");
-    let (at, cluster) = (c.http, cluster.as_str());
-    let asked = std::thread::scope(|scope| {
+    let slow = FsyncFaultInjector::new(&faulty, "delay_exit=2s");
+    let at = faulty.http;
+    let cluster = cluster.as_str();
+    let (response, took) = std::thread::scope(|scope| {
         let begin = now();
-        let asked = scope.spawn(move || (establish(at, cluster, 5), begin.elapsed()));
+        let report = scope.spawn(move || (report_established(at, cluster, 5), begin.elapsed()));
         let mut worst = Duration::ZERO;
-        while !asked.is_finished() {
+        while !report.is_finished() {
             let begin = now();
-            all_list_members([&a, &b, &c], &ALL_ALIVE).unwrap();
+            all_list_members([&a, &b, &faulty], &ALL_ALIVE).unwrap();
             worst = worst.max(begin.elapsed());
         }
         eprintln!("time to query all three agents while the disk was slow: {worst:.2?} at worst");
@@ -373,24 +396,25 @@ fn read_only_broken_or_slow_disk_loses_no_acknowledged_write() {
             worst < Duration::from_secs(1),
             &format!("the queries took {worst:?}"),
         );
-        asked.join().unwrap()
+        report.join().unwrap()
     });
-    assert_eq!(asked.0, (200, String::new()));
+    assert_eq!(response, (200, String::new()));
     assert!(
-        asked.1 >= Duration::from_secs(4),
-        "the disk was not slow: {asked:?}"
+        took >= Duration::from_secs(4),
+        "the disk was not slow: {took:?}"
     );
+
     drop(slow);
-    assert_eq!(config_index(&c), 5);
-    for agent in [&a, &b, &c] {
-        assert!(no_fault(agent).is_ok());
+    assert_eq!(config_index(&faulty), 5);
+    for agent in [&a, &b, &faulty] {
+        assert_eq!(no_fault(agent), Ok(()), "{}", agent.http);
         poll_until(TIMEOUT, || all_list_members([agent], &ALL_ALIVE));
     }
 }
 
 /// Asserts that a report is not acknowledged, and that the agent reports the fault and its fix while staying live.
-fn assert_refused(agent: &AgentProcess, cluster: &str, index: u32, why: &str) {
-    let (status, detail) = establish(agent.http, cluster, index);
+fn assert_report_refused(agent: &AgentProcess, cluster: &str, index: u32, why: &str) {
+    let (status, detail) = report_established(agent.http, cluster, index);
     assert_eq!(status, 503, "{detail}");
     assert!(detail.contains(why), "{detail}");
     assert!(fault(agent).unwrap().contains(why));
@@ -401,18 +425,22 @@ fn assert_refused(agent: &AgentProcess, cluster: &str, index: u32, why: &str) {
 #[ignore = "needs root and strace: tests/run --all"]
 fn cluster_bootstraps_on_slow_disk_without_failures() {
     require_disk_fault_tools();
-    let (c, addrs, seeds) = start_c(&[]);
+    let (faulty, addrs, seeds) = start_faulty_host(&[]);
     let sync_ms = environment::number("DISK_SYNC_MS", 1_000);
-    let _slow = FsyncFaultInjector::new(&c, &format!("delay_exit={sync_ms}ms"));
-    let [a, b] = start_others(&addrs, &seeds);
+    let _slow = FsyncFaultInjector::new(&faulty, &format!("delay_exit={sync_ms}ms"));
+
+    let [a, b] = start_healthy_hosts(&addrs, &seeds);
     let (_, took) = poll_until(Duration::from_secs(240), || {
-        agreed_cluster_id(&[&a, &b, &c])
+        agreed_cluster_id(&[&a, &b, &faulty])
     });
     eprintln!("bootstrapped in {took:.2?} while each sync of one disk takes {sync_ms} ms");
+
     assert!(
         took > Duration::from_millis(4 * sync_ms),
         "the disk was not slow"
     );
+
+    // The slow disk must not stall the gossip of its agent, which is named "c".
     for agent in [&a, &b] {
         assert!(!ever_logged_status(agent, "c", "failed"), "{}", agent.log());
     }

@@ -23,6 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 fn failing_provider_is_logged_once_and_suggested_fix_works() {
     require_root();
     require_commands(&[("unshare", "util-linux")]);
+
     let dir = TestDir::new();
     let hosts = dir.file("hosts", "127.0.0.1 localhost\n");
     let flags = [
@@ -34,7 +35,9 @@ fn failing_provider_is_logged_once_and_suggested_fix_works() {
         "seed.invalid",
     ];
     let agent = AgentProcess::launch_wrapped(&PRIVATE_HOSTS_FILE, dir, &flags);
-    let line = |event: &str| {
+
+    // Succeeds only if the event has been logged exactly once.
+    let only_line_of = |event: &str| {
         let mark = format!(" event=\"{event}\"");
         let lines: Vec<String> = agent
             .log()
@@ -48,19 +51,23 @@ fn failing_provider_is_logged_once_and_suggested_fix_works() {
             Err(format!("{event}: {}", agent.log()))
         }
     };
-    let (down, _) = poll_until(TIMEOUT, || line("provider-failed"));
-    assert!(
-        down.contains("provider static has failed 3 times in a row")
-            && down.contains("seed.invalid")
-    );
-    assert!(
-        down.contains("fix the cause") && down.contains("immediately on SIGHUP"),
-        "{down}"
-    );
+
+    // The agent's hosts file lacks the seed's name.
+    let (down, _) = poll_until(TIMEOUT, || only_line_of("provider-failed"));
+    for part in [
+        "provider static has failed 3 times in a row",
+        "seed.invalid",
+        "fix the cause",
+        "immediately on SIGHUP",
+    ] {
+        assert!(down.contains(part), "{part}: {down}");
+    }
+
+    // Follow that advice. SIGHUP is also what the systemd unit sends on a reload.
     fs::write(hosts, "127.0.0.1 localhost seed.invalid\n").unwrap();
-    // The unit's ExecReload.
     agent.signal("HUP");
-    let (back, _) = poll_until(Duration::from_secs(5), || line("provider-back"));
+
+    let (back, _) = poll_until(Duration::from_secs(5), || only_line_of("provider-back"));
     assert!(
         back.contains("provider static answers again after "),
         "{back}"

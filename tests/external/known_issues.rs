@@ -40,13 +40,16 @@ fn await_line(agent: &AgentProcess, line: &str) {
 #[test]
 #[ignore = "needs root and other programs: tests/run --all"]
 fn address_shared_by_all_hosts_is_not_advertised() {
+    // The host has its own address on eth0, and the name server's on a bridge.
     let script = "ip link add eth0 type veth peer name far; ip link set far up; ip link set eth0 up; \
                   ip addr add 203.0.113.9/24 dev eth0; ip link add nodelocaldns type bridge; \
                   ip addr add 10.96.0.10/32 dev nodelocaldns";
+
     let ended = wrapped_agent_command(&network_namespace_wrapper(script))
         .arg("--check")
         .output()
         .unwrap();
+
     let plan = String::from_utf8(ended.stdout).unwrap();
     assert!(
         plan.contains("203.0.113.9:7946 ("),
@@ -60,6 +63,7 @@ fn address_shared_by_all_hosts_is_not_advertised() {
 #[test]
 #[ignore = "needs root and other programs: tests/run --all"]
 fn late_address_is_picked_up() {
+    // The agent starts in a network that has only the loopback interface.
     let network = network_namespace_wrapper("true");
     let network: Vec<&str> = network.iter().map(String::as_str).collect();
     let agent = AgentProcess::launch_wrapped(
@@ -71,6 +75,8 @@ fn late_address_is_picked_up() {
         &agent,
         "this host has no address that others could reach: assign one",
     );
+
+    // The host gets an address while the agent runs.
     let script = "ip link add eth0 type veth peer name far; ip link set far up; ip link set eth0 up; \
                   ip addr add 203.0.113.9/24 dev eth0";
     let nsenter = [
@@ -82,13 +88,9 @@ fn late_address_is_picked_up() {
         script,
     ]
     .map(str::to_owned);
-    assert!(
-        Command::new("nsenter")
-            .args(nsenter)
-            .status()
-            .unwrap()
-            .success()
-    );
+    let configured = Command::new("nsenter").args(nsenter).status().unwrap();
+    assert!(configured.success());
+
     // When this line is logged, the next generation's sockets are bound.
     await_line(&agent, "advertised=203.0.113.9:7946");
     let api = agent.dir.0.join("api").display().to_string();
@@ -113,6 +115,8 @@ fn blocked_egress_is_diagnosed() {
             "unix:DIR/api",
         ]
     };
+
+    // Two agents meet in a private network.
     let network = network_namespace_wrapper("true");
     let network: Vec<&str> = network.iter().map(String::as_str).collect();
     let first =
@@ -126,36 +130,38 @@ fn blocked_egress_is_diagnosed() {
         let members = request_over_unix(&api, "GET /v1/members HTTP/1.1\r\nHost: x\r\n").body;
         members.contains("\"second\"").then_some(()).ok_or(members)
     });
+
     let nft = |rule| {
-        assert!(
-            Command::new(nsenter[0])
-                .args(&nsenter[1..])
-                .args(["nft", rule])
-                .status()
-                .unwrap()
-                .success()
-        );
+        let status = Command::new(nsenter[0])
+            .args(&nsenter[1..])
+            .args(["nft", rule])
+            .status()
+            .unwrap();
+        assert!(status.success(), "{rule}");
     };
+    // The firewall drops outgoing gossip over UDP.
     nft(
         "add table t; add chain t out { type filter hook output priority 0; }; add rule t out udp dport 7946 drop",
     );
     await_line(&first, "a rule of this host's firewall forbids it");
-    let reached = |code: i32, wanted: &str| {
+
+    let await_reachability = |exit_code: i32, wanted: &str| {
         poll_until(TIMEOUT, || {
             let ended = run(["reachability", &format!("--http=unix:{api}")]);
-            if ended.code == code && ended.stdout.contains(wanted) {
+            if ended.code == exit_code && ended.stdout.contains(wanted) {
                 Ok(())
             } else {
                 Err(ended.stdout)
             }
         });
     };
-    reached(
+    await_reachability(
         1,
         "first reaches second only over TCP: open the port for UDP in both directions.",
     );
+
     nft("delete table t");
-    reached(0, "All 2 agents can reach each other over UDP and TCP.");
+    await_reachability(0, "All 2 agents can reach each other over UDP and TCP.");
 }
 
 /// Reported in <https://github.com/envoyproxy/envoy/issues/44747>: the host runs out of ports for connections from its
@@ -163,6 +169,7 @@ fn blocked_egress_is_diagnosed() {
 #[test]
 #[ignore = "needs root and other programs: tests/run --all"]
 fn ephemeral_port_exhaustion_is_diagnosed() {
+    // The host has only two ephemeral ports, and both are reserved.
     let script = "echo 40000 40001 >/proc/sys/net/ipv4/ip_local_port_range; \
                   echo 40000-40001 >/proc/sys/net/ipv4/ip_local_reserved_ports";
     let network = network_namespace_wrapper(script);
@@ -176,5 +183,6 @@ fn ephemeral_port_exhaustion_is_diagnosed() {
         "127.0.0.2",
     ];
     let agent = AgentProcess::launch_wrapped(&network, TestDir::new(), &flags);
+
     await_line(&agent, "this host has no free port");
 }

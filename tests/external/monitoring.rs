@@ -31,7 +31,7 @@ fn deploy_path(file: &str) -> String {
 }
 
 /// Returns the metric names that occur in a text.
-fn metrics(text: &str) -> BTreeSet<&str> {
+fn metric_names(text: &str) -> BTreeSet<&str> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     words
         .filter(|word| word.starts_with("chronik_agent_"))
@@ -42,6 +42,8 @@ fn metrics(text: &str) -> BTreeSet<&str> {
 #[ignore = "needs Prometheus: tests/run --all"]
 fn alert_rules_and_metrics_pass_promtool() {
     require_commands(&REQUIRED_COMMANDS);
+
+    // The alert rules pass their unit tests.
     let tested = Command::new("promtool")
         .args(["test", "rules", &deploy_path("prometheus/alerts_test.yaml")])
         .output()
@@ -51,13 +53,16 @@ fn alert_rules_and_metrics_pass_promtool() {
         "{}",
         String::from_utf8_lossy(&tested.stderr)
     );
+
+    // A live agent serves its metrics in both text formats.
     let (addrs, seeds) = addrs(2);
     let flags = ["--join", &seeds, "--bootstrap-expect", "3"];
-    let (agent, _peer) = (start("a", &addrs[0], &flags), start("b", &addrs[1], &flags));
+    let agent = start("a", &addrs[0], &flags);
+    let _peer = start("b", &addrs[1], &flags);
     // Round-trip times appear only after a peer has been probed.
     let median =
         "# TYPE chronik_agent_rtt_seconds summary\nchronik_agent_rtt_seconds{quantile=\"0.5\"} ";
-    let (shown, _) = poll_until(Duration::from_secs(30), || {
+    let (scraped, _) = poll_until(Duration::from_secs(30), || {
         let page = agent.get("/metrics").body;
         if page.contains(median) {
             Ok(page)
@@ -65,9 +70,13 @@ fn alert_rules_and_metrics_pass_promtool() {
             Err(page)
         }
     });
+
     let head = "GET /metrics HTTP/1.0\r\nAccept: application/openmetrics-text\r\n";
-    let open = request(&mut TcpStream::connect(agent.http).unwrap(), head, "").body;
-    assert!(open.contains(median) && open.ends_with("# EOF\n"), "{open}");
+    let open_metrics = request(&mut TcpStream::connect(agent.http).unwrap(), head, "").body;
+    assert!(open_metrics.contains(median), "{open_metrics}");
+    assert!(open_metrics.ends_with("# EOF\n"), "{open_metrics}");
+
+    // promtool has no complaint about them.
     let mut tool = Command::new("promtool");
     let tool = tool
         .args(["check", "metrics"])
@@ -78,20 +87,17 @@ fn alert_rules_and_metrics_pass_promtool() {
     tool.stdin
         .take()
         .unwrap()
-        .write_all(shown.as_bytes())
+        .write_all(scraped.as_bytes())
         .unwrap();
     let checked = tool.wait_with_output().unwrap();
-    assert_eq!(
-        (
-            checked.status.code(),
-            String::from_utf8_lossy(&checked.stderr).trim()
-        ),
-        (Some(0), "")
-    );
-    let there = metrics(&shown);
+    assert_eq!(String::from_utf8_lossy(&checked.stderr).trim(), "");
+    assert_eq!(checked.status.code(), Some(0));
+
+    // The alerts and the dashboard use only metrics that the agent exports.
+    let exported = metric_names(&scraped);
     for file in ["prometheus/alerts.yaml", "grafana/chronik-agent.json"] {
         let text = fs::read_to_string(deploy_path(file)).unwrap();
-        let unknown: Vec<_> = metrics(&text).difference(&there).copied().collect();
+        let unknown: Vec<_> = metric_names(&text).difference(&exported).copied().collect();
         assert_eq!(unknown, Vec::<&str>::new(), "{file}");
     }
 }
@@ -169,6 +175,8 @@ impl Prometheus {
 #[ignore = "needs Prometheus: tests/run --all"]
 fn outages_fire_alerts() {
     require_commands(&REQUIRED_COMMANDS);
+
+    // Prometheus watches a healthy cluster, and one agent that cannot resolve its seed.
     let (mut agents, _) = establish_cluster(&agent_slots(3));
     let flags = [
         "--bootstrap-expect",
@@ -190,15 +198,20 @@ fn outages_fire_alerts() {
             Err(format!("{fired:?}"))
         }
     };
+
+    // At first only the lonely agent causes alerts.
     poll_until(Duration::from_secs(30), || {
         fires_exactly(&["ProviderFails", "ServerWaits"])
     });
+
     // A server reports its state twice and then stops reporting.
     for _ in 0..2 {
         let report = agents[0].put("/v1/server", r#"{"server_id": "s1", "has_state": true}"#);
         assert_eq!(report.status(), 200, "{}", report.body);
     }
+    // The other two voters crash.
     agents[1..].iter_mut().for_each(AgentProcess::kill);
+
     let all = [
         "Down",
         "ProviderFails",

@@ -15,11 +15,11 @@ fn responses_match_openapi_and_no_request_causes_server_error() {
         tool.exists(),
         "tests/.venv is old or missing: run tests/venv once, which creates it with python3"
     );
-    let (agent, dir) = (
-        AgentProcess::start(&["--bootstrap-expect", "3"]),
-        TestDir::new(),
-    );
-    let asked = Command::new(tool)
+    let agent = AgentProcess::start(&["--bootstrap-expect", "3"]);
+    let dir = TestDir::new();
+
+    // schemathesis generates valid and invalid requests from the schema, and checks each response against it.
+    let output = Command::new(tool)
         .current_dir(&dir.0)
         .env(
             "SCHEMATHESIS_HOOKS",
@@ -50,10 +50,11 @@ fn responses_match_openapi_and_no_request_causes_server_error() {
         )
         .output()
         .unwrap();
+
     assert!(
-        asked.status.success(),
+        output.status.success(),
         "{}",
-        String::from_utf8_lossy(&asked.stdout)
+        String::from_utf8_lossy(&output.stdout)
     );
 }
 
@@ -70,9 +71,9 @@ fn schema_lists_every_setting_of_the_info_route() {
             .cloned()
             .collect::<BTreeSet<_>>()
     };
+
     let schema = &agent.get("/openapi.json").json()["components"]["schemas"]["Settings"];
-    assert_eq!(
-        keys(&schema["properties"]),
-        keys(&agent.get("/v1/info").json()["config"])
-    );
+    let settings = &agent.get("/v1/info").json()["config"];
+
+    assert_eq!(keys(&schema["properties"]), keys(settings));
 }

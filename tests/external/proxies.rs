@@ -22,7 +22,7 @@ const PAGE: &str = include_str!("../../docs/how-to/proxy.md");
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns the documented example for this proxy, with this test's addresses substituted.
-fn example(language: &str, addresses: [(&str, String); 2]) -> String {
+fn documented_config(language: &str, addresses: [(&str, String); 2]) -> String {
     let (_, example) = PAGE.split_once(&format!("```{language}\n")).unwrap();
     let (example, _) = example.split_once("```").unwrap();
     addresses
@@ -48,20 +48,20 @@ fn curl(url: &str, more: &[&str]) -> Result<String, String> {
 }
 
 /// Asserts that the web UI, API responses and events pass through the proxy.
-fn check(port: u16) {
+fn assert_ui_api_and_events_pass_through(port: u16) {
     let at = format!("http://127.0.0.1:{port}/agent/");
     let (page, _) = poll_until(TIMEOUT, || curl(&at, &[]));
     assert!(page.contains("<title>"), "{page}");
+
     let members: Value =
         serde_json::from_str(&curl(&format!("{at}v1/members"), &[]).unwrap()).unwrap();
     assert_eq!(members["members"][0]["name"], "box");
+
     let packed = curl(&format!("{at}v1/members"), &["--compressed", "-D", "-"])
         .unwrap()
         .to_lowercase();
-    assert!(
-        packed.contains("content-encoding: gzip") && packed.contains("\"box\""),
-        "{packed}"
-    );
+    assert!(packed.contains("content-encoding: gzip"), "{packed}");
+    assert!(packed.contains("\"box\""), "{packed}");
 
     let mut listening = Command::new("curl");
     let listening = listening
@@ -88,42 +88,54 @@ fn check(port: u16) {
 #[ignore = "needs curl, nginx and HAProxy: tests/run --all"]
 fn api_and_ui_work_under_nginx_path_prefix() {
     require_commands(&[("nginx", "nginx-light"), ("curl", "curl")]);
-    let (agent, dir, port) = (AgentProcess::start(&[]), TestDir::new(), free_port());
-    let addresses = [
+    let agent = AgentProcess::start(&[]);
+    let dir = TestDir::new();
+    let port = free_port();
+
+    let substitutions = [
         ("127.0.0.1:7947", agent.http.to_string()),
         ("listen 8080", format!("listen {port}")),
     ];
-    let server = example("nginx", addresses);
+    let server = documented_config("nginx", substitutions);
+
+    // The rest of the configuration keeps nginx in the foreground, and its files in the test's directory.
     let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|name| format!("{name}_temp_path {name};\n"));
-    let own = "daemon off; master_process off; error_log stderr notice; pid nginx.pid; events {}";
-    let whole = format!(
-        "{own} http {{ access_log off; {} {server} }}",
+    let globals =
+        "daemon off; master_process off; error_log stderr notice; pid nginx.pid; events {}";
+    let config = format!(
+        "{globals} http {{ access_log off; {} {server} }}",
         paths.concat()
     );
-    let (file, prefix) = (dir.file("nginx.conf", &whole), dir.0.display().to_string());
+    let file = dir.file("nginx.conf", &config);
+    let prefix = dir.0.display().to_string();
     let _nginx = Daemon::start(
         Command::new("nginx").args(["-p", &prefix, "-c", &file, "-e", "stderr"]),
         "epoll",
     );
-    check(port);
+
+    assert_ui_api_and_events_pass_through(port);
 }
 
 #[test]
 #[ignore = "needs curl, nginx and HAProxy: tests/run --all"]
 fn api_and_ui_work_under_haproxy_path_prefix() {
     require_commands(&[("haproxy", "haproxy"), ("curl", "curl")]);
-    let (agent, dir, port) = (AgentProcess::start(&[]), TestDir::new(), free_port());
-    let addresses = [
+    let agent = AgentProcess::start(&[]);
+    let dir = TestDir::new();
+    let port = free_port();
+
+    let substitutions = [
         ("127.0.0.1:7947", agent.http.to_string()),
         (":8081", format!(":{port}")),
     ];
-    let file = dir.file("haproxy.cfg", &example("haproxy", addresses));
+    let file = dir.file("haproxy.cfg", &documented_config("haproxy", substitutions));
     let _haproxy = Daemon::start(
         Command::new("haproxy").args(["-V", "-db", "-f", &file]),
         "epoll",
     );
-    check(port);
+
+    assert_ui_api_and_events_pass_through(port);
 }
 
 #[test]
@@ -134,20 +146,24 @@ fn api_and_ui_work_under_envoy_path_prefix() {
         return;
     };
     require_commands(&[("curl", "curl")]);
-    let (agent, dir, port) = (AgentProcess::start(&[]), TestDir::new(), free_port());
-    let here = format!(
+    let agent = AgentProcess::start(&[]);
+    let dir = TestDir::new();
+    let port = free_port();
+
+    let upstream = format!(
         "address: {}, port_value: {}",
         agent.http.ip(),
         agent.http.port()
     );
-    let addresses = [
-        ("address: 127.0.0.1, port_value: 7947", here),
+    let substitutions = [
+        ("address: 127.0.0.1, port_value: 7947", upstream),
         ("port_value: 8082", format!("port_value: {port}")),
     ];
-    let file = dir.file("envoy.yaml", &example("yaml", addresses));
+    let file = dir.file("envoy.yaml", &documented_config("yaml", substitutions));
     let _envoy = Daemon::start(
         Command::new(program).args(["-c", &file]),
         "starting main dispatch loop",
     );
-    check(port);
+
+    assert_ui_api_and_events_pass_through(port);
 }

@@ -16,23 +16,28 @@ use crate::{
 fn agent_and_server_share_files_as_different_users() {
     const AGENT: u32 = 65_532;
     const SERVER: u32 = 1001;
+    const ROOT: u32 = 0;
     super::require_root();
     let dir = TestDir::new();
-    let give = |name: &str, owner, group, mode| {
+    let set_access = |name: &str, owner, group, mode| {
         std::os::unix::fs::chown(dir.0.join(name), Some(owner), Some(group)).unwrap();
         fs::set_permissions(dir.0.join(name), fs::Permissions::from_mode(mode)).unwrap();
     };
+
     // These users cannot enter root's directories.
     let program = dir.0.join("program");
     fs::copy(agent_command().get_program(), &program).unwrap();
-    give(".", AGENT, SERVER, 0o775);
+    set_access(".", AGENT, SERVER, 0o775);
+
+    // The agent owns the secrets, and the server's group may read them. The fake server prints its key.
     for (name, text) in [("secret", ADMIN_KEY), ("token", TOKEN)] {
         dir.file(name, text);
-        give(name, AGENT, SERVER, 0o640);
+        set_access(name, AGENT, SERVER, 0o640);
     }
     dir.file("server", "echo \"$CHRONIK_ADMIN_API_KEY\" \"$@\"");
-    give("server", 0, 0, 0o644);
-    let switch = format!(
+    set_access("server", ROOT, ROOT, 0o644);
+
+    let run_as_agent = format!(
         "shift; exec setpriv --reuid={AGENT} --regid={AGENT} --clear-groups DIR/program \"$@\""
     );
     let flags = [
@@ -42,11 +47,11 @@ fn agent_and_server_share_files_as_different_users() {
         "DIR/token",
     ];
     let agent = AgentProcess::launch_wrapped(
-        &["sh", "-c", &switch, "sh"],
+        &["sh", "-c", &run_as_agent, "sh"],
         dir,
         &[&CHRONIK[..], &flags].concat(),
     );
-    let exec = |user: u32| -> CliOutput {
+    let launch_server_as = |user: u32| -> CliOutput {
         let mut command = Command::new(&program);
         command.uid(user).gid(user);
         command.current_dir(&agent.dir.0).args([
@@ -60,14 +65,18 @@ fn agent_and_server_share_files_as_different_users() {
             .unwrap()
             .into()
     };
-    for user in [SERVER, 0] {
-        let started = exec(user);
+
+    // Both the server's user and root can launch the server with the key.
+    for user in [SERVER, ROOT] {
+        let started = launch_server_as(user);
         assert!(started.stdout.starts_with(ADMIN_KEY), "{user}: {started:?}");
     }
+
+    // Without the group's permission the launch fails, and the error gives the remedy.
     for name in ["secret", "token"] {
         fs::set_permissions(agent.dir.0.join(name), fs::Permissions::from_mode(0o600)).unwrap();
         assert_fails(
-            &exec(SERVER),
+            &launch_server_as(SERVER),
             "give it mode 0640, the agent's user as its owner and a group of the",
         );
     }

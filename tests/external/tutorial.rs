@@ -80,6 +80,8 @@ fn tutorial_output_matches_page() {
         ("unshare", "util-linux"),
         ("ip", "iproute2"),
     ]);
+
+    // The page's shell blocks become one script, which prints a marker after each step.
     let page =
         fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/tutorial.md")).unwrap();
     let steps = steps(&page);
@@ -90,9 +92,10 @@ fn tutorial_output_matches_page() {
         .map(|(at, step)| format!("{}echo @{at}@\n", step.script()))
         .collect();
     let script = dir.file("script", &format!("set -e\nip link set lo up\n{commands}"));
-    let place = dir.file("place", "");
-    fs::remove_file(&place).unwrap();
-    fs::create_dir(&place).unwrap();
+
+    // It runs in an empty directory, with the built agent on its path.
+    let work_dir = dir.0.join("place");
+    fs::create_dir(&work_dir).unwrap();
     let programs = Path::new(env!("CARGO_BIN_EXE_chronik-agent"))
         .parent()
         .unwrap()
@@ -101,6 +104,7 @@ fn tutorial_output_matches_page() {
         "{programs}:{}",
         std::env::var_os("PATH").unwrap().into_string().unwrap()
     );
+
     // Private network and PID namespaces keep the tutorial's ports free, and stop any process from outliving the test.
     let mut shell = Command::new("unshare");
     shell.args([
@@ -115,25 +119,25 @@ fn tutorial_output_matches_page() {
         &script,
     ]);
     let ended = shell
-        .current_dir(&place)
+        .current_dir(&work_dir)
         .env("PATH", path)
         .stdin(Stdio::null())
         .output()
         .unwrap();
-    let (mut out, error) = (
-        String::from_utf8_lossy(&ended.stdout).into_owned(),
-        String::from_utf8_lossy(&ended.stderr),
-    );
+
+    // Each step must reach its marker, and print every line that the page shows for it.
+    let mut unread = String::from_utf8_lossy(&ended.stdout).into_owned();
+    let error = String::from_utf8_lossy(&ended.stderr);
     for (at, step) in steps.iter().enumerate() {
-        let Some((message, rest)) = out.split_once(&format!("@{at}@\n")) else {
-            panic!("these commands failed:\n{}{out}{error}", step.commands)
+        let Some((printed, rest)) = unread.split_once(&format!("@{at}@\n")) else {
+            panic!("these commands failed:\n{}{unread}{error}", step.commands)
         };
         for shown in &step.expected {
             assert!(
-                message.lines().any(|line| matches_expected(shown, line)),
-                "{shown} is not in\n{message}{error}"
+                printed.lines().any(|line| matches_expected(shown, line)),
+                "{shown} is not in\n{printed}{error}"
             );
         }
-        out = rest.to_owned();
+        unread = rest.to_owned();
     }
 }

@@ -82,7 +82,7 @@ fn assert_sane_times(agent: &AgentProcess) {
     }
 }
 
-fn started(agent: &AgentProcess) -> i64 {
+fn start_time_hours_off(agent: &AgentProcess) -> i64 {
     hours_off(
         agent.get("/v1/self").json()["started"]
             .as_str()
@@ -101,78 +101,94 @@ fn epoch(agent: &AgentProcess) -> u64 {
 fn wall_clock_jumps_have_no_effect() {
     let (addrs, seeds) = addrs(3);
     let flags = ["--join", &seeds, "--bootstrap-expect", "3"];
-    let (a, mut b) = (start("a", &addrs[0], &flags), start("b", &addrs[1], &flags));
-    let mut c = start_with_settable_clock("c", &addrs[2], &flags);
-    let (cluster, _) = poll_until(Duration::from_secs(20), || decided_cluster_id(&c));
-    let id = c.get("/v1/self").json()["id"].clone();
-    let year = 24 * 365;
-    for (shift, hours) in [("-1d", -24), ("+1y", year)] {
-        set_clock(&c, shift);
+    let steady = start("a", &addrs[0], &flags);
+    let mut leaver = start("b", &addrs[1], &flags);
+    let mut shifted = start_with_settable_clock("c", &addrs[2], &flags);
+    let (cluster, _) = poll_until(Duration::from_secs(20), || decided_cluster_id(&shifted));
+    let id = shifted.get("/v1/self").json()["id"].clone();
+
+    let hours_per_year = 24 * 365;
+    for (shift, hours) in [("-1d", -24), ("+1y", hours_per_year)] {
+        // While the agent runs, a jump changes neither the member list nor the times in its responses.
+        set_clock(&shifted, shift);
         let begin = now();
         while begin.elapsed() < OBSERVATION_TIME {
-            all_list_members([&a, &b, &c], &ALL_ALIVE).unwrap();
-            assert_sane_times(&c);
+            all_list_members([&steady, &leaver, &shifted], &ALL_ALIVE).unwrap();
+            assert_sane_times(&shifted);
         }
+
         // A new line in the log shows that the agent has seen the jump.
-        b.signal("TERM");
-        assert_eq!(b.wait_for_exit(), 0);
+        leaver.signal("TERM");
+        assert_eq!(leaver.wait_for_exit(), 0);
         poll_until(limits::timeout(Duration::from_secs(5)), || {
-            all_list_members([&c], &[("a", "alive"), ("b", "left"), ("c", "alive")])
+            all_list_members([&shifted], &[("a", "alive"), ("b", "left"), ("c", "alive")])
         });
         assert!(
-            (hours_in_log(&c) - hours).abs() <= 1,
+            (hours_in_log(&shifted) - hours).abs() <= 1,
             "the agent did not see the jump: {} h",
-            hours_in_log(&c)
+            hours_in_log(&shifted)
         );
-        b.restart();
+        leaver.restart();
         poll_until(Duration::from_secs(10), || {
-            all_list_members([&a, &b, &c], &ALL_ALIVE)
+            all_list_members([&steady, &leaver, &shifted], &ALL_ALIVE)
         });
-        assert_eq!(started(&c), 0, "the start time must not change");
-        // A restarted agent trusts the wall clock, but its epoch still increases.
-        let earlier = epoch(&c);
-        c.kill();
-        c.restart();
-        assert!(
-            (hours_in_log(&c) - hours).abs() <= 1,
-            "the clock was not shifted: {} h",
-            hours_in_log(&c)
-        );
-        assert!((started(&c) - hours).abs() <= 1);
-        assert!(epoch(&c) > earlier, "the epoch went back");
-        assert_eq!(c.get("/v1/self").json()["id"], id);
         assert_eq!(
-            decided_cluster_id(&c),
-            Ok(cluster.clone()),
-            "the decision is lost"
+            start_time_hours_off(&shifted),
+            0,
+            "the start time must not change: {shift}"
         );
-        poll_until(Duration::from_secs(10), || {
-            all_list_members([&a, &b, &c], &ALL_ALIVE)
-        });
-        set_clock(&c, "+0");
-        c.kill();
-        c.restart();
-        poll_until(Duration::from_secs(10), || {
-            all_list_members([&a, &b, &c], &ALL_ALIVE)
-        });
-        assert_sane_times(&c);
-    }
-    for agent in [&a, &b] {
-        assert_eq!(decided_cluster_id(agent), Ok(cluster.clone()));
-        let failed_c = agent.log().matches("name=c ").count();
+
+        // A restarted agent trusts the wall clock, but its epoch still increases.
+        let earlier = epoch(&shifted);
+        shifted.kill();
+        shifted.restart();
         assert!(
-            failed_c > 0
-                && !ever_logged_status(agent, "a", "failed")
-                && !ever_logged_status(agent, "b", "failed")
+            (hours_in_log(&shifted) - hours).abs() <= 1,
+            "the clock was not shifted: {} h",
+            hours_in_log(&shifted)
         );
+        assert!(
+            (start_time_hours_off(&shifted) - hours).abs() <= 1,
+            "{shift}"
+        );
+        assert!(epoch(&shifted) > earlier, "the epoch went back: {shift}");
+        assert_eq!(shifted.get("/v1/self").json()["id"], id, "{shift}");
+        assert_eq!(
+            decided_cluster_id(&shifted),
+            Ok(cluster.clone()),
+            "the decision is lost: {shift}"
+        );
+        poll_until(Duration::from_secs(10), || {
+            all_list_members([&steady, &leaver, &shifted], &ALL_ALIVE)
+        });
+
+        // It also rejoins after a restart with the correct time.
+        set_clock(&shifted, "+0");
+        shifted.kill();
+        shifted.restart();
+        poll_until(Duration::from_secs(10), || {
+            all_list_members([&steady, &leaver, &shifted], &ALL_ALIVE)
+        });
+        assert_sane_times(&shifted);
     }
-    assert!(
-        !ever_logged_status(&c, "a", "failed") && !ever_logged_status(&c, "b", "failed"),
-        "{}",
-        c.log()
-    );
+
+    // The peers kept the decision, and nobody ever declared one of them failed.
+    for (name, peer) in [("a", &steady), ("b", &leaver)] {
+        assert_eq!(decided_cluster_id(peer), Ok(cluster.clone()), "{name}");
+        assert!(peer.log().contains("name=c "), "{name} never logged c");
+    }
+    for agent in [&steady, &leaver, &shifted] {
+        for name in ["a", "b"] {
+            assert!(
+                !ever_logged_status(agent, name, "failed"),
+                "{name}: {}",
+                agent.log()
+            );
+        }
+    }
 }
 
+/// Times outside the range that the API can show are clamped to its ends.
 #[test]
 #[ignore = "needs faketime: tests/run --all"]
 fn api_and_cli_work_before_1970_and_after_9999() {
@@ -187,6 +203,7 @@ fn api_and_cli_work_before_1970_and_after_9999() {
             TestDir::new(),
             &["--bind", "127.0.0.1:0", "--bootstrap-expect", "3"],
         );
+
         for path in [
             "/livez",
             "/metrics",
@@ -196,12 +213,11 @@ fn api_and_cli_work_before_1970_and_after_9999() {
         ] {
             assert_eq!(agent.get(path).status(), 200, "{clock}: {path}");
         }
-        assert!(
-            agent.get("/v1/self").json()["started"]
-                .as_str()
-                .unwrap()
-                .starts_with(shown)
-        );
+        let myself = agent.get("/v1/self").json();
+        let started = myself["started"].as_str().unwrap();
+        assert!(started.starts_with(shown), "{clock}: {started}");
+
+        // The commands run with the same clock. The lone agent cannot bootstrap, so `wait` times out.
         let cli = |args: &[&str]| {
             let mut command = Command::new("env");
             command
@@ -214,15 +230,14 @@ fn api_and_cli_work_before_1970_and_after_9999() {
         let waited =
             String::from_utf8(cli(&["wait", "--for", "bootstrap", "--timeout", "4s"]).stderr)
                 .unwrap();
-        assert!(
-            waited.contains("waiting") && !waited.contains("panicked"),
-            "{waited}"
-        );
+        assert!(waited.contains("waiting"), "{clock}: {waited}");
+        assert!(!waited.contains("panicked"), "{clock}: {waited}");
+
         for command in ["members", "leave"] {
             let output = cli(&[command]);
-            assert!(output.status.success(), "{output:?}");
+            assert!(output.status.success(), "{clock}, {command}: {output:?}");
         }
-        assert_eq!(agent.wait_for_exit(), 0);
+        assert_eq!(agent.wait_for_exit(), 0, "{clock}");
         assert!(!agent.log().contains("panicked"), "{}", agent.log());
     }
 }
@@ -241,6 +256,8 @@ fn voter_that_started_400_days_ahead_returns_once_its_clock_is_right() {
     poll_until(timeout, || {
         all_list_members([&peer], &[("host", "failed"), ("peer", "alive")])
     });
+
+    // It restarts with a wrong clock, and both agents warn about that.
     set_clock(&host, "+400d");
     host.restart();
     for agent in [&peer, &host] {

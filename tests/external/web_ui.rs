@@ -17,8 +17,11 @@ fn web_ui_shows_failure_and_is_accessible() {
         python.exists(),
         "tests/.venv is missing: run tests/venv once, which creates it with python3"
     );
+
     let agents = start_trio(&["--profile", "local"]);
     let page = format!("http://{}/ui", agents[0].http);
+
+    // The script opens the first agent's page at phone and desktop widths, and kills the third agent.
     let mut browser = Command::new(python);
     let output = browser
         .arg(tests.join("parts/page.py"))
@@ -30,8 +33,10 @@ fn web_ui_shows_failure_and_is_accessible() {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
+
+    // It finds no accessibility violation, no error, and no width at which the page scrolls sideways.
     let mut found: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let seen = found
+    let seen_ms = found
         .as_object_mut()
         .unwrap()
         .remove("seen_ms")
@@ -43,5 +48,8 @@ fn web_ui_shows_failure_and_is_accessible() {
         json!({"violations": [], "errors": [], "scrolled": []})
     );
     // This takes a second on an idle machine, but other tests run concurrently.
-    assert!(seen < 5000, "the page showed the failure after {seen} ms");
+    assert!(
+        seen_ms < 5000,
+        "the page showed the failure after {seen_ms} ms"
+    );
 }
