@@ -1,4 +1,4 @@
-"""docs/how-to/discovery.md, from top to bottom on three hosts."""
+"""docs/how-to/discovery.md and the pages that continue it, from top to bottom on three hosts."""
 
 import re
 import shlex
@@ -39,9 +39,14 @@ def name_server(records, hosts):
 
 
 def test_guide_in_order(new_cluster):
-    blocks = code_blocks("docs/how-to/discovery.md", 17)
-    prepare, by_tag, records, by_dns, by_list, agent, members, filters, tags, *blocks = blocks
-    loop, loop_output, events, quorum, after_crash, leave, left, refused = blocks
+    prepare, by_tag, records, by_dns, by_list, agent, members = code_blocks("docs/how-to/discovery.md", 7)
+    filters, tags = code_blocks("docs/how-to/list-members.md", 2)
+    loop, loop_output, events = code_blocks("docs/how-to/watch-members.md", 3)
+    quorum, after_crash = code_blocks("docs/how-to/quorum.md", 2)
+    code_blocks("docs/how-to/replace-voters.md", 0)
+    leave, left = code_blocks("docs/how-to/leave.md", 2)
+    (refused,) = code_blocks("docs/how-to/separate-deployments.md", 1)
+    code_blocks("docs/how-to/troubleshoot-discovery.md", 0)
     assert all(line.startswith("aws ") for line in prepare.splitlines()), "only the AWS CLI is left unrun"
 
     cluster = new_cluster("etcd")
