@@ -97,7 +97,9 @@ pub enum Command {
     /// The decision tells the local server to wait, bootstrap a new cluster, resume or join. The subcommands let an
     /// operator change it.
     Bootstrap(bootstrap::BootstrapArgs),
-    /// Show each seed provider's last result and next poll
+    /// Show what the running agent's seed providers last found
+    ///
+    /// Also shows the time of each provider's next poll. To try out a provider without an agent, use `discover`.
     Discovery(show_endpoint::ShowArgs),
     /// Show the identity and state of this agent
     #[command(name = "self")]
@@ -120,7 +122,8 @@ pub enum Command {
     Join(join_leave::JoinArgs),
     /// List, add, remove or replace members of the server cluster
     ///
-    /// Requires an agent that was started with --server.
+    /// In a cluster without a server, it lists or replaces the agents that vote. Everything else requires an agent that
+    /// was started with --server.
     Voters(voters::VotersArgs),
     /// Leave the gossip cluster gracefully and stop the agent
     ///
@@ -130,7 +133,9 @@ pub enum Command {
     ///
     /// The member reappears if it turns out to be alive.
     Forget(forget::ForgetArgs),
-    /// Query a seed provider once, without an agent
+    /// Try out a seed provider, without an agent
+    ///
+    /// Queries the provider once. To see what a running agent has found, use `discovery`.
     ///
     /// Exits with code 2 if no address is found, and with code 4 if the provider fails.
     Discover(discover::DiscoverArgs),

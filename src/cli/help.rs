@@ -1,5 +1,8 @@
 //! Provides the command groups, examples and exit codes shown in `--help` and the manual.
 
+#[cfg(test)]
+mod reference;
+
 use std::fmt::Write as _;
 
 use clap::Command;
@@ -29,6 +32,10 @@ pub(super) const FIRST_STEPS: &[(&str, &str)] = &[
         "chronik-agent --retry-join SPEC --bootstrap-expect 3 \
          --server chronik \\\n    --server-secret-file FILE",
         "runs beside Chronik, as a sidecar container or a service",
+    ),
+    (
+        "chronik-agent exec --attest /var/lib/chronik -- chronik-server start",
+        "starts Chronik once the agents agree on its cluster",
     ),
     (
         "curl localhost:7947/v1/members",
@@ -148,6 +155,11 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
         "wait",
         "wait --for quorum --timeout 5m",
         "blocks until there is a majority; exit code 3 after 5 minutes",
+    ),
+    (
+        "exec",
+        "exec --attest /var/lib/chronik -- chronik-server start",
+        "waits for the decision of an agent with --server chronik, then runs Chronik",
     ),
     (
         "exec",

@@ -30,7 +30,7 @@ class Examples:
 
 
 def start_cluster(cluster, shown, flags=""):
-    commands = {"agent": f"{shown.take('--retry-join')} {flags}", "server": shown.take("exec")}
+    commands = {"agent": f"{shown.take('--retry-join')} {flags}", "server": shown.take("exec -- etcd")}
     for host in cluster.hosts:
         host.commands = dict(commands)
         host.start()
@@ -45,6 +45,8 @@ def test_examples_form_and_operate_a_cluster(new_cluster):
     first.check("etcdctl --endpoints host-2:2379 put greeting hello")
     for start in (*WITH_SYSTEMD, "backup now", "backup restore", "keys", "voters", "forget"):
         shown.take(start)
+    # test_chronik.py runs this block.
+    assert shown.take("exec --attest") in documented("docs/servers/chronik.md", "## Bootstrap")
     # test_clone.py runs this block.
     assert shown.take("clone") in documented("docs/how-to/clone.md", "## Make an independent cluster")
     assert first.run(shown.take("members --status")).returncode == 2
