@@ -1,6 +1,7 @@
 //! Checks the manual and the files in `deploy/` against the agent.
 
 mod api_fields;
+mod api_samples;
 mod deploy_files;
 mod generated_pages;
 mod performance_page;

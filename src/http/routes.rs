@@ -537,7 +537,7 @@ fn backup_routes() -> Vec<Route> {
     ]
 }
 
-/// Returns all routes, in the order used by docs/reference/api.md and by the error for an unknown path.
+/// Returns all routes, in the order used by the error for an unknown path.
 fn routes() -> Vec<Route> {
     let mut routes = vec![
         get(
@@ -724,13 +724,11 @@ async fn wrong_method(method: Method, uri: Uri) -> Problem {
 mod tests {
     use super::*;
 
-    /// Parses the route table of the API reference into (method and path, description) pairs. Ignores an example body
+    /// Parses the route tables of the API reference into (method and path, description) pairs. Ignores an example body
     /// after the path.
     fn rows(readme: &str) -> Vec<(&str, &str)> {
-        let (_, table) = readme
-            .split_once("| path | answers |\n|---|---|\n")
-            .unwrap();
-        let rows = table.lines().take_while(|line| line.starts_with('|'));
+        let tables = readme.split("| path | answers |\n|---|---|\n").skip(1);
+        let rows = tables.flat_map(|table| table.lines().take_while(|line| line.starts_with('|')));
         rows.map(|line| {
             let (first, summary) = line.trim_matches(['|', ' ']).split_once(" | ").unwrap();
             (first.split('`').nth(1).unwrap(), summary)
@@ -741,15 +739,19 @@ mod tests {
     #[test]
     fn api_reference_lists_every_route() {
         let routes = routes();
-        let expected: Vec<_> = routes
+        let mut expected: Vec<_> = routes
             .iter()
             .map(|route| (format!("{} {}", route.method, route.path), route.summary))
             .collect();
         let found = rows(include_str!("../../docs/reference/api.md"));
-        let found: Vec<_> = found
+        let mut found: Vec<_> = found
             .into_iter()
             .map(|(route, summary)| (route.to_owned(), summary))
             .collect();
+
+        // The page groups the routes by their use.
+        expected.sort_unstable();
+        found.sort_unstable();
         assert_eq!(found, expected);
     }
 
