@@ -45,7 +45,7 @@ def test_examples_form_and_operate_a_cluster(new_cluster):
     first.check("etcdctl --endpoints host-2:2379 put greeting hello")
     for start in (*WITH_SYSTEMD, "backup now", "backup restore", "keys", "voters", "forget"):
         shown.take(start)
-    # test_chronik.py runs this block.
+    # The tests of Chronik run this block.
     assert shown.take("exec --attest") in documented("docs/servers/chronik.md", "## Bootstrap")
     # test_clone.py runs this block.
     assert shown.take("clone") in documented("docs/how-to/clone.md", "## Make an independent cluster")

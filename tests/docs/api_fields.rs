@@ -9,29 +9,14 @@ use crate::support::process::AgentProcess;
 /// The words that the row of each field or parameter must contain, by its name.
 type Rows = BTreeMap<String, BTreeSet<String>>;
 
+/// Each parameter and field in the OpenAPI document has a table row, which names its values and says if it can be null.
 #[test]
 fn members_and_quorum_page_describes_every_field_and_parameter() {
     let api = AgentProcess::start(&[]).get("/openapi.json").json();
     let page = include_str!("../../docs/reference/members-and-quorum.md");
-    for route in ["/v1/members", "/v1/quorum"] {
-        let operation = &api["paths"][route]["get"];
-        let parameters = items(&operation["parameters"]).filter(|it| it["in"] == "query");
-        let mut expected: Rows = parameters
-            .map(|it| {
-                (
-                    format!("?{}", it["name"].as_str().unwrap()),
-                    BTreeSet::new(),
-                )
-            })
-            .collect();
-        collect(
-            &api,
-            &operation["responses"]["200"]["content"]["application/json"]["schema"],
-            "",
-            &mut expected,
-        );
-        expected.remove("");
 
+    for route in ["/v1/members", "/v1/quorum"] {
+        let expected = required_words_by_row(&api, route);
         let section = page
             .split("\n## ")
             .find(|it| it.starts_with(&format!("`GET {route}`")))
@@ -40,6 +25,7 @@ fn members_and_quorum_page_describes_every_field_and_parameter() {
             .lines()
             .filter_map(|line| line.strip_prefix("| `")?.split_once("` |"))
             .collect();
+
         assert_eq!(
             Vec::from_iter(rows.keys().copied()),
             Vec::from_iter(expected.keys()),
@@ -47,14 +33,12 @@ fn members_and_quorum_page_describes_every_field_and_parameter() {
         );
         for (name, words) in expected {
             let row = rows[name.as_str()];
-            assert!(
-                words.iter().all(|word| row.contains(word)),
-                "the row of {name} must have {words:?}"
-            );
-            assert!(
-                !row.contains("Null") || words.contains("Null"),
-                "{name} is never null"
-            );
+            for word in &words {
+                assert!(row.contains(word), "the row of {name} must have {word}");
+            }
+            if !words.contains("Null") {
+                assert!(!row.contains("Null"), "{name} is never null");
+            }
         }
     }
 }
@@ -63,11 +47,12 @@ fn members_and_quorum_page_describes_every_field_and_parameter() {
 fn api_page_names_every_route_that_blocks() {
     let api = AgentProcess::start(&[]).get("/openapi.json").json();
     let blocks = |route: &Value| items(&route["get"]["parameters"]).any(|it| it["name"] == "wait");
-    let routes = api["paths"]
+    let blocking_routes = api["paths"]
         .as_object()
         .unwrap()
         .iter()
         .filter(|(_, route)| blocks(route));
+
     let page = include_str!("../../docs/reference/api.md");
     let section = page
         .split("\n## ")
@@ -77,7 +62,28 @@ fn api_page_names_every_route_that_blocks() {
         .split('`')
         .filter(|it| it.starts_with("/v1/"))
         .collect();
-    assert_eq!(named, routes.map(|(path, _)| path.as_str()).collect());
+
+    assert_eq!(
+        named,
+        blocking_routes.map(|(path, _)| path.as_str()).collect()
+    );
+}
+
+/// Returns the rows that the query parameters and the response of `GET route` need.
+fn required_words_by_row(api: &Value, route: &str) -> Rows {
+    let operation = &api["paths"][route]["get"];
+    let mut rows = Rows::new();
+    for parameter in items(&operation["parameters"]) {
+        if parameter["in"] == "query" {
+            let name = parameter["name"].as_str().unwrap();
+            rows.insert(format!("?{name}"), BTreeSet::new());
+        }
+    }
+
+    let response = &operation["responses"]["200"]["content"]["application/json"]["schema"];
+    collect(api, response, "", &mut rows);
+    rows.remove("");
+    rows
 }
 
 fn items(array: &Value) -> impl Iterator<Item = &Value> {

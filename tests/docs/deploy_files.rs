@@ -21,11 +21,8 @@ fn example_config_is_accepted() {
         .join("chronik-agent-none")
         .display()
         .to_string();
-    let CliOutput {
-        code,
-        stdout: plan,
-        stderr: error,
-    } = run([
+
+    let output = run([
         "--check",
         "--config",
         &file,
@@ -36,6 +33,7 @@ fn example_config_is_accepted() {
         "--bind",
         "127.0.0.1:0",
     ]);
+
     let expected = format!(
         "cluster     chronik\nnode name   box\nrole        server\ngossip      127.0.0.1:0 over UDP and TCP\n\
          advertised  127.0.0.1:0 (the address that --bind names)\nhttp        http://127.0.0.1:7947\n\
@@ -45,7 +43,7 @@ fn example_config_is_accepted() {
          server      chronik, queried at http://127.0.0.1:6092\n\
          seeds       provider=static addrs=node-1.example.com,node-2.example.com,node-3.example.com\n"
     );
-    assert_eq!((code, plan, error), (0, expected, String::new()));
+    assert_eq!(output, CliOutput::succeeded(expected));
 }
 
 /// This only checks the settings; `tests/compose` runs the file with real etcd servers.
@@ -57,7 +55,8 @@ fn compose_environment_is_accepted() {
         .filter_map(|line| line.trim().split_once(": "));
     let settings = settings.filter(|(name, _)| name.starts_with("CHRONIK_AGENT_"));
     let settings = settings.map(|(name, value)| (name, value.trim_matches('"')));
-    check_plan(
+
+    assert_check_prints(
         settings,
         &[
             "seeds       provider=static addrs=agent-1,agent-2,agent-3",
@@ -72,18 +71,21 @@ fn compose_environment_is_accepted() {
 #[test]
 fn chronik_recipes_name_the_current_agent_and_keep_their_default_server() {
     let read = |file| std::fs::read_to_string(deploy_path(file)).unwrap();
-    let server = "2.10.4";
+    let default_chronik = "2.10.4";
+
     assert!(
         read("helm/chronik-agent/presets/chronik.yaml")
-            .contains(&format!("/chronik-stream:{server}\n"))
+            .contains(&format!("/chronik-stream:{default_chronik}\n"))
     );
-    let agent = env!("CARGO_PKG_VERSION");
+
+    let current_agent = env!("CARGO_PKG_VERSION");
     for file in [
         "chronik/compose.yaml",
         "aws/chronik-host.yaml",
         "aws/ecs-task.json",
     ] {
         let text = read(file);
+        // A tag is either literal, or the default in `${VARIABLE:-TAG}`.
         let tags = |image: &str| -> BTreeSet<_> {
             let lines = text
                 .lines()
@@ -97,8 +99,9 @@ fn chronik_recipes_name_the_current_agent_and_keep_their_default_server() {
         } else {
             "/chronik-agent}:"
         };
-        assert_eq!(tags(agent_image), [agent].into(), "{file}");
-        assert_eq!(tags("/chronik-stream:"), [server].into(), "{file}");
+
+        assert_eq!(tags(agent_image), [current_agent].into(), "{file}");
+        assert_eq!(tags("/chronik-stream:"), [default_chronik].into(), "{file}");
     }
 }
 
@@ -109,13 +112,10 @@ fn repository_file(path: &str) -> String {
 #[test]
 fn guides_install_the_chronik_that_the_scheduled_workflow_runs() {
     let workflow = repository_file(".github/workflows/chronik.yml");
-    let current = workflow
-        .split_once("version: [")
-        .unwrap()
-        .1
-        .split_once(',')
-        .unwrap()
-        .0;
+    // The first version in the workflow's matrix is the current one.
+    let (_, versions) = workflow.split_once("version: [").unwrap();
+    let (current, _) = versions.split_once(',').unwrap();
+
     for (page, setting) in [
         ("docs/how-to/chronik.md", "CHRONIK_VERSION="),
         ("docs/how-to/chronik-systemd.md", "`chronik-server` "),
@@ -135,6 +135,7 @@ fn compose_files_take_the_image_from_one_setting() {
     let image = format!(
         "${{CHRONIK_AGENT_IMAGE:-localhost/chronik-agent}}:${{CHRONIK_AGENT_VERSION:-{version}}}"
     );
+
     for file in [
         "deploy/compose.yaml",
         "deploy/chronik/compose.yaml",
@@ -149,6 +150,7 @@ fn compose_files_take_the_image_from_one_setting() {
     }
 }
 
+/// The trial image lacks most features, so building it must not overwrite `localhost/chronik-agent`.
 #[test]
 fn trial_image_cannot_replace_the_full_image() {
     let compose = repository_file("compose.yaml");
@@ -166,6 +168,7 @@ fn containers_build_with_the_pinned_toolchain() {
         "rust:{}-bookworm",
         toolchain["toolchain"]["channel"].as_str().unwrap()
     );
+
     for file in ["Dockerfile", ".github/workflows/debian.yml"] {
         assert!(
             repository_file(file).contains(&image),
@@ -179,25 +182,27 @@ fn containers_build_with_the_pinned_toolchain() {
 fn ecs_task_keeps_its_data_and_outlives_its_agent() {
     let task: Value =
         serde_json::from_slice(&std::fs::read(deploy_path("aws/ecs-task.json")).unwrap()).unwrap();
+
     for volume in task["volumes"].as_array().unwrap() {
         assert_eq!(
             volume["dockerVolumeConfiguration"]["scope"], "shared",
             "{volume}"
         );
     }
+
     let containers = task["containerDefinitions"].as_array().unwrap();
-    let essential = containers
+    let essential: Vec<_> = containers
         .iter()
-        .filter(|container| container["essential"] != false);
-    let essential: Vec<_> = essential
-        .map(|one| (&one["name"], &one["healthCheck"]))
+        .filter(|container| container["essential"] != false)
         .collect();
-    assert_eq!(essential, [(&json!("chronik"), &Value::Null)]);
+    assert_eq!(essential.len(), 1, "{essential:?}");
+    assert_eq!(essential[0]["name"], "chronik");
+    assert_eq!(essential[0]["healthCheck"], Value::Null);
 }
 
 /// Asserts that `--check` prints all of `lines` when run with these environment variables.
 #[track_caller]
-fn check_plan<S: AsRef<OsStr>>(settings: impl Iterator<Item = (S, S)>, lines: &[&str]) {
+fn assert_check_prints<S: AsRef<OsStr>>(settings: impl Iterator<Item = (S, S)>, lines: &[&str]) {
     let mut agent = agent_command();
     let words = [
         "--check",
@@ -227,6 +232,8 @@ fn kubernetes_environment_is_accepted() {
     let lines: Vec<_> = manifest.lines().map(str::trim).collect();
     let dir = crate::support::process::TestDir::new();
     let key = dir.gossip_key_file();
+
+    // Each variable is a `name` line and a `value` line. Local values stand in for those of a pod.
     let settings = lines.windows(2).filter_map(|pair| {
         let name = pair[0].strip_prefix("- name: CHRONIK_AGENT_")?;
         let value = pair[1].strip_prefix("value: ")?;
@@ -241,7 +248,8 @@ fn kubernetes_environment_is_accepted() {
             .replace("0.0.0.0:7948", "127.0.0.1:0");
         Some((format!("CHRONIK_AGENT_{name}"), value))
     });
-    check_plan(
+
+    assert_check_prints(
         settings,
         &[
             "seeds       provider=k8s label_selector=\"app=etcd\"",
@@ -254,14 +262,19 @@ fn kubernetes_environment_is_accepted() {
 #[test]
 fn systemd_unit_restarts_indefinitely() {
     let unit = std::fs::read_to_string(deploy_path("systemd/chronik-agent.service")).unwrap();
-    let (head, service) = unit.split_once("[Service]").unwrap();
+    let (unit_section, service_section) = unit.split_once("[Service]").unwrap();
+
     assert!(
-        head.lines().any(|line| line == "StartLimitIntervalSec=0"),
-        "{head}"
+        unit_section
+            .lines()
+            .any(|line| line == "StartLimitIntervalSec=0"),
+        "{unit_section}"
     );
     assert!(
-        service.lines().any(|line| line == "Restart=on-failure"),
-        "{service}"
+        service_section
+            .lines()
+            .any(|line| line == "Restart=on-failure"),
+        "{service_section}"
     );
 }
 
@@ -269,12 +282,14 @@ fn systemd_unit_restarts_indefinitely() {
 fn aws_policy_allows_one_action() {
     let policy: Value =
         serde_json::from_slice(&std::fs::read(deploy_path("aws/policy.json")).unwrap()).unwrap();
+
     let allowed: Vec<_> = policy["Statement"]
         .as_array()
         .unwrap()
         .iter()
-        .map(|one| (&one["Effect"], &one["Action"]))
+        .map(|statement| (&statement["Effect"], &statement["Action"]))
         .collect();
+
     assert_eq!(
         allowed,
         [(&json!("Allow"), &json!("ec2:DescribeInstances"))]
@@ -283,19 +298,17 @@ fn aws_policy_allows_one_action() {
 
 #[test]
 fn flags_page_lists_all_flags_with_defaults() {
-    let page = std::fs::read_to_string(concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/docs/reference/flags.md"
-    ))
-    .unwrap();
+    let page = repository_file("docs/reference/flags.md");
     let rows = page.lines().filter(|line| line.starts_with("| `--"));
     let listed: BTreeMap<_, _> = rows.map(name_and_default).collect();
+
     let default = |flag: &Flag| flag.default().unwrap_or_else(|| "none".to_owned());
     let flags = FLAGS
         .iter()
         .map(|flag| (flag.name.to_owned(), default(flag)));
     let on_the_command_line_only =
         ["config", "check", "skip-store"].map(|name| (name.to_owned(), "none".to_owned()));
+
     assert_eq!(listed, flags.chain(on_the_command_line_only).collect());
 }
 
@@ -313,6 +326,7 @@ fn name_and_default(row: &str) -> (String, String) {
 #[test]
 fn info_shows_every_flag() {
     let agent = AgentProcess::start(&[]);
+
     let info = agent.get("/v1/info").json();
     let shown: BTreeSet<_> = info["config"]
         .as_object()
@@ -320,6 +334,7 @@ fn info_shows_every_flag() {
         .keys()
         .cloned()
         .collect();
+
     // The addresses of `join` are shown as one more entry of `retry_join`.
     let flags = FLAGS
         .iter()

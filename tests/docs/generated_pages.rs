@@ -18,7 +18,7 @@ use chronik_core::status::{Code, catalogue};
 use crate::support::process::AgentProcess;
 
 /// Asserts that a page has the expected content. With `UPDATE_PAGES` set, writes it first.
-pub(crate) fn check(page: &str, expected: &str) {
+pub(crate) fn assert_page_is_current(page: &str, expected: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
     if env::var_os("UPDATE_PAGES").is_some() {
         fs::write(&path, expected).unwrap();
@@ -99,15 +99,17 @@ fn code_sections() -> [(
     ]
 }
 
+/// Renders the page from the catalogue, in which every code that the agent uses must have exactly one entry.
 #[test]
 fn codes_page_explains_every_code_once() {
     let mut page = "# Codes\n\nIn scripts, match on these codes, not on messages. The tables give the usual fix; prefer the one \
         that `chronik-agent status` prints, which takes the state of your cluster into account. Commands are those of \
         `chronik-agent`. This page is generated from the source.\n"
         .to_owned();
+
     let mut explained = BTreeSet::new();
     for (introduction, entries, used) in code_sections() {
-        let above = Vec::from_iter(
+        let explained_above = Vec::from_iter(
             used.intersection(&explained)
                 .map(|code| format!("`{code}`")),
         );
@@ -116,28 +118,31 @@ fn codes_page_explains_every_code_once() {
             "\n## {introduction}\n\n| Code | Meaning | Fix |\n|---|---|---|"
         )
         .unwrap();
+
         for (code, meaning, fix) in entries {
-            assert!(
-                used.contains(code) && explained.insert(*code),
-                "{code} is unused or has two entries"
-            );
+            assert!(used.contains(code), "{code} is unused");
+            let is_first_entry = explained.insert(*code);
+            assert!(is_first_entry, "{code} has two entries");
             writeln!(page, "| `{code}` | {meaning} | {fix} |").unwrap();
         }
+
         let missing = Vec::from_iter(used.difference(&explained));
         assert!(
             missing.is_empty(),
             "add {missing:?} to src/core/problem_code/catalogue.rs"
         );
-        if !above.is_empty() {
+
+        if !explained_above.is_empty() {
             writeln!(
                 page,
                 "\nCodes from above that also occur here: {}.",
-                above.join(", ")
+                explained_above.join(", ")
             )
             .unwrap();
         }
     }
-    check("docs/reference/codes.md", &page);
+
+    assert_page_is_current("docs/reference/codes.md", &page);
 }
 
 #[test]
@@ -149,6 +154,8 @@ fn metrics_page_matches_agent_output() {
         | metric | type | description |\n|---|---|---|\n"
         .to_owned();
     let shown = AgentProcess::start(&[]).get("/metrics").body;
+
+    // A metric's HELP line comes before its TYPE line.
     let mut help = "";
     for line in shown.lines() {
         if let Some((_, text)) = line
@@ -163,7 +170,8 @@ fn metrics_page_matches_agent_output() {
             writeln!(page, "| `{name}` | {kind} | {help} |").unwrap();
         }
     }
-    check("docs/reference/metrics.md", &page);
+
+    assert_page_is_current("docs/reference/metrics.md", &page);
 }
 
 /// Returns the paths of the files under `folder` whose names end with `suffix`.
@@ -173,7 +181,8 @@ fn files(folder: impl AsRef<Path>, suffix: &str) -> Vec<PathBuf> {
         .unwrap()
         .map(Result::unwrap)
     {
-        let (path, name) = (entry.path(), entry.file_name().into_string().unwrap());
+        let path = entry.path();
+        let name = entry.file_name().into_string().unwrap();
         if entry.file_type().unwrap().is_dir() {
             if name != "target" && !name.starts_with('.') {
                 found.extend(files(path, suffix));
@@ -215,6 +224,7 @@ fn headings(page: &str) -> BTreeSet<String> {
         .collect()
 }
 
+/// Every relative link in a Markdown file leads to an existing file and, if it has an anchor, to a heading there.
 #[test]
 fn documentation_links_resolve() {
     let mut broken = vec![];
@@ -227,14 +237,16 @@ fn documentation_links_resolve() {
             } else {
                 path.with_file_name("").join(file)
             };
-            let is_there = target.exists()
+
+            let resolves = target.exists()
                 && (heading.is_empty()
                     || headings(&fs::read_to_string(&target).unwrap()).contains(heading));
-            if !is_there {
+            if !resolves {
                 broken.push(format!("{}: {link}", path.display()));
             }
         }
     }
+
     assert_eq!(broken, Vec::<String>::new());
 }
 
@@ -242,9 +254,11 @@ fn documentation_links_resolve() {
 fn book_summary_lists_every_page() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
     let summary = fs::read_to_string(docs.join("SUMMARY.md")).unwrap();
+
     let listed: BTreeSet<_> = links(&summary).map(|link| docs.join(link)).collect();
-    let there = files(&docs, ".md")
+    let existing = files(&docs, ".md")
         .into_iter()
         .filter(|page| !page.ends_with("SUMMARY.md"));
-    assert_eq!(listed, there.collect());
+
+    assert_eq!(listed, existing.collect());
 }

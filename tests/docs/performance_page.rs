@@ -5,12 +5,16 @@ mod page;
 
 use std::{fs, path::Path};
 
+use super::generated_pages::assert_page_is_current;
 use crate::support::process::TestDir;
 
 #[test]
 fn page_matches_raw_results() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    crate::docs::generated_pages::check(page::PATH, &page::render(root).unwrap());
+
+    let rendered = page::render(root).unwrap();
+
+    assert_page_is_current(page::PATH, &rendered);
 }
 
 #[test]
@@ -23,7 +27,9 @@ fn invalid_raw_result_is_reported_with_file_and_line() {
         fs::write(raw.join("a.jsonl"), lines).unwrap();
         page::render(&dir.0)
     };
+
     assert!(render(valid).unwrap().contains("a bootstrap 1.25 s after"));
+
     let invalid = [
         ("{", "line 2: invalid JSON `{`"),
         (
@@ -37,9 +43,8 @@ fn invalid_raw_result_is_reported_with_file_and_line() {
     ];
     for (line, expected) in invalid {
         let error = render(&format!("{valid}\n{line}\n")).unwrap_err();
-        assert!(
-            error.contains("a.jsonl, ") && error.contains(expected),
-            "{error}"
-        );
+
+        assert!(error.contains("a.jsonl, "), "{line}: {error}");
+        assert!(error.contains(expected), "{line}: {error}");
     }
 }
