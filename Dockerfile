@@ -9,16 +9,17 @@ ARG BUILD="cargo build --release --locked --config deploy/build/static.toml --ta
 # Compile the dependencies behind empty crates. Docker reuses this layer until one of these files changes.
 COPY Cargo.toml Cargo.lock ./
 COPY src/core/Cargo.toml src/core/
+COPY src/rules/Cargo.toml src/rules/
 COPY providers/Cargo.toml providers/
 COPY deploy/build deploy/build
 RUN mkdir providers/src \
-    && touch src/lib.rs src/core/lib.rs providers/src/lib.rs \
+    && touch src/lib.rs src/core/lib.rs src/rules/lib.rs providers/src/lib.rs \
     && echo 'fn main() {}' >src/main.rs \
     && $BUILD
 
 # Cargo compares modification times, and would take the sources for older than the empty crates.
 COPY . .
-RUN touch src/lib.rs src/main.rs src/core/lib.rs providers/src/lib.rs \
+RUN touch src/lib.rs src/main.rs src/core/lib.rs src/rules/lib.rs providers/src/lib.rs \
     && $BUILD \
     && install -D target/*/release/chronik-agent /image/root/chronik-agent \
     && install -D -m 644 /etc/ssl/certs/ca-certificates.crt /image/root/etc/ssl/certs/ca-certificates.crt \

@@ -5,12 +5,12 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use chronik_core::{
-    bootstrap::ClusterId,
+use chronik_core::bootstrap::ClusterId;
+use chronik_providers::Spec;
+use chronik_rules::{
     disaster_recovery::{LogEnd, Plan, Recovered, Shutdown, Staged, latest_backup},
     launch::volume::DirLocation,
 };
-use chronik_providers::Spec;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};

@@ -35,12 +35,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use chronik_core::{
-    bootstrap::ClusterId,
-    disaster_recovery::{ClusterRecord, Encoding, StoreHead, latest_backup},
-    escape,
-    node::ClusterName,
-};
+use chronik_core::{bootstrap::ClusterId, escape, node::ClusterName};
+use chronik_rules::disaster_recovery::{ClusterRecord, Encoding, StoreHead, latest_backup};
 use futures_util::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_core::defrag::Launcher;
+use chronik_rules::defrag::Launcher;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

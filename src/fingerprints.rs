@@ -6,7 +6,7 @@ use std::{
     fmt,
 };
 
-use chronik_core::status::{Code, Problem};
+use chronik_rules::status::{Code, Problem};
 use sha2::{Digest as _, Sha256};
 
 /// Stands for the ids of a secret that a host is configured with, but has not read.

@@ -10,9 +10,9 @@ use std::{
 use chronik_core::{
     membership::{Member, MemberStatus, Membership},
     node::NodeId,
-    planner::ChangeRecord,
     string_enum::StringEnum,
 };
+use chronik_rules::planner::ChangeRecord;
 use tracing::Level;
 
 use crate::{server_list::ServerList, user_event::ReceivedEvent};

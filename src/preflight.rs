@@ -3,7 +3,8 @@
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
-use chronik_core::{bootstrap::ClusterId, disaster_recovery::Deployment, node::Role};
+use chronik_core::{bootstrap::ClusterId, node::Role};
+use chronik_rules::disaster_recovery::Deployment;
 
 use crate::{
     agent::AgentError,

@@ -12,11 +12,13 @@ use chronik_core::{
     bootstrap::{Attestation, Reason, Status},
     membership::{Member, Membership},
     node::{ClusterName, Epoch, NodeId},
-    planner::{SharedState, Verdict},
     quorum::Quorum,
-    status::{self, ReasonContext},
 };
 use chronik_providers::Instance;
+use chronik_rules::{
+    planner::{SharedState, Verdict},
+    status::{self, ReasonContext},
+};
 
 use crate::{
     notice::History,

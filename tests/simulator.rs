@@ -1,4 +1,5 @@
-//! The simulator and its scenarios. They are a test target of the core, which is optimised, and so run several times as fast.
+//! The simulator and its scenarios. They are a test target of `chronik-rules`, which is optimised, and so run several
+//! times as fast.
 #![expect(
     clippy::unwrap_used,
     clippy::panic,

@@ -11,10 +11,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Directory of the pure core, which receives time and randomness as inputs. Its manifest excludes runtimes and
-/// serialisation formats.
-const CORE: &str = "src/core/";
-/// Names forbidden in the core: sockets, files and the environment.
+/// Directories of the core and the rules, which receive time and randomness as inputs. Their manifests exclude runtimes
+/// and serialisation formats.
+const SANS_IO_CRATES: &[&str] = &["src/core/", "src/rules/"];
+/// Names forbidden in those crates: sockets, files and the environment.
 const FORBIDDEN_IN_CORE: &[&str] = &[
     "tokio",
     "UdpSocket",
@@ -111,7 +111,7 @@ const MAY_SLEEP: &[(&str, &str)] = &[(
 /// Attributes that mark code built only for tests and fuzzers.
 const TEST_ATTRIBUTES: [&str; 2] = ["#[cfg(test)]", "#[cfg(any(test, fuzzing))]"];
 /// Crates that must have no import cycles between files, by the directory of their `lib.rs`.
-const ACYCLIC_CRATES: &[&str] = &["providers/src", "src/core", "src"];
+const ACYCLIC_CRATES: &[&str] = &["providers/src", "src/core", "src/rules", "src"];
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -324,6 +324,10 @@ fn tests_of<'a>(path: &str, text: &'a str) -> &'a str {
     }
 }
 
+fn is_sans_io(path: &str) -> bool {
+    SANS_IO_CRATES.iter().any(|folder| path.starts_with(folder))
+}
+
 fn is_source(path: &str) -> bool {
     ["src/", "providers/src/", "examples/"]
         .iter()
@@ -339,7 +343,7 @@ fn assert_no_violations(found: Vec<String>, rule: &str) {
 fn core_uses_no_runtime_socket_file_environment_or_clock() {
     let files = without_test_modules(files(".rs"))
         .into_iter()
-        .filter(|(path, _)| path.starts_with(CORE));
+        .filter(|(path, _)| is_sans_io(path));
     let found = files.flat_map(|(path, text)| {
         impure(&text)
             .into_iter()
@@ -348,7 +352,7 @@ fn core_uses_no_runtime_socket_file_environment_or_clock() {
     });
     assert_no_violations(
         found.collect(),
-        "the core is sans-IO: inject the clock and the RNG",
+        "the core and the rules are sans-IO: inject the clock and the RNG",
     );
     assert_eq!(
         impure("use std::{fs, net::UdpSocket};"),

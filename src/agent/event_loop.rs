@@ -13,7 +13,6 @@ use std::{
 
 use chronik_core::{
     bootstrap::{EstablishedReport, NodeRecord, Reason, ServerReport},
-    disaster_recovery::RECOVERY_AUTHOR,
     gossip::{Event, ExchangeId},
     machine::Machine,
     membership::{ReservedTag, datacenter},
@@ -21,6 +20,7 @@ use chronik_core::{
     succession::HANDOVER_TIMEOUT,
     wire::{KeyChange, Keyring, MAX_DATAGRAM},
 };
+use chronik_rules::disaster_recovery::RECOVERY_AUTHOR;
 use tokio::{net::TcpStream, sync::mpsc, task::JoinSet};
 
 use super::{

@@ -11,9 +11,9 @@ use chronik_core::{
     machine::{Machine, Seed},
     membership::{Membership, ReservedTag},
     node::NodeId,
-    planner::SharedState,
     poll_schedule,
 };
+use chronik_rules::planner::SharedState;
 use tokio::sync::watch;
 
 use super::{

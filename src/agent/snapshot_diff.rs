@@ -12,8 +12,8 @@ use chronik_core::{
     membership::{Member, MemberStatus, Membership, ReservedTag},
     node::{NodeId, TagKey},
     quorum::{Missing, Quorum, QuorumStatus},
-    status::{Advice, Code, Problem, Progress, ServerStatus, Status, Task},
 };
+use chronik_rules::status::{Advice, Code, Problem, Progress, ServerStatus, Status, Task};
 
 use super::datacenter_notices::DatacenterOutages;
 use crate::{

@@ -6,10 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_core::{
-    bootstrap::{Decision, Reason},
-    status::concerns_only_servers,
-};
+use chronik_core::bootstrap::{Decision, Reason};
+use chronik_rules::status::concerns_only_servers;
 
 use crate::snapshot::Snapshot;
 

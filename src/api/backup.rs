@@ -1,6 +1,7 @@
 //! Defines the requests and responses about backups and recovery.
 
-use chronik_core::{bootstrap::ClusterId, disaster_recovery::HostReport};
+use chronik_core::bootstrap::ClusterId;
+use chronik_rules::disaster_recovery::HostReport;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,8 @@
 //! Evaluates the conditions of `health --for` and `GET /v1/health`. The inputs are API responses, so that the command
 //! applies the same rules to an older agent.
 
-use chronik_core::{escape::shown, node::NodeId, status::Code, string_enum::StringEnum};
+use chronik_core::{escape::shown, node::NodeId, string_enum::StringEnum};
+use chronik_rules::status::Code;
 
 use super::{
     bootstrap::{DecisionName, Server, VOTE_UNCONFIRMED},

@@ -5,9 +5,9 @@ use std::{net::SocketAddr, time::Instant};
 use chronik_core::{
     membership::{Member, MemberStatus, ReservedTag},
     node::{Endpoints, NodeId, Tags},
-    planner::ChangeAction,
     string_enum::StringEnum as _,
 };
+use chronik_rules::planner::ChangeAction;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

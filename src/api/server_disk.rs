@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::{
-    launch::{Disk, LaunchStage, Obstacle, ObstacleKind, volume::DirLocation},
-    server_version::MinorVersion,
-};
+use chronik_core::server_version::MinorVersion;
+use chronik_rules::launch::{Disk, LaunchStage, Obstacle, ObstacleKind, volume::DirLocation};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

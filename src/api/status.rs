@@ -1,12 +1,12 @@
 //! Defines the response to `GET /v1/status`: the cluster's health and what to do about it. The `status` command and the
 //! web page both display it unchanged.
 
-pub(crate) use chronik_core::status::{Health, Progress, ServerStatus};
 use chronik_core::{
     bootstrap::ClusterId,
     membership::MemberStatus,
     node::{ClusterName, NodeId},
 };
+pub(crate) use chronik_rules::status::{Health, Progress, ServerStatus};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

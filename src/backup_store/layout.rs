@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::{bootstrap::ClusterId, disaster_recovery::Encoding, node::ClusterName};
+use chronik_core::{bootstrap::ClusterId, node::ClusterName};
+use chronik_rules::disaster_recovery::Encoding;
 
 use super::backend::Entry;
 

@@ -3,11 +3,8 @@
 use std::ops::Not;
 
 use bytes::Bytes;
-use chronik_core::{
-    bootstrap::ClusterId,
-    disaster_recovery::{Encoding, LogEnd, StoredBackup},
-    node::NodeName,
-};
+use chronik_core::{bootstrap::ClusterId, node::NodeName};
+use chronik_rules::disaster_recovery::{Encoding, LogEnd, StoredBackup};
 use serde::{Deserialize, Serialize};
 
 use super::layout::{self, BackupKey, BackupObjects, Format, Kind};

@@ -3,8 +3,9 @@
 use std::{fmt, io, str::FromStr, sync::Arc};
 
 use bytes::Bytes;
-use chronik_core::{disaster_recovery::ClusterRecord, node::ClusterName};
+use chronik_core::node::ClusterName;
 use chronik_providers::expand_path;
+use chronik_rules::disaster_recovery::ClusterRecord;
 use futures_util::{
     StreamExt as _, TryStreamExt as _,
     stream::{self, BoxStream},

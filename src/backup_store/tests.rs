@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use chronik_core::disaster_recovery::{ClusterRecord, LogEnd};
+use chronik_rules::disaster_recovery::{ClusterRecord, LogEnd};
 use futures_util::future::join_all;
 
 use super::{source::RestoreSource, transfer::PART_BYTES, *};

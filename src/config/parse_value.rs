@@ -367,9 +367,14 @@ fn normalize_level(level: &str) -> String {
 
 fn is_own_module(module: &str) -> bool {
     let first = module.split("::").next().unwrap_or(module);
-    ["chronik_agent", "chronik_core", "chronik_providers"]
-        .iter()
-        .any(|own| own.starts_with(first))
+    [
+        "chronik_agent",
+        "chronik_core",
+        "chronik_providers",
+        "chronik_rules",
+    ]
+    .iter()
+    .any(|own| own.starts_with(first))
 }
 
 /// Parses a validated name or id type. The error states that type's syntax rule.

@@ -122,8 +122,10 @@ pub use voter_count::{InvalidVoterCount, VoterCount};
 pub use wait_reason::MembershipWaitReason;
 pub use write_check::WriteCheck;
 
-pub(crate) use self::{
-    candidate::Timeout,
+#[doc(hidden)]
+pub use self::{
+    auto_replace::Unmet,
+    candidate::{Candidate, Timeout},
     decider::Decider,
     facts::{AutoReplaceFacts, Facts, Handover, LearnerFacts},
     pinned::takeover,

@@ -100,6 +100,10 @@ pub use storage::record::{AcceptedProposal, BootstrapRecord, NodeRecord, PerClus
 pub(crate) use storage::start_history::is_further;
 pub use storage::start_history::{BootstrapRecipient, LastStart, StartHistory};
 
+/// The name under which a recovery abandons the old cluster in gossip.
+#[doc(hidden)]
+pub const RECOVERY_AUTHOR: &str = "recovery";
+
 /// The bootstrap state machine of one agent.
 ///
 /// Its inputs are the `handle_*` methods, the local server's requests and reports ([`Self::server_attests`],

@@ -22,7 +22,7 @@ use crate::{
 impl Author {
     /// The signed directives of a recovery differ from an operator's only in this name.
     pub(crate) fn is_recovery(&self) -> bool {
-        self.to_string() == crate::disaster_recovery::RECOVERY_AUTHOR
+        self.to_string() == crate::bootstrap::RECOVERY_AUTHOR
     }
 }
 

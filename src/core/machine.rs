@@ -783,15 +783,18 @@ impl Machine {
             .unwrap_or_default()
     }
 
-    pub(crate) fn is_forgotten(&self, id: NodeId) -> bool {
+    #[doc(hidden)]
+    pub fn is_forgotten(&self, id: NodeId) -> bool {
         self.bootstrap.has_forget_directive(id)
     }
 
-    pub(crate) fn is_recovery_held(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_recovery_held(&self) -> bool {
         self.bootstrap.is_recovery_held()
     }
 
-    pub(crate) fn dropped_by_recovery(&self) -> Option<(NodeId, bool)> {
+    #[doc(hidden)]
+    pub fn dropped_by_recovery(&self) -> Option<(NodeId, bool)> {
         self.bootstrap.dropped_by_recovery()
     }
 

@@ -72,7 +72,7 @@ impl Mismatch {
         Some(Self { server, cluster })
     }
 
-    pub(crate) fn is_too_new(self) -> bool {
+    pub fn is_too_new(self) -> bool {
         self.server > self.cluster
     }
 }

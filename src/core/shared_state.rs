@@ -1,10 +1,10 @@
 //! The state that the agents' planners share: the verdict on the cluster, the history of its membership, and each
 //! host's own report. It travels in optional fields of the survey messages, which earlier releases skip.
 
-pub(crate) mod comparison;
-pub(crate) mod history;
-pub(crate) mod server_start;
-pub(crate) mod verdict;
+pub mod comparison;
+pub mod history;
+pub mod server_start;
+pub mod verdict;
 
 use std::{
     collections::BTreeMap,
@@ -391,6 +391,6 @@ impl Replica {
     }
 }
 
-pub(crate) fn millis(duration: Duration) -> u64 {
+pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

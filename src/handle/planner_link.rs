@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chronik_core::{membership_rpc::AgentStatusReport, node::NodeId, planner::Update};
+use chronik_core::{membership_rpc::AgentStatusReport, node::NodeId};
+use chronik_rules::planner::Update;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Stopped;

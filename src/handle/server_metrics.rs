@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::{admission::RepairCause, defrag::Database, planner::Verdict};
+use chronik_core::admission::RepairCause;
+use chronik_rules::{defrag::Database, planner::Verdict};
 
 use crate::{disk_space::VolumeSpace, pki::finding::TlsState};
 

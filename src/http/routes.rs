@@ -512,20 +512,20 @@ fn backup_routes() -> Vec<Route> {
             backup::endpoint::report,
         )
         .request_body::<backup_state::LauncherReport>()
-        .response_body::<chronik_core::disaster_recovery::Instruction>(),
+        .response_body::<chronik_rules::disaster_recovery::Instruction>(),
         post(
             "/v1/server/recovery/backup",
             "download the backup that this host is restoring; sent by `exec`",
             backup::endpoint::download,
         )
-        .request_body::<chronik_core::disaster_recovery::Restoration>()
+        .request_body::<chronik_rules::disaster_recovery::Restoration>()
         .text_response("application/octet-stream"),
         post(
             "/v1/server/recovery/login",
             "get the login that the restored data must accept; sent by `exec`",
             backup::endpoint::login,
         )
-        .request_body::<chronik_core::disaster_recovery::Restoration>()
+        .request_body::<chronik_rules::disaster_recovery::Restoration>()
         .response_body::<crate::servers::snapshots::Login>(),
         post(
             "/v1/server/recovery/export",

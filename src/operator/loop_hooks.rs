@@ -4,13 +4,15 @@ use std::{sync::Arc, time::Instant};
 
 use chronik_core::{
     bootstrap::Author,
-    disaster_recovery::direct_launcher,
     machine::Machine,
     membership::{ReservedTag, held_back::HeldBack},
+    wire::EncryptionStatus,
+};
+use chronik_rules::{
+    disaster_recovery::direct_launcher,
     planner::SharedState,
     status::Status,
     survivors::{MajorityWatch, Position},
-    wire::EncryptionStatus,
 };
 use tokio::sync::mpsc;
 

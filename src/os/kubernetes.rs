@@ -1,7 +1,7 @@
 //! Adapts to running in a Kubernetes pod, where there is no service manager and hosts are pods.
 
 pub(crate) use chronik_core::node::pod_ordinal;
-use chronik_core::status::Platform;
+use chronik_rules::status::Platform;
 
 /// Returns true if this process runs in a pod. The kubelet sets this variable in every container.
 pub(crate) fn is_in_pod() -> bool {

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use chronik_core::launch::{
+use chronik_rules::launch::{
     ObstacleKind,
     volume::{DirLocation, locate_in},
 };

@@ -2,7 +2,7 @@
 
 use std::{io, time::Duration};
 
-use chronik_core::launch::Reply;
+use chronik_rules::launch::Reply;
 use futures_util::future::join_all;
 use tokio::{net::TcpStream, time::timeout};
 

@@ -9,8 +9,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use chronik_core::certificate::Validity;
 use chronik_providers::text;
+use chronik_rules::certificate::Validity;
 use zeroize::Zeroizing;
 
 use super::{

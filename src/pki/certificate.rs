@@ -5,7 +5,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use chronik_core::certificate::Validity;
+use chronik_rules::certificate::Validity;
 
 use crate::fingerprints;
 

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use chronik_core::{
+use chronik_rules::{
     certificate::{Expiry, PlainPeerCause},
     status::{Code, Problem},
 };

@@ -9,10 +9,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use chronik_core::{
-    certificate::Validity,
-    node::{ClusterName, Endpoints},
-};
+use chronik_core::node::{ClusterName, Endpoints};
+use chronik_rules::certificate::Validity;
 use zeroize::Zeroizing;
 
 use super::{

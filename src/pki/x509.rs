@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use chronik_core::certificate::Validity;
+use chronik_rules::certificate::Validity;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth},

@@ -10,11 +10,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use chronik_core::{
+use chronik_core::node::Endpoints;
+use chronik_rules::{
     certificate::PlainPeerCause,
     defrag::Database,
     launch::Obstacle,
-    node::Endpoints,
     planner::{HashRequest, Hashes},
 };
 use futures_util::future::BoxFuture;

@@ -3,10 +3,9 @@
 
 use std::{fmt, path::PathBuf, str::FromStr, sync::Arc};
 
-use chronik_core::{
-    node::Endpoints, signing::NodeKey, string_enum::StringEnum, survivors::Support,
-};
+use chronik_core::{node::Endpoints, signing::NodeKey, string_enum::StringEnum};
 use chronik_providers::nearest;
+use chronik_rules::survivors::Support;
 
 use super::{
     capabilities::{Defrag, ManagedTls, PeerInspection, StartGuard},

@@ -3,9 +3,8 @@
 use std::{ffi::OsString, fmt::Debug, fs::File, io, path::PathBuf, time::Duration};
 
 use bytes::Bytes;
-use chronik_core::{
-    disaster_recovery::LogEnd, launch::EtcdClusterId, node::Endpoints, server_version::MinorVersion,
-};
+use chronik_core::{node::Endpoints, server_version::MinorVersion};
+use chronik_rules::{disaster_recovery::LogEnd, launch::EtcdClusterId};
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 
 use std::{io, path::Path};
 
-use chronik_core::disaster_recovery::ClusterRecord;
+use chronik_rules::disaster_recovery::ClusterRecord;
 
 use super::files::STORE_RECORD;
 

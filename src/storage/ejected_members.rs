@@ -2,7 +2,7 @@
 
 use std::{io, path::Path};
 
-use chronik_core::survivors::Ejected;
+use chronik_rules::survivors::Ejected;
 use serde::{Deserialize, Serialize};
 
 use super::files::EJECTED;

@@ -3,7 +3,7 @@
 
 use std::{io, path::Path};
 
-use chronik_core::planner::History;
+use chronik_rules::planner::History;
 use serde::{Deserialize, Serialize};
 
 use super::files::MEMBERSHIP;

@@ -2,7 +2,7 @@
 
 use std::{io, path::Path};
 
-use chronik_core::survivors::Outlived;
+use chronik_rules::survivors::Outlived;
 use serde::{Deserialize, Serialize};
 
 use super::files::OUTLIVED;

@@ -2,7 +2,7 @@
 
 use std::{io, path::Path};
 
-use chronik_core::launch::volume::VolumeRecord;
+use chronik_rules::launch::volume::VolumeRecord;
 
 use super::files::VOLUMES;
 
@@ -58,7 +58,7 @@ mod tests {
             .join("tests/golden/state/auxiliary-files/volumes-1");
         let is_missing = |mount_table| {
             let location =
-                chronik_core::launch::volume::locate_in(mount_table, Path::new("/var/lib/etcd"))
+                chronik_rules::launch::volume::locate_in(mount_table, Path::new("/var/lib/etcd"))
                     .unwrap();
             let dirs = [("/var/lib/etcd".to_owned(), location)].into();
             read(&fixture, IS_SAFE_WITHOUT_RECORD)

@@ -14,7 +14,7 @@ from hosts import AGENT, REPO, eventually, shell
 from stores import require_backup
 
 VERSION = tomllib.loads((REPO / "Cargo.toml").read_text())["workspace"]["package"]["version"]
-LIBRARIES = ("chronik-core", "chronik-providers")
+LIBRARIES = ("chronik-core", "chronik-providers", "chronik-rules")
 # Not the main target directory, where `cargo install` would replace the binary that other tests are running.
 BUILD_DIR = REPO / os.environ.get("CARGO_TARGET_DIR", "target") / "install"
 GUIDE = "docs/how-to/manual-setup.md"
@@ -42,6 +42,8 @@ def test_crates_hold_their_sources_and_licences_and_no_test_suites(crates):
     def packaged(source):
         if source.startswith("src/core/"):
             return crates["chronik-core"] / source.removeprefix("src/core/")
+        if source.startswith("src/rules/"):
+            return crates["chronik-rules"] / source.removeprefix("src/rules/")
         if source.startswith("providers/"):
             return crates["chronik-providers"] / source.removeprefix("providers/")
         return crates["chronik-agent"] / source

@@ -13,7 +13,7 @@ use chronik_agent::{
     notice::TEMPLATES,
     string_enum::StringEnum as _,
 };
-use chronik_core::status::{Code, catalogue};
+use chronik_rules::status::{Code, catalogue};
 
 use crate::support::process::AgentProcess;
 

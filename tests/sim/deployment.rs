@@ -23,7 +23,6 @@ mod without_store;
 
 use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 
-use chronik_core::planner::{Abilities, History, Safeguard, Takeover};
 use chronik_core::{
     admission::ReconfigCapabilities,
     bootstrap::{DirectiveScope, ServerId, ServerJoinMethod},
@@ -31,6 +30,7 @@ use chronik_core::{
     node::NodeId,
     wire::{Key, Keyring},
 };
+use chronik_rules::planner::{Abilities, History, Safeguard, Takeover};
 
 use self::{
     faults::Fault,

@@ -48,7 +48,10 @@ pub(super) fn find_layer_violations(
 
 /// The module to which a file belongs; none for the roots of crates.
 fn module(path: &str) -> Option<&str> {
-    let below = path.trim_start_matches("src/").trim_start_matches("core/");
+    let below = path
+        .trim_start_matches("src/")
+        .trim_start_matches("core/")
+        .trim_start_matches("rules/");
     let module = below.trim_end_matches(".rs").split('/').next()?;
     (!["lib", "fuzzing", "state_search"].contains(&module)).then_some(module)
 }

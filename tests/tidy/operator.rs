@@ -1,6 +1,6 @@
 //! Checks the boundary between the sidecar and the operator, and the order of the operator's features.
 
-use super::{code, imports, layers, without_tests};
+use super::{code, imports, is_sans_io, layers, without_tests};
 
 /// The only files of the sidecar that may name the operator.
 pub(super) const ENTRY_FILES: [&str; 6] = [
@@ -25,7 +25,7 @@ pub(super) fn find_entry_files(files: &[(String, String)]) -> Vec<&str> {
     };
     files
         .iter()
-        .filter(|(path, _)| !path.starts_with("src/operator") && !path.starts_with("src/core/"))
+        .filter(|(path, _)| !path.starts_with("src/operator") && !is_sans_io(path))
         .filter(|(_, text)| layers::imported(text).contains("operator") || uses_field(text))
         .map(|(path, _)| path.as_str())
         .collect()

@@ -25,7 +25,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A condition that does not hold. A `String` names a host, or the data.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Unmet {
+#[doc(hidden)]
+pub enum Unmet {
     Version,
     Voters(usize),
     Replicas(String),
@@ -275,7 +276,7 @@ impl Unmet {
     }
 
     /// Describes the condition. `voter` names the voter to replace.
-    pub(crate) fn problem(&self, voter: &str) -> String {
+    pub fn problem(&self, voter: &str) -> String {
         match self {
             Self::Version => {
                 "--auto-replace does not apply to this version of the server".to_owned()
@@ -302,7 +303,7 @@ impl Unmet {
     }
 
     /// Returns what meets the condition.
-    pub(crate) fn fix(&self) -> String {
+    pub fn fix(&self) -> String {
         match self {
             Self::Consent(host) => format!("set --auto-replace on {host} too"),
             Self::Settings(host) => format!(

@@ -11,18 +11,20 @@ pub(super) const DATA_LOST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A proposed change. It is made only if it passes the guard.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Candidate {
-    pub(crate) change: Change,
+#[doc(hidden)]
+pub struct Candidate {
+    pub change: Change,
     /// The member that this change removes or begins to replace, and why.
-    pub(crate) removes: Option<(NamedMember, RepairCause)>,
+    pub removes: Option<(NamedMember, RepairCause)>,
     /// The name of the server that is expected to take that member's place.
-    pub(crate) replacement: Option<String>,
-    pub(crate) wait: Timeout,
+    pub replacement: Option<String>,
+    pub wait: Timeout,
 }
 
 /// How long the cause of a change must have lasted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Timeout {
+#[doc(hidden)]
+pub enum Timeout {
     /// The change is due, and exempt from the rate limit.
     None,
     /// The fault is clear-cut, or the change is one of layout. An explicit `--replace-failed` replaces the wait for a
@@ -46,7 +48,7 @@ impl From<Change> for Candidate {
 }
 
 impl Candidate {
-    pub(crate) fn cause(&self) -> Option<RepairCause> {
+    pub fn cause(&self) -> Option<RepairCause> {
         self.removes.as_ref().map(|(_, cause)| *cause)
     }
 }

@@ -35,8 +35,9 @@ use crate::{bootstrap::ServerId, node::NodeId};
 ///
 /// If a member's health is unknown, a change must be allowed both if that member is up and if it is down.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Decider {
-    pub(crate) facts: Facts,
+#[doc(hidden)]
+pub struct Decider {
+    pub facts: Facts,
     pub(super) timers: AbsenceTimers,
     schedule: Schedule,
     succession: SuccessionTimer,
@@ -44,11 +45,7 @@ pub(crate) struct Decider {
 
 impl Decider {
     /// Updates the timers, and returns every allowed change: those that need no wait, then the others by due time.
-    pub(crate) fn schedule(
-        &mut self,
-        observation: &ClusterObservation,
-        now: Instant,
-    ) -> Vec<Scheduled> {
+    pub fn schedule(&mut self, observation: &ClusterObservation, now: Instant) -> Vec<Scheduled> {
         // `observation` lists the members whose health could not be checked as down, and `optimistic` lists them as up.
         // The timers follow the latter, so that no failure timer runs for a member that may be up.
         let optimistic = self.facts.safeguards.assume_up(observation);
@@ -98,7 +95,7 @@ impl Decider {
     ///
     /// Where a [`Hold`] explains an agent's wait better, the agent is listed in the returned map instead of in the
     /// outcome's `waits`.
-    pub(crate) fn waits(
+    pub fn waits(
         &self,
         step: Option<Step>,
         observation: &ClusterObservation,
@@ -176,7 +173,7 @@ impl Decider {
     /// Returns why automatic repair plans nothing for the voter `id`, which is down. Returns `None` if a repair passes
     /// the quorum guard, or if repair does not apply: it is disabled, the quorum is lost, or the voter has yet to
     /// start.
-    pub(crate) fn obstacle(
+    pub fn obstacle(
         &self,
         id: &ServerId,
         observation: &ClusterObservation,
@@ -206,7 +203,7 @@ impl Decider {
     }
 
     /// Returns why `--auto-replace` could not replace a host of this cluster, whose voters are all up.
-    pub(crate) fn auto_replace_obstacle(
+    pub fn auto_replace_obstacle(
         &self,
         observation: &ClusterObservation,
         now: Instant,
@@ -219,7 +216,7 @@ impl Decider {
     }
 
     /// Returns why the data keeps a member in the cluster.
-    pub(crate) fn data_hold(
+    pub fn data_hold(
         &self,
         id: &ServerId,
         observation: &ClusterObservation,
@@ -229,7 +226,7 @@ impl Decider {
     }
 
     /// Names the data that the cluster may lose through `change`, or returns `None` if no data is at risk.
-    pub(crate) fn data_given_up(
+    pub fn data_given_up(
         &self,
         change: &Change,
         observation: &ClusterObservation,
@@ -258,7 +255,7 @@ impl Decider {
     }
 
     /// Returns the running voter that a layout change would remove, and why its data prevents that.
-    pub(crate) fn layout_hold(
+    pub fn layout_hold(
         &self,
         observation: &ClusterObservation,
         now: Instant,
@@ -269,7 +266,7 @@ impl Decider {
     }
 
     /// Evaluates an operator's request. The outer error delays it, and the inner one refuses it.
-    pub(crate) fn request(
+    pub fn request(
         &mut self,
         request: &OperatorRequest,
         observation: &ClusterObservation,
@@ -297,7 +294,7 @@ impl Decider {
     }
 
     /// Returns the server that must become a voter before `leaver` is removed, if one is worth waiting for.
-    pub(crate) fn successor(
+    pub fn successor(
         &mut self,
         leaver: &ServerId,
         observation: &ClusterObservation,
@@ -316,7 +313,7 @@ impl Decider {
     /// needed data is left out.
     ///
     /// Some servers cannot forget one dead member without forgetting all of them, so their drivers need this list.
-    pub(crate) fn gone_beside(
+    pub fn gone_beside(
         &self,
         change: &Change,
         observation: &ClusterObservation,
@@ -346,7 +343,7 @@ impl Decider {
     }
 
     /// Counts a repair that has been applied towards the rate limit.
-    pub(crate) fn record_repair(&mut self, now: Instant) {
+    pub fn record_repair(&mut self, now: Instant) {
         self.schedule.record(now);
     }
 

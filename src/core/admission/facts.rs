@@ -15,53 +15,55 @@ use crate::{bootstrap::ServerId, node::NodeId};
 
 /// Everything that the rules know beyond the observation. The default value restricts nothing.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Facts {
-    pub(crate) repair: RepairInputs,
-    pub(crate) layout: LayoutInputs,
-    pub(crate) safeguards: Safeguards,
-    pub(crate) placement: Placement<ServerId>,
+#[doc(hidden)]
+pub struct Facts {
+    pub repair: RepairInputs,
+    pub layout: LayoutInputs,
+    pub safeguards: Safeguards,
+    pub placement: Placement<ServerId>,
     /// True if the operator's request accepts the loss of the data on the member that it removes.
-    pub(crate) accepts_data_loss: bool,
+    pub accepts_data_loss: bool,
     /// The voters that are up, but are not known to keep up with the leader.
-    pub(crate) lagging: BTreeSet<ServerId>,
+    pub lagging: BTreeSet<ServerId>,
     /// The members that count as down because they do not replicate, although they answer.
-    pub(crate) stalled: BTreeSet<ServerId>,
-    pub(crate) learners: LearnerFacts,
+    pub stalled: BTreeSet<ServerId>,
+    pub learners: LearnerFacts,
     /// The agents whose servers make no progress because of a defragmentation.
-    pub(crate) defragmenting: BTreeSet<NodeId>,
+    pub defragmenting: BTreeSet<NodeId>,
     /// The agents whose servers keep failing on their data, and can start again without it.
-    pub(crate) rebuildable: BTreeSet<NodeId>,
+    pub rebuildable: BTreeSet<NodeId>,
     /// How often each agent's server has recently been added in vain.
-    pub(crate) failed_joins: BTreeMap<NodeId, u32>,
+    pub failed_joins: BTreeMap<NodeId, u32>,
     /// The agents whose servers must not be added now. An incompatible version or different data also prevents a promotion.
-    pub(crate) unfit: BTreeMap<NodeId, Hold>,
+    pub unfit: BTreeMap<NodeId, Hold>,
     /// The times at which hosts will be terminated.
-    pub(crate) deadlines: BTreeMap<NodeId, Instant>,
+    pub deadlines: BTreeMap<NodeId, Instant>,
     /// The hosts, the zones and the datacenters of the members and their possible successors.
-    pub(crate) failure_domains: [BTreeMap<NodeId, String>; 3],
+    pub failure_domains: [BTreeMap<NodeId, String>; 3],
     /// The agent whose host has the maintenance turn, or the offer of it.
-    pub(crate) turn: Option<NodeId>,
+    pub turn: Option<NodeId>,
     /// The move between zones whose first step has been made.
-    pub(crate) handover: Option<Handover>,
+    pub handover: Option<Handover>,
 }
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct LearnerFacts {
+#[doc(hidden)]
+pub struct LearnerFacts {
     /// The learners that have been running for a long time without getting closer to the leader.
-    pub(crate) slow: BTreeSet<ServerId>,
+    pub slow: BTreeSet<ServerId>,
     /// The learners' agents that have been absent for longer than a restart takes.
-    pub(crate) absent: BTreeSet<NodeId>,
+    pub absent: BTreeSet<NodeId>,
     /// True if a learner must be removed and added again to change its address.
-    pub(crate) is_address_fixed: bool,
+    pub is_address_fixed: bool,
     /// True if the server promotes every learner by itself, so that each one is a future voter.
-    pub(crate) promote_themselves: bool,
+    pub promote_themselves: bool,
     /// True if nothing shows whether a learner has caught up, until the server accepts or refuses its promotion.
-    pub(crate) is_progress_unknown: bool,
+    pub is_progress_unknown: bool,
 }
 
 impl Facts {
     /// Returns true if the member has the maintenance turn or is defragmenting, and so is expected back.
-    pub(crate) fn is_in_maintenance(&self, member: &ClusterMemberEntry) -> bool {
+    pub fn is_in_maintenance(&self, member: &ClusterMemberEntry) -> bool {
         member
             .node
             .is_some_and(|node| self.turn == Some(node) || self.defragmenting.contains(&node))
@@ -77,9 +79,10 @@ impl Facts {
 
 /// A move of one vote from a crowded zone to a learner in another.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Handover {
-    pub(crate) voter: ServerId,
-    pub(crate) learner: ServerId,
+#[doc(hidden)]
+pub struct Handover {
+    pub voter: ServerId,
+    pub learner: ServerId,
 }
 
 /// The inputs of automatic repair that are not part of a [`ClusterObservation`](super::ClusterObservation).
@@ -96,21 +99,23 @@ pub struct RepairInputs {
     pub unhealthy: BTreeSet<NodeId>,
     /// The agents in datacenters that are unreachable as a whole.
     pub in_unreachable_datacenter: BTreeSet<NodeId>,
-    pub(crate) auto_replace: AutoReplaceFacts,
+    #[doc(hidden)]
+    pub auto_replace: AutoReplaceFacts,
 }
 
 /// What the hosts report for `--auto-replace`. The default value replaces nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct AutoReplaceFacts {
+#[doc(hidden)]
+pub struct AutoReplaceFacts {
     /// The agents that run with `--auto-replace`.
-    pub(crate) consenting: BTreeSet<NodeId>,
+    pub consenting: BTreeSet<NodeId>,
     /// The agents whose servers were started with the settings that the rule relies on.
-    pub(crate) prepared: BTreeSet<NodeId>,
+    pub prepared: BTreeSet<NodeId>,
     /// The agents that reported their server as down, and then left.
-    pub(crate) shut_down: BTreeSet<NodeId>,
+    pub shut_down: BTreeSet<NodeId>,
     /// The agent whose server has just taken over, and has yet to start.
-    pub(crate) starting: Option<NodeId>,
-    pub(crate) is_in_maintenance: bool,
+    pub starting: Option<NodeId>,
+    pub is_in_maintenance: bool,
 }
 
 /// The facts about the desired layout that are not part of a [`ClusterObservation`](super::ClusterObservation).

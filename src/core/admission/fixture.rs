@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use super::{
-    AbsenceReason, Agent, AgentLiveness, AgentServerState, ClusterMemberEntry, ClusterMemberList,
-    ClusterObservation, ObservedHealth, ReconfigCapabilities, Settings,
-};
 use crate::{
+    admission::{
+        AbsenceReason, Agent, AgentLiveness, AgentServerState, ClusterMemberEntry,
+        ClusterMemberList, ClusterObservation, ObservedHealth, ReconfigCapabilities, Settings,
+    },
     bootstrap::ServerId,
     node::{NodeId, Role},
 };

@@ -68,7 +68,8 @@ pub enum ObservedHealth {
 
 impl ClusterMemberEntry {
     /// Returns true if the leader can reach this member.
-    pub(crate) fn is_up(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_up(&self) -> bool {
         self.seen != ObservedHealth::Down
     }
 }

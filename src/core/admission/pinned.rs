@@ -15,7 +15,8 @@ use super::{
 use crate::bootstrap::ServerId;
 
 /// Returns the member whose ordinal `change` gives to another server, and that server, if the change is a takeover.
-pub(crate) fn takeover<'a>(
+#[doc(hidden)]
+pub fn takeover<'a>(
     change: &'a Change,
     observation: &'a ClusterObservation,
 ) -> Option<(&'a ServerId, &'a ClusterMemberEntry, &'a JoiningServer)> {

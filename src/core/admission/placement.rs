@@ -19,15 +19,19 @@ pub struct Placement<M = String> {
     /// Describes a replica that is missing or behind, or why that is unknown.
     pub pending: Option<String>,
     /// See [`Self::pinned`].
-    pub(crate) is_pinned: bool,
+    #[doc(hidden)]
+    pub is_pinned: bool,
     /// See [`Self::replicated`].
-    pub(crate) is_replicated: bool,
+    #[doc(hidden)]
+    pub is_replicated: bool,
     /// See [`Self::unfinished`].
     pub(crate) is_unfinished: bool,
     /// See [`Self::without_changes`].
-    pub(crate) unsupported: Option<String>,
+    #[doc(hidden)]
+    pub unsupported: Option<String>,
     /// See [`Self::with_unknown_version`].
-    pub(crate) unknown_version: Option<String>,
+    #[doc(hidden)]
+    pub unknown_version: Option<String>,
     /// True if the servers still reported a member that is down as current, so their report predates its failure.
     pub(crate) lists_down_member_in_sync: bool,
 }
@@ -160,7 +164,8 @@ impl<M: Ord> Placement<M> {
     }
 
     /// Stops counting the members that are down as current.
-    pub(crate) fn exclude_down_members(&mut self, is_up: impl Fn(&M) -> bool) {
+    #[doc(hidden)]
+    pub fn exclude_down_members(&mut self, is_up: impl Fn(&M) -> bool) {
         for group in &mut self.groups {
             if !group.current.iter().all(&is_up) {
                 self.lists_down_member_in_sync = true;
@@ -170,12 +175,14 @@ impl<M: Ord> Placement<M> {
     }
 
     /// Returns true if the server keeps one copy of all data, including what is yet to be written.
-    pub(crate) fn is_single_copy(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_single_copy(&self) -> bool {
         self.is_pinned && !self.is_replicated
     }
 
     /// Returns the number of groups that the server of a pinned placement knows, once it has listed them.
-    pub(crate) fn known_groups(&self) -> Option<usize> {
+    #[doc(hidden)]
+    pub fn known_groups(&self) -> Option<usize> {
         (self.is_pinned && !self.is_unfinished).then_some(self.groups.len())
     }
 
@@ -270,7 +277,8 @@ impl<M: Ord> ReplicaGroup<M> {
     }
 
     /// Returns the number of current holders that the group needs, or `None` if it is not replicated.
-    pub(crate) fn quorum(&self) -> Option<usize> {
+    #[doc(hidden)]
+    pub fn quorum(&self) -> Option<usize> {
         match self.redundancy {
             Redundancy::Replicated(quorum) | Redundancy::Failover(quorum) => Some(quorum),
             Redundancy::Movable | Redundancy::Fixed => None,
@@ -320,7 +328,8 @@ impl<M: Ord> ReplicaGroup<M> {
 }
 
 /// Lists the first few names and counts the rest. Returns `None` if there are none.
-pub(crate) fn summarize<'a>(mut names: impl Iterator<Item = &'a str>) -> Option<String> {
+#[doc(hidden)]
+pub fn summarize<'a>(mut names: impl Iterator<Item = &'a str>) -> Option<String> {
     let first = Vec::from_iter(names.by_ref().take(MAX_NAMES));
     if first.is_empty() {
         return None;

@@ -108,7 +108,8 @@ pub struct Settings {
 
 impl ClusterObservation {
     /// Returns the voting members.
-    pub(crate) fn voters(&self) -> impl Iterator<Item = (&ServerId, &ClusterMemberEntry)> {
+    #[doc(hidden)]
+    pub fn voters(&self) -> impl Iterator<Item = (&ServerId, &ClusterMemberEntry)> {
         self.list
             .members
             .iter()
@@ -116,7 +117,8 @@ impl ClusterObservation {
     }
 
     /// Returns the non-voting members.
-    pub(crate) fn learners(&self) -> impl Iterator<Item = (&ServerId, &ClusterMemberEntry)> {
+    #[doc(hidden)]
+    pub fn learners(&self) -> impl Iterator<Item = (&ServerId, &ClusterMemberEntry)> {
         self.list
             .members
             .iter()
@@ -133,7 +135,8 @@ impl ClusterObservation {
 
     /// Returns the maximum number of voters: `--voters` if set, otherwise unlimited if the server supports learners,
     /// and the number of initial voters if it does not.
-    pub(crate) fn max_voters(&self) -> usize {
+    #[doc(hidden)]
+    pub fn max_voters(&self) -> usize {
         let default_max = if self.list.kind.has_learners() {
             usize::MAX
         } else {
@@ -143,12 +146,14 @@ impl ClusterObservation {
     }
 
     /// Returns a member's agent, if it is known.
-    pub(crate) fn agent_of(&self, member: &ClusterMemberEntry) -> Option<&Agent> {
+    #[doc(hidden)]
+    pub fn agent_of(&self, member: &ClusterMemberEntry) -> Option<&Agent> {
         self.agents.get(&member.node?)
     }
 
     /// Returns the member list entry of an agent's server, if there is one.
-    pub(crate) fn member_of(&self, node: NodeId) -> Option<(&ServerId, &ClusterMemberEntry)> {
+    #[doc(hidden)]
+    pub fn member_of(&self, node: NodeId) -> Option<(&ServerId, &ClusterMemberEntry)> {
         self.list
             .members
             .iter()
@@ -180,7 +185,8 @@ impl ClusterObservation {
 
 impl Agent {
     /// Returns true if the local agent sees this agent as alive or suspect.
-    pub(crate) fn is_alive(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_alive(&self) -> bool {
         self.life == AgentLiveness::Alive
     }
 

@@ -24,7 +24,8 @@ pub struct Safeguards {
     /// `None` if replication is complete.
     pub replication_pending: Option<String>,
     /// The members that must stay because the voters' data differs, and theirs may be the right copy.
-    pub(crate) disputed: BTreeSet<ServerId>,
+    #[doc(hidden)]
+    pub disputed: BTreeSet<ServerId>,
 }
 
 /// The reason why a safeguard holds back a change.
@@ -136,6 +137,12 @@ impl Safeguards {
 }
 
 impl Hold {
+    /// Returns [`Self::NoDiskSpace`], which is non-exhaustive, so that other crates cannot construct it directly.
+    #[doc(hidden)]
+    pub fn no_disk_space(needed_mib: u64) -> Self {
+        Self::NoDiskSpace { needed_mib }
+    }
+
     /// Returns the reason code used in API responses.
     pub fn code(&self) -> &'static str {
         match self {

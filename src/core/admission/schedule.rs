@@ -31,11 +31,12 @@ const RATE_WINDOW: Duration = Duration::from_secs(3600);
 
 /// A proposed change with its times.
 #[derive(Debug, Clone)]
-pub(crate) struct Scheduled {
-    pub(crate) candidate: Candidate,
+#[doc(hidden)]
+pub struct Scheduled {
+    pub candidate: Candidate,
     /// The time since which the cause has held.
-    pub(crate) since: Instant,
-    pub(crate) due: Instant,
+    pub since: Instant,
+    pub due: Instant,
 }
 
 /// How long each cause has held, and when this agent last made repairs.

@@ -131,7 +131,8 @@ impl Cluster {
     }
 
     /// Returns true if the node `id` is one of the initial cluster members.
-    pub(crate) fn has_founder(&self, id: NodeId) -> bool {
+    #[doc(hidden)]
+    pub fn has_founder(&self, id: NodeId) -> bool {
         self.founding
             .as_ref()
             .is_some_and(|initial_config| initial_config.founder(id).is_some())

@@ -595,7 +595,8 @@ impl Bootstrap {
     ///
     /// Returns `None` if no recovery is pending, or if the cluster must keep its id. It must if `--cluster-id` names
     /// it, or if there is no gossip key, without which the other agents would not trust a new id.
-    pub(crate) fn recovery_under_new_id(&self) -> Option<(u64, bool)> {
+    #[doc(hidden)]
+    pub fn recovery_under_new_id(&self) -> Option<(u64, bool)> {
         let has_key = self.config().words == DirectiveScope::Everywhere;
         if !has_key || self.inputs.pinned_cluster().is_some() {
             return None;
@@ -607,7 +608,8 @@ impl Bootstrap {
     }
 
     /// Notes that the local data is about to become the new cluster, so that it is too late to cancel.
-    pub(crate) fn note_recovery_begun(&mut self) {
+    #[doc(hidden)]
+    pub fn note_recovery_begun(&mut self) {
         if let Some(pending) = self.inputs.recovery() {
             self.inputs.set_recovery(Some(PendingRecovery {
                 has_begun: true,
@@ -653,7 +655,8 @@ impl Bootstrap {
     }
 
     /// Returns the cluster that a server's data names.
-    pub(crate) fn cluster_of(&self, server: &ServerId) -> Option<ClusterId> {
+    #[doc(hidden)]
+    pub fn cluster_of(&self, server: &ServerId) -> Option<ClusterId> {
         ClusterId::of_server_data(&self.config().cluster_name, server)
     }
 

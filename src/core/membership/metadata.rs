@@ -78,7 +78,8 @@ impl Default for BootstrapSummary {
 
 impl Metadata {
     /// Returns placeholder metadata for a node whose own has not arrived yet.
-    pub(crate) fn placeholder(id: NodeId) -> Self {
+    #[doc(hidden)]
+    pub fn placeholder(id: NodeId) -> Self {
         Self {
             name: id.to_string().parse().expect("a node id is a valid name"),
             role: Role::Observer,

@@ -111,7 +111,8 @@ impl AgentStatusReport {
     }
 
     /// Returns the agent's report on its host, unless it is of an earlier release.
-    pub(crate) fn host(&self) -> Option<&HostReport> {
+    #[doc(hidden)]
+    pub fn host(&self) -> Option<&HostReport> {
         self.attachment.as_ref().map(|attachment| &attachment.host)
     }
 

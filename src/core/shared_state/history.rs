@@ -186,7 +186,7 @@ impl History {
     }
 
     /// Returns true if no change of this cluster has concerned `node`. A full history may have dropped one.
-    pub(crate) fn never_changed(&self, node: NodeId) -> bool {
+    pub fn never_changed(&self, node: NodeId) -> bool {
         self.done().count() < MAX_DONE
             && self.changes.iter().all(|change| change.node != Some(node))
     }
@@ -227,7 +227,7 @@ impl History {
     }
 
     /// Returns a sequence number above all recorded ones.
-    pub(crate) fn next_sequence(&self) -> u64 {
+    pub fn next_sequence(&self) -> u64 {
         let of_changes = self.changes.last().map_or(0, |change| change.sequence);
         let of_size = self.size.map_or(0, |size| size.sequence);
         of_changes.max(of_size).saturating_add(1)

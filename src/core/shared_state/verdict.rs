@@ -160,12 +160,7 @@ pub struct Assessment {
 }
 
 impl Finding {
-    pub(crate) fn problem(
-        code: &Code,
-        node: Option<&str>,
-        message: String,
-        fix: Option<&str>,
-    ) -> Self {
+    pub fn problem(code: &Code, node: Option<&str>, message: String, fix: Option<&str>) -> Self {
         Self {
             code: code.as_str().to_owned(),
             degrades: true,
@@ -175,7 +170,7 @@ impl Finding {
         }
     }
 
-    pub(crate) fn into_remark(self) -> Self {
+    pub fn into_remark(self) -> Self {
         Self {
             degrades: false,
             ..self
@@ -212,7 +207,7 @@ impl MemberVerdict {
 }
 
 /// Returns false if the host's server works only as long as its open connections last.
-pub(crate) fn can_reconnect(agents: &Membership, node: NodeId) -> bool {
+pub fn can_reconnect(agents: &Membership, node: NodeId) -> bool {
     condition_code(agents, node) != Some(Code::CertificateExpired)
 }
 
@@ -226,7 +221,7 @@ fn condition_code(agents: &Membership, node: NodeId) -> Option<Code> {
 }
 
 /// Returns the host that an agent announces, or else its address; `None` if that is on loopback or unknown.
-pub(crate) fn host_of(agents: &Membership, node: NodeId) -> Option<String> {
+pub fn host_of(agents: &Membership, node: NodeId) -> Option<String> {
     let agent = agents.members.get(&node)?;
     if let Some(announced) = ReservedTag::Host.of(&agent.tags) {
         return Some(announced.to_owned());
@@ -242,7 +237,7 @@ pub(crate) fn host_of(agents: &Membership, node: NodeId) -> Option<String> {
 
 impl Verdict {
     /// Returns true if the whole cluster, rather than one member, is reported to keep its data in one copy.
-    pub(crate) fn replicates_nothing(&self) -> bool {
+    pub fn replicates_nothing(&self) -> bool {
         self.findings.iter().any(|finding| {
             finding.node.is_none() && finding.code == Code::UnreplicatedData.as_str()
         })
@@ -330,12 +325,12 @@ impl Verdict {
         verdict
     }
 
-    pub(crate) fn voters(&self) -> impl Iterator<Item = &MemberVerdict> {
+    pub fn voters(&self) -> impl Iterator<Item = &MemberVerdict> {
         self.members.iter().filter(|member| member.is_voter)
     }
 
     /// Returns the names of the voters that share a host with another voter.
-    pub(crate) fn colocated_voters(&self, agents: &Membership) -> BTreeSet<&str> {
+    pub fn colocated_voters(&self, agents: &Membership) -> BTreeSet<&str> {
         let mut by_host: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for voter in self.voters() {
             if let Some(host) = voter.host(agents) {
@@ -373,7 +368,7 @@ impl Verdict {
 
 /// Counts how many hosts can fail while `quorum` replicas remain, taking those with the most replicas first. Each item
 /// of `hosts` is the host of one replica, or `None` if that host is unknown.
-pub(crate) fn hosts_to_spare(hosts: impl Iterator<Item = Option<String>>, quorum: usize) -> usize {
+pub fn hosts_to_spare(hosts: impl Iterator<Item = Option<String>>, quorum: usize) -> usize {
     // A replica whose host is unknown counts as a host of its own.
     let mut replicas_per_host = Vec::new();
     let mut on_known_hosts = BTreeMap::<String, usize>::new();

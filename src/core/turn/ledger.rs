@@ -31,7 +31,7 @@ pub struct Turn {
     pub is_granted: bool,
     /// True if the host's server was a voter or learner at the time of the offer.
     #[n(4)]
-    pub(crate) was_member: bool,
+    pub was_member: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
@@ -62,21 +62,21 @@ pub enum Purpose {
 #[cbor(map)]
 pub struct Report {
     #[n(0)]
-    pub(crate) ledger: Ledger,
+    pub ledger: Ledger,
     /// The request that waits for a turn, and its age in seconds.
     #[n(1)]
-    pub(crate) waiting: Option<(Request, u64)>,
+    pub waiting: Option<(Request, u64)>,
     /// The granted request under which the server may stop at any moment.
     #[n(2)]
-    pub(crate) active: Option<Request>,
+    pub active: Option<Request>,
     /// The id of the last request in whose turn the server has failed. It is not in the ledger, which earlier releases must echo.
     #[n(3)]
-    pub(crate) failed: Option<u64>,
+    pub failed: Option<u64>,
 }
 
 impl Ledger {
     /// Returns the ledger with these contents, which supersedes this one if they differ.
-    pub(crate) fn next(&self, turn: Option<Turn>, unfinished: Vec<Turn>) -> Self {
+    pub fn next(&self, turn: Option<Turn>, unfinished: Vec<Turn>) -> Self {
         let has_changed = turn != self.turn || unfinished != self.unfinished;
         Self {
             sequence: self.sequence.saturating_add(has_changed.into()),
@@ -85,7 +85,7 @@ impl Ledger {
         }
     }
 
-    pub(crate) fn merge(&mut self, other: &Self) {
+    pub fn merge(&mut self, other: &Self) {
         if other > self {
             self.clone_from(other);
         }
@@ -96,14 +96,14 @@ impl Ledger {
         self.turn.as_ref().map(|turn| turn.node)
     }
 
-    pub(crate) fn turns(&self) -> impl Iterator<Item = &Turn> {
+    pub fn turns(&self) -> impl Iterator<Item = &Turn> {
         self.turn.iter().chain(&self.unfinished)
     }
 }
 
 impl Report {
     /// Returns true if this host keeps its server in service until a ledger after `offer` grants it a turn.
-    pub(crate) fn confirms(&self, offer: &Ledger) -> bool {
+    pub fn confirms(&self, offer: &Ledger) -> bool {
         self.ledger == *offer && self.active.is_none()
     }
 }

@@ -8,7 +8,8 @@ use axum::{
     http::{HeaderMap, StatusCode},
     response::Response,
 };
-use chronik_core::{bootstrap::ForgetRefused, node::NodeId, survivors};
+use chronik_core::{bootstrap::ForgetRefused, node::NodeId};
+use chronik_rules::survivors;
 
 use crate::{
     api,

@@ -14,11 +14,10 @@ use chronik_core::{
     admission::RepairCause,
     counters::{Counter, Counters},
     membership::MemberStatus,
-    planner::Verdict,
     quorum::QuorumStatus,
-    status::Code,
     string_enum::StringEnum as _,
 };
+use chronik_rules::{planner::Verdict, status::Code};
 use prometheus_client::{
     collector::Collector,
     encoding::{

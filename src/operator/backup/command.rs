@@ -231,7 +231,7 @@ fn row(backup: &BackupEntry) -> Vec<String> {
     let cluster = backup.cluster_id.to_string().chars().take(8).collect();
     // Snapshots from elsewhere are stored under a reserved cluster id. A final backup is one of a server that was
     // stopping or had stopped.
-    let kind = if backup.cluster_id == chronik_core::disaster_recovery::imported_cluster() {
+    let kind = if backup.cluster_id == chronik_rules::disaster_recovery::imported_cluster() {
         "imported"
     } else if backup.is_final {
         "final"

@@ -8,8 +8,8 @@ use axum::{
     http::{HeaderMap, Uri, header::CONTENT_TYPE},
     response::{IntoResponse as _, Response},
 };
-use chronik_core::{
-    bootstrap::CancelRefused,
+use chronik_core::bootstrap::CancelRefused;
+use chronik_rules::{
     disaster_recovery::{
         Instruction, Launcher, Request, Restoration, Task, Wanted, imported_cluster,
     },

@@ -5,9 +5,9 @@ use std::{
     sync::Arc,
 };
 
-use chronik_core::{
-    bootstrap::CancelRefused,
-    disaster_recovery::{ControllerState, Encoding, Instruction, Launcher, Plan, Request, Task},
+use chronik_core::bootstrap::CancelRefused;
+use chronik_rules::disaster_recovery::{
+    ControllerState, Encoding, Instruction, Launcher, Plan, Request, Task,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 

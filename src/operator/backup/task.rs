@@ -7,10 +7,9 @@ mod view;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use chronik_core::{
-    disaster_recovery::{Action, BackupKind, Controller, Event, Instruction, Plan, View},
-    machine::Machine,
-    node::Role,
+use chronik_core::{machine::Machine, node::Role};
+use chronik_rules::disaster_recovery::{
+    Action, BackupKind, Controller, Event, Instruction, Plan, View,
 };
 use futures_util::{
     FutureExt as _, StreamExt as _,

@@ -3,9 +3,11 @@
 use axum::{body::Body, extract::State, http::HeaderMap, response::Response};
 use chronik_core::{
     bootstrap::{ClusterId, Decision},
-    disaster_recovery::{HostReport, Request, ServerState},
     membership::{ReservedTag, former_id},
     node::NodeName,
+};
+use chronik_rules::{
+    disaster_recovery::{HostReport, Request, ServerState},
     survivors::{self, Position, Refusal},
 };
 

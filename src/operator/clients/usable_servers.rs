@@ -14,9 +14,9 @@ use chronik_core::{
     machine::Machine,
     membership::{Member, MemberStatus},
     node::{NodeId, Role},
-    planner::{MemberState, MemberVerdict},
     quorum::QuorumStatus,
 };
+use chronik_rules::planner::{MemberState, MemberVerdict};
 
 use super::{live_servers, state::Clients};
 use crate::{

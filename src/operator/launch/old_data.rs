@@ -6,13 +6,15 @@ use std::{collections::BTreeSet, time::Duration};
 use axum::{extract::State, http::Uri, response::Response};
 use chronik_core::{
     bootstrap::Cluster,
+    membership::Member,
+    membership_rpc::{ChangeOperation, ChangeResultKind, ReportedServerState},
+    node::NodeId,
+};
+use chronik_rules::{
     launch::{
         Obstacle, ObstacleKind,
         old_data::{Evidence, Local, OldData, VoterResponse},
     },
-    membership::Member,
-    membership_rpc::{ChangeOperation, ChangeResultKind, ReportedServerState},
-    node::NodeId,
     survivors::Position,
 };
 use futures_util::{StreamExt as _, stream::FuturesUnordered};

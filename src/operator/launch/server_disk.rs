@@ -3,11 +3,8 @@
 use std::{io, path::Path};
 
 use axum::{body::Body, extract::State, http::HeaderMap, response::Response};
-use chronik_core::{
-    escape::shown,
-    launch::{Disk, Obstacle, ObstacleKind, Report, resume_guard::Resume},
-    server_version::MinorVersion,
-};
+use chronik_core::{escape::shown, server_version::MinorVersion};
+use chronik_rules::launch::{Disk, Obstacle, ObstacleKind, Report, resume_guard::Resume};
 
 use super::old_data;
 use crate::{

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_core::launch::HostHistory;
+use chronik_rules::launch::HostHistory;
 
 use crate::operator::published::{Changes, Published};
 

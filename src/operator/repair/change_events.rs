@@ -5,12 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_core::{
-    escape::shown,
-    membership::Membership,
-    node::NodeId,
-    planner::{ChangeAction, ChangeRecord, History},
-};
+use chronik_core::{escape::shown, membership::Membership, node::NodeId};
+use chronik_rules::planner::{ChangeAction, ChangeRecord, History};
 
 use crate::{
     notice::{self, Event, Subject},

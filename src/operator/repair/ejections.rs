@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use chronik_core::survivors::Ejected;
+use chronik_rules::survivors::Ejected;
 use tokio::{task::spawn_blocking, time::sleep};
 
 use crate::{
@@ -84,7 +84,7 @@ pub(crate) async fn announce(handle: Handle, state_dir: PathBuf) {
     if !unaware.is_empty() {
         tracing::warn!(
             hosts = unaware.join(", "),
-            "not every agent has stored this host's ejection"
+            "these agents do not know yet that this host's etcd will run without an agent"
         );
     }
     let ejected = repair.get().absent.unmanaged.ejected.clone();

@@ -5,10 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_core::{
-    machine::Machine,
-    planner::{History, Update},
-};
+use chronik_core::machine::Machine;
+use chronik_rules::planner::{History, Update};
 
 use crate::{handle::Handle, storage::membership_history};
 

@@ -7,9 +7,9 @@ use std::{
     time::Duration,
 };
 
-use chronik_core::{
+use chronik_core::node::Endpoints;
+use chronik_rules::{
     launch::Reply,
-    node::Endpoints,
     survivors::{Listener, PortCheck, Support},
 };
 use futures_util::future::{join, join_all};

@@ -28,9 +28,9 @@ use chronik_core::{
     gossip::Settings,
     membership_rpc::{ChangeResult, ChangeResultKind, ChangeTarget},
     node::{ClusterName, Endpoints},
-    planner::{Request, TIMEOUT_GRACE, second_voter},
     string_enum::StringEnum as _,
 };
+use chronik_rules::planner::{Request, TIMEOUT_GRACE, second_voter};
 use tokio::sync::mpsc;
 
 use self::{

@@ -11,6 +11,8 @@ use chronik_core::{
     admission::RepairCause,
     machine::Machine,
     node::{Endpoints, NodeId},
+};
+use chronik_rules::{
     planner::SharedState,
     survivors::{self, Ejected, MajorityWatch, Outlived, Support, Unmanaged},
 };

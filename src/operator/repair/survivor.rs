@@ -2,10 +2,8 @@
 
 use std::time::Instant;
 
-use chronik_core::{
-    machine::Machine,
-    survivors::{LocalServer, Position, Support},
-};
+use chronik_core::machine::Machine;
+use chronik_rules::survivors::{LocalServer, Position, Support};
 
 use crate::{
     handle::Handle,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use chronik_core::defrag::Defragmenter;
+use chronik_rules::defrag::Defragmenter;
 use tokio::sync::watch;
 
 use crate::{

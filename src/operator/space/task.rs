@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use chronik_core::{
+use chronik_rules::{
     defrag::{self, Database, Defragmenter, Inputs, Method},
     planner::POLL_INTERVAL,
 };

@@ -2,7 +2,8 @@
 
 use std::{cell::Cell, io, path::Path, time::Duration};
 
-use chronik_core::{escape::shown, status::Code};
+use chronik_core::escape::shown;
+use chronik_rules::status::Code;
 use clap::Args;
 
 use crate::{

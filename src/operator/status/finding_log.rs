@@ -5,8 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_core::{
-    escape::shown,
+use chronik_core::escape::shown;
+use chronik_rules::{
     planner::Verdict,
     status::{Code, Problem, Status},
 };

@@ -2,7 +2,7 @@
 
 use std::{fs::File, path::Path, time::Duration};
 
-use chronik_core::status::{Code, Problem};
+use chronik_rules::status::{Code, Problem};
 
 use crate::{
     config::{Config, HttpAddr},

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
-use chronik_core::{
-    membership::{Member, MemberStatus, ReservedTag},
+use chronik_core::membership::{Member, MemberStatus, ReservedTag};
+use chronik_rules::{
     planner::NextStep,
     status::{
         self, Backups, Code, Facts, LocalServer, Probe, ProbedMember, Problem, Settings, Status,

@@ -1,6 +1,6 @@
 //! Reports the endpoints that fail their checks, and the hosts that are draining.
 
-use chronik_core::status::{Code, Problem, list};
+use chronik_rules::status::{Code, Problem, list};
 
 use crate::{
     service_health::{EndpointHosts, ServiceHealth},

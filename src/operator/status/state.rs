@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use chronik_core::{node::NodeId, status::Problem};
+use chronik_core::node::NodeId;
+use chronik_rules::status::Problem;
 
 use crate::{
     disk_space::VolumeSpace,

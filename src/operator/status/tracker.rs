@@ -1,6 +1,6 @@
 //! Follows the status from one snapshot to the next.
 
-use chronik_core::status::{Condition, Status};
+use chronik_rules::status::{Condition, Status};
 
 use super::{report::Sources, state::StatusInputs};
 use crate::api::{Time, status::ClusterStatus};

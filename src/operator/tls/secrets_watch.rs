@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use chronik_core::status::{Code, Problem};
+use chronik_rules::status::{Code, Problem};
 use tokio::{task::spawn_blocking, time::sleep};
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use chronik_core::status::Problem;
+use chronik_rules::status::Problem;
 use tokio::sync::watch;
 
 use crate::{

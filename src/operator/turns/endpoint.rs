@@ -7,12 +7,10 @@ use axum::{
     response::Response,
 };
 use chronik_core::{
-    defrag,
     node::Role,
-    planner::Finding,
-    status::Code,
     turn::{self, Ask, HostTurn, Purpose, RestartFacts, RestartRefusal, RestartResponse},
 };
+use chronik_rules::{defrag, planner::Finding, status::Code};
 
 use super::window::parse_duration;
 use crate::{

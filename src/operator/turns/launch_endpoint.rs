@@ -1,10 +1,8 @@
 //! Handles `PUT /v1/server/launch`, where `exec` reports how it has started the server, and receives restart requests.
 
 use axum::{body::Body, extract::State, http::HeaderMap, response::Response};
-use chronik_core::{
-    status::Code,
-    turn::{self, Until},
-};
+use chronik_core::turn::{self, Until};
+use chronik_rules::status::Code;
 
 use super::{endpoint, restart_owner::RestartOwner};
 use crate::{

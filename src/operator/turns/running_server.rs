@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_core::planner::ServerStart;
+use chronik_rules::planner::ServerStart;
 
 use crate::api::server_launch::LaunchReport;
 

@@ -3,10 +3,12 @@
 use std::{sync::Arc, time::Instant};
 
 use chronik_core::{
-    defrag::Defragmenter,
     node::NodeId,
-    planner::{AutoReplaceReport, ServerStart},
     turn::{HostTurn, Ledger},
+};
+use chronik_rules::{
+    defrag::Defragmenter,
+    planner::{AutoReplaceReport, ServerStart},
 };
 use tokio::sync::watch;
 

@@ -266,6 +266,26 @@ const MOVED: &[(&str, &str)] = &[
         "chronik_agent::repair_inputs::statefulset",
         "chronik_agent::operator::cloud::statefulset",
     ),
+    (
+        "chronik_core::disaster_recovery::controller",
+        "chronik_rules::disaster_recovery::controller",
+    ),
+    (
+        "chronik_core::disaster_recovery::controller::recovery",
+        "chronik_rules::disaster_recovery::controller::recovery",
+    ),
+    (
+        "chronik_core::disaster_recovery::controller::schedule",
+        "chronik_rules::disaster_recovery::controller::schedule",
+    ),
+    (
+        "chronik_core::disaster_recovery::controller::shutdown",
+        "chronik_rules::disaster_recovery::controller::shutdown",
+    ),
+    (
+        "chronik_core::planner::comparison",
+        "chronik_rules::planner::comparison",
+    ),
 ];
 
 /// Adapts a log filter that uses old module paths, so that it keeps working after modules were renamed. Returns
@@ -336,6 +356,13 @@ mod tests {
 
     /// All three modules were once below `host`, where the reconciler was `host::reporter`.
     #[test]
+    fn filter_for_the_core_selects_the_modules_that_moved_to_the_rules() {
+        let filter = "info,chronik_core=debug";
+
+        assert!(logs_debug(filter, "chronik_rules::planner::comparison"));
+    }
+
+    #[test]
     fn longest_prefix_applies() {
         let filter = "chronik_agent::host=debug,chronik_agent::host::reporter=warn,chronik_agent::agent::event_loop=off";
 
@@ -353,6 +380,7 @@ mod tests {
             let file = current
                 .replace("chronik_agent", "src")
                 .replace("chronik_core", "src/core")
+                .replace("chronik_rules", "src/rules")
                 .replace("chronik_providers", "providers/src")
                 .replace("::", "/");
 

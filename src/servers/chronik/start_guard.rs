@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_core::launch::{
+use chronik_rules::launch::{
     Obstacle,
     ObstacleKind::{Delayed, Refused},
 };

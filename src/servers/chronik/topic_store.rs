@@ -18,10 +18,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use chronik_core::{
-    escape::shown,
-    launch::{Obstacle, ObstacleKind},
-};
+use chronik_core::escape::shown;
+use chronik_rules::launch::{Obstacle, ObstacleKind};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 

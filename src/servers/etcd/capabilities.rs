@@ -2,10 +2,8 @@
 
 use std::ffi::OsString;
 
-use chronik_core::{
-    node::Endpoints,
-    planner::{HashRequest, Hashes},
-};
+use chronik_core::node::Endpoints;
+use chronik_rules::planner::{HashRequest, Hashes};
 use futures_util::future::BoxFuture;
 
 use super::{

@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, io, path::Path};
 
-use chronik_core::defrag::{self, Database};
+use chronik_rules::defrag::{self, Database};
 use futures_util::future::BoxFuture;
 
 use super::{

@@ -5,10 +5,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use chronik_core::{
-    bootstrap::ServerId,
-    planner::{Hashes, MemberHash},
-};
+use chronik_core::bootstrap::ServerId;
+use chronik_rules::planner::{Hashes, MemberHash};
 
 use super::{
     authenticated_client::{Session, is_refusal},

@@ -8,7 +8,7 @@ use std::{
     sync::LazyLock,
 };
 
-use chronik_core::disaster_recovery::LogEnd;
+use chronik_rules::disaster_recovery::LogEnd;
 use prost::encoding::{bytes, uint64};
 
 use super::{

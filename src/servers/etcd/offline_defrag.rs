@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, fs, io, os::unix::fs::MetadataExt as _, path::Path};
 
-use chronik_core::defrag::TIMEOUT;
+use chronik_rules::defrag::TIMEOUT;
 use tokio::process::Command;
 
 use super::{

@@ -5,10 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use chronik_core::{
-    certificate::{PlainPeerCause, check_peer_switch},
-    node::Endpoints,
-};
+use chronik_core::node::Endpoints;
+use chronik_rules::certificate::{PlainPeerCause, check_peer_switch};
 use futures_util::future::{join_all, select_ok};
 
 use super::{

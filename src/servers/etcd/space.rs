@@ -1,6 +1,6 @@
 //! Measures the running etcd's database.
 
-use chronik_core::defrag::Database;
+use chronik_rules::defrag::Database;
 
 use super::{
     local_member::{METRICS, READ_TIMEOUT},

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use chronik_core::disaster_recovery::Staged;
+use chronik_rules::disaster_recovery::Staged;
 use serde::{Deserialize, Serialize};
 
 use super::data_dir::{ARCHIVE_DIR, create_dir_inheriting_owner};

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use chronik_core::planner::{Evidence, ListedMember, Safeguard, ServerView, second_voter};
 use chronik_core::{
     bootstrap::{EstablishedReport, ServerReport, VoterRef, VoterReport},
-    launch::Reply,
     membership::Member,
     node::NodeId,
 };
+use chronik_rules::launch::Reply;
+use chronik_rules::planner::{Evidence, ListedMember, Safeguard, ServerView, second_voter};
 
 use super::{
     Deployment, ServerKind,

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use chronik_core::membership_rpc::ChangeOperation;
-use chronik_core::{planner::History, server_version::MinorVersion};
+use chronik_core::server_version::MinorVersion;
+use chronik_rules::planner::History;
 
 use super::{Deployment, Lifecycle};
 use crate::sim::HostIndex;

@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use chronik_core::bootstrap::{Decision, ServerReport};
-use chronik_core::{
+use chronik_rules::{
     launch::{
         self, Check, Data, Disk, Facts, HostHistory, Instruction, LaunchStage, Obstacle,
         ObstacleKind, Permission, Report,

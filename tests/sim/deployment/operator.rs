@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use chronik_core::bootstrap::{ClusterId, RecoveryRequest};
 use chronik_core::membership_rpc::ChangeOperation;
-use chronik_core::{
-    bootstrap::{ClusterId, RecoveryRequest},
+use chronik_rules::{
     disaster_recovery::Request,
     status::{Advice, Code, Health, LastResort, Task},
     survivors::{self, Support},

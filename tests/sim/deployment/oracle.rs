@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use chronik_core::membership_rpc::ChangeOperation;
-use chronik_core::{
+use chronik_rules::{
     planner::{Assessment, ChangeRecord, Health, SharedState, Verdict},
     status,
 };

@@ -1,6 +1,6 @@
 //! Models what answers at a host's address: its server, or a neighbour that has taken the address over.
 
-use chronik_core::launch::{EtcdClusterId, Reply};
+use chronik_rules::launch::{EtcdClusterId, Reply};
 
 use super::{
     CLUSTERS_PER_SITE, Deployment, Lifecycle,

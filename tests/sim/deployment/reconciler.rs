@@ -5,15 +5,15 @@ use std::{
     time::Duration,
 };
 
-use chronik_core::planner::{
-    Desired, Evidence, Inputs, POLL_INTERVAL, Plan, Planner, Request, Safeguard, ServerView,
-    Update, WriteCheck, removal_intent::RemovalIntent, second_voter::NewVoter,
-};
 use chronik_core::{
     admission::{Change, JoiningServer, NamedMember},
     membership::ReservedTag,
     membership_rpc::{AgentStatusReport, ChangeOperation, ChangeResult, ChangeResultKind, Event},
     node::NodeId,
+};
+use chronik_rules::planner::{
+    Desired, Evidence, Inputs, POLL_INTERVAL, Plan, Planner, Request, Safeguard, ServerView,
+    Update, WriteCheck, removal_intent::RemovalIntent, second_voter::NewVoter,
 };
 
 use super::{

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use chronik_core::{
     bootstrap::{Author, AuthorName, ClusterId},
-    disaster_recovery::{
-        self, Action, BackupKind, ClusterRecord, Controller, ControllerState, Event, Hold,
-        HostUpdate, LastBackup, Launcher, Plan, RECOVERY_AUTHOR, RecordedMember, Request,
-        Restoration, ServerFacts, ServerState, Settings, Shutdown, Staged, Task, View,
-    },
     membership::ReservedTag,
+};
+use chronik_rules::disaster_recovery::{
+    self, Action, BackupKind, ClusterRecord, Controller, ControllerState, Event, Hold, HostUpdate,
+    LastBackup, Launcher, Plan, RECOVERY_AUTHOR, RecordedMember, Request, Restoration, ServerFacts,
+    ServerState, Settings, Shutdown, Staged, Task, View,
 };
 
 use super::{

@@ -1,6 +1,6 @@
 //! Keeps each host's removal record, as `reconciler/removal_watch` does.
 
-use chronik_core::planner::{
+use chronik_rules::planner::{
     Safeguard,
     removal_intent::{Facts, RecordChange},
 };

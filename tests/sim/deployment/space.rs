@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_core::defrag::{self, Database, Defragmenter, Inputs, Launcher, Method};
+use chronik_rules::defrag::{self, Database, Defragmenter, Inputs, Launcher, Method};
 
 use super::{Deployment, faults::FaultKind, oracle::Property, raft};
 use crate::sim::HostIndex;

@@ -1,9 +1,9 @@
 //! Collects a host's facts for the shipped status function, and gossips what only that host knows.
 
+use chronik_core::membership::ReservedTag;
 use chronik_core::{bootstrap::Attestation, membership_rpc::ReportedServerState};
-use chronik_core::{
+use chronik_rules::{
     launch::{Obstacle, ObstacleKind},
-    membership::ReservedTag,
     status::{self, Backups, Facts, LocalServer, Probe, Settings, Status},
     survivors::{self, Outlived, Position},
 };

@@ -7,8 +7,8 @@ use std::{
     time::Duration,
 };
 
-use chronik_core::{
-    bootstrap::ClusterId,
+use chronik_core::bootstrap::ClusterId;
+use chronik_rules::{
     disaster_recovery::{
         self, Census, ClusterRecord, Encoding, Hold, Order, StoreHead, StoredBackup,
         imported_cluster,

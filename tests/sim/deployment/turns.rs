@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use chronik_core::{
-    planner::Safeguard,
-    turn::{Ask, HostTurn, Purpose, RestartFacts, RestartResponse, Until},
-};
+use chronik_core::turn::{Ask, HostTurn, Purpose, RestartFacts, RestartResponse, Until};
+use chronik_rules::planner::Safeguard;
 
 use super::{
     Deployment, ServerKind,

@@ -6,14 +6,13 @@ use std::{
     time::Duration,
 };
 
-use chronik_core::{
-    bootstrap::Decision,
+use chronik_core::{bootstrap::Decision, membership::ReservedTag};
+use chronik_rules::{
     launch::{
         self, Answer, Facts, Instruction, Obstacle, ObstacleKind, Reply,
         successors::{AGENT_GRACE, Lookout, Successors, VoterAnswer},
         without_agent::{Assessment, Findings},
     },
-    membership::ReservedTag,
     survivors::{self, Listener, MajorityWatch, PortCheck, Unmanaged},
 };
 

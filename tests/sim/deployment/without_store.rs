@@ -1,9 +1,7 @@
 //! Carries out the tasks of a recovery that the store does not arbitrate, as the agent's route and `exec` do.
 
-use chronik_core::{
-    bootstrap::{Author, AuthorName},
-    disaster_recovery::{RECOVERY_AUTHOR, Staged, Task, direct_launcher},
-};
+use chronik_core::bootstrap::{Author, AuthorName};
+use chronik_rules::disaster_recovery::{RECOVERY_AUTHOR, Staged, Task, direct_launcher};
 
 use super::{Deployment, Recovery, operator::Mutant, raft};
 use crate::sim::HostIndex;

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use chronik_core::disaster_recovery::{Hold, Plan, Request, Wanted};
-use chronik_core::launch::Reply;
+use chronik_rules::disaster_recovery::{Hold, Plan, Request, Wanted};
+use chronik_rules::launch::Reply;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::{

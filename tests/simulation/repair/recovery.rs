@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_core::disaster_recovery::{Request, Wanted};
+use chronik_rules::disaster_recovery::{Request, Wanted};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
 use super::{

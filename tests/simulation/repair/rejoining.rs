@@ -1,6 +1,7 @@
 //! Checks when a removed or newly added server may start.
 
-use chronik_core::{membership_rpc::ChangeOperation, planner::Safeguard};
+use chronik_core::membership_rpc::ChangeOperation;
+use chronik_rules::planner::Safeguard;
 
 use super::{
     expectations::{Checked, ensure},

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use chronik_core::membership_rpc::ChangeOperation;
-use chronik_core::{
+use chronik_rules::{
     planner::{Health, Safeguard},
     status,
 };

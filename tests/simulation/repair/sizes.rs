@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use chronik_core::disaster_recovery::Request;
+use chronik_rules::disaster_recovery::Request;
 
 use super::{
     expectations::{Checked, ensure, ensure_eq},

@@ -1,6 +1,6 @@
 //! Fills and defragments the databases. Host 0 leads at first, and host 3 is the spare.
 
-use chronik_core::{defrag, planner::Safeguard, status::Code};
+use chronik_rules::{defrag, planner::Safeguard, status::Code};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
 use super::{

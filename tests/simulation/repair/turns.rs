@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use chronik_core::membership_rpc::ChangeOperation;
-use chronik_core::planner::Safeguard;
+use chronik_rules::planner::Safeguard;
 
 use super::roles::{FOLLOWER, LEADER, OTHER_FOLLOWER, SPARE};
 use crate::{

@@ -5,7 +5,7 @@ mod neighbours;
 
 use std::time::Duration;
 
-use chronik_core::disaster_recovery::Request;
+use chronik_rules::disaster_recovery::Request;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
 use super::scenarios::{FOREVER, SECOND};

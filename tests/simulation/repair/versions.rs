@@ -1,7 +1,7 @@
 //! Runs servers of other versions in a cluster of version 3.5.
 
 use chronik_core::membership_rpc::ChangeOperation;
-use chronik_core::{planner::Safeguard, status::Code};
+use chronik_rules::{planner::Safeguard, status::Code};
 
 use super::{
     expectations::{Checked, ensure, ensure_eq},

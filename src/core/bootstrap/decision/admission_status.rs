@@ -63,7 +63,8 @@ pub enum AdmissionDelay {
 impl AdmissionStatus {
     /// Creates the status of a voter whose lost data an operator has given up, and which keeps its ordinal. It says that
     /// the server was removed and yet is listed, which no other status does.
-    pub(crate) fn readmission(cluster_id: ClusterId, members: Vec<Voter>) -> Self {
+    #[doc(hidden)]
+    pub fn readmission(cluster_id: ClusterId, members: Vec<Voter>) -> Self {
         Self {
             cluster_id,
             is_listed: true,

@@ -5,8 +5,8 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use chronik_core::disaster_recovery::{Census, RecordedMember, instance_of};
 use chronik_providers::Discover;
+use chronik_rules::disaster_recovery::{Census, RecordedMember, instance_of};
 
 use crate::{
     config::{Config, DEFAULT_GOSSIP_PORT},

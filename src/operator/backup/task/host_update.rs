@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use chronik_core::{
     bootstrap::{Author, ClusterId},
-    disaster_recovery::{ControllerState, HostUpdate},
     escape::shown,
     machine::Machine,
     membership::ReservedTag,
 };
+use chronik_rules::disaster_recovery::{ControllerState, HostUpdate};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{

@@ -2,12 +2,10 @@
 
 use std::sync::Arc;
 
-use chronik_core::{
-    bootstrap::ClusterId,
-    disaster_recovery::{
-        BackupKind, Census, ClusterRecord, Event, RecordedMember, StoreHead, StoredBackup,
-        imported_cluster,
-    },
+use chronik_core::bootstrap::ClusterId;
+use chronik_rules::disaster_recovery::{
+    BackupKind, Census, ClusterRecord, Event, RecordedMember, StoreHead, StoredBackup,
+    imported_cluster,
 };
 use futures_util::{StreamExt as _, TryStreamExt as _};
 

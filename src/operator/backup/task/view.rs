@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use chronik_core::{
-    bootstrap::BootstrapPolicy,
-    disaster_recovery::{self, Deployment, Launcher, RecordedMember, ServerFacts, Settings, View},
-};
+use chronik_core::bootstrap::BootstrapPolicy;
 use chronik_providers::text::abridged;
+use chronik_rules::disaster_recovery::{
+    self, Deployment, Launcher, RecordedMember, ServerFacts, Settings, View,
+};
 
 use crate::{
     backup_state::{LauncherReport, seed_digests},

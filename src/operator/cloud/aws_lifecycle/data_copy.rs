@@ -2,7 +2,8 @@
 //!
 //! Not being a member proves nothing: neither is a host that a recovery has left behind.
 
-use chronik_core::{bootstrap::Attestation, node::NodeId, survivors::Position};
+use chronik_core::{bootstrap::Attestation, node::NodeId};
+use chronik_rules::survivors::Position;
 
 use crate::snapshot::Snapshot;
 

@@ -12,9 +12,9 @@ use chronik_core::{
     membership::{Member, MemberStatus, ReservedTag},
     membership_rpc::{ChangeOperation, ChangeResultKind, ChangeTarget},
     node::NodeId,
-    planner::{History, MemberState, Verdict, is_defragmenting},
 };
 use chronik_providers::{Ec2Lifecycle, GroupState};
+use chronik_rules::planner::{History, MemberState, Verdict, is_defragmenting};
 use tokio::time::sleep;
 
 use super::{

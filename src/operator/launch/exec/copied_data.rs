@@ -2,7 +2,7 @@
 
 use std::{io, time::Duration};
 
-use chronik_core::launch::ObstacleKind;
+use chronik_rules::launch::ObstacleKind;
 
 use super::{
     local_server::{LocalServer, now},

@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeMap, ffi::OsString, process::Command};
 
-use chronik_core::{
-    launch::{Permission, without_agent::Assessment},
-    node::Endpoints,
-};
+use chronik_core::node::Endpoints;
+use chronik_rules::launch::{Permission, without_agent::Assessment};
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use chronik_core::launch::Obstacle;
+use chronik_rules::launch::Obstacle;
 
 use crate::{
     api::server_disk::{DiskReport, DiskVerdict},

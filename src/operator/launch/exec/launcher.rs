@@ -2,12 +2,10 @@
 
 use std::{ffi::OsString, mem, path::Path, process::Command, sync::Arc, time::Duration};
 
-use chronik_core::{
-    launch::{
-        self, Check, Data, Facts, Instruction, LaunchStage, Obstacle, Permission,
-        without_agent::{Assessment, Findings},
-    },
-    server_version::MinorVersion,
+use chronik_core::server_version::MinorVersion;
+use chronik_rules::launch::{
+    self, Check, Data, Facts, Instruction, LaunchStage, Obstacle, Permission,
+    without_agent::{Assessment, Findings},
 };
 
 use super::{

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use chronik_core::launch::{Answer, successors::Lookout};
+use chronik_rules::launch::{Answer, successors::Lookout};
 use tokio::{
     sync::watch,
     task::spawn_blocking,

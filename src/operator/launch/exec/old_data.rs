@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use chronik_core::launch::{Obstacle, ObstacleKind};
+use chronik_rules::launch::{Obstacle, ObstacleKind};
 
 use super::local_server::{LocalServer, now};
 use crate::{

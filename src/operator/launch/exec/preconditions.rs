@@ -2,13 +2,10 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use chronik_core::{
-    launch::{
-        Obstacle,
-        ObstacleKind::{Delayed, Refused},
-    },
-    membership::MemberStatus,
-    node::Endpoints,
+use chronik_core::{membership::MemberStatus, node::Endpoints};
+use chronik_rules::launch::{
+    Obstacle,
+    ObstacleKind::{Delayed, Refused},
 };
 use futures_util::future::BoxFuture;
 

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use chronik_core::launch::{successors::AGENT_GRACE, without_agent::Assessment};
+use chronik_rules::launch::{successors::AGENT_GRACE, without_agent::Assessment};
 use serde::Deserialize as _;
 use serde_json::Value;
 use tokio::{sync::watch, task::spawn_blocking, time::sleep};

@@ -11,8 +11,8 @@ use std::{
     time::Duration,
 };
 
-use chronik_core::{
-    bootstrap::ClusterId,
+use chronik_core::bootstrap::ClusterId;
+use chronik_rules::{
     disaster_recovery::{Instruction, LastBackup, Restoration, Shutdown, Staged, Task},
     launch::{EtcdClusterId, Obstacle, ObstacleKind},
 };

@@ -131,7 +131,7 @@ impl ResumeRecord {
 
 #[cfg(test)]
 mod tests {
-    use chronik_core::launch::without_agent::Assessment;
+    use chronik_rules::launch::without_agent::Assessment;
 
     use super::*;
     use crate::{

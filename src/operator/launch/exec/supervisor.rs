@@ -18,7 +18,8 @@ use std::{
     time::Duration,
 };
 
-use chronik_core::{disaster_recovery::Shutdown, escape::shown};
+use chronik_core::escape::shown;
+use chronik_rules::disaster_recovery::Shutdown;
 use futures_util::future::{BoxFuture, select_all};
 use rustix::{
     fs::{Access, access},

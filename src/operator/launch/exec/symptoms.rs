@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use chronik_core::launch::{Data, Obstacle, ObstacleKind};
+use chronik_rules::launch::{Data, Obstacle, ObstacleKind};
 use rustix::fs::{Access, access, statvfs};
 use tokio::net::TcpSocket;
 

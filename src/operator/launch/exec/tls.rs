@@ -2,7 +2,8 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use chronik_core::{launch::Reply, node::Endpoints};
+use chronik_core::node::Endpoints;
+use chronik_rules::launch::Reply;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::{

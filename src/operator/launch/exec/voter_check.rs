@@ -2,12 +2,10 @@
 
 use std::{collections::BTreeSet, fs, io, path::Path, time::Duration};
 
-use chronik_core::{
-    launch::{
-        Reply,
-        successors::{Successors, VoterAnswer},
-    },
-    node::Endpoints,
+use chronik_core::node::Endpoints;
+use chronik_rules::launch::{
+    Reply,
+    successors::{Successors, VoterAnswer},
 };
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet, ffi::OsString, path::Path, str::FromStr, sync::Arc, time::Duration,
 };
 
-use chronik_core::launch::without_agent::Findings;
+use chronik_rules::launch::without_agent::Findings;
 use serde::Deserialize as _;
 
 use super::{

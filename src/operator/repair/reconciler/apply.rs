@@ -12,12 +12,12 @@ use chronik_core::{
     membership::Membership,
     membership_rpc::{ChangeResult, ChangeResultKind},
     node::Endpoints,
-    planner::{
-        self, Evidence, Inputs, POLL_INTERVAL, Plan, PlannedChange, Planner, Request, ServerView,
-        Update,
-        second_voter::{NewVoter, voter_list_with},
-    },
     string_enum::StringEnum as _,
+};
+use chronik_rules::planner::{
+    self, Evidence, Inputs, POLL_INTERVAL, Plan, PlannedChange, Planner, Request, ServerView,
+    Update,
+    second_voter::{NewVoter, voter_list_with},
 };
 
 use super::{

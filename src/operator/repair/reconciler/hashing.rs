@@ -1,6 +1,6 @@
 //! Reads the members' hashes in the background, so that the polls continue.
 
-use chronik_core::planner::{HashRequest, Hashes};
+use chronik_rules::planner::{HashRequest, Hashes};
 use tokio::task::JoinSet;
 
 use super::observe::Poll;

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use chronik_core::{
     bootstrap::ServerId,
     node::{EndpointName, Endpoints},
-    planner::{
-        Abilities, Checks, Desired, Evidence, HostReport, ListedMember, ServerView, Takeover,
-    },
+};
+use chronik_rules::planner::{
+    Abilities, Checks, Desired, Evidence, HostReport, ListedMember, ServerView, Takeover,
 };
 
 use super::voter_agents;

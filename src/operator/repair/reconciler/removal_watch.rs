@@ -4,7 +4,7 @@
 
 use std::{convert::Infallible, path::Path, time::Duration};
 
-use chronik_core::{
+use chronik_rules::{
     planner::removal_intent::{Facts, RecordChange, RemovalIntent},
     survivors::Outlived,
 };

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use chronik_core::{admission::RepairCause, planner::ChangeRecord};
+use chronik_core::admission::RepairCause;
+use chronik_rules::planner::ChangeRecord;
 
 use crate::handle::Handle;
 

@@ -10,7 +10,7 @@ use crate::{
 pub(super) fn explain(writes: WriteCheck, poll: &ServerPollResult, config: &Config) -> WriteCheck {
     let is_refused = matches!(writes, WriteCheck::Refused { .. });
     let voters = poll.members.iter().filter(|member| member.votes).count();
-    if !is_refused || voters < chronik_core::defrag::MIN_VOTERS {
+    if !is_refused || voters < chronik_rules::defrag::MIN_VOTERS {
         return writes;
     }
 

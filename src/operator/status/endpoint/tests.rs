@@ -7,9 +7,9 @@ use std::{sync::Arc, time::Duration};
 use chronik_core::{
     bootstrap::{Cluster, Voter},
     membership::MemberStatus,
-    planner::{Finding, MemberState, MemberVerdict, NextStep, SharedState, Verdict},
     quorum::{Quorum, QuorumStatus},
 };
+use chronik_rules::planner::{Finding, MemberState, MemberVerdict, NextStep, SharedState, Verdict};
 
 use super::*;
 use crate::{

@@ -40,17 +40,20 @@ impl WaitCause {
         sentence: "this agent's saved state was rolled back to an older copy, and the local server has not yet \
                    reported whether it has data",
     };
-    pub(crate) const ROLLBACK_CHECK: Self = Self {
+    #[doc(hidden)]
+    pub const ROLLBACK_CHECK: Self = Self {
         code: "rollback_check",
         degrades: true,
         sentence: "waiting for {} to confirm that this host was not reverted to a snapshot",
     };
-    pub(crate) const RECOVERY_CHECK: Self = Self {
+    #[doc(hidden)]
+    pub const RECOVERY_CHECK: Self = Self {
         code: "recovery_check",
         degrades: false,
         sentence: "looking for {}, in case the cluster was recovered there while this host was down",
     };
-    pub(crate) const SNAPSHOT_RESTORED: Self = Self {
+    #[doc(hidden)]
+    pub const SNAPSHOT_RESTORED: Self = Self {
         code: "snapshot_restored",
         degrades: true,
         sentence: "the server's data was restored from a snapshot, and lacks the writes acknowledged since",
@@ -166,7 +169,8 @@ impl WaitCause {
         }
     }
 
-    pub(crate) fn typed_reason(self, details: &str, remedy: &str) -> TypedReason {
+    #[doc(hidden)]
+    pub fn typed_reason(self, details: &str, remedy: &str) -> TypedReason {
         TypedReason {
             cause: self,
             reason: self.reason(details, remedy),

@@ -4,10 +4,12 @@ use std::fmt::Write as _;
 
 use chronik_core::{
     bootstrap::{Attestation, Decision, Reason, WaitCause},
-    disaster_recovery::{ClusterRecord, ControllerState, Hold, Order, Recovered},
     membership::Metadata,
-    survivors::Listener,
     wire::{ForeignSender, WireError},
+};
+use chronik_rules::{
+    disaster_recovery::{ClusterRecord, ControllerState, Hold, Order, Recovered},
+    survivors::Listener,
 };
 
 use super::*;

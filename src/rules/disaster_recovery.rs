@@ -1,0 +1,45 @@
+//! Decides when a cluster is backed up, and when and from which copy it is rebuilt, with the backup store as the arbiter.
+//!
+//! The store holds a series of [`ClusterRecord`]s, each written only if no other has followed its predecessor. One record
+//! closes the cluster, upon which every host stops its server and reports its data. The host with the best copy stages a
+//! new cluster of one member, and may start it only after a second record has committed it.
+//!
+//! The modules here are rules without memory. [`Controller`] runs them over time, for the agent and for the simulator.
+
+mod choice;
+mod controller;
+mod evidence;
+mod local;
+#[cfg(test)]
+mod model_check;
+mod ownership;
+mod proof;
+mod record;
+mod request;
+mod steps;
+mod without_store;
+
+pub use chronik_core::bootstrap::RECOVERY_AUTHOR;
+
+pub use self::{
+    choice::latest_backup,
+    controller::{
+        Controller,
+        messages::{
+            Action, BackupKind, ControllerState, Event, Export, HostUpdate, Instruction,
+            LastBackup, Launcher, Shutdown,
+        },
+        view::{ServerFacts, Settings, View, instance_of, peers},
+    },
+    evidence::{
+        Census, DataCopy, HostReport, Job, LogEnd, Peer, Question, ServerState, StoredBackup,
+    },
+    local::{Hold, Staged, Task},
+    ownership::StoreHead,
+    record::{
+        ClusterRecord, Deployment, Encoding, Order, OrderDetails, RecordedMember, Recovered,
+        Restoration, imported_cluster,
+    },
+    request::{Plan, Request, Wanted},
+    without_store::direct_launcher,
+};

@@ -1,0 +1,184 @@
+//! Reports the servers that still have an old address of a peer, and says when each may restart.
+
+use chronik_core::{
+    admission::{ClusterMemberEntry, summarize},
+    bootstrap::ServerId,
+    node::NodeId,
+    problem_code::Code,
+    shared_state::{server_start::ServerStart, verdict::Finding},
+    turn::Purpose,
+};
+
+use super::turn_guard::TurnGuard;
+
+/// A server that must restart.
+struct StaleServer<'a> {
+    guard: &'a TurnGuard<'a>,
+    node: NodeId,
+    name: &'a str,
+    start: &'a ServerStart,
+    moved: Vec<MovedPeer<'a>>,
+}
+
+struct MovedPeer<'a> {
+    id: &'a ServerId,
+    number: u16,
+    old: &'a str,
+    new: &'a str,
+}
+
+/// Returns a finding for each voter that has an old address, or whose addresses are not known yet.
+pub(super) fn findings(guard: &TurnGuard<'_>) -> Vec<Finding> {
+    let voters = guard.observation.voters();
+    voters
+        .filter_map(|(id, voter)| finding(guard, id, voter))
+        .collect()
+}
+
+fn finding(guard: &TurnGuard<'_>, id: &ServerId, voter: &ClusterMemberEntry) -> Option<Finding> {
+    let start = guard.start(voter)?;
+    let name = voter.name.as_str();
+    let Some(peers) = &start.peers else {
+        let message = format!("{name} has not reported how its server was started");
+        let fix = Some("wait a few seconds");
+        return Some(Finding::problem(
+            &Code::HealthUnconfirmed,
+            Some(name),
+            message,
+            fix,
+        ));
+    };
+
+    let mut moved = Vec::new();
+    for (peer_id, peer) in &guard.observer.inputs.server.members {
+        if let Some(number) = peer.number
+            && let Some(old) = peers.get(&number)
+            && let Some(new) = peer.addresses.first()
+            && old != new
+            && peer_id != id
+        {
+            moved.push(MovedPeer {
+                id: peer_id,
+                number,
+                old,
+                new,
+            });
+        }
+    }
+    if moved.is_empty() {
+        return None;
+    }
+
+    let server = StaleServer {
+        guard,
+        node: voter.node?,
+        name,
+        start,
+        moved,
+    };
+    let (code, fix) = server.advice();
+    Some(Finding::problem(
+        &code,
+        Some(name),
+        server.message(),
+        Some(&fix),
+    ))
+}
+
+impl StaleServer<'_> {
+    fn message(&self) -> String {
+        let name = self.name;
+        let describe = |MovedPeer {
+                            number, old, new, ..
+                        }: &MovedPeer<'_>| {
+            format!("node {number} has moved to {new}, but {name} still connects to {old}")
+        };
+        Vec::from_iter(self.moved.iter().map(describe)).join("; ")
+    }
+
+    /// Returns the finding's code and its fix. On [`Code::RestartDue`], a host with `--auto-replace` asks for its turn.
+    fn advice(&self) -> (Code, String) {
+        let name = self.name;
+        if self.guard.observer.evidence.placement.is_single_copy() {
+            let fix = format!(
+                "restart Chronik on {name} through `exec`, which makes its partitions unavailable \
+                 meanwhile; see \"Replace a host\" in chronik-2.10.md"
+            );
+            return (Code::OldPeerAddress, fix);
+        }
+
+        let Some(obstacle) = self.obstacle() else {
+            return (Code::RestartDue, self.restart_advice());
+        };
+        let fix = if self.cuts_off_founder() {
+            "see \"A server that moves with its disk\" in chronik.md".to_owned()
+        } else {
+            format!("keep the server of {name} running for now, because {obstacle}")
+        };
+        (Code::OldPeerAddress, fix)
+    }
+
+    /// Returns why the restart must wait. Unlike a turn, it waits for every other voter, however many there are.
+    fn obstacle(&self) -> Option<String> {
+        let faulty =
+            self.guard.observation.voters().filter(|(id, voter)| {
+                voter.node != Some(self.node) && !self.guard.works(id, voter)
+            });
+        if let Some(names) = summarize(faulty.map(|(_, voter)| voter.name.as_str())) {
+            return Some(format!(
+                "the server or agent of {names} is not known to work"
+            ));
+        }
+
+        let every_voter_counts = |_| true;
+        let checked = self
+            .guard
+            .check(self.node, Purpose::Restart, every_voter_counts);
+        checked.err().map(|obstacle| obstacle.to_string())
+    }
+
+    /// Returns true if the old address keeps a founder out of the quorum, so that waiting does not help. Raft has the
+    /// address of any other server from its addition.
+    fn cuts_off_founder(&self) -> bool {
+        let guard = self.guard;
+        let inputs = guard.observer.inputs;
+        // Any server of an adopted cluster may be a founder.
+        let founding = inputs.cluster.founding.as_ref();
+
+        guard.observation.voters().any(|(id, voter)| {
+            let has_moved = self.moved.iter().any(|peer| peer.id == id);
+            let is_founder =
+                founding.is_none_or(|founding| founding.ids().any(|id| Some(id) == voter.node));
+            let has_data = guard
+                .start(voter)
+                .is_some_and(|start| start.is_supervised && !start.is_settling);
+            let is_cut_off = !guard.works(id, voter) || !inputs.has_leader();
+            has_moved && is_founder && has_data && is_cut_off
+        })
+    }
+
+    fn restart_advice(&self) -> String {
+        let Self { name, start, .. } = self;
+        let consent = if start.needs_consent {
+            " --i-will-lose-data"
+        } else {
+            ""
+        };
+        let by_hand = if start.is_supervised {
+            format!("run `chronik-agent maintenance restart{consent}` on {name}")
+        } else {
+            format!(
+                "on {name}, run `chronik-agent maintenance acquire{consent}`, restart the server \
+                 through `exec`, and run `chronik-agent maintenance release`"
+            )
+        };
+
+        if !start.is_automatic {
+            return by_hand;
+        }
+        match &start.hold {
+            Some(why) => format!("{by_hand}; --auto-replace does not restart it, because {why}"),
+            None => format!("wait for `exec` to restart the server of {name} in its turn"),
+        }
+    }
+}

@@ -1,0 +1,245 @@
+//! Defines everything that one agent knows about the cluster's health.
+
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use chronik_core::{
+    bootstrap::{self, Attestation},
+    membership::{Member, Membership},
+    node::NodeId,
+    quorum::Quorum,
+    shared_state::verdict::Verdict,
+    succession,
+    wire::{EncryptionStatus, ForeignSender},
+};
+
+use super::{advice::Platform, problem::Problem};
+use crate::{
+    disaster_recovery::ControllerState,
+    launch::Obstacle,
+    survivors::{Support, Unmanaged, UnmanagedMajority},
+};
+
+/// How long a packet with another gossip key is reported. An agent that cannot join tries again sooner.
+const FOREIGN_KEY_TTL: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub struct Facts<'a> {
+    pub me: NodeId,
+    pub now: Instant,
+    pub membership: &'a Membership,
+    pub bootstrap: &'a bootstrap::Status,
+    pub quorum: &'a Quorum,
+    pub encryption: &'a EncryptionStatus,
+    /// The planners' verdict, unless it is outdated.
+    pub verdict: Option<&'a Verdict>,
+    /// When writes were last known to commit, unless the server has refused one since.
+    pub committed_at: Option<Instant>,
+    /// The only live agent that says that its server leads.
+    pub claimed_leader: Option<NodeId>,
+    /// The voters whose agents have confirmed that their data is lost.
+    pub data_lost: BTreeSet<NodeId>,
+    /// `None` without a driver.
+    pub server: Option<LocalServer>,
+    pub obstacle: Option<Obstacle>,
+    pub backups: Option<Backups<'a>>,
+    /// The seeds, as long as this agent has reached no other agent.
+    pub silent_seeds: Vec<SocketAddr>,
+    pub settings: Settings,
+    /// The problems that depend on no other fact, such as a failing provider.
+    pub standalone: Vec<Problem>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct Settings {
+    pub platform: Platform,
+    pub has_providers: bool,
+    /// False for `--replace-failed never`.
+    pub repairs: bool,
+    /// The name of the StatefulSet, and its last known replicas.
+    pub statefulset: Option<(String, u32)>,
+}
+
+/// The kind of the local server, and the result of its latest poll.
+#[derive(Debug, Clone, Default)]
+pub struct LocalServer {
+    /// How `voters recover` supports it, and whether that then takes a restart.
+    pub recovery: Support,
+    pub recovers_on_start: bool,
+    /// True if `exec` reads its data, instead of counting its starts.
+    pub has_readable_data: bool,
+    /// The names under which agents announce its peer address.
+    pub peer_endpoints: &'static [&'static str],
+    pub probe: Probe,
+    pub responds: bool,
+    pub has_leader: bool,
+    pub leader: Option<NodeId>,
+    pub members: Vec<ProbedMember>,
+    /// The poll's error or the server's own, each with its fix.
+    pub errors: Vec<String>,
+    pub replication_pending: Option<String>,
+    /// The servers that wait for a membership change: name, code and message. Only the leader's agent knows them.
+    pub waits: Vec<(String, &'static str, String)>,
+    /// What is known of the other servers without their agents.
+    pub unmanaged: Unmanaged,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Probe {
+    Up,
+    Down,
+    /// The poll has timed out, but the server has answered recently.
+    Slow,
+    /// The polls keep timing out.
+    Hung,
+    /// The server responds, but does not follow the cluster's leader.
+    Stalled,
+    WrongCluster,
+    LoginRefused,
+    #[default]
+    Inconclusive,
+}
+
+/// A member, as seen from this host.
+#[derive(Debug, Clone)]
+pub struct ProbedMember {
+    pub id: Option<NodeId>,
+    pub name: String,
+    pub address: Option<String>,
+    pub is_up: Option<bool>,
+    pub is_leader: bool,
+}
+
+#[derive(Debug)]
+pub struct Backups<'a> {
+    pub state: &'a ControllerState,
+    /// False if the store only records the cluster.
+    pub has_snapshots: bool,
+    pub unix_ms: u64,
+}
+
+impl Facts<'_> {
+    /// Returns the local server, if its last poll succeeded.
+    pub(super) fn server_view(&self) -> Option<&LocalServer> {
+        self.server.as_ref().filter(|server| server.responds)
+    }
+
+    /// Returns true if the local server names a leader, or has only just stopped answering in time.
+    pub(super) fn may_follow_leader(&self) -> bool {
+        self.server
+            .as_ref()
+            .is_some_and(|server| server.has_leader || server.probe == Probe::Slow)
+    }
+
+    /// Returns the voters that a recovery could not stop, if they are a majority.
+    pub(super) fn unmanaged_majority(&self) -> Option<UnmanagedMajority> {
+        let voters = &self.bootstrap.cluster.as_ref()?.voters;
+        self.server
+            .as_ref()?
+            .unmanaged
+            .majority(voters, self.membership)
+    }
+
+    pub(super) fn store(&self) -> Option<&ControllerState> {
+        self.backups.as_ref().map(|backups| backups.state)
+    }
+
+    /// Returns true if `backup restore` would be accepted, which needs a usable store and a gossip key.
+    pub(super) fn can_restore(&self) -> bool {
+        self.store().is_some_and(|store| store.can_restore) && self.has_key()
+    }
+
+    pub(super) fn is_established(&self) -> bool {
+        self.bootstrap
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.established)
+    }
+
+    /// Returns the cluster, if no server has shown itself in it, so that the agents keep its voters themselves.
+    pub(super) fn serverless_cluster(&self) -> Option<&bootstrap::Cluster> {
+        let cluster = self.bootstrap.cluster.as_ref()?;
+        let is_serverless =
+            self.server.is_none() && succession::is_serverless(cluster, self.membership);
+        is_serverless.then_some(cluster)
+    }
+
+    /// Returns the cluster, if `--replace-voters` confirms that it has no server, and not just a silent one.
+    pub(super) fn self_replacing_cluster(&self) -> Option<&bootstrap::Cluster> {
+        let cluster = self.serverless_cluster()?;
+        let has_flag = self
+            .membership
+            .members
+            .values()
+            .any(succession::replaces_voters);
+        (has_flag && !cluster.established).then_some(cluster)
+    }
+
+    pub(super) fn has_only_agents(&self) -> bool {
+        let has_driver = self.server.is_some() || self.verdict.is_some();
+        !has_driver && shows_no_server(self.membership, self.bootstrap)
+    }
+
+    pub(super) fn is_voter(&self) -> bool {
+        self.bootstrap
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.has_voter(self.me))
+    }
+
+    pub(super) fn is_writable(&self) -> Option<bool> {
+        self.verdict.map(|verdict| verdict.is_writable)
+    }
+
+    pub(super) fn has_key(&self) -> bool {
+        !self.encryption.keys.is_empty()
+    }
+
+    /// Returns true if this agent should have a verdict, but has none. Only an agent with a driver expects one. A
+    /// non-voter does not if the leader's agent has contacted it (`admits`) without sending one: that agent is of an
+    /// earlier release.
+    pub(super) fn lacks_verdict(&self) -> bool {
+        self.verdict.is_none()
+            && self.server.is_some()
+            && (self.is_voter() || self.bootstrap.admits.is_none())
+    }
+
+    /// Returns the latest sender of gossip with another key, unless it has since joined or fallen silent.
+    pub(super) fn foreign_sender(&self) -> Option<&ForeignSender> {
+        let sender = self.encryption.stranger.as_ref()?;
+        if self.now >= sender.at + FOREIGN_KEY_TTL {
+            return None;
+        }
+
+        let has_joined = self
+            .membership
+            .active()
+            .any(|member| member.addr == sender.from);
+        if has_joined { None } else { Some(sender) }
+    }
+
+    pub fn own_name(&self) -> String {
+        self.membership
+            .members
+            .get(&self.me)
+            .map_or_else(|| self.me.to_string(), |me| me.name.to_string())
+    }
+}
+
+/// Returns true if no server has reported to any agent. That chooses only the words of a message: a server may still be
+/// starting, or may read its decision without ever reporting.
+pub fn shows_no_server(membership: &Membership, bootstrap: &bootstrap::Status) -> bool {
+    let has_cluster_of_servers = bootstrap.cluster.as_ref().is_some_and(|cluster| {
+        cluster.established || !succession::is_serverless(cluster, membership)
+    });
+    let has_reported = |member: &Member| {
+        member.founding.attestation != Attestation::Silent || member.founding.established
+    };
+
+    bootstrap.server.is_none()
+        && !has_cluster_of_servers
+        && !membership.members.values().any(has_reported)
+}

@@ -1,0 +1,375 @@
+//! Works out the cluster's phase, on which the problems and their advice depend.
+
+use chronik_core::{
+    bootstrap::{Attestation, Reason},
+    membership::{Member, MemberStatus},
+    problem_code::Code,
+    quorum::QuorumStatus,
+    shared_state::{
+        TIMEOUT_GRACE,
+        verdict::{Finding, NextStep},
+    },
+};
+
+use super::{
+    advice::Advice,
+    condition::condition_of,
+    facts::Facts,
+    voters::{ServerStatus, VoterState},
+};
+use crate::{disaster_recovery::Hold, survivors};
+
+/// How long a recovered cluster normally takes to grow back.
+const REGROWTH_MS: u64 = 60_000;
+
+pub(super) struct Situation<'a> {
+    pub(super) facts: &'a Facts<'a>,
+    pub(super) own_name: String,
+    pub(super) phase: Phase,
+    /// True if there is no sign of a server, so that no message may speak of one.
+    pub(super) has_only_agents: bool,
+    pub(super) voters: Vec<VoterState>,
+    /// The number of voters that count towards the quorum.
+    pub(super) available: usize,
+    /// The hosts whose servers still have a leader in the cluster that a recovery has replaced.
+    pub(super) rivals: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// No agent is configured to bootstrap a cluster.
+    DiscoveryOnly,
+    Forming,
+    Quorate,
+    /// The checks fail, but writes have just committed, and a majority of the voters may be merely slow.
+    Unconfirmed,
+    /// A majority of the voters is available, but writes fail.
+    NotWritable,
+    NoQuorum,
+    /// A recovery has stopped the servers.
+    Recovering,
+    /// The backup store records a cluster that this agent has not found.
+    Unreached,
+    Conflict,
+    /// This agent's state may be a copy.
+    Quarantine,
+}
+
+impl<'a> Situation<'a> {
+    pub(super) fn new(facts: &'a Facts<'a>) -> Self {
+        let voters = facts.voters();
+        let available = voters.iter().filter(|voter| voter.is_available).count();
+
+        let rivals: Vec<String> = survivors::second_cluster(facts.membership)
+            .iter()
+            .map(|member| member.name.to_string())
+            .collect();
+        let phase = if rivals.is_empty() {
+            phase(facts, &voters, available)
+        } else {
+            Phase::Conflict
+        };
+
+        Self {
+            facts,
+            own_name: facts.own_name(),
+            phase,
+            has_only_agents: facts.has_only_agents(),
+            voters,
+            available,
+            rivals,
+        }
+    }
+
+    /// Returns the number of further voters that a quorum needs.
+    pub(super) fn needed(&self) -> usize {
+        self.facts.quorum.required.saturating_sub(self.available)
+    }
+
+    /// Returns the voters of which this host sees neither the agent nor the server.
+    pub(super) fn unseen(&self) -> Vec<String> {
+        let unseen = self
+            .voters
+            .iter()
+            .filter(|voter| !voter.is_in_contact && !voter.is_available && voter.held.is_none());
+        unseen.map(|voter| voter.name.clone()).collect()
+    }
+
+    /// Returns true if the unseen voters may have a quorum of their own.
+    pub(super) fn may_be_cut_off(&self) -> bool {
+        !self.voters.is_empty() && self.unseen().len() >= self.facts.quorum.required
+    }
+
+    /// Returns true if the local voter names a leader, so that an outage may already be over.
+    pub(super) fn has_local_leader(&self) -> bool {
+        self.facts.is_voter()
+            && self
+                .facts
+                .server_view()
+                .is_some_and(|server| server.has_leader)
+    }
+
+    /// Returns true if writes fail, and too few voters have kept their addresses to register the new ones of the others.
+    pub(super) fn is_stranded(&self) -> bool {
+        let unmoved = self
+            .voters
+            .iter()
+            .filter(|voter| voter.moved.is_none())
+            .count();
+        matches!(self.phase, Phase::NoQuorum | Phase::NotWritable)
+            && !self.has_only_agents
+            && !self.has_local_leader()
+            && unmoved < self.facts.quorum.required
+    }
+
+    /// Returns the advice on rebuilding a cluster at its voters' new addresses, if it is stranded (see
+    /// [`Self::is_stranded`]). It is given only if every voter is in contact and has usable data, so that no write is
+    /// lost.
+    pub(super) fn readdressing(&self) -> Option<Advice> {
+        let are_all_intact = self
+            .voters
+            .iter()
+            .all(|voter| voter.is_in_contact && voter.has_usable_data());
+        if !self.is_stranded() || !are_all_intact {
+            return None;
+        }
+
+        // `backup restore` needs a usable backup store and a gossip key. Without them, the rebuild is manual.
+        let how = if self.facts.can_restore() {
+            "run `chronik-agent backup restore`, which rebuilds the cluster from the most advanced \
+             voter"
+        } else {
+            "follow \"Changing addresses\" in servers/etcd.md"
+        };
+        Some(Advice::Text(format!(
+            "to keep the new addresses instead, {how}; neither way loses an acknowledged write"
+        )))
+    }
+
+    /// Returns the advice to wait if the store records that this cluster was recovered within the last minute, in which
+    /// it grows back. Any other advice would disturb it.
+    pub(super) fn regrowth_advice(&self) -> Option<Advice> {
+        let backups = self.facts.backups.as_ref()?;
+        let record = backups.state.record.as_ref()?;
+        let is_of_other_cluster = backups.state.conflict.is_some();
+        let is_recovery_under_way = record.order.is_some();
+        if is_of_other_cluster || is_recovery_under_way {
+            return None;
+        }
+
+        let recovery = record.last_recovery.as_ref()?;
+        if backups.unix_ms.abs_diff(recovery.unix_ms) >= REGROWTH_MS {
+            return None;
+        }
+
+        let advice = "the cluster has just been recovered; check again in a minute";
+        Some(Advice::Text(advice.to_owned()))
+    }
+
+    pub(super) fn findings(&self) -> impl Iterator<Item = (Code, &Finding)> {
+        let verdict = if self.follows_verdict() {
+            self.facts.verdict
+        } else {
+            None
+        };
+        verdict
+            .into_iter()
+            .flat_map(|verdict| &verdict.findings)
+            .map(|finding| (Code::named(&finding.code), finding))
+    }
+
+    pub(super) fn next_step(&self) -> Option<&NextStep> {
+        if self.follows_verdict() {
+            self.facts.verdict?.next.as_ref()
+        } else {
+            None
+        }
+    }
+
+    pub(super) fn next_step_for(&self, member: &str) -> Option<NextStep> {
+        self.next_step()
+            .filter(|next| next.member == member)
+            .cloned()
+    }
+
+    /// Returns the advice to run `voters replace` for `voter`, if the cluster has a quorum, and the planner would
+    /// accept that request and plans nothing itself.
+    pub(super) fn replacement(&self, voter: &str) -> Option<Advice> {
+        let verdict = self.facts.verdict?;
+        let is_replaceable = verdict
+            .replaceable
+            .as_ref()?
+            .iter()
+            .any(|name| name == voter);
+        if self.phase != Phase::Quorate || verdict.next.is_some() || !is_replaceable {
+            return None;
+        }
+
+        // The request needs an agent whose server knows the leader.
+        let host = self
+            .voters
+            .iter()
+            .find(|other| other.is_available && other.responds_locally)?;
+        Some(Advice::Replace {
+            voter: voter.to_owned(),
+            host: host.name.clone(),
+        })
+    }
+
+    /// Returns the name of a host that is waiting to become a voter; the first by name if there are several. Returns
+    /// `None` if fewer hosts are waiting than voters are unavailable, because a new host is then needed in any case.
+    pub(super) fn successor(&self) -> Option<String> {
+        let names: Vec<String> = self
+            .facts
+            .membership
+            .active_servers()
+            .filter(|agent| self.is_waiting_to_vote(agent))
+            .map(|agent| agent.name.to_string())
+            .collect();
+
+        let missing_voters = self.voters.len() - self.available;
+        if names.len() < missing_voters {
+            return None;
+        }
+        names.into_iter().min()
+    }
+
+    /// Returns true if the server of `agent` is empty or a learner, and could become a voter without an operator's help.
+    fn is_waiting_to_vote(&self, agent: &Member) -> bool {
+        if self.voters.iter().any(|voter| voter.id == Some(agent.id)) {
+            return false;
+        }
+
+        let is_empty = agent.founding.attestation == Attestation::Blank;
+        let member = self
+            .facts
+            .verdict
+            .and_then(|verdict| verdict.member(agent.id));
+        let is_learner = member.is_some_and(|member| !member.is_voter);
+        let is_blocked =
+            condition_of(self.facts, agent).is_some_and(|condition| condition.needs_operator());
+        (is_empty || is_learner) && !is_blocked
+    }
+
+    /// Returns true if the verdict names data that has one copy.
+    pub(super) fn has_single_copy(&self) -> bool {
+        self.findings()
+            .any(|(code, _)| code == Code::UnreplicatedData)
+    }
+
+    /// Returns true if the verdict says that the whole cluster replicates nothing, rather than one member.
+    pub(super) fn replicates_nothing(&self) -> bool {
+        self.follows_verdict()
+            && self
+                .facts
+                .verdict
+                .is_some_and(|verdict| verdict.replicates_nothing())
+    }
+
+    fn follows_verdict(&self) -> bool {
+        matches!(
+            self.phase,
+            Phase::Quorate | Phase::Unconfirmed | Phase::NotWritable | Phase::NoQuorum
+        )
+    }
+}
+
+/// Classifies the cluster's state. Where several phases apply, the one that is checked first wins. `available` is the
+/// number of `voters` that count towards the quorum.
+fn phase(facts: &Facts<'_>, voters: &[VoterState], available: usize) -> Phase {
+    let quorum = facts.quorum;
+    let hold = facts.store().and_then(|store| store.hold);
+    let do_writes_commit = facts.is_writable() == Some(true);
+    let do_writes_fail = facts.is_writable() == Some(false);
+
+    // `quorum.has_quorum()` goes by gossip between the agents. The servers can keep their quorum while most agents are
+    // down, so a leader is accepted as evidence too.
+    let has_leader =
+        do_writes_commit || facts.server_view().is_some_and(|server| server.has_leader);
+    let has_quorum = available >= quorum.required && (quorum.has_quorum() || has_leader);
+
+    // An agent is in quarantine if its state may be a copy of another host's.
+    if facts.bootstrap.quarantine().is_some() {
+        return Phase::Quarantine;
+    }
+    // A recovery that holds this host back may not have stopped the other servers yet, or may be unable to. The cluster
+    // counts as recovering only once it no longer works.
+    let still_works = has_quorum && do_writes_commit;
+    if matches!(hold, Some(Hold::Recovering | Hold::Importing)) && !still_works {
+        return Phase::Recovering;
+    }
+    if quorum.status == QuorumStatus::Conflict {
+        return Phase::Conflict;
+    }
+    if is_discovery_only(facts) {
+        return Phase::DiscoveryOnly;
+    }
+
+    // With a driver, a cluster is forming until it is reported as established. Without one, that report may never come,
+    // so it counts as forming only while the agents have a quorum and the servers do not.
+    let have_only_agents_quorum = quorum.has_quorum() && !has_quorum;
+    let awaits_first_start =
+        !facts.is_established() && (facts.server.is_some() || have_only_agents_quorum);
+    if quorum.status == QuorumStatus::Forming || awaits_first_start {
+        // These holds mean that the backup store records a cluster which this host has not joined.
+        let exists_elsewhere = matches!(hold, Some(Hold::ClusterExists | Hold::Replaced));
+        return if exists_elsewhere {
+            Phase::Unreached
+        } else {
+            Phase::Forming
+        };
+    }
+
+    if has_quorum && !do_writes_fail {
+        Phase::Quorate
+    } else if may_be_slow(facts, voters) {
+        Phase::Unconfirmed
+    } else if has_quorum {
+        Phase::NotWritable
+    } else {
+        Phase::NoQuorum
+    }
+}
+
+/// Returns true if slow hosts or an election can explain the failed checks.
+fn may_be_slow(facts: &Facts<'_>, voters: &[VoterState]) -> bool {
+    let has_just_committed = facts
+        .committed_at
+        .is_some_and(|at| facts.now < at + TIMEOUT_GRACE);
+    let maybe_running = voters.iter().filter(|voter| may_be_running(facts, voter));
+    has_just_committed && maybe_running.count() >= facts.quorum.required
+}
+
+/// Returns true if the voter's server runs, or may only be too slow to show it.
+fn may_be_running(facts: &Facts<'_>, voter: &VoterState) -> bool {
+    if voter.is_available {
+        return true;
+    }
+    if voter.server == ServerStatus::DataLost {
+        return false;
+    }
+    if voter.responds_locally || voter.has_condition(&[Code::ServerSlow]) {
+        return true;
+    }
+
+    // A silent agent says nothing about its server, unless the local server has lost its leader too.
+    let is_agent_silent = !voter.is_in_contact && voter.agent != Some(MemberStatus::Left);
+    is_agent_silent && facts.may_follow_leader()
+}
+
+/// Returns true if there is no cluster and no local server, and no agent is configured to bootstrap one.
+fn is_discovery_only(facts: &Facts<'_>) -> bool {
+    let bootstrap = facts.bootstrap;
+    let never_bootstraps = bootstrap
+        .decision
+        .reasons()
+        .iter()
+        .any(|reason| matches!(reason, Reason::ExpectNotSet | Reason::Observer));
+    let has_server = facts.server.is_some() || bootstrap.server.is_some();
+    if !never_bootstraps || has_server || bootstrap.cluster.is_some() {
+        return false;
+    }
+
+    let mut members = facts.membership.members.values();
+    members.all(|member| member.expect.is_none())
+}
