@@ -20,10 +20,7 @@ use super::{
         ballot::Ballot,
         certificate::{Acceptance, Certificate},
     },
-    replicated::{
-        active_clusters::ActiveClusters,
-        state::{DirectiveScope, MAX_INITIAL_CONFIGS},
-    },
+    replicated::{active_clusters::ActiveClusters, state::MAX_INITIAL_CONFIGS},
     storage::record::BootstrapRecord,
 };
 use crate::node::{ClusterName, NodeId};
@@ -130,7 +127,7 @@ pub(super) fn reply_to_override(
     server: LocalServerDataState,
 ) -> OverrideReply {
     let is_issued_here = initial_config.ballot().node == record.node_id();
-    if is_issued_here || record.words == DirectiveScope::Everywhere {
+    if is_issued_here || record.trusts_remote_directives() {
         evaluate_trusted_override(record, initial_config, server)
     } else {
         OverrideReply::Unsaid

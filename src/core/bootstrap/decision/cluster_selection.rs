@@ -11,10 +11,7 @@ use crate::{
         },
         config::BootstrapPolicy,
         operator::override_proposal,
-        replicated::{
-            active_clusters::{ActiveClusters, ClusterEvidence},
-            state::DirectiveScope,
-        },
+        replicated::active_clusters::{ActiveClusters, ClusterEvidence},
         storage::record::BootstrapRecord,
     },
     node::NodeId,
@@ -234,7 +231,7 @@ impl DecisionContext<'_> {
         let own_origin = saved.authority().former_ids().own();
         let was_own_cluster =
             own_origin.is_some_and(|origin| origin.cluster_id == Some(cluster.id));
-        let is_trusted_override = is_override && saved.words == DirectiveScope::Everywhere;
+        let is_trusted_override = is_override && saved.trusts_remote_directives();
         let has_expected_size = own_expectation
             .is_some_and(|expectation| expectation.expect() == initial_config.founders().len());
         was_own_cluster || is_trusted_override || has_expected_size
@@ -247,7 +244,7 @@ impl DecisionContext<'_> {
     /// data, so that a false claim cannot keep it from starting.
     pub(crate) fn migrated_duplicate(&self) -> Option<SocketAddr> {
         let Self { saved, inputs, .. } = self;
-        let has_key = saved.words == DirectiveScope::Everywhere;
+        let has_key = saved.trusts_remote_directives();
         if !has_key && inputs.server_holds_data() {
             return None;
         }

@@ -12,7 +12,7 @@ use super::{inputs::DecisionInputs, instruction::Group, reason::Reason};
 use crate::bootstrap::{
     cluster::{Cluster, Voter, initial_config::ClusterId},
     peer_view::Attestation,
-    replicated::{active_clusters::ActiveClusters, state::DirectiveScope},
+    replicated::active_clusters::ActiveClusters,
     server_report::ServerReport,
     storage::record::BootstrapRecord,
 };
@@ -91,7 +91,7 @@ fn uses_derived_ids(
     }
 
     // Without a gossip key, only this agent's own history can be trusted.
-    if record.words != DirectiveScope::Everywhere {
+    if !record.trusts_remote_directives() {
         return false;
     }
     let published = record.published_ids(active);
@@ -113,7 +113,7 @@ pub(crate) fn claim(record: &BootstrapRecord, inputs: &mut DecisionInputs, obsta
     let is_identified = inputs
         .server()
         .is_some_and(|server| server.cluster_id.is_some());
-    let has_key = record.words == DirectiveScope::Everywhere;
+    let has_key = record.trusts_remote_directives();
     if is_identified || !has_key || has_history(record) {
         return;
     }

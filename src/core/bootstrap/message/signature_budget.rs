@@ -17,7 +17,7 @@ use crate::{
         paxos::certificate::Certificate,
         replicated::{
             signed_server_report::{GroupReport, Report},
-            state::{DirectiveScope, EntryId, ReplicatedState, Retirement},
+            state::{EntryId, ReplicatedState, Retirement},
         },
         storage::record::BootstrapRecord,
     },
@@ -155,7 +155,7 @@ fn verify_new_entries(
     let mut reserved = usize::from(max == MAX_VERIFIED_PER_RESPONSE);
 
     // Without a gossip key, any host could send a directive.
-    let accepts_directives = record.words == DirectiveScope::Everywhere;
+    let accepts_directives = record.trusts_remote_directives();
 
     // All lists draw on the same budget, in the order in which the peer has sent them.
     let mut lists = Decoder::new(state.0);
@@ -304,6 +304,7 @@ mod tests {
 
     use super::*;
     use crate::bootstrap::{
+        DirectiveScope,
         cluster::founder_expectation::FounderExpectation,
         fixture::{acceptance, certify, founder, id, key, name, signed},
         operator::{author::Author, directive::DirectiveAction},

@@ -9,7 +9,6 @@ use super::{author::Author, directive::DirectiveAction};
 use crate::bootstrap::{
     cluster::initial_config::ClusterId,
     decision::{cluster_selection, inputs::DecisionInputs},
-    replicated::state::DirectiveScope,
     storage::record::BootstrapRecord,
 };
 
@@ -21,7 +20,7 @@ pub(crate) fn due_directive(
 ) -> Option<(DirectiveAction, Author)> {
     let mut certificates = record.knowledge.foundings.values();
     let has_override = certificates.any(|certificate| certificate.operator().is_some());
-    if record.words == DirectiveScope::Everywhere || !has_override {
+    if record.trusts_remote_directives() || !has_override {
         return None;
     }
 

@@ -142,6 +142,11 @@ impl BootstrapRecord {
         }
     }
 
+    /// Returns true if operator commands that were issued at other agents apply here, which requires a gossip key.
+    pub(crate) fn trusts_remote_directives(&self) -> bool {
+        self.words == DirectiveScope::Everywhere
+    }
+
     /// Returns the persistent state after `bootstrap reset`: a new node identity with no votes, which keeps only the
     /// cluster name, the retired ids and the operator commands. If `by` names an operator, the state includes a signed
     /// statement that the old node id is permanently retired. Callers pass `None` if another process is using the old
@@ -345,7 +350,7 @@ impl BootstrapRecord {
     /// Maps the derived id of each cluster that the agents bootstrapped to its original id. Empty without a gossip key,
     /// because any host could then publish such a link.
     pub(crate) fn aliases(&self, active: &ActiveClusters<'_>) -> BTreeMap<ClusterId, ClusterId> {
-        if self.words != DirectiveScope::Everywhere {
+        if !self.trusts_remote_directives() {
             return BTreeMap::new();
         }
 
