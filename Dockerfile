@@ -11,6 +11,7 @@ COPY Cargo.toml Cargo.lock ./
 COPY src/core/Cargo.toml src/core/
 COPY src/rules/Cargo.toml src/rules/
 COPY providers/Cargo.toml providers/
+COPY src/build src/build
 COPY deploy/build deploy/build
 RUN mkdir providers/src \
     && touch src/lib.rs src/core/lib.rs src/rules/lib.rs providers/src/lib.rs \

@@ -48,7 +48,7 @@ def test_crates_hold_their_sources_and_licences_and_no_test_suites(crates):
             return crates["chronik-providers"] / source.removeprefix("providers/")
         return crates["chronik-agent"] / source
 
-    sources = run("git", "ls-files", "src", "providers/src", "deploy/build").splitlines()
+    sources = run("git", "ls-files", "src", "providers/src").splitlines()
     assert [source for source in sources if not packaged(source).is_file()] == []
     for crate in crates.values():
         for licence in ("LICENSE-MIT", "LICENSE-APACHE"):
@@ -77,7 +77,7 @@ def test_manifests_use_the_current_image():
 
 def test_build_for_another_system_stops_with_one_sentence(tmp_path):
     script = tmp_path / "build-script"
-    run("rustc", "--edition=2024", "deploy/build/main.rs", "-o", script)
+    run("rustc", "--edition=2024", "src/build/main.rs", "-o", script)
 
     (line,) = run(script, CARGO_CFG_TARGET_OS="macos").splitlines()
 
@@ -86,7 +86,7 @@ def test_build_for_another_system_stops_with_one_sentence(tmp_path):
 
 def test_version_names_the_commit_of_its_own_sources(tmp_path):
     script, checkout = tmp_path / "build-script", tmp_path / "a checkout"
-    run("rustc", "--edition=2024", "deploy/build/main.rs", "-o", script)
+    run("rustc", "--edition=2024", "src/build/main.rs", "-o", script)
 
     def git(*arguments, cwd=checkout):
         return run("git", "-c", "user.name=test", "-c", "user.email=test@example.com", *arguments, cwd=cwd)

@@ -42,7 +42,7 @@ fn main() {
 /// Rust links through the target's C compiler, which also compiles a source file among its arguments.
 fn link_builtin_lookups() {
     let source = format!(
-        "{}/deploy/build/builtin_lookups.c",
+        "{}/src/build/builtin_lookups.c",
         env_var("CARGO_MANIFEST_DIR")
     );
     println!("cargo::rerun-if-changed={source}");
