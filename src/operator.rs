@@ -151,7 +151,7 @@ async fn watch(
             handle.clone(),
             config.state_dir.clone()
         )),
-        Box::pin(repair::port_watch::watch(handle.clone(), &config)),
+        Box::pin(repair::unmanaged_ports::watch(handle.clone(), &config)),
         turns::task::watch(handle.clone(), config.state_dir.clone()),
         tls::etcd_auth::watch(&handle, &config),
         OptionFuture::from(backup),

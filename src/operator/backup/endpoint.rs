@@ -35,7 +35,7 @@ use crate::{
         },
         state::Api,
     },
-    operator::repair::{port_watch, survivor},
+    operator::repair::{survivor, unmanaged_ports},
     servers::{launch::data_dir::unix_ms, snapshots::Login},
 };
 
@@ -123,7 +123,7 @@ pub(crate) async fn plan(api: &Api, request: Request) -> Result<RecoveryPlan, Pr
 
     // A majority of voters that still run without an agent forbids a recovery, so their ports are checked afresh.
     let configuration = api.shared.configuration.now();
-    Box::pin(port_watch::refresh(&api.handle, &configuration.config)).await;
+    Box::pin(unmanaged_ports::refresh(&api.handle, &configuration.config)).await;
     let plan = ask(api, |reply| BackupCommand::Restore(request, reply)).await?;
     Ok(plan.into())
 }

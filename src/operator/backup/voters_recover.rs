@@ -24,7 +24,7 @@ use crate::{
     },
     operator::repair::{
         endpoint::{build_voters_response, describe_unknown_state},
-        port_watch, survivor,
+        survivor, unmanaged_ports,
     },
     servers::PolledServerStatus,
     snapshot::Snapshot,
@@ -43,7 +43,7 @@ pub(crate) async fn post(
     let request: RecoverRequestBody = read_json(&headers, body, RECOVER_BODY_HINT).await?;
     // A majority of voters that still run without an agent forbids a recovery, so their ports are checked afresh.
     let configuration = api.shared.configuration.now();
-    Box::pin(port_watch::refresh(&api.handle, &configuration.config)).await;
+    Box::pin(unmanaged_ports::refresh(&api.handle, &configuration.config)).await;
     let snapshot = api.handle.snapshot();
     let cluster_id =
         check_recoverable(&api, &snapshot, &request).map_err(|why| Problem::conflict(&why))?;

@@ -1,5 +1,5 @@
 //! Runs the servers that have no agent: `exec` restarts them alone by the shipped rules, or they are ejected. It also
-//! checks their ports for the agents, as `repair/port_watch` does.
+//! checks their ports for the agents, as `repair/unmanaged_ports` does.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
