@@ -22,7 +22,7 @@ use tokio::{sync::watch, time::sleep};
 
 use super::admin_api::{AdminApi, STATUS_TIMEOUT, Status, pause_after};
 use crate::{
-    os::clock::now,
+    os::{atomic_file, clock::now},
     servers::{capabilities::StartStep, driver::PROBE_TIMEOUT},
 };
 
@@ -103,8 +103,7 @@ impl FirstCopy {
             }
             // This gives the server time to store the list.
             sleep(CHECK_INTERVAL).await;
-            fs::write(&self.marker, JOINED).ok();
-            self.objection.send_replace(Some(RECOUNT.to_owned()));
+            self.finish_stage(JOINED, RECOUNT);
             return;
         }
 
@@ -115,10 +114,7 @@ impl FirstCopy {
         };
 
         match outcome {
-            Outcome::Measured => {
-                fs::write(&self.marker, MEASURED).ok();
-                self.objection.send_replace(Some(PAUSING.to_owned()));
-            }
+            Outcome::Measured => self.finish_stage(MEASURED, PAUSING),
             Outcome::Copied => {
                 fs::remove_file(&self.marker).ok();
             }
@@ -126,6 +122,16 @@ impl FirstCopy {
                 self.objection.send_replace(Some(danger(id)));
             }
         }
+    }
+
+    /// Writes `stage` to the marker, and has the server stopped for `reason`. If the marker keeps its old content, the
+    /// next process repeats the stage.
+    fn finish_stage(&self, stage: &str, reason: &str) {
+        let objection = match atomic_file::replace(&self.marker, stage.as_bytes(), 0o644) {
+            Ok(()) => reason.to_owned(),
+            Err(error) => format!("{reason}; cannot write {}: {error}", self.marker.display()),
+        };
+        self.objection.send_replace(Some(objection));
     }
 
     async fn has_joined(&self) -> bool {

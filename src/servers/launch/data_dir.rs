@@ -46,8 +46,9 @@ pub(crate) const EJECTED_FILE: &str = ".chronik-ejected";
 /// Marks the data of a new server that the others may take for a complete copy, although it is not.
 pub(crate) const FIRST_COPY_FILE: &str = ".chronik-first-copy";
 /// Directory entries that do not count as server data: the files of `exec`, and `lost+found` on a new file system.
-const IGNORED_ENTRIES: [&str; 13] = [
+const IGNORED_ENTRIES: [&str; 14] = [
     FIRST_COPY_FILE,
+    ".chronik-first-copy.chronik-agent",
     SUCCESSORS_FILE,
     ".chronik-successors.json.chronik-agent",
     EJECTED_FILE,
