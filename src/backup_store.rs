@@ -1,6 +1,8 @@
 //! The store behind `--backup`: a directory or a bucket that holds a cluster's records and backups.
 //!
 //! No object is ever changed. A backup exists once its manifest does, which is written last and deleted first.
+//!
+//! This module belongs to the operator. It lies outside `operator` because shared modules import it.
 
 mod backend;
 #[cfg(feature = "backup")]

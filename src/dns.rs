@@ -1,4 +1,6 @@
 //! Serves the live members and the usable servers over DNS, for `--dns`. It never sends a query of its own.
+//!
+//! Answers come from an index, which the first query after a change builds.
 
 mod group;
 mod record;

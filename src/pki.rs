@@ -1,4 +1,6 @@
 //! Automatic TLS: the cluster's CA, and the certificates that each host issues for itself.
+//!
+//! This module belongs to the operator. It lies outside `operator` because shared modules import it.
 
 pub(crate) mod authority;
 pub(crate) mod certificate;

@@ -2,6 +2,8 @@
 //! directory contains, and how to query it while it runs.
 //!
 //! Each kind has its own folder, with a descriptor that `registry.rs` lists. All other modules are shared.
+//!
+//! This module belongs to the operator. It lies outside `operator` because shared modules import it.
 
 mod admin_credential;
 pub(crate) mod capabilities;

@@ -2,6 +2,8 @@
 //!
 //! The rules in `inbox` and `outbox` do no I/O. Their times are milliseconds on the local clock, and are never compared
 //! with those of another host.
+//!
+//! The tag is part of the sender's record, so an event is signed, and anti-entropy brings it to a member that was away.
 
 pub(crate) mod inbox;
 pub(crate) mod outbox;

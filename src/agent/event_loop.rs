@@ -1,5 +1,10 @@
 //! Runs the event loop: the one task that owns the state machine, the sockets and the clock. Each iteration of its
 //! `select!` has the same order: handle input, fire due timers, persist, send, publish.
+//!
+//! Gossip continues while a record is written. Only a new epoch is saved before anything is sent. A failed write is
+//! retried and reported as `fault`, and the core's `bootstrap/storage/write_failure` lets a voter resume meanwhile.
+//!
+//! If the loop stalls, a watchdog thread exits the process, which releases the state directory's lock.
 
 mod commands;
 

@@ -3,6 +3,8 @@
 //!
 //! An agent in quarantine leaves its stored identity untouched. It runs under a temporary id, and gossips under a derived
 //! cluster name, so it meets only other copies. It restarts in place when the verdict changes.
+//!
+//! The agent searches for the original, and the model-checked `storage/location/rule` gives the verdict.
 
 mod held;
 mod search;

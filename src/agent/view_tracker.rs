@@ -1,4 +1,7 @@
 //! Derives the [`View`] from the snapshots and from probes of absent members' ports. It does no I/O itself.
+//!
+//! Gossip tells only whether an agent responds, so `net/port_probes` connects to an absent member's endpoints, and
+//! `host` keeps those that accept. `completeness` is the one rule for when a missing member may be reported as absent.
 
 mod completeness;
 mod host;

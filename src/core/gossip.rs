@@ -1,4 +1,10 @@
 //! The gossip state machine: cluster membership on top of the SWIM engine. Sans-IO: the clock and the RNG are injected.
+//!
+//! Components read a shared context and queue actions. One loop processes the SWIM engine's output, then the actions
+//! depth-first, then rumours, and finally anything that depends on a whole message.
+//!
+//! A datagram has at most 1232 bytes, which no path fragments. A TCP connection carries one exchange: a request and its
+//! reply, after any challenge or identity query.
 
 mod component_dispatch;
 mod coordinates;

@@ -2,6 +2,16 @@
 //!
 //! Without a server, nothing reports a voter list, so the quorum would end with the initial hosts. Here the agents keep
 //! the list themselves. It never makes a server bootstrap, and any list from a server takes precedence.
+//!
+//! One Paxos instance decides each single change. A voter that is gone is removed before its successor is added, and
+//! one that is stopping is removed afterwards. `machine/voter_succession` puts the result into the published cluster,
+//! from which the quorum, the status and the expiry of members follow.
+//!
+//! - `renewal` starts a new list without a live majority, from the inventories that `operator/cloud/inventory` takes.
+//! - `voter_hosts` remembers the current voters' instances for that, and nothing about earlier ones.
+//! - `abandoned` deletes the initial configuration of a cluster that only a bystander remembers.
+//! - `model_check` shows that one list is chosen for each change, and that no partition has two quorums, even across a
+//!   renewal.
 
 mod abandoned;
 mod announcement;

@@ -1,4 +1,19 @@
 //! Tells clients and load balancers which servers to use.
+//!
+//! Every agent, including an observer on a client's host, lists the servers that clients should use. The list comes
+//! from gossip, because the planner's verdict reaches observers too slowly:
+//!
+//! 1. A voter's agent publishes what only it knows, such as whether its server leads, in a reserved tag
+//!    (`server_list`). `usable_servers::own_claim` marks the server as unusable if it lags, or if a maintenance turn is
+//!    draining it (`turn/host`).
+//! 2. On each agent, `usable_servers` takes the voters, and drops those that are down, are unusable or have lost their
+//!    data.
+//! 3. Gossip cannot tell a stopped agent from a dead host. While a voter's agent is gone, `net/port_probes` connects to
+//!    the server's client port, so that a working server stays listed.
+//! 4. `/v1/servers`, the event for `--on` and `dns` all show that one list.
+//!
+//! A load balancer can instead ask each host about its own server. `api/health` holds those checks, for both
+//! `chronik-agent health` and `GET /v1/health`.
 
 pub(crate) mod command;
 pub(crate) mod endpoint;

@@ -1,4 +1,7 @@
 //! Works with the platform: terminated instances, Auto Scaling groups and StatefulSets.
+//!
+//! `termination` decides which members' instances are gone, and `aws_lifecycle/report_rule` which may be reported to
+//! their Auto Scaling group. Each has its own model check.
 
 #[cfg(feature = "aws")]
 pub(super) mod aws_lifecycle;

@@ -5,6 +5,22 @@
 //! new cluster of one member, and may start it only after a second record has committed it.
 //!
 //! The modules here are rules without memory. [`Controller`] runs them over time, for the agent and for the simulator.
+//!
+//! The controller takes events and a view of the agent, and returns actions. `docs/recovery.md` describes the rules.
+//!
+//! | Question | Rule | File in `disaster_recovery/controller` |
+//! |---|---|---|
+//! | Which record counts, and whose cluster is it? | `ownership` | `records`, `members` |
+//! | What must this host do? | `local` | `host` |
+//! | When is a backup taken? | | `schedule`, `shutdown` |
+//! | Which host takes it, and which writes the record? | | `view`, which ranks the hosts |
+//! | Is it compressed, and for which key is it encrypted? | | `encoding` |
+//! | Is a request accepted? | `request` | `command`, `preparation`, `import` |
+//! | What is a recovery's next step? | `steps`, `proof`, `choice` | `recovery` |
+//!
+//! A reinstatement stops the other cluster through the store, so it waits for servers on the seeds instead of being
+//! refused. Any host that sees one, or has yet to check all its seeds, reports `CheckingSeeds`, which holds the others
+//! back.
 
 mod choice;
 mod controller;

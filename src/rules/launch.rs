@@ -2,6 +2,14 @@
 //!
 //! Each round begins with empty [`Facts`]. The launcher calls [`decide`] and fills in the fact that it asks for, until
 //! it gets another instruction. The rules thus also order the checks, some of which write or are expensive.
+//!
+//! - `volume`, `resume_guard` and `old_data` are the checks that the agent answers, because they need its records or
+//!   its peers. `model_check` covers their combination.
+//! - `host_history` turns the reports of `exec` into the host's obstacle.
+//! - `without_agent` falls back on the resume record beside the data, if the agent fails or cannot decide.
+//! - `successors` decides whether a newer cluster keeps this server from starting, or stops it. It goes by the other
+//!   voters' servers, whose answers `answer` ranks.
+//! - `lineage` chooses a recovered etcd's cluster id, which shows its descent. The restore writes it into the new log.
 
 mod answer;
 mod host_history;

@@ -19,6 +19,29 @@
 //! 7. Start the next round [`Plan::interval`] after the start of this one.
 //!
 //! Store the replica's [`History`] whenever it changes, and restore it with an update after a restart.
+//!
+//! # Where each rule is
+//!
+//! `docs/repair.md` describes the rules. `admission`, `server_version` and `shared_state` are in the core.
+//!
+//! | Step | Module |
+//! |---|---|
+//! | Judge each member by its progress | `progress` |
+//! | Choose the agent that reports and acts, and whom it surveys | `coordination` |
+//! | Keep out incompatible versions | `versions`, `server_version` |
+//! | Compare the members' data, and protect the majority's copy | `comparison`, `divergence` |
+//! | Propose changes | `admission/{policy,repair,layout}`, and `admission/request_planner` for a request |
+//! | Check and time each change | `admission/{guard,placement,schedule}` |
+//! | Keep the member list of a server that finds its data by ordinal | `admission/pinned` |
+//! | Replace a dead Chronik host without an operator | `admission/auto_replace` |
+//! | Record the intent, and read it back | `recorder`, `intent` |
+//! | Grant one host at a time the turn to stop its server | `turn_guard`, `turns` |
+//! | State the health | `findings`, `data_findings`, `shared_state/verdict` |
+//! | Let a second voter start although its admission has suspended the quorum | `second_voter` |
+//! | Tell whether the local server's removal was meant to keep it out | `removal_intent` |
+//!
+//! The surveys carry the verdict and the history to every agent. `admission/model_check` explores the rules without
+//! time, and the simulator runs the whole planner.
 
 mod address_findings;
 mod comparison;

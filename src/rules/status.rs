@@ -1,6 +1,8 @@
 //! Assesses the cluster's health, finds the cause of each problem, and chooses the advice.
 //!
 //! [`assess`] is the only source of a status. Each problem is complete when it is created.
+//!
+//! The command line, the web page, health checks, metrics, events and the simulator all read that status.
 
 mod advice;
 mod cluster_problems;

@@ -1,5 +1,11 @@
 //! Decides which server `voters recover` may keep, and finds the servers that a recovery has left behind. Both follow
 //! from gossip, so every host gives the same answer.
+//!
+//! Agents gossip their servers' positions only while those do not follow the cluster's leader.
+//!
+//! `unmanaged` says whether voters without an agent may still be running, for the status and for every kind of
+//! recovery. `operator/repair/{unmanaged_ports,ejections}` supply its evidence, and `listener` tells a voter from a
+//! neighbour.
 
 mod listener;
 #[cfg(test)]

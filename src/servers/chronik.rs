@@ -1,4 +1,7 @@
 //! Driver for Chronik, using its admin API. `versions` says how its releases differ.
+//!
+//! Its `StartGuard` checks the version, and holds an empty server back until it leads no partition (`join_wait`). For
+//! 2.10, which forgets its topics, it runs `topic_store` beside the server.
 
 mod admin_api;
 mod default_data_dir;

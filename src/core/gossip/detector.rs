@@ -2,6 +2,13 @@
 //! failed. In foca a suspicion is a single timer on the probing node. Here the timeout shrinks as other members confirm
 //! (Lifeguard's dynamic suspicion), other members are asked to probe at once instead of at their next scheduled probe,
 //! and the suspect is notified directly.
+//!
+//! Unlike SWIM's, the suspicion timeout does not grow with the cluster, because each accuser notifies the suspect
+//! directly. Members do not forward a failure ahead of the next gossip round, because it would overtake refutations.
+//!
+//! The regular probes stay inside a datacenter. `extra_probe` runs the others concurrently, with timeouts from
+//! `link_rtt`, by which bootstrap also scales its own. `second_opinion` chooses who probes indirectly, and who confirms
+//! a suspicion. `sweep` adds probes during a mass failure, with messages that every release understands.
 
 mod confirmations;
 mod extra_probe;

@@ -1,4 +1,10 @@
 //! Asks the agent at an address for its node id, and sends it a member list only if `join::introduction` accepts it.
+//!
+//! An address is not an identity, so every request with member entries passes through here. The question is skipped if
+//! any node is accepted at that address. An unknown node at an outdated seed makes the shell poll its providers again.
+//!
+//! An address may also lead to many nodes, so an exchange keeps its connection, and only the advertised address always
+//! counts as a node's own.
 
 use std::{net::SocketAddr, time::Instant};
 

@@ -31,6 +31,24 @@
 //!
 //! Metadata, signed leave messages and network coordinates are also ours. foca carries them as opaque items.
 //!
+//! # Workarounds
+//!
+//! | foca alone | Workaround |
+//! |---|---|
+//! | A refuted suspicion still makes a healthy node change its identity | Refuted suspicions never reach foca |
+//! | One prober and one lost datagram can declare a failure | Other nodes confirm, and a ping is repeated over TCP |
+//! | Random probe targets can leave a member unprobed for a second | The detector schedules the targets |
+//! | Failure is final, so healing a partition renews every node on both sides | Only one side renews: the one without a quorum, or else the one that has recently heard from fewer members. On a tie, the side with the lowest node id stays |
+//! | A failure report is believed at once, even from an isolated node | It counts only after a suspicion that could have been refuted. An isolated node discards its own |
+//! | A suspect that missed the notification stays suspect | It is notified again when it is next heard |
+//! | A node that is alone stays idle | Seeds, remembered peers and failed members are dialled indefinitely |
+//! | Rumours can miss a node | More retransmissions, anti-entropy, and metadata that introduces its owner |
+//! | A node renews one step at a time against its own later identity | The epoch jumps past it once |
+//! | An oversized rumour stays queued | Rumours have a size limit; larger metadata is fetched over TCP |
+//! | A node that has left rejoins when it hears of its own failure | No input reaches foca after leaving |
+//! | Timers that fire after a pause fail healthy members | Input is read first, and expired suspicions are restarted |
+//! | A quick restart looks like a rename | The member view is reconciled with foca's identities, not built from notifications |
+//!
 //! # Upgrading foca
 //!
 //! The version is pinned, because the adapter relies on behaviour that foca's API does not promise:

@@ -1,4 +1,8 @@
 //! Keeps the members' views consistent: rumours, anti-entropy and recovery from partitions.
+//!
+//! Each node decides alone which departed members it keeps (`members/retention`), so digests can differ permanently. A
+//! node that has dropped members therefore syncs again early only after news, and `lasting_differences` slows down the
+//! peers that would keep syncing.
 
 pub(crate) mod announcement_pacer;
 pub(crate) mod anti_entropy;

@@ -1,4 +1,6 @@
 //! Handles `POST /v1/drain`, which takes this host out of the answers to clients, or puts it back.
+//!
+//! The host announces a drain among the results of its checks (`endpoint_check`), so that release 0.6.0 also obeys it.
 
 use std::time::{Duration, Instant};
 

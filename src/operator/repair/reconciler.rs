@@ -1,5 +1,11 @@
 //! Runs the reconciler, the task that polls the local server through its driver every few seconds and reports the
 //! result to the agent, as the server could itself do through the API. It also applies membership changes.
+//!
+//! The reconciler collects the planner's inputs, and carries out the change that it chooses. `port_watch` triggers a
+//! poll when the server's port closes or opens.
+//!
+//! A server that was removed on request stays out. `removal_watch` saves that fact in `storage/removal_record`, which
+//! also decides how long it applies. Meanwhile, `launch/old_data` refuses to move the data aside.
 
 mod adoption;
 mod apply;

@@ -1,4 +1,8 @@
 //! Holds the proposer's state for one Paxos ballot. It is not persisted, so a ballot never continues after a restart.
+//!
+//! With `--bootstrap-expect N`, a ballot that counts `K > 2N - 1` servers needs `K - N + 1` of them. It needs all K to
+//! adopt a configuration that was already accepted: with the smaller quorum alone, the model checker finds a second
+//! cluster after a partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 

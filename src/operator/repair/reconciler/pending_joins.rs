@@ -1,5 +1,7 @@
 //! Tracks pending joins for kinds of server that add themselves to the cluster when they start. Until then, the
 //! leader's agent treats each admitted server as a member, so that the admission policy counts it.
+//!
+//! The simulator has no such server.
 
 use chronik_core::admission::Change;
 

@@ -1,4 +1,12 @@
 //! Lists the reasons to wait that have no variant of their own in the exhaustive [`Reason`].
+//!
+//! Each is published as `Reason::NotAdmitted`. The state machine decides on variants and typed causes. The status, the
+//! API and the gossip tags read a published decision, and recover the cause from its opening words with
+//! `WaitCause::of`. `exec` and `clone` act on the `cause` in the API, so a test checks that every cause can be
+//! recovered unambiguously.
+//!
+//! The cause cannot travel beside the snapshot instead: a `Decision` also reaches the API alone, through the released
+//! `Command::Ask`, and could then meet the causes of another decision.
 
 use super::Reason;
 
