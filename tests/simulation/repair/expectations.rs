@@ -2,7 +2,7 @@
 
 use std::{fmt::Debug, time::Duration};
 
-use chronik_core::planner::Health;
+use chronik_rules::planner::Health;
 
 use crate::sim::{HostIndex, deployment::Deployment};
 
