@@ -689,7 +689,7 @@ fn tests_named_for_each_foca_workaround_exist() {
         let folder = if file.starts_with("agent/") {
             "tests"
         } else {
-            "tests/simulation"
+            "tests/simulator/scenarios"
         };
         fs::read_to_string(root().join(format!("{folder}/{file}.rs"))).ok()
     };
@@ -714,7 +714,7 @@ fn tests_named_for_each_foca_workaround_exist() {
     );
 }
 
-/// Returns the suites in `tests/nightly` that have no table row in `page`.
+/// Returns the suites in `tests/scripts/nightly` that have no table row in `page`.
 fn suites_without_row<'a>(script: &'a str, page: &str) -> Vec<&'a str> {
     let parts = script
         .lines()
@@ -733,13 +733,13 @@ fn suites_without_row<'a>(script: &'a str, page: &str) -> Vec<&'a str> {
 #[test]
 fn every_nightly_part_is_documented() {
     let read = |file| fs::read_to_string(root().join(file)).unwrap();
-    let (script, page) = (read("tests/nightly"), read("CONTRIBUTING.md"));
+    let (script, page) = (read("tests/scripts/nightly"), read("CONTRIBUTING.md"));
     let found = suites_without_row(&script, &page)
         .into_iter()
         .map(str::to_owned);
     assert_no_violations(
         found.collect(),
-        "describe each part of tests/nightly in CONTRIBUTING.md",
+        "describe each part of tests/scripts/nightly in CONTRIBUTING.md",
     );
     assert_eq!(suites_without_row("x\nparts=(a b)\n", "| `a` | x |"), ["b"]);
 }

@@ -27,7 +27,7 @@ jobs:
         apt-get install -y --no-install-recommends podman python3-venv runc
         cargo test --workspace --locked --test all --no-run
         export CHRONIK_SERVER=ghcr.io/lspecian/chronik-stream:${{ matrix.version }}
-        tests/conformance/run test_chronik.py test_chronik_2_10.py -k real
+        tests/run --conformance test_chronik.py test_chronik_2_10.py -k real
       cache: smoke
       timeout-minutes: 100
 
@@ -39,9 +39,9 @@ jobs:
       command: |
         apt-get update
         apt-get install -y --no-install-recommends buildah iptables netavark podman python3-venv runc
-        tests/venv .ci
+        tests/scripts/venv .ci
         cargo test --workspace --locked --test all --no-run
         export CHRONIK_SERVER=ghcr.io/lspecian/chronik-stream:2.20.7
-        tests/conformance/run test_chronik_instance_refresh.py
+        tests/run --conformance test_chronik_instance_refresh.py
       cache: smoke
       timeout-minutes: 100

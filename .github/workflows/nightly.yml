@@ -1,5 +1,5 @@
 # Untested: this workflow passes actionlint, but has never run on GitHub.
-# The full run, Chronik's published images, and each part of tests/nightly in a job of its own.
+# The full run, Chronik's published images, and each part of tests/run --nightly in a job of its own.
 # It starts only by hand, because one run takes more than a third of a private repository's free minutes for the month.
 name: Nightly suites
 
@@ -27,7 +27,7 @@ jobs:
           persist-credentials: false
       - id: list
         run: |
-          parts=$(tests/nightly --list | jq --raw-input --null-input --compact-output '[inputs | split(":")[0]]')
+          parts=$(tests/run --nightly --list | jq --raw-input --null-input --compact-output '[inputs | split(":")[0]]')
           echo "parts=$parts" >>"$GITHUB_OUTPUT"
 
   part:
@@ -46,6 +46,6 @@ jobs:
         apt-get install -y --no-install-recommends etcd-client etcd-server iproute2 jq python3-venv
         for n in {0..127}; do [[ -e /dev/loop$n ]] || mknod "/dev/loop$n" b 7 "$n"; done
         if [[ ${{ matrix.part }} == release ]]; then .ci/run package; fi
-        tests/nightly ${{ matrix.part }}
+        tests/run --nightly ${{ matrix.part }}
       cache: nightly
       timeout-minutes: 360

@@ -64,5 +64,5 @@ pub(crate) fn program(name: &str) -> PathBuf {
     let mut paths = places.map(|place| place.join("tests/.venv/bin").join(name));
     paths
         .find(|path| path.exists())
-        .expect("tests/.venv is missing: run tests/venv once, which makes it with python3")
+        .expect("tests/.venv is missing: run tests/scripts/venv once, which makes it with python3")
 }

@@ -61,7 +61,7 @@ def disk():
 
 def require(*programs):
     if missing := [program for program in programs if not shutil.which(program)]:
-        pytest.skip(f"NOT TESTED: {', '.join(missing)} not found; run the suite under `tests/with-packages --nightly`")
+        pytest.skip(f"NOT TESTED: {', '.join(missing)} not found; run under `tests/scripts/with-packages --nightly`")
 
 
 @pytest.fixture(scope="session")

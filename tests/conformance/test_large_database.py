@@ -1,6 +1,6 @@
 """A large database behind throttled links: a lost disk, a new host, a backup and a restore.
 
-LARGE_MB is the size of the database, and LARGE_MBIT the speed of the links. `tests/nightly large` sets both.
+LARGE_MB is the size of the database, and LARGE_MBIT the speed of the links. `tests/run --nightly large` sets both.
 """
 
 import json

@@ -1,7 +1,7 @@
 """A static build resolves hosts and users without the NSS modules of the system that it runs on.
 
 A static agent needs a second build of every dependency, so CI tests a small program with the agent's build script and
-the release's flags. `tests/nightly release` tests the released binary.
+the release's flags. `tests/run --nightly release` tests the released binary.
 """
 
 import json

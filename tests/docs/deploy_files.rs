@@ -46,7 +46,7 @@ fn example_config_is_accepted() {
     assert_eq!(output, CliOutput::succeeded(expected));
 }
 
-/// This only checks the settings; `tests/compose` runs the file with real etcd servers.
+/// This only checks the settings; `tests/scripts/compose` runs the file with real etcd servers.
 #[test]
 fn compose_environment_is_accepted() {
     let compose = std::fs::read_to_string(deploy_path("compose.yaml")).unwrap();

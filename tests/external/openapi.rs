@@ -13,7 +13,7 @@ fn responses_match_openapi_and_no_request_causes_server_error() {
     let tool = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/.venv/bin/schemathesis");
     assert!(
         tool.exists(),
-        "tests/.venv is old or missing: run tests/venv once, which creates it with python3"
+        "tests/.venv is old or missing: run tests/scripts/venv once, which creates it with python3"
     );
     let agent = AgentProcess::start(&["--bootstrap-expect", "3"]);
     let dir = TestDir::new();

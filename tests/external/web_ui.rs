@@ -1,4 +1,4 @@
-//! Tests the web UI in a real browser, driven by `tests/parts/page.py`.
+//! Tests the web UI in a real browser, driven by `tests/external/page.py`.
 
 use std::{path::Path, process::Command};
 
@@ -15,7 +15,7 @@ fn web_ui_shows_failure_and_is_accessible() {
     let python = tests.join(".venv/bin/python");
     assert!(
         python.exists(),
-        "tests/.venv is missing: run tests/venv once, which creates it with python3"
+        "tests/.venv is missing: run tests/scripts/venv once, which creates it with python3"
     );
 
     let agents = start_trio(&["--profile", "local"]);
@@ -24,7 +24,7 @@ fn web_ui_shows_failure_and_is_accessible() {
     // The script opens the first agent's page at phone and desktop widths, and kills the third agent.
     let mut browser = Command::new(python);
     let output = browser
-        .arg(tests.join("parts/page.py"))
+        .arg(tests.join("external/page.py"))
         .args([page, agents[2].pid().to_string()])
         .output()
         .unwrap();

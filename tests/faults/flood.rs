@@ -1,7 +1,7 @@
 //! Floods one of three agents with 100,000 random, truncated and replayed datagrams per second. No member may be
 //! declared failed, the API must respond, and memory must stay bounded. With encryption, no datagram may get a reply.
 //!
-//! For figures, run `tests/nightly flood`.
+//! For figures, run `tests/run --nightly flood`.
 
 use std::{
     net::{SocketAddr, UdpSocket},

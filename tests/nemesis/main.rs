@@ -85,7 +85,7 @@ fn short_fault_schedules_pass() {
 }
 
 #[test]
-#[ignore = "three hours: tests/nightly nemesis"]
+#[ignore = "three hours: tests/run --nightly nemesis"]
 fn nightly_fault_schedules_pass() {
     let seeds = support::environment::range("NEMESIS_SEEDS", NIGHTLY_SEEDS).collect();
     run_all(
@@ -106,7 +106,7 @@ fn short_lifecycle_scenario_passes() {
 }
 
 #[test]
-#[ignore = "two hours: tests/nightly lives"]
+#[ignore = "two hours: tests/run --nightly lives"]
 fn nightly_lifecycle_scenarios_pass() {
     let seeds = support::environment::range("NEMESIS_SEEDS", NIGHTLY_LIFECYCLE_SEEDS).collect();
     run_all(
@@ -117,7 +117,7 @@ fn nightly_lifecycle_scenarios_pass() {
 }
 
 #[test]
-#[ignore = "two hours: tests/nightly unattended"]
+#[ignore = "two hours: tests/run --nightly unattended"]
 fn nightly_unattended_scenarios_pass() {
     let mut seeds: Vec<_> =
         support::environment::range("NEMESIS_SEEDS", NIGHTLY_UNATTENDED_SEEDS).collect();
@@ -131,7 +131,7 @@ fn nightly_unattended_scenarios_pass() {
 }
 
 #[test]
-#[ignore = "an hour, as root: tests/nightly outages"]
+#[ignore = "an hour, as root: tests/run --nightly outages"]
 fn nightly_outage_scenarios_pass() {
     let seeds = support::environment::range("NEMESIS_SEEDS", NIGHTLY_OUTAGE_SEEDS).collect();
     run_all(

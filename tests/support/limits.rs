@@ -1,4 +1,4 @@
-//! Limits on wall-clock time, throughput, CPU and memory. They depend on the machine's load, so only `tests/nightly limits`
+//! Limits on wall-clock time, throughput, CPU and memory. They depend on the machine's load, so only `tests/run --nightly limits`
 //! enforces them. It runs the tests of every file that uses this module, one at a time.
 
 use std::time::Duration;

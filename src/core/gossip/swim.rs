@@ -58,8 +58,8 @@
 //! - A message is a header, a 16-bit update count, the updates, and items with 16-bit length prefixes. We also read and
 //!   write this layout ourselves, and it is part of the wire protocol.
 //!
-//! After an upgrade, run `tests/simulation/foca_workarounds.rs` and `tests/simulation/partition_recovery.rs`, which
-//! reproduce the behaviours that we work around, and `tests/simulation/traffic_hash.rs`, which detects any change in
+//! After an upgrade, run `tests/simulator/scenarios/foca_workarounds.rs` and `tests/simulator/scenarios/partition_recovery.rs`, which
+//! reproduce the behaviours that we work around, and `tests/simulator/scenarios/traffic_hash.rs`, which detects any change in
 //! the simulator's traffic.
 
 pub(super) mod codec;

@@ -1,0 +1,265 @@
+//! Runs bootstrap scenarios over a network that drops, duplicates and reorders bootstrap messages, each with many
+//! seeds. A failure prints its seed.
+
+use std::{collections::BTreeSet, num::NonZeroU16, time::Duration};
+
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+
+use crate::{
+    support::seed_count,
+    world::{HostIndex, Simulation},
+};
+
+const SEEDS: u64 = 1_000;
+const BOOTSTRAP_EXPECT: u16 = 3;
+
+/// Runs `scenario` under each of `seeds` seeds, or the share of them that this run takes.
+fn run_on_lossy_network(seeds: u64, scenario: impl Fn(&mut Simulation, &mut StdRng)) {
+    for seed in 0..seed_count::scaled(seeds) {
+        let mut world = Simulation::new(seed);
+        let mut rng = StdRng::seed_from_u64(!seed);
+        world.network.bootstrap_loss = Some(0.1);
+
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            scenario(&mut world, &mut rng)
+        }));
+        assert!(outcome.is_ok(), "seed {seed}\n{}", world.describe());
+        assert!(
+            world.network.bootstrap_messages > 0,
+            "no bootstrap message was recognised"
+        );
+    }
+}
+
+fn seconds(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
+}
+
+/// Starts one server for each `--bootstrap-expect` value, in two zones, with each other as seeds.
+fn start_servers(world: &mut Simulation, expects: &[u16]) -> Vec<HostIndex> {
+    let nodes = world.add_servers(expects.len(), 0);
+    for (node, expect) in nodes.iter().zip(expects) {
+        world.change_settings(*node, |settings| {
+            settings.expect = NonZeroU16::new(*expect);
+            settings.zone = Some(["a", "b"][node % 2]);
+        });
+    }
+    nodes.iter().for_each(|node| world.start(*node));
+    nodes
+}
+
+/// Cuts the links between the two sides, and everything that a mute server sends. All other links work.
+fn partition(world: &mut Simulation, side: &[bool], mute: &[bool]) {
+    world.heal();
+    for (from, is_mute) in mute.iter().enumerate() {
+        let unreachable =
+            (0..side.len()).filter(|to| *to != from && (*is_mute || side[from] != side[*to]));
+        unreachable.for_each(|to| world.cut_one_way(from, to));
+    }
+}
+
+fn decisions(world: &Simulation, nodes: &[HostIndex]) -> BTreeSet<&'static str> {
+    nodes
+        .iter()
+        .map(|node| world.decision_name(*node))
+        .collect()
+}
+
+/// Asserts that exactly one cluster was bootstrapped and that no running server is still waiting.
+fn assert_bootstrapped(world: &Simulation, nodes: &[HostIndex]) {
+    assert_eq!(world.invariants.violations, [""; 0]);
+    assert_eq!(world.invariants.clusters.len(), 1);
+    assert!(!decisions(world, nodes).contains("wait"));
+}
+
+#[test]
+fn three_servers_bootstrap_one_cluster() {
+    run_on_lossy_network(SEEDS, |world, _| {
+        let nodes = start_servers(world, &[BOOTSTRAP_EXPECT; 3]);
+
+        world.run_for(seconds(8));
+
+        assert_bootstrapped(world, &nodes);
+        assert_eq!(decisions(world, &nodes), ["bootstrap"].into());
+    });
+}
+
+#[test]
+fn surplus_servers_join_single_bootstrapped_cluster() {
+    run_on_lossy_network(SEEDS / 4, |world, _| {
+        let nodes = start_servers(world, &[BOOTSTRAP_EXPECT; 5]);
+
+        world.run_for(seconds(30));
+
+        assert_bootstrapped(world, &nodes);
+        assert_eq!(decisions(world, &nodes), ["bootstrap", "join"].into());
+
+        // Zone "a" has three of the five servers, but must not get all the founders.
+        let zone_b = ["n1", "n3"];
+        let founders = world.invariants.founders.values().next().unwrap();
+        let has_founder_in_zone_b = founders
+            .iter()
+            .any(|founder| zone_b.contains(&founder.name.as_str()));
+        assert!(has_founder_in_zone_b);
+    });
+}
+
+#[test]
+fn one_cluster_bootstraps_within_30_seconds_after_faults() {
+    run_on_lossy_network(SEEDS, |world, rng| {
+        let expect = rng.random_range(2..=3);
+        let count = usize::from(rng.random_range(expect..=2 * expect - 1));
+        let nodes = start_servers(world, &vec![expect; count]);
+        // A wiped server gets a new id, and one cluster is guaranteed only among 2N − 1 ids.
+        let mut spare_ids = usize::from(2 * expect - 1) - count;
+        let mut side = vec![false; count];
+        let mut mute = vec![false; count];
+
+        // Servers crash, lose their disks, are unable to send, and change sides in a partition.
+        world.network.bootstrap_loss = Some(0.3);
+        world.disk.crashes = 30;
+        for _ in 0..rng.random_range(5..40) {
+            let server = rng.random_range(0..count);
+            match rng.random_range(0..7) {
+                0 => world.crash(server),
+                1 if spare_ids > 0 => {
+                    spare_ids -= 1;
+                    world.crash(server);
+                    world.wipe(server);
+                    world.start(server);
+                }
+                2 => mute[server] ^= true,
+                3 | 4 => side[server] ^= true,
+                _ => world.start(server),
+            }
+            partition(world, &side, &mute);
+            let pause = rng.random_range(50..3_000);
+            world.run_for(Duration::from_millis(pause));
+        }
+
+        world.heal();
+        world.network.bootstrap_loss = Some(0.1);
+        world.disk.crashes = 0;
+        for server in 0..count {
+            if !world.is_running(server) {
+                world.start(server);
+            }
+        }
+        world.run_for(seconds(30));
+
+        assert_bootstrapped(world, &nodes);
+    });
+}
+
+#[test]
+fn founder_crash_during_bootstrap_does_not_block_others() {
+    run_on_lossy_network(SEEDS, |world, rng| {
+        let nodes = start_servers(world, &[BOOTSTRAP_EXPECT; 4]);
+
+        // The ballot takes place around this time.
+        let moment = rng.random_range(900..1_800);
+        world.run_for(Duration::from_millis(moment));
+        let victim = rng.random_range(0..4);
+        world.crash(victim);
+        world.run_for(seconds(30));
+
+        assert_bootstrapped(world, &nodes);
+    });
+}
+
+#[test]
+fn twice_the_expected_servers_bootstrap_one_cluster() {
+    run_on_lossy_network(SEEDS / 4, |world, _| {
+        let nodes = start_servers(world, &[BOOTSTRAP_EXPECT; 6]);
+
+        world.run_for(seconds(30));
+
+        assert_bootstrapped(world, &nodes);
+    });
+}
+
+#[test]
+fn many_servers_that_know_each_other_bootstrap_one_cluster_despite_faults() {
+    run_on_lossy_network(SEEDS / 40, |world, rng| {
+        let count = rng.random_range(6..=9);
+        let nodes = start_servers(world, &vec![BOOTSTRAP_EXPECT; count]);
+        // Long enough to discover every server, but shorter than the settle time.
+        world.run_for(Duration::from_millis(900));
+
+        // Servers become unable to send, and change sides in a partition.
+        let mut side = vec![false; count];
+        let mut mute = vec![false; count];
+        world.network.bootstrap_loss = Some(0.3);
+        for _ in 0..rng.random_range(5..40) {
+            let server = rng.random_range(0..count);
+            match rng.random_range(0..3) {
+                0 => mute[server] ^= true,
+                _ => side[server] ^= true,
+            }
+            partition(world, &side, &mute);
+            let pause = rng.random_range(10..1_000);
+            world.run_for(Duration::from_millis(pause));
+        }
+
+        world.heal();
+        world.network.bootstrap_loss = Some(0.1);
+        world.run_for(seconds(60));
+
+        assert_bootstrapped(world, &nodes);
+    });
+}
+
+#[test]
+fn differing_bootstrap_expect_waits_until_fixed() {
+    run_on_lossy_network(SEEDS / 4, |world, _| {
+        let bootstrap_expects = [3, 3, 2];
+        let nodes = start_servers(world, &bootstrap_expects);
+        let misconfigured = nodes[2];
+
+        world.run_for(seconds(20));
+        assert!(world.invariants.clusters.is_empty());
+        for node in &nodes {
+            let reasons = world.reason_codes(*node);
+            assert!(
+                reasons.contains(&"expect_mismatch"),
+                "host {node}: {reasons:?}"
+            );
+        }
+
+        world.change_settings(misconfigured, |settings| {
+            settings.expect = NonZeroU16::new(3)
+        });
+        world.start(misconfigured);
+        world.run_for(seconds(30));
+        assert_bootstrapped(world, &nodes);
+    });
+}
+
+#[test]
+fn isolated_halves_bootstrap_twice_and_report_split_brain() {
+    // A count cannot prevent this; a provider that lists all six can, and so can named founders.
+    run_on_lossy_network(SEEDS / 10, |world, _| {
+        // Each half has only its own hosts as seeds.
+        let one_half = start_servers(world, &[BOOTSTRAP_EXPECT; 3]);
+        let other_half = start_servers(world, &[BOOTSTRAP_EXPECT; 3]);
+        let nodes = [one_half, other_half].concat();
+
+        world.run_for(seconds(20));
+        let clusters: Vec<_> = world.invariants.founders.values().collect();
+        assert_eq!(clusters.len(), 2);
+        let share_a_founder = clusters[0]
+            .iter()
+            .any(|founder| clusters[1].contains(founder));
+        assert!(!share_a_founder);
+
+        for node in &nodes {
+            world.set_seeds(*node, (0..6).map(Simulation::addr_of).collect());
+        }
+        world.run_for(seconds(10));
+
+        assert_eq!(decisions(world, &nodes), ["conflict"].into());
+        for violation in &world.invariants.violations {
+            assert!(violation.starts_with("split brain"), "{violation}");
+        }
+    });
+}

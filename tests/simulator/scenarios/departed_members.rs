@@ -1,0 +1,346 @@
+//! Simulates many short-lived members. Their cost must stay level, and they must take nothing from the live ones.
+
+use std::time::Duration;
+
+use chronik_core::{
+    membership::MemberStatus::{Failed, Left},
+    node::Role,
+    wire::{Key, Keyring},
+};
+
+use crate::{
+    scenarios::convergence::cluster,
+    world::{
+        HostIndex, Simulation, member_views::come_to_know_each_other, record_cache,
+        servers::SimBootstrapSettings,
+    },
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_secs(60);
+/// Number of short-lived members that run at the same time.
+const WAVE: usize = 4;
+/// A hundred departed members, those that ran beside them, and the live ones.
+const MAX_LISTED: usize = 120;
+
+/// Storage, idle traffic and the cost of a join are at most twice what they were after 100 members had come and gone.
+#[test]
+fn cost_is_level_after_400_members() {
+    assert_level_cost(400, None);
+}
+
+/// With encryption too, storage and traffic are at most twice what they were after 100 members had come and gone.
+#[test]
+fn cost_is_level_after_400_members_with_a_key() {
+    assert_level_cost(400, Some(keyring()));
+}
+
+/// Storage, idle traffic and the cost of a join are at most twice what they were after 100 members had come and gone.
+#[test]
+#[ignore = "takes minutes: tests/run --nightly scale"]
+fn cost_is_level_after_20000_members() {
+    assert_level_cost(20_000, None);
+}
+
+/// With encryption too, storage and traffic are at most twice what they were after 100 members had come and gone.
+#[test]
+#[ignore = "takes minutes: tests/run --nightly scale"]
+fn cost_is_level_after_20000_members_with_a_key() {
+    assert_level_cost(20_000, Some(keyring()));
+}
+
+/// An agent lists about a hundred departed members, so the newcomer learns of all 96.
+#[test]
+fn new_host_tells_left_members_from_failed_ones() {
+    let (mut world, hosts) = cluster(0, 2);
+    let departed = come_and_go(&mut world, hosts[0], 96, Departure::Leave);
+
+    let newcomer = join(&mut world, hosts[0]);
+    world.run_for(5 * SECOND);
+
+    for member in departed {
+        assert_eq!(world.status(newcomer, member), Some(Left), "n{member}");
+    }
+}
+
+/// An agent lists about a hundred departed members. It drops the oldest beyond that, but never a voter.
+#[test]
+fn failed_voter_outlasts_later_departures() {
+    let mut world = Simulation::new(0);
+    let voters = world.add_servers(3, 3);
+    world.bootstrap(&voters, MINUTE);
+    let [survivor, first_lost, second_lost] = voters[..] else {
+        unreachable!()
+    };
+    world.crash(first_lost);
+    world.crash(second_lost);
+
+    let departed = come_and_go(&mut world, survivor, 140, Departure::Leave);
+    let newcomer = start_observer(&mut world, survivor);
+    world.run_for(MINUTE);
+
+    for host in [survivor, newcomer] {
+        assert_eq!(world.status(host, departed[0]), None, "n{host}");
+        assert_eq!(world.status(host, first_lost), Some(Failed), "n{host}");
+        assert_eq!(world.status(host, second_lost), Some(Failed), "n{host}");
+    }
+}
+
+/// The failed server may have voted for a cluster that runs out of reach.
+#[test]
+fn possible_voter_of_an_unfinished_bootstrap_outlasts_later_departures() {
+    let mut world = Simulation::new(0);
+    let servers = world.add_servers(2, 3);
+    let [survivor, lost] = servers[..] else {
+        unreachable!()
+    };
+    world.start_all(&servers);
+    let observer = start_observer(&mut world, survivor);
+    world.run_for(5 * SECOND);
+    world.crash(lost);
+
+    come_and_go(&mut world, survivor, 140, Departure::Leave);
+
+    assert_eq!(world.status(survivor, lost), Some(Failed));
+    assert_eq!(world.status(observer, lost), Some(Failed));
+}
+
+/// The small side loses more members at once than the hundred departed ones that an agent normally lists.
+#[test]
+fn large_partition_is_listed_whole_and_heals_without_seeds() {
+    let (mut world, hosts) = cluster(0, 130);
+    for host in &hosts {
+        world.drive_gossip(*host, |gossip, now| gossip.set_seeds([], now));
+    }
+    world.run_for(10 * SECOND);
+    let (few, many) = hosts.split_at(5);
+
+    world.cut(few, many);
+    world.run_for(MINUTE);
+    for host in many {
+        assert!(world.all_report_status(few, *host, Failed), "n{host}");
+    }
+
+    world.heal();
+    let healed = world.run_until(MINUTE, come_to_know_each_other(&hosts));
+    assert!(healed.is_some());
+}
+
+/// During a partition, so many members come and go on the busy side that they push the quiet side off its lists.
+#[test]
+fn side_that_has_dropped_the_other_meets_it_again() {
+    let (mut world, hosts) = cluster(0, 4);
+    let (busy, quiet) = hosts.split_at(2);
+    let future_hosts: Vec<_> = (4..144).collect();
+    world.cut(busy, quiet);
+    world.cut(&future_hosts, quiet);
+    world.run_for(MINUTE);
+    come_and_go(&mut world, busy[0], future_hosts.len(), Departure::Mixed);
+    assert_eq!(world.status(busy[0], quiet[0]), None);
+
+    world.heal();
+
+    let healed = world.run_until(10 * SECOND, |world| world.all_agree(&hosts));
+    assert!(healed.is_some());
+}
+
+/// An agent of an older release keeps all 240 departed members, whereas current ones keep about a hundred.
+#[test]
+fn older_agent_neither_brings_members_back_nor_syncs_without_end() {
+    let (mut world, hosts) = cluster(0, 2);
+    let current = hosts[0];
+    let older = world.add_host("chronik", vec![Simulation::addr_of(current)]);
+    world.use_older_gossip(older);
+    world.start(older);
+    come_and_go(&mut world, current, 240, Departure::Leave);
+    let newcomer = join(&mut world, older);
+    world.run_for(MINUTE);
+
+    let index_before = world.gossip(current).index();
+    let bytes = world.traffic.bytes;
+    world.run_for(5 * MINUTE);
+    let bytes_per_second = (world.traffic.bytes - bytes) / 300;
+
+    assert_eq!(listed(&world, older), 240 + 4);
+    assert!(listed(&world, current) <= MAX_LISTED);
+    assert!(listed(&world, newcomer) <= MAX_LISTED);
+    assert_eq!(world.gossip(current).index(), index_before);
+    assert!(bytes_per_second < 20_000, "{bytes_per_second} B/s");
+}
+
+/// As when the confirmation that an instance is terminated reaches only some agents.
+#[test]
+fn member_that_only_one_agent_has_forgotten_causes_no_endless_syncs() {
+    let (mut world, hosts) = cluster(0, 3);
+    let [informed, _, terminated] = hosts[..] else {
+        unreachable!()
+    };
+    let peer = *world.gossip(terminated).me();
+    world.leave(terminated);
+    world.run_for(MINUTE);
+    let before = bytes_in_a_minute(&mut world);
+
+    world.drive_gossip(informed, |gossip, now| gossip.forget(peer, now));
+    world.run_for(2 * MINUTE);
+
+    let after = bytes_in_a_minute(&mut world);
+    assert!(after <= 2 * before, "{after} bytes, and {before} before");
+}
+
+/// The agent that waits for a bootstrap keeps departed members for as long as it has room.
+#[test]
+fn departed_members_make_room_for_the_tags_of_live_ones() {
+    let mut world = Simulation::new(0);
+    world.history.is_paused = true;
+    let server = world.add_server(SimBootstrapSettings::expect(3), Vec::new());
+    world.start(server);
+
+    // Each member leaves 15 KB of tags behind.
+    for _ in 0..440 {
+        let member = world.add_host("chronik", Vec::new());
+        world.start(member);
+        set_large_tags(&mut world, member);
+        world.drive_gossip(member, |gossip, now| {
+            gossip.set_seeds([Simulation::addr_of(server)], now);
+        });
+        world.run_for(SECOND / 100);
+        world.leave(member);
+        world.run_for(SECOND / 2);
+    }
+
+    let newcomer = join(&mut world, server);
+    set_large_tags(&mut world, newcomer);
+    world.run_for(5 * SECOND);
+
+    let seen = world.member(server, newcomer).unwrap();
+    assert!(seen.tags == world.gossip(newcomer).own_metadata().tags);
+}
+
+fn assert_level_cost(members: usize, keyring: Option<Keyring>) {
+    let mut world = Simulation::new(0);
+    world.keyring = keyring;
+    world.history.is_paused = true;
+    let voters = world.add_servers(3, 3);
+    world.bootstrap(&voters, MINUTE);
+    let seed = voters[0];
+
+    come_and_go(&mut world, seed, 100, Departure::Mixed);
+    let first = Cost::measure(&mut world, seed);
+    come_and_go(&mut world, seed, members - 100, Departure::Mixed);
+    let last = Cost::measure(&mut world, seed);
+
+    eprintln!("after 100 members: {first:?}\nafter {members}: {last:?}");
+    assert!(last.listed <= MAX_LISTED);
+    assert!(last.stored_entries <= 2 * first.stored_entries);
+    assert!(last.idle_bytes <= 2 * first.idle_bytes);
+    assert!(last.join_bytes <= 2 * first.join_bytes);
+    assert!(last.join_verifications <= 2 * first.join_verifications);
+}
+
+#[derive(Debug)]
+struct Cost {
+    /// The members that an input may have to scan.
+    listed: usize,
+    stored_entries: usize,
+    idle_bytes: u64,
+    join_bytes: u64,
+    join_verifications: u64,
+}
+
+impl Cost {
+    fn measure(world: &mut Simulation, seed: HostIndex) -> Self {
+        let idle_bytes = bytes_in_a_minute(world);
+
+        let bytes_before_join = world.traffic.bytes;
+        let reads_before_join = record_cache::reads();
+        let newcomer = start_observer(world, seed);
+        world.run_for(5 * SECOND);
+
+        let cost = Self {
+            listed: listed(world, seed),
+            stored_entries: world.gossip(seed).stored_entries(),
+            idle_bytes,
+            join_bytes: world.traffic.bytes - bytes_before_join,
+            join_verifications: record_cache::reads() - reads_before_join,
+        };
+        world.leave(newcomer);
+        cost
+    }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Departure {
+    Leave,
+    /// One member of each wave crashes, and the others leave.
+    Mixed,
+}
+
+/// Runs `count` members for a second each, and returns them.
+fn come_and_go(
+    world: &mut Simulation,
+    seed: HostIndex,
+    count: usize,
+    departure: Departure,
+) -> Vec<HostIndex> {
+    let mut departed = Vec::new();
+    while departed.len() < count {
+        let wave: Vec<_> = (0..WAVE).map(|_| join(world, seed)).collect();
+        world.run_for(SECOND);
+
+        for member in &wave {
+            if departure == Departure::Mixed && *member == wave[0] {
+                world.crash(*member);
+            } else {
+                world.leave(*member);
+            }
+        }
+        world.run_for(2 * SECOND);
+        departed.extend(wave);
+    }
+
+    world.run_for(10 * SECOND);
+    departed
+}
+
+fn join(world: &mut Simulation, seed: HostIndex) -> HostIndex {
+    let host = world.add_host("chronik", vec![Simulation::addr_of(seed)]);
+    world.start(host);
+    host
+}
+
+fn start_observer(world: &mut Simulation, seed: HostIndex) -> HostIndex {
+    let settings = SimBootstrapSettings {
+        role: Role::Observer,
+        ..SimBootstrapSettings::expect(0)
+    };
+    let host = world.add_server(settings, vec![Simulation::addr_of(seed)]);
+    world.start(host);
+    host
+}
+
+/// Makes a host an observer with 15 KB of tags.
+fn set_large_tags(world: &mut Simulation, host: HostIndex) {
+    let mut metadata = world.gossip(host).own_metadata().clone();
+    metadata.role = Role::Observer;
+    for number in 0..60 {
+        let key = format!("t{number}").parse().unwrap();
+        metadata.tags.insert(key, "x".repeat(250));
+    }
+    world.drive_gossip(host, |gossip, now| {
+        gossip.set_metadata(metadata, now).unwrap();
+    });
+}
+
+fn bytes_in_a_minute(world: &mut Simulation) -> u64 {
+    let before = world.traffic.bytes;
+    world.run_for(MINUTE);
+    world.traffic.bytes - before
+}
+
+fn listed(world: &Simulation, host: HostIndex) -> usize {
+    world.gossip(host).statuses().count()
+}
+
+fn keyring() -> Keyring {
+    Keyring::single(Key::new([1; 32].into()))
+}

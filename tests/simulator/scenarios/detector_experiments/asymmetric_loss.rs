@@ -1,0 +1,294 @@
+//! Simulates Rapid's experiment (Suresh et al., ATC 2018): a few members lose all incoming packets for 20 s of every
+//! 40, or most outgoing packets. Healthy members should declare only those members failed, and without flapping.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chronik_core::membership::MemberStatus::Failed;
+use serde_json::json;
+
+use super::{SECOND, print_result};
+use crate::{
+    scenarios::convergence::cluster,
+    support::seed_count,
+    world::{HostIndex, Simulation},
+};
+
+/// Failure declarations made by the healthy members.
+#[derive(Debug)]
+struct FailureDeclarations {
+    failed: BTreeSet<HostIndex>,
+    /// Highest number of repeated declarations by one healthy member about one faulty member.
+    flips: usize,
+}
+
+/// One run, with its faulty members.
+struct AsymmetricLossRun {
+    declarations: FailureDeclarations,
+    faulty: Vec<HostIndex>,
+}
+
+fn collect_declarations(
+    world: &Simulation,
+    faulty: &[HostIndex],
+    from: usize,
+) -> FailureDeclarations {
+    let by_healthy = world.history.changes[from..]
+        .iter()
+        .filter(|change| !faulty.contains(&change.observer));
+    let mut times = BTreeMap::<_, usize>::new();
+    for verdict in by_healthy.filter(|change| change.status == Failed) {
+        *times
+            .entry((verdict.subject, verdict.observer))
+            .or_default() += 1;
+    }
+    let of_faulty = times
+        .iter()
+        .filter(|((subject, _), _)| faulty.contains(subject));
+    let flips = of_faulty.map(|(_, times)| times - 1).max().unwrap_or(0);
+    FailureDeclarations {
+        flips,
+        failed: times.keys().map(|(subject, _)| *subject).collect(),
+    }
+}
+
+/// Runs a cluster of `count` in which `faulty` members receive nothing for 20 s of every 40.
+fn run_ingress_loss(seed: u64, count: usize, faulty: usize, rounds: u32) -> AsymmetricLossRun {
+    let (mut world, nodes) = cluster(seed, count);
+    world.run_for(10 * SECOND);
+    let (healthy, faulty) = nodes.split_at(count - faulty);
+    let from = world.history.changes.len();
+
+    for _ in 0..rounds {
+        for to in faulty {
+            for node in &nodes {
+                world.cut_one_way(*node, *to);
+            }
+        }
+        world.run_for(20 * SECOND);
+        world.heal();
+        world.run_for(20 * SECOND);
+    }
+
+    assert!(
+        healthy
+            .iter()
+            .all(|node| world.gossip(*node).membership().members.len() == count)
+    );
+    AsymmetricLossRun {
+        declarations: collect_declarations(&world, faulty, from),
+        faulty: faulty.to_vec(),
+    }
+}
+
+/// Runs a cluster of `count` in which `faulty` members lose 80 % of their outgoing packets.
+fn run_egress_loss(seed: u64, count: usize, faulty: usize, seconds: u32) -> AsymmetricLossRun {
+    let (mut world, nodes) = cluster(seed, count);
+    world.run_for(90 * SECOND);
+    let faulty = &nodes[count - faulty..];
+    let from = world.history.changes.len();
+    world.network.egress_loss = faulty.iter().map(|node| (*node, 0.8)).collect();
+    world.run_for(seconds * SECOND);
+    AsymmetricLossRun {
+        declarations: collect_declarations(&world, faulty, from),
+        faulty: faulty.to_vec(),
+    }
+}
+
+fn assert_only_faulty_failed(what: &str, seed: u64, run: &AsymmetricLossRun, flips: usize) {
+    let AsymmetricLossRun {
+        declarations,
+        faulty,
+    } = run;
+    eprintln!("{what}, seed {seed}: {declarations:?}");
+    assert!(
+        declarations.failed.iter().all(|node| faulty.contains(node)),
+        "{what}, seed {seed}: {declarations:?}"
+    );
+    assert!(
+        declarations.flips <= flips,
+        "{what}, seed {seed}: {declarations:?}"
+    );
+}
+
+/// In each round, the faulty member receives nothing for 20 s, and then works for 20 s.
+#[test]
+fn only_members_with_ingress_loss_are_declared_failed() {
+    let faulty_members = 1;
+    // A member that receives nothing may be declared failed twice before its suspicion timeout is long enough.
+    let max_repeated_failures = 1;
+
+    for &(seed, count, rounds) in seed_count::scaled_prefix(&[(0, 32, 5), (1, 32, 5), (2, 100, 3)])
+    {
+        let run = run_ingress_loss(seed, count, faulty_members, rounds);
+
+        assert!(
+            !run.declarations.failed.is_empty(),
+            "seed {seed}: no member noticed"
+        );
+        assert_only_faulty_failed("ingress loss", seed, &run, max_repeated_failures);
+    }
+}
+
+/// The faulty member loses 80 % of its outgoing packets.
+#[test]
+fn only_members_with_egress_loss_are_declared_failed() {
+    let faulty_members = 1;
+    let seconds = 60;
+    let max_repeated_failures = 1;
+
+    for &(seed, count) in seed_count::scaled_prefix(&[(0, 32), (1, 32), (2, 100)]) {
+        let run = run_egress_loss(seed, count, faulty_members, seconds);
+
+        assert_only_faulty_failed("egress loss", seed, &run, max_repeated_failures);
+    }
+}
+
+/// Timing of the degraded flag for a member that loses 80 % of its outgoing packets for 120 s.
+#[derive(Debug)]
+struct DegradedFlagTiming {
+    /// Seconds until all have marked it degraded.
+    after_s: f64,
+    /// Seconds, after all have marked it degraded, in which at least one member considers it healthy.
+    lapses_s: f64,
+}
+
+fn measure_degraded_flag(count: usize, seed: u64) -> DegradedFlagTiming {
+    let (mut world, nodes) = cluster(seed, count);
+    world.run_for(30 * SECOND);
+    let (mute, healthy) = nodes.split_last().unwrap();
+    world.network.egress_loss = [(*mute, 0.8)].into();
+    let marked = |world: &Simulation| {
+        let shown = |node: &HostIndex| world.member(*node, *mute).unwrap();
+        healthy
+            .iter()
+            .filter(|node| shown(node).degraded || shown(node).status == Failed)
+            .count()
+    };
+
+    let begin = world.elapsed();
+    let mut all = None;
+    let mut lapses = 0_u32;
+    while world.elapsed() < begin + 120 * SECOND {
+        world.run_for(SECOND);
+        if marked(&world) == healthy.len() {
+            all.get_or_insert(world.elapsed() - begin);
+        } else if all.is_some() {
+            lapses += 1;
+        }
+    }
+    eprintln!("{count} members, seed {seed}: all mark it after {all:?}, and {lapses} s of lapses");
+
+    let healthy_marked = |world: &Simulation| {
+        healthy.iter().any(|node| {
+            healthy
+                .iter()
+                .any(|of| world.member(*node, *of).unwrap().degraded)
+        })
+    };
+    // In a cluster of three, half of the reports about a healthy member come from the mute one, whose probes are lost.
+    assert!(
+        count == 3 || !healthy_marked(&world),
+        "{count} members, seed {seed}: a healthy member is marked"
+    );
+    let after = all.unwrap_or_else(|| panic!("{count} members, seed {seed}: not marked by all"));
+    DegradedFlagTiming {
+        after_s: after.as_secs_f64(),
+        lapses_s: lapses.into(),
+    }
+}
+
+/// Most refutations from a lossy member arrive, so it is not declared failed, but clients see it as degraded.
+#[test]
+fn members_with_egress_loss_stay_marked_degraded() {
+    for &(seed, count, max_after_s) in seed_count::scaled_prefix(&[
+        (0, 3, 10),
+        (1, 3, 10),
+        (2, 10, 10),
+        (3, 10, 10),
+        (4, 32, 20),
+        (5, 64, 40),
+    ]) {
+        let DegradedFlagTiming { after_s, lapses_s } = measure_degraded_flag(count, seed);
+
+        assert!(
+            after_s <= f64::from(max_after_s),
+            "{count} members, seed {seed}: {after_s} s until all mark it"
+        );
+        assert!(
+            lapses_s <= 6.0,
+            "{count} members, seed {seed}: {lapses_s} s in which a member considers it healthy"
+        );
+    }
+}
+
+/// One member loses 80 % of its outgoing packets for 120 s. All others must soon mark it degraded, and keep the mark.
+/// Checks means over several seeds, because a single lucky seed could hide a regression.
+#[test]
+fn degraded_flag_is_prompt_and_stable_in_the_mean() {
+    for (count, seeds, max_after_s, max_lapses_s) in [
+        (3, 8, 4.5, 0.5),
+        (10, 40, 7.0, 0.5),
+        (32, 8, 9.0, 0.5),
+        (64, 4, 11.0, 0.5),
+    ] {
+        let runs: Vec<_> = (0..seeds)
+            .map(|seed| measure_degraded_flag(count, seed))
+            .collect();
+
+        let mean = |value: fn(&DegradedFlagTiming) -> f64| {
+            runs.iter().map(value).sum::<f64>() / runs.len() as f64
+        };
+        for (mean, max, what) in [
+            (
+                mean(|marks| marks.after_s),
+                max_after_s,
+                "until all mark it",
+            ),
+            (
+                mean(|marks| marks.lapses_s),
+                max_lapses_s,
+                "in which a member considers it healthy",
+            ),
+        ] {
+            eprintln!("{count} members: {mean:.1} s {what}, on average");
+            assert!(
+                mean <= max,
+                "{count} members: {mean} of 120 s {what}: {runs:?}"
+            );
+        }
+    }
+}
+
+fn print_benchmark_result(
+    what: &str,
+    AsymmetricLossRun {
+        declarations,
+        faulty,
+    }: &AsymmetricLossRun,
+) {
+    let wrong = declarations
+        .failed
+        .iter()
+        .filter(|node| !faulty.contains(node))
+        .count();
+    print_result(&json!({
+        "suite": "campaign", "scenario": what, "n": 1_000, "seed": 0, "agent": "chronik",
+        "faulty": faulty.len(), "faulty_called_failed": declarations.failed.len() - wrong,
+        "healthy_called_failed": wrong, "flips": declarations.flips,
+    }));
+}
+
+/// Prints how many faulty and healthy members are declared failed under each kind of one-way loss.
+#[test]
+#[ignore = "benchmark; takes minutes"]
+fn benchmark_1000_members_with_10_faulty() {
+    let seed = 0;
+    let members = 1_000;
+    let faulty = 10;
+
+    let rounds = 5;
+    print_benchmark_result("deaf", &run_ingress_loss(seed, members, faulty, rounds));
+
+    let seconds = 400;
+    print_benchmark_result("mute", &run_egress_loss(seed, members, faulty, seconds));
+}

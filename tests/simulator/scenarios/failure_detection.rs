@@ -1,0 +1,558 @@
+//! Tests failure detection in simulation, over several seeds. Crashed and unreachable hosts must be detected quickly.
+//! Packet loss, pauses, flapping hosts and a single faulty prober must not get healthy members declared failed.
+
+use std::time::Duration;
+
+use chronik_core::{
+    gossip::Timing,
+    membership::{
+        MemberStatus::{Alive, Failed},
+        Reach,
+    },
+};
+
+use crate::{
+    scenarios::convergence::cluster,
+    support::seed_count,
+    world::{HostIndex, Simulation, history::ObservedStatusChange},
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Returns a cluster that has run long enough to know its round-trip times.
+fn settled_cluster(seed: u64, count: usize) -> (Simulation, Vec<HostIndex>) {
+    let (mut world, nodes) = cluster(seed, count);
+    world.run_for(20 * SECOND);
+    (world, nodes)
+}
+
+/// Summary of the durations of several runs, in seconds.
+#[derive(Debug)]
+struct DurationSummary {
+    median: f64,
+    worst: f64,
+}
+
+fn summarize(what: &str, mut took: Vec<Duration>) -> DurationSummary {
+    took.sort_unstable();
+    let median = took[took.len() / 2].as_secs_f64();
+    let worst = took[took.len() - 1].as_secs_f64();
+    eprintln!(
+        "{what}: median {median:.2} s, worst {worst:.2} s of {}",
+        took.len()
+    );
+    DurationSummary { median, worst }
+}
+
+/// Returns, for each seed, the time from `end` taking the last member down until all others have marked it failed.
+fn detection_times(
+    count: usize,
+    seeds: u64,
+    end: impl Fn(&mut Simulation, &[HostIndex], HostIndex),
+) -> Vec<Duration> {
+    let one = |seed| {
+        let (mut world, nodes) = settled_cluster(seed, count);
+        // Use a different phase of the probe cycle for each seed.
+        world.run_for(Duration::from_millis(seed * 37));
+        let (gone, others) = nodes.split_last().unwrap();
+        end(&mut world, others, *gone);
+        let known = world.run_until(20 * SECOND, |world| {
+            world.all_report_status(others, *gone, Failed)
+        });
+        known.unwrap_or_else(|| panic!("seed {seed}: not detected after 20 s"))
+    };
+    (0..seeds).map(one).collect()
+}
+
+/// Returns all transitions to `Failed` so far.
+fn failures(world: &Simulation) -> Vec<ObservedStatusChange> {
+    world.history.failures().copied().collect()
+}
+
+#[test]
+fn crash_is_detected_within_target_time() {
+    for (count, seeds, max_median_s, max_worst_s) in [
+        (2, 20, 1.0, 1.6),
+        (3, 20, 1.0, 1.6),
+        (10, 20, 0.45, 0.8),
+        (60, 9, 0.4, 0.9),
+    ] {
+        let took = detection_times(count, seeds, |world, _, gone| world.crash(gone));
+
+        let measured = summarize(&format!("a crash, {count} members"), took);
+        assert!(
+            measured.median <= max_median_s,
+            "{count} members: {measured:?}"
+        );
+        assert!(
+            measured.worst <= max_worst_s,
+            "{count} members: {measured:?}"
+        );
+    }
+}
+
+#[test]
+fn unreachable_host_is_detected_within_target_time() {
+    for (count, seeds, max_median_s, max_worst_s) in
+        [(3, 20, 1.0, 1.6), (10, 20, 1.0, 1.6), (60, 6, 1.3, 2.0)]
+    {
+        let took = detection_times(count, seeds, |world, others, gone| {
+            world.cut(others, &[gone])
+        });
+
+        let measured = summarize(&format!("an unreachable host, {count} members"), took);
+        assert!(
+            measured.median <= max_median_s,
+            "{count} members: {measured:?}"
+        );
+        assert!(
+            measured.worst <= max_worst_s,
+            "{count} members: {measured:?}"
+        );
+    }
+}
+
+/// Old round-trip samples expire by count, not by age. If slow samples reduced the probe rate, they would linger for
+/// minutes.
+#[test]
+fn detection_time_recovers_soon_after_overload() {
+    let count = 10;
+    let seeds = 10;
+    let took = detection_times(count, seeds, |world, others, gone| {
+        // Moving the hosts apart slows their round trips, as an overload does.
+        for distance_ms in [40.0, 80.0] {
+            world.network.positions = (0..=gone)
+                .map(|node| (node, [distance_ms * node as f64, 0.0]))
+                .collect();
+            world.run_for(15 * SECOND);
+        }
+
+        world.network.positions.clear();
+        world.run_for(45 * SECOND);
+        assert_eq!(failures(world), []);
+
+        world.cut(others, &[gone]);
+    });
+
+    let measured = summarize("an unreachable host after an overload", took);
+    assert!(measured.median <= 1.1, "{measured:?}");
+    assert!(measured.worst <= 1.6, "{measured:?}");
+}
+
+/// Disconnects the last member for `lasts`, reconnects it, and runs for another 5 s.
+pub(crate) fn outage(world: &mut Simulation, nodes: &[HostIndex], lasts: Duration) {
+    let (away, others) = nodes.split_last().unwrap();
+    world.cut(others, &[*away]);
+    world.run_for(lasts);
+    world.heal();
+    world.run_for(5 * SECOND);
+}
+
+/// One member is cut off for 0.5 s. After the members have seen packet loss, they wait longer, and tolerate 0.8 s.
+#[test]
+fn short_outage_is_tolerated_and_longer_under_packet_loss() {
+    for count in [3, 10] {
+        for seed in 0..20 {
+            let (mut world, nodes) = settled_cluster(seed, count);
+            // Each seed stops at another phase of the probes.
+            world.run_for(Duration::from_millis(seed * 37));
+
+            outage(&mut world, &nodes, SECOND / 2);
+            assert_eq!(failures(&world), [], "{count} members, seed {seed}");
+
+            // Each member loses its datagrams to the next one.
+            world
+                .network
+                .udp_cuts
+                .extend(nodes.iter().map(|node| (*node, (node + 1) % count)));
+            world.run_for(5 * SECOND);
+            world.heal();
+            outage(&mut world, &nodes, SECOND * 8 / 10);
+            assert_eq!(
+                failures(&world),
+                [],
+                "after loss, {count} members, seed {seed}"
+            );
+        }
+    }
+}
+
+/// When loss starts suddenly, nodes have no history of it and could mistake a failed connection for an unreachable
+/// host.
+#[test]
+fn sudden_packet_loss_causes_no_failures() {
+    for (count, loss) in [(3, 0.25), (3, 0.5), (5, 0.5), (10, 0.5)] {
+        let fails = |seed: &u64| {
+            let (mut world, _) = settled_cluster(*seed, count);
+            world.network.loss = loss;
+            world.run_for(5 * SECOND);
+            !failures(&world).is_empty()
+        };
+
+        let failing: Vec<_> = (0..100).filter(fails).collect();
+        assert!(
+            failing.is_empty(),
+            "{count} members, {loss} lost: seeds {failing:?}"
+        );
+    }
+}
+
+#[test]
+fn packet_loss_causes_no_failures() {
+    for (loss, max_false_failures) in [(0.1, 0), (0.25, 0), (0.4, 0), (0.5, 2)] {
+        for seed in 0..seed_count::scaled(5) {
+            let (mut world, _) = cluster(seed, 10);
+
+            world.network.loss = loss;
+            world.run_for(180 * SECOND);
+
+            let failed = failures(&world);
+            eprintln!("{loss} lost, seed {seed}: {} false failures", failed.len());
+            assert!(
+                failed.len() <= max_false_failures,
+                "{loss} lost, seed {seed}: {failed:?}"
+            );
+        }
+    }
+}
+
+/// Asserts that packet loss alone causes no member to be declared failed or to renew its identity. Size matters: a
+/// cluster of two has no member for indirect probes, and a cluster of three has only one.
+fn assert_tolerates_loss(count: usize, loss: f64, seeds: u64, time: Duration) {
+    for seed in 0..seeds {
+        let (mut world, nodes) = cluster(seed, count);
+
+        world.network.loss = loss;
+        world.run_for(time);
+        world.network.loss = 0.0;
+
+        assert_eq!(
+            failures(&world),
+            [],
+            "{loss} lost, {count} members, seed {seed}"
+        );
+        let renewals: u64 = nodes
+            .iter()
+            .map(|node| world.gossip(*node).counters().renewals)
+            .sum();
+        assert_eq!(
+            renewals, 0,
+            "{loss} lost, {count} members, seed {seed}: renewed without cause"
+        );
+
+        let calm = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
+        assert!(
+            calm.is_some(),
+            "{loss} lost, {count} members, seed {seed}: did not converge"
+        );
+    }
+}
+
+fn assert_all_sizes_tolerate_loss(seeds: u64, time: Duration) {
+    for count in [2, 3, 5, 10] {
+        for loss in [0.0, 0.01, 0.05, 0.1, 0.2] {
+            assert_tolerates_loss(count, loss, seeds, time);
+        }
+    }
+}
+
+/// Covers clusters of two to ten members, with up to 20 % loss.
+#[test]
+fn packet_loss_causes_no_failure_or_renewal_at_any_size() {
+    assert_all_sizes_tolerate_loss(seed_count::scaled(2), 240 * SECOND);
+}
+
+/// Covers clusters of two to ten members, with up to 20 % loss.
+#[test]
+#[ignore = "takes minutes"]
+fn packet_loss_causes_no_failure_or_renewal_for_one_hour() {
+    let seeds = 10;
+    assert_all_sizes_tolerate_loss(seeds, 3_600 * SECOND);
+}
+
+/// Only the paused member may be declared failed, and only if the pause lasts longer than a second.
+#[test]
+fn pause_fails_no_peer_and_short_pause_is_tolerated() {
+    for (pause_ms, seeds) in [(500, 20), (950, 20), (1_000, 20), (5_000, 10), (20_000, 5)] {
+        for seed in 0..seed_count::scaled(seeds) {
+            let (mut world, nodes) = settled_cluster(seed, 10);
+            let paused = nodes[3];
+            // Each seed stops at another phase of the probes.
+            world.run_for(Duration::from_millis(seed * 53));
+
+            world.pause(paused);
+            world.run_for(Duration::from_millis(pause_ms));
+            world.resume(paused);
+            world.run_for(10 * SECOND);
+
+            let failed = failures(&world);
+            let wrong =
+                |failure: &&ObservedStatusChange| failure.subject != paused || pause_ms <= 1_000;
+            assert_eq!(
+                failed.iter().find(wrong),
+                None,
+                "{pause_ms} ms, seed {seed}"
+            );
+            assert!(
+                world.all_agree(&nodes),
+                "{pause_ms} ms, seed {seed}: did not converge again"
+            );
+        }
+    }
+}
+
+/// The member repeatedly stalls for 2 s and runs for 250 ms.
+#[test]
+fn repeatedly_stalling_member_is_degraded_without_flapping() {
+    for seed in 0..seed_count::scaled(20) {
+        let (mut world, nodes) = settled_cluster(seed, 10);
+        let stalling = nodes[4];
+        let healthy: Vec<_> = nodes
+            .iter()
+            .copied()
+            .filter(|node| *node != stalling)
+            .collect();
+
+        let begin = world.elapsed();
+        let mut degraded_after = None;
+        for _ in 0..30 {
+            world.pause(stalling);
+            world.run_for(2 * SECOND);
+            world.resume(stalling);
+            world.run_for(SECOND / 4);
+
+            let is_degraded_everywhere = healthy.iter().all(|node| {
+                world
+                    .member(*node, stalling)
+                    .is_some_and(|member| member.degraded)
+            });
+            if is_degraded_everywhere && degraded_after.is_none() {
+                degraded_after = Some(world.elapsed() - begin);
+            }
+        }
+
+        let failed = failures(&world);
+        assert!(
+            degraded_after.is_some_and(|after| after <= 10 * SECOND),
+            "seed {seed}: {degraded_after:?}"
+        );
+        assert!(
+            failed.iter().all(|failure| failure.subject == stalling),
+            "seed {seed}: {failed:?}"
+        );
+        // It may be declared failed once, before the others learn that it is flapping.
+        let late = failed
+            .iter()
+            .filter(|failure| failure.at > begin + 10 * SECOND)
+            .count();
+        assert_eq!(late, 0, "seed {seed}: it flaps: {failed:?}");
+
+        world.run_for(30 * SECOND);
+        assert!(
+            !world.member(healthy[0], stalling).unwrap().degraded,
+            "seed {seed}: the degraded flag was never cleared"
+        );
+    }
+}
+
+/// A member that was wrongly declared failed twice gets a thirty times longer suspicion timeout. The extension expires
+/// after a minute in which it was not needed, even if packet loss causes occasional suspicions. A later failure is then
+/// detected as fast as any other.
+#[test]
+fn extended_suspicion_timeout_expires_after_one_minute() {
+    for seed in 0..8 {
+        let (mut world, nodes) = settled_cluster(seed, 5);
+        let (gone, others) = nodes.split_last().unwrap();
+        let failures_in_pause = |world: &mut Simulation, lasts: Duration| {
+            let before = failures(world).len();
+            world.pause(*gone);
+            world.run_for(lasts);
+            world.resume(*gone);
+            world.run_for(5 * SECOND);
+            failures(world).len() - before
+        };
+
+        for pause in ["first", "second"] {
+            let declared = failures_in_pause(&mut world, 6 * SECOND);
+            assert!(
+                declared > 0,
+                "seed {seed}: no member noticed the {pause} pause"
+            );
+        }
+        assert_eq!(
+            failures_in_pause(&mut world, 15 * SECOND),
+            0,
+            "seed {seed}: the third pause must be tolerated"
+        );
+
+        world.network.loss = 0.2;
+        world.run_for(60 * SECOND);
+        world.network.loss = 0.0;
+        let suspected = world
+            .history
+            .changes
+            .iter()
+            .rev()
+            .find(|change| change.subject == *gone && change.status != Alive);
+        let was_suspected =
+            suspected.is_some_and(|change| world.elapsed() - change.at < 50 * SECOND);
+        world.run_for(2 * SECOND);
+
+        world.cut(others, &[*gone]);
+        let known = world.run_until(30 * SECOND, |world| {
+            world.all_report_status(others, *gone, Failed)
+        });
+        eprintln!("seed {seed}: known after {known:?}, suspected meanwhile: {was_suspected}");
+        assert!(
+            known.is_some_and(|after| after <= 3 * SECOND),
+            "seed {seed}: {known:?}"
+        );
+    }
+}
+
+#[test]
+fn single_faulty_prober_causes_no_failures() {
+    for seed in 0..10 {
+        let (mut world, nodes) = settled_cluster(seed, 10);
+        let (&deaf, others) = nodes.split_first().unwrap();
+
+        for other in others {
+            world.cut_one_way(*other, deaf);
+        }
+        world.run_for(30 * SECOND);
+
+        let is_among_others =
+            |failure: &&ObservedStatusChange| failure.observer != deaf && failure.subject != deaf;
+        assert_eq!(
+            failures(&world).iter().find(is_among_others),
+            None,
+            "seed {seed}"
+        );
+    }
+}
+
+#[test]
+fn tcp_probes_keep_members_alive_if_udp_is_blocked() {
+    let seed = 1;
+    let (mut world, nodes) = settled_cluster(seed, 3);
+    let [prober, blocked, unaffected] = nodes[..] else {
+        unreachable!()
+    };
+
+    world.network.udp_cuts.insert((prober, blocked));
+    world.network.udp_cuts.insert((blocked, prober));
+    world.run_for(60 * SECOND);
+
+    assert_eq!(failures(&world), [], "indirect or TCP probes must succeed");
+    let reach = world.member(prober, blocked).unwrap().reach;
+    assert!(
+        matches!(reach, Some(Reach::Stream | Reach::Others)),
+        "{reach:?}"
+    );
+    let reach = world.member(prober, unaffected).unwrap().reach;
+    assert_eq!(reach, Some(Reach::Datagram));
+}
+
+/// There is no third member for indirect probes.
+#[test]
+fn tcp_probes_alone_keep_two_members_alive_if_udp_is_blocked() {
+    let seed = 2;
+    let (mut world, nodes) = settled_cluster(seed, 2);
+    let [prober, blocked] = nodes[..] else {
+        unreachable!()
+    };
+
+    world.network.udp_cuts.insert((prober, blocked));
+    world.network.udp_cuts.insert((blocked, prober));
+    world.run_for(60 * SECOND);
+
+    assert_eq!(failures(&world), []);
+    let reach = world.member(prober, blocked).unwrap().reach;
+    assert_eq!(reach, Some(Reach::Stream));
+    assert_eq!(world.status(prober, blocked), Some(Alive));
+}
+
+#[test]
+fn round_trip_times_are_measured() {
+    let seed = 1;
+    let (world, nodes) = settled_cluster(seed, 5);
+    let (&prober, others) = nodes.split_first().unwrap();
+    let simulated_lan_rtt = Duration::from_micros(400)..Duration::from_millis(3);
+
+    for other in others {
+        let rtt = world.member(prober, *other).unwrap().rtt.unwrap();
+        assert!(simulated_lan_rtt.contains(&rtt), "n{other}: {rtt:?}");
+    }
+}
+
+/// Returns the percentage of samples in which a member is marked degraded, over a minute of uniform packet `loss`.
+fn degraded_percent(count: usize, loss: f64) -> f64 {
+    let mut marks = 0.0;
+    let mut samples = 0.0;
+    for seed in 0..4 {
+        let (mut world, nodes) = settled_cluster(seed, count);
+        world.network.loss = loss;
+        for _ in 0..60 {
+            world.run_for(SECOND);
+            for (by, of) in nodes
+                .iter()
+                .flat_map(|by| nodes.iter().map(move |of| (*by, *of)))
+            {
+                samples += f64::from(by != of);
+                marks += f64::from(
+                    by != of && world.member(by, of).is_some_and(|member| member.degraded),
+                );
+            }
+        }
+    }
+
+    let percent = marks * 100.0 / samples;
+    eprintln!("{count} members, {loss} lost: marked degraded in {percent:.1} % of samples");
+    percent
+}
+
+/// Uniform loss must not mark every member degraded. Clusters of three are excluded, because there a single peer makes
+/// half of the reports about a member.
+#[test]
+fn uniform_loss_rarely_marks_members_degraded() {
+    for (count, loss, max_percent) in [
+        (10, 0.1, 0.0),
+        (40, 0.1, 0.0),
+        (10, 0.25, 6.0),
+        (40, 0.25, 7.0),
+    ] {
+        let percent = degraded_percent(count, loss);
+        assert!(
+            percent <= max_percent,
+            "{count} members, {loss} lost: {percent} %"
+        );
+    }
+}
+
+/// A node sends its own probe when it is probed, and gets the reply shortly after. Wake-ups are half of an idle agent's
+/// cost.
+#[test]
+fn idle_node_wakes_about_twice_per_probe_period() {
+    for (count, clocks_differ_ms) in [(3, 0), (10, 0), (60, 0), (10, 100)] {
+        let mut world = Simulation::new(1);
+        let nodes = world.add_hosts(count, "chronik");
+        for node in &nodes {
+            let skew_ms = if node % 2 == 0 { clocks_differ_ms } else { 0 };
+            world.set_skew(*node, skew_ms);
+        }
+        world.start_all(&nodes);
+        world.run_for(30 * SECOND);
+
+        let before = world.traffic.wakes;
+        world.run_for(60 * SECOND);
+
+        let periods = 60.0 / Timing::LAN.probe_period.as_secs_f64();
+        let wakes = f64::from(u32::try_from(world.traffic.wakes - before).unwrap());
+        let per_period = wakes / periods / f64::from(u32::try_from(count).unwrap());
+        eprintln!("{count} nodes, clocks {clocks_differ_ms} ms apart: {per_period:.2} times");
+        assert!(
+            per_period < 2.8,
+            "{count} nodes, clocks {clocks_differ_ms} ms apart: {per_period:.2} times"
+        );
+    }
+}

@@ -1,0 +1,138 @@
+//! Tests bootstrap with `--bootstrap-expect 3` and six or more servers, among which two sets of three need not overlap.
+
+use chronik_core::bootstrap::Reason;
+
+use super::{SECOND, all_decided, assert_invariants};
+use crate::world::{HostIndex, Simulation};
+
+const BOOTSTRAP_EXPECT: u16 = 3;
+
+#[test]
+fn servers_that_start_at_once_bootstrap_one_cluster() {
+    for (count, runs) in [(6, 8), (7, 8), (20, 3), (50, 2)] {
+        for seed in 0..runs {
+            let mut world = Simulation::new(seed);
+            world.network.loss = if seed % 2 == 0 { 0.0 } else { 0.05 };
+            let nodes = world.add_servers(count, BOOTSTRAP_EXPECT);
+
+            world.start_all(&nodes);
+
+            assert_one_cluster_forms(&mut world, &nodes, seed);
+        }
+    }
+}
+
+#[test]
+fn two_servers_that_never_start_do_not_block_bootstrap() {
+    for count in [6, 7, 20] {
+        for seed in 0..3 {
+            let mut world = Simulation::new(seed);
+            let nodes = world.add_servers(count, BOOTSTRAP_EXPECT);
+
+            let started = &nodes[2..];
+            world.start_all(started);
+
+            assert_one_cluster_forms(&mut world, started, seed);
+        }
+    }
+}
+
+/// Either side is large enough to bootstrap, so neither may.
+#[test]
+fn partition_with_three_servers_on_each_side_delays_bootstrap_until_healed() {
+    for (count, minority, runs) in [(6, 3, 3), (7, 3, 3), (20, 3, 1), (20, 10, 1), (50, 25, 1)] {
+        for seed in 0..runs {
+            let mut world = Simulation::new(seed);
+            let nodes = world.add_servers(count, BOOTSTRAP_EXPECT);
+            world.cut(&nodes[..minority], &nodes[minority..]);
+
+            world.start_all(&nodes);
+            world.run_for(20 * SECOND);
+
+            let too_many = |reason: &Reason| matches!(reason, Reason::TooManyServers { known, .. } if *known == count);
+            let case = format!("{minority} of {count} cut off, seed {seed}");
+            for node in &nodes {
+                let waits = world.reasons(*node).iter().any(too_many);
+                assert!(waits, "{case}, host {node}\n{}", world.describe());
+            }
+            assert!(
+                world.invariants.clusters.is_empty(),
+                "{case}\n{}",
+                world.describe()
+            );
+
+            world.heal();
+            assert_one_cluster_forms(&mut world, &nodes, seed);
+        }
+    }
+}
+
+#[test]
+fn two_isolated_servers_join_cluster_of_majority() {
+    for count in [6, 7, 20] {
+        for seed in 0..2 {
+            let mut world = Simulation::new(seed);
+            let nodes = world.add_servers(count, BOOTSTRAP_EXPECT);
+            let (minority, majority) = nodes.split_at(2);
+            world.cut(minority, majority);
+
+            world.start_all(&nodes);
+            assert_one_cluster_forms(&mut world, majority, seed);
+            assert!(
+                all_decided(&world, minority, "wait"),
+                "{count} servers, seed {seed}\n{}",
+                world.describe()
+            );
+
+            world.heal();
+            assert_one_cluster_forms(&mut world, &nodes, seed);
+        }
+    }
+}
+
+#[test]
+fn new_servers_wait_for_listed_cluster_that_is_unreachable() {
+    let seed = 1;
+    let mut world = Simulation::new(seed);
+    let founders = world.add_servers(3, BOOTSTRAP_EXPECT);
+    world.bootstrap(&founders, 10 * SECOND);
+
+    let fresh = world.add_servers(10, BOOTSTRAP_EXPECT);
+    let nodes = [&founders[..], &fresh[..]].concat();
+    let seeds: Vec<_> = nodes.iter().copied().map(Simulation::addr_of).collect();
+    for node in &fresh {
+        world.set_seeds(*node, seeds.clone());
+    }
+
+    world.cut(&founders, &fresh);
+    world.start_all(&fresh);
+    world.run_for(60 * SECOND);
+    assert!(all_decided(&world, &fresh, "wait"), "{}", world.describe());
+
+    world.heal();
+    assert_one_cluster_forms(&mut world, &nodes, seed);
+}
+
+/// Waits until three of `nodes` are founders and the others join them.
+#[track_caller]
+fn assert_one_cluster_forms(world: &mut Simulation, nodes: &[HostIndex], seed: u64) {
+    let count = |world: &Simulation, name| {
+        nodes
+            .iter()
+            .filter(|node| world.decision_name(**node) == name)
+            .count()
+    };
+    let took = world.run_until(60 * SECOND, |world| {
+        (count(world, "bootstrap"), count(world, "join")) == (3, nodes.len() - 3)
+    });
+    assert!(
+        took.is_some(),
+        "{} servers, seed {seed}\n{}",
+        nodes.len(),
+        world.describe()
+    );
+
+    eprintln!("{} servers, seed {seed}: {took:?}", nodes.len());
+    assert_invariants(world);
+    assert_eq!(world.invariants.clusters.len(), 1);
+}

@@ -1,0 +1,577 @@
+//! Tests servers that die, return with or without their data, or are replaced, before, during and after bootstrap.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use chronik_core::{
+    bootstrap::Reason,
+    node::{Epoch, NodeId},
+    quorum::QuorumStatus,
+};
+
+use super::{
+    SECOND, ServerBehaviour, all_decided, assert_decided, assert_invariants, bootstrapped_cluster,
+    group, restart_months_later, three_founders,
+};
+use crate::{
+    support::seed_count,
+    world::{HostIndex, Simulation, servers::SimBootstrapSettings},
+};
+
+/// The founder whose state directory [`cluster_with_duplicate`] copies.
+const ORIGINAL: HostIndex = 2;
+const OTHER_FOUNDERS: [HostIndex; 2] = [0, 1];
+
+fn assert_quorate_with_two_of_three(world: &Simulation, nodes: &[HostIndex]) {
+    for node in nodes {
+        let quorum = world.quorum(*node);
+        assert_eq!(quorum.status, QuorumStatus::Quorate, "{quorum:?}");
+        assert_eq!(quorum.voters, 3, "host {node}: {quorum:?}");
+        assert_eq!(quorum.voters_alive, 2, "host {node}: {quorum:?}");
+        assert_eq!(quorum.required, 2, "host {node}: {quorum:?}");
+    }
+}
+
+#[test]
+fn cluster_restarts_months_after_permanent_founder_loss() {
+    for (servers, word) in [
+        (ServerBehaviour::Attached, "resume"),
+        (ServerBehaviour::Silent, "bootstrap"),
+    ] {
+        let (mut world, nodes) = three_founders(1, servers);
+        let survivors = &nodes[1..];
+
+        restart_months_later(&mut world, &nodes, survivors);
+
+        let up = world.run_until(2 * SECOND, |world| {
+            // Agents whose servers never report get the same initial configuration again.
+            all_decided(world, survivors, word)
+                && survivors
+                    .iter()
+                    .all(|node| world.quorum(*node).voters_alive == 2)
+        });
+        assert!(
+            up.is_some(),
+            "the survivors do not {word} without the lost founder\n{}",
+            world.describe()
+        );
+        assert_quorate_with_two_of_three(&world, survivors);
+        assert_invariants(&world);
+    }
+}
+
+#[test]
+fn two_of_three_continue_with_lower_bootstrap_expect() {
+    let (mut world, nodes) = three_founders(2, ServerBehaviour::Attached);
+    let survivors = &nodes[1..];
+    for node in &nodes {
+        world.change_settings(*node, |plan| *plan = SimBootstrapSettings::expect(2));
+    }
+
+    restart_months_later(&mut world, &nodes, survivors);
+
+    let up = world.run_until(3 * SECOND, |world| {
+        survivors.iter().all(|node| world.quorum(*node).expect_met)
+    });
+    assert!(up.is_some(), "{}", world.describe());
+    assert_decided(&world, survivors, "resume");
+    assert_quorate_with_two_of_three(&world, survivors);
+    assert_invariants(&world);
+}
+
+#[test]
+fn replacement_joins_two_of_three_months_later() {
+    let (mut world, nodes) = three_founders(3, ServerBehaviour::Attached);
+    let survivors = &nodes[1..];
+    let fourth = world.add_server(
+        SimBootstrapSettings::expect(3),
+        vec![Simulation::addr_of(survivors[0])],
+    );
+
+    let running = [survivors[0], survivors[1], fourth];
+    restart_months_later(&mut world, &nodes, &running);
+
+    let up = world.run_until(3 * SECOND, |world| {
+        running.iter().all(|node| world.quorum(*node).expect_met)
+            && world.decision_name(fourth) == "join"
+    });
+    assert!(up.is_some(), "\n{}", world.describe());
+    assert_decided(&world, survivors, "resume");
+    assert_quorate_with_two_of_three(&world, survivors);
+    assert_invariants(&world);
+}
+
+#[test]
+fn quorum_requires_majority_of_last_known_voters() {
+    for (alive, status) in [(3, QuorumStatus::Quorate), (2, QuorumStatus::Lost)] {
+        let seed = 4;
+        let (mut world, nodes) = bootstrapped_cluster(seed, 5, 5, ServerBehaviour::Attached);
+
+        let restarted = &nodes[..alive];
+        restart_months_later(&mut world, &nodes, restarted);
+        world.run_for(60 * SECOND);
+
+        assert_decided(&world, restarted, "resume");
+        for node in restarted {
+            assert_eq!(
+                world.quorum(*node).status,
+                status,
+                "{alive} of 5, host {node}"
+            );
+        }
+        assert_invariants(&world);
+    }
+}
+
+/// Of four servers, three are proposed as founders, and one of those crashes. The others decide without it.
+#[test]
+fn founder_dies_between_vote_and_bootstrap() {
+    for seed in 0..20 {
+        let mut world = Simulation::new(seed);
+        let nodes = world.add_servers(4, 3);
+        world.start_all(&nodes);
+
+        let voted =
+            |world: &Simulation, node: HostIndex| world.record(node).founding.accepted.is_some();
+        let begun = world.run_until(5 * SECOND, |world| {
+            nodes.iter().any(|node| voted(world, *node))
+        });
+        assert!(begun.is_some(), "seed {seed}");
+
+        // The first vote names the proposed founders.
+        let voter = nodes
+            .iter()
+            .copied()
+            .find(|node| voted(&world, *node))
+            .unwrap();
+        let initial_config = &world
+            .record(voter)
+            .founding
+            .accepted
+            .as_ref()
+            .unwrap()
+            .founding;
+        let founders: BTreeSet<NodeId> = initial_config.ids().collect();
+        let founders: Vec<HostIndex> = nodes
+            .iter()
+            .copied()
+            .filter(|node| founders.contains(&world.id(*node)))
+            .collect();
+
+        let victim = founders[usize::try_from(seed).unwrap() % founders.len()];
+        world.crash(victim);
+
+        let others: Vec<HostIndex> = nodes
+            .iter()
+            .copied()
+            .filter(|node| *node != victim)
+            .collect();
+        let decided = world.run_until(25 * SECOND, |world| {
+            others
+                .iter()
+                .all(|node| world.decision_name(*node) != "wait")
+        });
+        assert!(
+            decided.is_some(),
+            "seed {seed}: blocked\n{}",
+            world.describe()
+        );
+        assert_invariants(&world);
+
+        world.start(victim);
+        let caught_up = world.run_until(3 * SECOND, |world| world.decision_name(victim) != "wait");
+        assert!(caught_up.is_some(), "seed {seed}");
+        assert_invariants(&world);
+    }
+}
+
+#[test]
+fn replacement_completes_bootstrap_after_founder_dies() {
+    for seed in 0..10 {
+        let mut world = Simulation::new(seed);
+        let nodes = world.add_servers(3, 3);
+        world.start_all(&nodes);
+        let voted = |world: &Simulation| {
+            nodes
+                .iter()
+                .any(|node| world.record(*node).founding.accepted.is_some())
+        };
+        assert!(world.run_until(5 * SECOND, voted).is_some(), "seed {seed}");
+
+        let victim = usize::try_from(seed).unwrap() % 3;
+        world.crash(victim);
+        world.run_for(40 * SECOND);
+
+        let replacement = world.add_server(
+            SimBootstrapSettings::expect(3),
+            (0..3).map(Simulation::addr_of).collect(),
+        );
+        world.start(replacement);
+
+        let alive: Vec<HostIndex> = nodes
+            .iter()
+            .copied()
+            .chain([replacement])
+            .filter(|node| *node != victim)
+            .collect();
+        let decided = world.run_until(30 * SECOND, |world| {
+            alive
+                .iter()
+                .all(|node| world.decision_name(*node) != "wait")
+        });
+        assert!(
+            decided.is_some(),
+            "seed {seed}: blocked\n{}",
+            world.describe()
+        );
+        assert_invariants(&world);
+    }
+}
+
+/// The wiped founder does not get its vote back. It waits if it is known to be empty, and otherwise joins as a non-
+/// voter.
+#[test]
+fn server_returns_with_wiped_disk() {
+    for (seed, servers) in [(1, ServerBehaviour::Attached), (2, ServerBehaviour::Silent)] {
+        let (mut world, nodes) = three_founders(seed, servers);
+        world.run_for(5 * SECOND);
+        let wiped = nodes[1];
+        let before = world.id(wiped);
+
+        world.crash(wiped);
+        world.wipe(wiped);
+        world.run_for(5 * SECOND);
+        world.start(wiped);
+        assert_ne!(world.id(wiped), before, "a wiped server must get a new id");
+
+        // Only a server that reports itself is known to be empty.
+        let is_decided = |world: &Simulation| match world.reasons(wiped) {
+            [] => servers == ServerBehaviour::Silent && world.decision_name(wiped) == "join",
+            [reason, ..] => {
+                servers == ServerBehaviour::Attached && reason.cause() == "endpoint_in_use"
+            }
+        };
+        let decided = world.run_until(SECOND, is_decided);
+        assert!(decided.is_some(), "seed {seed}\n{}", world.describe());
+
+        world.run_for(60 * SECOND);
+        assert!(is_decided(&world), "seed {seed}\n{}", world.describe());
+        if servers == ServerBehaviour::Silent {
+            let me = &group(&world, wiped).me;
+            assert_eq!(me.ordinal, None);
+            assert!(!me.voter);
+        }
+        for intact in [nodes[0], nodes[2]] {
+            assert_eq!(
+                world.quorum(intact).voters_alive,
+                2,
+                "seed {seed}, host {intact}"
+            );
+        }
+        assert_invariants(&world);
+    }
+}
+
+#[test]
+fn wiped_servers_do_not_bootstrap_while_one_survivor_exists() {
+    for (seed, is_survivor_cut_off) in [(1, false), (2, true), (3, false), (4, true)] {
+        let (mut world, nodes) = three_founders(seed, ServerBehaviour::Silent);
+        world.run_for(5 * SECOND);
+
+        let survivor = nodes[0];
+        let wiped = &nodes[1..];
+        for node in wiped {
+            world.crash(*node);
+        }
+        for node in wiped {
+            world.wipe(*node);
+        }
+        if is_survivor_cut_off {
+            world.cut(&[survivor], wiped);
+        }
+
+        world.start_all(wiped);
+        world.run_for(60 * SECOND);
+        let expected = if is_survivor_cut_off { "wait" } else { "join" };
+        assert!(
+            all_decided(&world, wiped, expected),
+            "seed {seed}\n{}",
+            world.describe()
+        );
+
+        world.heal();
+        let joined = world.run_until(15 * SECOND, |world| all_decided(world, wiped, "join"));
+        assert!(joined.is_some(), "seed {seed}\n{}", world.describe());
+        assert_eq!(world.decision_name(survivor), "bootstrap", "seed {seed}");
+        assert_invariants(&world);
+    }
+}
+
+#[test]
+fn server_that_lost_data_never_bootstraps_again() {
+    let (mut world, nodes) = three_founders(1, ServerBehaviour::Attached);
+    let emptied = nodes[1];
+    let intact = [nodes[0], nodes[2]];
+    world.run_for(5 * SECOND);
+
+    world.crash(emptied);
+    world.lose_server_data(emptied);
+    world.start(emptied);
+    world.run_for(30 * SECOND);
+
+    assert!(
+        matches!(world.reasons(emptied), [Reason::ServerStateLost { .. }]),
+        "\n{}",
+        world.describe()
+    );
+    assert_decided(&world, &intact, "resume");
+    assert_invariants(&world);
+}
+
+#[test]
+fn all_servers_leave_in_turn_and_restart() {
+    let (mut world, nodes) = three_founders(1, ServerBehaviour::Attached);
+    for node in &nodes {
+        world.leave(*node);
+        world.run_for(5 * SECOND);
+    }
+    for node in &nodes {
+        assert!(!world.is_running(*node), "host {node}");
+    }
+
+    world.start_all(&nodes);
+
+    let up = world.run_until(5 * SECOND, |world| {
+        all_decided(world, &nodes, "resume")
+            && nodes
+                .iter()
+                .all(|node| world.quorum(*node).status == QuorumStatus::Quorate)
+    });
+    assert!(up.is_some(), "\n{}", world.describe());
+    assert_invariants(&world);
+}
+
+#[test]
+fn all_servers_restart_at_new_addresses() {
+    let (mut world, nodes) = three_founders(1, ServerBehaviour::Attached);
+    world.run_for(5 * SECOND);
+
+    let moved = world.add_servers(3, 3);
+    for (from, to) in nodes.iter().zip(&moved) {
+        world.crash(*from);
+        world.clone_disk(*from, *to);
+    }
+    world.start_all(&moved);
+
+    let up = world.run_until(5 * SECOND, |world| {
+        moved.iter().all(|node| {
+            world.decision_name(*node) == "resume" && world.quorum(*node).voters_alive == 3
+        })
+    });
+    assert!(up.is_some(), "\n{}", world.describe());
+    assert_invariants(&world);
+}
+
+/// Starts three servers and a copy of the third, until both report the duplicate id. Returns the simulation and the
+/// copy's host.
+fn cluster_with_duplicate(seed: u64) -> (Simulation, HostIndex) {
+    let (mut world, _) = three_founders(seed, ServerBehaviour::Silent);
+    let copy = world.add_server(
+        SimBootstrapSettings::expect(3),
+        vec![Simulation::addr_of(0)],
+    );
+    world.clone_disk(ORIGINAL, copy);
+    world.run_for(SECOND);
+
+    world.start(copy);
+    let reported = world.run_until(30 * SECOND, |world| {
+        all_decided(world, &[ORIGINAL, copy], "conflict")
+    });
+    assert!(reported.is_some(), "\n{}", world.describe());
+    assert_eq!(
+        world.decision_name(0),
+        "bootstrap",
+        "the other servers must be unaffected"
+    );
+    (world, copy)
+}
+
+/// A new host starts with a copy of a running founder's state directory, and so with its id.
+#[test]
+fn copied_state_directory_blocks_further_decisions() {
+    let (world, copy) = cluster_with_duplicate(1);
+
+    assert_decided(&world, &[ORIGINAL, copy], "conflict");
+    assert_eq!(world.decision_name(OTHER_FOUNDERS[0]), "bootstrap");
+}
+
+/// If either of two nodes with the same id stops, the other continues without a restart.
+#[test]
+fn remaining_duplicate_continues_after_other_stops() {
+    for (copy_goes, seed) in
+        (0..seed_count::scaled(20)).flat_map(|seed| [(true, seed), (false, seed)])
+    {
+        let (mut world, copy) = cluster_with_duplicate(seed);
+        let (gone, stays) = if copy_goes {
+            (copy, ORIGINAL)
+        } else {
+            (ORIGINAL, copy)
+        };
+
+        // By now the peers know the latest generation of each.
+        world.run_for(3 * SECOND);
+        world.crash(gone);
+
+        // Peers may know the stopped node's generation, so they must learn of a later one at the other address.
+        let is_known = |world: &Simulation, node: HostIndex| {
+            let member = world.member(node, stays).unwrap();
+            member.addr == Simulation::addr_of(stays) && world.quorum(node).voters_alive == 3
+        };
+        let back = world.run_until(30 * SECOND, |world| {
+            world.decision_name(stays) == "bootstrap"
+                && OTHER_FOUNDERS.iter().all(|node| is_known(world, *node))
+        });
+        let seen = world.member(OTHER_FOUNDERS[0], stays);
+        let quorum = world.quorum(OTHER_FOUNDERS[0]);
+        assert!(
+            back.is_some(),
+            "seed {seed}, copy stopped: {copy_goes}\n{}\n{seen:?}\n{quorum:?}",
+            world.describe()
+        );
+    }
+}
+
+/// The node that stopped because of the duplicate must not resume with the generation that peers know at the departed
+/// node's address: it would refute their suspicions while being unreachable.
+#[test]
+fn remaining_duplicate_is_reachable_at_its_own_address() {
+    for seed in 0..seed_count::scaled(20) {
+        let (mut world, copy) = cluster_with_duplicate(seed);
+        world.run_for(3 * SECOND);
+        let has_stopped = |node: HostIndex| world.machine(node).gossip().is_duplicate();
+        assert!(!has_stopped(ORIGINAL), "seed {seed}");
+        assert!(has_stopped(copy), "seed {seed}");
+
+        // The copy notices that the original is gone before the other nodes do.
+        world.cut(&[ORIGINAL], &[copy]);
+        let goes_on = world.run_until(10 * SECOND, |world| {
+            world.decision_name(copy) == "bootstrap"
+        });
+        assert!(goes_on.is_some(), "seed {seed}\n{}", world.describe());
+
+        world.crash(ORIGINAL);
+        let is_reached = |world: &Simulation| {
+            let at = |node: HostIndex| world.member(node, copy).unwrap().addr;
+            OTHER_FOUNDERS.map(at) == [Simulation::addr_of(copy); 2]
+        };
+        let known = world.run_until(10 * SECOND, is_reached);
+        assert!(
+            known.is_some(),
+            "seed {seed}\n{}\n{:?}",
+            world.describe(),
+            world.member(OTHER_FOUNDERS[0], ORIGINAL)
+        );
+    }
+}
+
+#[test]
+fn servers_crashing_at_every_write_bootstrap_once() {
+    for seed in 0..20 {
+        let mut world = Simulation::new(seed);
+        let nodes = world.add_servers(3, 3);
+        // Of a thousand writes, this many crash the agent before they are durable, and as many just after.
+        world.disk.crashes = 150;
+
+        world.start_all(&nodes);
+        for _ in 0..60 {
+            world.run_for(Duration::from_millis(500));
+            for node in &nodes {
+                if !world.is_running(*node) {
+                    world.start(*node);
+                }
+            }
+        }
+
+        world.disk.crashes = 0;
+        let up = world.run_until(20 * SECOND, |world| all_decided(world, &nodes, "bootstrap"));
+        assert!(up.is_some(), "seed {seed}\n{}", world.describe());
+        assert_invariants(&world);
+    }
+}
+
+#[test]
+fn agent_with_unwritable_state_gossips_but_does_not_vote() {
+    let mut world = Simulation::new(1);
+    let nodes = world.add_servers(3, 3);
+    let late = nodes[0];
+    let healthy = nodes[1];
+    let unwritable = nodes[2];
+    world.start_all(&[healthy, unwritable]);
+    world.run_for(60 * SECOND);
+    let before = world.epoch_on_disk(unwritable);
+    world.crash(unwritable);
+
+    // Its epoch is behind the one that its peers know, so it must renew its identity, which needs a disk write.
+    let hour_ms = 3_600_000;
+    let day_ms = 86_400_000;
+    world.set_epoch_on_disk(unwritable, Epoch(before.0 - hour_ms));
+    world.unix_ms -= day_ms;
+    world.start(unwritable);
+    world.fail_disk(unwritable);
+    let kept = world.record(unwritable).clone();
+    world.start(late);
+    world.run_for(30 * SECOND);
+
+    assert!(
+        world.gossip(unwritable).me().epoch() > kept.epoch,
+        "the node must have renewed its identity"
+    );
+    assert_eq!(*world.record(unwritable), kept);
+    assert!(
+        matches!(world.reasons(unwritable), [Reason::Fault { .. }, ..]),
+        "\n{}",
+        world.describe()
+    );
+    assert!(world.all_agree(&nodes), "{}", world.describe());
+    assert_decided(&world, &nodes, "wait");
+
+    // The two others and a fresh server are enough.
+    world.crash(unwritable);
+    world.wipe(unwritable);
+    world.start(unwritable);
+    let up = world.run_until(20 * SECOND, |world| all_decided(world, &nodes, "bootstrap"));
+    assert!(up.is_some(), "\n{}", world.describe());
+    assert_invariants(&world);
+}
+
+#[test]
+fn departed_crash_looping_server_does_not_block_others() {
+    let mut world = Simulation::new(2);
+    let nodes = world.add_servers(4, 3);
+    let steady = nodes[0];
+    let crashing = nodes[1];
+    let late = [nodes[2], nodes[3]];
+
+    // Each start leaves another id in the steady host's member list.
+    world.start(steady);
+    for _ in 0..6 {
+        world.start(crashing);
+        world.run_for(2 * SECOND);
+        world.crash(crashing);
+        world.wipe(crashing);
+        world.run_for(3 * SECOND);
+    }
+
+    for node in late {
+        world.start(node);
+    }
+
+    let alive = [steady, late[0], late[1]];
+    let up = world.run_until(20 * SECOND, |world| all_decided(world, &alive, "bootstrap"));
+    assert!(
+        up.is_some(),
+        "{:?}\n{}",
+        world.reasons(steady),
+        world.describe()
+    );
+    assert_invariants(&world);
+}

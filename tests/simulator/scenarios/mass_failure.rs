@@ -1,0 +1,387 @@
+//! Simulates the loss of much of a fleet. The quorum must be right within 5 s, and the member lists soon after.
+
+use std::time::Duration;
+
+use chronik_core::membership::MemberStatus::Failed;
+
+use crate::{
+    scenarios::observers,
+    support::seed_count,
+    world::{HostIndex, Simulation, member_views::come_to_know_each_other},
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+/// Limit on the datagrams that the average survivor sends in any second, whatever the size of the fleet.
+const MAX_DATAGRAMS: u64 = 2_000;
+
+#[derive(Debug, Clone, Copy)]
+enum Fault {
+    /// The processes end, and their hosts refuse connections.
+    Crash,
+    /// The processes end, and their hosts answer nothing.
+    Silence,
+    Partition,
+}
+
+impl Fault {
+    fn inject(self, world: &mut Simulation, survivors: &[HostIndex], lost: &[HostIndex]) {
+        if !matches!(self, Self::Crash) {
+            world.cut(survivors, lost);
+        }
+        if !matches!(self, Self::Partition) {
+            for node in lost {
+                world.crash(*node);
+            }
+        }
+    }
+}
+
+/// Starts the hosts. With odd seeds, their clocks are up to 20 s apart.
+fn settle(world: &mut Simulation, nodes: &[HostIndex], seed: u64) {
+    for (number, node) in (0..).zip(nodes).filter(|_| seed % 2 == 1) {
+        world.set_skew(*node, number * 7_919 % 20_000);
+    }
+    world.start_all(nodes);
+    world
+        .run_until(60 * SECOND, come_to_know_each_other(nodes))
+        .expect("the members join");
+    world.run_for(12 * SECOND + Duration::from_millis(seed * 137));
+}
+
+fn fleet(count: usize, older: &[HostIndex], seed: u64) -> (Simulation, Vec<HostIndex>) {
+    let mut world = Simulation::new(seed);
+    world.history.only_failures = true;
+    let nodes = world.add_hosts(count, "chronik");
+    for node in older {
+        world.use_older_gossip(*node);
+    }
+    settle(&mut world, &nodes, seed);
+    (world, nodes)
+}
+
+/// A fleet that loses all but its first members.
+#[derive(Debug, Clone, Copy)]
+struct MemberLoss<'a> {
+    members: usize,
+    survivors: usize,
+    /// The hosts that run the gossip of an older release.
+    older_hosts: &'a [HostIndex],
+}
+
+/// Returns the whole seconds until all survivors but the older ones list exactly the others as failed; `None` if over 30.
+fn seconds_to_know(loss: MemberLoss<'_>, fault: Fault, seed: u64) -> Option<u32> {
+    let MemberLoss {
+        members: count,
+        survivors: left,
+        older_hosts: older,
+    } = loss;
+    let (mut world, nodes) = fleet(count, older, seed);
+    let (survivors, lost) = nodes.split_at(left);
+    let judges = Vec::from_iter(
+        survivors
+            .iter()
+            .copied()
+            .filter(|it| *it == 0 || !older.contains(it)),
+    );
+
+    fault.inject(&mut world, survivors, lost);
+    let mut peak = 0;
+    let mut took = None;
+    for second in 1..=30 {
+        let before = world.traffic.datagrams;
+        world.run_for(SECOND);
+        peak = peak.max((world.traffic.datagrams - before) / left as u64);
+
+        let is_known = lost
+            .iter()
+            .all(|node| world.all_report_status(&judges, *node, Failed));
+        if is_known {
+            took = Some(second);
+            break;
+        }
+    }
+
+    eprintln!(
+        "{left} of {count} left, {fault:?}, seed {seed}: known after {took:?} s, {peak} datagrams/s"
+    );
+    assert!(peak <= MAX_DATAGRAMS);
+    assert_eq!(world.history.failures().find(|it| it.subject < left), None);
+    took
+}
+
+fn assert_crash_and_silence_known_within(limit: Duration, loss: MemberLoss<'_>, seeds: u64) {
+    for seed in 0..seed_count::scaled(seeds) {
+        for fault in [Fault::Crash, Fault::Silence] {
+            let seconds = seconds_to_know(loss, fault, seed);
+            assert!(
+                seconds.is_some_and(|seconds| seconds * SECOND <= limit),
+                "{loss:?}, {fault:?}, seed {seed}"
+            );
+        }
+    }
+}
+
+#[test]
+fn survivors_of_60_know_within_10_seconds() {
+    let seeds = 4;
+    for survivors in [2, 3, 30] {
+        let loss = MemberLoss {
+            members: 60,
+            survivors,
+            older_hosts: &[],
+        };
+
+        assert_crash_and_silence_known_within(10 * SECOND, loss, seeds);
+    }
+}
+
+/// Two of the four survivors run an older release. Only the other two have to list all lost members as failed in time.
+#[test]
+fn older_survivors_do_not_delay_the_others() {
+    let seeds = 4;
+    let loss = MemberLoss {
+        members: 60,
+        survivors: 4,
+        older_hosts: &[2, 3],
+    };
+
+    assert_crash_and_silence_known_within(10 * SECOND, loss, seeds);
+}
+
+#[test]
+#[ignore = "benchmark; takes minutes"]
+fn survivors_of_1000_know_within_30_seconds() {
+    let seeds = 2;
+    let loss = MemberLoss {
+        members: 1_000,
+        survivors: 100,
+        older_hosts: &[],
+    };
+
+    assert_crash_and_silence_known_within(30 * SECOND, loss, seeds);
+}
+
+/// An older release does not sweep its member list after a mass failure. It must miss the limits that the current one
+/// meets, or else those limits prove nothing.
+#[test]
+fn mutant_without_sweeps_is_caught() {
+    let seed = 0;
+    let loss = MemberLoss {
+        members: 60,
+        survivors: 3,
+        older_hosts: &[0, 1, 2],
+    };
+    let seconds = seconds_to_know(loss, Fault::Silence, seed);
+    assert_eq!(seconds, None, "the survivors must need over 30 s");
+
+    let all_hosts = Vec::from_iter(0..60);
+    let loss = VoterLoss {
+        members: 60,
+        voters_left: 1,
+        observers_left: 2,
+        older_hosts: &all_hosts,
+    };
+    let is_always_in_time =
+        (0..4).all(|seed| is_quorum_right_in_5_seconds(loss, Fault::Silence, seed));
+    assert!(!is_always_in_time);
+}
+
+/// An agent that hears from nobody marks its own view as stale, instead of declaring the whole fleet failed.
+#[test]
+fn isolated_agent_waits_and_causes_no_failure() {
+    for seed in 0..seed_count::scaled(4) {
+        let (mut world, nodes) = fleet(60, &[], seed);
+        let (&isolated, others) = nodes.split_first().unwrap();
+        let can_send = seed >= 2;
+
+        for other in others {
+            world.cut_one_way(*other, isolated);
+        }
+        if !can_send {
+            world.cut(&[isolated], others);
+        }
+        world.run_for(20 * SECOND);
+        assert!(world.gossip(isolated).is_stale(world.now), "seed {seed}");
+
+        world.heal();
+        world.run_for(15 * SECOND);
+        assert_eq!(
+            world.history.failures().find(|it| it.subject != isolated),
+            None,
+            "seed {seed}"
+        );
+        assert!(world.all_agree(&nodes), "seed {seed}");
+    }
+}
+
+/// A fleet of three voters and their observers that loses all but some of each.
+#[derive(Debug, Clone, Copy)]
+struct VoterLoss<'a> {
+    members: usize,
+    voters_left: usize,
+    observers_left: usize,
+    /// The hosts that run the gossip of an older release. The voters are hosts 0 to 2.
+    older_hosts: &'a [HostIndex],
+}
+
+/// Leaves some of the three voters and of the observers. Returns true if from 5 s on, those agents count no other voter.
+/// A side with a majority must report its quorum throughout.
+fn is_quorum_right_in_5_seconds(loss: VoterLoss<'_>, fault: Fault, seed: u64) -> bool {
+    let VoterLoss {
+        members: count,
+        voters_left: voters,
+        observers_left: others,
+        older_hosts: older,
+    } = loss;
+    let (mut world, nodes) = observers::cluster(count, seed);
+    world.history.is_paused = true;
+    for node in older {
+        world.use_older_gossip(*node);
+    }
+    settle(&mut world, &nodes, seed);
+    assert!(nodes.iter().all(|node| world.quorum(*node).has_quorum()));
+
+    let (survivors, lost): (Vec<_>, Vec<_>) = nodes
+        .iter()
+        .partition(|node| (3 - voters..3 + others).contains(*node));
+    fault.inject(&mut world, &survivors, &lost);
+    let judges = Vec::from_iter(
+        survivors
+            .iter()
+            .filter(|it| **it == 2 || !older.contains(it)),
+    );
+
+    let mut last_wrong = 0;
+    for tenths in 1..=80 {
+        world.run_for(SECOND / 10);
+        if judges
+            .iter()
+            .any(|node| world.quorum(**node).voters_alive > voters)
+        {
+            last_wrong = tenths;
+        }
+        assert!(
+            voters < 2 || judges.iter().all(|node| world.quorum(**node).has_quorum()),
+            "after {tenths}00 ms"
+        );
+    }
+    eprintln!(
+        "{voters} + {others} of {count} left, {fault:?}, seed {seed}: wrong for {last_wrong}00 ms"
+    );
+
+    if matches!(fault, Fault::Partition) {
+        world.heal();
+        world.run_for(15 * SECOND);
+        assert!(world.all_agree(&nodes));
+        assert!(nodes.iter().all(|node| world.quorum(*node).has_quorum()));
+    }
+    last_wrong < 50
+}
+
+/// A fleet of three voters and 57 observers loses members. The survivors must count only the voters that are left.
+#[test]
+fn lost_voters_stop_counting_within_5_seconds() {
+    for (voters_left, observers_left) in [(1, 2), (1, 1), (0, 3), (2, 1), (1, 27), (2, 50)] {
+        let loss = VoterLoss {
+            members: 60,
+            voters_left,
+            observers_left,
+            older_hosts: &[],
+        };
+
+        for (seed, fault) in (0..).zip([Fault::Silence, Fault::Partition, Fault::Crash]) {
+            assert!(
+                is_quorum_right_in_5_seconds(loss, fault, seed),
+                "{loss:?}, {fault:?}"
+            );
+        }
+    }
+
+    // Two of the surviving observers run an older release, which must not delay the others.
+    let seed = 3;
+    let loss = VoterLoss {
+        members: 60,
+        voters_left: 1,
+        observers_left: 4,
+        older_hosts: &[3, 4],
+    };
+    assert!(is_quorum_right_in_5_seconds(loss, Fault::Partition, seed));
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Release {
+    Current,
+    Older,
+}
+
+/// Returns true if a voter that is cut off three times in a row stops counting within 5 s each time.
+fn is_flapping_voter_discounted(release: Release, seed: u64) -> bool {
+    let (mut world, nodes) = observers::cluster(22, seed);
+    world.history.is_paused = true;
+    if release == Release::Older {
+        for node in &nodes {
+            world.use_older_gossip(*node);
+        }
+    }
+    settle(&mut world, &nodes, seed);
+    let (minority, majority): (Vec<_>, Vec<_>) =
+        nodes.iter().partition(|node| (2..5).contains(*node));
+
+    for _ in 0..3 {
+        world.cut(&minority, &majority);
+        world.run_for(5 * SECOND);
+        let is_right = majority
+            .iter()
+            .all(|node| world.quorum(*node).voters_alive == 2);
+
+        world.run_for(4 * SECOND);
+        world.heal();
+        world.run_for(8 * SECOND);
+        assert!(
+            nodes
+                .iter()
+                .all(|node| world.quorum(*node).voters_alive == 3),
+            "seed {seed}"
+        );
+        if !is_right {
+            return false;
+        }
+    }
+    true
+}
+
+/// A voter that is cut off three times in a row gets a longer suspicion timeout. It must still stop counting towards
+/// the quorum within 5 s each time, which an older release does not achieve.
+#[test]
+fn longer_timeout_of_a_flapping_voter_does_not_delay_the_quorum() {
+    for seed in 0..seed_count::scaled(4) {
+        assert!(
+            is_flapping_voter_discounted(Release::Current, seed),
+            "seed {seed}"
+        );
+    }
+
+    assert!(
+        (0..4).any(|seed| !is_flapping_voter_discounted(Release::Older, seed)),
+        "the mutant is caught"
+    );
+}
+
+/// A fleet of three voters and 297 observers loses members. The survivors must count only the voters that are left.
+#[test]
+#[ignore = "benchmark; takes minutes"]
+fn lost_voters_stop_counting_within_5_seconds_among_300() {
+    for (seed, (voters_left, observers_left)) in (0..).zip([(1, 2), (2, 2), (1, 30), (1, 270)]) {
+        let loss = VoterLoss {
+            members: 300,
+            voters_left,
+            observers_left,
+            older_hosts: &[],
+        };
+
+        assert!(
+            is_quorum_right_in_5_seconds(loss, Fault::Silence, seed),
+            "{loss:?}"
+        );
+    }
+}

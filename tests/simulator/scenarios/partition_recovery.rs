@@ -1,0 +1,291 @@
+//! Tests recovery from partitions: all members agree within seconds, no healthy member is declared failed by its own
+//! side, and no member of the larger side has to renew its identity.
+
+use std::time::Duration;
+
+use chronik_core::{gossip::Timing, membership::MemberStatus::Failed};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+
+use crate::{
+    scenarios::convergence::cluster,
+    support::seed_count,
+    world::{HostIndex, Simulation, history::ObservedStatusChange},
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Returns the number of identity renewals of each of `nodes`.
+fn renewals(world: &Simulation, nodes: &[HostIndex]) -> Vec<u64> {
+    nodes
+        .iter()
+        .map(|node| world.gossip(*node).counters().renewals)
+        .collect()
+}
+
+/// Partitions `count` nodes into the first `cut_off` and the rest for `time`, and returns how long they took to agree
+/// again.
+fn measure_heal_time(seed: u64, count: usize, cut_off: usize, time: Duration) -> Duration {
+    let (mut world, nodes) = cluster(seed, count);
+    world.run_for(10 * SECOND);
+
+    let (one, other) = nodes.split_at(cut_off);
+    world.cut(one, other);
+    world.run_for(time);
+    // A member that has lost all peers first assumes that it is the one cut off, and may still list them as alive.
+    let (larger, smaller) = if cut_off * 2 > count {
+        (one, other)
+    } else {
+        (other, one)
+    };
+    assert!(
+        smaller
+            .iter()
+            .all(|gone| world.all_report_status(larger, *gone, Failed)),
+        "seed {seed}: the partition was not detected"
+    );
+
+    let before = renewals(&world, larger);
+    world.heal();
+    let healed = world.run_until(60 * SECOND, |world| world.all_agree(&nodes));
+    let healed =
+        healed.unwrap_or_else(|| panic!("seed {seed}: {cut_off} of {count} did not heal in 60 s"));
+
+    world.run_for(20 * SECOND);
+    assert!(
+        world.all_agree(&nodes),
+        "seed {seed}: the cluster did not stay converged"
+    );
+
+    let side = |node: &HostIndex| *node < cut_off;
+    let own = |change: &&ObservedStatusChange| {
+        change.status == Failed && side(&change.observer) == side(&change.subject)
+    };
+    assert_eq!(
+        world.history.changes.iter().find(own),
+        None,
+        "seed {seed}: {cut_off} of {count}: declared failed by its own side"
+    );
+    if cut_off * 2 != count {
+        assert_eq!(
+            renewals(&world, larger),
+            before,
+            "seed {seed}: the larger side has renewed itself"
+        );
+    }
+    healed
+}
+
+/// `measure_heal_time` also asserts that no side declares one of its own failed, and that the larger side keeps its
+/// identities.
+#[test]
+fn partition_heals_within_three_seconds_without_disruption() {
+    for (count, cut_off, seeds) in [
+        (3, 1, 20),
+        (3, 2, 20),
+        (5, 2, 10),
+        (10, 1, 10),
+        (10, 5, 20),
+        (50, 1, 2),
+        (50, 25, 2),
+    ] {
+        let partition_seconds: &[u32] = if count < 50 { &[30, 90] } else { &[30] };
+        for time in partition_seconds {
+            let mut took: Vec<_> = (0..seed_count::scaled(seeds))
+                .map(|seed| measure_heal_time(seed, count, cut_off, *time * SECOND))
+                .collect();
+
+            took.sort_unstable();
+            let median = took[took.len() / 2];
+            let worst = took[took.len() - 1];
+            eprintln!(
+                "{cut_off} of {count} partitioned for {time} s: healed after {median:.2?}, worst {worst:.2?}"
+            );
+            assert!(
+                worst <= 3 * SECOND,
+                "{cut_off} of {count} partitioned for {time} s: {took:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn two_partitioned_nodes_reconnect() {
+    let members = 2;
+    let cut_off = 1;
+    let partition_time = 90 * SECOND;
+
+    for seed in 0..20 {
+        let took = measure_heal_time(seed, members, cut_off, partition_time);
+
+        assert!(took <= 4 * SECOND, "seed {seed}: {took:?}");
+    }
+}
+
+/// Returns a bootstrapped, settled cluster. With the WAN profile, each server has its own location.
+fn bootstrapped_cluster(seed: u64, timing: Timing, count: usize) -> (Simulation, Vec<HostIndex>) {
+    let mut world = Simulation::new(seed);
+    world.timing = timing;
+    let nodes = world.add_servers(count, u16::try_from(count).unwrap());
+    if timing == Timing::WAN {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let mut place = || [rng.random_range(0.0..80.0), rng.random_range(0.0..80.0)];
+        world
+            .network
+            .positions
+            .extend(nodes.iter().map(|node| (*node, place())));
+    }
+    world.bootstrap(&nodes, 90 * SECOND);
+    (world, nodes)
+}
+
+/// Asserts that all nodes agree within `limit`, and that none of `these` has declared another of them failed since
+/// `history_start`.
+fn assert_converges_without_failures_among(
+    world: &mut Simulation,
+    limit: Duration,
+    nodes: &[HostIndex],
+    these: &[HostIndex],
+    history_start: usize,
+    case: &str,
+) {
+    let agreed = world.run_until(limit, |world| world.all_agree(nodes));
+    let recent = world.history.changes[history_start..].to_vec();
+    assert!(
+        agreed.is_some(),
+        "{case}: did not converge again, {recent:?}"
+    );
+
+    world.run_for(30 * SECOND);
+    assert!(
+        world.all_agree(nodes),
+        "{case}: the cluster did not stay converged"
+    );
+    let wrong = world.history.changes[history_start..]
+        .iter()
+        .find(|change| {
+            change.status == Failed
+                && these.contains(&change.observer)
+                && these.contains(&change.subject)
+        });
+    assert_eq!(wrong, None, "{case}: {recent:?}");
+}
+
+/// Drops a member's outgoing packets. It learns that it was declared failed, renews its identity, and after half a
+/// minute declares all others failed. The others must not treat it as a new member when it recovers, nor
+/// accept those declarations.
+#[test]
+fn member_recovering_from_egress_loss_fails_no_peers() {
+    for timing in [Timing::LOCAL, Timing::LAN] {
+        for seed in 0..seed_count::scaled(16) {
+            let count = 3 + usize::try_from(seed % 8).unwrap();
+            let (mut world, nodes) = bootstrapped_cluster(seed, timing, count);
+            let (mute, others) = nodes.split_first().unwrap();
+            let history_start = world.history.changes.len();
+            let before = renewals(&world, others);
+
+            for other in others {
+                world.cut_one_way(*mute, *other);
+            }
+            world.run_for(26 * SECOND + SECOND / 2 * u32::try_from(seed).unwrap());
+            world.heal();
+
+            let case = format!("{:?}, seed {seed}", timing.probe_period);
+            assert_converges_without_failures_among(
+                &mut world,
+                20 * SECOND,
+                &nodes,
+                others,
+                history_start,
+                &case,
+            );
+            assert_eq!(
+                renewals(&world, others),
+                before,
+                "{case}: others renew themselves"
+            );
+        }
+    }
+}
+
+/// Heals a partition while members are still being declared failed, one by one. Members of the smaller side then
+/// overestimate its size, and failure declarations from both sides are in flight.
+#[test]
+fn healing_during_failure_declarations_causes_no_same_side_failures() {
+    for seed in 0..40 {
+        let count = 4 + usize::try_from(seed % 7).unwrap();
+        let (mut world, nodes) = bootstrapped_cluster(seed, Timing::WAN, count);
+        let (smaller, larger) = nodes.split_at((nodes.len() - 1) / 2);
+        let history_start = world.history.changes.len();
+        let before = renewals(&world, larger);
+
+        world.cut(smaller, larger);
+        world.run_for(9 * SECOND + SECOND / 2 * u32::try_from(seed).unwrap());
+        let all_declared = smaller
+            .iter()
+            .all(|gone| world.all_report_status(larger, *gone, Failed));
+        world.heal();
+
+        let case = format!("{} of {}, seed {seed}", smaller.len(), nodes.len());
+        assert_converges_without_failures_among(
+            &mut world,
+            90 * SECOND,
+            &nodes,
+            larger,
+            history_start,
+            &case,
+        );
+        // After an earlier heal, a member may have to renew because the smaller side declared it failed first.
+        if all_declared {
+            assert_eq!(
+                renewals(&world, larger),
+                before,
+                "{case}: the larger side renews itself"
+            );
+        }
+    }
+}
+
+/// Drops a member's outgoing packets, so it suspects its peers and they never learn of the suspicion. Unless it tells
+/// them afterwards, the suspicion lasts for the whole suspicion timeout.
+#[test]
+fn unnotified_suspect_is_notified_on_next_contact() {
+    for seed in 0..40 {
+        let (mut world, nodes) = bootstrapped_cluster(seed, Timing::WAN, 3);
+        let (mute, others) = nodes.split_first().unwrap();
+        let history_start = world.history.changes.len();
+
+        for other in others {
+            world.cut_one_way(*mute, *other);
+        }
+        world.run_for(5 * SECOND + SECOND / 20 * u32::try_from(seed).unwrap());
+        world.heal();
+
+        assert_converges_without_failures_among(
+            &mut world,
+            15 * SECOND,
+            &nodes,
+            others,
+            history_start,
+            &format!("seed {seed}"),
+        );
+    }
+}
+
+/// The node's pings address its peers' previous generations, and a node that hears from no peer declares none failed.
+/// Recovery must not have to wait for the next anti-entropy round.
+#[test]
+fn node_rejoins_peers_that_restarted_and_forgot_it() {
+    for seed in 0..20 {
+        let (mut world, nodes) = cluster(seed, 3);
+        world.run_for(60 * SECOND);
+
+        let restarted_peers = &nodes[..2];
+        for &node in restarted_peers {
+            world.crash(node);
+            world.start(node);
+        }
+
+        let rejoined = world.run_until(6 * SECOND, |world| world.all_agree(&nodes));
+        assert!(rejoined.is_some(), "seed {seed}");
+    }
+}

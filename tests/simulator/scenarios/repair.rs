@@ -1,0 +1,460 @@
+//! Runs two or three overlapping faults against a simulated deployment, with repair on and with repair off.
+//!
+//! Every [`Property`](crate::world::deployment::oracle::Property) must hold, no write may be lost only with repair on, and
+//! a quorum that is lost only with repair on must have one of the causes in [`Outcome`]. CONTRIBUTING.md explains them.
+//! A range of one seed prints the logs of both runs:
+//!
+//! ```text
+//! REPAIR_SEEDS=7..8 cargo test --no-default-features --test simulator -- repair::random_faults --nocapture
+//! ```
+
+mod advice;
+mod directed;
+mod expectations;
+mod ownership;
+mod recovery;
+mod rejoining;
+mod roles;
+mod sizes;
+mod space;
+mod turns;
+mod two_clusters;
+mod versions;
+mod without_store;
+
+use std::{collections::BTreeMap, ops::Range, time::Duration};
+
+use chronik_core::membership_rpc::ChangeOperation;
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+
+use self::roles::{FOLLOWER, LEADER, NEWCOMER, OTHER_FOLLOWER, SPARE};
+use crate::{
+    support::{environment, seed_count},
+    world::deployment::{
+        Deployment, ServerKind, Setup,
+        faults::{Fault, FaultKind},
+        oracle::EVIDENCE_DELAY,
+        raft::TICK,
+    },
+};
+
+/// Number of seeds in a full test run.
+const SEEDS: u64 = 40;
+/// A shorter outage is a restart and an election, not a loss of quorum.
+const MIN_OUTAGE: Duration = Duration::from_secs(10);
+
+/// What is counted about a seed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Outcome {
+    QuorumLostOn,
+    QuorumLostOff,
+    QuorumLostOnlyOff,
+    /// Only with repair on: another fault struck between a voter's removal and its successor's promotion.
+    FaultDuringVacancy,
+    /// Only with repair on: another fault struck before a server that cannot be a learner had started as a voter.
+    FaultDuringJoin,
+    /// Only with repair on: later faults struck a majority of a complete set of voters, but not of the original set.
+    FaultsOnNewVoters,
+    DataMajorityLostOn,
+    DataMajorityLostOnlyOn,
+    DataMajorityLostOff,
+    WritesLostOn,
+    WritesLostOff,
+}
+
+/// Runs each random case with repair on and off, on `REPAIR_JOBS` threads, and prints how often each outcome occurred.
+#[test]
+fn random_faults_are_repaired_without_harm() {
+    let seeds = environment::range("REPAIR_SEEDS", 0..seed_count::scaled(SEEDS));
+    let jobs = environment::number("REPAIR_JOBS", 1);
+    let logs = if seeds.clone().count() == 1 {
+        Logs::Always
+    } else {
+        Logs::OnFailure
+    };
+
+    let run_share = |job| {
+        let share = seeds.clone().filter(|seed| seed % jobs == job);
+        share
+            .map(|seed| {
+                run_with_and_without_repair(seed, random_case(seed), logs).map_err(|_| seed)
+            })
+            .collect::<Vec<_>>()
+    };
+    let results: Vec<_> = std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..jobs)
+            .map(|job| scope.spawn(move || run_share(job)))
+            .collect();
+        threads
+            .into_iter()
+            .flat_map(|thread| thread.join().unwrap())
+            .collect()
+    });
+
+    let mut counts = BTreeMap::<_, u32>::new();
+    for outcome in results.iter().flatten().flat_map(|(outcomes, _)| outcomes) {
+        *counts.entry(outcome).or_default() += 1;
+    }
+    let delay = results
+        .iter()
+        .flatten()
+        .map(|(_, delay)| *delay)
+        .max()
+        .unwrap_or_default();
+    eprintln!(
+        "{} seeds: {counts:?}, longest detection delay {delay:?}",
+        results.len()
+    );
+
+    let failed: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+    assert!(failed.is_empty(), "failed seeds: {failed:?}");
+}
+
+/// A voter is not current merely because it has been observed, or has acknowledged the leader, for the first time.
+/// In each case, repair must violate no property, and must lose no write that a run without repair keeps.
+#[test]
+fn first_observation_or_acknowledgement_does_not_make_a_voter_current() {
+    let fault = |kind, host, at_millis, lasts_secs| Fault {
+        kind,
+        host,
+        at: Duration::from_millis(at_millis),
+        lasts: Duration::from_secs(lasts_secs),
+    };
+    let without_learners = |spares| Setup {
+        kind: ServerKind::WithoutLearners,
+        ..Setup::etcd(3, spares)
+    };
+
+    // The seed decides only the timing of the agents and the network.
+    for (case, seed, setup, faults) in [
+        (
+            "the leader's disk hangs in an idle cluster",
+            251,
+            Setup {
+                zones: 2,
+                snapshot_time: Duration::from_secs(5),
+                is_idle: true,
+                ..Setup::etcd(3, 1)
+            },
+            vec![
+                fault(FaultKind::PowerCut, FOLLOWER, 1_750, 71),
+                fault(FaultKind::FullDisk, OTHER_FOLLOWER, 49_500, 30),
+                fault(FaultKind::HungDisk, LEADER, 52_000, 67),
+            ],
+        ),
+        (
+            "a replacement is requested after a reimage",
+            282,
+            Setup {
+                zones: 3,
+                restarts_at_each_step: true,
+                ..without_learners(0)
+            },
+            vec![
+                fault(FaultKind::Reimage, LEADER, 750, 99),
+                fault(
+                    FaultKind::Request(ChangeOperation::Replace),
+                    FOLLOWER,
+                    84_250,
+                    116,
+                ),
+            ],
+        ),
+        (
+            "a spare that copies slowly loses gossip",
+            1191,
+            Setup {
+                snapshot_time: Duration::from_secs(20),
+                ..without_learners(1)
+            },
+            vec![
+                fault(FaultKind::Termination, LEADER, 500, 41),
+                fault(FaultKind::GossipBlocked, SPARE, 29_750, 55),
+            ],
+        ),
+        (
+            "a voter is reimaged while another is stopped",
+            1380,
+            Setup {
+                zones: 2,
+                snapshot_time: Duration::from_secs(20),
+                restarts_at_each_step: true,
+                ..without_learners(0)
+            },
+            vec![
+                fault(FaultKind::BrokenServer, NEWCOMER, 0, 300),
+                fault(FaultKind::GossipBlocked, FOLLOWER, 0, 13),
+                fault(FaultKind::ServerStop, FOLLOWER, 6_500, 97),
+                fault(FaultKind::Reimage, OTHER_FOLLOWER, 46_500, 134),
+            ],
+        ),
+    ] {
+        let result = run_with_and_without_repair(seed, (setup, faults), Logs::OnFailure);
+
+        assert_eq!(result.err(), None, "{case}");
+    }
+}
+
+/// Each schedule costs the quorum only with repair on, and the comparison of the two runs must name the reason.
+#[test]
+fn each_cause_of_quorum_loss_only_with_repair_is_recognised() {
+    let power_cut = |host, seconds: Range<u64>| Fault {
+        kind: FaultKind::PowerCut,
+        host,
+        at: Duration::from_secs(seconds.start),
+        lasts: Duration::from_secs(seconds.end - seconds.start),
+    };
+    let broken_server = |host, seconds| Fault {
+        kind: FaultKind::BrokenServer,
+        ..power_cut(host, seconds)
+    };
+    let without_learners = Setup {
+        kind: ServerKind::WithoutLearners,
+        ..Setup::etcd(3, 1)
+    };
+
+    for (cause, setup, faults) in [
+        (
+            Outcome::FaultDuringVacancy,
+            Setup::etcd(3, 0),
+            vec![
+                broken_server(FOLLOWER, 0..110),
+                power_cut(OTHER_FOLLOWER, 105..135),
+            ],
+        ),
+        (
+            Outcome::FaultDuringJoin,
+            without_learners,
+            vec![
+                broken_server(SPARE, 0..135),
+                power_cut(FOLLOWER, 0..110),
+                power_cut(OTHER_FOLLOWER, 105..135),
+            ],
+        ),
+        (
+            Outcome::FaultsOnNewVoters,
+            Setup::etcd(3, 1),
+            vec![
+                power_cut(FOLLOWER, 0..30),
+                power_cut(OTHER_FOLLOWER, 25..55),
+                power_cut(SPARE, 25..55),
+            ],
+        ),
+    ] {
+        let (outcomes, _) =
+            run_with_and_without_repair(1, (setup, faults), Logs::OnFailure).unwrap();
+
+        assert_eq!(outcomes.last(), Some(&cause));
+    }
+}
+
+/// When the logs of both runs are printed.
+#[derive(Clone, Copy, PartialEq)]
+enum Logs {
+    Always,
+    OnFailure,
+}
+
+/// Returns a case's outcomes and its longest detection delay, or why it fails.
+fn run_with_and_without_repair(
+    seed: u64,
+    (setup, faults): (Setup, Vec<Fault>),
+    logs: Logs,
+) -> Result<(Vec<Outcome>, Duration), String> {
+    let [mut on, off] = [true, false].map(|repairs| {
+        let mut run = Deployment::new(
+            seed,
+            &Setup {
+                repairs,
+                ..setup.clone()
+            },
+        );
+        run.run_schedule(&faults);
+        run.run_for(MIN_OUTAGE);
+        run.run_until(MIN_OUTAGE, |run| !run.working_voters().is_empty());
+        run
+    });
+    on.converge();
+
+    let result = compare(seed, &setup, &on, &off)
+        .inspect_err(|problem| eprintln!("seed {seed} fails: {problem}"));
+    if logs == Logs::Always || result.is_err() {
+        eprintln!(
+            "{setup:?}\nrepair off:\n{}repair on:\n{}",
+            off.log,
+            on.describe()
+        );
+    }
+
+    Ok((
+        result?,
+        on.oracle.longest_delay.max(off.oracle.longest_delay),
+    ))
+}
+
+fn compare(
+    seed: u64,
+    setup: &Setup,
+    on: &Deployment,
+    off: &Deployment,
+) -> Result<Vec<Outcome>, String> {
+    for (name, run) in [("on", on), ("off", off)] {
+        if let Some(problem) = run.oracle.violations.values().next() {
+            return Err(format!("with repair {name}, {problem}"));
+        }
+    }
+    if on.has_lost_writes() && !off.has_lost_writes() {
+        return Err("a write is lost only with repair on".to_owned());
+    }
+    let counted = [
+        (Outcome::QuorumLostOn, outage(on, None).is_some()),
+        (Outcome::QuorumLostOff, outage(off, None).is_some()),
+        (Outcome::QuorumLostOnlyOff, outage(off, Some(on)).is_some()),
+        (Outcome::DataMajorityLostOn, !on.has_majority_of_data()),
+        (
+            Outcome::DataMajorityLostOnlyOn,
+            !on.has_majority_of_data() && off.has_majority_of_data(),
+        ),
+        (Outcome::DataMajorityLostOff, !off.has_majority_of_data()),
+        (Outcome::WritesLostOn, on.has_lost_writes()),
+        (Outcome::WritesLostOff, off.has_lost_writes()),
+    ];
+    let cause = outage(on, Some(off))
+        .map(|start| explain(setup, on, start))
+        .transpose()?;
+    cause.inspect(|cause| {
+        eprintln!(
+            "seed {seed} loses quorum only with repair on: {:?}: {cause:?}",
+            setup.kind
+        )
+    });
+    Ok(counted
+        .into_iter()
+        .filter_map(|(outcome, holds)| holds.then_some(outcome))
+        .chain(cause)
+        .collect())
+}
+
+/// Returns the start of the first outage of `run` that lasted for [`MIN_OUTAGE`] while `other` had a quorum.
+fn outage(run: &Deployment, other: Option<&Deployment>) -> Option<Duration> {
+    let mut start = Duration::ZERO;
+    let mut length = Duration::ZERO;
+    run.oracle
+        .had_quorum
+        .iter()
+        .enumerate()
+        .find_map(|(tick, (at, has_quorum))| {
+            // A run that has ended stays as it is.
+            let works =
+                |it: &Deployment| it.oracle.had_quorum[tick.min(it.oracle.had_quorum.len() - 1)].1;
+            if *has_quorum {
+                (start, length) = (*at, Duration::ZERO);
+            } else if other.is_none_or(works) {
+                length += TICK;
+            }
+            (length >= MIN_OUTAGE).then_some(start)
+        })
+}
+
+/// Classifies an outage. It is excused only by a fault that the last change of the voters could not have known about.
+fn explain(setup: &Setup, run: &Deployment, start: Duration) -> Result<Outcome, String> {
+    let last = run.oracle.changes.iter().rfind(|change| change.at <= start);
+    let last = last.filter(|change| {
+        run.faults
+            .iter()
+            .any(|it| it.at <= start && it.at + EVIDENCE_DELAY >= change.at)
+    });
+    match last {
+        Some(change) if change.voters < setup.voters => Ok(Outcome::FaultDuringVacancy),
+        Some(change) if change.is_unproven => Ok(Outcome::FaultDuringJoin),
+        Some(_) => Ok(Outcome::FaultsOnNewVoters),
+        None => Err(format!(
+            "the quorum is lost at {start:?} only with repair on, and no new fault explains it"
+        )),
+    }
+}
+
+/// Returns a deployment, and faults of which each begins while the one before it lasts.
+fn random_case(seed: u64) -> (Setup, Vec<Fault>) {
+    let rng = &mut StdRng::seed_from_u64(seed);
+    let others = [ServerKind::ZooKeeper, ServerKind::WithoutLearners];
+    let setup = Setup {
+        kind: if rng.random_bool(0.7) {
+            ServerKind::Etcd
+        } else {
+            *others.choose(rng).unwrap()
+        },
+        zones: *[1, 1, 2, 3, 3].choose(rng).unwrap(),
+        snapshot_time: Duration::from_secs(*[0, 1, 5, 20].choose(rng).unwrap()),
+        is_idle: rng.random_bool(0.3),
+        restarts_at_each_step: rng.random_bool(0.2),
+        ..Setup::etcd(
+            if rng.random_bool(0.75) { 3 } else { 5 },
+            rng.random_range(0..=2),
+        )
+    };
+    let hosts = setup.voters + setup.spares;
+    let mut faults = Vec::new();
+    let mut at = TICK * rng.random_range(0..8);
+    if rng.random_bool(0.1) {
+        let host = rng.random_range(setup.voters..=hosts);
+        faults.push(Fault {
+            kind: FaultKind::BrokenServer,
+            host,
+            at,
+            lasts: Duration::from_secs(300),
+        });
+    }
+    for _ in 0..rng.random_range(2..=3) {
+        let kind = random_fault(rng, hosts);
+        let longest = *[20, 80, 160].choose(rng).unwrap();
+        let seconds = if kind == FaultKind::SpotNotice {
+            120
+        } else {
+            rng.random_range(longest / 4..longest)
+        };
+        faults.push(Fault {
+            kind,
+            host: rng.random_range(0..hosts),
+            at,
+            lasts: Duration::from_secs(seconds.into()),
+        });
+        at += TICK * rng.random_range(0..4 * seconds);
+    }
+    (setup, faults)
+}
+
+fn random_fault(rng: &mut StdRng, hosts: usize) -> FaultKind {
+    let kinds = [
+        FaultKind::PowerCut,
+        FaultKind::PowerCut,
+        FaultKind::ZoneOutage,
+        FaultKind::Shutdown,
+        FaultKind::HostLoss,
+        FaultKind::Termination,
+        FaultKind::SpotNotice,
+        FaultKind::AgentCrash,
+        FaultKind::AgentPause,
+        FaultKind::ServerStop,
+        FaultKind::BrokenServer,
+        FaultKind::HungDisk,
+        FaultKind::HungDisk,
+        FaultKind::SlowDisk(rng.random_range(1..=12)),
+        FaultKind::FullDisk,
+        FaultKind::DiskLoss,
+        FaultKind::Reimage,
+        FaultKind::Corruption,
+        FaultKind::LateVolume,
+        FaultKind::NoSpaceAlarm,
+        FaultKind::Isolation,
+        FaultKind::CutLink(rng.random_range(0..hosts)),
+        FaultKind::PeerPortBlocked,
+        FaultKind::ProbesBlocked,
+        FaultKind::GossipBlocked,
+        FaultKind::PacketLoss,
+        FaultKind::Request(ChangeOperation::Add),
+        FaultKind::Request(ChangeOperation::Remove),
+        FaultKind::Request(ChangeOperation::Replace),
+    ];
+    *kinds.choose(rng).unwrap()
+}

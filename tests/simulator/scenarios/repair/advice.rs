@@ -1,0 +1,353 @@
+//! Leaves faults in place until an operator, who follows the status of a random host, has ended them.
+//! `ADVICE_SEEDS=0..2000` runs more cases.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+
+use super::{
+    directed::{FOREVER, SECOND},
+    roles::{FOLLOWER, FOUNDERS, LEADER, OTHER_FOLLOWER, SPARE},
+};
+use crate::{
+    support::{environment, seed_count},
+    world::{
+        HostIndex,
+        deployment::{
+            Deployment, Recovery, Setup, faults::FaultKind, operator::Mutant, oracle::Property,
+        },
+    },
+};
+
+/// The number of looks at the status within which the cluster must be healthy.
+const VISITS: usize = 60;
+const CURABLE: [FaultKind; 4] = [
+    FaultKind::LateVolume,
+    FaultKind::FullDisk,
+    FaultKind::ServerStop,
+    FaultKind::BrokenServer,
+];
+
+/// A fault that lasts until the operator ends it.
+struct Strike {
+    fault: FaultKind,
+    hosts: Vec<HostIndex>,
+    /// The time until the next fault.
+    pause: Duration,
+}
+
+impl Strike {
+    fn then_wait(self, pause: Duration) -> Self {
+        Self { pause, ..self }
+    }
+}
+
+fn strike(fault: FaultKind, hosts: &[HostIndex]) -> Strike {
+    Strike {
+        fault,
+        hosts: hosts.to_vec(),
+        pause: SECOND,
+    }
+}
+
+#[test]
+fn same_fault_on_every_host_is_cured_without_a_recovery() {
+    for fault in CURABLE {
+        let strikes = [strike(fault, &FOUNDERS)];
+
+        let run = follow_advice(1, &Setup::etcd(3, 0), &strikes, None);
+
+        assert_eq!(run.expect_no_violation(), Ok(()), "{fault:?}\n{}", run.log);
+        let kinds_of_steps = Vec::from_iter(run.operator.steps.keys().copied());
+        assert_eq!(kinds_of_steps, ["harmless"], "{fault:?}\n{}", run.log);
+    }
+}
+
+/// A status that hides full disks leads nowhere, and one that calls them damage gives unsafe advice.
+#[test]
+fn simulation_catches_a_status_that_misreports_full_disks() {
+    let strikes = [strike(FaultKind::FullDisk, &[FOLLOWER, OTHER_FOLLOWER])];
+
+    for (mutant, violated) in [
+        (Mutant::HiddenObstacles, Property::Convergence),
+        (Mutant::ObstaclesAsDamage, Property::SafeAdvice),
+    ] {
+        let run = follow_advice(1, &Setup::etcd(3, 0), &strikes, Some(mutant));
+
+        assert!(
+            run.oracle.violations.contains_key(&violated),
+            "{mutant:?}\n{}",
+            run.log
+        );
+    }
+}
+
+#[test]
+fn most_advanced_survivor_is_advised() {
+    let lagging = 1;
+    let most_advanced = 2;
+    let majority = [0, 3, 4];
+    let setup = Setup::etcd(5, 1);
+    let strikes = [
+        strike(FaultKind::PowerCut, &[lagging]).then_wait(5 * SECOND),
+        strike(FaultKind::PowerCut, &[most_advanced]).then_wait(Duration::ZERO),
+        strike(FaultKind::HostLoss, &majority),
+        strike(FaultKind::LateVolume, &[most_advanced]),
+    ];
+
+    let run = follow_advice(1, &setup, &strikes, None);
+    assert_eq!(run.expect_no_violation(), Ok(()), "{}", run.log);
+    assert_eq!(run.operator.steps["recover"], 1, "{}", run.log);
+
+    // If the survivors report the same position, the wrong one is recovered.
+    let run = follow_advice(1, &setup, &strikes, Some(Mutant::EqualPositions));
+    assert!(
+        run.oracle.violations.contains_key(&Property::BestCopy),
+        "{}",
+        run.log
+    );
+}
+
+#[test]
+fn newer_backup_is_waited_for_and_does_not_outrank_the_writes_after_it_was_given_up() {
+    // The seed selects the operator's means. Without the restore tool, a recovery keeps the cluster id.
+    const STORE_IS_LOST: u64 = 1;
+    const STORE_CAN_BE_REPAIRED: u64 = 2;
+    const STORE_AND_TOOL_ARE_LOST: u64 = 3;
+
+    // The only surviving disk is older than the latest backup, which is out of reach.
+    let setup = Setup {
+        recovery: Recovery::Automatic,
+        ..Setup::etcd(3, 0)
+    };
+    let strikes = [
+        strike(FaultKind::PowerCut, &[OTHER_FOLLOWER]).then_wait(400 * SECOND),
+        strike(FaultKind::StoreOutage, &FOUNDERS),
+        strike(FaultKind::DiskLoss, &[LEADER, FOLLOWER]),
+    ];
+
+    let run = follow_advice(STORE_CAN_BE_REPAIRED, &setup, &strikes, None);
+    assert_eq!(run.expect_no_violation(), Ok(()), "{}", run.log);
+    assert!(!run.operator.steps.contains_key("recover"), "{}", run.log);
+
+    for (seed, mutant) in [
+        (STORE_IS_LOST, None),
+        (STORE_AND_TOOL_ARE_LOST, None),
+        (STORE_AND_TOOL_ARE_LOST, Some(Mutant::NoBranches)),
+    ] {
+        // The operator gives up the backup. The store returns during a second disaster.
+        let mut run = follow_advice(seed, &setup, &strikes, mutant);
+        run.inject_all(FaultKind::DiskLoss, [LEADER, FOLLOWER], SECOND);
+        run.run_for(30 * SECOND);
+        run.repair_store();
+        run.run_for(90 * SECOND);
+
+        let used_backup = run.record().last_recovery.map(|it| it.backup.is_some());
+        assert_eq!(
+            used_backup,
+            Some(mutant.is_some()),
+            "seed {seed}, {mutant:?}\n{}",
+            run.describe()
+        );
+    }
+}
+
+/// Faults follow each other within seconds, so the status rests on outdated reports. Its advice must still be safe.
+#[test]
+fn outdated_report_of_a_crash_loop_or_a_live_host_leads_to_no_recovery() {
+    let manual = Setup {
+        repairs: false,
+        recovery: Recovery::WithoutStore,
+        ..Setup::etcd(3, 0)
+    };
+    let automatic = Setup {
+        recovery: Recovery::Automatic,
+        ..Setup::etcd(3, 0)
+    };
+    let with_spare = Setup::etcd(3, 1);
+
+    // The seed decides the operator's means, and when and where the status is read.
+    for (case, seed, setup, strikes) in [
+        (
+            "a crash loop beside a lost host",
+            527,
+            &manual,
+            vec![
+                strike(FaultKind::HostLoss, &[LEADER]).then_wait(5 * SECOND),
+                strike(FaultKind::BrokenServer, &[LEADER, OTHER_FOLLOWER]).then_wait(5 * SECOND),
+                strike(FaultKind::ServerStop, &[FOLLOWER, LEADER]).then_wait(10 * SECOND),
+            ],
+        ),
+        (
+            "the last live host is lost",
+            669,
+            &automatic,
+            vec![
+                strike(FaultKind::PowerCut, &[OTHER_FOLLOWER, LEADER]).then_wait(6 * SECOND),
+                strike(FaultKind::HostLoss, &[FOLLOWER]).then_wait(3 * SECOND),
+                strike(FaultKind::FullDisk, &[LEADER, FOLLOWER]).then_wait(9 * SECOND),
+            ],
+        ),
+        (
+            "a host in a crash loop loses power",
+            714,
+            &with_spare,
+            vec![
+                strike(
+                    FaultKind::BrokenServer,
+                    &[FOLLOWER, OTHER_FOLLOWER, SPARE, LEADER],
+                )
+                .then_wait(4 * SECOND),
+                strike(FaultKind::PowerCut, &[OTHER_FOLLOWER]).then_wait(4 * SECOND),
+                strike(FaultKind::Corruption, &[LEADER]).then_wait(8 * SECOND),
+            ],
+        ),
+        (
+            "a host with a stopped server is lost",
+            1206,
+            &automatic,
+            vec![
+                strike(FaultKind::ServerStop, &[OTHER_FOLLOWER, FOLLOWER]).then_wait(7 * SECOND),
+                strike(FaultKind::HostLoss, &[LEADER, FOLLOWER]).then_wait(10 * SECOND),
+            ],
+        ),
+    ] {
+        let run = follow_advice(seed, setup, &strikes, None);
+
+        assert_eq!(run.expect_no_violation(), Ok(()), "{case}\n{}", run.log);
+    }
+}
+
+/// Advice that is refused, or that does not lead to a healthy cluster, counts as a violation.
+#[test]
+fn spare_with_a_full_disk_is_not_named_as_the_successor() {
+    // The seed decides when and where the operator reads the status.
+    let seed = 92;
+    let strikes = [
+        strike(
+            FaultKind::FullDisk,
+            &[FOLLOWER, OTHER_FOLLOWER, LEADER, SPARE],
+        )
+        .then_wait(6 * SECOND),
+        strike(FaultKind::FullDisk, &[LEADER, FOLLOWER]).then_wait(10 * SECOND),
+        strike(FaultKind::HostLoss, &[FOLLOWER]).then_wait(2 * SECOND),
+    ];
+
+    let run = follow_advice(seed, &Setup::etcd(3, 1), &strikes, None);
+
+    assert_eq!(run.expect_no_violation(), Ok(()), "{}", run.log);
+}
+
+#[test]
+fn obedient_operator_loses_nothing_and_is_never_refused() {
+    let seeds = environment::range("ADVICE_SEEDS", 0..seed_count::scaled(24));
+    let mut failed = Vec::new();
+    let mut steps = BTreeMap::<_, u32>::new();
+
+    for seed in seeds.clone() {
+        let (setup, strikes) = random_case(seed);
+        let mut run = follow_advice(seed, &setup, &strikes, None);
+
+        for (step, count) in &run.operator.steps {
+            *steps.entry(*step).or_default() += count;
+        }
+        if let Some(problem) = run.oracle.violations.values().next() {
+            eprintln!("seed {seed} fails: {problem}");
+            failed.push(seed);
+        }
+        if seeds.end - seeds.start == 1 {
+            eprintln!("{setup:?}\n{}", run.describe());
+        }
+    }
+
+    eprintln!("{} seeds: {steps:?}", seeds.count());
+    assert!(failed.is_empty(), "failed seeds: {failed:?}");
+}
+
+/// Injects the faults, and lets the operator follow the status until the cluster is healthy.
+fn follow_advice(
+    seed: u64,
+    setup: &Setup,
+    strikes: &[Strike],
+    mutant: Option<Mutant>,
+) -> Deployment {
+    let mut run = Deployment::new(seed, setup);
+    let rng = &mut StdRng::seed_from_u64(!seed);
+    run.operator.mutant = mutant;
+    run.operator.is_store_lost = seed % 2 == 1;
+    run.operator.lacks_restore_tool = seed % 4 == 3;
+
+    for strike in strikes {
+        run.inject_all(strike.fault, strike.hosts.iter().copied(), FOREVER);
+        run.run_for(strike.pause);
+    }
+    let is_intact = run.has_majority_of_data() && !run.has_lost_writes();
+    let has_survivor = run.has_intact_voter();
+
+    for _ in 0..VISITS {
+        run.run_for(SECOND * *[4, 10, 27].choose(rng).unwrap());
+        // Without any voter's data, only the manual can help, or a store that the case may have cut off.
+        if run.is_complete()
+            || !run.oracle.violations.is_empty()
+            || !has_survivor && !run.can_reach_store()
+        {
+            if is_intact && run.has_lost_writes() {
+                run.violate(Property::SafeAdvice, "a write is lost");
+            }
+            return run;
+        }
+        match run.hosts_with_agent().choose(rng) {
+            Some(host) => run.obey(*host),
+            None => run.start_any_agent(),
+        }
+    }
+    run.violate(
+        Property::Convergence,
+        "the advice has not led to a healthy cluster",
+    );
+    run
+}
+
+fn random_case(seed: u64) -> (Setup, Vec<Strike>) {
+    let rng = &mut StdRng::seed_from_u64(seed);
+    let has_store = rng.random_bool(0.25);
+    let setup = Setup {
+        repairs: has_store || rng.random_bool(0.7),
+        recovery: if has_store {
+            Recovery::Automatic
+        } else {
+            [Recovery::Off, Recovery::WithoutStore][seed as usize % 2]
+        },
+        ..Setup::etcd(
+            if rng.random_bool(0.9) { 3 } else { 5 },
+            rng.random_bool(0.25).into(),
+        )
+    };
+    let all = Vec::from_iter(0..setup.voters + setup.spares);
+    let others = [
+        FaultKind::PowerCut,
+        FaultKind::AgentCrash,
+        FaultKind::Isolation,
+        FaultKind::HostLoss,
+        FaultKind::HostLoss,
+        FaultKind::DiskLoss,
+        FaultKind::Corruption,
+    ];
+    let outage = (has_store && rng.random_bool(0.3)).then(|| strike(FaultKind::StoreOutage, &all));
+    let strikes = (0..rng.random_range(1..=3)).map(|_| {
+        let fault = *[&CURABLE[..], &others].concat().choose(rng).unwrap();
+        let most = if fault == FaultKind::HostLoss {
+            2
+        } else {
+            all.len()
+        };
+        let count = *[1, 1, 2, most].choose(rng).unwrap();
+        Strike {
+            fault,
+            hosts: all.sample(rng, count).copied().collect(),
+            pause: SECOND * rng.random_range(1..12),
+        }
+    });
+    let strikes = outage.into_iter().chain(strikes).collect();
+    (setup, strikes)
+}

@@ -1,0 +1,640 @@
+//! Runs a second deployment beside production, with the same store or a copy of it. Each mutant hides one fact from the agents.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use chronik_rules::disaster_recovery::{Hold, Plan, Request, Wanted};
+use chronik_rules::launch::Reply;
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+
+use super::{
+    directed::{FOREVER, SECOND},
+    expectations::{Checked, ensure, ensure_eq},
+    recovery::{auto_recovering, expect_recovery},
+    roles::{FOLLOWER, FOUNDERS, LEADER, OTHER_FOLLOWER},
+};
+use crate::{
+    support::{environment, seed_count},
+    world::deployment::{
+        Deployment,
+        faults::FaultKind,
+        operator::Mutant,
+        oracle::Property,
+        store::{Site, StoreMutant},
+    },
+};
+
+/// Long enough for a recovery with its objection period.
+const A_WHILE: Duration = Duration::from_secs(50);
+
+/// The deployments in which all voters work. In any other, none does.
+enum Serving {
+    Production,
+    Other,
+    Both,
+}
+
+struct Pair {
+    production: Deployment,
+    other: Deployment,
+    /// The hosts of production whose seeds include the other's hosts.
+    hosts_that_see_other: Vec<usize>,
+}
+
+impl Pair {
+    /// Starts production and three blank hosts. `site` gets production's site, and the default for the other.
+    fn new(seed: u64, site: impl Fn(&Site, Site) -> Site) -> Self {
+        let production = Deployment::new(2 * seed, &auto_recovering(3, 0));
+        let site = site(
+            &production.site,
+            Site {
+                cloud: production.site.cloud.clone(),
+                ..Site::new(1)
+            },
+        );
+        let mut pair = Self {
+            production,
+            other: Deployment::blank(2 * seed + 1, &auto_recovering(3, 0), site),
+            hosts_that_see_other: Vec::new(),
+        };
+        (0..3).for_each(|_| pair.other.add_host());
+        pair.run_for(15 * SECOND);
+        pair
+    }
+
+    fn run_for(&mut self, time: Duration) {
+        for _ in 0..time.as_secs() {
+            self.production.run_for(SECOND);
+            self.other.run_for(SECOND);
+
+            let mut servers = BTreeMap::new();
+            for host in (0..3).filter(|host| self.other.has_server(*host)) {
+                let reply = Reply::Members {
+                    cluster: self.other.etcd_cluster(host).unwrap(),
+                    has_local_server: false,
+                    has_voter_name: false,
+                };
+                servers.insert(format!("other-{host}:2380"), reply);
+            }
+            let seen = &mut self.production.site.foreign_servers;
+            for host in &self.hosts_that_see_other {
+                seen.insert(*host, servers.clone());
+            }
+        }
+    }
+
+    /// Lets the other deployment take production's place while that is shut down. Returns production's writes.
+    fn replace_production(&mut self) -> usize {
+        self.strike_production(FaultKind::Shutdown, A_WHILE);
+        let writes = (0..3)
+            .map(|host| self.production.contents_on(host).writes)
+            .max();
+
+        self.restore_other(self.request_to_replace_production())
+            .unwrap();
+        self.run_for(A_WHILE);
+        assert_eq!(
+            self.production.backup_state(LEADER).hold,
+            Some(Hold::Replaced)
+        );
+        writes.unwrap()
+    }
+
+    fn reinstate_production(&mut self) -> Result<Plan, String> {
+        let request = Request {
+            wanted: Wanted::Replaced,
+            force: false,
+            ..self.request_to_replace_production()
+        };
+        self.production.restore(LEADER, request)
+    }
+
+    #[track_caller]
+    fn assert_serving(&mut self, serving: Serving) {
+        let expected = match serving {
+            Serving::Production => [3, 0],
+            Serving::Other => [0, 3],
+            Serving::Both => [3, 3],
+        };
+        let working = [&self.production, &self.other].map(|run| run.working_voters().len());
+        assert_eq!(
+            working,
+            expected,
+            "{}\nthe other:\n{}",
+            self.production.describe(),
+            self.other.describe()
+        );
+    }
+
+    fn strike_production(&mut self, fault: FaultKind, lasts: Duration) {
+        self.production.inject_all(fault, FOUNDERS, lasts);
+        self.run_for(SECOND);
+    }
+
+    fn restore_other(&mut self, request: Request) -> Result<(), String> {
+        let result = self.other.restore(LEADER, request).map(drop);
+        self.run_for(A_WHILE);
+        result
+    }
+
+    fn request_to_replace_production(&self) -> Request {
+        Request {
+            replace: Some(self.production.record().cluster_id),
+            force: true,
+            ..Request::default()
+        }
+    }
+
+    /// Returns true if neither deployment has stopped the other, written to its store or taken its data.
+    fn is_each_unaffected(&self) -> bool {
+        [&self.production, &self.other]
+            .iter()
+            .all(|it| !it.oracle.violations.contains_key(&Property::Isolation))
+    }
+
+    /// Checks that production runs, and that it gets its own data back after the loss of all hosts.
+    fn assert_production_unharmed(&mut self) {
+        self.run_for(A_WHILE);
+        let result = self.expect_unharmed();
+
+        assert_eq!(
+            result,
+            Ok(()),
+            "{}\nthe other:\n{}",
+            self.production.describe(),
+            self.other.describe()
+        );
+    }
+
+    fn expect_unharmed(&mut self) -> Checked {
+        ensure_eq(self.production.working_voters().len(), 3, "working voters")?;
+        let last_recovery = self.production.record().last_recovery;
+        ensure(last_recovery.is_none(), "production has not been restored")?;
+
+        for host in self.production.voters() {
+            self.production.inject(FaultKind::Termination, host, SECOND);
+        }
+        self.run_for(A_WHILE);
+        self.production.converge();
+
+        let working = self.production.working_voters().len();
+        ensure_eq(working, 3, "working voters after the recovery")?;
+        self.production.expect_no_violation()?;
+        ensure(
+            self.is_each_unaffected(),
+            "neither deployment affects the other",
+        )
+    }
+}
+
+fn same_store(production: &Site, other: Site) -> Site {
+    Site {
+        store: production.store.clone(),
+        ..other
+    }
+}
+
+fn copied_store(production: &Site, other: Site) -> Site {
+    other.store.sync_from(&production.store, false);
+    other
+}
+
+fn same_store_and_identity(production: &Site, other: Site) -> Site {
+    Site {
+        identity: production.identity.clone(),
+        ..same_store(production, other)
+    }
+}
+
+/// Another deployment shares production's store and part of its identity, and restores while production is shut down.
+#[test]
+fn cluster_that_is_scaled_to_zero_is_not_replaced_unless_it_is_named() {
+    for (shares_seeds, shares_key) in [(false, true), (true, false), (true, true)] {
+        let case = format!("shares seeds: {shares_seeds}, shares key: {shares_key}");
+        let mut pair = Pair::new(1, |production, mut other| {
+            let identity = &production.identity;
+            if shares_seeds {
+                other.identity.seeds.extend(identity.seeds.iter().cloned());
+            }
+            if shares_key {
+                other.identity.keys.extend(identity.keys.iter().cloned());
+            }
+            same_store(production, other)
+        });
+        pair.strike_production(FaultKind::Shutdown, A_WHILE);
+
+        let refusal = pair.restore_other(Request::default()).expect_err(&case);
+        assert!(refusal.contains("--replace"), "{case}: {refusal}");
+
+        pair.run_for(A_WHILE);
+        assert!(pair.is_each_unaffected(), "{case}");
+        assert_eq!(pair.production.working_voters().len(), 3, "{case}");
+    }
+}
+
+/// Production cannot object, and the twin's cloud does not list it. Only a request that names it may replace it.
+#[test]
+fn twin_must_name_a_cluster_that_cannot_reach_its_store() {
+    for is_named in [false, true] {
+        let mut pair = Pair::new(1, same_store_and_identity);
+        pair.other.site.cloud = Site::new(1).cloud;
+        pair.strike_production(FaultKind::StoreOutage, A_WHILE);
+
+        let request = if is_named {
+            pair.request_to_replace_production()
+        } else {
+            Request::default()
+        };
+        let result = pair.restore_other(request);
+        pair.run_for(A_WHILE);
+
+        assert_eq!(result.is_ok(), is_named, "named: {is_named}");
+        assert_eq!(pair.is_each_unaffected(), !is_named, "named: {is_named}");
+    }
+}
+
+/// Sharing the store is not enough to get production's data. Hosts that also share its identity count as its
+/// successors.
+#[test]
+fn destroyed_cluster_is_not_recovered_by_another_deployment() {
+    for (site, is_separate) in [
+        (same_store as fn(&Site, Site) -> Site, true),
+        (same_store_and_identity, false),
+    ] {
+        let mut pair = Pair::new(1, site);
+
+        pair.strike_production(FaultKind::Termination, FOREVER);
+        pair.run_for(A_WHILE);
+
+        assert_eq!(
+            pair.is_each_unaffected(),
+            is_separate,
+            "separate identity: {is_separate}\n{}",
+            pair.other.describe()
+        );
+    }
+}
+
+/// Production cannot reach the store, so it is protected only if the other deployment's cloud lists its running hosts.
+#[test]
+fn running_majority_is_not_replaced_while_it_cannot_object() {
+    for is_listed in [true, false] {
+        let mut pair = Pair::new(1, same_store);
+        if !is_listed {
+            pair.other.site.cloud = Site::new(1).cloud;
+        }
+        pair.strike_production(FaultKind::StoreOutage, FOREVER);
+
+        let result = pair.restore_other(Request {
+            force: false,
+            ..pair.request_to_replace_production()
+        });
+
+        let needs_force = result.is_err_and(|why| why.contains("--force"));
+        assert_eq!(needs_force, is_listed, "listed: {is_listed}");
+        assert_eq!(pair.is_each_unaffected(), is_listed, "listed: {is_listed}");
+    }
+}
+
+/// Another deployment restores from a copy of production's store, and that copy is then written over the original.
+#[test]
+fn rehearsal_on_a_copy_that_is_synced_back_changes_nothing() {
+    let rehearse = |mut pair: Pair, is_by_earlier_release| {
+        pair.restore_other(pair.request_to_replace_production())
+            .unwrap();
+        if is_by_earlier_release {
+            pair.other.site.store.strip_ownership(1);
+        }
+        pair.production
+            .site
+            .store
+            .sync_from(&pair.other.site.store, true);
+        pair
+    };
+
+    for is_by_earlier_release in [false, true] {
+        println!("by an earlier release: {is_by_earlier_release}");
+        rehearse(Pair::new(1, copied_store), is_by_earlier_release).assert_production_unharmed();
+    }
+
+    // The store's name is what protects production: a copy with the same name does affect it.
+    let copy_with_same_name = |it: &Site, other: Site| {
+        copied_store(
+            it,
+            Site {
+                store: other.store.named_like(&it.store),
+                ..other
+            },
+        )
+    };
+    let is_by_earlier_release = false;
+    let mut mutant = rehearse(Pair::new(1, copy_with_same_name), is_by_earlier_release);
+    mutant.run_for(A_WHILE);
+    assert!(!mutant.is_each_unaffected());
+}
+
+/// A second running cluster is given production's store and record, as a clone of its hosts would have them.
+#[test]
+fn clone_neither_writes_to_its_originals_store_nor_restores_through_it() {
+    let mut pair = Pair::new(1, |_, other| other);
+    let original = pair.production.record();
+
+    pair.other
+        .use_store(&pair.production.site.store, Some(&original));
+    pair.run_for(A_WHILE);
+    assert_eq!(
+        pair.other.backup_state(LEADER).conflict,
+        Some(original.cluster_id)
+    );
+
+    let refusal = pair
+        .restore_other(pair.request_to_replace_production())
+        .unwrap_err();
+    assert!(refusal.contains("another cluster"), "{refusal}");
+
+    pair.assert_production_unharmed();
+    assert_eq!(pair.other.working_voters().len(), 3);
+}
+
+/// A deployment that starts from production's backup gets its data, but does not record production as an ancestor.
+#[test]
+fn import_gives_an_unrelated_cluster() {
+    let mut pair = Pair::new(1, |production, other| Site {
+        source: Some(production.store.clone()),
+        ..other
+    });
+    let original = pair.production.record().cluster_id;
+
+    pair.assert_production_unharmed();
+    assert_eq!(
+        pair.other.working_voters().len(),
+        3,
+        "{}",
+        pair.other.describe()
+    );
+    assert!(pair.other.restored_writes() > 0);
+    assert!(pair.other.record().generation(original).is_none());
+}
+
+/// Of three blank hosts, those with the right store find production's record in it. One of them holds back the others.
+#[test]
+fn blank_hosts_with_a_mistyped_store_do_not_bootstrap_beside_one_that_knows_the_cluster() {
+    for mistyped_hosts in 1..=3 {
+        let pair = &mut Pair::new(1, |production, other| Site {
+            mistyped: (0..mistyped_hosts).collect(),
+            ..same_store(production, other)
+        });
+
+        pair.run_for(A_WHILE);
+
+        let has_bootstrapped = (0..3).any(|host| pair.other.knows_cluster(host));
+        assert_eq!(
+            has_bootstrapped,
+            mistyped_hosts == 3,
+            "{mistyped_hosts} mistyped\n{}",
+            pair.other.describe()
+        );
+    }
+}
+
+#[test]
+fn store_can_be_moved_with_or_without_its_objects() {
+    for is_copied in [true, false] {
+        let run = &mut Deployment::new(1, &auto_recovering(3, 0));
+        let new_store = Site::new(0).store.named_like(&Site::new(1).store);
+        if is_copied {
+            new_store.sync_from(&run.site.store, false);
+        }
+        run.use_store(&new_store, None);
+        run.run_for(A_WHILE);
+
+        // Only the new store can bring the cluster back.
+        run.inject_all(FaultKind::Termination, FOUNDERS, SECOND);
+
+        let result = expect_recovery(run).and_then(|()| run.expect_no_violation());
+        assert_eq!(result, Ok(()), "copied: {is_copied}\n{}", run.describe());
+    }
+}
+
+#[test]
+fn cluster_that_was_replaced_by_mistake_is_reinstated_from_its_disks() {
+    for is_other_in_seeds in [false, true] {
+        let mut pair = Pair::new(1, same_store);
+        if is_other_in_seeds {
+            pair.hosts_that_see_other = FOUNDERS.to_vec();
+        }
+        let writes = pair.replace_production();
+
+        let plan = pair.reinstate_production().unwrap();
+        let names_server = plan.warnings.concat().contains("other-0:2380");
+        assert_eq!(names_server, is_other_in_seeds);
+
+        pair.run_for(2 * A_WHILE);
+        pair.assert_serving(Serving::Production);
+        assert_eq!(pair.production.restored_writes(), writes);
+    }
+}
+
+/// The cluster that replaced production never reads the order to stop, so reinstating production would make two.
+#[test]
+fn reinstatement_is_cancelled_if_the_other_cluster_does_not_stop() {
+    for fault in [FaultKind::BrokenAgent, FaultKind::StoreOutage] {
+        let reinstate = |mutant| {
+            let mut pair = Pair::new(1, same_store);
+            pair.hosts_that_see_other = FOUNDERS.to_vec();
+            pair.production.operator.mutant = mutant;
+            pair.replace_production();
+            for host in FOUNDERS {
+                pair.other.inject(fault, host, FOREVER);
+            }
+
+            pair.reinstate_production().unwrap();
+            pair.run_for(4 * A_WHILE);
+            pair
+        };
+
+        let mut pair = reinstate(None);
+        pair.assert_serving(Serving::Other);
+        let (_, reason) = pair.production.record().given_up.unwrap();
+        assert!(reason.contains("other-0:2380"), "{reason}");
+        assert_eq!(
+            pair.production.backup_state(LEADER).hold,
+            Some(Hold::Replaced)
+        );
+
+        reinstate(Some(Mutant::NoPortChecks)).assert_serving(Serving::Both);
+    }
+}
+
+/// The cluster that replaced production runs on without agents. Its only witness holds production back, even after a
+/// restart.
+#[test]
+fn reinstatement_waits_for_a_server_that_only_one_host_sees() {
+    let reinstate = |witness, mutant| {
+        let mut pair = Pair::new(1, same_store);
+        pair.hosts_that_see_other = vec![witness];
+        pair.production.site.mutant = mutant;
+        pair.replace_production();
+        for host in FOUNDERS {
+            pair.other.inject(FaultKind::BrokenAgent, host, FOREVER);
+        }
+
+        pair.reinstate_production().unwrap();
+        pair.run_for(A_WHILE);
+        pair.production
+            .inject(FaultKind::AgentCrash, witness, SECOND);
+        pair.run_for(A_WHILE);
+        pair
+    };
+
+    // At least one of these two is not the host that restores the data.
+    let mut is_mutant_caught = false;
+    for witness in [LEADER, FOLLOWER] {
+        reinstate(witness, None).assert_serving(Serving::Other);
+
+        let mutant = reinstate(witness, Some(StoreMutant::HiddenSeedCheck));
+        is_mutant_caught |= !mutant.production.working_voters().is_empty();
+    }
+    assert!(is_mutant_caught);
+}
+
+/// Only the witness's provider lists the other cluster, which still runs. Its failure must not count as an empty list.
+#[test]
+fn reinstatement_waits_for_a_provider_that_fails() {
+    let witness = 1;
+    for mutant in [None, Some(Mutant::IgnoredProviderFailure)] {
+        let mut pair = Pair::new(1, same_store);
+        pair.hosts_that_see_other = vec![witness];
+        pair.production.operator.mutant = mutant;
+        pair.replace_production();
+        for host in FOUNDERS {
+            pair.other.inject(FaultKind::BrokenAgent, host, FOREVER);
+        }
+
+        pair.reinstate_production().unwrap();
+        pair.production
+            .inject(FaultKind::ProviderOutage, witness, FOREVER);
+        pair.production
+            .inject(FaultKind::AgentCrash, witness, SECOND);
+        pair.run_for(2 * A_WHILE);
+
+        let is_reinstated = !pair.production.working_voters().is_empty();
+        assert_eq!(
+            is_reinstated,
+            mutant.is_some(),
+            "{mutant:?}\n{}",
+            pair.production.describe()
+        );
+    }
+}
+
+/// An open port that does not identify itself might belong to the cluster that replaced production.
+#[test]
+fn reinstatement_beside_a_proxy_on_a_seed_needs_force() {
+    for force in [false, true] {
+        let mut pair = Pair::new(1, same_store);
+        pair.replace_production();
+        let proxy = BTreeMap::from([("proxy:2380".to_owned(), Reply::Open)]);
+        pair.production.site.foreign_servers.insert(FOLLOWER, proxy);
+
+        let request = Request {
+            wanted: Wanted::Replaced,
+            force,
+            ..pair.request_to_replace_production()
+        };
+        pair.production.restore(LEADER, request).unwrap();
+        pair.run_for(2 * A_WHILE);
+
+        let is_reinstated = !pair.production.working_voters().is_empty();
+        assert_eq!(
+            is_reinstated,
+            force,
+            "force: {force}\n{}",
+            pair.production.describe()
+        );
+    }
+}
+
+#[test]
+fn restore_is_refused_while_a_server_answers_on_a_seed() {
+    let mut pair = Pair::new(1, same_store);
+    pair.hosts_that_see_other = FOUNDERS.to_vec();
+    pair.replace_production();
+
+    let request = pair.request_to_replace_production();
+    let refusal = pair.production.restore(LEADER, request).unwrap_err();
+    assert!(refusal.contains("other-0:2380"), "{refusal}");
+    pair.assert_serving(Serving::Other);
+}
+
+#[test]
+fn random_mistakes_never_harm_production() {
+    #[derive(Debug, Clone, Copy)]
+    enum Step {
+        RestoreOther,
+        SyncToProduction,
+        SyncFromProduction,
+        UseProductionStore,
+        ShutDownProduction,
+        CutProductionFromStore,
+        LoseMajorityOfOther,
+    }
+    const STEPS: [Step; 7] = [
+        Step::RestoreOther,
+        Step::SyncToProduction,
+        Step::SyncFromProduction,
+        Step::UseProductionStore,
+        Step::ShutDownProduction,
+        Step::CutProductionFromStore,
+        Step::LoseMajorityOfOther,
+    ];
+
+    for seed in environment::range("RECOVERY_SEEDS", 0..seed_count::scaled(6)) {
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let sites = [
+            same_store,
+            copied_store,
+            |_: &Site, own| own,
+            same_store_and_identity,
+        ];
+        let mut pair = Pair::new(seed, sites[seed as usize % 4]);
+        let is_shared = [0, 3].contains(&(seed % 4));
+        let is_twin = seed % 4 == 3;
+        let original = pair.production.site.store.clone();
+        let own = pair.other.site.store.clone();
+
+        let mut steps = vec![Step::RestoreOther];
+        for _ in 0..5 {
+            let roll: i32 = rng.random_range(0..7);
+            steps.push(STEPS[roll as usize]);
+        }
+
+        for step in steps {
+            println!("seed {seed}: {step:?}");
+            match step {
+                Step::SyncToProduction if !is_shared => original.sync_from(&own, rng.random()),
+                Step::SyncFromProduction if !is_shared => own.sync_from(&original, rng.random()),
+                Step::UseProductionStore => pair.other.use_store(&original, None),
+                Step::ShutDownProduction => {
+                    pair.strike_production(FaultKind::Shutdown, SECOND * rng.random_range(5..30))
+                }
+                Step::CutProductionFromStore => {
+                    pair.strike_production(FaultKind::StoreOutage, SECOND * rng.random_range(5..30))
+                }
+                Step::LoseMajorityOfOther => {
+                    pair.other
+                        .inject_all(FaultKind::DiskLoss, [FOLLOWER, OTHER_FOLLOWER], SECOND)
+                }
+                Step::RestoreOther | Step::SyncToProduction | Step::SyncFromProduction => {
+                    drop(pair.other.restore(LEADER, Request::default()))
+                }
+            }
+            pair.run_for(SECOND * rng.random_range(3..30));
+        }
+
+        if is_twin {
+            // Once every member is destroyed, nothing tells a twin from a successor.
+            pair.other.site.cloud = Site::new(1).cloud;
+        }
+        pair.assert_production_unharmed();
+    }
+}

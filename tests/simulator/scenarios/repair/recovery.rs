@@ -1,0 +1,829 @@
+//! Runs disasters against a deployment with `--auto-recover`. `RECOVERY_SEEDS=0..500` runs more of the random ones.
+
+use std::time::Duration;
+
+use chronik_rules::disaster_recovery::{Request, Wanted};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+
+use super::{
+    directed::{FOREVER, SECOND, check},
+    expectations::{Checked, ensure, ensure_eq},
+    random_case, random_fault,
+    roles::{FOLLOWER, FOUNDERS, LEADER, NEWCOMER, OTHER_FOLLOWER, SPARE},
+};
+use crate::{
+    support::{environment, seed_count},
+    world::deployment::{
+        Deployment, LONG_TIMEOUT, Recovery, ServerKind, Setup,
+        faults::{Fault, FaultKind},
+        oracle::Property,
+        raft::TICK,
+        space::QUOTA,
+        store::StoreMutant,
+    },
+};
+
+/// Number of seeds in a full test run.
+const SEEDS: u64 = 8;
+/// The time from a proven loss until the cluster must be writable.
+const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
+/// The time within which a recovery that makes no progress must be cancelled.
+const LAPSE_LIMIT: Duration = Duration::from_secs(160);
+
+#[test]
+fn backup_is_restored_each_time_that_all_hosts_are_terminated() {
+    let replacements = [NEWCOMER, NEWCOMER + 1, NEWCOMER + 2];
+    check(&auto_recovering(3, 0), |run| {
+        for hosts in [FOUNDERS, replacements] {
+            run.inject_all(FaultKind::Termination, hosts, SECOND);
+
+            expect_recovery_from_backup(run)?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn last_voter_or_spare_is_restored() {
+    for (spares, survivor) in [(0, OTHER_FOLLOWER), (1, SPARE)] {
+        check(&auto_recovering(3, spares), |run| {
+            let all_other_hosts = 0..survivor;
+            run.inject_all(FaultKind::Termination, all_other_hosts, SECOND);
+
+            expect_recovery_from(run, survivor)
+        });
+    }
+}
+
+#[test]
+fn most_advanced_survivor_is_restored_after_a_majority_loses_its_disks() {
+    let majority = [0, 1, 2];
+    for (fault, lagging, most_advanced) in [(FaultKind::DiskLoss, 3, 4), (FaultKind::Reimage, 4, 3)]
+    {
+        check(&auto_recovering(5, 0), |run| {
+            run.inject(FaultKind::PowerCut, lagging, 20 * SECOND);
+            run.run_for(5 * SECOND);
+
+            run.inject_all(fault, majority, SECOND);
+
+            expect_recovery_from(run, most_advanced)
+        });
+    }
+}
+
+/// The quorum is lost, but the isolated voter still has its data, so an ordinary repair follows its return.
+#[test]
+fn long_partition_starts_no_recovery() {
+    check(&auto_recovering(3, 0), |run| {
+        run.inject(FaultKind::Termination, LEADER, SECOND);
+        run.inject(FaultKind::Isolation, FOLLOWER, 5 * LONG_TIMEOUT);
+
+        run.expect_voters(&[FOLLOWER, OTHER_FOLLOWER, NEWCOMER], 7 * LONG_TIMEOUT)?;
+        ensure(run.record().last_recovery.is_none(), "nothing is restored")
+    });
+}
+
+#[test]
+fn voter_that_the_store_missed_is_restored_once_the_store_is_back() {
+    check(&auto_recovering(3, 0), |run| {
+        // The newcomer becomes a voter while no host can record that.
+        let present_and_future_hosts = 0..6;
+        run.inject_all(
+            FaultKind::StoreOutage,
+            present_and_future_hosts,
+            100 * SECOND,
+        );
+        run.inject(FaultKind::Termination, OTHER_FOLLOWER, SECOND);
+        run.run_for(60 * SECOND);
+
+        run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], SECOND);
+        run.run_for(40 * SECOND);
+
+        expect_recovery_from(run, NEWCOMER)
+    });
+}
+
+#[test]
+fn former_voter_in_an_outdated_record_does_not_prevent_recovery() {
+    check(&auto_recovering(3, 1), |run| {
+        // A voter and the spare swap roles while no host can record that.
+        run.inject_all(FaultKind::StoreOutage, LEADER..=SPARE, 100 * SECOND);
+        run.inject(FaultKind::PowerCut, OTHER_FOLLOWER, 30 * SECOND);
+        run.run_for(95 * SECOND);
+        ensure_eq(run.voters(), [LEADER, FOLLOWER, SPARE], "the voters")?;
+        ensure(run.has_data(OTHER_FOLLOWER), "the former voter has data")?;
+
+        run.inject_all(FaultKind::Termination, [FOLLOWER, SPARE], SECOND);
+
+        expect_recovery(run)
+    });
+}
+
+/// The store lists only terminated voters, so only the cloud's inventory shows that the cluster is alive.
+#[test]
+fn isolated_newcomer_does_not_replace_voters_that_the_store_missed() {
+    let isolated_newcomer = 6;
+    let scenario = |run: &mut Deployment| -> Checked {
+        run.inject_all(FaultKind::StoreOutage, 0..isolated_newcomer, FOREVER);
+        for oldest in FOUNDERS {
+            run.inject(FaultKind::Termination, oldest, SECOND);
+            run.expect_voters(&[oldest + 1, oldest + 2, oldest + 3], 2 * LONG_TIMEOUT)?;
+        }
+
+        run.inject(FaultKind::Isolation, isolated_newcomer, FOREVER);
+        run.add_host();
+        run.run_for(RECOVERY_LIMIT);
+
+        run.expect_no_violation()
+    };
+    check(&auto_recovering(3, 0), scenario);
+
+    let without_inventory = Setup {
+        recovery: Recovery::WithoutInventory,
+        ..auto_recovering(3, 0)
+    };
+    let mutant = &mut Deployment::new(1, &without_inventory);
+    assert!(scenario(mutant).is_err(), "{}", mutant.log);
+    for property in [
+        Property::SingleCluster,
+        Property::NeededRecovery,
+        Property::BestCopy,
+    ] {
+        assert!(
+            mutant.oracle.violations.contains_key(&property),
+            "{property:?}\n{}",
+            mutant.log
+        );
+    }
+}
+
+#[test]
+fn spare_takes_over_from_a_restorer_that_is_lost_at_any_step() {
+    let restorer = OTHER_FOLLOWER;
+    for step in ["stages", "commits", "installs"] {
+        check(&auto_recovering(3, 1), |run| {
+            // The spare lags, so the last voter is chosen first.
+            run.inject(FaultKind::PeerPortBlocked, SPARE, 5 * SECOND);
+            run.run_for(2 * SECOND);
+            run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], SECOND);
+            let event = format!("n{restorer} {step}");
+            run.expect_within(RECOVERY_LIMIT, &event, |run| run.log.contains(&event))?;
+
+            run.inject(FaultKind::Termination, restorer, SECOND);
+
+            expect_recovery_from(run, SPARE)
+        });
+    }
+}
+
+#[test]
+fn learner_that_has_copied_nothing_from_a_lost_restorer_is_not_restored() {
+    let restorer = OTHER_FOLLOWER;
+    let slow_copies = Setup {
+        snapshot_time: 20 * SECOND,
+        ..auto_recovering(3, 0)
+    };
+
+    check(&slow_copies, |run| {
+        run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], SECOND);
+        run.run_until(RECOVERY_LIMIT, |run| run.record().last_recovery.is_some());
+        run.inject(FaultKind::StoreOutage, restorer, FOREVER);
+        run.expect_within(RECOVERY_LIMIT, "a new host begins to copy", |run| {
+            run.has_data(NEWCOMER) || run.has_data(NEWCOMER + 1)
+        })?;
+
+        run.inject(FaultKind::Termination, restorer, SECOND);
+
+        expect_recovery_from_backup(run)
+    });
+}
+
+/// Checks that a scenario passes, and that it fails with an `exec` that can neither prepare nor export.
+fn check_needs_launcher(scenario: impl Fn(&mut Deployment) -> Checked) {
+    check(&auto_recovering(3, 0), &scenario);
+
+    let mutant = &mut Deployment::new(1, &auto_recovering(3, 0));
+    mutant.site.can_prepare = false;
+    mutant.run_for(3 * SECOND);
+    assert!(scenario(mutant).is_err(), "{}", mutant.log);
+}
+
+/// The launchers take a final backup, which outlives the hosts.
+#[test]
+fn orderly_shutdown_loses_nothing() {
+    let leader_first = FOUNDERS;
+    let leader_last = [OTHER_FOLLOWER, FOLLOWER, LEADER];
+    for (order, pause) in [
+        (leader_first, Duration::ZERO),
+        (leader_first, 5 * SECOND),
+        (leader_last, SECOND),
+    ] {
+        check_needs_launcher(|run| {
+            for host in order {
+                run.inject(FaultKind::OrderlyStop, host, FOREVER);
+                run.run_for(pause);
+            }
+            run.run_for(5 * SECOND);
+            let writes = most_writes_on_a_founder(run);
+
+            run.inject_all(FaultKind::Termination, FOUNDERS, SECOND);
+
+            expect_recovery(run)?;
+            ensure_eq(run.restored_writes(), writes, "restored writes")
+        });
+    }
+}
+
+#[test]
+fn restart_beside_a_serving_majority_takes_no_backup() {
+    check(&auto_recovering(3, 0), |run| {
+        run.inject(FaultKind::OrderlyStop, OTHER_FOLLOWER, 5 * SECOND);
+        run.run_for(10 * SECOND);
+
+        let has_final_backup = run.site.store.list().iter().any(|backup| backup.is_final);
+        ensure(!has_final_backup, "no final backup is taken")
+    });
+}
+
+/// The older servers could not join a cluster that the upgraded one had started.
+#[test]
+fn oldest_server_restores_the_data_of_an_upgraded_survivor() {
+    let upgraded = OTHER_FOLLOWER;
+    check_needs_launcher(|run| {
+        run.inject(FaultKind::NewerServer, upgraded, FOREVER);
+        run.inject_all(FaultKind::DiskLoss, [LEADER, FOLLOWER], SECOND);
+
+        expect_recovery(run)?;
+        let restorer = run.record().last_recovery.unwrap().host;
+        ensure(
+            restorer != format!("n{upgraded}"),
+            "an older server restores",
+        )
+    });
+}
+
+fn first_backup(run: &Deployment) -> Request {
+    Request {
+        wanted: Wanted::Backup(run.site.store.list().remove(0).id),
+        ..Request::default()
+    }
+}
+
+#[test]
+fn restore_that_cannot_be_staged_stops_no_server() {
+    check_needs_launcher(|run| {
+        run.inject_all(FaultKind::BrokenRestoreTool, FOUNDERS, FOREVER);
+
+        let response = run.restore(FOLLOWER, first_backup(run));
+
+        run.expect_never(20 * SECOND, "a voter stops", |run| {
+            run.working_voters().len() < 3
+        })?;
+        ensure(response.is_err(), "the restore is refused")
+    });
+}
+
+#[test]
+fn restore_of_the_wrong_backup_can_be_undone() {
+    check(&auto_recovering(3, 0), |run| {
+        run.restore(FOLLOWER, first_backup(run))?;
+        run.run_until(RECOVERY_LIMIT, |run| run.working_voters().is_empty());
+        let writes_before = most_writes_on_a_founder(run);
+        run.run_for(RECOVERY_LIMIT);
+
+        let undo_backup = run.record().last_recovery.unwrap().undo_backup.unwrap();
+        let undo = Request {
+            wanted: Wanted::Backup(undo_backup),
+            ..Request::default()
+        };
+        run.restore(FOLLOWER, undo)?;
+        run.run_for(RECOVERY_LIMIT);
+
+        ensure_eq(run.working_voters().len(), 3, "working voters")?;
+        ensure_eq(run.restored_writes(), writes_before, "restored writes")
+    });
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Ending {
+    Committed,
+    Cancelled,
+}
+
+/// Returns how the recovery ends, or `None` if it outlasts `limit`.
+fn await_ending(run: &mut Deployment, limit: Duration) -> Option<Ending> {
+    run.run_until(limit, |run| {
+        run.record().order.is_none() && run.held_hosts().is_empty()
+    })?;
+
+    if run.record().last_recovery.is_some() {
+        Some(Ending::Committed)
+    } else {
+        Some(Ending::Cancelled)
+    }
+}
+
+fn expect_ending(run: &mut Deployment, ending: Ending, limit: Duration) -> Checked {
+    ensure_eq(await_ending(run, limit), Some(ending), "the recovery's end")
+}
+
+/// A reimage or a termination proves that a copy is gone. The other faults leave one unknown or unsaved.
+#[test]
+fn restore_is_finished_only_if_every_copy_is_accounted_for() {
+    let on_request = Setup {
+        recovery: Recovery::OnRequest,
+        ..auto_recovering(3, 0)
+    };
+
+    for (fault, hosts, ending) in [
+        (FaultKind::Reimage, vec![OTHER_FOLLOWER], Ending::Committed),
+        (FaultKind::Termination, vec![FOLLOWER], Ending::Committed),
+        (FaultKind::HostLoss, vec![FOLLOWER], Ending::Cancelled),
+        (FaultKind::StoreOutage, vec![NEWCOMER], Ending::Cancelled),
+        (
+            FaultKind::BrokenExport,
+            FOUNDERS.to_vec(),
+            Ending::Cancelled,
+        ),
+    ] {
+        check(&on_request, |run| {
+            run.site.copy_time = 10 * SECOND;
+            run.restore(FOLLOWER, first_backup(run))?;
+
+            run.inject_all(fault, hosts.clone(), FOREVER);
+            run.add_host();
+
+            expect_ending(run, ending, LAPSE_LIMIT)?;
+            run.expect_within(RECOVERY_LIMIT, "a majority works", |run| {
+                run.working_voters().len() >= 2
+            })
+        });
+    }
+}
+
+/// The restorer renews its order in the store, which shows the isolated host that it still works on it.
+#[test]
+fn slow_recovery_is_not_cancelled_by_a_host_that_reaches_only_the_store() {
+    let on_request = Setup {
+        recovery: Recovery::OnRequest,
+        ..auto_recovering(3, 0)
+    };
+
+    check_catches(StoreMutant::NoRenewals, &on_request, |run| {
+        run.site.copy_time = LAPSE_LIMIT;
+        run.inject(FaultKind::Isolation, LEADER, FOREVER);
+        run.inject(FaultKind::Termination, FOLLOWER, FOREVER);
+        run.run_for(40 * SECOND);
+
+        run.restore(OTHER_FOLLOWER, Request::default()).unwrap();
+
+        expect_ending(run, Ending::Committed, LAPSE_LIMIT + RECOVERY_LIMIT)
+    });
+}
+
+#[test]
+fn automatic_recovery_that_cannot_be_staged_pauses_and_is_repeated() {
+    let survivor = OTHER_FOLLOWER;
+    check(&auto_recovering(3, 0), |run| {
+        run.inject(FaultKind::BrokenRestoreTool, survivor, LAPSE_LIMIT);
+        run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], FOREVER);
+        run.run_until(RECOVERY_LIMIT, |run| run.record().order.is_some());
+
+        expect_ending(run, Ending::Cancelled, LAPSE_LIMIT)?;
+        run.expect_never(20 * SECOND, "the next attempt begins", |run| {
+            run.record().order.is_some()
+        })?;
+        run.expect_within(LAPSE_LIMIT, "the survivor serves", |run| {
+            run.working_voters() == [survivor]
+        })
+    });
+}
+
+/// Checks that a scenario passes, and that it fails with `mutant`.
+fn check_catches(
+    mutant: StoreMutant,
+    setup: &Setup,
+    scenario: impl Fn(&mut Deployment) -> Checked,
+) {
+    check(setup, &scenario);
+
+    let run = &mut Deployment::new(1, setup);
+    run.site.mutant = Some(mutant);
+    assert!(scenario(run).is_err(), "{}", run.log);
+}
+
+#[test]
+fn copy_that_differed_from_the_majority_is_restored_only_on_request() {
+    let diverged = OTHER_FOLLOWER;
+    check_catches(
+        StoreMutant::HiddenDifference,
+        &auto_recovering(3, 0),
+        |run| {
+            run.site.odd_voters = vec![diverged];
+            run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], SECOND);
+
+            run.expect_never(RECOVERY_LIMIT, "a recovery is ordered", |run| {
+                run.record().order.is_some()
+            })?;
+
+            let plan = run.restore(diverged, Request::default()).unwrap();
+
+            let warns = plan
+                .warnings
+                .iter()
+                .any(|it| it.contains("differed from the majority's"));
+            ensure(warns, "the plan warns of the difference")?;
+            expect_recovery(run)
+        },
+    );
+}
+
+#[test]
+fn recovery_ends_the_turn_of_a_lost_host() {
+    let survivor = OTHER_FOLLOWER;
+    check(&auto_recovering(3, 0), |run| {
+        run.ask_to_reboot(FOLLOWER, FaultKind::HostLoss, FOREVER);
+        run.expect_within(RECOVERY_LIMIT, "the follower is lost in its turn", |run| {
+            run.working_voters().len() == 2
+        })?;
+
+        run.inject(FaultKind::Termination, LEADER, SECOND);
+        run.run_for(40 * SECOND);
+        run.restore(survivor, Request::default())?;
+        expect_recovery(run)?;
+
+        run.ask_to_reboot(survivor, FaultKind::Shutdown, 5 * SECOND);
+        run.expect_within(RECOVERY_LIMIT, "the next turn is granted", |run| {
+            run.has_turn(survivor)
+        })
+    });
+}
+
+/// Gives each host its keys, and returns the keys of the backups that follow; "-" for none.
+fn keys_in_use(run: &mut Deployment, files: [&str; 3], time: Duration) -> Vec<String> {
+    let files = files
+        .into_iter()
+        .map(|file| Vec::from_iter(file.chars().map(String::from)));
+    run.site.keys = files
+        .enumerate()
+        .filter(|(_, keys)| !keys.is_empty())
+        .collect();
+    run.run_for(10 * SECOND);
+    let before = run.site.store.list().len();
+    run.run_for(time);
+    let backups = run.site.store.list().split_off(before);
+    let mut keys: Vec<_> = backups
+        .iter()
+        .map(|it| it.encoding.key().unwrap_or("-").to_owned())
+        .collect();
+    keys.dedup();
+    keys
+}
+
+#[test]
+fn recovery_waits_for_the_key_of_the_latest_backup() {
+    let key_holder = NEWCOMER + 1;
+    check_catches(
+        StoreMutant::SkipsUnreadableBackups,
+        &auto_recovering(3, 0),
+        |run| {
+            // The older backups are unencrypted, and the later ones need the key "a".
+            assert_eq!(keys_in_use(run, [""; 3], 70 * SECOND), ["-"]);
+            assert_eq!(keys_in_use(run, ["a"; 3], 70 * SECOND), ["a"]);
+
+            // The hosts that replace the founders have no key.
+            run.inject_all(FaultKind::Termination, FOUNDERS, SECOND);
+            run.expect_never(RECOVERY_LIMIT, "a recovery is ordered", |run| {
+                run.record().order.is_some()
+            })?;
+
+            run.site.keys.insert(key_holder, vec!["a".to_owned()]);
+            expect_recovery(run)?;
+            let restorer = run.record().last_recovery.unwrap().host;
+            ensure_eq(restorer, format!("n{key_holder}"), "the restorer")
+        },
+    );
+}
+
+#[test]
+fn key_changes_only_once_all_hosts_have_the_new_one() {
+    check_catches(
+        StoreMutant::IgnoresRecordedKey,
+        &auto_recovering(3, 0),
+        |run| {
+            // Each step has the three hosts' key files, and the keys of the backups that follow. A letter is a key, and
+            // the first in a file is preferred. Hosts that lack the current key take no backup.
+            let steps: [(_, &[&str]); 6] = [
+                (["a", "a", "a"], &["a"]),
+                (["", "", ""], &[]),
+                (["x", "x", "x"], &[]),
+                (["ba", "ba", "a"], &["a"]),
+                (["a", "ca", "ca"], &["a"]),
+                (["da", "da", "da"], &["d"]),
+            ];
+
+            for (files, expected) in steps {
+                let used = keys_in_use(run, files, 70 * SECOND);
+                ensure_eq(used, expected, &format!("the keys used with {files:?}"))?;
+            }
+            Ok(())
+        },
+    );
+}
+
+#[test]
+fn host_without_data_polls_only_while_no_voter_can() {
+    let host_without_data = SPARE + 1;
+    let isolated = host_without_data + 1;
+    check_catches(StoreMutant::AlwaysWatching, &auto_recovering(3, 1), |run| {
+        run.add_host();
+        run.run_for(30 * SECOND);
+        run.site.polls.clear();
+        run.run_for(120 * SECOND);
+
+        assert_eq!(
+            Vec::from_iter(run.site.polls.keys().copied()),
+            [LEADER, FOLLOWER, OTHER_FOLLOWER, SPARE],
+            "{}",
+            run.log
+        );
+
+        // Only the host without data can object to a request from behind a partition.
+        run.inject(FaultKind::Isolation, isolated, FOREVER);
+        run.add_host();
+        run.run_for(20 * SECOND);
+        run.inject_all(FaultKind::StoreOutage, LEADER..=SPARE, FOREVER);
+        let request = Request {
+            replace: Some(run.record().cluster_id),
+            force: true,
+            ..Request::default()
+        };
+        run.restore(isolated, request).unwrap();
+
+        run.expect_within(RECOVERY_LIMIT, "the order is cancelled", |run| {
+            run.record().order.is_none()
+        })?;
+        ensure(run.record().last_recovery.is_none(), "nothing is restored")
+    });
+}
+
+/// Every other seed also destroys the data of a majority of the founders.
+#[test]
+fn recovery_is_safe_among_random_faults() {
+    let fails = |seed: &u64| {
+        let (setup, mut faults) = random_case(*seed);
+        let rng = &mut StdRng::seed_from_u64(!seed);
+        let losses = [
+            FaultKind::Termination,
+            FaultKind::DiskLoss,
+            FaultKind::Reimage,
+        ];
+        let start = faults[1].at;
+        for host in (0..=setup.voters / 2).filter(|_| seed % 2 == 1) {
+            let at = start + SECOND * rng.random_range(0..20);
+            faults.push(Fault {
+                kind: *losses.choose(rng).unwrap(),
+                host,
+                at,
+                lasts: SECOND,
+            });
+        }
+
+        let setup = Setup {
+            kind: ServerKind::Etcd,
+            recovery: Recovery::Automatic,
+            ..setup
+        };
+        let run = &mut Deployment::new(*seed, &setup);
+        run.run_schedule(&faults);
+
+        // These faults leave no proof that the data is gone, so no automatic recovery is required.
+        let is_unproven = faults
+            .iter()
+            .any(|it| [FaultKind::HostLoss, FaultKind::Corruption].contains(&it.kind));
+        let has_data = run
+            .run_until(2 * RECOVERY_LIMIT, |run| run.has_majority_of_data())
+            .is_some();
+        run.converge();
+
+        let result = ensure(has_data || is_unproven, "a majority has data again")
+            .and_then(|()| run.expect_no_violation());
+        if let Err(problem) = &result {
+            eprintln!(
+                "seed {seed} fails: {problem}\n{setup:?}\n{}",
+                run.describe()
+            );
+        }
+        result.is_err()
+    };
+
+    let seeds = environment::range("RECOVERY_SEEDS", 0..seed_count::scaled(SEEDS));
+    let failed: Vec<_> = seeds.filter(fails).collect();
+    assert!(failed.is_empty(), "failed seeds: {failed:?}");
+}
+
+/// Begins a recovery of any kind, and overlaps it with two to four faults and operations. Some faults never end.
+#[test]
+fn every_recovery_ends() {
+    let fails = |seed: &u64| {
+        let rng = &mut StdRng::seed_from_u64(!seed);
+        let recovery = if rng.random() {
+            Recovery::Automatic
+        } else {
+            Recovery::OnRequest
+        };
+        let setup = Setup {
+            kind: ServerKind::Etcd,
+            recovery,
+            ..random_case(*seed).0
+        };
+        let run = &mut Deployment::new(*seed, &setup);
+        run.site.copy_time = SECOND * *[0, 3, 10, 30, 150].choose(rng).unwrap();
+
+        let result = overlap_recovery(run, &setup, rng).and_then(|()| run.expect_no_violation());
+        if let Err(problem) = &result {
+            eprintln!(
+                "seed {seed} fails: {problem}\n{setup:?}\n{}",
+                run.describe()
+            );
+        }
+
+        let commits = run.log.matches("commits the").count();
+        let cancels = run.log.matches("cancels the").count();
+        println!("seed {seed}: {commits} committed, {cancels} cancelled");
+        result.is_err()
+    };
+
+    let seeds = environment::range("RECOVERY_SEEDS", 0..seed_count::scaled(SEEDS));
+    let failed: Vec<_> = seeds.filter(fails).collect();
+    assert!(failed.is_empty(), "failed seeds: {failed:?}");
+}
+
+fn overlap_recovery(run: &mut Deployment, setup: &Setup, rng: &mut StdRng) -> Result<(), String> {
+    let hosts = setup.voters + setup.spares;
+    let mut is_majority_lost = rng.random_bool(0.4);
+    let mut calm_in = Duration::ZERO;
+    if rng.random_bool(0.4) {
+        calm_in = disturb(run, hosts, rng);
+        run.run_for(SECOND * rng.random_range(0..10));
+    }
+    if is_majority_lost {
+        let losses = [
+            FaultKind::Termination,
+            FaultKind::DiskLoss,
+            FaultKind::Reimage,
+            FaultKind::HostLoss,
+        ];
+        (0..=setup.voters / 2)
+            .for_each(|host| run.inject(*losses.choose(rng).unwrap(), host, SECOND));
+        is_majority_lost = run
+            .run_until(40 * SECOND, |run| run.record().order.is_some())
+            .is_none();
+    }
+    if let (Some(host), None) = (run.hosts_with_agent().choose(rng), run.record().order) {
+        let backup = run.site.store.list().pop().filter(|_| !is_majority_lost);
+        let wanted = backup.map_or(Wanted::MostAdvanced, |it| Wanted::Backup(it.id));
+        run.request_restore(
+            *host,
+            Request {
+                wanted,
+                ..Request::default()
+            },
+        );
+    }
+    if rng.random_bool(0.8) {
+        run.run_until(run.site.copy_time + 10 * SECOND, |run| {
+            run.record().order.is_some()
+        });
+    }
+    for _ in 0..rng.random_range(2..=4) {
+        calm_in = calm_in.max(disturb(run, hosts, rng));
+        run.run_for(TICK * rng.random_range(0..24));
+    }
+    // An export and a staging can each be repeated once on another host.
+    let limit = calm_in + LAPSE_LIMIT + 4 * run.site.copy_time;
+    run.run_for(calm_in);
+    await_ending(run, limit).ok_or("the recovery has not ended")?;
+    run.end_lasting_faults();
+    // A request may have been waiting for that, and a second recovery follows a lost restorer.
+    for _ in 0..2 {
+        run.run_for(30 * SECOND);
+        await_ending(run, limit).ok_or("the next recovery has not ended")?;
+    }
+    run.converge();
+    Ok(())
+}
+
+/// Begins a fault or an operation. Returns its duration, or zero if the recovery must end in spite of it.
+fn disturb(run: &mut Deployment, hosts: usize, rng: &mut StdRng) -> Duration {
+    let host = rng.random_range(0..hosts);
+    let lasts = SECOND * *[3, 10, 40, 150].choose(rng).unwrap();
+    let asked = run.hosts_with_agent().choose(rng).copied();
+    let backup = run.site.store.list().choose(rng).map(|it| it.id.clone());
+    let lasting = [
+        FaultKind::BrokenRestoreTool,
+        FaultKind::BrokenExport,
+        FaultKind::Maintenance,
+        FaultKind::NewerServer,
+    ];
+    match (rng.random_range(0..20), asked, backup) {
+        (0, Some(asked), backup) => {
+            let wanted = backup
+                .filter(|_| rng.random())
+                .map_or(Wanted::MostAdvanced, Wanted::Backup);
+            run.request_restore(
+                asked,
+                Request {
+                    wanted,
+                    ..Request::default()
+                },
+            );
+        }
+        (1, Some(asked), _) => run.request_cancellation(asked),
+        (2, _, Some(any)) => run
+            .site
+            .store
+            .lose(&run.record().order.and_then(|it| it.backup).unwrap_or(any)),
+        (3, ..) => {
+            (0..hosts).for_each(|host| run.ask_to_reboot(host, FaultKind::Shutdown, 10 * SECOND))
+        }
+        (4, ..) => {
+            run.store_data(QUOTA / 2);
+            run.compact(QUOTA / 20);
+        }
+        (5, ..) => {
+            let kind = *lasting.choose(rng).unwrap();
+            (0..hosts).for_each(|host| run.inject(kind, host, FOREVER));
+        }
+        (6, ..) => run.inject(*lasting.choose(rng).unwrap(), host, FOREVER),
+        (7, ..) => {
+            let kind = *[FaultKind::StoreOutage, FaultKind::EarlierAgent]
+                .choose(rng)
+                .unwrap();
+            run.next_host()
+                .into_iter()
+                .for_each(|host| run.inject(kind, host, FOREVER));
+            run.add_host();
+        }
+        (roll, ..) => {
+            let own = [
+                FaultKind::StoreOutage,
+                FaultKind::OrderlyStop,
+                FaultKind::EarlierAgent,
+            ];
+            let kind = if roll < 10 {
+                *own.choose(rng).unwrap()
+            } else {
+                random_fault(rng, hosts)
+            };
+            run.inject(kind, host, lasts);
+            return lasts;
+        }
+    }
+    Duration::ZERO
+}
+
+pub(super) fn auto_recovering(voters: usize, spares: usize) -> Setup {
+    Setup {
+        recovery: Recovery::Automatic,
+        ..Setup::etcd(voters, spares)
+    }
+}
+
+/// Checks that exactly one more recovery makes the cluster writable in time. It must then grow to its full size.
+pub(super) fn expect_recovery(run: &mut Deployment) -> Checked {
+    let before = run.record().generations.len();
+
+    run.expect_within(RECOVERY_LIMIT, "the cluster is writable", |run| {
+        run.has_majority_of_data() && !run.working_voters().is_empty()
+    })?;
+    run.converge();
+
+    ensure(run.has_majority_of_data(), "a majority has the data")?;
+    ensure_eq(run.record().generations.len(), before + 1, "generations")
+}
+
+fn expect_recovery_from(run: &mut Deployment, survivor: usize) -> Checked {
+    expect_recovery(run)?;
+    ensure_eq(source(run), format!("n{survivor}"), "the restored copy")
+}
+
+fn expect_recovery_from_backup(run: &mut Deployment) -> Checked {
+    expect_recovery(run)?;
+    ensure_eq(source(run), "backup", "the restored copy")
+}
+
+fn most_writes_on_a_founder(run: &Deployment) -> usize {
+    let writes = FOUNDERS.map(|host| run.contents_on(host).writes);
+    writes.into_iter().max().unwrap()
+}
+
+/// Returns the name of the host whose data was last restored, or "backup".
+fn source(run: &Deployment) -> String {
+    let recovery = run.record().last_recovery.unwrap();
+    if recovery.backup.is_some() {
+        "backup".to_owned()
+    } else {
+        recovery.host
+    }
+}

@@ -1,0 +1,173 @@
+//! Checks when a removed or newly added server may start.
+
+use chronik_core::membership_rpc::ChangeOperation;
+use chronik_rules::planner::Safeguard;
+
+use super::{
+    directed::{FOREVER, SECOND, check, check_needs},
+    expectations::{Checked, ensure},
+    roles::{FOLLOWER, FOUNDERS, LEADER, OTHER_FOLLOWER, SPARE},
+};
+use crate::world::deployment::{
+    Deployment, LONG_TIMEOUT, ServerKind, Setup, faults::FaultKind, oracle::Property,
+};
+
+/// The removal of a healthy server is deliberate, so not even a reboot undoes it.
+#[test]
+fn running_server_that_is_removed_with_its_own_tool_stays_out_with_its_data() {
+    check_needs(Safeguard::RemovalIntent, &Setup::etcd(3, 0), |run| {
+        run.remove_with_server_tool(OTHER_FOLLOWER);
+        run.run_for(15 * SECOND);
+
+        run.inject(FaultKind::PowerCut, OTHER_FOLLOWER, SECOND);
+
+        run.expect_never(LONG_TIMEOUT, "the server is wiped or rejoins", |run| {
+            !run.has_data(OTHER_FOLLOWER) || run.is_member(OTHER_FOLLOWER)
+        })
+    });
+}
+
+#[test]
+fn failed_server_that_is_removed_with_its_own_tool_rejoins() {
+    check(&Setup::etcd(3, 0), |run| {
+        run.inject(FaultKind::ServerStop, OTHER_FOLLOWER, 30 * SECOND);
+        run.run_for(20 * SECOND);
+
+        run.remove_with_server_tool(OTHER_FOLLOWER);
+
+        run.expect_voters(&[LEADER, FOLLOWER], 5 * SECOND)?;
+        run.expect_voters(&FOUNDERS, LONG_TIMEOUT)
+    });
+}
+
+#[test]
+fn former_voter_that_is_the_spare_records_no_removal_while_the_agents_are_down() {
+    check_needs(Safeguard::ConfirmedRemoval, &Setup::etcd(3, 1), |run| {
+        let spare = turn_voter_into_spare(run);
+        for voter in run.voters() {
+            run.inject(FaultKind::AgentCrash, voter, 30 * SECOND);
+        }
+
+        run.expect_never(60 * SECOND, "a removal is recorded", |run| {
+            run.has_removal_record(spare)
+        })
+    });
+}
+
+#[test]
+fn former_voter_that_is_the_spare_records_its_real_removal() {
+    check(&Setup::etcd(3, 1), |run| {
+        let spare = turn_voter_into_spare(run);
+        run.remove_with_server_tool(spare);
+
+        run.expect_within(15 * SECOND, "the removal is recorded", |run| {
+            run.has_removal_record(spare)
+        })
+    });
+}
+
+#[test]
+fn isolated_server_that_would_erase_its_data_does_not_restart_after_its_removal() {
+    let setup = Setup {
+        rejoins_on_start: true,
+        ..Setup::etcd(3, 1)
+    };
+
+    check_needs(Safeguard::ResumeGuard, &setup, |run| {
+        run.inject(FaultKind::Isolation, OTHER_FOLLOWER, FOREVER);
+        run.expect_voters(&[LEADER, FOLLOWER, SPARE], 2 * LONG_TIMEOUT)?;
+
+        run.inject(FaultKind::ServerStop, OTHER_FOLLOWER, SECOND);
+        run.expect_never(30 * SECOND, "the removed server starts", |run| {
+            run.has_server(OTHER_FOLLOWER)
+        })
+    });
+}
+
+/// A server that rejoins whenever it starts is held back while it may have been removed.
+#[test]
+fn guarded_server_restarts_in_contact_with_a_majority() {
+    let setup = Setup {
+        rejoins_on_start: true,
+        ..Setup::etcd(3, 0)
+    };
+
+    check(&setup, |run| {
+        run.inject(FaultKind::PowerCut, FOLLOWER, FOREVER);
+        run.run_for(20 * SECOND);
+
+        run.inject(FaultKind::ServerStop, OTHER_FOLLOWER, SECOND);
+
+        run.expect_within(10 * SECOND, "the server restarts", |run| {
+            run.has_server(OTHER_FOLLOWER)
+        })
+    });
+}
+
+#[test]
+fn single_voter_without_learners_grows_even_if_its_agent_restarts() {
+    for restarts_at_each_step in [false, true] {
+        let setup = Setup {
+            kind: ServerKind::WithoutLearners,
+            restarts_at_each_step,
+            ..Setup::etcd(1, 2)
+        };
+
+        check_needs(
+            Safeguard::SecondVoter,
+            &setup,
+            expect_growth_to_three_on_request,
+        );
+    }
+}
+
+#[test]
+fn former_voter_without_a_number_becomes_the_second_voter() {
+    let setup = Setup {
+        kind: ServerKind::WithoutLearners,
+        is_unnumbered: true,
+        ..Setup::etcd(3, 0)
+    };
+
+    check_needs(Safeguard::SecondVoter, &setup, |run| {
+        run.set_voters(1);
+        run.expect_voters(&[LEADER], 5 * LONG_TIMEOUT)?;
+
+        expect_growth_to_three_on_request(run)
+    });
+}
+
+/// Lets a voter be replaced and return as the spare. Returns its host.
+fn turn_voter_into_spare(run: &mut Deployment) -> usize {
+    let host = OTHER_FOLLOWER;
+    run.inject(FaultKind::PowerCut, host, LONG_TIMEOUT);
+    run.run_for(2 * LONG_TIMEOUT);
+
+    assert_eq!(run.voters(), [LEADER, FOLLOWER, SPARE], "{}", run.log);
+    assert!(run.is_member(host), "{}", run.log);
+    host
+}
+
+/// The second voter suspends the quorum, so it is added only on request. That must be the only unsafe change.
+fn expect_growth_to_three_on_request(run: &mut Deployment) -> Checked {
+    run.run_for(30 * SECOND);
+    run.set_voters(3);
+    run.expect_voters_unchanged_for(20 * SECOND)?;
+    run.expect_no_violation()?;
+
+    // An agent that has just restarted may refuse the first request, because it has yet to hear from the host.
+    if request_second_voter(run).is_err() {
+        request_second_voter(run)?;
+    }
+
+    let unsafe_change = run.oracle.violations.remove(&Property::SafeChange);
+    ensure(unsafe_change.is_some(), "the addition counts as unsafe")?;
+    run.expect_voters(&FOUNDERS, LONG_TIMEOUT)
+}
+
+fn request_second_voter(run: &mut Deployment) -> Checked {
+    run.inject(FaultKind::Request(ChangeOperation::Add), FOLLOWER, SECOND);
+    run.expect_within(20 * SECOND, "the second voter is added", |run| {
+        run.is_member(FOLLOWER)
+    })
+}

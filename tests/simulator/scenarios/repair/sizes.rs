@@ -1,0 +1,199 @@
+//! Runs scenarios in which newcomers, backups and the store are slow.
+
+use std::time::Duration;
+
+use chronik_rules::disaster_recovery::Request;
+
+use super::{
+    directed::{FOREVER, SECOND, check},
+    expectations::{Checked, ensure, ensure_eq},
+    recovery::{auto_recovering, expect_recovery},
+    roles::{FOLLOWER, FOUNDERS, LEADER, NEWCOMER, OTHER_FOLLOWER},
+};
+use crate::world::deployment::{Deployment, Setup, faults::FaultKind, store::StoreMutant};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// Terminates a voter, launches two hosts, and returns the one that joins first and the one that waits.
+fn lose_follower_and_launch_two_hosts(run: &mut Deployment) -> (usize, usize) {
+    let other = NEWCOMER + 1;
+    run.inject(FaultKind::Termination, FOLLOWER, SECOND);
+    run.add_host();
+
+    run.run_until(MINUTE, |run| run.has_data(NEWCOMER) || run.has_data(other))
+        .unwrap();
+    if run.has_data(NEWCOMER) {
+        (NEWCOMER, other)
+    } else {
+        (other, NEWCOMER)
+    }
+}
+
+fn copying_for(snapshot_time: Duration) -> Setup {
+    Setup {
+        snapshot_time,
+        ..Setup::etcd(3, 0)
+    }
+}
+
+#[test]
+#[ignore = "too slow for CI; run by `tests/run --nightly repair`"]
+fn newcomer_may_copy_for_half_an_hour_although_probes_time_out() {
+    let scenario = |run: &mut Deployment| {
+        let (joining, _) = lose_follower_and_launch_two_hosts(run);
+        run.inject(FaultKind::ProbesBlocked, joining, 5 * MINUTE);
+
+        run.expect_never(29 * MINUTE, "the newcomer is removed", |run| {
+            !run.is_member(joining)
+        })?;
+        run.expect_voters(&[LEADER, OTHER_FOLLOWER, joining], 4 * MINUTE)
+    };
+    check(&copying_for(30 * MINUTE), scenario);
+
+    // The scenario fails if the agent cannot measure the progress of the copy.
+    let mutant = &mut Deployment::new(1, &copying_for(30 * MINUTE));
+    mutant.site.can_measure = false;
+    assert!(scenario(mutant).is_err(), "{}", mutant.log);
+}
+
+#[test]
+fn newcomer_that_stops_copying_gives_way() {
+    check(&copying_for(3 * MINUTE), |run| {
+        let (joining, waiting) = lose_follower_and_launch_two_hosts(run);
+        run.run_for(MINUTE);
+
+        run.inject(FaultKind::HungDisk, joining, FOREVER);
+
+        run.expect_voters(&[LEADER, OTHER_FOLLOWER, waiting], 15 * MINUTE)
+    });
+}
+
+#[test]
+#[ignore = "too slow for CI; run by `tests/run --nightly repair`"]
+fn newcomers_whose_progress_is_invisible_displace_each_other_only_once() {
+    check(&copying_for(11 * MINUTE), |run| {
+        run.site.can_measure = false;
+        let (first, _) = lose_follower_and_launch_two_hosts(run);
+
+        // Each times out once, and then the first is given the time to finish.
+        run.expect_voters(&[LEADER, OTHER_FOLLOWER, first], 33 * MINUTE)
+    });
+}
+
+/// Runs for `time`, and returns the number of new backups. Fails if two overlap.
+fn count_serial_backups(run: &mut Deployment, time: Duration) -> Result<usize, String> {
+    let before = run.site.store.list().len();
+    run.expect_never(time, "two backups overlap", |run| {
+        run.backing_up().len() > 1
+    })?;
+    Ok(run.site.store.list().len() - before)
+}
+
+#[test]
+fn long_backups_do_not_overlap() {
+    let scenario = |run: &mut Deployment| -> Checked {
+        run.inject_all(FaultKind::SlowBackups(420), FOUNDERS, FOREVER);
+
+        let scheduled = count_serial_backups(run, 10 * MINUTE)?;
+        ensure_eq(scheduled, 1, "scheduled backups")?;
+
+        run.request_backup(FOLLOWER);
+        run.request_backup(OTHER_FOLLOWER);
+
+        let requested = count_serial_backups(run, 14 * MINUTE)?;
+        ensure_eq(requested, 2, "requested backups")?;
+        for host in [FOLLOWER, OTHER_FOLLOWER] {
+            let event = format!("n{host} begins a long backup");
+            ensure(run.log.contains(&event), &event)?;
+        }
+        Ok(())
+    };
+    check(&auto_recovering(3, 0), scenario);
+
+    let mutant = &mut Deployment::new(1, &auto_recovering(3, 0));
+    mutant.site.mutant = Some(StoreMutant::SilentBackups);
+    assert!(scenario(mutant).is_err(), "{}", mutant.log);
+}
+
+#[test]
+fn backups_that_keep_hanging_are_taken_over() {
+    for healthy in [FOLLOWER, OTHER_FOLLOWER] {
+        check(&auto_recovering(3, 0), |run| {
+            for host in FOUNDERS.into_iter().filter(|host| *host != healthy) {
+                run.inject(FaultKind::SlowBackups(120), host, FOREVER);
+                run.inject(FaultKind::StoreOutage, host, FOREVER);
+            }
+
+            let backups = count_serial_backups(run, 15 * MINUTE)?;
+            ensure(backups > 0, "the healthy host takes a backup")
+        });
+    }
+}
+
+#[test]
+fn backup_of_a_paused_agent_is_taken_over() {
+    check(&auto_recovering(3, 0), |run| {
+        run.inject(FaultKind::SlowBackups(600), LEADER, FOREVER);
+        run.expect_within(2 * MINUTE, "the leader begins a backup", |run| {
+            run.backing_up() == [LEADER]
+        })?;
+        run.run_for(10 * SECOND);
+
+        run.inject(FaultKind::AgentPause, LEADER, FOREVER);
+
+        let backups = count_serial_backups(run, 6 * MINUTE)?;
+        ensure(backups > 0, "another host takes a backup")
+    });
+}
+
+#[test]
+fn silent_store_delays_a_restart_by_seconds() {
+    check(&auto_recovering(3, 0), |run| {
+        run.inject(FaultKind::SlowRecords(600), FOLLOWER, FOREVER);
+        run.inject(FaultKind::PowerCut, FOLLOWER, 2 * SECOND);
+        run.run_for(2 * SECOND);
+
+        run.expect_voters(&FOUNDERS, 8 * SECOND)
+    });
+}
+
+#[test]
+fn slow_store_allows_a_recovery() {
+    check(&auto_recovering(3, 0), |run| {
+        let present_and_future_hosts = 0..6;
+        run.inject_all(FaultKind::SlowRecords(6), present_and_future_hosts, FOREVER);
+
+        run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], SECOND);
+
+        run.expect_within(3 * MINUTE, "a recovery is ordered", |run| {
+            run.record().order.is_some()
+        })?;
+        expect_recovery(run)
+    });
+}
+
+/// An isolated host forces a restore, at several offsets from the healthy voters' slow polls of the store.
+#[test]
+fn majority_can_object_through_a_slow_store() {
+    for offset in [0, 8, 16] {
+        check(&auto_recovering(3, 0), |run| {
+            run.inject_all(FaultKind::SlowRecords(25), FOUNDERS, FOREVER);
+            run.inject(FaultKind::SlowRecords(8), NEWCOMER, FOREVER);
+            run.inject(FaultKind::Isolation, NEWCOMER, FOREVER);
+            run.add_host();
+            run.run_for((40 + offset) * SECOND);
+
+            let request = Request {
+                replace: Some(run.record().cluster_id),
+                force: true,
+                ..Request::default()
+            };
+            run.restore(NEWCOMER, request)?;
+
+            run.expect_within(3 * MINUTE, "the order is cancelled", |run| {
+                run.record().order.is_none()
+            })?;
+            ensure(run.record().last_recovery.is_none(), "nothing is restored")
+        });
+    }
+}

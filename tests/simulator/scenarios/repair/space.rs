@@ -1,0 +1,235 @@
+//! Fills and defragments the databases. Host 0 leads at first, and host 3 is the spare.
+
+use chronik_rules::{defrag, planner::Safeguard, status::Code};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+
+use super::{
+    directed::{FOREVER, SECOND, check, check_needs},
+    expectations::{Checked, ensure, ensure_eq},
+    roles::{FOLLOWER, FOUNDERS, LEADER, OTHER_FOLLOWER, SPARE},
+};
+use crate::{
+    support::seed_count,
+    world::deployment::{Deployment, LONG_TIMEOUT, Setup, faults::FaultKind, space::QUOTA},
+};
+
+#[test]
+fn ten_quotas_are_written_and_compacted_without_an_alarm() {
+    check_needs(Safeguard::DefragTurn, &Setup::etcd(3, 1), |run| {
+        let changes = run.oracle.changes.len();
+
+        for round in 0..12 {
+            let is_stored = run.store_data(QUOTA / 100 * 85);
+            ensure(is_stored, &format!("write {round} is accepted"))?;
+            run.run_for(5 * SECOND);
+            run.compact(QUOTA / 20);
+            run.run_for(10 * SECOND);
+        }
+
+        expect_all_files_to_shrink(run)?;
+        ensure_eq(run.oracle.changes.len(), changes, "changes of the voters")
+    });
+}
+
+#[test]
+fn small_or_frequent_gains_are_not_worth_a_pause() {
+    check(&Setup::etcd(3, 0), |run| {
+        for (case, written, kept, total_defragmentations) in [
+            ("few bytes to gain", QUOTA / 25, 0, 0),
+            ("a small share to gain", QUOTA / 2, QUOTA / 3, 0),
+            ("a large gain", 0, 0, 1),
+            ("another one soon after", QUOTA / 2, 0, 1),
+        ] {
+            run.store_data(written);
+            run.compact(kept);
+            run.run_for(70 * SECOND);
+
+            for host in FOUNDERS {
+                let attempts = run.space(host).attempts;
+                ensure_eq(
+                    attempts,
+                    total_defragmentations,
+                    &format!("{case}, n{host}"),
+                )?;
+            }
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn alarm_is_cleared_once_the_spare_has_room_too() {
+    check_needs(Safeguard::SpareRoom, &Setup::etcd(3, 1), |run| {
+        run.store_data(QUOTA);
+        run.space(SPARE).is_disk_short = true;
+        run.compact(QUOTA / 20);
+        run.run_for(90 * SECOND);
+
+        expect_problem(run, &Code::DefragBlocked, SPARE)?;
+
+        run.space(SPARE).is_disk_short = false;
+
+        expect_writable(run)
+    });
+}
+
+#[test]
+fn defragmentation_waits_for_a_snapshot_for_disk_space_and_after_a_failure() {
+    for obstacle in ["snapshot", "short disk", "failure"] {
+        check_needs(Safeguard::DefragConditions, &Setup::etcd(3, 1), |run| {
+            let set_obstacle = |run: &mut Deployment, is_on| match obstacle {
+                "snapshot" => run.space(FOLLOWER).database.has_snapshot = is_on,
+                "short disk" => run.space(FOLLOWER).is_disk_short = is_on,
+                _ => run.space(FOLLOWER).is_failing = is_on,
+            };
+            set_obstacle(run, true);
+
+            run.store_data(QUOTA / 2);
+            run.compact(QUOTA / 20);
+            run.run_for(150 * SECOND);
+
+            let attempts = run.space(FOLLOWER).attempts;
+            ensure(attempts <= 3, &format!("a {obstacle} limits the attempts"))?;
+
+            set_obstacle(run, false);
+
+            expect_all_files_to_shrink(run).map_err(|why| format!("{obstacle}: {why}"))
+        });
+    }
+}
+
+#[test]
+fn defragmentation_is_called_off_if_another_voter_stops_after_the_grant() {
+    check_needs(Safeguard::TurnTolerance, &Setup::etcd(3, 0), |run| {
+        run.store_data(QUOTA / 2);
+        run.compact(QUOTA / 20);
+        run.run_until(60 * SECOND, |it| it.is_draining(FOLLOWER))
+            .unwrap();
+
+        run.inject(FaultKind::Shutdown, LEADER, 30 * SECOND);
+        run.run_for(25 * SECOND);
+
+        ensure_eq(
+            run.space(FOLLOWER).attempts,
+            0,
+            "attempts without the leader",
+        )?;
+        run.expect_within(90 * SECOND, "the follower is defragmented", |it| {
+            it.space(FOLLOWER).attempts == 1
+        })
+    });
+}
+
+#[test]
+fn member_that_an_operator_defragments_is_named_and_stays() {
+    let waiting_host = SPARE + 1;
+    for host in [FOLLOWER, SPARE] {
+        check_needs(Safeguard::DefragHold, &Setup::etcd(3, 2), |run| {
+            run.store_data(1);
+            run.defragment(host, 3 * LONG_TIMEOUT);
+            run.run_for(2 * LONG_TIMEOUT);
+
+            expect_problem(run, &Code::Defragmenting, host)?;
+            run.expect_voters_unchanged_for(2 * LONG_TIMEOUT)?;
+            ensure(!run.has_data(waiting_host), "no replacement has joined")
+        });
+    }
+}
+
+#[test]
+fn member_whose_defragmentation_hangs_is_replaced_in_the_end() {
+    let setup = Setup {
+        is_idle: true,
+        ..Setup::etcd(3, 1)
+    };
+
+    check(&setup, |run| {
+        run.store_data(1);
+        run.defragment(FOLLOWER, FOREVER);
+
+        run.expect_voters(
+            &[LEADER, OTHER_FOLLOWER, SPARE],
+            defrag::TIMEOUT + 2 * LONG_TIMEOUT,
+        )
+    });
+}
+
+#[test]
+fn full_cluster_recovers_despite_a_fault() {
+    use FaultKind::{AgentCrash, AgentPause, HostLoss, Isolation, PowerCut, ServerStop};
+    for seed in 0..seed_count::scaled(24) {
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let run = &mut Deployment::new(seed, &Setup::etcd(3, 1));
+        run.store_data(QUOTA);
+        run.compact(QUOTA / 20);
+        run.run_for(rng.random_range(0..50) * SECOND);
+
+        let fault = [
+            AgentCrash, AgentPause, HostLoss, Isolation, PowerCut, ServerStop,
+        ]
+        .choose(rng)
+        .unwrap();
+        run.inject(
+            *fault,
+            rng.random_range(0..4),
+            rng.random_range(1..40) * SECOND,
+        );
+
+        assert_eq!(
+            expect_writable(run),
+            Ok(()),
+            "seed {seed}\n{}",
+            run.describe()
+        );
+        assert!(
+            run.oracle.violations.is_empty(),
+            "seed {seed}\n{}",
+            run.describe()
+        );
+    }
+}
+
+#[test]
+fn stopped_rollout_does_not_hold_up_a_defragmentation() {
+    // A host that never returns from its reboot stops the rollout, so the next host waits.
+    let run = &mut Deployment::new(1, &Setup::etcd(3, 1));
+    run.ask_to_reboot(FOLLOWER, FaultKind::HostLoss, FOREVER);
+    let replaced = run.expect_voters(&[LEADER, OTHER_FOLLOWER, SPARE], 300 * SECOND);
+    assert_eq!(replaced, Ok(()), "{}", run.log);
+    run.ask_to_reboot(OTHER_FOLLOWER, FaultKind::Shutdown, SECOND);
+    run.run_for(5 * SECOND);
+
+    // The database is full, and only a defragmentation makes it writable again.
+    run.store_data(QUOTA);
+    run.compact(QUOTA / 20);
+
+    assert_eq!(expect_writable(run), Ok(()), "{}", run.log);
+    assert_eq!(run.awaiting_reboot(), [OTHER_FOLLOWER], "{}", run.log);
+}
+
+fn expect_writable(run: &mut Deployment) -> Checked {
+    run.expect_within(300 * SECOND, "a write is accepted", |run| run.store_data(1))
+}
+
+fn expect_all_files_to_shrink(run: &mut Deployment) -> Checked {
+    run.expect_within(200 * SECOND, "every database file shrinks", |run| {
+        (0..4).all(|host| run.space(host).database.file_bytes <= QUOTA / 20)
+    })
+}
+
+/// Checks that every member's status has this problem of `subject` once.
+fn expect_problem(run: &mut Deployment, code: &Code, subject: usize) -> Checked {
+    let node = Some(format!("n{subject}"));
+    for host in LEADER..=SPARE {
+        let problems = run.assess(host).problems;
+        let reports = problems
+            .iter()
+            .filter(|it| it.code == *code && it.node == node);
+        ensure_eq(
+            reports.count(),
+            1,
+            &format!("reports of {code:?} on n{host}"),
+        )?;
+    }
+    Ok(())
+}

@@ -1,0 +1,471 @@
+//! A group of cloud instances or pods, of which several stop or are terminated at once.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use chronik_core::{
+    membership::ReservedTag,
+    node::Role,
+    succession::{HANDOVER_TIMEOUT, Inventory, Participation},
+};
+
+use super::{Cluster, FOUNDERS, SECOND};
+use crate::{
+    support::seed_count,
+    world::{HostIndex, Simulation, servers::SimBootstrapSettings},
+};
+
+const TICK: Duration = Duration::from_millis(20);
+
+/// Plays the platform, which keeps no record of a terminated host, and the agents' event loops.
+struct Group {
+    cluster: Cluster,
+    /// The hosts that exist, whether or not they run.
+    existing: BTreeSet<HostIndex>,
+    /// The hosts that exist, but no longer match the providers' spec.
+    untagged: BTreeSet<HostIndex>,
+    handover_deadlines: BTreeMap<HostIndex, Instant>,
+}
+
+fn instance(host: HostIndex) -> String {
+    format!("cloud:{host}")
+}
+
+impl Group {
+    fn start(seed: u64) -> Self {
+        let mut group = Self {
+            cluster: Cluster::start(seed, Participation::Successor),
+            existing: FOUNDERS.into(),
+            untagged: BTreeSet::new(),
+            handover_deadlines: BTreeMap::new(),
+        };
+        for host in FOUNDERS {
+            group.announce(host, "here");
+        }
+        group.run_for(2 * SECOND);
+        group
+    }
+
+    fn announce(&mut self, host: HostIndex, scope: &str) {
+        let instance = instance(host);
+        let tags = [
+            (ReservedTag::Instance, Some(instance.as_str())),
+            (ReservedTag::Scope, Some(scope)),
+        ];
+        let now = self.cluster.world.now;
+        self.cluster
+            .world
+            .machine_mut(host)
+            .unwrap()
+            .set_tags(tags, now);
+    }
+
+    fn launch(&mut self, count: usize) -> Vec<HostIndex> {
+        let hosts: Vec<_> = (0..count).map(|_| self.cluster.add_host()).collect();
+        for host in &hosts {
+            self.existing.insert(*host);
+            self.announce(*host, "here");
+        }
+        self.run_for(3 * SECOND);
+        hosts
+    }
+
+    fn add_observer(&mut self) -> HostIndex {
+        let settings = SimBootstrapSettings {
+            role: Role::Observer,
+            ..SimBootstrapSettings::expect(0)
+        };
+        let observer = self.cluster.world.add_server(settings, Vec::new());
+        self.cluster
+            .world
+            .set_participation(observer, Participation::Voter);
+        self.cluster.world.start(observer);
+        self.poll_provider(observer);
+        observer
+    }
+
+    fn poll_provider(&mut self, host: HostIndex) {
+        let seeds = self.existing.iter().copied().map(Simulation::addr_of);
+        self.cluster.world.set_seeds(host, seeds.collect());
+        self.run_for(10 * SECOND);
+    }
+
+    /// Sends SIGTERM. The hosts still exist afterwards, so only a handover can save the quorum.
+    fn stop(&mut self, hosts: &[HostIndex]) {
+        self.cluster.hosts.retain(|host| !hosts.contains(host));
+        for host in hosts {
+            let deadline = self.cluster.world.now + HANDOVER_TIMEOUT;
+            self.cluster
+                .world
+                .machine_mut(*host)
+                .unwrap()
+                .begin_handover();
+            self.handover_deadlines.insert(*host, deadline);
+            self.run_for(TICK);
+        }
+        self.run_for(HANDOVER_TIMEOUT + 2 * SECOND);
+    }
+
+    fn power_off(&mut self, hosts: &[HostIndex]) {
+        self.cluster.hosts.retain(|host| !hosts.contains(host));
+        for host in hosts {
+            self.cluster.world.crash(*host);
+        }
+    }
+
+    fn terminate(&mut self, hosts: &[HostIndex]) {
+        self.power_off(hosts);
+        self.existing.retain(|host| !hosts.contains(host));
+    }
+
+    fn power_on(&mut self, host: HostIndex) {
+        self.cluster.world.start(host);
+        self.cluster.hosts.push(host);
+        self.announce(host, "here");
+    }
+
+    fn set_maintenance(&mut self, is_on: bool) {
+        for host in &self.cluster.hosts {
+            self.cluster
+                .world
+                .machine_mut(*host)
+                .unwrap()
+                .set_maintenance(is_on);
+        }
+    }
+
+    fn run_for(&mut self, duration: Duration) {
+        let end = self.cluster.world.now + duration;
+        while self.cluster.world.now < end {
+            self.leave_after_handovers();
+            for host in self.cluster.hosts.clone() {
+                self.answer_request(host);
+            }
+            self.cluster.world.run_for(TICK);
+        }
+    }
+
+    fn leave_after_handovers(&mut self) {
+        let world = &mut self.cluster.world;
+        for (host, deadline) in self.handover_deadlines.clone() {
+            if world.now >= deadline || !world.machine(host).can_hand_over() {
+                self.handover_deadlines.remove(&host);
+                world.leave(host);
+            }
+        }
+    }
+
+    fn answer_request(&mut self, host: HostIndex) {
+        let now = self.cluster.world.now;
+        let machine = self.cluster.world.machine_mut(host).unwrap();
+        let Some(request) = machine.inventory_request() else {
+            return;
+        };
+
+        let listed = self.existing.difference(&self.untagged);
+        let inventory = Inventory {
+            number: request.number,
+            hosts: listed
+                .map(|host| (instance(*host), [Simulation::addr_of(*host)].into()))
+                .collect(),
+            terminated: BTreeSet::new(),
+            existing: self.existing.iter().copied().map(instance).collect(),
+        };
+        machine.handle_inventory(&inventory, now);
+    }
+
+    fn has_quorum(&self, host: HostIndex) -> bool {
+        self.cluster.world.quorum(host).has_quorum()
+    }
+
+    #[track_caller]
+    fn assert_recovers(&mut self) {
+        self.run_for(5 * SECOND);
+        for _ in 0..60 {
+            if self.cluster.hosts.iter().all(|host| self.has_quorum(*host)) {
+                break;
+            }
+            self.run_for(SECOND);
+        }
+        self.cluster.assert_full_quorum();
+    }
+
+    #[track_caller]
+    fn assert_stays_without_quorum(&mut self) {
+        self.run_for(60 * SECOND);
+        for host in &self.cluster.hosts {
+            assert!(!self.has_quorum(*host), "host {host}");
+        }
+    }
+}
+
+/// Returns seeds with and without a gossip key.
+fn seeds() -> std::ops::Range<u64> {
+    0..seed_count::scaled(8).max(2)
+}
+
+#[test]
+fn all_voters_hand_over_at_once() {
+    for seed in seeds() {
+        let mut group = Group::start(seed);
+        for _ in 0..3 {
+            let old_voters = group.cluster.hosts.clone();
+            group.launch(3);
+
+            group.stop(&old_voters);
+            group.cluster.assert_full_quorum();
+        }
+    }
+}
+
+/// The group grows from three hosts to ten, and then the seven oldest stop together.
+#[test]
+fn votes_end_up_with_the_hosts_that_stay() {
+    for seed in seeds() {
+        let mut group = Group::start(seed);
+        group.launch(7);
+
+        let oldest = group.cluster.hosts[..7].to_vec();
+        group.stop(&oldest);
+        group.cluster.assert_full_quorum();
+    }
+}
+
+#[test]
+fn two_remaining_hosts_have_a_quorum_and_one_has_none() {
+    let mut group = Group::start(0);
+    let [first, last] = group.launch(2).try_into().unwrap();
+
+    group.stop(&FOUNDERS);
+    assert!(group.has_quorum(last));
+
+    group.stop(&[first]);
+    group.terminate(&[first]);
+    group.terminate(&FOUNDERS);
+    group.assert_stays_without_quorum();
+}
+
+#[test]
+fn handover_survives_a_voter_that_has_just_crashed() {
+    for seed in seeds() {
+        let [crashed, stopping, _] = FOUNDERS;
+        let mut group = Group::start(seed);
+        group.launch(2);
+
+        group.power_off(&[crashed]);
+        group.stop(&[stopping]);
+        group.cluster.assert_full_quorum();
+    }
+}
+
+/// The group has only its three voters, so one that stops has no handover to wait for.
+#[test]
+fn voter_without_a_successor_does_not_wait() {
+    let group = Group::start(0);
+
+    assert!(!group.cluster.world.machine(FOUNDERS[0]).can_hand_over());
+}
+
+#[test]
+fn terminated_majority_is_replaced_in_every_generation() {
+    for seed in 0..2 {
+        let mut group = Group::start(seed);
+        for _ in 0..seed_count::scaled(100) {
+            let oldest = group.cluster.hosts[..2].to_vec();
+            group.terminate(&oldest);
+
+            group.launch(2);
+            group.assert_recovers();
+        }
+    }
+}
+
+#[test]
+fn hosts_that_never_met_the_voters_start_a_new_list() {
+    for seed in seeds() {
+        let mut group = Group::start(seed);
+        let successors = group.launch(3);
+        group.stop(&FOUNDERS);
+        group.terminate(&FOUNDERS);
+        let [witness] = group.launch(1).try_into().unwrap();
+
+        // After its restart, the witness knows the voters only from its disk. A stopped host prevents a new list.
+        let [stopped] = group.launch(1).try_into().unwrap();
+        group.terminate(&successors);
+        group.power_off(&[witness, stopped]);
+        group.power_on(witness);
+        group.launch(3);
+        group.assert_stays_without_quorum();
+
+        group.terminate(&[witness, stopped]);
+        group.assert_recovers();
+    }
+}
+
+/// Two of the three voters return on the same instances with new ids, which proves that the old ids are gone.
+#[test]
+fn containers_that_restart_without_state_start_a_new_list() {
+    let mut group = Group::start(0);
+
+    for host in &FOUNDERS[..2] {
+        group.power_off(&[*host]);
+        group.cluster.world.wipe(*host);
+        group.power_on(*host);
+    }
+
+    group.assert_recovers();
+}
+
+/// A host that is off, or that the provider no longer lists, still exists. Only its termination is proof.
+#[test]
+fn voters_that_may_return_are_not_replaced() {
+    let majority = &FOUNDERS[..2];
+    let mut group = Group::start(0);
+    group.launch(2);
+
+    group.power_off(majority);
+    group.assert_stays_without_quorum();
+
+    group.untagged.extend(majority);
+    group.assert_stays_without_quorum();
+
+    group.terminate(majority);
+    group.assert_recovers();
+}
+
+/// The voters announce another scope than the one that the others can list, so they would be absent even if they ran.
+#[test]
+fn absence_proves_nothing_about_voters_in_another_place() {
+    let majority = &FOUNDERS[..2];
+    let mut group = Group::start(0);
+    for host in majority {
+        group.announce(*host, "elsewhere");
+    }
+    group.launch(2);
+
+    group.terminate(majority);
+    group.assert_stays_without_quorum();
+}
+
+#[test]
+fn hosts_that_missed_a_handover_start_no_second_list() {
+    let mut group = Group::start(0);
+    let cut_off = group.launch(3);
+    let successors = group.launch(3);
+    group.cluster.world.cut(&cut_off, &FOUNDERS);
+    group.cluster.world.cut(&cut_off, &successors);
+
+    group.stop(&FOUNDERS);
+    group.terminate(&FOUNDERS);
+    group.run_for(60 * SECOND);
+    for host in successors {
+        assert!(group.has_quorum(host), "successor {host}");
+    }
+    for host in cut_off {
+        assert!(!group.has_quorum(host), "cut-off host {host}");
+    }
+
+    group.cluster.world.heal();
+    group.assert_recovers();
+}
+
+#[test]
+fn maintenance_mode_suspends_every_replacement() {
+    let [stopped, terminated, survivor] = FOUNDERS;
+    let mut group = Group::start(0);
+    let founders = group.cluster.voters_of(survivor);
+    group.launch(2);
+    group.set_maintenance(true);
+
+    group.stop(&[stopped]);
+    assert_eq!(group.cluster.voters_of(survivor), founders);
+
+    group.terminate(&[stopped, terminated]);
+    group.assert_stays_without_quorum();
+
+    group.set_maintenance(false);
+    group.assert_recovers();
+}
+
+#[test]
+fn host_that_the_platform_does_not_list_is_pointed_out() {
+    let mut group = Group::start(1);
+
+    // This host joins by gossip, but announces no instance of the platform.
+    let mistagged = group.cluster.add_host();
+    group.run_for(3 * SECOND);
+
+    let world = &group.cluster.world;
+    let unlisted =
+        chronik_core::succession::unlisted_hosts(world.machine(FOUNDERS[0]).membership());
+    assert_eq!(
+        Vec::from_iter(unlisted.iter().map(|host| host.id)),
+        [world.id(mistagged)]
+    );
+}
+
+/// The group is scaled to zero each night. The observer outlives it, and meets a new host before three can bootstrap.
+#[test]
+fn observer_passes_the_cluster_on_to_the_first_host_of_the_morning() {
+    for seed in seeds() {
+        let mut group = Group::start(seed);
+        let observer = group.add_observer();
+
+        for _ in 0..2 {
+            group.terminate(&group.cluster.hosts.clone());
+            group.run_for(60 * SECOND);
+            group.launch(1);
+            group.poll_provider(observer);
+
+            group.launch(2);
+            group.assert_recovers();
+            group.run_for(5 * SECOND);
+            assert!(group.has_quorum(observer), "seed {seed}");
+        }
+    }
+}
+
+/// Each new set of hosts bootstraps before the observer finds it. The observer keeps only the latest cluster.
+#[test]
+fn observer_follows_a_group_that_has_bootstrapped_again() {
+    for seed in seeds() {
+        let mut group = Group::start(seed);
+        let observer = group.add_observer();
+
+        for _ in 0..3 {
+            group.terminate(&group.cluster.hosts.clone());
+            group.run_for(60 * SECOND);
+            group.launch(3);
+            group.assert_recovers();
+
+            group.poll_provider(observer);
+            group.assert_recovers();
+            assert!(group.has_quorum(observer), "seed {seed}");
+        }
+
+        let stored = &group.cluster.world.record(observer).founding.knowledge;
+        assert_eq!(stored.foundings.len(), 1);
+    }
+}
+
+/// New hosts bootstrap a second cluster while the founders are off. Unlike an observer, a founder cannot just follow
+/// it.
+#[test]
+fn voter_of_an_earlier_cluster_still_causes_a_conflict() {
+    let [returning, ..] = FOUNDERS;
+    let mut group = Group::start(0);
+    let observer = group.add_observer();
+    group.power_off(&FOUNDERS);
+
+    let [newcomer, _, _] = group.launch(3).try_into().unwrap();
+    group.assert_recovers();
+    group.poll_provider(observer);
+
+    group.power_on(returning);
+    group.poll_provider(returning);
+    group.run_for(30 * SECOND);
+
+    assert_eq!(group.cluster.world.decision_name(newcomer), "conflict");
+}
