@@ -23,7 +23,7 @@ const LATER_VOTER: usize = 6;
 const NEW_KEY: usize = 200;
 
 /// A replaced voter returns after its reports have expired, with intact, reverted or wiped disks. With a gossip
-/// key, no order of events lets it start as a voter or on its old data.
+/// key, no order of events lets it start as a voter or on its old data once a voter has responded.
 #[test]
 fn former_voter_cannot_start_with_a_key() {
     for turnover in [Turnover::Everyone, Turnover::AroundLeader] {
@@ -34,7 +34,7 @@ fn former_voter_cannot_start_with_a_key() {
 }
 
 /// A replaced voter returns after its reports have expired, with intact, reverted or wiped disks. Even without a
-/// gossip key, no order of events lets it start as a voter or on its old data.
+/// gossip key, no order of events lets it start as a voter or on its old data once a voter has responded.
 #[test]
 fn former_voter_cannot_start_without_a_key() {
     for turnover in [Turnover::Everyone, Turnover::AroundLeader] {

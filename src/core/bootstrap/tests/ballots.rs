@@ -103,6 +103,8 @@ fn unresponsive_seed_is_skipped_after_timeout_unless_gate_is_strict() {
     }
 }
 
+/// The host accepts a proposal for three founders and restarts expecting two. That proposal may have been chosen, and
+/// a quorum of another size could miss it.
 #[test]
 fn refuses_ballots_if_settings_changed_after_accepting_config() {
     let proposal = founded_by([LOCAL, PEER_B, PEER_C]);
@@ -787,6 +789,8 @@ fn wait_reason_shows_that_another_node_runs_the_ballot() {
     );
 }
 
+/// The host has accepted a configuration, so its next ballot will wait for those founders. For one that is out of
+/// contact, the timeout starts before the ballot does.
 #[test]
 fn founder_timeout_starts_when_contact_is_lost() {
     let proposal = founded_by([LOCAL, PEER_B, PEER_C]);

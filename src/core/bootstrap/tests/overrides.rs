@@ -553,6 +553,8 @@ fn later_host_without_a_key_follows_the_override_that_its_peers_announce() {
     assert_eq!(later_host.machine.remarks(), []);
 }
 
+/// Without a gossip key an override could be forged, so the host does not follow it while a live peer is in the old
+/// cluster.
 #[test]
 fn later_host_without_a_key_reports_a_conflict_while_the_overridden_cluster_has_a_member() {
     let running = founded_by([PEER_C, PEER_D, PEER_E]);

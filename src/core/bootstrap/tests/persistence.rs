@@ -567,7 +567,7 @@ fn report_exceeding_any_limit_is_invalid() {
 }
 
 #[test]
-fn server_id_has_1_to_128_characters_and_no_line_break() {
+fn server_id_has_1_to_128_bytes_and_no_line_break() {
     let server_id = |text: &str| ServerId::try_from(text.to_owned());
 
     assert_eq!(String::from(server_id("a").unwrap()), "a");
