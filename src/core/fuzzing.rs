@@ -122,6 +122,7 @@ pub fn gossip(data: &[u8]) {
 mod tests {
     use super::*;
 
+    /// Feeds each fuzz target its saved inputs, so that regressions show without running a fuzzer.
     #[test]
     fn fuzz_corpus_replays_without_panics() {
         for (name, target) in TARGETS {

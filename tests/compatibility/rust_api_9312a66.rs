@@ -38,6 +38,7 @@ macro_rules! assert_same_types {
     ($($old:ty = $new:ty),* $(,)?) => { $(assert_eq!(type_name::<$old>(), type_name::<$new>());)* };
 }
 
+/// Each pair is a path of release 9312a66 and the current path of the same type.
 #[test]
 fn moved_items_keep_their_old_paths() {
     assert_same_types!(
@@ -77,6 +78,7 @@ async fn the_gossip_sockets_are_bound_through_transport() {
     assert_eq!(sockets.tcp.local_addr().unwrap(), sockets.addr);
 }
 
+/// Uses the configuration API as a caller of release 9312a66 did.
 #[test]
 fn a_configuration_is_built_from_flags_and_a_file_and_can_be_changed() {
     let dir = TestDir::new();
@@ -90,10 +92,8 @@ fn a_configuration_is_built_from_flags_and_a_file_and_can_be_changed() {
             .into(),
     );
     let given: &flags::Given = options.get("cluster").unwrap();
-    assert_eq!(
-        (&given.values[..], &given.origin),
-        (&["blue".to_owned()][..], &flags::Origin::Flag)
-    );
+    assert_eq!(&given.values[..], &["blue".to_owned()][..]);
+    assert_eq!(given.origin, flags::Origin::Flag);
 
     let mut config = Config::load(
         options,
@@ -103,10 +103,10 @@ fn a_configuration_is_built_from_flags_and_a_file_and_can_be_changed() {
         },
     )
     .unwrap();
-    assert_eq!(
-        (config.cluster.as_str(), config.profile.name()),
-        ("blue", "wan")
-    );
+    assert_eq!(config.cluster.as_str(), "blue", "a flag overrides the file");
+    assert_eq!(config.profile.name(), "wan");
+
+    // Fields that are changed after loading take effect.
     config.bootstrap_expect = NonZeroU16::new(5);
     config.bind = SocketAddr::from(([127, 0, 0, 1], 1234));
     assert_eq!(
@@ -126,6 +126,8 @@ fn a_configuration_is_built_from_flags_and_a_file_and_can_be_changed() {
     );
 }
 
+/// Callers of release 9312a66 name the error `NotDone` without a type argument, and match only two variants. Such code
+/// must still compile.
 #[test]
 fn not_done_needs_no_type_argument_and_no_third_match_arm() {
     async fn decide(handle: Handle) -> Result<Decision, NotDone> {
@@ -135,6 +137,7 @@ fn not_done_needs_no_type_argument_and_no_third_match_arm() {
         NotDone::Stopped(_) => "stopped",
         NotDone::Unwritten(_) => "unwritten",
     };
+
     assert_eq!(
         [Stopped.into(), Unwritten(String::new()).into()].map(describe),
         ["stopped", "unwritten"]
@@ -142,13 +145,17 @@ fn not_done_needs_no_type_argument_and_no_third_match_arm() {
     let _ = decide;
 }
 
+/// Each paragraph uses an item that is kept for callers of release 9312a66, and checks its result.
 #[test]
 fn former_functions_return_what_their_successors_do() {
     let id = NodeId::generate(0x0102_0304_0506, [0xff; 10]);
     assert_eq!(id.to_string(), "01020304-0506-7fff-bfff-ffffffffffff");
+
     let key = || Key::new([7; 32].into());
     assert_eq!(Keyring::of(key()).ids().collect::<Vec<_>>(), [key().id()]);
+
     assert_eq!(gossip::Timing::WAN.suspicion(3), Duration::from_secs(8));
+
     let reason = bootstrap::Reason::KeyWasCopied;
     let conflict = bootstrap::Conflict {
         clusters: Vec::new(),
@@ -156,6 +163,7 @@ fn former_functions_return_what_their_successors_do() {
         reasons: vec![reason.clone()],
     };
     assert_eq!(conflict.reasons(), [("key_was_copied", reason.to_string())]);
+
     assert_eq!(
         serde_json::to_string(&api::founding::Forgotten::Everything).unwrap(),
         r#""everything""#

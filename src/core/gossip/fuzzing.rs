@@ -688,7 +688,10 @@ mod tests {
     /// A kind of connection failure that no input number maps to would never be fuzzed.
     #[test]
     fn fuzzer_generates_every_dial_error() {
-        let drawn = [8, 9, 10, 11].map(dial_error);
+        let failure_inputs = [8, 9, 10, 11];
+
+        let drawn = failure_inputs.map(dial_error);
+
         assert!(matches!(
             drawn,
             [

@@ -368,6 +368,8 @@ fn peer_view_goes_stale_when_seeds_or_contact_change() {
     );
 }
 
+/// A provider without a result may yet list the hosts of an existing cluster, so bootstrap waits with the reason
+/// `unheard_seeds`. It does the same for a seed that has not answered.
 #[test]
 fn strict_seed_gate_waits_for_pending_provider() {
     let now = now();

@@ -316,6 +316,7 @@ mod tests {
         );
     }
 
+    /// A TCP connection to the suspect has timed out. That evidence no longer counts once the suspicion restarts.
     #[test]
     fn connect_timeout_shortens_only_first_confirmed_timeout() {
         let mut suspicion = Suspicion {

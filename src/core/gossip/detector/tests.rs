@@ -373,6 +373,8 @@ fn brief_contact_does_not_let_isolated_node_declare_failures() {
     assert_eq!(after_second_of(CONTACT), "declare failed, Connected");
 }
 
+/// Another node declares a member failed. This node suspects the member first, and marks it down only after the
+/// refutation timeout.
 #[test]
 fn remote_declaration_applies_only_after_time_to_refute() {
     let mut view = ClusterFixture::of([SUSPECT, WITNESS]);

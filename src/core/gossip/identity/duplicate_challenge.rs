@@ -366,7 +366,7 @@ mod tests {
         assert_eq!(
             challenges.end(to, None, &key(OWN_KEY), &cluster()),
             ChallengeOutcome::Unproven,
-            "no proof"
+            "no challenge is pending, and there is no proof"
         );
     }
 

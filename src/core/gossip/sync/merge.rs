@@ -182,6 +182,7 @@ mod tests {
         assert_eq!(*reached, peer(FAILED_HERE).addr());
     }
 
+    /// A peer's member list has a suspect for which this node has no entry.
     #[test]
     fn ignores_suspicion_of_unknown_node() {
         let local_entry = None;
@@ -190,6 +191,7 @@ mod tests {
         assert_eq!(decide_merge(&suspect, local_entry), MergeDecision::Ignore);
     }
 
+    /// A peer's member list has a failed node for which this node has no entry, so nothing contradicts the failure.
     #[test]
     fn applies_failure_of_unknown_node() {
         let local_entry = None;
