@@ -71,7 +71,7 @@ fn encrypted_clusters_form_despite_loss() {
 
 /// To rule out replays, a peer must prove that its packets are fresh. Waiting for that proof must not fail a member.
 #[test]
-fn missing_proof_causes_no_suspicion_in_healthy_cluster() {
+fn missing_proof_causes_no_failure_in_healthy_cluster() {
     let seed = 7;
     let (mut world, nodes) = encrypted_cluster(seed, 20);
 
@@ -114,7 +114,7 @@ fn partition_heals() {
 }
 
 #[test]
-fn node_with_wrong_or_no_key_is_excluded_and_both_sides_report_it() {
+fn node_with_wrong_or_no_key_is_excluded_and_reported() {
     let seed = 5;
     for (case, outsiders_keys) in [
         ("wrong key", Some(keyring(SECOND_KEY, &[]))),

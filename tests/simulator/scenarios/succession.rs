@@ -93,6 +93,7 @@ impl Cluster {
     }
 }
 
+/// Eight times, the oldest host gives way to a new one. The votes must follow, and no new host may bootstrap.
 #[test]
 fn quorum_outlives_all_initial_hosts_despite_loss_and_restarts() {
     for seed in 0..seed_count::scaled(16) {

@@ -59,6 +59,7 @@ fn cluster_restarts_months_after_permanent_founder_loss() {
     }
 }
 
+/// One founder never returns. The lower setting is met by the other two, but does not change the three recorded voters.
 #[test]
 fn two_of_three_continue_with_lower_bootstrap_expect() {
     let (mut world, nodes) = three_founders(2, ServerBehaviour::Attached);
@@ -227,8 +228,8 @@ fn replacement_completes_bootstrap_after_founder_dies() {
     }
 }
 
-/// The wiped founder does not get its vote back. It waits if it is known to be empty, and otherwise joins as a non-
-/// voter.
+/// The wiped founder does not get its vote back. It waits if it is known to be empty, and otherwise joins as a
+/// non-voter.
 #[test]
 fn server_returns_with_wiped_disk() {
     for (seed, servers) in [(1, ServerBehaviour::Attached), (2, ServerBehaviour::Silent)] {

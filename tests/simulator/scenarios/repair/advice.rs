@@ -238,6 +238,8 @@ fn spare_with_a_full_disk_is_not_named_as_the_successor() {
     assert_eq!(run.expect_no_violation(), Ok(()), "{}", run.log);
 }
 
+/// After random faults, a simulated operator does whatever the status advises. Advice that is refused, loses data
+/// needlessly or does not lead to a healthy cluster counts as a violation.
 #[test]
 fn obedient_operator_loses_nothing_and_is_never_refused() {
     let seeds = environment::range("ADVICE_SEEDS", 0..seed_count::scaled(24));

@@ -95,6 +95,7 @@ fn spare_that_returns_before_its_slot_is_needed_replaces_the_voter() {
     });
 }
 
+/// The host reboots, and its data volume is mounted long after the repair timeout. That is no loss of data.
 #[test]
 fn voter_with_late_volume_keeps_its_place() {
     check(&Setup::etcd(3, 0), |run| {
@@ -461,6 +462,8 @@ pub(super) fn check_needs(
     assert!(result.is_err(), "passes without {safeguard:?}\n{}", run.log);
 }
 
+/// All hosts lose power, and one stays off. The status must explain the delayed repair by a slow start, because that
+/// host never announced a shutdown.
 #[test]
 fn host_that_stays_off_after_a_power_failure_is_not_called_shut_down() {
     let mut run = Deployment::new(1, &Setup::etcd(3, 1));

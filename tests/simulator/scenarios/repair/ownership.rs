@@ -415,6 +415,8 @@ fn store_can_be_moved_with_or_without_its_objects() {
     }
 }
 
+/// Another deployment has replaced production through their shared store. Reinstating production stops that deployment,
+/// and brings back every write that production had.
 #[test]
 fn cluster_that_was_replaced_by_mistake_is_reinstated_from_its_disks() {
     for is_other_in_seeds in [false, true] {
@@ -554,6 +556,7 @@ fn reinstatement_beside_a_proxy_on_a_seed_needs_force() {
     }
 }
 
+/// Another deployment has replaced production, and runs on hosts among its seeds. A restore would make two clusters.
 #[test]
 fn restore_is_refused_while_a_server_answers_on_a_seed() {
     let mut pair = Pair::new(1, same_store);
@@ -566,6 +569,8 @@ fn restore_is_refused_while_a_server_answers_on_a_seed() {
     pair.assert_serving(Serving::Other);
 }
 
+/// A second deployment shares, copies or overwrites production's store at random, but never names production in a
+/// restore. Production must keep running, and must still be able to recover its own data.
 #[test]
 fn random_mistakes_never_harm_production() {
     #[derive(Debug, Clone, Copy)]

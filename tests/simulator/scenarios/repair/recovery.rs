@@ -327,7 +327,8 @@ fn expect_ending(run: &mut Deployment, ending: Ending, limit: Duration) -> Check
     ensure_eq(await_ending(run, limit), Some(ending), "the recovery's end")
 }
 
-/// A reimage or a termination proves that a copy is gone. The other faults leave one unknown or unsaved.
+/// A fault strikes during a restore. A reimage or a termination proves that a copy is gone, so the restore goes on.
+/// The other faults leave a host's state unknown or its data unsaved, so the old cluster resumes.
 #[test]
 fn restore_is_finished_only_if_every_copy_is_accounted_for() {
     let on_request = Setup {
@@ -438,6 +439,7 @@ fn copy_that_differed_from_the_majority_is_restored_only_on_request() {
     );
 }
 
+/// A host is lost during its turn to reboot. After a recovery, that turn must not hold up the next host's reboot.
 #[test]
 fn recovery_ends_the_turn_of_a_lost_host() {
     let survivor = OTHER_FOLLOWER;

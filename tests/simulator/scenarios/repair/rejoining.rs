@@ -27,6 +27,7 @@ fn running_server_that_is_removed_with_its_own_tool_stays_out_with_its_data() {
     });
 }
 
+/// The removal of a server that is down counts as a repair, so the host may come back as a voter.
 #[test]
 fn failed_server_that_is_removed_with_its_own_tool_rejoins() {
     check(&Setup::etcd(3, 0), |run| {
@@ -40,6 +41,7 @@ fn failed_server_that_is_removed_with_its_own_tool_rejoins() {
     });
 }
 
+/// A replaced voter has returned as the spare. It must not mistake the silence of the voters' agents for a removal.
 #[test]
 fn former_voter_that_is_the_spare_records_no_removal_while_the_agents_are_down() {
     check_needs(Safeguard::ConfirmedRemoval, &Setup::etcd(3, 1), |run| {
@@ -104,6 +106,8 @@ fn guarded_server_restarts_in_contact_with_a_majority() {
     });
 }
 
+/// Without learners, a second voter suspends the quorum until it runs, so it is added only on request. The third
+/// follows by itself.
 #[test]
 fn single_voter_without_learners_grows_even_if_its_agent_restarts() {
     for restarts_at_each_step in [false, true] {

@@ -89,6 +89,7 @@ fn count_serial_backups(run: &mut Deployment, time: Duration) -> Result<usize, S
     Ok(run.site.store.list().len() - before)
 }
 
+/// Each backup takes seven minutes, although one is due every minute. Scheduled and requested ones must run in turn.
 #[test]
 fn long_backups_do_not_overlap() {
     let scenario = |run: &mut Deployment| -> Checked {

@@ -13,6 +13,7 @@ use crate::{
     world::deployment::{Deployment, LONG_TIMEOUT, Setup, faults::FaultKind, space::QUOTA},
 };
 
+/// Compaction does not shrink the files. The members must defragment in turns, and none may be replaced for its pause.
 #[test]
 fn ten_quotas_are_written_and_compacted_without_an_alarm() {
     check_needs(Safeguard::DefragTurn, &Setup::etcd(3, 1), |run| {
@@ -57,6 +58,7 @@ fn small_or_frequent_gains_are_not_worth_a_pause() {
     });
 }
 
+/// The full database refuses writes. The spare lacks the disk space to defragment, so the alarm must wait for it.
 #[test]
 fn alarm_is_cleared_once_the_spare_has_room_too() {
     check_needs(Safeguard::SpareRoom, &Setup::etcd(3, 1), |run| {
@@ -154,6 +156,7 @@ fn member_whose_defragmentation_hangs_is_replaced_in_the_end() {
     });
 }
 
+/// The database is full, and a random host fails during the defragmentations that make it writable again.
 #[test]
 fn full_cluster_recovers_despite_a_fault() {
     use FaultKind::{AgentCrash, AgentPause, HostLoss, Isolation, PowerCut, ServerStop};

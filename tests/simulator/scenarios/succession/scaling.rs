@@ -233,6 +233,7 @@ fn votes_end_up_with_the_hosts_that_stay() {
     }
 }
 
+/// Three founders hand over to only two hosts. The list keeps three voters, so one host alone is no majority.
 #[test]
 fn two_remaining_hosts_have_a_quorum_and_one_has_none() {
     let mut group = Group::start(0);
@@ -268,6 +269,8 @@ fn voter_without_a_successor_does_not_wait() {
     assert!(!group.cluster.world.machine(FOUNDERS[0]).can_hand_over());
 }
 
+/// Two of three voters are terminated without a handover. The platform proves that they are gone, so the survivor and
+/// two new hosts regain a quorum.
 #[test]
 fn terminated_majority_is_replaced_in_every_generation() {
     for seed in 0..2 {
@@ -349,6 +352,7 @@ fn absence_proves_nothing_about_voters_in_another_place() {
     group.assert_stays_without_quorum();
 }
 
+/// The cut-off hosts know only terminated voters. The platform still lists the successors, which may hold the votes.
 #[test]
 fn hosts_that_missed_a_handover_start_no_second_list() {
     let mut group = Group::start(0);

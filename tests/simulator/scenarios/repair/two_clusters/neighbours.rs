@@ -100,6 +100,7 @@ fn termination_outranks_any_answer_in_a_recovery() {
     }
 }
 
+/// Strangers answer at the lost majority's addresses. They might be the old voters, so only a forced recovery proceeds.
 #[test]
 fn unidentified_answers_hold_back_a_recovery_until_it_is_forced() {
     for recovery in [Recovery::WithoutStore, Recovery::OnRequest] {
@@ -180,6 +181,8 @@ fn blank_host_learns_from_the_store_which_cluster_it_replaces() {
     );
 }
 
+/// A neighbour is whatever takes over a lost voter's address. Each random restart, repair or recovery must end as it
+/// would without one.
 #[test]
 fn neighbour_never_stops_a_majority_nor_delays_what_is_proven() {
     let mut failed = Vec::new();
