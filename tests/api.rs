@@ -99,7 +99,7 @@ fn member_filters_select_matching_members() {
     assert_eq!(count("tag=zone=b"), 0);
 }
 
-/// Reads the routes other than `/v1/members` from the agent `box`, which is still waiting for two more servers.
+/// Reads the main routes besides `/v1/members` from the agent `box`, which is still waiting for two more servers.
 #[test]
 fn other_responses_have_expected_fields() {
     let agent = start_one_of_three();

@@ -32,6 +32,7 @@ fn drained_host_is_unlisted_across_a_crash_until_cancelled() {
     wait_for_servers(&proxy, &["proxy", "web"]);
 }
 
+/// Only the first request changes the host's state. The later ones must not time out waiting for a change.
 #[test]
 fn repeated_drain_is_confirmed_although_it_changes_nothing() {
     let (addrs, seeds) = addrs(2);

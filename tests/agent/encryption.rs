@@ -107,6 +107,7 @@ fn all_have_keys(agent: &AgentProcess, keys: &[&str]) -> Result<(), String> {
     }
 }
 
+/// Three running agents move to a new gossip key with `keys install`, `keys use` and `keys remove`.
 #[test]
 fn key_rotation_causes_no_failures() {
     let old = keygen();

@@ -288,7 +288,8 @@ fn check_fails_for_non_local_bind_address() {
     );
 }
 
-/// An empty configuration file and a misspelt variable may both be deliberate. `OTHER` is an unrelated variable.
+/// An empty configuration file may be deliberate, as may an unknown variable that resembles no safety-critical
+/// setting. `OTHER` is an unrelated variable.
 #[test]
 fn check_only_warns_about_possibly_intended_settings() {
     let dir = TestDir::new();

@@ -293,7 +293,7 @@ fn untrusted_connections_are_closed_cheaply() {
     let to = gossip_addr(&a);
     let refused_before = refused(&a);
 
-    // A frame starts with its length, which is at most 8 MiB. A connection that sends no valid frame is closed at once.
+    // A frame starts with its length, which is at most 8 MiB. An invalid frame closes the connection at once.
     let mut random = vec![0; 4096];
     rng.fill_bytes(&mut random);
     let mut framed_garbage = 100_u32.to_be_bytes().to_vec();

@@ -160,6 +160,7 @@ fn second_signal_aborts_graceful_leave() {
     );
 }
 
+/// A reset leaves the cluster and then starts the agent afresh. After a stop signal, it must exit instead.
 #[test]
 fn signal_during_a_reset_stops_the_agent() {
     // With peers to tell, the leave lasts long enough for the signal to arrive during it.

@@ -236,6 +236,7 @@ fn file_that_would_fail_the_next_start_is_reported_without_a_reload() {
     });
 }
 
+/// A running agent's configuration is edited to name a directory as a secret's file. Its status warns without a reload.
 #[test]
 fn secret_that_is_no_regular_file_would_fail_the_next_start() {
     let agents = ["http-token-file", "encrypt-key-file"].map(|key| {

@@ -51,6 +51,8 @@ fn reinstalled_host_waits_until_its_old_voter_is_removed() {
     cluster.report_until(NODE_3, &empty_server("new"), "join");
 }
 
+/// The voter list names a fourth endpoint before that host has an agent. Its server has never held data, so it may
+/// join empty. After a reinstallation, it may not.
 #[test]
 fn voter_added_before_its_agent_exists_starts_empty_only_once() {
     let mut cluster = Cluster::establish_three(&[]);
@@ -91,6 +93,7 @@ fn voter_added_before_its_agent_exists_starts_empty_only_once() {
     cluster.report_until(NEWCOMER, &empty_server("new"), "endpoint_in_use");
 }
 
+/// Two of three servers that held data now report none. The result is the same with and without `--server`.
 #[test]
 fn every_agent_reports_servers_that_lost_their_data() {
     // No server answers this driver.

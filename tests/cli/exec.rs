@@ -103,8 +103,8 @@ fn exec_writes_template_file() {
     }
 }
 
-/// The rendered `data_dir` follows `--attest` only once the data is in that directory. Until then it stays
-/// `./data`, with a warning.
+/// A server was first started with the default `./data`. While its data is only there, a later `--attest DIR` causes
+/// a warning and does not change the rendered `data_dir`.
 #[test]
 fn chronik_template_keeps_default_data_directory() {
     let agent = start_alone(&["--endpoint", "kafka=:9092,wal=:9291,raft=:5001"]);

@@ -548,7 +548,8 @@ fn datacenter_does_not_count_as_a_tag() {
     assert_eq!(check(MAX_TAGS + 1).code, EXIT_USAGE);
 }
 
-/// The error suggests the right name, which then works. Unrelated variables are ignored.
+/// With `--bootstrap-expect`, a typo in the cluster's variable is an error, not a warning. The error suggests the
+/// right name, which then works. Unrelated variables are ignored.
 #[test]
 fn rejects_misspelt_environment_variable() {
     let check_with_variable = |name: &str| {
@@ -583,6 +584,7 @@ fn keygen() -> String {
     run(["keygen"]).stdout
 }
 
+/// A duplicate key, more than eight keys, and two keys for `keys install` are each refused with advice that works.
 #[test]
 fn key_file_is_accepted_after_suggested_fixes() {
     let dir = TestDir::new();

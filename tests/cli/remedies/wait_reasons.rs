@@ -252,7 +252,7 @@ fn too_many_servers_ends_once_the_dead_are_vouched_for() {
         let source = "listed by provider static, number 1 of `chronik-agent discovery`), which never answered";
         assert!(message.contains(source), "{message}");
 
-        // With one of them declared gone, the three live servers are a majority of the remaining five.
+        // With one of them declared gone, the two silent hosts are too few to bootstrap a second cluster.
         run_named_command(
             agent,
             "bootstrap vouch",
