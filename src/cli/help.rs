@@ -367,21 +367,25 @@ mod tests {
     #[test]
     fn every_flag_in_the_short_help_exists() {
         let program = commands::program();
-        let first_steps = FIRST_STEPS
-            .iter()
-            .flat_map(|(command, _)| command.split_whitespace());
+        let first_steps = FIRST_STEPS.iter().map(|(line, _)| *line);
 
-        for flag in COMMON_FLAGS
-            .split_whitespace()
-            .chain(first_steps)
-            .filter_map(|word| word.strip_prefix("--"))
-        {
-            assert!(
-                program
-                    .get_arguments()
-                    .any(|arg| arg.get_long() == Some(flag)),
-                "{flag}"
-            );
+        for text in first_steps.chain([COMMON_FLAGS]) {
+            // The flags are the agent's, unless the second word names a subcommand.
+            let second_word = text.split_whitespace().nth(1).unwrap();
+            let command = program.find_subcommand(second_word).unwrap_or(&program);
+            let flags = text
+                .split_whitespace()
+                .take_while(|word| *word != "--")
+                .filter_map(|word| word.strip_prefix("--"));
+
+            for flag in flags {
+                assert!(
+                    command
+                        .get_arguments()
+                        .any(|arg| arg.get_long() == Some(flag)),
+                    "{flag}"
+                );
+            }
         }
     }
 
