@@ -122,11 +122,17 @@ mod tests {
     use super::*;
 
     const LONG_TIMEOUT: Duration = Duration::from_secs(30);
+    const MAX_OUTPUT_BYTES: usize = 10;
 
     #[tokio::test]
     async fn returns_standard_output() {
         assert_eq!(
-            run("echo a; echo b >&2; printf c", LONG_TIMEOUT, 10).await,
+            run(
+                "echo a; echo b >&2; printf c",
+                LONG_TIMEOUT,
+                MAX_OUTPUT_BYTES
+            )
+            .await,
             Ok(b"a\nc".to_vec())
         );
     }
@@ -144,25 +150,29 @@ mod tests {
             ("yes", "printed more than 0 MiB and was killed"),
         ] {
             assert_eq!(
-                run(command, LONG_TIMEOUT, 10).await,
+                run(command, LONG_TIMEOUT, MAX_OUTPUT_BYTES).await,
                 Err(fault.to_owned()),
                 "{command}"
             );
         }
-        let late = run("yes >&2", Duration::from_millis(200), 10)
+
+        // Standard error does not count towards the output limit, so only the timeout ends this command.
+        let late = run("yes >&2", Duration::from_millis(200), MAX_OUTPUT_BYTES)
             .await
             .unwrap_err();
         assert_eq!(
             late,
             "or one of its child processes did not finish within 200ms and was killed"
         );
-        let missing = run("no-such-command-here", LONG_TIMEOUT, 10)
+
+        let missing = run("no-such-command-here", LONG_TIMEOUT, MAX_OUTPUT_BYTES)
             .await
             .unwrap_err();
         assert!(
-            missing.starts_with("failed (exit status: 127): ") && missing.contains("not found"),
+            missing.starts_with("failed (exit status: 127): "),
             "{missing}"
         );
+        assert!(missing.contains("not found"), "{missing}");
     }
 
     /// Waits until no process has `mark` in its command line. A killed process disappears only when its parent reaps
@@ -186,21 +196,26 @@ mod tests {
 
     #[tokio::test]
     async fn timeout_kills_command_and_its_children() {
+        // The unique duration identifies this test's processes.
         let mark = format!("84{}", std::process::id());
+
         for command in [
             format!("sleep {mark} & sleep {mark}; true"),
             // The shell exits, but its child keeps standard output open.
             format!("sleep {mark} & echo 10.0.0.1"),
         ] {
             assert!(
-                run(&command, Duration::from_millis(200), 10).await.is_err(),
+                run(&command, Duration::from_millis(200), MAX_OUTPUT_BYTES)
+                    .await
+                    .is_err(),
                 "{command}"
             );
             wait_for_processes_to_exit(&mark).await;
         }
+
         // The caller cancels while the command is still running.
         let command = format!("sleep {mark} & sleep {mark}; true");
-        let cancelled = run(&command, LONG_TIMEOUT, 10);
+        let cancelled = run(&command, LONG_TIMEOUT, MAX_OUTPUT_BYTES);
         assert!(
             timeout(Duration::from_millis(200), cancelled)
                 .await

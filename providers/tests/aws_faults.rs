@@ -297,6 +297,7 @@ async fn endless_pages_fail_the_poll_at_the_limit() {
     assert_poll_succeeds(client.as_ref()).await;
 }
 
+/// Every page has the same instance and the same token, so the poll stops at the second page.
 #[tokio::test]
 async fn repeated_page_token_gives_a_partial_list() {
     let ec2 = HttpDouble::start(move |_, _| page_with_next_token("t"));

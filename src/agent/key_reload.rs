@@ -144,6 +144,7 @@ mod tests {
 
     use super::*;
 
+    /// The rename takes the place of the read. If the new file's version were recorded, it would never be loaded.
     #[test]
     fn file_that_is_replaced_during_a_read_still_counts_as_changed() {
         let dir = tempfile::tempdir().unwrap();

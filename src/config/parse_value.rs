@@ -507,7 +507,7 @@ mod tests {
             ("chronik-agent=debug", "chronik_agent=debug"),
             ("WARNING", "warn"),
             ("err, chronik-core = Debug", "chronik_core=debug,error"),
-            // If only unknown modules are named, the rest keeps logging at `info`.
+            // If none of the agent's crates is named, the agent keeps logging at `info`.
             ("chronik_agnet=debug", "chronik_agnet=debug,info"),
         ] {
             assert_eq!(log_level(text).unwrap().to_string(), expected, "{text}");

@@ -135,6 +135,7 @@ fn read_rest_of_line(chars: &mut Peekable<Chars<'_>>, value: &mut String) {
 mod tests {
     use super::*;
 
+    /// Each text sets only `A`. Comments and lines that are not valid assignments are skipped.
     #[test]
     fn values_are_read_as_systemd_reads_them() {
         for (text, expected) in [

@@ -48,6 +48,7 @@ fn service_goes_with_its_first_failed_probe() {
     assert_eq!(fleet.completeness_and_size(), (Complete, 2));
 }
 
+/// A member that left normally stays listed while its port is open, but that port now belongs to the successor.
 #[test]
 fn new_agent_at_the_same_address_replaces_the_old_one() {
     let successor = 4;
@@ -173,7 +174,7 @@ fn restarted_agent_waits_for_the_members_that_it_remembers() {
 fn restarted_agent_gives_up_on_members_that_do_not_return() {
     let mut fleet = Fleet::remembering(10);
 
-    // Only two of its nine former peers return.
+    // Only two of its nine former peers return. It waits 15 seconds for another arrival.
     fleet.set(2..=3, Alive);
     fleet.wait_seconds(15);
 

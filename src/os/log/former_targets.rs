@@ -354,7 +354,6 @@ mod tests {
         }
     }
 
-    /// All three modules were once below `host`, where the reconciler was `host::reporter`.
     #[test]
     fn filter_for_the_core_selects_the_modules_that_moved_to_the_rules() {
         let filter = "info,chronik_core=debug";
@@ -362,6 +361,7 @@ mod tests {
         assert!(logs_debug(filter, "chronik_rules::planner::comparison"));
     }
 
+    /// All three modules were once below `host`, where the reconciler was `host::reporter`.
     #[test]
     fn longest_prefix_applies() {
         let filter = "chronik_agent::host=debug,chronik_agent::host::reporter=warn,chronik_agent::agent::event_loop=off";
