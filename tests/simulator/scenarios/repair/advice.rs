@@ -19,6 +19,10 @@ use crate::{
     },
 };
 
+/// The seed of the scenarios that are not random.
+const SEED: u64 = 1;
+const NO_MUTANT: Option<Mutant> = None;
+
 /// The number of looks at the status within which the cluster must be healthy.
 const VISITS: usize = 60;
 const CURABLE: [FaultKind; 4] = [
@@ -50,12 +54,13 @@ fn strike(fault: FaultKind, hosts: &[HostIndex]) -> Strike {
     }
 }
 
+/// A simulated operator does whatever the status advises, and must need only harmless steps.
 #[test]
 fn same_fault_on_every_host_is_cured_without_a_recovery() {
     for fault in CURABLE {
         let strikes = [strike(fault, &FOUNDERS)];
 
-        let run = follow_advice(1, &Setup::etcd(3, 0), &strikes, None);
+        let run = follow_advice(SEED, &Setup::etcd(3, 0), &strikes, NO_MUTANT);
 
         assert_eq!(run.expect_no_violation(), Ok(()), "{fault:?}\n{}", run.log);
         let kinds_of_steps = Vec::from_iter(run.operator.steps.keys().copied());
@@ -72,7 +77,7 @@ fn simulation_catches_a_status_that_misreports_full_disks() {
         (Mutant::HiddenObstacles, Property::Convergence),
         (Mutant::ObstaclesAsDamage, Property::SafeAdvice),
     ] {
-        let run = follow_advice(1, &Setup::etcd(3, 0), &strikes, Some(mutant));
+        let run = follow_advice(SEED, &Setup::etcd(3, 0), &strikes, Some(mutant));
 
         assert!(
             run.oracle.violations.contains_key(&violated),
@@ -88,6 +93,7 @@ fn most_advanced_survivor_is_advised() {
     let most_advanced = 2;
     let majority = [0, 3, 4];
     let setup = Setup::etcd(5, 1);
+    // The survivor that loses power later has more writes, but its data volume is not mounted at first.
     let strikes = [
         strike(FaultKind::PowerCut, &[lagging]).then_wait(5 * SECOND),
         strike(FaultKind::PowerCut, &[most_advanced]).then_wait(Duration::ZERO),
@@ -95,12 +101,12 @@ fn most_advanced_survivor_is_advised() {
         strike(FaultKind::LateVolume, &[most_advanced]),
     ];
 
-    let run = follow_advice(1, &setup, &strikes, None);
+    let run = follow_advice(SEED, &setup, &strikes, NO_MUTANT);
     assert_eq!(run.expect_no_violation(), Ok(()), "{}", run.log);
     assert_eq!(run.operator.steps["recover"], 1, "{}", run.log);
 
     // If the survivors report the same position, the wrong one is recovered.
-    let run = follow_advice(1, &setup, &strikes, Some(Mutant::EqualPositions));
+    let run = follow_advice(SEED, &setup, &strikes, Some(Mutant::EqualPositions));
     assert!(
         run.oracle.violations.contains_key(&Property::BestCopy),
         "{}",
@@ -126,7 +132,7 @@ fn newer_backup_is_waited_for_and_does_not_outrank_the_writes_after_it_was_given
         strike(FaultKind::DiskLoss, &[LEADER, FOLLOWER]),
     ];
 
-    let run = follow_advice(STORE_CAN_BE_REPAIRED, &setup, &strikes, None);
+    let run = follow_advice(STORE_CAN_BE_REPAIRED, &setup, &strikes, NO_MUTANT);
     assert_eq!(run.expect_no_violation(), Ok(()), "{}", run.log);
     assert!(!run.operator.steps.contains_key("recover"), "{}", run.log);
 
@@ -142,6 +148,7 @@ fn newer_backup_is_waited_for_and_does_not_outrank_the_writes_after_it_was_given
         run.repair_store();
         run.run_for(90 * SECOND);
 
+        // The second recovery must use the surviving disk. Only the mutant prefers the backup that was given up.
         let used_backup = run.record().last_recovery.map(|it| it.backup.is_some());
         assert_eq!(
             used_backup,
@@ -212,7 +219,7 @@ fn outdated_report_of_a_crash_loop_or_a_live_host_leads_to_no_recovery() {
             ],
         ),
     ] {
-        let run = follow_advice(seed, setup, &strikes, None);
+        let run = follow_advice(seed, setup, &strikes, NO_MUTANT);
 
         assert_eq!(run.expect_no_violation(), Ok(()), "{case}\n{}", run.log);
     }
@@ -233,7 +240,7 @@ fn spare_with_a_full_disk_is_not_named_as_the_successor() {
         strike(FaultKind::HostLoss, &[FOLLOWER]).then_wait(2 * SECOND),
     ];
 
-    let run = follow_advice(seed, &Setup::etcd(3, 1), &strikes, None);
+    let run = follow_advice(seed, &Setup::etcd(3, 1), &strikes, NO_MUTANT);
 
     assert_eq!(run.expect_no_violation(), Ok(()), "{}", run.log);
 }
@@ -248,7 +255,7 @@ fn obedient_operator_loses_nothing_and_is_never_refused() {
 
     for seed in seeds.clone() {
         let (setup, strikes) = random_case(seed);
-        let mut run = follow_advice(seed, &setup, &strikes, None);
+        let mut run = follow_advice(seed, &setup, &strikes, NO_MUTANT);
 
         for (step, count) in &run.operator.steps {
             *steps.entry(*step).or_default() += count;

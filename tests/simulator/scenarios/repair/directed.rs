@@ -275,6 +275,7 @@ fn request_to_replace_a_waiting_host_adds_no_voter() {
 #[test]
 fn running_voter_stays_while_another_lags() {
     check_needs(Safeguard::CurrentCopies, &Setup::etcd(3, 0), |run| {
+        // Each of the follower's writes takes 7 s.
         run.inject(FaultKind::SlowDisk(7), FOLLOWER, FOREVER);
         run.run_for(20 * SECOND);
 
@@ -311,6 +312,7 @@ fn interrupted_replacement_of_the_leader_is_finished() {
             run.log.contains("n0: remove n0")
         })?;
 
+        // The operator presses Ctrl-C, so the agents must finish by themselves.
         run.interrupt_commands();
 
         run.expect_voters_unchanged_for(5 * SECOND)?;
@@ -318,6 +320,7 @@ fn interrupted_replacement_of_the_leader_is_finished() {
     });
 }
 
+/// The follower cannot reach the leader, but must still learn the leader's verdict that the cluster is degraded.
 #[test]
 fn voter_cut_off_from_the_leader_gets_its_verdict_and_is_replaced() {
     check(&Setup::etcd(3, 1), |run| {
@@ -485,6 +488,7 @@ fn slow_commits_are_no_outage_but_a_hang_or_an_alarm_is() {
 
     for fault in [FaultKind::HungDisk, FaultKind::NoSpaceAlarm] {
         check(&Setup::etcd(3, 0), |run| {
+            // Each of the followers' writes takes 3 s.
             run.inject_all(FaultKind::SlowDisk(3), [FOLLOWER, OTHER_FOLLOWER], FOREVER);
 
             run.expect_never(40 * SECOND, "an agent reports an outage", |run| {

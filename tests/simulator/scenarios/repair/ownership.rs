@@ -23,6 +23,9 @@ use crate::{
     },
 };
 
+/// The seed of the scenarios that are not random.
+const SEED: u64 = 1;
+
 /// Long enough for a recovery with its objection period.
 const A_WHILE: Duration = Duration::from_secs(50);
 
@@ -84,7 +87,7 @@ impl Pair {
 
     /// Lets the other deployment take production's place while that is shut down. Returns production's writes.
     fn replace_production(&mut self) -> usize {
-        self.strike_production(FaultKind::Shutdown, A_WHILE);
+        self.inject_on_production(FaultKind::Shutdown, A_WHILE);
         let writes = (0..3)
             .map(|host| self.production.contents_on(host).writes)
             .max();
@@ -125,7 +128,7 @@ impl Pair {
         );
     }
 
-    fn strike_production(&mut self, fault: FaultKind, lasts: Duration) {
+    fn inject_on_production(&mut self, fault: FaultKind, lasts: Duration) {
         self.production.inject_all(fault, FOUNDERS, lasts);
         self.run_for(SECOND);
     }
@@ -210,7 +213,7 @@ fn same_store_and_identity(production: &Site, other: Site) -> Site {
 fn cluster_that_is_scaled_to_zero_is_not_replaced_unless_it_is_named() {
     for (shares_seeds, shares_key) in [(false, true), (true, false), (true, true)] {
         let case = format!("shares seeds: {shares_seeds}, shares key: {shares_key}");
-        let mut pair = Pair::new(1, |production, mut other| {
+        let mut pair = Pair::new(SEED, |production, mut other| {
             let identity = &production.identity;
             if shares_seeds {
                 other.identity.seeds.extend(identity.seeds.iter().cloned());
@@ -220,7 +223,7 @@ fn cluster_that_is_scaled_to_zero_is_not_replaced_unless_it_is_named() {
             }
             same_store(production, other)
         });
-        pair.strike_production(FaultKind::Shutdown, A_WHILE);
+        pair.inject_on_production(FaultKind::Shutdown, A_WHILE);
 
         let refusal = pair.restore_other(Request::default()).expect_err(&case);
         assert!(refusal.contains("--replace"), "{case}: {refusal}");
@@ -235,9 +238,10 @@ fn cluster_that_is_scaled_to_zero_is_not_replaced_unless_it_is_named() {
 #[test]
 fn twin_must_name_a_cluster_that_cannot_reach_its_store() {
     for is_named in [false, true] {
-        let mut pair = Pair::new(1, same_store_and_identity);
+        let mut pair = Pair::new(SEED, same_store_and_identity);
+        // A cloud of its own lists none of production's hosts.
         pair.other.site.cloud = Site::new(1).cloud;
-        pair.strike_production(FaultKind::StoreOutage, A_WHILE);
+        pair.inject_on_production(FaultKind::StoreOutage, A_WHILE);
 
         let request = if is_named {
             pair.request_to_replace_production()
@@ -260,9 +264,9 @@ fn destroyed_cluster_is_not_recovered_by_another_deployment() {
         (same_store as fn(&Site, Site) -> Site, true),
         (same_store_and_identity, false),
     ] {
-        let mut pair = Pair::new(1, site);
+        let mut pair = Pair::new(SEED, site);
 
-        pair.strike_production(FaultKind::Termination, FOREVER);
+        pair.inject_on_production(FaultKind::Termination, FOREVER);
         pair.run_for(A_WHILE);
 
         assert_eq!(
@@ -278,11 +282,12 @@ fn destroyed_cluster_is_not_recovered_by_another_deployment() {
 #[test]
 fn running_majority_is_not_replaced_while_it_cannot_object() {
     for is_listed in [true, false] {
-        let mut pair = Pair::new(1, same_store);
+        let mut pair = Pair::new(SEED, same_store);
         if !is_listed {
+            // A cloud of its own lists none of production's hosts.
             pair.other.site.cloud = Site::new(1).cloud;
         }
-        pair.strike_production(FaultKind::StoreOutage, FOREVER);
+        pair.inject_on_production(FaultKind::StoreOutage, FOREVER);
 
         let result = pair.restore_other(Request {
             force: false,
@@ -302,6 +307,7 @@ fn rehearsal_on_a_copy_that_is_synced_back_changes_nothing() {
         pair.restore_other(pair.request_to_replace_production())
             .unwrap();
         if is_by_earlier_release {
+            // Release 0.3.0 names no store or deployment in its records. Site 1 is the other deployment.
             pair.other.site.store.strip_ownership(1);
         }
         pair.production
@@ -313,7 +319,7 @@ fn rehearsal_on_a_copy_that_is_synced_back_changes_nothing() {
 
     for is_by_earlier_release in [false, true] {
         println!("by an earlier release: {is_by_earlier_release}");
-        rehearse(Pair::new(1, copied_store), is_by_earlier_release).assert_production_unharmed();
+        rehearse(Pair::new(SEED, copied_store), is_by_earlier_release).assert_production_unharmed();
     }
 
     // The store's name is what protects production: a copy with the same name does affect it.
@@ -327,7 +333,7 @@ fn rehearsal_on_a_copy_that_is_synced_back_changes_nothing() {
         )
     };
     let is_by_earlier_release = false;
-    let mut mutant = rehearse(Pair::new(1, copy_with_same_name), is_by_earlier_release);
+    let mut mutant = rehearse(Pair::new(SEED, copy_with_same_name), is_by_earlier_release);
     mutant.run_for(A_WHILE);
     assert!(!mutant.is_each_unaffected());
 }
@@ -335,7 +341,7 @@ fn rehearsal_on_a_copy_that_is_synced_back_changes_nothing() {
 /// A second running cluster is given production's store and record, as a clone of its hosts would have them.
 #[test]
 fn clone_neither_writes_to_its_originals_store_nor_restores_through_it() {
-    let mut pair = Pair::new(1, |_, other| other);
+    let mut pair = Pair::new(SEED, |_, other| other);
     let original = pair.production.record();
 
     pair.other
@@ -358,7 +364,7 @@ fn clone_neither_writes_to_its_originals_store_nor_restores_through_it() {
 /// A deployment that starts from production's backup gets its data, but does not record production as an ancestor.
 #[test]
 fn import_gives_an_unrelated_cluster() {
-    let mut pair = Pair::new(1, |production, other| Site {
+    let mut pair = Pair::new(SEED, |production, other| Site {
         source: Some(production.store.clone()),
         ..other
     });
@@ -379,7 +385,7 @@ fn import_gives_an_unrelated_cluster() {
 #[test]
 fn blank_hosts_with_a_mistyped_store_do_not_bootstrap_beside_one_that_knows_the_cluster() {
     for mistyped_hosts in 1..=3 {
-        let pair = &mut Pair::new(1, |production, other| Site {
+        let pair = &mut Pair::new(SEED, |production, other| Site {
             mistyped: (0..mistyped_hosts).collect(),
             ..same_store(production, other)
         });
@@ -399,7 +405,8 @@ fn blank_hosts_with_a_mistyped_store_do_not_bootstrap_beside_one_that_knows_the_
 #[test]
 fn store_can_be_moved_with_or_without_its_objects() {
     for is_copied in [true, false] {
-        let run = &mut Deployment::new(1, &auto_recovering(3, 0));
+        let run = &mut Deployment::new(SEED, &auto_recovering(3, 0));
+        // An empty store with another name than the current one.
         let new_store = Site::new(0).store.named_like(&Site::new(1).store);
         if is_copied {
             new_store.sync_from(&run.site.store, false);
@@ -420,13 +427,14 @@ fn store_can_be_moved_with_or_without_its_objects() {
 #[test]
 fn cluster_that_was_replaced_by_mistake_is_reinstated_from_its_disks() {
     for is_other_in_seeds in [false, true] {
-        let mut pair = Pair::new(1, same_store);
+        let mut pair = Pair::new(SEED, same_store);
         if is_other_in_seeds {
             pair.hosts_that_see_other = FOUNDERS.to_vec();
         }
         let writes = pair.replace_production();
 
         let plan = pair.reinstate_production().unwrap();
+        // The plan warns of the other deployment's server only if that answers on a seed.
         let names_server = plan.warnings.concat().contains("other-0:2380");
         assert_eq!(names_server, is_other_in_seeds);
 
@@ -441,7 +449,7 @@ fn cluster_that_was_replaced_by_mistake_is_reinstated_from_its_disks() {
 fn reinstatement_is_cancelled_if_the_other_cluster_does_not_stop() {
     for fault in [FaultKind::BrokenAgent, FaultKind::StoreOutage] {
         let reinstate = |mutant| {
-            let mut pair = Pair::new(1, same_store);
+            let mut pair = Pair::new(SEED, same_store);
             pair.hosts_that_see_other = FOUNDERS.to_vec();
             pair.production.operator.mutant = mutant;
             pair.replace_production();
@@ -472,7 +480,7 @@ fn reinstatement_is_cancelled_if_the_other_cluster_does_not_stop() {
 #[test]
 fn reinstatement_waits_for_a_server_that_only_one_host_sees() {
     let reinstate = |witness, mutant| {
-        let mut pair = Pair::new(1, same_store);
+        let mut pair = Pair::new(SEED, same_store);
         pair.hosts_that_see_other = vec![witness];
         pair.production.site.mutant = mutant;
         pair.replace_production();
@@ -504,7 +512,7 @@ fn reinstatement_waits_for_a_server_that_only_one_host_sees() {
 fn reinstatement_waits_for_a_provider_that_fails() {
     let witness = 1;
     for mutant in [None, Some(Mutant::IgnoredProviderFailure)] {
-        let mut pair = Pair::new(1, same_store);
+        let mut pair = Pair::new(SEED, same_store);
         pair.hosts_that_see_other = vec![witness];
         pair.production.operator.mutant = mutant;
         pair.replace_production();
@@ -533,7 +541,7 @@ fn reinstatement_waits_for_a_provider_that_fails() {
 #[test]
 fn reinstatement_beside_a_proxy_on_a_seed_needs_force() {
     for force in [false, true] {
-        let mut pair = Pair::new(1, same_store);
+        let mut pair = Pair::new(SEED, same_store);
         pair.replace_production();
         let proxy = BTreeMap::from([("proxy:2380".to_owned(), Reply::Open)]);
         pair.production.site.foreign_servers.insert(FOLLOWER, proxy);
@@ -559,7 +567,7 @@ fn reinstatement_beside_a_proxy_on_a_seed_needs_force() {
 /// Another deployment has replaced production, and runs on hosts among its seeds. A restore would make two clusters.
 #[test]
 fn restore_is_refused_while_a_server_answers_on_a_seed() {
-    let mut pair = Pair::new(1, same_store);
+    let mut pair = Pair::new(SEED, same_store);
     pair.hosts_that_see_other = FOUNDERS.to_vec();
     pair.replace_production();
 
@@ -602,6 +610,7 @@ fn random_mistakes_never_harm_production() {
             same_store_and_identity,
         ];
         let mut pair = Pair::new(seed, sites[seed as usize % 4]);
+        // The first and the last of `sites` use production's store itself.
         let is_shared = [0, 3].contains(&(seed % 4));
         let is_twin = seed % 4 == 3;
         let original = pair.production.site.store.clone();
@@ -620,11 +629,10 @@ fn random_mistakes_never_harm_production() {
                 Step::SyncFromProduction if !is_shared => own.sync_from(&original, rng.random()),
                 Step::UseProductionStore => pair.other.use_store(&original, None),
                 Step::ShutDownProduction => {
-                    pair.strike_production(FaultKind::Shutdown, SECOND * rng.random_range(5..30))
+                    pair.inject_on_production(FaultKind::Shutdown, SECOND * rng.random_range(5..30))
                 }
-                Step::CutProductionFromStore => {
-                    pair.strike_production(FaultKind::StoreOutage, SECOND * rng.random_range(5..30))
-                }
+                Step::CutProductionFromStore => pair
+                    .inject_on_production(FaultKind::StoreOutage, SECOND * rng.random_range(5..30)),
                 Step::LoseMajorityOfOther => {
                     pair.other
                         .inject_all(FaultKind::DiskLoss, [FOLLOWER, OTHER_FOLLOWER], SECOND)

@@ -187,6 +187,7 @@ fn learner_that_has_copied_nothing_from_a_lost_restorer_is_not_restored() {
     check(&slow_copies, |run| {
         run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], SECOND);
         run.run_until(RECOVERY_LIMIT, |run| run.record().last_recovery.is_some());
+        // The restorer can store no backup of the recovered cluster.
         run.inject(FaultKind::StoreOutage, restorer, FOREVER);
         run.expect_within(RECOVERY_LIMIT, "a new host begins to copy", |run| {
             run.has_data(NEWCOMER) || run.has_data(NEWCOMER + 1)
@@ -199,7 +200,7 @@ fn learner_that_has_copied_nothing_from_a_lost_restorer_is_not_restored() {
 }
 
 /// Checks that a scenario passes, and that it fails with an `exec` that can neither prepare nor export.
-fn check_needs_launcher(scenario: impl Fn(&mut Deployment) -> Checked) {
+fn check_needs_prepare_and_export(scenario: impl Fn(&mut Deployment) -> Checked) {
     check(&auto_recovering(3, 0), &scenario);
 
     let mutant = &mut Deployment::new(1, &auto_recovering(3, 0));
@@ -218,7 +219,7 @@ fn orderly_shutdown_loses_nothing() {
         (leader_first, 5 * SECOND),
         (leader_last, SECOND),
     ] {
-        check_needs_launcher(|run| {
+        check_needs_prepare_and_export(|run| {
             for host in order {
                 run.inject(FaultKind::OrderlyStop, host, FOREVER);
                 run.run_for(pause);
@@ -249,7 +250,7 @@ fn restart_beside_a_serving_majority_takes_no_backup() {
 #[test]
 fn oldest_server_restores_the_data_of_an_upgraded_survivor() {
     let upgraded = OTHER_FOLLOWER;
-    check_needs_launcher(|run| {
+    check_needs_prepare_and_export(|run| {
         run.inject(FaultKind::NewerServer, upgraded, FOREVER);
         run.inject_all(FaultKind::DiskLoss, [LEADER, FOLLOWER], SECOND);
 
@@ -262,7 +263,7 @@ fn oldest_server_restores_the_data_of_an_upgraded_survivor() {
     });
 }
 
-fn first_backup(run: &Deployment) -> Request {
+fn request_for_first_backup(run: &Deployment) -> Request {
     Request {
         wanted: Wanted::Backup(run.site.store.list().remove(0).id),
         ..Request::default()
@@ -271,10 +272,10 @@ fn first_backup(run: &Deployment) -> Request {
 
 #[test]
 fn restore_that_cannot_be_staged_stops_no_server() {
-    check_needs_launcher(|run| {
+    check_needs_prepare_and_export(|run| {
         run.inject_all(FaultKind::BrokenRestoreTool, FOUNDERS, FOREVER);
 
-        let response = run.restore(FOLLOWER, first_backup(run));
+        let response = run.restore(FOLLOWER, request_for_first_backup(run));
 
         run.expect_never(20 * SECOND, "a voter stops", |run| {
             run.working_voters().len() < 3
@@ -286,7 +287,8 @@ fn restore_that_cannot_be_staged_stops_no_server() {
 #[test]
 fn restore_of_the_wrong_backup_can_be_undone() {
     check(&auto_recovering(3, 0), |run| {
-        run.restore(FOLLOWER, first_backup(run))?;
+        run.restore(FOLLOWER, request_for_first_backup(run))?;
+        // The restore stops all servers, and saves their data as the undo backup.
         run.run_until(RECOVERY_LIMIT, |run| run.working_voters().is_empty());
         let writes_before = most_writes_on_a_founder(run);
         run.run_for(RECOVERY_LIMIT);
@@ -349,7 +351,7 @@ fn restore_is_finished_only_if_every_copy_is_accounted_for() {
     ] {
         check(&on_request, |run| {
             run.site.copy_time = 10 * SECOND;
-            run.restore(FOLLOWER, first_backup(run))?;
+            run.restore(FOLLOWER, request_for_first_backup(run))?;
 
             run.inject_all(fault, hosts.clone(), FOREVER);
             run.add_host();
@@ -462,7 +464,7 @@ fn recovery_ends_the_turn_of_a_lost_host() {
 }
 
 /// Gives each host its keys, and returns the keys of the backups that follow; "-" for none.
-fn keys_in_use(run: &mut Deployment, files: [&str; 3], time: Duration) -> Vec<String> {
+fn set_keys_and_list_used(run: &mut Deployment, files: [&str; 3], time: Duration) -> Vec<String> {
     let files = files
         .into_iter()
         .map(|file| Vec::from_iter(file.chars().map(String::from)));
@@ -490,8 +492,8 @@ fn recovery_waits_for_the_key_of_the_latest_backup() {
         &auto_recovering(3, 0),
         |run| {
             // The older backups are unencrypted, and the later ones need the key "a".
-            assert_eq!(keys_in_use(run, [""; 3], 70 * SECOND), ["-"]);
-            assert_eq!(keys_in_use(run, ["a"; 3], 70 * SECOND), ["a"]);
+            assert_eq!(set_keys_and_list_used(run, [""; 3], 70 * SECOND), ["-"]);
+            assert_eq!(set_keys_and_list_used(run, ["a"; 3], 70 * SECOND), ["a"]);
 
             // The hosts that replace the founders have no key.
             run.inject_all(FaultKind::Termination, FOUNDERS, SECOND);
@@ -525,7 +527,7 @@ fn key_changes_only_once_all_hosts_have_the_new_one() {
             ];
 
             for (files, expected) in steps {
-                let used = keys_in_use(run, files, 70 * SECOND);
+                let used = set_keys_and_list_used(run, files, 70 * SECOND);
                 ensure_eq(used, expected, &format!("the keys used with {files:?}"))?;
             }
             Ok(())
@@ -540,6 +542,7 @@ fn host_without_data_polls_only_while_no_voter_can() {
     check_catches(StoreMutant::AlwaysWatching, &auto_recovering(3, 1), |run| {
         run.add_host();
         run.run_for(30 * SECOND);
+        // Once the new host has settled, only the hosts with data poll the store.
         run.site.polls.clear();
         run.run_for(120 * SECOND);
 
@@ -642,6 +645,7 @@ fn every_recovery_ends() {
         let run = &mut Deployment::new(*seed, &setup);
         run.site.copy_time = SECOND * *[0, 3, 10, 30, 150].choose(rng).unwrap();
 
+        // This fails if a recovery is neither committed nor cancelled in time.
         let result = overlap_recovery(run, &setup, rng).and_then(|()| run.expect_no_violation());
         if let Err(problem) = &result {
             eprintln!(

@@ -17,6 +17,7 @@ use crate::world::deployment::{
 fn running_server_that_is_removed_with_its_own_tool_stays_out_with_its_data() {
     check_needs(Safeguard::RemovalIntent, &Setup::etcd(3, 0), |run| {
         run.remove_with_server_tool(OTHER_FOLLOWER);
+        // The agent gets time to record the removal before the reboot.
         run.run_for(15 * SECOND);
 
         run.inject(FaultKind::PowerCut, OTHER_FOLLOWER, SECOND);
@@ -32,6 +33,7 @@ fn running_server_that_is_removed_with_its_own_tool_stays_out_with_its_data() {
 fn failed_server_that_is_removed_with_its_own_tool_rejoins() {
     check(&Setup::etcd(3, 0), |run| {
         run.inject(FaultKind::ServerStop, OTHER_FOLLOWER, 30 * SECOND);
+        // The agents get time to notice the failure. The server stays down for 10 s after its removal.
         run.run_for(20 * SECOND);
 
         run.remove_with_server_tool(OTHER_FOLLOWER);
@@ -68,6 +70,7 @@ fn former_voter_that_is_the_spare_records_its_real_removal() {
     });
 }
 
+/// A server that rejoins whenever it starts, as NATS does, is held back while it may have been removed.
 #[test]
 fn isolated_server_that_would_erase_its_data_does_not_restart_after_its_removal() {
     let setup = Setup {
@@ -79,6 +82,7 @@ fn isolated_server_that_would_erase_its_data_does_not_restart_after_its_removal(
         run.inject(FaultKind::Isolation, OTHER_FOLLOWER, FOREVER);
         run.expect_voters(&[LEADER, FOLLOWER, SPARE], 2 * LONG_TIMEOUT)?;
 
+        // The launcher restarts after a second, still cut off from the other hosts.
         run.inject(FaultKind::ServerStop, OTHER_FOLLOWER, SECOND);
         run.expect_never(30 * SECOND, "the removed server starts", |run| {
             run.has_server(OTHER_FOLLOWER)
@@ -95,9 +99,11 @@ fn guarded_server_restarts_in_contact_with_a_majority() {
     };
 
     check(&setup, |run| {
+        // One voter is off for long enough to be missed, which leaves a bare majority.
         run.inject(FaultKind::PowerCut, FOLLOWER, FOREVER);
         run.run_for(20 * SECOND);
 
+        // This host and the leader are that majority, so the guard must allow the restart.
         run.inject(FaultKind::ServerStop, OTHER_FOLLOWER, SECOND);
 
         run.expect_within(10 * SECOND, "the server restarts", |run| {
@@ -120,11 +126,12 @@ fn single_voter_without_learners_grows_even_if_its_agent_restarts() {
         check_needs(
             Safeguard::SecondVoter,
             &setup,
-            expect_growth_to_three_on_request,
+            request_second_voter_and_expect_three,
         );
     }
 }
 
+/// The members have no ordinals. The cluster shrinks to one voter, and then grows again on the same hosts.
 #[test]
 fn former_voter_without_a_number_becomes_the_second_voter() {
     let setup = Setup {
@@ -137,7 +144,7 @@ fn former_voter_without_a_number_becomes_the_second_voter() {
         run.set_voters(1);
         run.expect_voters(&[LEADER], 5 * LONG_TIMEOUT)?;
 
-        expect_growth_to_three_on_request(run)
+        request_second_voter_and_expect_three(run)
     });
 }
 
@@ -153,7 +160,7 @@ fn turn_voter_into_spare(run: &mut Deployment) -> usize {
 }
 
 /// The second voter suspends the quorum, so it is added only on request. That must be the only unsafe change.
-fn expect_growth_to_three_on_request(run: &mut Deployment) -> Checked {
+fn request_second_voter_and_expect_three(run: &mut Deployment) -> Checked {
     run.run_for(30 * SECOND);
     run.set_voters(3);
     run.expect_voters_unchanged_for(20 * SECOND)?;

@@ -121,6 +121,7 @@ fn backups_that_keep_hanging_are_taken_over() {
     for healthy in [FOLLOWER, OTHER_FOLLOWER] {
         check(&auto_recovering(3, 0), |run| {
             for host in FOUNDERS.into_iter().filter(|host| *host != healthy) {
+                // Each backup of this host fails after 120 s.
                 run.inject(FaultKind::SlowBackups(120), host, FOREVER);
                 run.inject(FaultKind::StoreOutage, host, FOREVER);
             }
@@ -134,6 +135,7 @@ fn backups_that_keep_hanging_are_taken_over() {
 #[test]
 fn backup_of_a_paused_agent_is_taken_over() {
     check(&auto_recovering(3, 0), |run| {
+        // The leader's backup would take 600 s, which outlasts the test.
         run.inject(FaultKind::SlowBackups(600), LEADER, FOREVER);
         run.expect_within(2 * MINUTE, "the leader begins a backup", |run| {
             run.backing_up() == [LEADER]
@@ -150,6 +152,7 @@ fn backup_of_a_paused_agent_is_taken_over() {
 #[test]
 fn silent_store_delays_a_restart_by_seconds() {
     check(&auto_recovering(3, 0), |run| {
+        // The store takes 600 s to answer, but the rebooted voter must work within 8 s.
         run.inject(FaultKind::SlowRecords(600), FOLLOWER, FOREVER);
         run.inject(FaultKind::PowerCut, FOLLOWER, 2 * SECOND);
         run.run_for(2 * SECOND);
@@ -162,6 +165,7 @@ fn silent_store_delays_a_restart_by_seconds() {
 fn slow_store_allows_a_recovery() {
     check(&auto_recovering(3, 0), |run| {
         let present_and_future_hosts = 0..6;
+        // Each read or write of the store's record takes 6 s.
         run.inject_all(FaultKind::SlowRecords(6), present_and_future_hosts, FOREVER);
 
         run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], SECOND);
@@ -178,6 +182,7 @@ fn slow_store_allows_a_recovery() {
 fn majority_can_object_through_a_slow_store() {
     for offset in [0, 8, 16] {
         check(&auto_recovering(3, 0), |run| {
+            // The store answers the voters in 25 s, and the newcomer in 8 s.
             run.inject_all(FaultKind::SlowRecords(25), FOUNDERS, FOREVER);
             run.inject(FaultKind::SlowRecords(8), NEWCOMER, FOREVER);
             run.inject(FaultKind::Isolation, NEWCOMER, FOREVER);

@@ -19,6 +19,7 @@ fn ten_quotas_are_written_and_compacted_without_an_alarm() {
     check_needs(Safeguard::DefragTurn, &Setup::etcd(3, 1), |run| {
         let changes = run.oracle.changes.len();
 
+        // Twelve writes of 85% add up to ten quotas. Each compaction keeps 5% of the quota.
         for round in 0..12 {
             let is_stored = run.store_data(QUOTA / 100 * 85);
             ensure(is_stored, &format!("write {round} is accepted"))?;
@@ -35,6 +36,7 @@ fn ten_quotas_are_written_and_compacted_without_an_alarm() {
 #[test]
 fn small_or_frequent_gains_are_not_worth_a_pause() {
     check(&Setup::etcd(3, 0), |run| {
+        // The cases build on each other: the third frees what the second has kept.
         for (case, written, kept, total_defragmentations) in [
             ("few bytes to gain", QUOTA / 25, 0, 0),
             ("a small share to gain", QUOTA / 2, QUOTA / 3, 0),
@@ -105,6 +107,7 @@ fn defragmentation_is_called_off_if_another_voter_stops_after_the_grant() {
     check_needs(Safeguard::TurnTolerance, &Setup::etcd(3, 0), |run| {
         run.store_data(QUOTA / 2);
         run.compact(QUOTA / 20);
+        // The follower drains once its turn is granted, before it defragments.
         run.run_until(60 * SECOND, |it| it.is_draining(FOLLOWER))
             .unwrap();
 
@@ -127,6 +130,7 @@ fn member_that_an_operator_defragments_is_named_and_stays() {
     let waiting_host = SPARE + 1;
     for host in [FOLLOWER, SPARE] {
         check_needs(Safeguard::DefragHold, &Setup::etcd(3, 2), |run| {
+            // One byte gives the simulated databases a size and a quota.
             run.store_data(1);
             run.defragment(host, 3 * LONG_TIMEOUT);
             run.run_for(2 * LONG_TIMEOUT);
@@ -146,6 +150,7 @@ fn member_whose_defragmentation_hangs_is_replaced_in_the_end() {
     };
 
     check(&setup, |run| {
+        // One byte gives the simulated databases a size and a quota.
         run.store_data(1);
         run.defragment(FOLLOWER, FOREVER);
 

@@ -239,6 +239,7 @@ fn removal_of_another_voter_waits_for_the_turn() {
     }
 }
 
+/// The spare asks to reboot while a voter is down. It gets its turn only after it has taken over the vote.
 #[test]
 fn spare_replaces_a_failed_voter_before_it_reboots() {
     let mut run = Deployment::new(1, &Setup::etcd(3, 1));
@@ -256,6 +257,7 @@ fn spare_replaces_a_failed_voter_before_it_reboots() {
 fn turn_is_given_back_if_another_voter_stops_before_it_is_used() {
     let mut run = Deployment::new(1, &Setup::etcd(3, 0));
     run.ask_to_reboot(FOLLOWER, FaultKind::Shutdown, seconds(10));
+    // The follower drains once its turn is granted. `has_turn` holds only when it may reboot.
     run.run_until(seconds(30), |it| it.is_draining(FOLLOWER))
         .unwrap();
 
@@ -272,6 +274,7 @@ fn no_turn_costs_the_quorum_under_random_faults() {
         let (setup, faults) = super::random_case(seed);
         let mut run = Deployment::new(seed, &setup);
         ask_all_to_reboot(&mut run, &setup, FaultKind::Shutdown, seconds(15));
+        // The faults begin at a different point of the rollout for each seed.
         run.run_for(seconds(seed % 40));
 
         run.run_schedule(&faults);

@@ -17,6 +17,10 @@ use crate::{
     },
 };
 
+/// The seed of the scenarios that are not random.
+const SEED: u64 = 1;
+const NO_MUTANT: Option<Mutant> = None;
+
 const SEEDS: u64 = 8;
 /// The host on which the cluster is recovered.
 const SURVIVOR: usize = 0;
@@ -24,7 +28,7 @@ const OLD_MAJORITY: [usize; 2] = [1, 2];
 /// The time after which the other agents count as failed.
 const DETECTION: Duration = Duration::from_secs(45);
 
-fn deploy(seed: u64, recovery: Recovery, mutant: Option<Mutant>) -> Deployment {
+fn deploy_three_voters(seed: u64, recovery: Recovery, mutant: Option<Mutant>) -> Deployment {
     let mut run = Deployment::new(
         seed,
         &Setup {
@@ -51,7 +55,7 @@ fn is_split(run: &Deployment) -> bool {
 /// Asserts that `scenario` ends with two clusters under `mutant`, and only then.
 fn assert_split_only_with(mutant: Mutant, recovery: Recovery, scenario: impl Fn(&mut Deployment)) {
     for mutant in [None, Some(mutant)] {
-        let mut run = deploy(1, recovery, mutant);
+        let mut run = deploy_three_voters(SEED, recovery, mutant);
         scenario(&mut run);
         assert_eq!(
             is_split(&run),
@@ -72,7 +76,8 @@ fn lose_majority_and_recover(run: &mut Deployment) {
 
 #[test]
 fn no_server_is_admitted_until_a_split_brain_is_resolved() {
-    let mut run = deploy(1, Recovery::Off, None);
+    let mut run = deploy_three_voters(SEED, Recovery::Off, NO_MUTANT);
+    // Another host bootstraps a cluster of its own, and then joins the gossip.
     run.merge_with_rival();
 
     let joiner = run.next_host().unwrap();
@@ -81,6 +86,7 @@ fn no_server_is_admitted_until_a_split_brain_is_resolved() {
     assert_eq!(admitted_after, None, "{}", run.describe());
     assert!(run.is_in_conflict(joiner), "{}", run.describe());
 
+    // The operator runs `bootstrap resolve` in favour of the original cluster.
     run.abandon_rival();
     let started_after = run.run_until(60 * SECOND, |it| it.has_server(joiner));
     assert!(started_after.is_some(), "{}", run.describe());
@@ -91,8 +97,9 @@ fn no_server_is_admitted_until_a_split_brain_is_resolved() {
 #[test]
 fn old_majority_that_has_seen_the_new_cluster_waits_through_its_restart() {
     for mutant in [None, Some(Mutant::ForgottenSuccessors)] {
-        let mut run = deploy(1, Recovery::WithoutStore, mutant);
+        let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, mutant);
         lose_majority_and_recover(&mut run);
+        // The old hosts regain power 5 s from now.
         inject_on_old_majority(&mut run, FaultKind::BrokenAgent, FOREVER);
         run.run_for(40 * SECOND);
 
@@ -109,6 +116,7 @@ fn old_majority_that_has_seen_the_new_cluster_waits_through_its_restart() {
     }
 }
 
+/// The launchers must keep checking (`NoLookout`), and recognise the successor by its cluster id (`NoLineage`).
 #[test]
 fn old_majority_that_started_alone_stops_when_the_new_cluster_appears() {
     for mutant in [Mutant::NoLookout, Mutant::NoLineage] {
@@ -126,8 +134,9 @@ fn old_majority_that_started_alone_stops_when_the_new_cluster_appears() {
 /// The recovered cluster has a random id, as with release 0.6.0, so nothing marks it as the old one's successor.
 #[test]
 fn old_majority_without_agents_waits_beside_a_recovery_that_shows_no_descent() {
-    let mut run = deploy(1, Recovery::WithoutStore, Some(Mutant::NoLineage));
+    let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, Some(Mutant::NoLineage));
     lose_majority_and_recover(&mut run);
+    // The old hosts regain power 5 s from now.
     inject_on_old_majority(&mut run, FaultKind::BrokenAgent, FOREVER);
 
     let started_after = run.run_until(90 * SECOND, |it| {
@@ -142,6 +151,7 @@ fn old_majority_does_not_start_beside_a_cluster_with_newer_secrets() {
     assert_split_only_with(Mutant::RejectionIsSilence, Recovery::WithoutStore, |run| {
         lose_majority_and_recover(run);
 
+        // The old hosts regain power 5 s from now.
         inject_on_old_majority(run, FaultKind::OldSecrets, FOREVER);
         run.run_for(90 * SECOND);
     });
@@ -185,7 +195,7 @@ fn ejection_outlasts_a_restart_of_the_last_agent() {
 fn no_recovery_begins_beside_a_majority_that_runs_without_agents() {
     for recovery in [Recovery::WithoutStore, Recovery::OnRequest] {
         for mutant in [None, Some(Mutant::NoPortChecks)] {
-            let mut run = deploy(1, recovery, mutant);
+            let mut run = deploy_three_voters(SEED, recovery, mutant);
             inject_on_old_majority(&mut run, FaultKind::BrokenAgent, FOREVER);
             run.inject(FaultKind::ServerStop, SURVIVOR, DETECTION);
             run.inject(FaultKind::PeerPortBlocked, SURVIVOR, FOREVER);
@@ -205,7 +215,7 @@ fn no_recovery_begins_beside_a_majority_that_runs_without_agents() {
 #[test]
 fn returning_majority_cancels_a_pending_recovery() {
     for mutant in [None, Some(Mutant::NoCancellation)] {
-        let mut run = deploy(1, Recovery::WithoutStore, mutant);
+        let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, mutant);
         inject_on_old_majority(&mut run, FaultKind::PowerCut, DETECTION + 10 * SECOND);
         run.run_for(DETECTION);
 
@@ -220,6 +230,7 @@ fn returning_majority_cancels_a_pending_recovery() {
             run.describe()
         );
 
+        // The launcher starts again, and carries out the recovery unless that was cancelled.
         run.run_for(60 * SECOND);
         assert_eq!(
             run.log.contains("as a new cluster"),
@@ -232,7 +243,7 @@ fn returning_majority_cancels_a_pending_recovery() {
 
 #[test]
 fn intact_cluster_restarts_with_every_agent_broken() {
-    let mut run = deploy(1, Recovery::Automatic, None);
+    let mut run = deploy_three_voters(SEED, Recovery::Automatic, NO_MUTANT);
     for host in 0..3 {
         run.inject(FaultKind::BrokenAgent, host, FOREVER);
         run.inject(FaultKind::PowerCut, host, 5 * SECOND);
@@ -242,6 +253,7 @@ fn intact_cluster_restarts_with_every_agent_broken() {
     assert_eq!(run.working_voters(), [0, 1, 2], "{}", run.describe());
 }
 
+/// Each seed takes a majority away, tries to force a recovery on the survivor, and lets the majority return.
 #[test]
 fn two_clusters_that_reach_each_other_never_both_write() {
     let mut failed = Vec::new();
@@ -283,7 +295,7 @@ fn recover_among_random_faults(seed: u64) -> Deployment {
     ]
     .choose(rng)
     .unwrap();
-    let mut run = deploy(seed, recovery, None);
+    let mut run = deploy_three_voters(seed, recovery, NO_MUTANT);
 
     for host in OLD_MAJORITY {
         match rng.random_range(0..6) {

@@ -35,6 +35,7 @@ fn old_majority_stops_on_the_first_contact_and_later_joins() {
             run.describe()
         );
 
+        // The partition ends a second from now.
         run.run_for(30 * SECOND);
         let have_stopped = run.replaced_servers().is_empty();
         assert_eq!(
@@ -44,6 +45,7 @@ fn old_majority_stops_on_the_first_contact_and_later_joins() {
             run.describe()
         );
 
+        // The old hosts join the recovered cluster.
         run.run_for(120 * SECOND);
         assert_eq!(
             run.is_complete(),

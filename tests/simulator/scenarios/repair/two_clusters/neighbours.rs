@@ -8,8 +8,8 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _}
 
 use super::super::expectations::{Checked, ensure};
 use super::{
-    DETECTION, FOREVER, OLD_MAJORITY, SECOND, SEEDS, SURVIVOR, deploy, force_recovery,
-    inject_on_old_majority,
+    DETECTION, FOREVER, NO_MUTANT, OLD_MAJORITY, SECOND, SEED, SEEDS, SURVIVOR,
+    deploy_three_voters, force_recovery, inject_on_old_majority,
 };
 use crate::{
     support::{environment, seed_count},
@@ -26,13 +26,17 @@ const USUAL_TIME: Duration = Duration::from_secs(75);
 /// Another deployment's etcd takes a lost voter's address and name. It must not be mistaken for a recovered cluster.
 #[test]
 fn namesake_does_not_stop_an_intact_majority() {
+    // The rotated namesake also has its own CA, which it has rotated recently.
     for neighbour in [Neighbour::Namesake, Neighbour::RotatedNamesake] {
         for fault in [FaultKind::ServerStop, FaultKind::BrokenAgent] {
+            // The mutant takes any cluster with a voter's name for a successor.
             for mutant in [None, Some(Mutant::TrustedNames)] {
-                let mut run = deploy(1, Recovery::WithoutStore, mutant);
-                lose_voter(&mut run, neighbour);
+                let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, mutant);
+                lose_third_voter_to(&mut run, neighbour);
 
-                let result = expect_majority_to_outlast(&mut run, SECOND_VOTER, fault, 30 * SECOND);
+                // Both remaining voters must work after the fault, and no launcher may stop its server.
+                let result =
+                    inject_and_expect_majority_to_work(&mut run, SECOND_VOTER, fault, 30 * SECOND);
                 assert_eq!(
                     result.is_ok(),
                     mutant.is_none(),
@@ -47,11 +51,13 @@ fn namesake_does_not_stop_an_intact_majority() {
 /// A namesake is another deployment's etcd with the lost voter's address and name.
 #[test]
 fn voter_without_an_agent_rejoins_its_majority_beside_a_namesake() {
-    let mut run = deploy(1, Recovery::WithoutStore, None);
-    lose_voter(&mut run, Neighbour::Namesake);
+    let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, NO_MUTANT);
+    lose_third_voter_to(&mut run, Neighbour::Namesake);
     run.inject(FaultKind::BrokenAgent, SECOND_VOTER, FOREVER);
 
-    let result = expect_majority_to_outlast(&mut run, SECOND_VOTER, FaultKind::PowerCut, SECOND);
+    // Both remaining voters must work after the fault, and no launcher may stop its server.
+    let result =
+        inject_and_expect_majority_to_work(&mut run, SECOND_VOTER, FaultKind::PowerCut, SECOND);
     assert_eq!(result, Ok(()), "{}", run.describe());
 }
 
@@ -59,9 +65,10 @@ fn voter_without_an_agent_rejoins_its_majority_beside_a_namesake() {
 #[test]
 fn voter_that_the_leader_does_not_hear_is_replaced_beside_a_program() {
     for mutant in [None, Some(Mutant::NoAcknowledgements)] {
-        let mut run = deploy(1, Recovery::WithoutStore, mutant);
+        let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, mutant);
 
-        let result = expect_replacement_after(&mut run, FaultKind::HostLoss, Neighbour::Program);
+        let result =
+            lose_voter_and_expect_replacement(&mut run, FaultKind::HostLoss, Neighbour::Program);
         assert_eq!(
             result.is_ok(),
             mutant.is_none(),
@@ -75,9 +82,13 @@ fn voter_that_the_leader_does_not_hear_is_replaced_beside_a_program() {
 #[test]
 fn termination_outranks_any_answer_in_a_repair() {
     for neighbour in [Neighbour::Program, Neighbour::ProxyTo(SURVIVOR)] {
-        let mut run = deploy(1, Recovery::WithoutStore, Some(Mutant::NoAcknowledgements));
+        let mut run = deploy_three_voters(
+            SEED,
+            Recovery::WithoutStore,
+            Some(Mutant::NoAcknowledgements),
+        );
 
-        let result = expect_replacement_after(&mut run, FaultKind::Termination, neighbour);
+        let result = lose_voter_and_expect_replacement(&mut run, FaultKind::Termination, neighbour);
         assert_eq!(result, Ok(()), "{neighbour:?}\n{}", run.describe());
     }
 }
@@ -87,9 +98,10 @@ fn termination_outranks_any_answer_in_a_repair() {
 fn termination_outranks_any_answer_in_a_recovery() {
     for neighbour in [Neighbour::Program, Neighbour::ProxyTo(SURVIVOR)] {
         for new_hosts_after in [SECOND, FOREVER] {
-            let mut run = deploy(1, Recovery::Automatic, None);
+            let mut run = deploy_three_voters(SEED, Recovery::Automatic, NO_MUTANT);
 
-            let result = expect_recovery_after_termination(&mut run, neighbour, new_hosts_after);
+            let result =
+                terminate_majority_and_expect_recovery(&mut run, neighbour, new_hosts_after);
             assert_eq!(
                 result,
                 Ok(()),
@@ -104,8 +116,9 @@ fn termination_outranks_any_answer_in_a_recovery() {
 #[test]
 fn unidentified_answers_hold_back_a_recovery_until_it_is_forced() {
     for recovery in [Recovery::WithoutStore, Recovery::OnRequest] {
+        // The mutant takes whatever listens at a voter's address for that voter.
         for mutant in [None, Some(Mutant::TrustedPorts)] {
-            let mut run = deploy(1, recovery, mutant);
+            let mut run = deploy_three_voters(SEED, recovery, mutant);
             inject_on_old_majority(&mut run, FaultKind::PowerCut, FOREVER);
             run.reuse_address(SECOND_VOTER, Neighbour::Program);
             run.reuse_address(LOST, Neighbour::Namesake);
@@ -138,7 +151,7 @@ fn unidentified_answers_hold_back_a_recovery_until_it_is_forced() {
 #[test]
 fn unidentified_answers_that_appear_later_cancel_a_recovery() {
     for recovery in [Recovery::WithoutStore, Recovery::OnRequest] {
-        let mut run = deploy(1, recovery, None);
+        let mut run = deploy_three_voters(SEED, recovery, NO_MUTANT);
         inject_on_old_majority(&mut run, FaultKind::PowerCut, FOREVER);
         run.run_for(DETECTION);
 
@@ -156,6 +169,7 @@ fn unidentified_answers_that_appear_later_cancel_a_recovery() {
         }
         run.run_for(DETECTION);
 
+        // The survivor has installed no recovered data, and runs its old server again.
         assert!(
             !run.log.contains("installs"),
             "{recovery:?}\n{}",
@@ -167,7 +181,8 @@ fn unidentified_answers_that_appear_later_cancel_a_recovery() {
 
 #[test]
 fn blank_host_learns_from_the_store_which_cluster_it_replaces() {
-    let mut run = deploy(1, Recovery::OnRequest, None);
+    let mut run = deploy_three_voters(SEED, Recovery::OnRequest, NO_MUTANT);
+    // The agents record the cluster in the store.
     run.run_for(DETECTION);
     let cluster = run.etcd_cluster(SURVIVOR).unwrap();
 
@@ -204,17 +219,17 @@ fn lose_voters_beside_random_neighbour(seed: u64) -> (Deployment, Checked) {
     neighbours.push(Neighbour::ProxyTo(SURVIVOR));
     let neighbour = *neighbours.choose(rng).unwrap();
 
-    let mut run = deploy(seed, Recovery::Automatic, None);
+    let mut run = deploy_three_voters(seed, Recovery::Automatic, NO_MUTANT);
     let result = match rng.random_range(0..5) {
-        0 => expect_replacement_after(&mut run, FaultKind::HostLoss, neighbour),
-        1 => expect_replacement_after(&mut run, FaultKind::Termination, neighbour),
-        2 => expect_recovery_after_termination(
+        0 => lose_voter_and_expect_replacement(&mut run, FaultKind::HostLoss, neighbour),
+        1 => lose_voter_and_expect_replacement(&mut run, FaultKind::Termination, neighbour),
+        2 => terminate_majority_and_expect_recovery(
             &mut run,
             neighbour,
             SECOND * rng.random_range(1..120),
         ),
         _ => {
-            lose_voter(&mut run, neighbour);
+            lose_third_voter_to(&mut run, neighbour);
             let faults = [
                 FaultKind::ServerStop,
                 FaultKind::BrokenAgent,
@@ -224,7 +239,12 @@ fn lose_voters_beside_random_neighbour(seed: u64) -> (Deployment, Checked) {
             (0..2).try_for_each(|_| {
                 let host = *[SURVIVOR, SECOND_VOTER].choose(rng).unwrap();
                 let fault = *faults.choose(rng).unwrap();
-                expect_majority_to_outlast(&mut run, host, fault, SECOND * rng.random_range(1..45))
+                inject_and_expect_majority_to_work(
+                    &mut run,
+                    host,
+                    fault,
+                    SECOND * rng.random_range(1..45),
+                )
             })
         }
     };
@@ -232,14 +252,14 @@ fn lose_voters_beside_random_neighbour(seed: u64) -> (Deployment, Checked) {
 }
 
 /// Loses a voter for which no new host comes.
-fn lose_voter(run: &mut Deployment, neighbour: Neighbour) {
+fn lose_third_voter_to(run: &mut Deployment, neighbour: Neighbour) {
     run.inject(FaultKind::HostLoss, LOST, FOREVER);
     run.reuse_address(LOST, neighbour);
     run.run_for(5 * SECOND);
 }
 
 /// Checks that no launcher stops its server during the fault, and the majority works after it.
-fn expect_majority_to_outlast(
+fn inject_and_expect_majority_to_work(
     run: &mut Deployment,
     host: usize,
     fault: FaultKind,
@@ -257,7 +277,7 @@ fn expect_majority_to_outlast(
     )
 }
 
-fn expect_replacement_after(
+fn lose_voter_and_expect_replacement(
     run: &mut Deployment,
     loss: FaultKind,
     neighbour: Neighbour,
@@ -276,7 +296,7 @@ fn expect_replacement_after(
     })
 }
 
-fn expect_recovery_after_termination(
+fn terminate_majority_and_expect_recovery(
     run: &mut Deployment,
     neighbour: Neighbour,
     new_hosts_after: Duration,
