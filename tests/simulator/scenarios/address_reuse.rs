@@ -49,7 +49,7 @@ impl Deployments {
     }
 
     /// Terminates a production host, and gives its address to a new staging host, which does not run yet.
-    fn give_production_address_to_staging(&mut self) -> HostIndex {
+    fn terminate_production_host_and_reuse_address_in_staging(&mut self) -> HostIndex {
         let terminated = self.production.pop().unwrap();
         self.world.crash(terminated);
         self.world
@@ -105,7 +105,7 @@ fn with_production_and_staging(scenario: impl Fn(&mut Deployments)) {
 #[test]
 fn address_of_failed_member_does_not_merge_deployments() {
     with_production_and_staging(|both| {
-        let newcomer = both.give_production_address_to_staging();
+        let newcomer = both.terminate_production_host_and_reuse_address_in_staging();
         both.world.run_for(5 * SECOND);
 
         both.world.start(newcomer);
@@ -119,7 +119,7 @@ fn address_of_failed_member_does_not_merge_deployments() {
 fn stale_static_list_merges_deployments() {
     with_production_and_staging(|both| {
         let stale = addrs(&both.world, &both.production);
-        let newcomer = both.give_production_address_to_staging();
+        let newcomer = both.terminate_production_host_and_reuse_address_in_staging();
         both.world.list_in_provider(&both.production, stale);
 
         both.world.start(newcomer);
@@ -137,7 +137,7 @@ fn address_of_member_that_is_still_listed_alive_does_not_merge_deployments() {
         for host in &both.production {
             both.world.pause(*host);
         }
-        let newcomer = both.give_production_address_to_staging();
+        let newcomer = both.terminate_production_host_and_reuse_address_in_staging();
         both.world.start(newcomer);
         both.world.run_for(MINUTE);
 
@@ -157,7 +157,7 @@ fn outdated_seed_introduces_nobody_while_the_provider_is_down() {
             both.world.set_provider_down(*host, true);
         }
 
-        let newcomer = both.give_production_address_to_staging();
+        let newcomer = both.terminate_production_host_and_reuse_address_in_staging();
         both.world.start(newcomer);
 
         both.assert_separate_and_converged_after(2 * MINUTE);
@@ -171,7 +171,7 @@ fn full_restart_without_a_provider_finds_only_the_remembered_members() {
         for host in &both.production {
             both.world.crash(*host);
         }
-        let newcomer = both.give_production_address_to_staging();
+        let newcomer = both.terminate_production_host_and_reuse_address_in_staging();
         both.world.start(newcomer);
 
         for host in &both.production {
@@ -198,7 +198,7 @@ fn operator_vouches_only_for_the_first_agent_at_an_address() {
         both.assert_separate_and_converged_after(10 * SECOND);
 
         // This terminates `joined`, the newest production host.
-        let newcomer = both.give_production_address_to_staging();
+        let newcomer = both.terminate_production_host_and_reuse_address_in_staging();
         both.world.start(newcomer);
         both.assert_separate_and_converged_after(MINUTE);
     });

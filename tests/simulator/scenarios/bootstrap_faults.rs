@@ -340,6 +340,7 @@ fn simulation_catches_wiped_disk_that_keeps_id() {
 fn simulation_catches_send_before_persist() {
     let caught = count_failing_seeds(300, || SimDiskFaults {
         sends_before_persist: true,
+        // Of a thousand writes, this many crash the agent before they are durable, and as many just after.
         crashes: 200,
         ..SimDiskFaults::default()
     });

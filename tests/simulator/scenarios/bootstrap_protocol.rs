@@ -66,7 +66,7 @@ fn decisions(world: &Simulation, nodes: &[HostIndex]) -> BTreeSet<&'static str> 
 }
 
 /// Asserts that exactly one cluster was bootstrapped and that no running server is still waiting.
-fn assert_bootstrapped(world: &Simulation, nodes: &[HostIndex]) {
+fn assert_one_cluster_and_nobody_waits(world: &Simulation, nodes: &[HostIndex]) {
     assert_eq!(world.invariants.violations, [""; 0]);
     assert_eq!(world.invariants.clusters.len(), 1);
     assert!(!decisions(world, nodes).contains("wait"));
@@ -79,11 +79,12 @@ fn three_servers_bootstrap_one_cluster() {
 
         world.run_for(seconds(8));
 
-        assert_bootstrapped(world, &nodes);
+        assert_one_cluster_and_nobody_waits(world, &nodes);
         assert_eq!(decisions(world, &nodes), ["bootstrap"].into());
     });
 }
 
+/// Five servers expect three. They are named n0 to n4, and alternate between the zones "a" and "b".
 #[test]
 fn surplus_servers_join_single_bootstrapped_cluster() {
     run_on_lossy_network(SEEDS / 4, |world, _| {
@@ -91,7 +92,7 @@ fn surplus_servers_join_single_bootstrapped_cluster() {
 
         world.run_for(seconds(30));
 
-        assert_bootstrapped(world, &nodes);
+        assert_one_cluster_and_nobody_waits(world, &nodes);
         assert_eq!(decisions(world, &nodes), ["bootstrap", "join"].into());
 
         // Zone "a" has three of the five servers, but must not get all the founders.
@@ -117,6 +118,7 @@ fn one_cluster_bootstraps_within_30_seconds_after_faults() {
 
         // Servers crash, lose their disks, are unable to send, and change sides in a partition.
         world.network.bootstrap_loss = Some(0.3);
+        // Of a thousand writes, this many crash the agent before they are durable, and as many just after.
         world.disk.crashes = 30;
         for _ in 0..rng.random_range(5..40) {
             let server = rng.random_range(0..count);
@@ -147,7 +149,7 @@ fn one_cluster_bootstraps_within_30_seconds_after_faults() {
         }
         world.run_for(seconds(30));
 
-        assert_bootstrapped(world, &nodes);
+        assert_one_cluster_and_nobody_waits(world, &nodes);
     });
 }
 
@@ -163,7 +165,7 @@ fn founder_crash_during_bootstrap_does_not_block_others() {
         world.crash(victim);
         world.run_for(seconds(30));
 
-        assert_bootstrapped(world, &nodes);
+        assert_one_cluster_and_nobody_waits(world, &nodes);
     });
 }
 
@@ -174,7 +176,7 @@ fn twice_the_expected_servers_bootstrap_one_cluster() {
 
         world.run_for(seconds(30));
 
-        assert_bootstrapped(world, &nodes);
+        assert_one_cluster_and_nobody_waits(world, &nodes);
     });
 }
 
@@ -205,7 +207,7 @@ fn many_servers_that_know_each_other_bootstrap_one_cluster_despite_faults() {
         world.network.bootstrap_loss = Some(0.1);
         world.run_for(seconds(60));
 
-        assert_bootstrapped(world, &nodes);
+        assert_one_cluster_and_nobody_waits(world, &nodes);
     });
 }
 
@@ -231,7 +233,7 @@ fn differing_bootstrap_expect_waits_until_fixed() {
         });
         world.start(misconfigured);
         world.run_for(seconds(30));
-        assert_bootstrapped(world, &nodes);
+        assert_one_cluster_and_nobody_waits(world, &nodes);
     });
 }
 
@@ -252,6 +254,7 @@ fn isolated_halves_bootstrap_twice_and_report_split_brain() {
             .any(|founder| clusters[1].contains(founder));
         assert!(!share_a_founder);
 
+        // The halves discover each other.
         for node in &nodes {
             world.set_seeds(*node, (0..6).map(Simulation::addr_of).collect());
         }

@@ -55,6 +55,7 @@ fn sorted_relative_rtt_errors(world: &mut Simulation, nodes: &[HostIndex]) -> Ve
     errors
 }
 
+/// Twenty nodes are 1 to 80 ms apart. An error of 0.15 means that an estimate is 15 % off the true round trip.
 #[test]
 fn rtt_estimates_converge_within_one_minute() {
     for seed in 0..5 {
@@ -71,6 +72,8 @@ fn rtt_estimates_converge_within_one_minute() {
     }
 }
 
+/// One of twenty nodes lies about its position. The median error of the round-trip estimates among the others must
+/// stay below 20 %.
 #[test]
 fn false_coordinates_do_not_distort_other_nodes() {
     let far = Coordinate::new([1.9, 1.9, -1.9], 0.6, 0.0)

@@ -134,7 +134,9 @@ fn failure_is_known_locally_at_lan_speed_and_everywhere_within_two_seconds() {
 #[test]
 fn crash_of_a_datacenters_only_member_is_known_within_two_seconds() {
     for seed in 0..seed_count::scaled(30) {
-        let (mut world, sites) = settled_datacenters(3, 1, seed);
+        let datacenters = 3;
+        let members_each = 1;
+        let (mut world, sites) = settled_datacenters(datacenters, members_each, seed);
         let victim = usize::try_from(seed).unwrap() % 3;
 
         world.crash(victim);
@@ -147,6 +149,7 @@ fn crash_of_a_datacenters_only_member_is_known_within_two_seconds() {
     }
 }
 
+/// The links between three datacenters of `size` members each lose 1 % of their packets.
 #[test]
 fn lossy_links_cause_no_false_failure_in_half_an_hour() {
     for size in [1, 3, 8] {
@@ -170,7 +173,8 @@ fn lossy_links_cause_no_false_failure_in_half_an_hour() {
 #[test]
 fn one_broken_link_causes_no_failure_while_a_third_datacenter_reaches_both() {
     for size in [1, 3] {
-        let (mut world, sites) = settled_datacenters(3, size, 0);
+        let datacenters = 3;
+        let (mut world, sites) = settled_datacenters(datacenters, size, 0);
 
         world.cut(&sites[0], &sites[1]);
         world.run_for(300 * SECOND);
@@ -183,7 +187,8 @@ fn one_broken_link_causes_no_failure_while_a_third_datacenter_reaches_both() {
 fn datacenter_outage_is_detected_together_and_heals_within_five_seconds() {
     for size in [3, 20] {
         for seed in 0..4 {
-            let (mut world, mut sites) = settled_datacenters(3, size, seed);
+            let datacenters = 3;
+            let (mut world, mut sites) = settled_datacenters(datacenters, size, seed);
             let nodes = sites.concat();
             let lost = sites.remove(usize::try_from(seed).unwrap() % 3);
             let rest = sites.concat();

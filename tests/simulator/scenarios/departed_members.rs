@@ -26,27 +26,29 @@ const MAX_LISTED: usize = 120;
 /// Storage, idle traffic and the cost of a join are at most twice what they were after 100 members had come and gone.
 #[test]
 fn cost_is_level_after_400_members() {
-    assert_level_cost(400, None);
+    let no_keyring = None;
+    assert_cost_at_most_doubles_after_departures(400, no_keyring);
 }
 
 /// With encryption too, storage and traffic are at most twice what they were after 100 members had come and gone.
 #[test]
 fn cost_is_level_after_400_members_with_a_key() {
-    assert_level_cost(400, Some(keyring()));
+    assert_cost_at_most_doubles_after_departures(400, Some(keyring()));
 }
 
 /// Storage, idle traffic and the cost of a join are at most twice what they were after 100 members had come and gone.
 #[test]
 #[ignore = "takes minutes: tests/run --nightly scale"]
 fn cost_is_level_after_20000_members() {
-    assert_level_cost(20_000, None);
+    let no_keyring = None;
+    assert_cost_at_most_doubles_after_departures(20_000, no_keyring);
 }
 
 /// With encryption too, storage and traffic are at most twice what they were after 100 members had come and gone.
 #[test]
 #[ignore = "takes minutes: tests/run --nightly scale"]
 fn cost_is_level_after_20000_members_with_a_key() {
-    assert_level_cost(20_000, Some(keyring()));
+    assert_cost_at_most_doubles_after_departures(20_000, Some(keyring()));
 }
 
 /// An agent lists about a hundred departed members, so the newcomer learns of all 96.
@@ -67,7 +69,8 @@ fn new_host_tells_left_members_from_failed_ones() {
 #[test]
 fn failed_voter_outlasts_later_departures() {
     let mut world = Simulation::new(0);
-    let voters = world.add_servers(3, 3);
+    let bootstrap_expect = 3;
+    let voters = world.add_servers(3, bootstrap_expect);
     world.bootstrap(&voters, MINUTE);
     let [survivor, first_lost, second_lost] = voters[..] else {
         unreachable!()
@@ -87,10 +90,12 @@ fn failed_voter_outlasts_later_departures() {
 }
 
 /// The failed server may have voted for a cluster that runs out of reach.
+/// It therefore stays listed, although an agent keeps only about a hundred departed members.
 #[test]
 fn possible_voter_of_an_unfinished_bootstrap_outlasts_later_departures() {
     let mut world = Simulation::new(0);
-    let servers = world.add_servers(2, 3);
+    let bootstrap_expect = 3;
+    let servers = world.add_servers(2, bootstrap_expect);
     let [survivor, lost] = servers[..] else {
         unreachable!()
     };
@@ -156,12 +161,14 @@ fn older_agent_neither_brings_members_back_nor_syncs_without_end() {
     let newcomer = join(&mut world, older);
     world.run_for(MINUTE);
 
+    // A member that came back would advance the index of the member list.
     let index_before = world.gossip(current).index();
     let bytes = world.traffic.bytes;
     world.run_for(5 * MINUTE);
     let bytes_per_second = (world.traffic.bytes - bytes) / 300;
 
-    assert_eq!(listed(&world, older), 240 + 4);
+    let live_members = 4;
+    assert_eq!(listed(&world, older), 240 + live_members);
     assert!(listed(&world, current) <= MAX_LISTED);
     assert!(listed(&world, newcomer) <= MAX_LISTED);
     assert_eq!(world.gossip(current).index(), index_before);
@@ -216,7 +223,7 @@ fn departed_members_make_room_for_the_tags_of_live_ones() {
     assert!(seen.tags == world.gossip(newcomer).own_metadata().tags);
 }
 
-fn assert_level_cost(members: usize, keyring: Option<Keyring>) {
+fn assert_cost_at_most_doubles_after_departures(members: usize, keyring: Option<Keyring>) {
     let mut world = Simulation::new(0);
     world.keyring = keyring;
     world.history.is_paused = true;

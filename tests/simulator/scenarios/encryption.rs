@@ -159,6 +159,7 @@ fn node_with_wrong_or_no_key_is_excluded_and_reported() {
 
 /// Rotates the key while one member is down. That member can rejoin as long as the others keep the old key, but is not
 /// given the new one. Once they remove the old key, both sides report the mismatch.
+/// `keyring` takes the key to send with, and then the other keys to accept.
 #[test]
 fn member_down_during_rotation_can_rejoin() {
     for seed in 0..2 {
@@ -183,6 +184,7 @@ fn member_down_during_rotation_can_rejoin() {
             "the rotation split the running members"
         );
 
+        // The absent member restarts with only the old key.
         world.keyring = Some(keyring(FIRST_KEY, &[]));
         world.start(absent);
         let back = world.run_until(10 * SECOND, |world| world.all_agree(&nodes));
@@ -201,6 +203,7 @@ fn member_down_during_rotation_can_rejoin() {
         assert_eq!(keys, 1, "a member with the old key has learnt the new one");
 
         for &node in others {
+            // This removes the old key.
             world.set_keyring(node, &keyring(SECOND_KEY, &[]));
         }
         let excluded = world.run_until(30 * SECOND, |world| {
@@ -295,6 +298,7 @@ fn key_rotation_reaches_all_members() {
         .collect();
     assert_eq!(missing.len(), 1, "{missing:?}");
 
+    // The absent member restarts with only the old key.
     world.keyring = Some(keyring(FIRST_KEY, &[]));
     world.start(absent);
     let rejoined = world.run_until(20 * SECOND, |world| world.all_know_each_other(&nodes));

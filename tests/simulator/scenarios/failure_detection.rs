@@ -69,6 +69,7 @@ fn failures(world: &Simulation) -> Vec<ObservedStatusChange> {
     world.history.failures().copied().collect()
 }
 
+/// Each seed measures the time until all other members list the lost one as failed.
 #[test]
 fn crash_is_detected_within_target_time() {
     for (count, seeds, max_median_s, max_worst_s) in [
@@ -91,6 +92,7 @@ fn crash_is_detected_within_target_time() {
     }
 }
 
+/// Each seed measures the time until all other members list the lost one as failed.
 #[test]
 fn unreachable_host_is_detected_within_target_time() {
     for (count, seeds, max_median_s, max_worst_s) in
@@ -197,6 +199,7 @@ fn sudden_packet_loss_causes_no_failures() {
     }
 }
 
+/// Ten healthy members run for three minutes. Only at 50 % loss are up to two false failures tolerated.
 #[test]
 fn packet_loss_causes_no_failures() {
     for (loss, max_false_failures) in [(0.1, 0), (0.25, 0), (0.4, 0), (0.5, 2)] {

@@ -173,6 +173,7 @@ fn node_with_rolled_back_disk_skips_past_later_epoch() {
 
     world.crash(restored);
     world.set_epoch_on_disk(restored, old_epoch);
+    // The clock goes back too, so that it cannot supply a later epoch.
     world.unix_ms -= DAY_MS;
     let sent_before = world.traffic.datagrams;
     world.start(restored);

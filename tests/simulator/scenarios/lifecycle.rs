@@ -41,7 +41,7 @@ fn assert_decided(world: &Simulation, nodes: &[HostIndex], word: &str) {
 }
 
 /// Asserts that at most one cluster was bootstrapped and that no decision was reversed.
-fn assert_invariants(world: &Simulation) {
+fn assert_no_split_brain_or_reversed_decision(world: &Simulation) {
     assert_eq!(
         world.invariants.violations,
         [""; 0],
@@ -95,7 +95,11 @@ fn bootstrapped_cluster(
 }
 
 /// Crashes `all`, advances the wall clock by three months, and starts `those`.
-fn restart_months_later(world: &mut Simulation, all: &[HostIndex], those: &[HostIndex]) {
+fn crash_all_and_start_some_months_later(
+    world: &mut Simulation,
+    all: &[HostIndex],
+    those: &[HostIndex],
+) {
     world.run_for(5 * SECOND);
     all.iter().for_each(|node| world.crash(*node));
     world.unix_ms += 90 * 86_400_000;

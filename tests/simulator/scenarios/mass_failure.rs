@@ -121,6 +121,7 @@ fn assert_crash_and_silence_known_within(limit: Duration, loss: MemberLoss<'_>, 
     }
 }
 
+/// All other members crash or fall silent at once. The survivors must list every one of them as failed in time.
 #[test]
 fn survivors_of_60_know_within_10_seconds() {
     let seeds = 4;
@@ -148,6 +149,7 @@ fn older_survivors_do_not_delay_the_others() {
     assert_crash_and_silence_known_within(10 * SECOND, loss, seeds);
 }
 
+/// All other members crash or fall silent at once. The survivors must list every one of them as failed in time.
 #[test]
 #[ignore = "benchmark; takes minutes"]
 fn survivors_of_1000_know_within_30_seconds() {
@@ -190,7 +192,9 @@ fn mutant_without_sweeps_is_caught() {
 #[test]
 fn isolated_agent_waits_and_causes_no_failure() {
     for seed in 0..seed_count::scaled(4) {
-        let (mut world, nodes) = fleet(60, &[], seed);
+        let members = 60;
+        let older_hosts: &[HostIndex] = &[];
+        let (mut world, nodes) = fleet(members, older_hosts, seed);
         let (&isolated, others) = nodes.split_first().unwrap();
         let can_send = seed >= 2;
 

@@ -55,7 +55,9 @@ fn bootstrap(world: &mut Simulation, nodes: &[HostIndex]) -> ClusterId {
 /// Observers store what the servers know of the bootstrap, but leave it out of their metadata while a server is alive.
 #[test]
 fn observers_follow_the_servers_and_announce_the_cluster_only_without_them() {
-    let (mut world, nodes) = cluster(30, 0);
+    let members = 30;
+    let seed = 0;
+    let (mut world, nodes) = cluster(members, seed);
     let id = bootstrap(&mut world, &nodes);
     let (servers, observers) = nodes.split_at(3);
     let announced =

@@ -117,7 +117,8 @@ fn sides_that_reaped_each_other_rejoin_via_seeds() {
 fn failed_voter_is_not_reaped() {
     for seed in 0..5 {
         let mut world = world_with_short_reap_timeouts(seed);
-        let voters = world.add_servers(3, 3);
+        let bootstrap_expect = 3;
+        let voters = world.add_servers(3, bootstrap_expect);
         world.bootstrap(&voters, 60 * SECOND);
         let non_voter = world.add_server(
             SimBootstrapSettings::expect(3),
@@ -146,7 +147,8 @@ fn failed_voter_is_not_reaped() {
 #[test]
 fn failed_voters_stay_listed_without_a_quorum_and_reach_later_hosts() {
     let mut world = world_with_short_reap_timeouts(0);
-    let voters = world.add_servers(3, 3);
+    let bootstrap_expect = 3;
+    let voters = world.add_servers(3, bootstrap_expect);
     world.bootstrap(&voters, 60 * SECOND);
     let [survivor, first_lost, second_lost] = voters[..] else {
         unreachable!()

@@ -51,7 +51,7 @@ impl Fleet {
             observers,
             locked_out: vec![],
         };
-        fleet.list_servers();
+        fleet.list_servers_in_provider();
         fleet.world.start_all(&fleet.all());
         assert!(fleet.all_meet_within_a_minute(), "seed {seed}");
         fleet
@@ -68,7 +68,7 @@ impl Fleet {
             .collect()
     }
 
-    fn list_servers(&mut self) {
+    fn list_servers_in_provider(&mut self) {
         self.world.list_in_provider(&self.all(), self.listed());
     }
 
@@ -132,7 +132,7 @@ impl Fleet {
         self.wait_up_to(if has_outage { 200 } else { 40 });
 
         self.set_outage(false);
-        self.list_servers();
+        self.list_servers_in_provider();
         self.all_meet_within_a_minute()
     }
 }
@@ -143,7 +143,8 @@ impl Fleet {
 fn agents_meet_within_a_minute_after_replacements_outages_and_stale_results() {
     let observers = 8;
     for seed in 0..seed_count::scaled(16) {
-        let mut fleet = Fleet::start(seed, observers, None);
+        let no_mutant = None;
+        let mut fleet = Fleet::start(seed, observers, no_mutant);
 
         for round in 0..3 {
             let has_recovered = fleet.recovers_from_random_faults();
@@ -178,7 +179,7 @@ fn each_mutant_breaks_the_promise() {
         }
 
         fleet.servers = vec![fleet.world.add_server(settings(Role::Server), vec![])];
-        fleet.list_servers();
+        fleet.list_servers_in_provider();
         fleet.world.start(fleet.servers[0]);
         assert!(!fleet.all_meet_within_a_minute(), "{mutant:?}");
 
@@ -191,7 +192,8 @@ fn each_mutant_breaks_the_promise() {
 fn three_agents_poll_for_a_settled_fleet() {
     let seed = 1;
     let observers = 27;
-    let mut fleet = Fleet::start(seed, observers, None);
+    let no_mutant = None;
+    let mut fleet = Fleet::start(seed, observers, no_mutant);
     fleet.world.run_for(PROMISED_MINUTE);
 
     let before = fleet.world.provider_calls;
@@ -256,6 +258,7 @@ fn balancer_in_front_of_the_agents_themselves_unites_them() {
             .map(|_| world.add_host("chronik", vec![balancer]))
             .collect();
 
+        // While an agent starts, it is the only backend. Afterwards, the balancer leads to all four.
         for host in &all {
             world.add_balancer(balancer, &[*host]);
             world.start(*host);

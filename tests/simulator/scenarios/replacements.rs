@@ -30,7 +30,7 @@ const TEN_YEARS: Turnover = Turnover {
 fn costs_stay_level_with_a_server_and_a_key() {
     let fleet = Fleet::start(Server::Reporting, Gossip::Encrypted);
 
-    assert_level_costs(fleet, SHORT_RUN);
+    replace_voters_and_assert_level_costs(fleet, SHORT_RUN);
 }
 
 /// The server reports each new voter list. Storage and traffic at most double from the 100th replaced voter to the 250th.
@@ -38,7 +38,7 @@ fn costs_stay_level_with_a_server_and_a_key() {
 fn costs_stay_level_with_a_server_and_no_key() {
     let fleet = Fleet::start(Server::Reporting, Gossip::Plain);
 
-    assert_level_costs(fleet, SHORT_RUN);
+    replace_voters_and_assert_level_costs(fleet, SHORT_RUN);
 }
 
 /// The agents replace voters themselves. Storage and traffic at most double from the 100th replaced voter to the 250th.
@@ -46,7 +46,7 @@ fn costs_stay_level_with_a_server_and_no_key() {
 fn costs_stay_level_without_a_server() {
     let fleet = Fleet::start(Server::Absent, Gossip::Encrypted);
 
-    assert_level_costs(fleet, SHORT_RUN);
+    replace_voters_and_assert_level_costs(fleet, SHORT_RUN);
 }
 
 /// The server reports each new voter list. Storage and traffic at most double from the 100th replaced voter to the
@@ -56,7 +56,7 @@ fn costs_stay_level_without_a_server() {
 fn ten_years_with_a_server_and_a_key() {
     let fleet = Fleet::start(Server::Reporting, Gossip::Encrypted);
 
-    assert_level_costs(fleet, TEN_YEARS);
+    replace_voters_and_assert_level_costs(fleet, TEN_YEARS);
 }
 
 /// The server reports each new voter list. Storage and traffic at most double from the 100th replaced voter to the
@@ -66,7 +66,7 @@ fn ten_years_with_a_server_and_a_key() {
 fn ten_years_with_a_server_and_no_key() {
     let fleet = Fleet::start(Server::Reporting, Gossip::Plain);
 
-    assert_level_costs(fleet, TEN_YEARS);
+    replace_voters_and_assert_level_costs(fleet, TEN_YEARS);
 }
 
 /// The agents replace voters themselves. Storage and traffic at most double from the 100th replaced voter to the
@@ -76,7 +76,7 @@ fn ten_years_with_a_server_and_no_key() {
 fn ten_years_with_a_key_and_no_server() {
     let fleet = Fleet::start(Server::Absent, Gossip::Encrypted);
 
-    assert_level_costs(fleet, TEN_YEARS);
+    replace_voters_and_assert_level_costs(fleet, TEN_YEARS);
 }
 
 /// The agents replace voters themselves. Storage and traffic at most double from the 100th replaced voter to the
@@ -86,7 +86,7 @@ fn ten_years_with_a_key_and_no_server() {
 fn ten_years_without_a_server_or_a_key() {
     let fleet = Fleet::start(Server::Absent, Gossip::Plain);
 
-    assert_level_costs(fleet, TEN_YEARS);
+    replace_voters_and_assert_level_costs(fleet, TEN_YEARS);
 }
 
 #[derive(Clone, Copy)]
@@ -97,7 +97,7 @@ struct Turnover {
 }
 
 #[expect(clippy::print_stdout, reason = "the nightly log keeps the costs")]
-fn assert_level_costs(mut fleet: Fleet, turnover: Turnover) {
+fn replace_voters_and_assert_level_costs(mut fleet: Fleet, turnover: Turnover) {
     let replacements = turnover.replacements;
     let visitors = turnover.visitors_per_replacement;
     let early = fleet.costs_after(BASELINE, visitors);

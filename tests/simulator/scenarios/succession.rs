@@ -71,7 +71,7 @@ impl Cluster {
 
     /// Waits until all hosts count the same three voters, all of them alive.
     #[track_caller]
-    fn assert_full_quorum(&mut self) {
+    fn assert_all_come_to_agree_on_three_live_voters(&mut self) {
         for _ in 0..300 {
             self.world.run_for(SECOND / 10);
             let is_full = |host: &HostIndex| {
@@ -122,7 +122,7 @@ fn quorum_outlives_all_initial_hosts_despite_loss_and_restarts() {
             cluster.world.crash(restarted);
             cluster.world.start(restarted);
 
-            cluster.assert_full_quorum();
+            cluster.assert_all_come_to_agree_on_three_live_voters();
             assert_ne!(cluster.world.decision_name(new), "bootstrap", "seed {seed}");
         }
     }
@@ -146,7 +146,7 @@ fn voters_stay_without_the_setting() {
 fn minority_cannot_replace_the_majority() {
     let mut cluster = Cluster::start(0, Participation::Successor);
     let spares = [cluster.add_host(), cluster.add_host(), cluster.add_host()];
-    cluster.assert_full_quorum();
+    cluster.assert_all_come_to_agree_on_three_live_voters();
 
     let minority = [FOUNDERS[2], spares[0], spares[1]];
     let majority = [FOUNDERS[0], FOUNDERS[1], spares[2]];
@@ -162,7 +162,7 @@ fn minority_cannot_replace_the_majority() {
     }
 
     cluster.world.heal();
-    cluster.assert_full_quorum();
+    cluster.assert_all_come_to_agree_on_three_live_voters();
 }
 
 /// After the agents have replaced a voter among themselves, a server reports itself as the only voter. All adopt that.
@@ -175,7 +175,7 @@ fn list_from_a_server_wins() {
         cluster.hosts.remove(crashed);
         cluster.world.crash(crashed);
         cluster.add_host();
-        cluster.assert_full_quorum();
+        cluster.assert_all_come_to_agree_on_three_live_voters();
 
         let listed = BTreeSet::from([cluster.world.id(reporter)]);
         let report = EstablishedReport {

@@ -19,6 +19,7 @@ use crate::{
 const GOLDEN: &str = "tests/golden/traffic.txt";
 const SECOND: Duration = Duration::from_secs(1);
 
+/// Runs scripted gossip and bootstrap scenarios, and compares a hash of all their packets with a committed file.
 #[test]
 fn traffic_for_fixed_seeds_is_unchanged() {
     let mut actual = format!("version {}\n", env!("CARGO_PKG_VERSION"));

@@ -225,6 +225,7 @@ fn assert_false_failure_ratio(shipped: usize, swim: usize, what: &str) {
 fn stalled_members_cause_few_false_failures() {
     let mut shipped = LifeguardResult::default();
     let mut swim = LifeguardResult::default();
+    // The number of stalling members, the length of a stall, and the time between stalls if they repeat.
     let anomalies = [(8, 4_096, None), (8, 8_192, None), (4, 2_048, Some(64))];
 
     for (seed, (members, stall_ms, between_ms)) in (0..).zip(anomalies) {

@@ -7,7 +7,10 @@ use chronik_core::{
     gossip::Timing,
 };
 
-use super::{SECOND, ServerBehaviour, all_decided, assert_invariants, group, three_founders};
+use super::{
+    SECOND, ServerBehaviour, all_decided, assert_no_split_brain_or_reversed_decision, group,
+    three_founders,
+};
 use crate::world::{HostIndex, Simulation, servers::SimBootstrapSettings};
 
 /// Returns addresses that belong to no host.
@@ -30,7 +33,8 @@ fn three_servers_start_in_any_order() {
         ] {
             let case = format!("seed {seed}, order {order:?}");
             let mut world = Simulation::new(seed);
-            let nodes = world.add_servers(3, 3);
+            let bootstrap_expect = 3;
+            let nodes = world.add_servers(3, bootstrap_expect);
 
             let pauses = [5, 17 * (seed + 1), 0];
             for (node, pause) in order.into_iter().zip(pauses) {
@@ -59,7 +63,7 @@ fn three_servers_start_in_any_order() {
                 .map(|node| group(&world, *node).me.ordinal)
                 .collect();
             assert_eq!(ordinals, [Some(1), Some(2), Some(3)].into(), "{case}");
-            assert_invariants(&world);
+            assert_no_split_brain_or_reversed_decision(&world);
         }
     }
 }
@@ -70,7 +74,8 @@ fn three_servers_start_in_any_order() {
 fn three_servers_decide_within_two_seconds_of_last_start() {
     for seed in 0..100 {
         let mut world = Simulation::new(seed);
-        let nodes = world.add_servers(3, 3);
+        let bootstrap_expect = 3;
+        let nodes = world.add_servers(3, bootstrap_expect);
 
         for node in &nodes {
             world.run_for(Duration::from_millis(200 + 7 * seed));
@@ -124,7 +129,7 @@ fn fourth_server_joins_via_one_seed() {
             .map(|node| group(&world, *node).clone())
             .collect();
         assert_eq!(before, after, "seed {seed}: a founder's decision changed");
-        assert_invariants(&world);
+        assert_no_split_brain_or_reversed_decision(&world);
     }
 }
 
@@ -147,14 +152,15 @@ fn more_servers_than_expected_start_at_once() {
             count_deciding(world, "bootstrap") == 3 && count_deciding(world, "join") == 2
         });
         assert!(decided.is_some(), "seed {seed}\n{}", world.describe());
-        assert_invariants(&world);
+        assert_no_split_brain_or_reversed_decision(&world);
     }
 }
 
 #[test]
 fn differing_bootstrap_expect_waits_and_names_the_node() {
     let mut world = Simulation::new(1);
-    let nodes = world.add_servers(3, 3);
+    let bootstrap_expect = 3;
+    let nodes = world.add_servers(3, bootstrap_expect);
     let misconfigured = nodes[2];
     world.change_settings(misconfigured, |plan| {
         *plan = SimBootstrapSettings::expect(2)
@@ -201,7 +207,7 @@ fn differing_bootstrap_expect_waits_and_names_the_node() {
 
     let decided = world.run_until(5 * SECOND, |world| all_decided(world, &nodes, "bootstrap"));
     assert!(decided.is_some(), "\n{}", world.describe());
-    assert_invariants(&world);
+    assert_no_split_brain_or_reversed_decision(&world);
 }
 
 /// The hosts use IPv4, so they must not wait for the IPv6 seeds to answer.
@@ -230,7 +236,8 @@ fn seeds_of_both_address_families_do_not_block() {
 #[test]
 fn unresponsive_seed_delays_bootstrap_only_until_timeout() {
     let mut world = Simulation::new(1);
-    let nodes = world.add_servers(3, 3);
+    let bootstrap_expect = 3;
+    let nodes = world.add_servers(3, bootstrap_expect);
     let mut seeds: Vec<_> = (0..3).map(Simulation::addr_of).collect();
     seeds.extend(dead_addrs(1));
     for node in &nodes {
@@ -256,13 +263,14 @@ fn unresponsive_seed_delays_bootstrap_only_until_timeout() {
 
     let decided = world.run_until(5 * SECOND, |world| all_decided(world, &nodes, "bootstrap"));
     assert!(decided.is_some(), "\n{}", world.describe());
-    assert_invariants(&world);
+    assert_no_split_brain_or_reversed_decision(&world);
 }
 
 #[test]
 fn strict_seed_gate_waits_for_every_seed() {
     let mut world = Simulation::new(1);
-    let nodes = world.add_servers(3, 3);
+    let bootstrap_expect = 3;
+    let nodes = world.add_servers(3, bootstrap_expect);
     let all: Vec<_> = (0..3).map(Simulation::addr_of).collect();
     for node in &nodes {
         world.change_settings(*node, |plan| plan.seed_gate = SeedGate::Strict);
@@ -291,7 +299,8 @@ fn strict_seed_gate_waits_for_every_seed() {
 #[test]
 fn crash_loop_with_new_ids_does_not_block_bootstrap() {
     let mut world = Simulation::new(1);
-    let nodes = world.add_servers(3, 3);
+    let bootstrap_expect = 3;
+    let nodes = world.add_servers(3, bootstrap_expect);
     let steady = nodes[0];
     let late = nodes[1];
     let crashing = nodes[2];
@@ -300,6 +309,7 @@ fn crash_loop_with_new_ids_does_not_block_bootstrap() {
         world.start(crashing);
         world.run_for(2 * SECOND);
         world.crash(crashing);
+        // Without its state, the agent gets a new id at its next start.
         world.wipe(crashing);
         world.run_for(3 * SECOND);
     }
@@ -314,7 +324,7 @@ fn crash_loop_with_new_ids_does_not_block_bootstrap() {
         world.reasons(steady),
         world.describe()
     );
-    assert_invariants(&world);
+    assert_no_split_brain_or_reversed_decision(&world);
 }
 
 #[test]
@@ -341,7 +351,8 @@ fn server_with_data_restores_cluster_to_agents_without_state() {
 #[test]
 fn provider_zone_is_default_zone_tag() {
     let mut world = Simulation::new(1);
-    let nodes = world.add_servers(3, 3);
+    let bootstrap_expect = 3;
+    let nodes = world.add_servers(3, bootstrap_expect);
     // Only the first host keeps the zone "a" from its settings.
     let configured = nodes[0];
     let from_provider = nodes[1];
@@ -397,7 +408,7 @@ fn ballots_in_40_runs(round_trip_ms: f64, gossip: Timing, timing: BallotTiming) 
         world.start_all(&nodes);
         let decided = world.run_until(30 * SECOND, |world| all_decided(world, &nodes, "bootstrap"));
         assert!(decided.is_some(), "seed {seed}\n{}", world.describe());
-        assert_invariants(&world);
+        assert_no_split_brain_or_reversed_decision(&world);
         world.record(0).founding.promised.unwrap().round
     };
     (0..40).map(ballots).sum()

@@ -2,7 +2,7 @@
 
 use chronik_core::bootstrap::Reason;
 
-use super::{SECOND, all_decided, assert_invariants};
+use super::{SECOND, all_decided, assert_no_split_brain_or_reversed_decision};
 use crate::world::{HostIndex, Simulation};
 
 const BOOTSTRAP_EXPECT: u16 = 3;
@@ -133,6 +133,6 @@ fn assert_one_cluster_forms(world: &mut Simulation, nodes: &[HostIndex], seed: u
     );
 
     eprintln!("{} servers, seed {seed}: {took:?}", nodes.len());
-    assert_invariants(world);
+    assert_no_split_brain_or_reversed_decision(world);
     assert_eq!(world.invariants.clusters.len(), 1);
 }

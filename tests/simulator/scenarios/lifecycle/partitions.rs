@@ -4,13 +4,15 @@
 use chronik_core::{bootstrap::Decision, quorum::QuorumStatus};
 
 use super::{
-    SECOND, ServerBehaviour, all_decided, assert_invariants, bootstrapped_cluster, three_founders,
+    SECOND, ServerBehaviour, all_decided, assert_no_split_brain_or_reversed_decision,
+    bootstrapped_cluster, three_founders,
 };
 use crate::world::Simulation;
 
 /// The number of hosts on each side of a partition.
 const SIDE_SIZES: [(usize, usize); 3] = [(2, 1), (3, 2), (5, 5)];
 
+/// The bootstrap expects the servers of both sides, so neither side has enough.
 #[test]
 fn partition_before_bootstrap_delays_it_until_healed() {
     for (one, other) in SIDE_SIZES {
@@ -42,7 +44,7 @@ fn partition_before_bootstrap_delays_it_until_healed() {
                 "{one}|{other}, seed {seed}\n{}",
                 world.describe()
             );
-            assert_invariants(&world);
+            assert_no_split_brain_or_reversed_decision(&world);
         }
     }
 }
@@ -96,7 +98,7 @@ fn partition_after_bootstrap_leaves_quorum_to_majority_only() {
                 .map(|node| world.decision(*node).clone())
                 .collect();
             assert_eq!(decided, after, "{one}|{other}, seed {seed}");
-            assert_invariants(&world);
+            assert_no_split_brain_or_reversed_decision(&world);
         }
     }
 }
@@ -108,7 +110,8 @@ fn minority_with_new_servers_does_not_bootstrap_second_cluster() {
         world.run_for(5 * SECOND);
 
         // The new servers reach only the isolated founder. Together they are as many as a bootstrap needs.
-        let fresh = world.add_servers(2, 3);
+        let bootstrap_expect = 3;
+        let fresh = world.add_servers(2, bootstrap_expect);
         let isolated = nodes[2];
         world.cut(&nodes[..2], &[isolated, fresh[0], fresh[1]]);
         for node in &fresh {
@@ -122,7 +125,7 @@ fn minority_with_new_servers_does_not_bootstrap_second_cluster() {
             "seed {seed}\n{}",
             world.describe()
         );
-        assert_invariants(&world);
+        assert_no_split_brain_or_reversed_decision(&world);
     }
 }
 
@@ -171,7 +174,7 @@ fn isolated_node_reports_no_quorum_after_three_seconds() {
                 .all(|node| world.quorum(node).has_quorum() && world.quorum(node).voters_alive == 3)
         });
         assert!(back.is_some(), "seed {seed}: {:?}", world.quorum(isolated));
-        assert_invariants(&world);
+        assert_no_split_brain_or_reversed_decision(&world);
     }
 }
 
@@ -180,7 +183,8 @@ fn new_host_does_not_give_a_lone_survivor_its_quorum_back() {
     for (seed, seconds_alone) in (0..12).zip([4, 10, 20, 60].into_iter().cycle()) {
         let (mut world, nodes) = three_founders(seed, ServerBehaviour::Silent);
         world.run_for(5 * SECOND);
-        let new = world.add_servers(1, 3)[0];
+        let bootstrap_expect = 3;
+        let new = world.add_servers(1, bootstrap_expect)[0];
         let survivor = nodes[2];
         world.cut(&nodes[..2], &[survivor, new]);
         world.run_for(seconds_alone * SECOND);
@@ -232,13 +236,17 @@ fn node_isolated_before_bootstrap_counts_only_itself() {
     let all = [&nodes[..], &more].concat();
     let decided = world.run_until(30 * SECOND, |world| all_decided(world, &all, "bootstrap"));
     assert!(decided.is_some(), "{}", world.describe());
-    assert_invariants(&world);
+    assert_no_split_brain_or_reversed_decision(&world);
 }
 
 /// No other node could have made a decision in the meantime.
 #[test]
 fn sole_voter_keeps_quorum_after_pause() {
-    let (mut world, nodes) = bootstrapped_cluster(1, 1, 1, ServerBehaviour::Silent);
+    let seed = 1;
+    let servers = 1;
+    let bootstrap_expect = 1;
+    let (mut world, nodes) =
+        bootstrapped_cluster(seed, servers, bootstrap_expect, ServerBehaviour::Silent);
     let voter = nodes[0];
 
     world.pause(voter);
@@ -280,5 +288,5 @@ fn paused_agent_marks_quorum_stale_and_recovers() {
                 .all(|node| world.quorum(*node).voters_alive == 3)
     });
     assert!(fresh.is_some(), "{:?}", world.quorum(paused));
-    assert_invariants(&world);
+    assert_no_split_brain_or_reversed_decision(&world);
 }

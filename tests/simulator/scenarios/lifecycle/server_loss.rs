@@ -9,8 +9,9 @@ use chronik_core::{
 };
 
 use super::{
-    SECOND, ServerBehaviour, all_decided, assert_decided, assert_invariants, bootstrapped_cluster,
-    group, restart_months_later, three_founders,
+    SECOND, ServerBehaviour, all_decided, assert_decided,
+    assert_no_split_brain_or_reversed_decision, bootstrapped_cluster,
+    crash_all_and_start_some_months_later, group, three_founders,
 };
 use crate::{
     support::seed_count,
@@ -31,6 +32,7 @@ fn assert_quorate_with_two_of_three(world: &Simulation, nodes: &[HostIndex]) {
     }
 }
 
+/// An attached server reports to its agent that the cluster exists, whereas a silent one never reports.
 #[test]
 fn cluster_restarts_months_after_permanent_founder_loss() {
     for (servers, word) in [
@@ -40,7 +42,7 @@ fn cluster_restarts_months_after_permanent_founder_loss() {
         let (mut world, nodes) = three_founders(1, servers);
         let survivors = &nodes[1..];
 
-        restart_months_later(&mut world, &nodes, survivors);
+        crash_all_and_start_some_months_later(&mut world, &nodes, survivors);
 
         let up = world.run_until(2 * SECOND, |world| {
             // Agents whose servers never report get the same initial configuration again.
@@ -55,7 +57,7 @@ fn cluster_restarts_months_after_permanent_founder_loss() {
             world.describe()
         );
         assert_quorate_with_two_of_three(&world, survivors);
-        assert_invariants(&world);
+        assert_no_split_brain_or_reversed_decision(&world);
     }
 }
 
@@ -68,7 +70,7 @@ fn two_of_three_continue_with_lower_bootstrap_expect() {
         world.change_settings(*node, |plan| *plan = SimBootstrapSettings::expect(2));
     }
 
-    restart_months_later(&mut world, &nodes, survivors);
+    crash_all_and_start_some_months_later(&mut world, &nodes, survivors);
 
     let up = world.run_until(3 * SECOND, |world| {
         survivors.iter().all(|node| world.quorum(*node).expect_met)
@@ -76,7 +78,7 @@ fn two_of_three_continue_with_lower_bootstrap_expect() {
     assert!(up.is_some(), "{}", world.describe());
     assert_decided(&world, survivors, "resume");
     assert_quorate_with_two_of_three(&world, survivors);
-    assert_invariants(&world);
+    assert_no_split_brain_or_reversed_decision(&world);
 }
 
 #[test]
@@ -89,7 +91,7 @@ fn replacement_joins_two_of_three_months_later() {
     );
 
     let running = [survivors[0], survivors[1], fourth];
-    restart_months_later(&mut world, &nodes, &running);
+    crash_all_and_start_some_months_later(&mut world, &nodes, &running);
 
     let up = world.run_until(3 * SECOND, |world| {
         running.iter().all(|node| world.quorum(*node).expect_met)
@@ -98,17 +100,20 @@ fn replacement_joins_two_of_three_months_later() {
     assert!(up.is_some(), "\n{}", world.describe());
     assert_decided(&world, survivors, "resume");
     assert_quorate_with_two_of_three(&world, survivors);
-    assert_invariants(&world);
+    assert_no_split_brain_or_reversed_decision(&world);
 }
 
 #[test]
 fn quorum_requires_majority_of_last_known_voters() {
     for (alive, status) in [(3, QuorumStatus::Quorate), (2, QuorumStatus::Lost)] {
         let seed = 4;
-        let (mut world, nodes) = bootstrapped_cluster(seed, 5, 5, ServerBehaviour::Attached);
+        let servers = 5;
+        let bootstrap_expect = 5;
+        let (mut world, nodes) =
+            bootstrapped_cluster(seed, servers, bootstrap_expect, ServerBehaviour::Attached);
 
         let restarted = &nodes[..alive];
-        restart_months_later(&mut world, &nodes, restarted);
+        crash_all_and_start_some_months_later(&mut world, &nodes, restarted);
         world.run_for(60 * SECOND);
 
         assert_decided(&world, restarted, "resume");
@@ -119,7 +124,7 @@ fn quorum_requires_majority_of_last_known_voters() {
                 "{alive} of 5, host {node}"
             );
         }
-        assert_invariants(&world);
+        assert_no_split_brain_or_reversed_decision(&world);
     }
 }
 
@@ -128,7 +133,8 @@ fn quorum_requires_majority_of_last_known_voters() {
 fn founder_dies_between_vote_and_bootstrap() {
     for seed in 0..20 {
         let mut world = Simulation::new(seed);
-        let nodes = world.add_servers(4, 3);
+        let bootstrap_expect = 3;
+        let nodes = world.add_servers(4, bootstrap_expect);
         world.start_all(&nodes);
 
         let voted =
@@ -176,12 +182,12 @@ fn founder_dies_between_vote_and_bootstrap() {
             "seed {seed}: blocked\n{}",
             world.describe()
         );
-        assert_invariants(&world);
+        assert_no_split_brain_or_reversed_decision(&world);
 
         world.start(victim);
         let caught_up = world.run_until(3 * SECOND, |world| world.decision_name(victim) != "wait");
         assert!(caught_up.is_some(), "seed {seed}");
-        assert_invariants(&world);
+        assert_no_split_brain_or_reversed_decision(&world);
     }
 }
 
@@ -189,7 +195,8 @@ fn founder_dies_between_vote_and_bootstrap() {
 fn replacement_completes_bootstrap_after_founder_dies() {
     for seed in 0..10 {
         let mut world = Simulation::new(seed);
-        let nodes = world.add_servers(3, 3);
+        let bootstrap_expect = 3;
+        let nodes = world.add_servers(3, bootstrap_expect);
         world.start_all(&nodes);
         let voted = |world: &Simulation| {
             nodes
@@ -224,7 +231,7 @@ fn replacement_completes_bootstrap_after_founder_dies() {
             "seed {seed}: blocked\n{}",
             world.describe()
         );
-        assert_invariants(&world);
+        assert_no_split_brain_or_reversed_decision(&world);
     }
 }
 
@@ -268,7 +275,7 @@ fn server_returns_with_wiped_disk() {
                 "seed {seed}, host {intact}"
             );
         }
-        assert_invariants(&world);
+        assert_no_split_brain_or_reversed_decision(&world);
     }
 }
 
@@ -302,8 +309,9 @@ fn wiped_servers_do_not_bootstrap_while_one_survivor_exists() {
         world.heal();
         let joined = world.run_until(15 * SECOND, |world| all_decided(world, wiped, "join"));
         assert!(joined.is_some(), "seed {seed}\n{}", world.describe());
+        // The survivor keeps its original decision, because its silent server never reports that the cluster exists.
         assert_eq!(world.decision_name(survivor), "bootstrap", "seed {seed}");
-        assert_invariants(&world);
+        assert_no_split_brain_or_reversed_decision(&world);
     }
 }
 
@@ -325,7 +333,7 @@ fn server_that_lost_data_never_bootstraps_again() {
         world.describe()
     );
     assert_decided(&world, &intact, "resume");
-    assert_invariants(&world);
+    assert_no_split_brain_or_reversed_decision(&world);
 }
 
 #[test]
@@ -348,7 +356,7 @@ fn all_servers_leave_in_turn_and_restart() {
                 .all(|node| world.quorum(*node).status == QuorumStatus::Quorate)
     });
     assert!(up.is_some(), "\n{}", world.describe());
-    assert_invariants(&world);
+    assert_no_split_brain_or_reversed_decision(&world);
 }
 
 #[test]
@@ -356,7 +364,8 @@ fn all_servers_restart_at_new_addresses() {
     let (mut world, nodes) = three_founders(1, ServerBehaviour::Attached);
     world.run_for(5 * SECOND);
 
-    let moved = world.add_servers(3, 3);
+    let bootstrap_expect = 3;
+    let moved = world.add_servers(3, bootstrap_expect);
     for (from, to) in nodes.iter().zip(&moved) {
         world.crash(*from);
         world.clone_disk(*from, *to);
@@ -369,7 +378,7 @@ fn all_servers_restart_at_new_addresses() {
         })
     });
     assert!(up.is_some(), "\n{}", world.describe());
-    assert_invariants(&world);
+    assert_no_split_brain_or_reversed_decision(&world);
 }
 
 /// Starts three servers and a copy of the third, until both report the duplicate id. Returns the simulation and the
@@ -402,6 +411,7 @@ fn copied_state_directory_blocks_further_decisions() {
     let (world, copy) = cluster_with_duplicate(1);
 
     assert_decided(&world, &[ORIGINAL, copy], "conflict");
+    // A founder with an id of its own keeps its original decision.
     assert_eq!(world.decision_name(OTHER_FOUNDERS[0]), "bootstrap");
 }
 
@@ -427,6 +437,7 @@ fn remaining_duplicate_continues_after_other_stops() {
             let member = world.member(node, stays).unwrap();
             member.addr == Simulation::addr_of(stays) && world.quorum(node).voters_alive == 3
         };
+        // The conflict is over when the remaining node returns to its original decision, "bootstrap".
         let back = world.run_until(30 * SECOND, |world| {
             world.decision_name(stays) == "bootstrap"
                 && OTHER_FOUNDERS.iter().all(|node| is_known(world, *node))
@@ -454,6 +465,7 @@ fn remaining_duplicate_is_reachable_at_its_own_address() {
 
         // The copy notices that the original is gone before the other nodes do.
         world.cut(&[ORIGINAL], &[copy]);
+        // Its conflict then ends, and it returns to the founder's original decision.
         let goes_on = world.run_until(10 * SECOND, |world| {
             world.decision_name(copy) == "bootstrap"
         });
@@ -478,7 +490,8 @@ fn remaining_duplicate_is_reachable_at_its_own_address() {
 fn servers_crashing_at_every_write_bootstrap_once() {
     for seed in 0..20 {
         let mut world = Simulation::new(seed);
-        let nodes = world.add_servers(3, 3);
+        let bootstrap_expect = 3;
+        let nodes = world.add_servers(3, bootstrap_expect);
         // Of a thousand writes, this many crash the agent before they are durable, and as many just after.
         world.disk.crashes = 150;
 
@@ -495,14 +508,15 @@ fn servers_crashing_at_every_write_bootstrap_once() {
         world.disk.crashes = 0;
         let up = world.run_until(20 * SECOND, |world| all_decided(world, &nodes, "bootstrap"));
         assert!(up.is_some(), "seed {seed}\n{}", world.describe());
-        assert_invariants(&world);
+        assert_no_split_brain_or_reversed_decision(&world);
     }
 }
 
 #[test]
 fn agent_with_unwritable_state_gossips_but_does_not_vote() {
     let mut world = Simulation::new(1);
-    let nodes = world.add_servers(3, 3);
+    let bootstrap_expect = 3;
+    let nodes = world.add_servers(3, bootstrap_expect);
     let late = nodes[0];
     let healthy = nodes[1];
     let unwritable = nodes[2];
@@ -541,13 +555,14 @@ fn agent_with_unwritable_state_gossips_but_does_not_vote() {
     world.start(unwritable);
     let up = world.run_until(20 * SECOND, |world| all_decided(world, &nodes, "bootstrap"));
     assert!(up.is_some(), "\n{}", world.describe());
-    assert_invariants(&world);
+    assert_no_split_brain_or_reversed_decision(&world);
 }
 
 #[test]
 fn departed_crash_looping_server_does_not_block_others() {
     let mut world = Simulation::new(2);
-    let nodes = world.add_servers(4, 3);
+    let bootstrap_expect = 3;
+    let nodes = world.add_servers(4, bootstrap_expect);
     let steady = nodes[0];
     let crashing = nodes[1];
     let late = [nodes[2], nodes[3]];
@@ -574,5 +589,5 @@ fn departed_crash_looping_server_does_not_block_others() {
         world.reasons(steady),
         world.describe()
     );
-    assert_invariants(&world);
+    assert_no_split_brain_or_reversed_decision(&world);
 }

@@ -93,7 +93,7 @@ impl Group {
     }
 
     /// Sends SIGTERM. The hosts still exist afterwards, so only a handover can save the quorum.
-    fn stop(&mut self, hosts: &[HostIndex]) {
+    fn stop_gracefully(&mut self, hosts: &[HostIndex]) {
         self.cluster.hosts.retain(|host| !hosts.contains(host));
         for host in hosts {
             let deadline = self.cluster.world.now + HANDOVER_TIMEOUT;
@@ -181,7 +181,7 @@ impl Group {
     }
 
     #[track_caller]
-    fn assert_recovers(&mut self) {
+    fn assert_reaches_full_quorum(&mut self) {
         self.run_for(5 * SECOND);
         for _ in 0..60 {
             if self.cluster.hosts.iter().all(|host| self.has_quorum(*host)) {
@@ -189,7 +189,7 @@ impl Group {
             }
             self.run_for(SECOND);
         }
-        self.cluster.assert_full_quorum();
+        self.cluster.assert_all_come_to_agree_on_three_live_voters();
     }
 
     #[track_caller]
@@ -206,6 +206,7 @@ fn seeds() -> std::ops::Range<u64> {
     0..seed_count::scaled(8).max(2)
 }
 
+/// Three times, three new hosts start and all three voters get SIGTERM. The votes must pass to the new hosts.
 #[test]
 fn all_voters_hand_over_at_once() {
     for seed in seeds() {
@@ -214,8 +215,10 @@ fn all_voters_hand_over_at_once() {
             let old_voters = group.cluster.hosts.clone();
             group.launch(3);
 
-            group.stop(&old_voters);
-            group.cluster.assert_full_quorum();
+            group.stop_gracefully(&old_voters);
+            group
+                .cluster
+                .assert_all_come_to_agree_on_three_live_voters();
         }
     }
 }
@@ -228,8 +231,10 @@ fn votes_end_up_with_the_hosts_that_stay() {
         group.launch(7);
 
         let oldest = group.cluster.hosts[..7].to_vec();
-        group.stop(&oldest);
-        group.cluster.assert_full_quorum();
+        group.stop_gracefully(&oldest);
+        group
+            .cluster
+            .assert_all_come_to_agree_on_three_live_voters();
     }
 }
 
@@ -239,10 +244,10 @@ fn two_remaining_hosts_have_a_quorum_and_one_has_none() {
     let mut group = Group::start(0);
     let [first, last] = group.launch(2).try_into().unwrap();
 
-    group.stop(&FOUNDERS);
+    group.stop_gracefully(&FOUNDERS);
     assert!(group.has_quorum(last));
 
-    group.stop(&[first]);
+    group.stop_gracefully(&[first]);
     group.terminate(&[first]);
     group.terminate(&FOUNDERS);
     group.assert_stays_without_quorum();
@@ -256,8 +261,10 @@ fn handover_survives_a_voter_that_has_just_crashed() {
         group.launch(2);
 
         group.power_off(&[crashed]);
-        group.stop(&[stopping]);
-        group.cluster.assert_full_quorum();
+        group.stop_gracefully(&[stopping]);
+        group
+            .cluster
+            .assert_all_come_to_agree_on_three_live_voters();
     }
 }
 
@@ -280,17 +287,19 @@ fn terminated_majority_is_replaced_in_every_generation() {
             group.terminate(&oldest);
 
             group.launch(2);
-            group.assert_recovers();
+            group.assert_reaches_full_quorum();
         }
     }
 }
 
+/// All voters are terminated, and three new hosts learn of them only from a witness. They start a new voter list
+/// once no host is left that is merely powered off.
 #[test]
 fn hosts_that_never_met_the_voters_start_a_new_list() {
     for seed in seeds() {
         let mut group = Group::start(seed);
         let successors = group.launch(3);
-        group.stop(&FOUNDERS);
+        group.stop_gracefully(&FOUNDERS);
         group.terminate(&FOUNDERS);
         let [witness] = group.launch(1).try_into().unwrap();
 
@@ -303,7 +312,7 @@ fn hosts_that_never_met_the_voters_start_a_new_list() {
         group.assert_stays_without_quorum();
 
         group.terminate(&[witness, stopped]);
-        group.assert_recovers();
+        group.assert_reaches_full_quorum();
     }
 }
 
@@ -318,7 +327,7 @@ fn containers_that_restart_without_state_start_a_new_list() {
         group.power_on(*host);
     }
 
-    group.assert_recovers();
+    group.assert_reaches_full_quorum();
 }
 
 /// A host that is off, or that the provider no longer lists, still exists. Only its termination is proof.
@@ -335,7 +344,7 @@ fn voters_that_may_return_are_not_replaced() {
     group.assert_stays_without_quorum();
 
     group.terminate(majority);
-    group.assert_recovers();
+    group.assert_reaches_full_quorum();
 }
 
 /// The voters announce another scope than the one that the others can list, so they would be absent even if they ran.
@@ -361,7 +370,7 @@ fn hosts_that_missed_a_handover_start_no_second_list() {
     group.cluster.world.cut(&cut_off, &FOUNDERS);
     group.cluster.world.cut(&cut_off, &successors);
 
-    group.stop(&FOUNDERS);
+    group.stop_gracefully(&FOUNDERS);
     group.terminate(&FOUNDERS);
     group.run_for(60 * SECOND);
     for host in successors {
@@ -372,7 +381,7 @@ fn hosts_that_missed_a_handover_start_no_second_list() {
     }
 
     group.cluster.world.heal();
-    group.assert_recovers();
+    group.assert_reaches_full_quorum();
 }
 
 #[test]
@@ -383,14 +392,14 @@ fn maintenance_mode_suspends_every_replacement() {
     group.launch(2);
     group.set_maintenance(true);
 
-    group.stop(&[stopped]);
+    group.stop_gracefully(&[stopped]);
     assert_eq!(group.cluster.voters_of(survivor), founders);
 
     group.terminate(&[stopped, terminated]);
     group.assert_stays_without_quorum();
 
     group.set_maintenance(false);
-    group.assert_recovers();
+    group.assert_reaches_full_quorum();
 }
 
 #[test]
@@ -424,7 +433,7 @@ fn observer_passes_the_cluster_on_to_the_first_host_of_the_morning() {
             group.poll_provider(observer);
 
             group.launch(2);
-            group.assert_recovers();
+            group.assert_reaches_full_quorum();
             group.run_for(5 * SECOND);
             assert!(group.has_quorum(observer), "seed {seed}");
         }
@@ -442,10 +451,10 @@ fn observer_follows_a_group_that_has_bootstrapped_again() {
             group.terminate(&group.cluster.hosts.clone());
             group.run_for(60 * SECOND);
             group.launch(3);
-            group.assert_recovers();
+            group.assert_reaches_full_quorum();
 
             group.poll_provider(observer);
-            group.assert_recovers();
+            group.assert_reaches_full_quorum();
             assert!(group.has_quorum(observer), "seed {seed}");
         }
 
@@ -464,7 +473,7 @@ fn voter_of_an_earlier_cluster_still_causes_a_conflict() {
     group.power_off(&FOUNDERS);
 
     let [newcomer, _, _] = group.launch(3).try_into().unwrap();
-    group.assert_recovers();
+    group.assert_reaches_full_quorum();
     group.poll_provider(observer);
 
     group.power_on(returning);
