@@ -21,16 +21,19 @@ use crate::{
     },
 };
 
+const EXIT_TIMED_OUT: i32 = 3;
+const EXIT_USAGE: i32 = 64;
+
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
 fn usage_errors_exit_64_but_help_does_not() {
-    assert_eq!(run(["--bnd", "x"]).code, 64);
-    assert_eq!(run(["members", "--stats", "alive"]).code, 64);
-    assert_eq!(run(["wait", "--for", "luck"]).code, 64);
+    assert_eq!(run(["--bnd", "x"]).code, EXIT_USAGE);
+    assert_eq!(run(["members", "--stats", "alive"]).code, EXIT_USAGE);
+    assert_eq!(run(["wait", "--for", "luck"]).code, EXIT_USAGE);
     assert_eq!(
         run(["--cluster", "x", "members"]).code,
-        64,
+        EXIT_USAGE,
         "subcommands must reject the agent's flags"
     );
     assert_eq!(run(["--help"]).code, 0);
@@ -100,13 +103,13 @@ fn invalid_value_error_names_its_source() {
 
     assert_eq!(
         run(["--check", "--profile", "moon"]),
-        CliOutput::failed(64, format!("chronik-agent: {wrong} {remedy}"))
+        CliOutput::failed(EXIT_USAGE, format!("chronik-agent: {wrong} {remedy}"))
     );
 
     let from_file = format!("chronik-agent: {wrong} (from {file}) {remedy}");
     assert_eq!(
         run(["--check", "--config", &file]),
-        CliOutput::failed(64, from_file)
+        CliOutput::failed(EXIT_USAGE, from_file)
     );
 
     let output = agent_command()
@@ -127,13 +130,13 @@ fn invalid_config_key_or_file_exits_64() {
         format!("chronik-agent: {file}: unknown key `clutser`: did you mean `cluster`?\n");
     assert_eq!(
         run(["--check", "--config", &file]),
-        CliOutput::failed(64, expected)
+        CliOutput::failed(EXIT_USAGE, expected)
     );
 
     let expected = "chronik-agent: --config /none.toml: cannot be read: No such file or directory (os error 2)\n";
     assert_eq!(
         run(["--check", "--config", "/none.toml"]),
-        CliOutput::failed(64, expected)
+        CliOutput::failed(EXIT_USAGE, expected)
     );
 }
 
@@ -301,7 +304,7 @@ fn unreachable_agent_error_names_address() {
     ]);
     let expected = "timed out after 300ms: cannot reach the agent at http://127.0.0.1:1: connection refused: is it \
                     running? Set its address with --http\n";
-    assert_eq!(waited.code, 3);
+    assert_eq!(waited.code, EXIT_TIMED_OUT);
     assert_eq!(waited.stdout, "");
     assert_eq!(waited.stderr.as_str(), expected);
 }
@@ -313,6 +316,7 @@ fn members_prints_lines_table_json_or_template() {
 
     // In a pipe, the default is one line of tab-separated cells for each member.
     let piped = members(&["--tag", "zone=a"]);
+    // The cells are name, address, status, role, since, endpoints, tags, id, version and remarks on services.
     let cells: Vec<&str> = piped.stdout.trim_end().split('\t').collect();
     assert_eq!(piped.code, 0, "{piped:?}");
     assert_eq!(
@@ -416,12 +420,15 @@ fn wait_exits_when_condition_holds_or_on_timeout() {
 
     assert_eq!(
         wait("members=9"),
-        CliOutput::failed(3, "timed out after 400ms: 1 of 9 members are alive\n")
+        CliOutput::failed(
+            EXIT_TIMED_OUT,
+            "timed out after 400ms: 1 of 9 members are alive\n"
+        )
     );
 
     let expected =
         "timed out after 400ms: the agent has not been in contact with any other agent\n";
-    assert_eq!(wait("joined"), CliOutput::failed(3, expected));
+    assert_eq!(wait("joined"), CliOutput::failed(EXIT_TIMED_OUT, expected));
 }
 
 #[test]
@@ -566,7 +573,10 @@ fn prints_man_pages() {
 
     let expected =
         "chronik-agent: unknown command `nothing`: `chronik-agent --help` lists the commands\n";
-    assert_eq!(run(["man", "nothing"]), CliOutput::failed(64, expected));
+    assert_eq!(
+        run(["man", "nothing"]),
+        CliOutput::failed(EXIT_USAGE, expected)
+    );
 }
 
 #[test]
@@ -595,7 +605,7 @@ fn discover_queries_one_provider_once() {
     assert_eq!(json, expected);
 
     let misspelt = run(["discover", "provider=sttic addrs=a"]);
-    assert_eq!(misspelt.code, 64);
+    assert_eq!(misspelt.code, EXIT_USAGE);
     assert!(
         misspelt
             .stderr
@@ -721,6 +731,7 @@ fn rtt_is_measured_estimated_or_unknown() {
     assert_eq!(to_itself.code, 1, "{to_itself:?}");
     assert!(to_itself.stderr.contains("are both"), "{to_itself:?}");
 
+    // The agent's own coordinate has three dimensions, and its error is exported as a metric.
     let myself = a.get("/v1/self").json();
     assert_eq!(
         myself["coordinate"]["position_s"].as_array().unwrap().len(),

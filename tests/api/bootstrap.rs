@@ -11,6 +11,8 @@ use crate::support::{
     wait::now,
 };
 
+const EXIT_TIMED_OUT: i32 = 3;
+
 /// Timeout for one step, generous even on a shared machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -272,6 +274,7 @@ fn three_servers_start_in_any_order() {
             assert_eq!(answer["founders"], answers[0]["founders"], "{order:?}");
             assert_eq!(answer["cluster_id"], answers[0]["cluster_id"], "{order:?}");
             assert_eq!(answer["established"], json!(false), "{order:?}");
+            // No server has reported to these agents.
             assert_eq!(first_reason_code(answer), "server_unknown", "{order:?}");
         }
 
@@ -429,6 +432,7 @@ fn failed_first_start_is_retried_once_all_servers_are_empty() {
             .unwrap()
     };
 
+    // Each server starts and writes a file, which is then removed.
     for host in 0..3 {
         let log = format!("{}/log", data(host));
         assert_eq!(
@@ -445,7 +449,7 @@ fn failed_first_start_is_retried_once_all_servers_are_empty() {
         .unwrap();
     let error = String::from_utf8(alone.stderr).unwrap();
 
-    assert_eq!(alone.status.code(), Some(3), "{error}");
+    assert_eq!(alone.status.code(), Some(EXIT_TIMED_OUT), "{error}");
     assert!(
         error.contains("are not all confirmed to be empty"),
         "{error}"
@@ -933,6 +937,7 @@ fn join_only_and_cluster_id_never_bootstrap() {
     );
     wait_for_decision(&join_only, "join");
 
+    // With `--cluster-id`, an agent joins that cluster, or waits if it cannot find it.
     let cluster = answer["cluster_id"].as_str().unwrap();
     let pinned = slots[4].start(&["--cluster-id", cluster, "--join", &slots[0].gossip]);
     wait_for_decision(&pinned, "join");

@@ -15,6 +15,8 @@ use crate::{
     },
 };
 
+const EXIT_USAGE: i32 = 64;
+
 /// Values of `has_state` in a heartbeat.
 const HAS_DATA: bool = true;
 const NO_DATA: bool = false;
@@ -69,6 +71,7 @@ fn late_founder_starts_after_read_but_never_after_data_loss() {
 
     let (mut agents, _) = establish_cluster(&agent_slots(3));
 
+    // A heartbeat returns the decision or the reason to wait. `first` and `second` are server ids.
     assert_eq!(
         send_heartbeat(&agents[WITH_HEARTBEATS], "first", NO_DATA),
         "bootstrap"
@@ -79,6 +82,7 @@ fn late_founder_starts_after_read_but_never_after_data_loss() {
         "it may have started on the response"
     );
 
+    // The other late founder starts through `exec`, and writes data.
     let data = agents[WITH_EXEC].dir.0.join("data");
     assert_eq!(
         exec_with_data_dir(
@@ -197,6 +201,7 @@ fn reset_reports_what_was_discarded() {
         )
         .json();
 
+    // `rival` is the API's word for a single forgotten cluster.
     assert_eq!(partial_reset, json!({"forgotten": "rival", "new_id": null}));
 
     // A reset that names none forgets everything.
@@ -241,10 +246,11 @@ fn exec_without_data_directory_warns_unless_server_is_known() {
         "the start was recorded"
     );
 
+    // An agent with `--server` makes `exec` refuse.
     let etcd = EtcdStub::start();
     let refused = exec_echo(&start_alone(&["--server", &etcd.flag()]), "bootstrap");
 
-    assert_eq!(refused.code, 64, "{refused:?}");
+    assert_eq!(refused.code, EXIT_USAGE, "{refused:?}");
     assert!(
         refused.stderr.contains("name it with --attest DIR"),
         "{refused:?}"

@@ -16,6 +16,9 @@ use crate::support::{
     wait::{now, poll_until},
 };
 
+/// The number of requests that are timed for one percentile.
+const LATENCY_SAMPLES: usize = 200;
+
 /// Request timeout: the agent allows 10 s each for head, body and response, and the machine may be busy.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Allowed memory growth: 1,024 request heads of 16 KiB, plus twice that for allocator overhead.
@@ -42,7 +45,7 @@ pub(crate) fn p99(agent: &AgentProcess, requests: usize) -> Duration {
 }
 
 #[track_caller]
-fn check_memory_growth(before_kb: u64, during_kb: u64) {
+fn check_memory_growth_is_within_limit(before_kb: u64, during_kb: u64) {
     limits::check(
         during_kb < before_kb + MAX_GROWTH_KB,
         &format!("RSS {before_kb} -> {during_kb} kB"),
@@ -114,7 +117,7 @@ fn request_head_size_and_header_count_are_limited() {
 fn thousand_long_polls_are_cheap_and_wake_promptly() {
     let agent = start_with_max_open_files();
     let before_kb = resident_kb(agent.pid());
-    let quiet_p99 = p99(&agent, 200);
+    let quiet_p99 = p99(&agent, LATENCY_SAMPLES);
 
     let index = agent
         .get("/v1/bootstrap")
@@ -129,7 +132,7 @@ fn thousand_long_polls_are_cheap_and_wake_promptly() {
         poll
     };
     let mut polls: Vec<_> = (0..1000).map(start_poll).collect();
-    let busy_p99 = p99(&agent, 200);
+    let busy_p99 = p99(&agent, LATENCY_SAMPLES);
     let during_kb = resident_kb(agent.pid());
 
     // A server's report changes the bootstrap response, which wakes the polls.
@@ -153,7 +156,7 @@ fn thousand_long_polls_are_cheap_and_wake_promptly() {
     eprintln!(
         "1,000 long polls: RSS {before_kb} -> {during_kb} kB, p99 {quiet_p99:?} -> {busy_p99:?}, 512 woken and read in {woken:?}"
     );
-    check_memory_growth(before_kb, during_kb);
+    check_memory_growth_is_within_limit(before_kb, during_kb);
     limits::check(busy_p99 < MAX_LATENCY, &format!("p99 {busy_p99:?}"));
 }
 
@@ -161,7 +164,7 @@ fn thousand_long_polls_are_cheap_and_wake_promptly() {
 fn slow_clients_time_out_without_delaying_others() {
     let agent = start_with_max_open_files();
     let before_kb = resident_kb(agent.pid());
-    let quiet_p99 = p99(&agent, 200);
+    let quiet_p99 = p99(&agent, LATENCY_SAMPLES);
 
     // Send large request heads that never end. With the other slow clients, they use all but 64 connection slots.
     let connect_and_send = |head: &str| {
@@ -176,12 +179,12 @@ fn slow_clients_time_out_without_delaying_others() {
     let mut never_reading: Vec<_> = (0..20).map(|_| connect(&agent)).collect();
     never_reading.iter_mut().for_each(fill_socket_buffers);
 
-    let busy_p99 = p99(&agent, 200);
+    let busy_p99 = p99(&agent, LATENCY_SAMPLES);
     let during_kb = resident_kb(agent.pid());
     eprintln!(
         "960 slow clients: RSS {before_kb} -> {during_kb} kB, p99 {quiet_p99:?} -> {busy_p99:?}"
     );
-    check_memory_growth(before_kb, during_kb);
+    check_memory_growth_is_within_limit(before_kb, during_kb);
     limits::check(busy_p99 < MAX_LATENCY, &format!("p99 {busy_p99:?}"));
 
     // Every slow client is eventually disconnected.
@@ -239,6 +242,6 @@ fn connections_over_limit_wait_and_are_eventually_served() {
         "1,100 idle connections: RSS {before_kb} -> {during_kb} kB, the next was served after {:?}",
         begin.elapsed()
     );
-    check_memory_growth(before_kb, during_kb);
+    check_memory_growth_is_within_limit(before_kb, during_kb);
     drop(idle);
 }

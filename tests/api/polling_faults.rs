@@ -30,7 +30,7 @@ fn reinstalled_host_waits_until_its_old_voter_is_removed() {
 
     cluster.reinstall(NODE_3);
 
-    cluster.report_until(NODE_3, &empty_server("new"), "endpoint_in_use");
+    cluster.report_until_answer_is(NODE_3, &empty_server("new"), "endpoint_in_use");
     cluster.await_problem("the server of node-3 is held back: it has no data");
     cluster.await_voters_alive(2);
 
@@ -38,17 +38,17 @@ fn reinstalled_host_waits_until_its_old_voter_is_removed() {
     let config_index = 2;
     cluster.publish_voters(config_index, &[NODE_1, NODE_2, NODE_3]);
     cluster.await_config_index(NODE_3, config_index);
-    cluster.report_until(NODE_3, &empty_server("new"), "endpoint_in_use");
+    cluster.report_until_answer_is(NODE_3, &empty_server("new"), "endpoint_in_use");
 
     cluster.publish_voters(config_index + 1, &[NODE_1, NODE_2]);
-    cluster.report_until(NODE_3, &empty_server("new"), "join");
+    cluster.report_until_answer_is(NODE_3, &empty_server("new"), "join");
 
     // The leader adds the server before its first start, while the old agent is still a failed member.
     cluster.publish_voters(config_index + 2, &[NODE_1, NODE_2, NODE_3]);
     wait_until(&cluster.agents[NODE_3], PEEK_DECISION_PATH, |answer| {
         answer["me"]["voter"] == true
     });
-    cluster.report_until(NODE_3, &empty_server("new"), "join");
+    cluster.report_until_answer_is(NODE_3, &empty_server("new"), "join");
 }
 
 /// The voter list names a fourth endpoint before that host has an agent. Its server has never held data, so it may
@@ -64,8 +64,8 @@ fn voter_added_before_its_agent_exists_starts_empty_only_once() {
         .push(start_agent(&cluster.slots, NEWCOMER, &[]));
     cluster.await_config_index(NEWCOMER, config_index);
 
-    cluster.report_until(NEWCOMER, &empty_server("s3"), "join");
-    cluster.report_until(
+    cluster.report_until_answer_is(NEWCOMER, &empty_server("s3"), "join");
+    cluster.report_until_answer_is(
         NEWCOMER,
         &server_with_data(NEWCOMER, CURRENT_START_COUNT),
         "resume",
@@ -90,7 +90,7 @@ fn voter_added_before_its_agent_exists_starts_empty_only_once() {
 
     // The voter has held data, so it may not start empty a second time.
     cluster.reinstall(NEWCOMER);
-    cluster.report_until(NEWCOMER, &empty_server("new"), "endpoint_in_use");
+    cluster.report_until_answer_is(NEWCOMER, &empty_server("new"), "endpoint_in_use");
 }
 
 /// Two of three servers that held data now report none. The result is the same with and without `--server`.
@@ -102,10 +102,14 @@ fn every_agent_reports_servers_that_lost_their_data() {
 
         poll_until(TIMEOUT, || {
             for at in [NODE_2, NODE_3] {
-                cluster.report_until(at, &empty_server(&format!("s{at}")), "server_state_lost");
+                cluster.report_until_answer_is(
+                    at,
+                    &empty_server(&format!("s{at}")),
+                    "server_state_lost",
+                );
             }
-            cluster.check_problem("the server of node-2 has lost its data")?;
-            cluster.check_problem("the server of node-3 has lost its data")
+            cluster.check_all_agents_show("the server of node-2 has lost its data")?;
+            cluster.check_all_agents_show("the server of node-3 has lost its data")
         });
 
         // Two of three voters have no data, so quorum is lost.
@@ -127,7 +131,7 @@ fn held_back_voter_counts_again_with_its_current_data() {
     let foreign = json!({"server_id": "x", "has_state": true, "cluster_id": "11111111-2222-3333-4444-555555555555"});
     let outdated_start_count = 1;
 
-    cluster.report_until(
+    cluster.report_until_answer_is(
         NODE_3,
         &server_with_data(NODE_3, outdated_start_count),
         "server_state_old",
@@ -135,14 +139,14 @@ fn held_back_voter_counts_again_with_its_current_data() {
     cluster.await_problem("the server of node-3 is held back: it has outdated data");
     cluster.await_voters_alive(2);
 
-    cluster.report_until(
+    cluster.report_until_answer_is(
         NODE_3,
         &server_with_data(NODE_3, CURRENT_START_COUNT),
         "resume",
     );
     cluster.await_voters_alive(3);
 
-    cluster.report_until(NODE_3, &foreign, "server_disagrees");
+    cluster.report_until_answer_is(NODE_3, &foreign, "server_disagrees");
     cluster.await_problem("the server of node-3 is held back: it has the data of another cluster");
     cluster.await_voters_alive(2);
 }
@@ -154,16 +158,17 @@ fn closed_port_shows_a_crash_before_the_heartbeats_time_out() {
     let cluster = Cluster::establish_three(&[]);
     let port = TcpListener::bind(endpoint(&cluster.slots[NODE_3])).unwrap();
     let heartbeat = json!({"server_id": "s2", "has_state": true});
+    // Repeated heartbeats make `s2`, the server of node-3, the owner of its agent.
     for _ in 0..3 {
-        cluster.report_until(NODE_3, &heartbeat, "resume");
+        cluster.report_until_answer_is(NODE_3, &heartbeat, "resume");
     }
-    cluster.report_until(NODE_3, &empty_server("wiped"), "another_server");
+    cluster.report_until_answer_is(NODE_3, &empty_server("wiped"), "another_server");
 
     drop(port);
 
     // The heartbeats alone would take 30 s.
     poll_until(Duration::from_secs(25), || {
-        cluster.send(NODE_3, &empty_server("wiped"), "server_state_lost")
+        cluster.check_report_gets(NODE_3, &empty_server("wiped"), "server_state_lost")
     });
 }
 
@@ -192,7 +197,7 @@ impl Cluster {
         }
         cluster.publish_voters(1, &[0, 1, 2]);
         (0..3).for_each(|at| {
-            cluster.report_until(at, &server_with_data(at, CURRENT_START_COUNT), "resume")
+            cluster.report_until_answer_is(at, &server_with_data(at, CURRENT_START_COUNT), "resume")
         });
         cluster
     }
@@ -223,7 +228,7 @@ impl Cluster {
     }
 
     /// Sends a report, and checks the decision or the reason to wait.
-    fn send(&self, at: usize, report: &Value, expected: &str) -> Result<(), String> {
+    fn check_report_gets(&self, at: usize, report: &Value, expected: &str) -> Result<(), String> {
         let answer = self.agents[at]
             .put("/v1/server", &report.to_string())
             .json();
@@ -244,12 +249,12 @@ impl Cluster {
     }
 
     /// Repeats a server's report until it gets the expected decision or reason to wait.
-    fn report_until(&self, at: usize, report: &Value, expected: &str) {
-        poll_until(TIMEOUT, || self.send(at, report, expected));
+    fn report_until_answer_is(&self, at: usize, report: &Value, expected: &str) {
+        poll_until(TIMEOUT, || self.check_report_gets(at, report, expected));
     }
 
     /// Checks that every agent has the problem in its status and its notices.
-    fn check_problem(&self, text: &str) -> Result<(), String> {
+    fn check_all_agents_show(&self, text: &str) -> Result<(), String> {
         let mut bodies = self
             .agents
             .iter()
@@ -258,7 +263,7 @@ impl Cluster {
     }
 
     fn await_problem(&self, text: &str) {
-        poll_until(TIMEOUT, || self.check_problem(text));
+        poll_until(TIMEOUT, || self.check_all_agents_show(text));
     }
 
     fn await_voters_alive(&self, voters_alive: usize) {

@@ -11,6 +11,8 @@ use crate::support::process::{
     AgentProcess, CliOutput, RawHttpResponse, TestDir, agent_command, request, run,
 };
 
+const EXIT_USAGE: i32 = 64;
+
 const TOKEN: &str = "correct-horse-battery-staple";
 
 fn write_token(dir: &TestDir, mode: u32) -> String {
@@ -69,7 +71,7 @@ fn non_loopback_api_requires_token_file() {
 
     let expected = "chronik-agent: --http 0.0.0.0:7000 is not a loopback address, so other hosts could make changes \
                     without a token: give --http-token-file FILE, or listen on 127.0.0.1:7000 or unix:PATH\n";
-    assert_eq!(ended, CliOutput::failed(64, expected));
+    assert_eq!(ended, CliOutput::failed(EXIT_USAGE, expected));
 }
 
 #[test]
@@ -91,7 +93,7 @@ fn world_readable_token_file_is_rejected() {
         "chronik-agent: --http-token-file {file}: others can read or change it (mode 0644): chmod 640 or 600; for a Kubernetes secret \
          volume, set `defaultMode: 0400`\n"
     );
-    assert_eq!(refused.code, 64);
+    assert_eq!(refused.code, EXIT_USAGE);
     assert_eq!(refused.stderr, expected);
 }
 
@@ -236,7 +238,7 @@ fn agent_output_never_contains_token() {
     ] {
         fs::write(&file, broken).unwrap();
         let refused = run(["members", "--http-token-file", &file]);
-        assert_eq!(refused.code, 64, "{refused:?}");
+        assert_eq!(refused.code, EXIT_USAGE, "{refused:?}");
         outputs.extend([refused.stdout, refused.stderr]);
     }
 

@@ -14,6 +14,9 @@ use crate::{
     },
 };
 
+const EXIT_TIMED_OUT: i32 = 3;
+const EXIT_USAGE: i32 = 64;
+
 /// Timeout for one step, allowing for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -141,6 +144,7 @@ fn chronik_template_keeps_default_data_directory() {
         );
     }
 
+    // Once the named directory holds the data, it becomes the `data_dir`.
     let copy = std::process::Command::new("cp")
         .current_dir(&agent.dir.0)
         .args(["-a", "data", "moved"])
@@ -190,7 +194,7 @@ fn server_that_failed_before_writing_data_is_restarted() {
     // Now the server loses data that it wrote, so `exec` waits until its timeout.
     fs::remove_file(agents[MISTYPED].dir.0.join("data/log")).unwrap();
     let lost = exec(&agents[MISTYPED], "echo blank");
-    assert_eq!(lost.code, 3, "{lost:?}");
+    assert_eq!(lost.code, EXIT_TIMED_OUT, "{lost:?}");
     assert!(
         lost.stderr.contains("may have lost data of cluster"),
         "{lost:?}"
@@ -313,7 +317,7 @@ fn exec_reports_its_errors() {
         "--",
         "etcd",
     ]);
-    assert_eq!(no_data_dir.code, 64, "{no_data_dir:?}");
+    assert_eq!(no_data_dir.code, EXIT_USAGE, "{no_data_dir:?}");
     assert!(
         no_data_dir.stderr.contains("name it with --attest DIR"),
         "{no_data_dir:?}"
@@ -353,8 +357,11 @@ fn exec_reports_its_errors() {
     );
 
     // A file template needs `--output`, and `--output` needs a template.
-    assert_eq!(exec(&["--template", "chronik", "--", "echo"]).code, 64);
-    assert_eq!(exec(&["--output", "/x", "--", "echo"]).code, 64);
+    assert_eq!(
+        exec(&["--template", "chronik", "--", "echo"]).code,
+        EXIT_USAGE
+    );
+    assert_eq!(exec(&["--output", "/x", "--", "echo"]).code, EXIT_USAGE);
 
     let join_only = AgentProcess::start(&["--join-only"]);
     let no_cluster = run([
@@ -367,7 +374,7 @@ fn exec_reports_its_errors() {
         "--",
         "echo",
     ]);
-    assert_eq!(no_cluster.code, 3, "{no_cluster:?}");
+    assert_eq!(no_cluster.code, EXIT_TIMED_OUT, "{no_cluster:?}");
     assert!(
         no_cluster
             .stderr
@@ -387,7 +394,7 @@ fn exec_reports_its_errors() {
         "echo",
     ];
     let no_agent = run(absent);
-    assert_eq!(no_agent.code, 3, "{no_agent:?}");
+    assert_eq!(no_agent.code, EXIT_TIMED_OUT, "{no_agent:?}");
     assert!(
         no_agent
             .stderr

@@ -18,7 +18,7 @@ const EXIT_DEGRADED: i32 = 5;
 
 /// Waits until the agent reports this health and these problem codes, and returns the command's result.
 #[track_caller]
-fn await_status(agent: &AgentProcess, health: &str, codes: &[&str]) -> CliOutput {
+fn await_health_and_problems(agent: &AgentProcess, health: &str, codes: &[&str]) -> CliOutput {
     let found = |status: &Value| -> Value {
         status["problems"]
             .as_array()
@@ -42,14 +42,14 @@ fn status_follows_a_cluster_from_healthy_to_unavailable() {
     let slots = agent_slots(3);
     let (mut agents, _) = establish_cluster(&slots);
 
-    let healthy = await_status(&agents[WATCHER], "healthy", &[]);
+    let healthy = await_health_and_problems(&agents[WATCHER], "healthy", &[]);
     let summary = "HEALTHY: 3 of 3 voters are alive. The cluster can tolerate 1 failure.\nThis view is partial: ";
     assert_eq!(healthy.code, 0, "{healthy:?}");
     assert!(healthy.stdout.starts_with(summary), "{healthy:?}");
 
     agents[NODE_3].kill();
 
-    let degraded = await_status(&agents[WATCHER], "degraded", &["voter_failed"]);
+    let degraded = await_health_and_problems(&agents[WATCHER], "degraded", &["voter_failed"]);
     let fix = "run `systemctl start chronik-agent` on node-3";
     assert_eq!(degraded.code, EXIT_DEGRADED, "{degraded:?}");
     assert!(degraded.stdout.contains(fix), "{degraded:?}");
@@ -127,7 +127,7 @@ fn status_names_a_copied_advertise_address() {
     let (addrs, _) = addrs(3);
     let _seed = start("a", &addrs[0], &[]);
     let owner = start("b", &addrs[1], &["--join", &addrs[0]]);
-    await_status(&owner, "healthy", &[]);
+    await_health_and_problems(&owner, "healthy", &[]);
 
     let copy = start(
         "c",
@@ -146,18 +146,19 @@ fn status_without_servers_reports_failed_members() {
     let (addrs, seeds) = addrs(2);
     let flags = ["--join", &seeds, "--profile", "local"];
 
+    // The first agent is degraded until its other seed answers.
     let first = start("a", &addrs[0], &flags);
     assert_eq!(
-        await_status(&first, "degraded", &["no_contact"]).code,
+        await_health_and_problems(&first, "degraded", &["no_contact"]).code,
         EXIT_DEGRADED
     );
 
     let mut second = start("b", &addrs[1], &flags);
-    assert_eq!(await_status(&first, "healthy", &[]).code, 0);
+    assert_eq!(await_health_and_problems(&first, "healthy", &[]).code, 0);
 
     second.kill();
     assert!(
-        await_status(&first, "degraded", &["member_failed"])
+        await_health_and_problems(&first, "degraded", &["member_failed"])
             .stdout
             .contains("`chronik-agent forget b`")
     );
@@ -205,14 +206,14 @@ fn agents_without_a_server_never_speak_of_one() {
     let mut second = start("b", &addrs[1], &flags);
     let mut third = start("c", &addrs[2], &flags);
     assert!(
-        !await_status(&first, "healthy", &[])
+        !await_health_and_problems(&first, "healthy", &[])
             .stdout
             .contains("partial")
     );
     assert_speaks_only_of_agents(&first);
 
     third.kill();
-    await_status(&first, "degraded", &["voter_failed"]);
+    await_health_and_problems(&first, "degraded", &["voter_failed"]);
     assert_speaks_only_of_agents(&first);
 
     second.kill();
@@ -229,7 +230,7 @@ fn waiting_for_a_vote_does_not_count_as_the_start_of_a_server() {
     let at = agent.http_flag();
     let myself = agent.get("/v1/self").json();
     let id = myself["id"].as_str().unwrap();
-    await_status(&agent, "healthy", &[]);
+    await_health_and_problems(&agent, "healthy", &[]);
 
     run(["wait", "--for", "vote", "--timeout", "1s", &at]);
     let ended = run(["bootstrap", "override", "--yes", "--founders", id, &at]);
@@ -247,7 +248,7 @@ fn failing_check_shows_on_other_agents_and_degrades_until_one_host_works() {
 
     let _broken = start("broken", &addrs[1], &checked);
 
-    let degraded = await_status(&watcher, "degraded", &["endpoint_failing"]);
+    let degraded = await_health_and_problems(&watcher, "degraded", &["endpoint_failing"]);
     assert!(
         degraded.stdout.contains("web fails its check on broken"),
         "{degraded:?}"
@@ -257,14 +258,14 @@ fn failing_check_shows_on_other_agents_and_degrades_until_one_host_works() {
 
     let _working = start("working", &addrs[2], &unchecked);
 
-    await_status(&watcher, "healthy", &["endpoint_failing"]);
+    await_health_and_problems(&watcher, "healthy", &["endpoint_failing"]);
 }
 
 #[test]
 fn status_reports_a_failing_provider() {
     let agent = AgentProcess::start(&["--retry-join", "provider=file path=/nonexistent/seeds"]);
 
-    let failing = await_status(&agent, "degraded", &["provider_failed"]);
+    let failing = await_health_and_problems(&agent, "degraded", &["provider_failed"]);
 
     assert_eq!(failing.code, EXIT_DEGRADED, "{failing:?}");
     assert!(failing.stdout.contains("file (failing)"), "{failing:?}");
@@ -358,7 +359,7 @@ fn an_agent_without_a_driver_learns_of_data_loss_from_the_voter() {
     }
 
     report_data();
-    await_status(&agents[WATCHER], "healthy", &[]);
+    await_health_and_problems(&agents[WATCHER], "healthy", &[]);
 }
 
 #[test]

@@ -15,6 +15,8 @@ use crate::{
     },
 };
 
+const EXIT_USAGE: i32 = 64;
+
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The way a message is tested. In the inputs, `ME` stands for the agent's id, `CLUSTER` for its cluster's id, `ID` for
@@ -397,6 +399,7 @@ fn suggested_flags_are_accepted() {
             .replace("ID", NODE)
             .replace("DIR", dir.0.to_str().unwrap());
         let own = ["--check", "--state-dir", &state, "--bind", "127.0.0.1"];
+        // Leave out the default `--bind` if the row has its own.
         let own = if flags.contains("--bind") {
             &own[..3]
         } else {
@@ -411,7 +414,7 @@ fn suggested_flags_are_accepted() {
         };
 
         let refused = check(wrong);
-        assert_eq!(refused.code, 64, "{wrong}: {refused:?}");
+        assert_eq!(refused.code, EXIT_USAGE, "{wrong}: {refused:?}");
         assert!(
             refused.stderr.contains(longest_literal_part(fragment)),
             "{wrong}: {refused:?}"
@@ -518,6 +521,7 @@ fn tag_and_endpoint_counts_are_limited() {
             run(CHECK_FLAGS.map(str::to_owned).into_iter().chain(given))
         };
 
+        // 65 exceeds both limits.
         let refused = check(65);
         let (_, max) = refused
             .stderr
@@ -526,14 +530,13 @@ fn tag_and_endpoint_counts_are_limited() {
         let max = max.split(':').next().unwrap().parse().unwrap();
 
         assert_eq!(check(max).code, 0, "{flag}");
-        assert_eq!(check(max + 1).code, 64, "{flag}");
+        assert_eq!(check(max + 1).code, EXIT_USAGE, "{flag}");
     }
 }
 
 #[test]
 fn datacenter_does_not_count_as_a_tag() {
     const MAX_TAGS: usize = 64;
-    const EXIT_USAGE: i32 = 64;
 
     let check = |count: usize| {
         let tags = (0..count).map(|number| format!("--tag=k{number}=v"));
@@ -569,7 +572,7 @@ fn rejects_misspelt_environment_variable() {
         .split('`')
         .nth(1)
         .unwrap_or_else(|| panic!("{refused:?}"));
-    assert_eq!(refused.code, 64);
+    assert_eq!(refused.code, EXIT_USAGE);
     assert_eq!(suggested, "CHRONIK_AGENT_CLUSTER");
 
     assert!(
@@ -595,7 +598,7 @@ fn key_file_is_accepted_after_suggested_fixes() {
     let keys: Vec<String> = (0..9).map(|_| keygen()).collect();
 
     let twice = check(&[keys[0].clone(), keys[0].clone()]);
-    assert_eq!(twice.code, 64, "{twice:?}");
+    assert_eq!(twice.code, EXIT_USAGE, "{twice:?}");
     assert!(
         twice.stderr.contains("is listed twice: name it once"),
         "{twice:?}"
@@ -604,7 +607,7 @@ fn key_file_is_accepted_after_suggested_fixes() {
     assert_eq!(one.code, 0, "{one:?}");
 
     let many = check(&keys);
-    assert_eq!(many.code, 64, "{many:?}");
+    assert_eq!(many.code, EXIT_USAGE, "{many:?}");
     assert!(
         many.stderr.contains("more than 8 keys: remove those"),
         "{many:?}"

@@ -16,6 +16,8 @@ use crate::{
     },
 };
 
+const EXIT_USAGE: i32 = 64;
+
 /// The way a message is tested.
 enum MessageCoverage {
     /// The name of the test that covers the message.
@@ -545,7 +547,7 @@ fn message_lines() -> Vec<(String, String)> {
 /// Checks that every source line that names a command contains the fragment of some row, that every row matches such
 /// a line, and that every test named by a row exists.
 #[track_caller]
-fn check_rows(rows: &[(&str, Option<&str>)]) {
+fn assert_rows_match_messages_and_tests_exist(rows: &[(&str, Option<&str>)]) {
     let (mut used, mut missing) = (vec![false; rows.len()], Vec::new());
     for (path, line) in message_lines()
         .iter()
@@ -579,7 +581,7 @@ fn every_message_naming_a_command_has_table_row_and_test() {
         MessageCoverage::Informational => (fragment, None),
     };
 
-    check_rows(
+    assert_rows_match_messages_and_tests_exist(
         &rows()
             .into_iter()
             .map(fragment_and_test)
@@ -599,7 +601,11 @@ fn suggested_command(message: &str) -> Vec<String> {
 
 /// Runs the command that a message names against an agent, and asserts that it succeeds.
 #[track_caller]
-fn run_suggested_command(agent: &AgentProcess, message: &str, more: &[&str]) -> CliOutput {
+fn assert_suggested_command_succeeds(
+    agent: &AgentProcess,
+    message: &str,
+    more: &[&str],
+) -> CliOutput {
     let words = suggested_command(message);
     let at = agent.http_flag();
     let ended = run(words
@@ -623,7 +629,7 @@ fn delete(agent: &AgentProcess, path: &str) -> (u16, String) {
 #[test]
 fn unknown_command_error_points_to_command_list() {
     let ended = run(["man", "forgets"]);
-    assert_eq!(ended.code, 64);
+    assert_eq!(ended.code, EXIT_USAGE);
 
     let listed = run(suggested_command(&ended.stderr)).stdout;
     assert!(
@@ -647,7 +653,8 @@ fn suggested_command_lists_valid_ids_and_names() {
         .unwrap()
         .to_owned();
     let assert_suggestion_lists_id = |message: &str| {
-        let listed = run_suggested_command(&agent, message, &["--format", "json"]).stdout;
+        let listed =
+            assert_suggested_command_succeeds(&agent, message, &["--format", "json"]).stdout;
         assert!(listed.contains(&valid_id), "{listed}");
     };
 
@@ -711,7 +718,7 @@ fn suggested_commands_generate_and_list_keys() {
     let check = |flags: &[&str]| run([&CHECK_FLAGS, flags].concat());
 
     let no_key = check(&["--require-encryption"]);
-    assert_eq!(no_key.code, 64, "{no_key:?}");
+    assert_eq!(no_key.code, EXIT_USAGE, "{no_key:?}");
     let generated = run(suggested_command(&no_key.stderr));
     assert_eq!(generated.code, 0);
 
@@ -720,7 +727,7 @@ fn suggested_commands_generate_and_list_keys() {
         ("x\n", "line 1 is not a valid key"),
     ] {
         let ended = check(&["--encrypt-key-file", &dir.private_file("wrong", text)]);
-        assert_eq!(ended.code, 64, "{ended:?}");
+        assert_eq!(ended.code, EXIT_USAGE, "{ended:?}");
         assert!(ended.stderr.contains(problem), "{ended:?}");
 
         let new_key_file = dir.private_file("right", &run(suggested_command(&ended.stderr)).stdout);
@@ -751,7 +758,7 @@ fn suggested_commands_generate_and_list_keys() {
         let (status, detail) = agent.post("/v1/keys/use", body).problem();
         assert_eq!(status, 400, "{body}");
 
-        let listed = run_suggested_command(&agent, &detail, &[]).stdout;
+        let listed = assert_suggested_command_succeeds(&agent, &detail, &[]).stdout;
         let is_id =
             |word: &&str| word.len() == 8 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
         let words = listed.split(|byte: char| !byte.is_ascii_alphanumeric());
@@ -778,7 +785,7 @@ fn suggested_command_lists_known_clusters_and_agents() {
     let ended = run(["bootstrap", "complete", &agent.http_flag()]);
     assert_eq!(ended.code, 1);
     assert!(
-        run_suggested_command(&agent, &ended.stderr, &[])
+        assert_suggested_command_succeeds(&agent, &ended.stderr, &[])
             .stdout
             .contains("join_only"),
         "the output must explain why no cluster is known"
@@ -793,7 +800,7 @@ fn suggested_command_lists_known_clusters_and_agents() {
         &agent.http_flag(),
     ]);
     assert_ne!(ended.code, 0);
-    run_suggested_command(&agent, &ended.stderr, &[]);
+    assert_suggested_command_succeeds(&agent, &ended.stderr, &[]);
 
     for words in [
         ["resolve", "--keep", UNKNOWN_NODE_ID],
@@ -801,7 +808,7 @@ fn suggested_command_lists_known_clusters_and_agents() {
     ] {
         let ended = run([&["bootstrap"][..], &words, &["--yes", &agent.http_flag()]].concat());
         assert_eq!(ended.code, 1, "{words:?}");
-        run_suggested_command(&agent, &ended.stderr, &[]);
+        assert_suggested_command_succeeds(&agent, &ended.stderr, &[]);
     }
 }
 
@@ -833,7 +840,7 @@ fn suggested_commands_forget_member() {
         suggested_command(&refused.stderr)
     );
 
-    run_suggested_command(&b, &refused.stderr, &[]);
+    assert_suggested_command_succeeds(&b, &refused.stderr, &[]);
     assert_eq!(b.wait_for_exit(), 0);
     poll_until(Duration::from_secs(10), || {
         all_list_members([&a], &[("a", "alive"), ("b", "left")])
@@ -857,11 +864,7 @@ fn suggested_commands_forget_member() {
         forgotten.stderr.contains("The node may have voted"),
         "{forgotten:?}"
     );
-    run_suggested_command(
-        &a,
-        forgotten.stderr.split("It may").last().unwrap(),
-        &["--yes"],
-    );
+    assert_suggested_command_succeeds(&a, &forgotten.stderr, &["--yes"]);
 }
 
 /// The server cannot be initialised without the endpoint, and the initial configuration keeps the endpoints agreed at
@@ -910,7 +913,7 @@ fn command_suggested_by_exec_adds_missing_endpoint() {
     wait_until(&agent, PEEK_DECISION_PATH, |answer| {
         !answer["cluster_id"].is_null()
     });
-    run_suggested_command(
+    assert_suggested_command_succeeds(
         &agent,
         failed
             .stderr
@@ -947,6 +950,7 @@ fn voter_without_ordinal_is_reported_until_it_has_one() {
         .as_str()
         .unwrap()
         .to_owned();
+    // Reports two voters: the founder, by its ordinal 1, and `voter`.
     let complete_at_index = |index: &str, voter: &str| {
         run([
             "bootstrap",

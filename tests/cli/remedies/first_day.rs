@@ -11,6 +11,9 @@ use crate::{
     },
 };
 
+const EXIT_SUCCESS: i32 = 0;
+const EXIT_USAGE: i32 = 64;
+
 /// Runs `--check` with further arguments, which are separated by `|`.
 fn check(arguments: &str) -> CliOutput {
     run(CHECK_FLAGS.into_iter().chain(arguments.split('|')))
@@ -101,7 +104,7 @@ fn wrong_arguments_are_answered_with_the_right_ones() {
         ("--expect|3", "use '--bootstrap-expect N'"),
         ("--port|1", "use '--bind ADDR:PORT'"),
     ] {
-        assert_exit_and_stderr(&check(arguments), 64, advice);
+        assert_exit_and_stderr(&check(arguments), EXIT_USAGE, advice);
     }
 }
 
@@ -119,7 +122,7 @@ fn wrong_commands_are_answered_with_the_right_ones() {
         ),
         ("discover|provider=static zz=a", "its keys are addrs"),
     ] {
-        assert_exit_and_stderr(&run(arguments.split('|')), 64, advice);
+        assert_exit_and_stderr(&run(arguments.split('|')), EXIT_USAGE, advice);
     }
 }
 
@@ -143,16 +146,21 @@ fn error_for_a_misplaced_spec_does_not_repeat_its_secret() {
 fn doubtful_arguments_cause_a_warning() {
     assert_exit_and_stderr(
         &check("--retry-join|aws"),
-        0,
+        EXIT_SUCCESS,
         "--retry-join: `aws` is read as a host name",
     );
     assert_exit_and_stderr(
         &check("--node-name=\"a\""),
-        0,
+        EXIT_SUCCESS,
         "has quotes, which are part of the name",
     );
-    assert_exit_and_stderr(&check("--tag|a=b,c=d"), 0, "repeat --tag for each tag");
+    assert_exit_and_stderr(
+        &check("--tag|a=b,c=d"),
+        EXIT_SUCCESS,
+        "repeat --tag for each tag",
+    );
 
+    // `check` binds port 0, so this agent is not on the default gossip port.
     assert_eq!(
         check("--retry-join|a:9092").stderr,
         "",
@@ -200,7 +208,7 @@ fn wrong_variables_cause_a_warning_with_the_right_ones() {
 
         assert_exit_and_stderr(
             &output,
-            0,
+            EXIT_SUCCESS,
             &format!("{name} (did you mean `CHRONIK_AGENT_{meant}`?)"),
         );
     }
@@ -227,7 +235,7 @@ fn wrong_file_keys_are_answered_with_the_right_ones() {
     ] {
         assert_exit_and_stderr(
             &check(&format!("--config|{}", dir.file("agent.toml", line))),
-            64,
+            EXIT_USAGE,
             advice,
         );
     }

@@ -21,6 +21,8 @@ use crate::{
     },
 };
 
+const EXIT_TIMED_OUT: i32 = 3;
+
 /// How a wait reason is resolved, and which test shows it.
 enum ReasonResolution {
     /// Resolved by its suggested fix; tested in this file by the test whose name starts with the reason code.
@@ -140,6 +142,7 @@ fn every_reason_has_table_row_and_test() {
                     "{code}"
                 );
             }
+            // The fix is to start or configure what the message names, as every bootstrap test does.
             ReasonResolution::Start => {}
         }
     }
@@ -180,6 +183,23 @@ fn run_suggested_command(agent: &AgentProcess, message: &str) {
 #[track_caller]
 fn run_suggested_command_with(agent: &AgentProcess, message: &str, given: (&str, &str)) {
     run_named_command(agent, "", message, Some(given));
+}
+
+/// Runs the subcommand `name` as a message quotes it.
+#[track_caller]
+fn run_suggested_subcommand(agent: &AgentProcess, name: &str, message: &str) {
+    run_named_command(agent, name, message, None);
+}
+
+/// Runs the subcommand `name` as a message quotes it, substituting a value for a placeholder.
+#[track_caller]
+fn run_suggested_subcommand_with(
+    agent: &AgentProcess,
+    name: &str,
+    message: &str,
+    given: (&str, &str),
+) {
+    run_named_command(agent, name, message, Some(given));
 }
 
 /// Runs the command with the given name that is quoted in a message.
@@ -253,12 +273,8 @@ fn too_many_servers_ends_once_the_dead_are_vouched_for() {
         assert!(message.contains(source), "{message}");
 
         // With one of them declared gone, the two silent hosts are too few to bootstrap a second cluster.
-        run_named_command(
-            agent,
-            "bootstrap vouch",
-            &message,
-            Some(("ADDR|ID", dead[0])),
-        );
+        let placeholder = "ADDR|ID";
+        run_suggested_subcommand_with(agent, "bootstrap vouch", &message, (placeholder, dead[0]));
     }
 
     for agent in &agents {
@@ -293,7 +309,8 @@ fn unheard_seeds_ends_once_the_dead_are_vouched_for() {
             "{message}"
         );
 
-        run_named_command(agent, "bootstrap vouch", &message, Some(("ADDR", dead)));
+        let placeholder = "ADDR";
+        run_suggested_subcommand_with(agent, "bootstrap vouch", &message, (placeholder, dead));
 
         let agent_id = agent.get("/v1/self").json()["id"].clone();
         let shown = agent.get(PEEK_DECISION_PATH).json()["vouched"].clone();
@@ -325,6 +342,7 @@ fn unheard_seeds_ends_once_the_dead_are_vouched_for() {
 #[test]
 fn fault_ends_by_a_reset() {
     let slot = &agent_slots(1)[0];
+    // A first start creates the state directory.
     drop(slot.start(&["--join-only"]));
     fs::write(slot.dir.0.join("state/node.json"), "torn").unwrap();
     let agent = slot.start(&["--bootstrap-expect", "1"]);
@@ -340,6 +358,7 @@ fn fault_ends_by_a_reset() {
 #[test]
 fn old_record_ends_by_a_reset() {
     let slot = &agent_slots(1)[0];
+    // A first start creates the state directory.
     drop(slot.start(&["--join-only"]));
     let id = "0191b3a0-0000-7000-8000-000000000001";
     let json =
@@ -353,11 +372,10 @@ fn old_record_ends_by_a_reset() {
     fs::write(slot.dir.0.join("state/node.json"), record).unwrap();
     let agent = slot.start(&["--bootstrap-expect", "1"]);
 
-    run_named_command(
+    run_suggested_subcommand(
         &agent,
         "bootstrap reset",
         &await_reason(&agent, "old_record"),
-        None,
     );
 
     drop(agent);
@@ -393,12 +411,12 @@ fn assert_bootstrap_together(agents: &[&AgentProcess]) {
 }
 
 /// Resets an agent as the message advises, and waits until it is back with a new node id.
-fn reset_agent(agent: &AgentProcess, message: &str) {
+fn run_suggested_reset(agent: &AgentProcess, message: &str) {
     let me = agent.get("/v1/self").json()["id"]
         .as_str()
         .unwrap()
         .to_owned();
-    run_named_command(agent, "bootstrap reset", message, None);
+    run_suggested_subcommand(agent, "bootstrap reset", message);
     poll_until(Duration::from_secs(10), || has_new_id(agent, &me));
 }
 
@@ -439,6 +457,7 @@ fn key_was_copied_ends_by_a_reset() {
     wait_until(&agent, PEEK_DECISION_PATH, |answer| {
         answer["decision"] == "wait"
     });
+    // Two more servers start, which would be enough to bootstrap.
     let others = [slots[2].start(&flags), slots[3].start(&flags)];
     // Three servers are alive, but one of them no longer votes.
     wait_until(&agent, "/v1/members", |answer| {
@@ -469,7 +488,7 @@ fn key_was_copied_ends_by_a_reset() {
         "{refused:?}"
     );
 
-    reset_agent(&agent, &await_reason(&agent, "key_was_copied"));
+    run_suggested_reset(&agent, &await_reason(&agent, "key_was_copied"));
 
     assert_bootstrap_together(&[&agent, &others[0], &others[1]]);
 }
@@ -482,6 +501,7 @@ fn record_rolled_back_ends_by_a_reset() {
     let slots = agent_slots(3);
     let all_seeds = seeds(&slots);
     let flags = ["--bootstrap-expect", "3", "--join", &all_seeds];
+    // Back up the state of an agent that has voted, and let a peer see its next start.
     create_state_with_promise(&slots[RESTORED]);
     let path = slots[RESTORED].dir.0.join("state/node.json");
     let backup = fs::read(&path).unwrap();
@@ -497,7 +517,7 @@ fn record_rolled_back_ends_by_a_reset() {
     let text = await_reason(&agent, "record_rolled_back");
 
     let third = slots[2].start(&flags);
-    reset_agent(&agent, &text);
+    run_suggested_reset(&agent, &text);
 
     assert_bootstrap_together(&[&agent, &other, &third]);
 }
@@ -535,6 +555,7 @@ fn founder_moved_ends_by_an_override() {
         .iter()
         .map(|agent| await_reason(agent, "founder_moved"))
         .collect();
+    // The override names all three founders, so wait until they have met again.
     wait_until(&agents[0], "/v1/members", |answer| {
         let members = answer["members"].as_array().unwrap();
         members
@@ -581,7 +602,7 @@ fn override_pending_ends_by_an_override_of_those_that_live() {
         "--yes",
     ]);
 
-    assert_eq!(ended.code, 3, "{ended:?}");
+    assert_eq!(ended.code, EXIT_TIMED_OUT, "{ended:?}");
     assert!(
         ended.stderr.contains("node-3 has not answered"),
         "{ended:?}"
@@ -656,7 +677,7 @@ fn server_state_old_ends_with_an_empty_directory_and_a_new_server() {
     copy(&backup, &data);
 
     let waits = exec(&format!("echo 3 >> {wal}"));
-    assert_eq!(waits.code, 3, "{waits:?}");
+    assert_eq!(waits.code, EXIT_TIMED_OUT, "{waits:?}");
     assert!(waits.stderr.contains("from a backup"), "{waits:?}");
     let text = await_reason(&agents[RESTORED], "server_state_old");
     assert!(text.contains("move its data directory aside"), "{text}");
@@ -709,7 +730,7 @@ fn server_state_old_ends_where_the_count_is_deleted() {
     let before = fs::read(&starts).unwrap();
     assert_eq!(exec().code, 0);
     fs::write(&starts, before).unwrap();
-    assert_eq!(exec().code, 3);
+    assert_eq!(exec().code, EXIT_TIMED_OUT);
 
     // Delete the file that the message names.
     let text = await_reason(&agent, "server_state_old");
@@ -788,11 +809,10 @@ fn claim_unconfirmed_ends_by_giving_the_cluster_up() {
 
     reporter.kill();
     for agent in &agents {
-        run_named_command(
+        run_suggested_subcommand(
             agent,
             "bootstrap reset",
             &await_reason(agent, "claim_unconfirmed"),
-            None,
         );
     }
 
@@ -832,10 +852,11 @@ fn claim_unconfirmed_ends_by_forgetting_who_made_it() {
     reporter.kill();
     let text = await_reason(&agents[0], "claim_unconfirmed");
     let named = text.split(' ').next().unwrap().to_owned();
-    // The message shows its id if it failed before its metadata arrived.
+    // The message begins with the reporter's name, or its 36-character id if it failed before its metadata arrived.
     assert!(named == "node-4" || named.len() == 36, "{text}");
 
-    run_named_command(&agents[0], "forget", &text, Some(("NODE", &named)));
+    let placeholder = "NODE";
+    run_suggested_subcommand_with(&agents[0], "forget", &text, (placeholder, &named));
     for agent in &agents {
         await_decision(agent, "bootstrap");
     }
@@ -872,6 +893,7 @@ fn server_disagrees_ends_with_the_right_report() {
     );
     assert!(await_reason(&agents[REPORTER], "server_disagrees").contains("correct the cluster id"));
 
+    // The right report has the real cluster id and the ordinals of all three voters.
     let config_index = 1;
     assert_eq!(
         report_voters(
@@ -909,7 +931,8 @@ fn members_differ_ends_with_the_wrong_report() {
     let beside_etcd = slots[0].start(&["--join", &all_seeds, "--server", &stub.flag()]);
     let publisher = slots[1].start(&["--join", &all_seeds, "--endpoint", "peer=:2380"]);
 
-    adopt(&publisher, 1000, &peers[1..]);
+    let higher_index = 1000;
+    adopt(&publisher, higher_index, &peers[1..]);
 
     let message = await_reason(&beside_etcd, "members_differ");
     assert!(
@@ -989,7 +1012,7 @@ fn voters_differ_ends_with_the_next_report() {
 
 /// Starts two three-node clusters, and one agent that belongs to neither. With a gossip key, an operator command on one
 /// agent reaches all.
-fn two_clusters() -> (Vec<AgentSlot>, Vec<AgentProcess>, [Value; 2]) {
+fn start_two_clusters_and_outsider() -> (Vec<AgentSlot>, Vec<AgentProcess>, [Value; 2]) {
     let slots = agent_slots(7);
     let key = slots[0].dir.gossip_key_file();
     let start = |slot: &AgentSlot, flags: &[&str], seeds: &str| {
@@ -1028,7 +1051,7 @@ fn two_clusters() -> (Vec<AgentSlot>, Vec<AgentProcess>, [Value; 2]) {
 fn two_clusters_ends_by_resolving_them() {
     const OUTSIDER: usize = 6;
 
-    let (_slots, agents, [kept, _]) = two_clusters();
+    let (_slots, agents, [kept, _]) = start_two_clusters_and_outsider();
 
     let message = await_reason(&agents[OUTSIDER], "two_clusters");
     await_decision(&agents[OUTSIDER], "conflict");
@@ -1036,6 +1059,7 @@ fn two_clusters_ends_by_resolving_them() {
         "ERROR chronik_agent::notice: {message} event=\"conflict\""
     )));
 
+    // Replace the placeholder `ID` in the command with the cluster to keep.
     run_suggested_command_with(&agents[OUTSIDER], &message, ("ID", kept.as_str().unwrap()));
 
     assert_eq!(
@@ -1055,9 +1079,10 @@ fn cluster_given_up_ends_with_an_empty_directory() {
     const IN_ABANDONED_CLUSTER: usize = 3;
     const OUTSIDER: usize = 6;
 
-    let (_slots, agents, [kept, _]) = two_clusters();
+    let (_slots, agents, [kept, _]) = start_two_clusters_and_outsider();
     let conflict = await_reason(&agents[OUTSIDER], "two_clusters");
 
+    // Replace the placeholder `ID` in the command with the cluster to keep.
     run_suggested_command_with(&agents[OUTSIDER], &conflict, ("ID", kept.as_str().unwrap()));
 
     let given_up = await_reason(&agents[IN_ABANDONED_CLUSTER], "cluster_given_up");
