@@ -71,6 +71,7 @@ fn directories(parent: &Path) -> Vec<PathBuf> {
     found
 }
 
+/// Saves a release's OpenAPI document, command line, metrics and state files as fixtures for the other tests.
 #[test]
 #[ignore = "writes fixtures; needs RELEASE and RELEASE_BINARY"]
 fn record_release() {

@@ -20,7 +20,7 @@ fn await_file(agent: &AgentProcess, name: &str) {
 }
 
 /// Waits until `agent` has answered a few dials, any of which would have introduced the caller.
-fn await_dials(agent: &AgentProcess) {
+fn wait_until_dialled_three_times(agent: &AgentProcess) {
     poll_until(TIMEOUT, || {
         let dials = agent.get("/v1/info").json()["counters"]["exchanges_in"]
             .as_u64()
@@ -53,7 +53,7 @@ fn peer_cache_finds_the_remembered_member_and_no_other() {
     // An unrelated agent takes over the address of `a`.
     let unknown = start("unknown", &addrs[0], &[]);
     b.restart();
-    await_dials(&unknown);
+    wait_until_dialled_three_times(&unknown);
 
     assert_eq!(all_list_members([&b], &[("b", "alive")]), Ok(()));
     assert_eq!(
@@ -123,7 +123,7 @@ fn provider_is_polled_again_before_a_seed_introduces_the_next_holder_of_its_addr
     fs::rename(dir.file("next", &addrs[0]), &path).unwrap();
     watcher.signal("CONT");
 
-    await_dials(&stranger);
+    wait_until_dialled_three_times(&stranger);
     assert_eq!(
         all_list_members([&stranger], &[("stranger", "alive")]),
         Ok(())

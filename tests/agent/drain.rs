@@ -14,22 +14,22 @@ fn drained_host_is_unlisted_across_a_crash_until_cancelled() {
     let flags = ["--join", &seeds, "--drain-time", "1s"];
     let proxy = start("proxy", &addrs[0], &flags);
     let mut web = start("web", &addrs[1], &flags);
-    wait_for_servers(&proxy, &["proxy", "web"]);
+    wait_until_lists_servers(&proxy, &["proxy", "web"]);
 
     let drained = run(["drain", &web.http_flag()]);
 
     assert_eq!(drained.code, 0, "{}", drained.stderr);
-    wait_for_servers(&proxy, &["proxy"]);
+    wait_until_lists_servers(&proxy, &["proxy"]);
 
     web.kill();
     web.restart();
 
-    wait_for_servers(&web, &["proxy"]);
+    wait_until_lists_servers(&web, &["proxy"]);
 
     let cancelled = run(["drain", "--cancel", &web.http_flag()]);
 
     assert_eq!(cancelled.code, 0, "{}", cancelled.stderr);
-    wait_for_servers(&proxy, &["proxy", "web"]);
+    wait_until_lists_servers(&proxy, &["proxy", "web"]);
 }
 
 /// Only the first request changes the host's state. The later ones must not time out waiting for a change.
@@ -39,7 +39,7 @@ fn repeated_drain_is_confirmed_although_it_changes_nothing() {
     let flags = ["--join", &seeds, "--drain-time", "1s"];
     let _proxy = start("proxy", &addrs[0], &flags);
     let web = start("web", &addrs[1], &flags);
-    wait_for_servers(&web, &["proxy", "web"]);
+    wait_until_lists_servers(&web, &["proxy", "web"]);
 
     for attempt in 1..=4 {
         let response = web.post("/v1/drain", r#"{"draining":true}"#);
@@ -48,6 +48,7 @@ fn repeated_drain_is_confirmed_although_it_changes_nothing() {
     }
 }
 
+/// A host with `--server` cannot be drained directly. The refusal names the command to use instead.
 #[test]
 fn host_with_a_server_is_referred_to_its_maintenance_turn() {
     let (addrs, _) = addrs(1);
@@ -61,7 +62,7 @@ fn host_with_a_server_is_referred_to_its_maintenance_turn() {
 }
 
 #[track_caller]
-fn wait_for_servers(agent: &AgentProcess, expected: &[&str]) {
+fn wait_until_lists_servers(agent: &AgentProcess, expected: &[&str]) {
     poll_until(Duration::from_secs(30), || {
         let list = agent.get("/v1/servers").json();
         let servers = list["servers"].as_array().into_iter().flatten();

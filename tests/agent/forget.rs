@@ -84,6 +84,7 @@ fn forgotten_member_vanishes_everywhere_and_can_rejoin() {
 /// The process is paused, not killed. On resuming, it learns that it was declared failed and renews its identity.
 #[test]
 fn forgotten_member_reappears_after_pause() {
+    // The paused member is called `c`.
     let [a, b, paused] = start_three(&[]);
     paused.signal("STOP");
     poll_until(Duration::from_secs(30), || {

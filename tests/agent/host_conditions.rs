@@ -48,7 +48,7 @@ fn start_logging_to(log: Stdio, dir: &TestDir, format: &str) -> Child {
 }
 
 /// Asserts that the agent responds, and exits normally on a signal.
-fn assert_responds_and_exits(mut agent: Child, dir: &TestDir) {
+fn assert_serves_api_and_exits_cleanly_on_sigterm(mut agent: Child, dir: &TestDir) {
     let socket = dir.0.join("api").display().to_string();
     let answers = || {
         crate::support::process::request_over_unix(&socket, "GET /v1/self HTTP/1.1\r\nHost: x\r\n")
@@ -89,7 +89,7 @@ fn agent_survives_unwritable_log() {
             let dir = TestDir::new();
             let agent = start_logging_to(log, &dir, format);
 
-            assert_responds_and_exits(agent, &dir);
+            assert_serves_api_and_exits_cleanly_on_sigterm(agent, &dir);
         }
     }
 }
@@ -105,7 +105,7 @@ fn agent_survives_full_log_pipe() {
     // Nothing reads the pipe while the agent runs.
     let agent = start_logging_to(writer.into(), &dir, "text");
 
-    assert_responds_and_exits(agent, &dir);
+    assert_serves_api_and_exits_cleanly_on_sigterm(agent, &dir);
     let mut log = String::new();
     reader.read_to_string(&mut log).unwrap();
     assert!(log.len() <= PIPE_BYTES, "the pipe was full");
@@ -189,6 +189,7 @@ fn unreachable_member_does_not_flap_and_is_logged_once() {
 
     // Until its own warning, each agent suspected the member, and the other may still have to hear of that.
     for agent in &others {
+        // Thirty more datagrams give that news time to spread.
         let enough = datagrams_sent(agent) + 30;
         poll_until(30 * SECOND, || {
             (datagrams_sent(agent) >= enough)

@@ -314,7 +314,11 @@ fn check_only_warns_about_possibly_intended_settings() {
 }
 
 /// Returns commands that give one setting as a flag, as a variable and in a file.
-fn from_each_source(dir: &TestDir, flag: &str, value: &str) -> [Command; 3] {
+fn check_commands_with_flag_variable_and_file(
+    dir: &TestDir,
+    flag: &str,
+    value: &str,
+) -> [Command; 3] {
     let variable = format!("CHRONIK_AGENT_{}", flag.replace('-', "_").to_uppercase());
     dir.file("agent.toml", &format!("{flag} = '{value}'\n"));
     let mut commands = [&format!("--{flag}={value}"), "", "--config agent.toml"]
@@ -362,7 +366,7 @@ fn addresses_and_paths_take_ordinary_spellings_from_every_source() {
             .split(' ')
             .flat_map(|flag| values.split(' ').map(move |it| (flag, it)))
         {
-            for mut command in from_each_source(&dir, flag, value) {
+            for mut command in check_commands_with_flag_variable_and_file(&dir, flag, value) {
                 // The plan is printed even if a port is in use.
                 let ended = run_to_completion(&mut command);
                 assert!(ended.stdout.contains(canonical), "{command:?}: {ended:?}");
@@ -444,7 +448,7 @@ fn doubtful_settings_are_accepted_with_a_warning() {
         ("backup-retention", "3m", "`m` means minutes"),
         ("server", "api", "add --endpoint"),
     ] {
-        for mut command in from_each_source(&dir, flag, value) {
+        for mut command in check_commands_with_flag_variable_and_file(&dir, flag, value) {
             let ended = run_to_completion(&mut command);
 
             assert_eq!(ended.code, 0, "{command:?}: {ended:?}");

@@ -35,7 +35,7 @@ pub(crate) fn check_peak_memory(agent: &AgentProcess) {
     limits::check(peak < MAX_RSS_MB, &format!("{peak} MB of resident memory"));
 }
 
-fn refused(agent: &AgentProcess) -> u64 {
+fn refused_packet_count(agent: &AgentProcess) -> u64 {
     agent.get("/v1/info").json()["counters"]["refused"]
         .as_u64()
         .unwrap()
@@ -155,8 +155,9 @@ fn hundred_thousand_malicious_datagrams_have_no_effect() {
     let seed = 20_261_122;
     println!("seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed);
+    // `captured` holds real datagrams that were sent to `a` while the cluster formed.
     let ([a, b, c], captured) = tapped_trio(&[]);
-    let refused_before = refused(&a);
+    let refused_before = refused_packet_count(&a);
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let targets = [&a, &b, &c].map(gossip_addr);
 
@@ -180,7 +181,7 @@ fn hundred_thousand_malicious_datagrams_have_no_effect() {
     // `a` was sent a third of the datagrams, and must have refused more than half of those.
     // The counters are published once a second.
     let refused = poll_until(limits::timeout(Duration::from_secs(5)), || {
-        let refused = refused(&a) - refused_before;
+        let refused = refused_packet_count(&a) - refused_before;
         (refused > u64::from(DATAGRAMS) / 6)
             .then_some(refused)
             .ok_or_else(|| format!("{refused} refused"))
@@ -291,7 +292,7 @@ fn untrusted_connections_are_closed_cheaply() {
     let mut rng = StdRng::seed_from_u64(seed);
     let [a, mut b, c] = start_trio(&["--log-level", "info,chronik_agent=debug"]);
     let to = gossip_addr(&a);
-    let refused_before = refused(&a);
+    let refused_before = refused_packet_count(&a);
 
     // A frame starts with its length, which is at most 8 MiB. An invalid frame closes the connection at once.
     let mut random = vec![0; 4096];
@@ -323,7 +324,7 @@ fn untrusted_connections_are_closed_cheaply() {
     }
 
     // The counters are published once a second.
-    let counted = || match refused(&a) - refused_before {
+    let counted = || match refused_packet_count(&a) - refused_before {
         count if count == payloads.len() as u64 => Ok(()),
         count => Err(format!("{count} of {} refused", payloads.len())),
     };
@@ -426,6 +427,7 @@ fn maximum_size_frames_do_not_exhaust_memory() {
         streams.len(),
         rss_mb(&target)
     );
+    // The peak must stay below `MAX_RSS_MB`, although the senders offered 168 MiB.
     check_peak_memory(&target);
     assert_none_declared_failed(&[&target, &b, &c]);
 }

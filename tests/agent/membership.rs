@@ -55,6 +55,7 @@ fn three_agents_converge_in_any_start_order() {
 
 #[test]
 fn crash_and_rejoin_with_same_id_are_detected() {
+    // The member that crashes is called `b`.
     let [a, mut crashing, c] = start_trio(&[]);
     let id =
         |agent: &crate::support::process::AgentProcess| agent.get("/v1/self").json()["id"].clone();
@@ -84,6 +85,7 @@ fn crash_and_rejoin_with_same_id_are_detected() {
 
 #[test]
 fn sigterm_leaves_without_failure() {
+    // The member that leaves is called `b`.
     let [a, mut leaver, c] = start_trio(&[]);
 
     leaver.signal("TERM");
@@ -110,6 +112,7 @@ fn sigterm_leaves_without_failure() {
 
 #[test]
 fn api_leave_is_graceful() {
+    // The member that leaves is called `b`.
     let [a, mut leaver, c] = start_trio(&[]);
 
     let response = leaver.post("/v1/leave", "");
@@ -176,6 +179,7 @@ fn signal_during_a_reset_stops_the_agent() {
 /// A paused agent hears from nobody, and must not blame its peers for that when it resumes.
 #[test]
 fn stalled_agent_does_not_declare_peers_failed() {
+    // The member that is paused is called `b`.
     let [a, paused, c] = start_trio(&[]);
 
     paused.signal("STOP");

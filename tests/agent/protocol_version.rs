@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Answers every request as an agent that speaks only protocol 3.
-fn serve_newer(listener: &TcpListener) {
+fn answer_with_newer_protocol(listener: &TcpListener) {
     let reply = framed(&wire::seal(
         &"chronik".parse().unwrap(),
         Kind::Reply,
@@ -39,7 +39,7 @@ fn seed_with_newer_protocol_blocks_bootstrap_until_declared_gone() {
     let places = agent_slots(4);
     let newer_addr = &places[3].gossip;
     let listener = TcpListener::bind(newer_addr).unwrap();
-    thread::spawn(move || serve_newer(&listener));
+    thread::spawn(move || answer_with_newer_protocol(&listener));
     let agents: Vec<_> = places[..3]
         .iter()
         .map(|place| place.start_server(&seeds(&places)))

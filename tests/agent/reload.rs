@@ -154,6 +154,8 @@ fn sighup_applies_reloadable_settings_and_lists_those_needing_restart() {
         "CHRONIK_AGENT_LOG_LEVEL"
     );
     assert_eq!(setting(&agent, "role")["origin"], "default");
+
+    // The new `join` setting has become the only provider.
     assert_eq!(
         agent.get("/v1/discovery").json()["providers"]
             .as_array()

@@ -74,6 +74,7 @@ fn agent_and_exec_run_on_variables_alone_and_show_none() {
         "--http-token-file",
         "env:CHRONIK_AGENT_TOKEN",
     ];
+    // `CHRONIK` holds the flags for an agent with a Chronik server.
     let agent =
         AgentProcess::launch_wrapped(&wrapper.concat(), dir, &[&CHRONIK[..], &flags].concat());
     let client_flags = format!(

@@ -44,6 +44,7 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
     const ADOPTED_INDEX: u32 = 1;
     const SERVER_INDEX: u32 = 7;
     const RECOVERED_INDEX: u32 = 9;
+    // The indexes above are versions of the member list. The stub is member 1 of etcd cluster 42 (hex 2a).
     let place = &agent_slots(1)[0];
     let stub = EtcdStub::start();
     let peer_addr = peer(place);
@@ -232,6 +233,7 @@ fn existing_cluster_is_adopted_under_servers_cluster_id() {
     let answer = wait_until(&agents[1], PEEK_DECISION_PATH, |answer| {
         answer["config_index"] == config_index
     });
+    // The expected id is derived from the stub's own etcd cluster id.
     assert_eq!(answer["cluster_id"], json!(adopted_cluster_id()));
     assert_eq!(answer["voters"].as_array().map(Vec::len), Some(2));
 }
@@ -487,6 +489,7 @@ fn joining_server_gets_ordinal_on_admission() {
 
 #[test]
 fn hanging_flooding_or_failing_hook_is_harmless_and_killed() {
+    // The agent runs this script as its `members` hook, with `--server-timeout=3s`.
     let (agent, _) = start_with_hook("echo no such server >&2; exit 3");
     let wait_for_trouble = |wanted: &str| {
         wait_until(&agent, "/v1/self", |answer| {

@@ -15,6 +15,7 @@ const FOUNDERS: [&str; 3] = ["a", "b", "c"];
 const SUCCESSORS: [&str; 3] = ["x", "y", "z"];
 
 /// The founders `a`, `b` and `c` have stopped, and handed their votes to the successors `x`, `y` and `z`.
+/// The routes and commands that read the voter list must all show that.
 #[test]
 fn every_reader_follows_a_handover() {
     let ([mut founder, ..], [successor, _y, _z]) = replace_founders(&[]);
@@ -37,6 +38,7 @@ fn every_reader_follows_a_handover() {
 
     // It gets one back when successor `x` leaves for good.
     wait_for_voters(&founder, SUCCESSORS);
+    // All of `a`, `x`, `y` and `z` must first be tagged as ready to take a vote.
     wait_for_ready_hosts(&successor, 4);
     assert_succeeds(&successor, "leave --for-good");
     wait_for_voters(&founder, ["a", "y", "z"]);
@@ -78,7 +80,7 @@ fn servers_that_are_added_later_bootstrap_as_status_says() {
     );
 
     report_empty_servers();
-    follow_override(&successors);
+    run_advised_override_on_each(&successors);
 
     for agent in &successors {
         poll_until(TIMEOUT, || {
@@ -110,7 +112,7 @@ fn silent_majority_needs_one_command_that_mentions_no_data() {
         assert!(!status.contains(word), "{word:?} is in {status}");
     }
 
-    follow_override(&successors);
+    run_advised_override_on_each(&successors);
     wait_for_voters(&successors[0], SUCCESSORS);
 }
 
@@ -197,7 +199,7 @@ fn replace_founders(flags: &[&str]) -> ([AgentProcess; 3], [AgentProcess; 3]) {
 }
 
 /// Runs on each agent the override that the first one's status advises.
-fn follow_override(agents: &[AgentProcess]) {
+fn run_advised_override_on_each(agents: &[AgentProcess]) {
     let status = wait_for_status(&agents[0], "bootstrap override");
     let mut commands = status
         .split('`')

@@ -121,7 +121,7 @@ fn await_decision(agent: &AgentProcess, decision: &str) -> Value {
 }
 
 /// The decision and its reason codes, after a launcher has reported the server.
-fn attest(agent: &AgentProcess, server_id: &str, has_state: bool) -> String {
+fn decision_after_server_report(agent: &AgentProcess, server_id: &str, has_state: bool) -> String {
     let request = json!({"server_id": server_id, "has_state": has_state, "once": true});
     let response = agent.put("/v1/server", &request.to_string()).json();
     let codes = response["reasons"]
@@ -148,6 +148,7 @@ fn column(list: &Value, field: &str) -> Vec<Value> {
 /// Each case is a state directory in the legacy format, named after the stage that its node had reached.
 #[test]
 fn every_legacy_record_keeps_votes_cluster_and_decision() {
+    // In "established", the voters are `a`, `b` and `d`, so the former voter `c` and the observer `e` get `join`.
     for (case, node, decision) in [
         ("blank", "a", "wait"),
         ("promised", "a", "wait"),
@@ -235,6 +236,7 @@ fn every_legacy_record_keeps_votes_cluster_and_decision() {
 #[test]
 fn etcd_initialised_with_other_token_is_not_treated_as_foreign() {
     let hosts = LegacyHosts::new();
+    // Nothing listens at this spare address. The request below reports in the server's place.
     let server = format!("--server=etcd=http://{}:2379", hosts.addrs[5]);
     let agent = hosts.start("established", "a", &["--bootstrap-expect=3", &server]);
 
@@ -341,7 +343,7 @@ fn migrated_server_starts_only_with_its_data() {
     ] {
         let agent = LegacyHosts::new().start(case, node, EXPECT_THREE);
 
-        let decision_and_reasons = attest(&agent, server_id, has_state);
+        let decision_and_reasons = decision_after_server_report(&agent, server_id, has_state);
 
         assert_eq!(
             decision_and_reasons, expected,
@@ -416,7 +418,7 @@ fn launched_founders_restart_once_all_are_empty() {
     poll_until(TIMEOUT, || {
         let decisions = agents
             .each_ref()
-            .map(|agent| attest(agent, "emptied", EMPTY));
+            .map(|agent| decision_after_server_report(agent, "emptied", EMPTY));
         decisions
             .iter()
             .any(|it| it == "bootstrap")
@@ -529,6 +531,7 @@ fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
 #[test]
 fn empty_report_keeps_migrated_voters() {
     const MIGRATED_INDEX: u64 = 7;
+    // The legacy record of `d` holds a voter list with that index.
     let agent = LegacyHosts::new().start("established", "d", EXPECT_THREE);
     let before = await_decision(&agent, "resume");
 

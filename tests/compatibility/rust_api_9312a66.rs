@@ -113,15 +113,17 @@ fn a_configuration_is_built_from_flags_and_a_file_and_can_be_changed() {
         config.terms(),
         NonZeroU16::new(5).map(bootstrap::Terms::Count)
     );
+    // With no `--advertise` and no interfaces to choose from, the bound address is advertised.
     let plan = config.plan(&advertise::choose(None, config.bind, &[]));
     assert!(plan.contains("127.0.0.1:1234"), "{plan}");
 
+    let ignore_case = false;
     assert_eq!(
-        <Profile as ValueEnum>::from_str("local", false),
+        <Profile as ValueEnum>::from_str("local", ignore_case),
         Ok(Profile::Local)
     );
     assert_eq!(
-        <LogFormat as ValueEnum>::from_str("json", false),
+        <LogFormat as ValueEnum>::from_str("json", ignore_case),
         Ok(LogFormat::Json)
     );
 }
@@ -148,13 +150,19 @@ fn not_done_needs_no_type_argument_and_no_third_match_arm() {
 /// Each paragraph uses an item that is kept for callers of release 9312a66, and checks its result.
 #[test]
 fn former_functions_return_what_their_successors_do() {
-    let id = NodeId::generate(0x0102_0304_0506, [0xff; 10]);
+    let unix_ms = 0x0102_0304_0506;
+    let random_bytes = [0xff; 10];
+    let id = NodeId::generate(unix_ms, random_bytes);
     assert_eq!(id.to_string(), "01020304-0506-7fff-bfff-ffffffffffff");
 
     let key = || Key::new([7; 32].into());
     assert_eq!(Keyring::of(key()).ids().collect::<Vec<_>>(), [key().id()]);
 
-    assert_eq!(gossip::Timing::WAN.suspicion(3), Duration::from_secs(8));
+    let ignored_cluster_size = 3;
+    assert_eq!(
+        gossip::Timing::WAN.suspicion(ignored_cluster_size),
+        Duration::from_secs(8)
+    );
 
     let reason = bootstrap::Reason::KeyWasCopied;
     let conflict = bootstrap::Conflict {

@@ -49,11 +49,13 @@ fn every_sidecar_route_has_a_sample() {
         .map(str::to_owned)
         .collect();
 
+    // No sample has been sent yet, so `unchecked` holds them all, by route.
     let sampled: BTreeSet<_> = Samples::read(&PAGES).unchecked.into_keys().collect();
 
     assert_eq!(sampled, listed);
 }
 
+/// Each documented request is sent to a real agent, whose response must match the documented one.
 #[test]
 fn cluster_samples_match_three_agents() {
     let samples = Samples::read(&["members-and-quorum.md", "api/cluster.md"]);
@@ -74,18 +76,20 @@ fn cluster_samples_match_three_agents() {
     let _second = start_host("host-2", &addrs[1], "zone=b");
     let _third = start_host("host-3", &addrs[2], "zone=c");
 
-    samples.check_rest(&first);
+    samples.send_and_compare_remaining(&first);
 }
 
+/// Each documented request is sent to a real agent, whose response must match the documented one.
 #[test]
 fn agent_samples_match_a_single_agent() {
     let samples = Samples::read(&["api/agent.md"]);
 
     let agent = AgentProcess::start(&[]);
 
-    samples.check_rest(&agent);
+    samples.send_and_compare_remaining(&agent);
 }
 
+/// Each documented request is sent to a real agent, whose response must match the documented one.
 #[test]
 fn samples_join_a_member_and_forget_it_after_it_leaves() {
     let mut samples = Samples::read(&["api/join-and-leave.md"]);
@@ -95,7 +99,7 @@ fn samples_join_a_member_and_forget_it_after_it_leaves() {
     samples.fill_in("ADDR", &identity["addr"]);
     samples.fill_in("NODE_ID", &identity["id"]);
 
-    samples.check("POST /v1/join", &staying);
+    samples.send_and_compare("POST /v1/join", &staying);
     poll_until(TIMEOUT, || {
         all_list_members(
             [&staying, &leaving],
@@ -103,15 +107,16 @@ fn samples_join_a_member_and_forget_it_after_it_leaves() {
         )
     });
 
-    samples.check("POST /v1/leave", &leaving);
+    samples.send_and_compare("POST /v1/leave", &leaving);
     poll_until(TIMEOUT, || {
         all_list_members([&staying], &[("staying", "alive"), ("leaving", "left")])
     });
 
-    samples.check("DELETE /v1/members/{id}", &staying);
-    samples.check_rest(&staying);
+    samples.send_and_compare("DELETE /v1/members/{id}", &staying);
+    samples.send_and_compare_remaining(&staying);
 }
 
+/// Each documented request is sent to a real agent, whose response must match the documented one.
 #[test]
 fn samples_stream_send_and_list_events() {
     let mut samples = Samples::read(&["api/events.md"]);
@@ -121,27 +126,29 @@ fn samples_stream_send_and_list_events() {
     poll_until(TIMEOUT, || stream.compare_stream(&agent));
 
     // The sample of the notices includes the event that is sent here.
-    samples.check("POST /v1/events", &agent);
-    samples.check("GET /v1/notices", &agent);
-    samples.check_rest(&agent);
+    samples.send_and_compare("POST /v1/events", &agent);
+    samples.send_and_compare("GET /v1/notices", &agent);
+    samples.send_and_compare_remaining(&agent);
 }
 
+/// Each documented request is sent to a real agent, whose response must match the documented one.
 #[test]
 fn samples_establish_a_cluster_and_withdraw_it() {
     let mut samples = Samples::read(&["api/bootstrap.md"]);
     let (founder, cluster_id) = start_sole_founder();
     samples.fill_in("CLUSTER_ID", &cluster_id);
 
-    samples.check("PUT /v1/server", &founder);
-    samples.check("GET /v1/bootstrap", &founder);
+    samples.send_and_compare("PUT /v1/server", &founder);
+    samples.send_and_compare("GET /v1/bootstrap", &founder);
 
-    samples.check("PUT /v1/bootstrap/established", &founder);
-    samples.check("GET /v1/health", &founder);
+    samples.send_and_compare("PUT /v1/bootstrap/established", &founder);
+    samples.send_and_compare("GET /v1/health", &founder);
 
-    samples.check("DELETE /v1/bootstrap/established", &founder);
-    samples.check_rest(&founder);
+    samples.send_and_compare("DELETE /v1/bootstrap/established", &founder);
+    samples.send_and_compare_remaining(&founder);
 }
 
+/// Each documented request is sent to a real agent, whose response must match the documented one.
 #[test]
 fn samples_force_a_stalled_bootstrap_and_reset_a_founder() {
     let mut samples = Samples::read(&["api/overrides.md"]);
@@ -152,14 +159,15 @@ fn samples_force_a_stalled_bootstrap_and_reset_a_founder() {
     samples.fill_in("NODE_ID", &stalled.get("/v1/self").json()["id"]);
     samples.fill_in("CLUSTER_ID", &cluster_id);
 
-    samples.check("POST /v1/bootstrap/vouch", &stalled);
-    samples.check("POST /v1/bootstrap/override", &stalled);
+    samples.send_and_compare("POST /v1/bootstrap/vouch", &stalled);
+    samples.send_and_compare("POST /v1/bootstrap/override", &stalled);
 
-    samples.check("POST /v1/bootstrap/resolve", &founder);
-    samples.check("POST /v1/bootstrap/reset", &founder);
-    samples.check_rest(&founder);
+    samples.send_and_compare("POST /v1/bootstrap/resolve", &founder);
+    samples.send_and_compare("POST /v1/bootstrap/reset", &founder);
+    samples.send_and_compare_remaining(&founder);
 }
 
+/// Each documented request is sent to a real agent, whose response must match the documented one.
 #[test]
 fn samples_rotate_the_gossip_key() {
     let mut samples = Samples::read(&["api/keys.md"]);
@@ -167,17 +175,19 @@ fn samples_rotate_the_gossip_key() {
     let agent = AgentProcess::start(&["--encrypt-key-file", &dir.gossip_key_file()]);
     samples.fill_in("NEW_KEY", &Value::from(run(["keygen"]).stdout.trim()));
 
-    samples.check("GET /v1/keys", &agent);
-    let installed = samples.check("POST /v1/keys/install", &agent).json();
+    samples.send_and_compare("GET /v1/keys", &agent);
+    let installed = samples
+        .send_and_compare("POST /v1/keys/install", &agent)
+        .json();
 
     // The key in use is listed first.
     let key_ids = &installed["members"][0]["keys"];
     samples.fill_in("OLD_ID", &key_ids[0]);
     samples.fill_in("NEW_ID", &key_ids[1]);
 
-    samples.check("POST /v1/keys/use", &agent);
-    samples.check("POST /v1/keys/remove", &agent);
-    samples.check_rest(&agent);
+    samples.send_and_compare("POST /v1/keys/use", &agent);
+    samples.send_and_compare("POST /v1/keys/remove", &agent);
+    samples.send_and_compare_remaining(&agent);
 }
 
 /// Starts an agent that bootstraps alone, and returns it with its cluster's id.
@@ -226,14 +236,14 @@ impl Samples {
         self.unchecked.remove(route).unwrap()
     }
 
-    fn check(&mut self, route: &str, agent: &AgentProcess) -> RawHttpResponse {
-        self.take(route).check(agent)
+    fn send_and_compare(&mut self, route: &str, agent: &AgentProcess) -> RawHttpResponse {
+        self.take(route).send_and_compare(agent)
     }
 
     /// Checks every remaining sample, in the alphabetical order of the routes.
-    fn check_rest(self, agent: &AgentProcess) {
+    fn send_and_compare_remaining(self, agent: &AgentProcess) {
         for sample in self.unchecked.values() {
-            sample.check(agent);
+            sample.send_and_compare(agent);
         }
     }
 }
@@ -269,7 +279,7 @@ impl Sample {
     }
 
     /// Asserts that the agent responds as shown. A read is repeated until it matches, and a change is sent once.
-    fn check(&self, agent: &AgentProcess) -> RawHttpResponse {
+    fn send_and_compare(&self, agent: &AgentProcess) -> RawHttpResponse {
         let mut head = format!(
             "{} {} HTTP/1.1\r\nHost: localhost\r\n",
             self.method, self.target

@@ -56,6 +56,7 @@ fn compose_environment_is_accepted() {
     let settings = settings.filter(|(name, _)| name.starts_with("CHRONIK_AGENT_"));
     let settings = settings.map(|(name, value)| (name, value.trim_matches('"')));
 
+    // The three agents set the same variables, so `--check` sees the values of the last one.
     assert_check_prints(
         settings,
         &[

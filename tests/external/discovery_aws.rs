@@ -94,6 +94,7 @@ fn instances_discover_each_other_despite_ec2_outage() {
     );
     let (addrs, _) = addrs(4);
     let instances: Vec<_> = addrs.iter().map(String::as_str).collect();
+    // This registers a tagged EC2 instance at each address.
     moto.fill("servers", &instances[..3]);
     let spec = format!(
         "provider=aws tag_key=chronik tag_value=server region=us-east-1 endpoint=http://{} access_key_id=any \

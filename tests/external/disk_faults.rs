@@ -115,13 +115,13 @@ impl Drop for FsyncFaultInjector {
     }
 }
 
-fn bootstrap(agent: &AgentProcess) -> serde_json::Value {
+fn get_decision(agent: &AgentProcess) -> serde_json::Value {
     agent.get("/v1/bootstrap").json()
 }
 
 /// The message of the fault that the agent reports.
-fn fault(agent: &AgentProcess) -> Result<String, String> {
-    let response = bootstrap(agent);
+fn reported_fault(agent: &AgentProcess) -> Result<String, String> {
+    let response = get_decision(agent);
     let reasons = response["reasons"].as_array().unwrap();
     let fault = reasons.iter().find(|reason| reason["code"] == "fault");
     fault
@@ -130,14 +130,14 @@ fn fault(agent: &AgentProcess) -> Result<String, String> {
 }
 
 fn no_fault(agent: &AgentProcess) -> Result<(), String> {
-    fault(agent).map_or(Ok(()), Err)
+    reported_fault(agent).map_or(Ok(()), Err)
 }
 
 /// Returns the id of the cluster that all of these agents have decided to bootstrap or resume.
 fn agreed_cluster_id(agents: &[&AgentProcess]) -> Result<String, String> {
     let mut ids = Vec::new();
     for agent in agents {
-        let response = bootstrap(agent);
+        let response = get_decision(agent);
         match (
             response["decision"].as_str().unwrap(),
             response["cluster_id"].as_str(),
@@ -166,7 +166,7 @@ fn report_established(at: SocketAddr, cluster: &str, index: u32) -> (u16, String
 }
 
 fn config_index(agent: &AgentProcess) -> u64 {
-    bootstrap(agent)["config_index"].as_u64().unwrap()
+    get_decision(agent)["config_index"].as_u64().unwrap()
 }
 
 /// Starts `c` through `wrapper`; returns the addresses and the seeds of all three agents, too.
@@ -206,7 +206,7 @@ fn full_disk_is_reported_and_blocks_voting_until_freed() {
 
     // When its peers arrive, the agent cannot store its vote. It reports that, and keeps running.
     let [a, b] = start_healthy_hosts(&addrs, &seeds);
-    let (message, _) = poll_until(TIMEOUT, || fault(&faulty));
+    let (message, _) = poll_until(TIMEOUT, || reported_fault(&faulty));
     let path = faulty.dir.0.join("state/node.json");
     let expected = format!(
         "--state-dir {}: cannot write it: No space left on device (os error 28); free some disk space",
@@ -232,7 +232,7 @@ fn full_disk_is_reported_and_blocks_voting_until_freed() {
     assert_eq!(record(), before, "the old state file must stay intact");
     for agent in [&a, &b] {
         assert_eq!(
-            bootstrap(agent)["decision"],
+            get_decision(agent)["decision"],
             "wait",
             "three are needed, and one cannot vote"
         );
@@ -261,7 +261,7 @@ fn full_disk_is_reported_and_blocks_voting_until_freed() {
     assert!(detail.starts_with("not on disk yet: "), "{detail}");
     assert!(detail.contains("free some disk space"), "{detail}");
     assert_eq!(record(), before);
-    assert_eq!(bootstrap(&faulty)["established"], false);
+    assert_eq!(get_decision(&faulty)["established"], false);
 
     // The pending report is written once there is space.
     fs::remove_file(filler).unwrap();
@@ -272,8 +272,9 @@ fn full_disk_is_reported_and_blocks_voting_until_freed() {
             Err("not written".to_owned())
         }
     });
-    assert_eq!(bootstrap(&faulty)["decision"], "resume");
+    assert_eq!(get_decision(&faulty)["decision"], "resume");
 
+    // On a full disk, a reset fails with 503 and changes nothing. With space, it stores the new node id.
     assert_resets_only_if_written(&faulty);
 }
 
@@ -299,7 +300,7 @@ fn assert_resets_only_if_written(agent: &AgentProcess) {
 
     fs::remove_file(filler).unwrap();
     assert_eq!(id(), before);
-    assert_eq!(bootstrap(agent)["decision"], "resume");
+    assert_eq!(get_decision(agent)["decision"], "resume");
 
     let done = reset();
     assert_eq!(done.status(), 200);
@@ -326,6 +327,7 @@ fn read_only_broken_or_slow_disk_loses_no_acknowledged_write() {
     );
 
     // The disk is read-only, as the kernel makes it after an error.
+    // In these scripts, `$0` is the state directory.
     run_in_namespace(
         &faulty,
         "mount --bind \"$0\" \"$0\" && mount -o remount,bind,ro \"$0\"",
@@ -337,7 +339,7 @@ fn read_only_broken_or_slow_disk_loses_no_acknowledged_write() {
         "Read-only file system (os error 30); find out why the file system is mounted read-only",
     );
     assert_eq!(
-        bootstrap(&faulty)["decision"],
+        get_decision(&faulty)["decision"],
         "resume",
         "the server must still resume"
     );
@@ -417,7 +419,7 @@ fn assert_report_refused(agent: &AgentProcess, cluster: &str, index: u32, why: &
     let (status, detail) = report_established(agent.http, cluster, index);
     assert_eq!(status, 503, "{detail}");
     assert!(detail.contains(why), "{detail}");
-    assert!(fault(agent).unwrap().contains(why));
+    assert!(reported_fault(agent).unwrap().contains(why));
     assert_eq!(agent.get("/livez").status(), 200);
 }
 
@@ -435,6 +437,7 @@ fn cluster_bootstraps_on_slow_disk_without_failures() {
     });
     eprintln!("bootstrapped in {took:.2?} while each sync of one disk takes {sync_ms} ms");
 
+    // The agent stores at least a promise and a vote, and each write syncs the file and its directory.
     assert!(
         took > Duration::from_millis(4 * sync_ms),
         "the disk was not slow"

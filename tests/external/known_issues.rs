@@ -117,6 +117,7 @@ fn blocked_egress_is_diagnosed() {
     };
 
     // Two agents meet in a private network.
+    // Its set-up script, `true`, adds nothing to the loopback interface.
     let network = network_namespace_wrapper("true");
     let network: Vec<&str> = network.iter().map(String::as_str).collect();
     let first =

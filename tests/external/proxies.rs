@@ -109,6 +109,7 @@ fn api_and_ui_work_under_nginx_path_prefix() {
     );
     let file = dir.file("nginx.conf", &config);
     let prefix = dir.0.display().to_string();
+    // The proxy counts as started once it prints "epoll".
     let _nginx = Daemon::start(
         Command::new("nginx").args(["-p", &prefix, "-c", &file, "-e", "stderr"]),
         "epoll",
@@ -130,6 +131,7 @@ fn api_and_ui_work_under_haproxy_path_prefix() {
         (":8081", format!(":{port}")),
     ];
     let file = dir.file("haproxy.cfg", &documented_config("haproxy", substitutions));
+    // The proxy counts as started once it prints "epoll".
     let _haproxy = Daemon::start(
         Command::new("haproxy").args(["-V", "-db", "-f", &file]),
         "epoll",

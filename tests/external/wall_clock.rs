@@ -38,7 +38,7 @@ fn set_clock(agent: &AgentProcess, shift: &str) {
 }
 
 /// Hours by which the agent's wall clock is ahead, by the last line of its log.
-fn hours_in_log(agent: &AgentProcess) -> i64 {
+fn log_hours_ahead(agent: &AgentProcess) -> i64 {
     let log = agent.log();
     let last = log
         .lines()
@@ -60,7 +60,7 @@ fn real_now() -> Timestamp {
 }
 
 /// Asserts that every time in the answers is less than an hour off, and that no age is absurd.
-fn assert_sane_times(agent: &AgentProcess) {
+fn assert_api_shows_real_time(agent: &AgentProcess) {
     for path in [
         "/v1/self",
         "/v1/members",
@@ -114,7 +114,7 @@ fn wall_clock_jumps_have_no_effect() {
         let begin = now();
         while begin.elapsed() < OBSERVATION_TIME {
             all_list_members([&steady, &leaver, &shifted], &ALL_ALIVE).unwrap();
-            assert_sane_times(&shifted);
+            assert_api_shows_real_time(&shifted);
         }
 
         // A new line in the log shows that the agent has seen the jump.
@@ -124,9 +124,9 @@ fn wall_clock_jumps_have_no_effect() {
             all_list_members([&shifted], &[("a", "alive"), ("b", "left"), ("c", "alive")])
         });
         assert!(
-            (hours_in_log(&shifted) - hours).abs() <= 1,
+            (log_hours_ahead(&shifted) - hours).abs() <= 1,
             "the agent did not see the jump: {} h",
-            hours_in_log(&shifted)
+            log_hours_ahead(&shifted)
         );
         leaver.restart();
         poll_until(Duration::from_secs(10), || {
@@ -143,9 +143,9 @@ fn wall_clock_jumps_have_no_effect() {
         shifted.kill();
         shifted.restart();
         assert!(
-            (hours_in_log(&shifted) - hours).abs() <= 1,
+            (log_hours_ahead(&shifted) - hours).abs() <= 1,
             "the clock was not shifted: {} h",
-            hours_in_log(&shifted)
+            log_hours_ahead(&shifted)
         );
         assert!(
             (start_time_hours_off(&shifted) - hours).abs() <= 1,
@@ -169,7 +169,7 @@ fn wall_clock_jumps_have_no_effect() {
         poll_until(Duration::from_secs(10), || {
             all_list_members([&steady, &leaver, &shifted], &ALL_ALIVE)
         });
-        assert_sane_times(&shifted);
+        assert_api_shows_real_time(&shifted);
     }
 
     // The peers kept the decision, and nobody ever declared one of them failed.

@@ -84,6 +84,7 @@ fn agent_keeps_gossiping_and_recovers_from_fd_exhaustion() {
             all_list_members([&a, &b], &ALL_ALIVE)
         });
     }
+    // A tick is a hundredth of a second, so ticks per second are a percentage.
     let cpu_percent = (cpu_ticks(&starved) - ticks_before) as f64 / begin.elapsed().as_secs_f64();
     let accept_errors = starved.log().matches("cannot accept").count();
     eprintln!(

@@ -125,11 +125,13 @@ fn malicious_agent_cannot_make_waiting_servers_bootstrap() {
     let start = |place: &AgentSlot| place.start(&["--bootstrap-expect", "4", "--join", &seed_list]);
     let agents: Vec<AgentProcess> = places[..3].iter().map(start).collect();
 
+    // Each certificate names one server as the only founder, with no operator override (`None`).
     let forged: BTreeMap<_, _> = agents
         .iter()
         .map(|agent| forge_certificate(vec![founder_entry(agent)], None))
         .collect();
     let forged_ids: Vec<String> = forged.keys().map(ToString::to_string).collect();
+    // The attacker gossips the certificates. Its own report, its first, claims nothing.
     let mut attacker = start_attacker(
         &places[3],
         &seed_list,

@@ -127,7 +127,7 @@ fn record(agent: &AgentProcess) -> Value {
 }
 
 /// Bootstraps one cluster while killing agents, and returns the number of kills.
-fn run_round(addrs: &[String], seeds: &str, rng: &mut StdRng) -> u32 {
+fn assert_cluster_survives_random_kills(addrs: &[String], seeds: &str, rng: &mut StdRng) -> u32 {
     let names = ["a", "b", "c"];
     let mut victims: Vec<_> = names
         .iter()
@@ -207,7 +207,7 @@ fn random_sigkill_loses_no_state() {
     let mut kills = 0;
     let mut rounds = 0;
     while begin.elapsed() < Duration::from_secs(seconds) {
-        kills += run_round(&addrs, &seeds, &mut rng);
+        kills += assert_cluster_survives_random_kills(&addrs, &seeds, &mut rng);
         rounds += 1;
     }
 
