@@ -186,7 +186,8 @@ mod tests {
 
     #[test]
     fn voter_is_identified_by_id_or_else_by_endpoints() {
-        let voter = Voter::founder(1, &founder(1));
+        let ordinal = 1;
+        let voter = Voter::founder(ordinal, &founder(1));
         let moved = Voter {
             endpoints: founder(2).endpoints,
             ..voter.clone()
@@ -217,7 +218,9 @@ mod tests {
 
     #[test]
     fn voter_is_displayed_by_name_or_else_id_or_else_endpoints() {
-        let named_b = Voter::founder(1, &founder(1));
+        let ordinal = 1;
+        // Server 1 is named "b", and has the address 10.0.0.2.
+        let named_b = Voter::founder(ordinal, &founder(1));
         let unnamed = Voter {
             name: None,
             ..named_b.clone()
@@ -234,6 +237,7 @@ mod tests {
 
     #[test]
     fn founders_and_voters_have_membership_authority() {
+        let ordinal = 1;
         let [sole_founder, later_voter, outsider] = [1, 2, 3];
         let ballot = Ballot {
             round: 1,
@@ -245,7 +249,7 @@ mod tests {
             vec![founder(sole_founder)],
             None,
         ));
-        let voters = vec![Voter::founder(1, &founder(later_voter))];
+        let voters = vec![Voter::founder(ordinal, &founder(later_voter))];
         let cluster = Cluster { voters, ..cluster };
 
         assert!(cluster.has_say(id(sole_founder)));

@@ -459,7 +459,7 @@ mod tests {
     const ONE_MS: Duration = Duration::from_millis(1);
 
     /// Returns the timers of server `me`, one of three eligible founders.
-    fn timers_of(me: usize) -> (BootstrapTimers, Instant) {
+    fn timers_of_server(me: usize) -> (BootstrapTimers, Instant) {
         #[expect(
             clippy::disallowed_methods,
             reason = "only differences between instants matter"
@@ -485,7 +485,7 @@ mod tests {
     #[test]
     fn settle_timer_restarts_on_membership_change_or_unmet_precondition() {
         // The timer started at `now`, with servers 0 to 2.
-        let (mut timers, now) = timers_of(0);
+        let (mut timers, now) = timers_of_server(0);
         let later = now + ONE_MS;
 
         assert_eq!(
@@ -508,7 +508,7 @@ mod tests {
 
     #[test]
     fn lowest_id_proposes_immediately_and_others_back_off_on_new_ballots() {
-        let (mut lowest, now) = timers_of(0);
+        let (mut lowest, now) = timers_of_server(0);
         assert_eq!(lowest.next_attempt(now), now);
 
         lowest.on_ballot_failed(now);
@@ -518,7 +518,7 @@ mod tests {
             "a retry backs off"
         );
 
-        let (mut higher, now) = timers_of(1);
+        let (mut higher, now) = timers_of_server(1);
         let attempt = higher.next_attempt(now);
         assert!(attempt >= now + TIMING.wait_min);
         assert_eq!(higher.next_attempt(now + ONE_MS), attempt);
@@ -539,7 +539,7 @@ mod tests {
 
     #[test]
     fn response_timeout_is_cleared_by_response_or_long_gap_between_ballots() {
-        let (mut timers, now) = timers_of(0);
+        let (mut timers, now) = timers_of_server(0);
         let peer = id(1);
         let deadline = Some(now + TIMING.patience);
         timers.start_response_timeout(peer, now);
@@ -578,7 +578,7 @@ mod tests {
 
     #[test]
     fn syncs_with_each_peer_at_most_once_per_two_retry_intervals() {
-        let (mut timers, now) = timers_of(0);
+        let (mut timers, now) = timers_of_server(0);
         let next_allowed = now + 2 * TIMING.retry;
         let try_sync: fn(&mut BootstrapTimers, Instant) -> bool = |timers, now| {
             !timers
@@ -606,8 +606,9 @@ mod tests {
     #[test]
     fn sync_fanout_is_limited_and_rotates_through_all_peers() {
         let round = 2 * TIMING.retry;
+        // `fanout` is the number of peers expected in each round, which grows with the cluster.
         for (peers, fanout) in [(60, 4), (150, 10)] {
-            let (mut timers, mut now) = timers_of(0);
+            let (mut timers, mut now) = timers_of_server(0);
             let all = || (0..peers).map(id);
 
             let mut synced = Vec::new();
@@ -638,7 +639,7 @@ mod tests {
     /// A sync message may be lost, so the agent must wake up to try again.
     #[test]
     fn sync_sets_deadline_only_if_there_is_a_peer_to_sync_with() {
-        let (mut timers, now) = timers_of(0);
+        let (mut timers, now) = timers_of_server(0);
 
         for (peer, deadline) in [(Some(200), Some(now + 2 * TIMING.retry)), (None, None)] {
             timers.clear_deadline();

@@ -202,6 +202,7 @@ mod tests {
         let with_control_character = AdmissionDelay::VoterDown("a\u{1b}".to_owned());
         assert!(!status(Some(with_control_character), "a:1").is_valid());
 
+        // A text may have at most 512 bytes.
         let too_long = AdmissionDelay::Other("x".repeat(513), String::new());
         assert!(!status(Some(too_long), "a:1").is_valid());
 

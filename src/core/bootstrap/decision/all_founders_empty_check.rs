@@ -303,10 +303,11 @@ mod tests {
 
     #[test]
     fn sole_founder_passes_immediately() {
+        let draw_random_number = || 7;
         let mut check = EmptyDataCheck::default();
         let other_founders = BTreeSet::new();
 
-        check.start([1; 16].into(), other_founders, || 7);
+        check.start([1; 16].into(), other_founders, draw_random_number);
 
         assert!(check.has_passed());
     }
@@ -315,6 +316,7 @@ mod tests {
     #[test]
     fn late_responses_are_ignored_after_negative_response() {
         let (mut check, now) = started_check();
+        // A check numbers its requests from a random value, shifted left by 31 bits.
         let first = check.poll_requests(now).unwrap().number;
         assert!(
             first >= 1 << 31,
@@ -339,11 +341,12 @@ mod tests {
     /// While a peer checks that all founders are empty, the local server must not start.
     #[test]
     fn peer_check_delays_local_start_regardless_of_own_check() {
+        let draw_random_number = || 7;
         let (mut check, now) = started_check();
         assert!(!check.is_start_held(now));
 
         check.record_peer_check(now);
-        check.start([2; 16].into(), [id(FOUNDER_B)].into(), || 7);
+        check.start([2; 16].into(), [id(FOUNDER_B)].into(), draw_random_number);
         assert!(check.is_start_held(now));
 
         check.reset();

@@ -68,6 +68,7 @@ fn full_state_shrinks_when_it_is_opened_and_stays_small_when_it_is_sent_again() 
     let mut upgraded = Agent::restart(me, WITH_KEY, record);
     upgraded.see(&[other_voter, sender]);
     let shrunk = upgraded.state().clone();
+    // `pull` receives the state, and returns the entries whose signatures the agent had to verify.
     let verified = upgraded.pull(sender, &full);
 
     assert_eq!(upgraded.voters(), [other_voter, sender, me]);
@@ -92,6 +93,7 @@ fn newcomer_gets_through_a_full_state_despite_the_signature_budget() {
     for _ in 0..20 {
         newcomer.pull(sender, &full);
     }
+    // `pull` receives the state, and returns the entries whose signatures the agent had to verify.
     let verified = newcomer.pull(sender, &full);
 
     assert_eq!(newcomer.voters(), voters);
@@ -102,15 +104,16 @@ fn newcomer_gets_through_a_full_state_despite_the_signature_budget() {
 /// The kept history still covers the replica's absence, which shows that it was never a voter.
 #[test]
 fn non_voter_that_misses_a_few_replacements_starts_again() {
+    let start_counter = Some(1);
     let mut deployment = deployment_after_replacements(22, WITH_KEY);
     let mut replica = Agent::new(OUTSIDER, WITH_KEY);
     replica.attest(empty_server(OUTSIDER));
     deployment.inform(&mut replica);
-    replica.attest(server_with_data(OUTSIDER, Some(1)));
+    replica.attest(server_with_data(OUTSIDER, start_counter));
 
     deployment.replace_voters(6);
     let mut replica = Agent::restart(OUTSIDER, WITH_KEY, replica.record().clone());
-    replica.attest(server_with_data(OUTSIDER, Some(1)));
+    replica.attest(server_with_data(OUTSIDER, start_counter));
     deployment.inform(&mut replica);
 
     assert!(matches!(replica.machine.decision(), Decision::Join(_)));
@@ -119,11 +122,12 @@ fn non_voter_that_misses_a_few_replacements_starts_again() {
 /// The history has expired, but a restarted voter's own state suffices: it hears from no peer here.
 #[test]
 fn voter_of_an_old_cluster_resumes_alone() {
+    let no_start_counter = None;
     let deployment = deployment_after_replacements(22, WITHOUT_KEY);
     let voter = &deployment.agents[0];
 
     let mut restarted = Agent::restart(voter.host, WITHOUT_KEY, voter.record().clone());
-    restarted.attest(server_with_data(voter.host, None));
+    restarted.attest(server_with_data(voter.host, no_start_counter));
 
     assert!(matches!(restarted.machine.decision(), Decision::Resume(_)));
 }
@@ -168,6 +172,7 @@ fn voter_without_a_key_learns_of_its_removal_from_a_former_voter_that_still_runs
 /// Two of three former voters return long after they were replaced, and could otherwise revive their old group.
 #[test]
 fn former_voters_that_return_as_a_majority_learn_of_their_removal_from_a_seed() {
+    let no_start_counter = None;
     let removed = 25;
     for scope in [WITH_KEY, WITHOUT_KEY] {
         let deployment = deployment_after_replacements(50, scope);
@@ -177,7 +182,7 @@ fn former_voters_that_return_as_a_majority_learn_of_their_removal_from_a_seed() 
         let seed = &deployment.agents[0];
         returning.machine.set_seed_peers([id(seed.host)].into());
         returning.see(&[fellow_voter, seed.host]);
-        returning.attest(server_with_data(removed, None));
+        returning.attest(server_with_data(removed, no_start_counter));
 
         returning.pull(seed.host, seed.state());
 
@@ -193,13 +198,14 @@ fn former_voters_that_return_as_a_majority_learn_of_their_removal_from_a_seed() 
 /// All voters that the absent host knew have been replaced, but the latest list, which a seed reports, includes it.
 #[test]
 fn voter_that_was_away_for_long_resumes_without_a_key() {
+    let start_counter = Some(2);
     let [absent, seed, other_voter] = [6, 30, 31];
     let mut deployment = deployment_after_replacements(30, WITHOUT_KEY);
     let before_absence = deployment.snapshots[&(absent, Stage::Voter)].clone();
     let mut returning = Agent::restart(absent, WITHOUT_KEY, before_absence);
     deployment.agents[0].report_voters(NEWEST_INDEX, &[absent, seed, other_voter]);
     returning.machine.set_seed_peers([id(seed)].into());
-    returning.attest(server_with_data(absent, Some(2)));
+    returning.attest(server_with_data(absent, start_counter));
 
     deployment.inform(&mut returning);
 
@@ -237,6 +243,7 @@ fn returning_host_does_not_bring_back_a_cancelled_recovery() {
     let voter = &mut deployment.agents[0];
     voter.pull(OUTSIDER, &seen_during_recovery);
 
+    // These are the voters after 24 replacements. A revived recovery would leave only one.
     assert_eq!(voter.voters(), [24, 25, 26]);
 }
 
@@ -244,8 +251,9 @@ fn returning_host_does_not_bring_back_a_cancelled_recovery() {
 /// expires.
 #[test]
 fn highest_member_number_outlives_its_member() {
+    let list_index = 5;
     let mut deployment = deployment_after_replacements(3, WITH_KEY);
-    deployment.agents[0].report_voters(5, &[3, 4, OUTSIDER]);
+    deployment.agents[0].report_voters(list_index, &[3, 4, OUTSIDER]);
     deployment.sync();
 
     deployment.replace_voters(22);
@@ -269,6 +277,7 @@ fn forgotten_author_of_a_wrong_list_stays_forgotten() {
         forget(voter, visitor);
     }
 
+    // The correct list applies again. The directive about the author is kept in addition to the latest ones.
     assert_eq!(voter.voters(), [author, me, omitted]);
     assert_eq!(voter.state().words.len(), KEPT_COMMANDS + 1);
     assert!(voter.state().is_forgotten(id(199)));
@@ -278,16 +287,17 @@ fn forgotten_author_of_a_wrong_list_stays_forgotten() {
 /// newcomer there must wait.
 #[test]
 fn server_that_gossip_has_dropped_holds_back_only_a_newcomer_at_its_own_endpoint() {
+    let start_counter = Some(1);
     let departed = 10;
     let unused = 11;
     let mut deployment = deployment_after_replacements(0, WITH_KEY);
     let mut unlisted = Agent::new(departed, WITH_KEY);
     deployment.inform(&mut unlisted);
-    unlisted.attest(server_with_data(departed, Some(1)));
+    unlisted.attest(server_with_data(departed, start_counter));
     deployment.agents[0].pull(departed, unlisted.state());
 
-    let at_unused = decision_for_voter_at(&mut deployment, unused);
-    let at_departed = decision_for_voter_at(&mut deployment, departed);
+    let at_unused = decision_for_empty_newcomer_listed_at(&mut deployment, unused);
+    let at_departed = decision_for_empty_newcomer_listed_at(&mut deployment, departed);
 
     assert!(matches!(at_unused, Decision::Join(_)));
     assert_eq!(at_departed.reasons()[0].cause(), "endpoint_in_use");
@@ -325,7 +335,7 @@ fn deployment_after_replacements(replacements: usize, scope: DirectiveScope) -> 
 }
 
 /// Lists a voter by the endpoint of `host`, and returns the decision for a new, empty server there.
-fn decision_for_voter_at(deployment: &mut Deployment, host: usize) -> Decision {
+fn decision_for_empty_newcomer_listed_at(deployment: &mut Deployment, host: usize) -> Decision {
     let (name, address) = founder(host).endpoints.pop_first().unwrap();
     let voters = [VoterRef::Id(id(0)), VoterRef::Endpoint(name, address)];
     let report = EstablishedReport {

@@ -431,6 +431,7 @@ mod tests {
             ReplicatedState::default()
         );
 
+        // The known report of server 2 has the number 7.
         let mut later = sample_state();
         later.reports.insert(
             id(2),
@@ -483,6 +484,7 @@ mod tests {
             message
         );
 
+        // A truncated message, an empty CBOR map, and no bytes at all.
         for bytes in [&bytes[..bytes.len() - 1], &[0xa0], &[]] {
             assert!(
                 Message::decode_and_verify(
@@ -609,6 +611,7 @@ mod tests {
     #[test]
     fn own_accepted_config_is_exempt_from_size_limit() {
         let mut record = record();
+        // Sixteen certificates reach the limit. `sample_state` carries the certificate of `founding(1)`.
         record.knowledge.foundings = (2..18)
             .map(founding)
             .map(|initial_config| (initial_config.id(), certify(&initial_config)))

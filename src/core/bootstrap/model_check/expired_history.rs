@@ -26,10 +26,12 @@ const NEW_KEY: usize = 200;
 /// key, no order of events lets it start as a voter or on its old data once a voter has responded.
 #[test]
 fn former_voter_cannot_start_with_a_key() {
+    let no_mutant = None;
+
     for turnover in [Turnover::Everyone, Turnover::AroundLeader] {
         let deployment = aged_deployment(DirectiveScope::Everywhere, turnover);
 
-        assert_eq!(find_violation(&deployment, None), None);
+        assert_eq!(find_violation(&deployment, no_mutant), None);
     }
 }
 
@@ -37,10 +39,12 @@ fn former_voter_cannot_start_with_a_key() {
 /// gossip key, no order of events lets it start as a voter or on its old data once a voter has responded.
 #[test]
 fn former_voter_cannot_start_without_a_key() {
+    let no_mutant = None;
+
     for turnover in [Turnover::Everyone, Turnover::AroundLeader] {
         let deployment = aged_deployment(DirectiveScope::Here, turnover);
 
-        assert_eq!(find_violation(&deployment, None), None);
+        assert_eq!(find_violation(&deployment, no_mutant), None);
     }
 }
 

@@ -358,7 +358,8 @@ fn check(mutant: Option<Mutant>) -> Option<(Violation, Vec<Step>)> {
 /// would crash etcd, and an interrupted join must not be taken for a restored snapshot.
 #[test]
 fn learner_neither_starts_empty_as_an_old_member_nor_waits_for_an_operator() {
-    let found = check(None);
+    let no_mutant = None;
+    let found = check(no_mutant);
 
     assert!(found.is_none(), "{found:?}");
 }

@@ -188,14 +188,18 @@ fn check(scope: DirectiveScope, mutant: Option<Mutant>) -> Result<(), (Violation
 /// which gossip spreads, and all servers end up in one cluster.
 #[test]
 fn restore_takes_one_command_with_a_gossip_key() {
-    assert_eq!(check(DirectiveScope::Everywhere, None), Ok(()));
+    let no_mutant = None;
+
+    assert_eq!(check(DirectiveScope::Everywhere, no_mutant), Ok(()));
 }
 
 /// Three hosts restore an etcd snapshot, with late messages and agent restarts. Without a key, `adopt` applies only
 /// where it is run. All servers still end up in one cluster.
 #[test]
 fn restore_takes_a_command_on_each_host_without_a_gossip_key() {
-    assert_eq!(check(DirectiveScope::Here, None), Ok(()));
+    let no_mutant = None;
+
+    assert_eq!(check(DirectiveScope::Here, no_mutant), Ok(()));
 }
 
 /// Three hosts restore an etcd snapshot. Each broken rule must cause the violation that it prevents.

@@ -352,6 +352,7 @@ mod tests {
         let [red_id, blue_id] = [red, blue].map(|byte| ClusterId::from([byte; 16]));
         let [first_node, second_node, third_node] = [0, 1, 2];
 
+        // The first node keeps red and gives up blue. It has seen no other directive.
         let first = keep(red, blue, first_node, &[]);
         assert_eq!(effects_of(&[&first]).retired_clusters, [blue_id].into());
 
@@ -404,6 +405,7 @@ mod tests {
         let [retired, rival, unrelated]: [u8; 3] = [1, 2, 3];
         let over = Directive {
             said: DirectiveAction::Over([retired; 16].into()),
+            // This supplies only the remaining fields: node 1 is the author, and has seen no other directive.
             ..keep(0, 0, 1, &[])
         };
 

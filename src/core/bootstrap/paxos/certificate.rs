@@ -270,6 +270,7 @@ mod tests {
     /// collect a quorum of those.
     #[test]
     fn rejects_insufficient_or_mismatched_acceptances() {
+        // Both configurations were proposed in round 1. Every acceptance is signed for three expected founders.
         let initial_config = config_with_founders(3);
         let other = config_with_founders(2);
         let [round_before_proposal, round, later_round] = [0, 2, 3];

@@ -665,6 +665,7 @@ mod tests {
             highest_number: None,
         };
         let mut full = all;
+        // The state is full, so it takes a first report (number 1) or a retirement only from an exempt node.
         assert!(full.wants_report(id(sole_founder), 1));
         assert!(full.wants_retirement(id(sole_founder)));
         for unlisted in [later_voter, outsider] {

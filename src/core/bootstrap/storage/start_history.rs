@@ -240,6 +240,7 @@ mod tests {
     /// The server id alone cannot show this, because it may be kept in a file that survives the loss of the data.
     #[test]
     fn started_server_that_wrote_nothing_is_new() {
+        let no_member_number = None;
         let is_newcomer = false;
         let goes_back = false;
         let unwritten = ServerReport {
@@ -253,7 +254,7 @@ mod tests {
         ] {
             let mut history = StartHistory::new([1; 16].into());
             history.record_recipient(Some(&server.server_id));
-            history.record_started(None, is_newcomer);
+            history.record_started(no_member_number, is_newcomer);
             assert_eq!(
                 history.classify_empty_server(&server),
                 EmptyServerClass::PossibleDataLoss,
@@ -263,6 +264,7 @@ mod tests {
             history.record_progress(&server.server_id, 1, goes_back);
             assert_eq!(history.classify_empty_server(&server), class, "{server:?}");
 
+            // Later progress is recorded under another id, which etcd has once it has written data.
             history.record_progress(&"etcd:9/8".to_owned().try_into().unwrap(), 4, goes_back);
             assert_eq!(
                 history.classify_empty_server(&server),

@@ -237,6 +237,7 @@ fn founder_timeout_does_not_restart_with_each_ballot() {
     }
 
     host.set_peer_view(view_with_peers(2));
+    // The competing ballots stop, and the host starts its own after its back-off.
     let ballot = first_prepare_ballot(&host.wait(11 * SECOND));
     host.receive(
         PEER_B,
@@ -531,6 +532,7 @@ fn large_ballot_adopts_accepted_config_only_after_every_server_promises() {
         counted: electorate_of(6),
         ..view_with_peers(4)
     });
+    // A peer runs round 1, so the host's own ballot, which starts after a back-off, comes later.
     host.receive(
         PEER_B,
         Body::Prepare(Prepare {

@@ -203,6 +203,7 @@ fn reported_cluster_needs_live_reporter_and_ends_on_retraction() {
         ..Report::default()
     };
     host.receive(PEER_B, report_push(PEER_B, retraction));
+    // No cluster is known any more, so the three servers prepare to bootstrap one.
     assert_eq!(host.reasons(), ["settling"]);
 }
 
@@ -237,10 +238,11 @@ fn server_with_data_introduces_its_cluster() {
 /// A conflicting report or initial configuration must not prevent the servers of a running cluster from restarting.
 #[test]
 fn rival_cluster_does_not_change_decision_in_certified_cluster() {
+    let no_server_id = None;
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let rival = founded_in(Round(2), [PEER_D, PEER_E, PEER_F]);
     let mut told = Host::with_initial_config(config_expecting(3), &cluster);
-    told.server_asks_for_decision(None);
+    told.server_asks_for_decision(no_server_id);
     let mut established = Host::with_initial_config(config_expecting(3), &cluster);
     established.receive_voter_list(
         PEER_B,
@@ -400,6 +402,7 @@ fn conflict_of_reported_clusters_ends_when_one_loses_its_data() {
     );
     assert_eq!(host.decision(), "conflict");
 
+    // The local server loses its data. A peer then responds, which shows that the agent was not rolled back.
     host.server_reports(empty_server("b"));
     host.pass_rollback_guard();
     assert_eq!(host.decision(), "join");

@@ -152,9 +152,12 @@ fn original_cluster_id_wins_when_an_agent_that_remembers_it_returns() {
     const ALSO_WIPED: usize = 1;
     const REMEMBERS: usize = 2;
 
+    let no_advertised_cluster = None;
+
     // The servers are three members of one etcd cluster. Only one agent still knows the cluster's id.
     let data = ["etcd:a/1", "etcd:a/2", "etcd:a/3"];
-    let mut hosts = [WIPED, ALSO_WIPED, REMEMBERS].map(|me| agent_without_state(me, data, None));
+    let mut hosts = [WIPED, ALSO_WIPED, REMEMBERS]
+        .map(|me| agent_without_state(me, data, no_advertised_cluster));
     let original = founded_by([REMEMBERS, PEER_D, PEER_E]);
     hosts[REMEMBERS].receive(ALSO_WIPED, config_push(&original));
     let held = ServerReport {

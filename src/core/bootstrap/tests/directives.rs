@@ -156,6 +156,7 @@ fn report_of_forgotten_node_is_ignored_until_it_reports_again() {
     const REPORTER: usize = PEER_B;
     const LIVE_PEER: usize = PEER_C;
 
+    let no_last_generation = None;
     let mut host = Host::new(config_expecting(3));
     let claimed: ClusterId = [7; 16].into();
     let claim = |number: ReportNumber| {
@@ -169,18 +170,26 @@ fn report_of_forgotten_node_is_ignored_until_it_reports_again() {
 
     // Only a known peer that is down can be forgotten.
     assert_eq!(
-        host.machine
-            .forget(id(LIVE_PEER), None, anonymous_author(), host.now),
+        host.machine.forget(
+            id(LIVE_PEER),
+            no_last_generation,
+            anonymous_author(),
+            host.now
+        ),
         Err(ForgetRefused::Alive("c".to_owned()))
     );
     assert_eq!(
         host.machine
-            .forget(id(LOCAL), None, anonymous_author(), host.now),
+            .forget(id(LOCAL), no_last_generation, anonymous_author(), host.now),
         Err(ForgetRefused::Myself(id(LOCAL)))
     );
     assert_eq!(
-        host.machine
-            .forget(id(STRANGER), None, anonymous_author(), host.now),
+        host.machine.forget(
+            id(STRANGER),
+            no_last_generation,
+            anonymous_author(),
+            host.now
+        ),
         Err(ForgetRefused::Unknown(id(STRANGER)))
     );
 
@@ -234,6 +243,7 @@ fn node_refutes_its_tombstone_with_new_report_number() {
         let directive = Directive {
             said: action,
             node: id(PEER_B),
+            // This only gives the two directives different numbers, without overflow.
             number: report / 2 + 1,
             seen: BTreeSet::new(),
             by: anonymous_author(),

@@ -346,6 +346,7 @@ fn forged_state_cannot_bootstrap_with_unexpected_founder_count() {
         host.receive(ATTACKER_NODES[2], Body::Known(Box::new(state)));
         host.wait(SECOND);
 
+        // A decision without a cluster has no founders to check, so it counts as the expected three.
         let founders = host
             .machine
             .decision()

@@ -93,6 +93,7 @@ fn override_replaces_cluster_that_is_not_established() {
 fn founder_checks_local_server_before_accepting_override() {
     const ISSUER: usize = PEER_E;
 
+    let no_server_id = None;
     let original = founded_by([LOCAL, PEER_B, PEER_C]);
     let override_of = |overrides: &[ClusterId], data_loss: DataLoss| {
         let forced = matches!(data_loss, DataLoss::Allowed);
@@ -128,7 +129,7 @@ fn founder_checks_local_server_before_accepting_override() {
         OverrideReply::Unnamed([original.id()].into())
     );
 
-    host.server_asks_for_decision(None);
+    host.server_asks_for_decision(no_server_id);
     host.save_and_send();
     let named = override_of(&[original.id(), incomplete.id()], DataLoss::Refused);
     assert_eq!(
@@ -138,6 +139,7 @@ fn founder_checks_local_server_before_accepting_override() {
     );
     assert_eq!(host.decision(), "bootstrap", "the decision is unchanged");
 
+    // A launcher reports that it is waiting to start the server, which is still empty.
     host.server_reports(one_off(empty_server("s")));
     host.save_and_send();
     assert_eq!(
@@ -234,6 +236,7 @@ fn override_without_gossip_key_must_be_issued_at_each_founder() {
     host.receive(PEER_E, push_accepted_by(&with_local, [PEER_E, PEER_F]));
     assert_eq!(host.decision(), "bootstrap");
     assert_eq!(host.machine.cluster().unwrap().id, original.id());
+    // `Unsaid` is the reply of a founder at which the command has not been run.
     assert_eq!(
         host.disk.own_report().unwrap().consents[&with_local.id()],
         OverrideReply::Unsaid
@@ -280,6 +283,7 @@ fn override_without_gossip_key_must_be_issued_at_each_founder() {
 /// cluster.
 #[test]
 fn unaccepted_override_does_not_move_server_already_told_to_bootstrap() {
+    let no_server_id = None;
     let original = founded_by([LOCAL, PEER_B, PEER_C]);
     let operator = Override {
         overrides: [original.id()].into(),
@@ -315,7 +319,7 @@ fn unaccepted_override_does_not_move_server_already_told_to_bootstrap() {
     assert_eq!(undecided.machine.cluster().unwrap().id, replacement.id());
 
     let mut told = Host::with_initial_config(config_expecting(3), &original);
-    told.server_asks_for_decision(None);
+    told.server_asks_for_decision(no_server_id);
     told.save_and_send();
     told.receive(PEER_E, accepted_override);
     assert_eq!(told.decision(), "bootstrap");

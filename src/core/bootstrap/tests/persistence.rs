@@ -418,11 +418,12 @@ fn node_without_votes_may_take_new_id_unless_server_has_data() {
 
 #[test]
 fn duplicate_id_takes_precedence_over_rival_cluster() {
+    let no_server_id = None;
     let own = founded_by([LOCAL, PEER_B, PEER_C]);
     let rival = founded_in(Round(2), [PEER_D, PEER_E, PEER_F]);
     let duplicate = Some("10.0.0.9:7946".parse().unwrap());
     let mut host = Host::with_initial_config(config_expecting(3), &own);
-    host.server_asks_for_decision(None);
+    host.server_asks_for_decision(no_server_id);
     host.save_and_send();
     host.receive(PEER_E, config_push(&rival));
 

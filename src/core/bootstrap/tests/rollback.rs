@@ -73,7 +73,7 @@ fn guard_names_missing_voters_and_retries_them_at_any_address() {
 
 /// `PEER_B` has returned too. Returns the second in which the local server may start, if `PEER_C`, which has been
 /// recovered, comes into contact in the second `contact`.
-fn start_of_returning_voter(contact: u32, running: Option<NodeId>) -> Option<u32> {
+fn second_at_which_voter_resumes(contact: u32, running: Option<NodeId>) -> Option<u32> {
     let (before, cluster) = established_voter();
     let mut host = Host::restarted(
         Config {
@@ -121,16 +121,16 @@ fn returning_majority_looks_for_a_recovered_cluster_for_a_limited_time() {
     let no_running_server = None;
 
     for found_at in 1..SEARCH_SECONDS {
-        let resumed_at = start_of_returning_voter(found_at, no_running_server);
+        let resumed_at = second_at_which_voter_resumes(found_at, no_running_server);
         assert_eq!(resumed_at, None, "recovered voter found at {found_at} s");
     }
 
-    let resumed_at = start_of_returning_voter(NEVER, no_running_server);
+    let resumed_at = second_at_which_voter_resumes(NEVER, no_running_server);
     assert_eq!(resumed_at, Some(SEARCH_SECONDS));
 
     let found_at = 8;
     let running_server = Some(id(PEER_B));
-    let resumed_at = start_of_returning_voter(found_at, running_server);
+    let resumed_at = second_at_which_voter_resumes(found_at, running_server);
     assert_eq!(
         resumed_at,
         Some(1),
@@ -155,8 +155,9 @@ fn running_server_or_operator_command_opens_guard() {
         }),
         ("the operator forgets the other voters", |host, _| {
             for peer in [PEER_B, PEER_C] {
+                let no_last_generation = None;
                 host.machine
-                    .forget(id(peer), None, anonymous_author(), host.now)
+                    .forget(id(peer), no_last_generation, anonymous_author(), host.now)
                     .unwrap();
             }
         }),

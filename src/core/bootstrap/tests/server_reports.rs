@@ -76,6 +76,7 @@ fn server_that_is_not_a_founder_joins() {
 
 #[test]
 fn empty_server_bootstraps_only_if_sole_recipient_and_never_started() {
+    let no_server_id = None;
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
 
     for established in [false, true] {
@@ -96,7 +97,7 @@ fn empty_server_bootstraps_only_if_sole_recipient_and_never_started() {
         host.server_reports(empty_server("first"));
         assert_eq!(host.decision(), "bootstrap", "established: {established}");
 
-        host.server_asks_for_decision(None);
+        host.server_asks_for_decision(no_server_id);
         host.save_and_send();
         assert_eq!(
             host.disk.notes.as_ref().unwrap().told,
@@ -189,6 +190,7 @@ fn ignores_empty_data_response_from_before_restart() {
 
     // After another restart, the same responses arrive again, once for each round.
     let mut host = Host {
+        // Like a real restart, another random seed gives the new check other request numbers.
         machine: restarted_with_other_seed(&host.disk, host.now),
         ..host
     };
@@ -213,17 +215,18 @@ fn restarted_with_other_seed(disk: &BootstrapRecord, now: Instant) -> Bootstrap 
 /// A successful check that all founders are empty allows exactly one `bootstrap` response, and is then discarded.
 #[test]
 fn passed_empty_data_check_allows_exactly_one_bootstrap_response() {
+    let no_server_id = None;
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
     host.server_reports(empty_server("first"));
-    host.server_asks_for_decision(None);
+    host.server_asks_for_decision(no_server_id);
     host.save_and_send();
 
     // The server that was told to bootstrap comes back empty, with a new id.
     host.server_reports(empty_server("second"));
     assert_eq!(host.reasons(), ["server_state_lost"]);
 
-    let decision = host.server_asks_for_decision(None);
+    let decision = host.server_asks_for_decision(no_server_id);
     assert!(
         matches!(decision, Decision::Wait { .. }),
         "the server waits while the check runs"
@@ -887,6 +890,7 @@ fn server_report_is_broadcast_immediately() {
 /// The other founders would look for the server at the endpoint in the initial configuration.
 #[test]
 fn founder_with_changed_endpoints_does_not_bootstrap() {
+    let no_zone = None;
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
     host.server_reports(empty_server("a"));
@@ -895,7 +899,7 @@ fn founder_with_changed_endpoints_does_not_bootstrap() {
 
     host.machine.announce(
         [("raft".parse().unwrap(), "10.9.9.9:5001".to_owned())].into(),
-        None,
+        no_zone,
     );
     host.set_peer_view(view_with_peers(2));
     assert_eq!(host.reasons(), ["founder_moved"]);
@@ -903,6 +907,7 @@ fn founder_with_changed_endpoints_does_not_bootstrap() {
 
 #[test]
 fn server_maps_to_live_agent_that_reports_its_data() {
+    let no_server_id = None;
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let holds = |server_id: &str, cluster_id| ServerDataClaim {
         server_id: server_id.to_owned().try_into().unwrap(),
@@ -910,7 +915,7 @@ fn server_maps_to_live_agent_that_reports_its_data() {
         starts: Some(5),
     };
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
-    host.server_asks_for_decision(None);
+    host.server_asks_for_decision(no_server_id);
     host.save_and_send();
 
     // Two agents claim the data of server "a". Server "b" belongs to another cluster.
@@ -954,6 +959,7 @@ fn server_maps_to_live_agent_that_reports_its_data() {
     assert_eq!(start_counter("b", cluster.id()), None, "another cluster");
     assert_eq!(start_counter("c", cluster.id()), None, "an unknown server");
 
+    // Both claimants retire their ids, which another peer relays.
     host.receive(PEER_F, retirement_push(retired_ids([PEER_B, PEER_C])));
     assert!(host.machine.holders().is_empty());
 }

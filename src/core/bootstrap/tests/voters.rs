@@ -571,6 +571,7 @@ fn admission_status_is_accepted_only_from_founders_and_voters() {
         assert_eq!(host.warnings(), warnings, "{case}");
     }
 
+    // A status is valid for ten seconds.
     host.wait(11 * SECOND);
     assert_eq!(
         host.reasons(),
@@ -818,6 +819,7 @@ fn self_joining_server_restarts_after_interrupted_first_start() {
 /// A server that was never a voter may join with data of this cluster; a removed voter must be emptied first.
 #[test]
 fn unlisted_server_with_data_joins_unless_it_was_removed() {
+    let no_delay = None;
     let cluster = founded_by([PEER_B, PEER_C, PEER_D]);
     let list = |Index(index): Index, voters: [usize; 3]| {
         voter_list_push(
@@ -831,6 +833,7 @@ fn unlisted_server_with_data_joins_unless_it_was_removed() {
 
     host.server_reports(server_with_data("a"));
     host.save_and_send();
+    // The server has not said which cluster its data belongs to.
     assert_eq!(host.reasons(), ["server_holds_data"]);
 
     // The server now says which cluster its data belongs to.
@@ -853,8 +856,11 @@ fn unlisted_server_with_data_joins_unless_it_was_removed() {
     host.receive(PEER_B, list(Index(3), [PEER_B, PEER_C, PEER_D]));
     assert_eq!(host.reasons(), ["removed_voter"]);
 
-    host.machine
-        .hear_admittance(id(PEER_B), admission_status(cluster.id(), None), host.now);
+    host.machine.hear_admittance(
+        id(PEER_B),
+        admission_status(cluster.id(), no_delay),
+        host.now,
+    );
     host.wait(SECOND);
     assert_eq!(host.decision(), "join", "it was admitted again");
 }

@@ -296,12 +296,12 @@ fn anonymous_reads_lose_no_write_and_strand_no_founder() {
         let explorer = explore_and_assert_safe(kinds, |instance| instance.readers = true);
 
         println!("{kinds} with readers: {} states", explorer.visited.len());
-        assert_eq!(stranded(&explorer), None, "{kinds}");
+        assert_eq!(founder_stranded_by_read(&explorer), None, "{kinds}");
     }
 }
 
 /// Returns a founder whose empty server may bootstrap before an anonymous read but not after it, if there is one.
-fn stranded(explorer: &DecisionExplorer) -> Option<FounderModelState> {
+fn founder_stranded_by_read(explorer: &DecisionExplorer) -> Option<FounderModelState> {
     let instance = &explorer.instance;
     let may_initialise = |founder: &FounderModelState| {
         let founder = FounderModelState {
@@ -329,7 +329,11 @@ fn catches_anonymous_read_counted_as_start() {
             instance.mutant = Some(Mutant::ReadClaims);
         });
 
-        assert_eq!(stranded(&explorer), Some(FounderModelState::NEW), "{kinds}");
+        assert_eq!(
+            founder_stranded_by_read(&explorer),
+            Some(FounderModelState::NEW),
+            "{kinds}"
+        );
     }
 }
 
@@ -465,24 +469,36 @@ fn catches_bootstrap_on_passed_check_after_cluster_is_established() {
 /// looks as if it had never started.
 #[test]
 fn server_id_that_survives_data_loss_is_unsafe() {
-    assert_violation_found(FIXED_ID_LATE_REPORTING_SERVERS, None, TWO_ROUND_EMPTY_CHECK);
+    let no_mutant = None;
+
+    assert_violation_found(
+        FIXED_ID_LATE_REPORTING_SERVERS,
+        no_mutant,
+        TWO_ROUND_EMPTY_CHECK,
+    );
 }
 
 /// The agent receives the same requests as from a reader followed by a new server, so no rule can tell the two apart.
 #[test]
 fn disk_loss_before_first_report_is_undetectable() {
-    assert_violation_found(LATE_REPORTING_SERVERS, None, TWO_ROUND_EMPTY_CHECK);
+    let no_mutant = None;
+
+    assert_violation_found(LATE_REPORTING_SERVERS, no_mutant, TWO_ROUND_EMPTY_CHECK);
 }
 
 /// A known limit, without a mutant: the agent cannot tell a wiped server from a new one, and repeats `bootstrap`.
 #[test]
 fn disk_loss_of_server_that_never_reports_is_undetectable() {
-    assert_violation_found(NEVER_REPORTING_SERVERS, None, TWO_ROUND_EMPTY_CHECK);
+    let no_mutant = None;
+
+    assert_violation_found(NEVER_REPORTING_SERVERS, no_mutant, TWO_ROUND_EMPTY_CHECK);
 }
 
 /// The search merges equivalent start histories into one state. This is sound only if they have the same transitions.
 #[test]
 fn equivalent_start_histories_have_same_transitions() {
+    let appears_empty_until_started = true;
+
     for kinds in [
         EXEC_SERVERS,
         POLLING_SERVERS,
@@ -497,6 +513,8 @@ fn equivalent_start_histories_have_same_transitions() {
             .collect();
 
         for founder in reachable.into_iter().filter(|founder| founder.started) {
+            // A started server is equivalent to one whose bootstrap decision went to an earlier server id, or to
+            // several. Once it has started, the recipient no longer matters.
             let equivalents = [
                 FounderModelState {
                     started: false,
@@ -534,7 +552,7 @@ fn equivalent_start_histories_have_same_transitions() {
                 );
 
                 let looks_empty = |founder: &FounderModelState| {
-                    appears_empty(0, instance.kinds[0], founder, true)
+                    appears_empty(0, instance.kinds[0], founder, appears_empty_until_started)
                 };
                 assert_eq!(
                     looks_empty(&founder),

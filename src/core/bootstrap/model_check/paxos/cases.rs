@@ -303,12 +303,14 @@ fn catches_wiped_disk_that_keeps_node_id() {
 /// Four servers contain two disjoint quorums of two, so Paxos alone is unsafe even without a mutant.
 #[test]
 fn excess_servers_cause_split_brain_without_server_limit() {
+    let no_mutant = None;
+
     assert_violation_found(
         FOUR_SERVERS,
         &bootstrap_expect(2),
         &TWO_BALLOTS,
         PaxosVariant::Relaxed,
-        None,
+        no_mutant,
     );
 }
 

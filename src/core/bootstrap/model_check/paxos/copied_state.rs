@@ -207,13 +207,15 @@ impl Model {
 #[test]
 fn rolled_back_server_never_starts() {
     use Scenario::*;
+
+    let no_mutant = None;
     for scenario in [
         Rollback,
         RollbackWithDriver,
         RollbackWithFormerAgent,
         RollbackWithClonedData,
     ] {
-        let trace = Model::new(scenario, None).violation();
+        let trace = Model::new(scenario, no_mutant).violation();
 
         assert!(trace.is_none(), "{scenario:?}: {trace:?}");
     }
@@ -223,7 +225,8 @@ fn rolled_back_server_never_starts() {
 /// server was not rolled back, so it must start.
 #[test]
 fn counter_of_another_voter_does_not_hold_back_the_server() {
-    let trace = Model::new(Scenario::CopiedState, None).violation();
+    let no_mutant = None;
+    let trace = Model::new(Scenario::CopiedState, no_mutant).violation();
 
     assert!(trace.is_none(), "{trace:?}");
 }

@@ -121,6 +121,8 @@ fn catches_quorum_spread_over_different_ballots() {
 
     // In the first three ballots only the proposer accepts, so two configurations alternate.
     for (round, [proposer, acceptor]) in (1..).zip([[0, 1], [1, 2], [2, 0], [0, 1]]) {
+        // `propose` gets the second server's promise for the given round, and the proposer accepts its own proposal.
+        // `ask` then has the second server accept it too.
         let initial_config = servers.propose(proposer, acceptor, round).unwrap();
         if round == 4 {
             assert!(
@@ -200,6 +202,8 @@ fn catches_vote_record_shared_by_two_cluster_names() {
                 .with_cluster_name(&name(), DirectiveScope::Everywhere)
         });
         let mut servers = Servers::new(records);
+        // `propose` gets the second server's promise for the given round, and the proposer accepts its own proposal.
+        // `ask` then has the second server accept it too.
         let first = servers.propose(first_proposer, renamed, 1).unwrap();
         assert!(servers.ask(first_proposer, renamed), "chosen by both");
 
@@ -283,6 +287,8 @@ fn catches_joining_server_that_forgets_certified_config() {
         });
         let mut servers = Servers::new(records);
 
+        // `propose` gets the second server's promise for the given round, and the proposer accepts its own proposal.
+        // `ask` then has the second server accept it too.
         let second = servers.propose(joiner, other_joiner, 2);
 
         assert_eq!(second.is_some(), forgets, "forgets: {forgets}");

@@ -149,7 +149,7 @@ type DeliveryOrderOutcomes = BTreeMap<(bool, bool, SurvivingCluster, SurvivingCl
 
 /// Runs every pair of delivery orders. Returns the final results, and the number of runs in which the first node
 /// switches directly from one cluster to the other.
-fn run(
+fn deliver_in_every_pair_of_orders(
     weigh: impl Fn(&ReplicatedState, &[Signed<Directive>]) -> SurvivingCluster + Copy,
 ) -> (DeliveryOrderOutcomes, usize) {
     let (mut ends, mut turns) = (BTreeMap::new(), 0);
@@ -195,7 +195,8 @@ fn run(
 fn every_delivery_order_converges_on_every_node() {
     use SurvivingCluster::{Disputed, First, Second};
 
-    let (outcomes, runs_that_switch_cluster) = run(|state, _| surviving_cluster(state));
+    let (outcomes, runs_that_switch_cluster) =
+        deliver_in_every_pair_of_orders(|state, _| surviving_cluster(state));
 
     let expected = [
         // ((has a third, the second saw the first, result on one node, result on the other), runs)
@@ -205,6 +206,7 @@ fn every_delivery_order_converges_on_every_node() {
         ((true, true, First, First), 36),
     ];
     assert_eq!(outcomes, DeliveryOrderOutcomes::from(expected));
+    // In these runs the first node moves directly from one cluster to the other while the directives arrive.
     assert_eq!(runs_that_switch_cluster, 26);
 }
 
@@ -221,7 +223,7 @@ fn catches_directives_applied_in_arrival_order() {
         }
     };
 
-    let (outcomes, _) = run(by_arrival);
+    let (outcomes, _) = deliver_in_every_pair_of_orders(by_arrival);
 
     assert!(
         outcomes.keys().any(|(_, _, one, other)| one != other),
@@ -252,7 +254,7 @@ fn catches_directives_without_causal_history() {
         surviving_cluster(&forgetful)
     };
 
-    let (outcomes, _) = run(without_history);
+    let (outcomes, _) = deliver_in_every_pair_of_orders(without_history);
 
     let is_decided = |(has_third, _, one, _): &(bool, bool, SurvivingCluster, SurvivingCluster)| {
         *has_third && *one != SurvivingCluster::Disputed

@@ -410,9 +410,11 @@ fn named_founders_agree_again_only_if_none_of_them_has_decided() {
 /// tries every order of the agent's inputs.
 #[test]
 fn migrated_server_resumes_with_data_and_never_initialises_twice() {
+    let no_mutant = None;
+
     for stage in [Stage::Decided, Stage::Launched, Stage::Joined] {
         for scope in [DirectiveScope::Here, DirectiveScope::Everywhere] {
-            let trace = server_violation(stage, scope, None);
+            let trace = server_violation(stage, scope, no_mutant);
 
             assert!(trace.is_none(), "{stage:?}, {scope:?}: {trace:?}");
         }

@@ -174,19 +174,23 @@ fn override_violation(
 /// A server outside the initial configuration has data from an unknown cluster. No order of events lets it join.
 #[test]
 fn unidentified_data_never_joins() {
-    assert_eq!(data_violation(None), None);
+    let no_mutant = None;
+
+    assert_eq!(data_violation(no_mutant), None);
 }
 
 /// A join-only agent is given an override that names it as the sole founder. The real founder keeps its decision,
 /// even if the join-only agent is too old to refuse the override.
 #[test]
 fn join_only_member_cannot_displace_founders() {
+    let no_mutant = None;
+
     for (scope, is_old) in [
         (DirectiveScope::Here, false),
         (DirectiveScope::Everywhere, false),
         (DirectiveScope::Here, true),
     ] {
-        let trace = override_violation(scope, is_old, None);
+        let trace = override_violation(scope, is_old, no_mutant);
 
         assert!(trace.is_none(), "{scope:?}, old agent: {is_old}: {trace:?}");
     }

@@ -339,7 +339,8 @@ fn explore(knows: &[usize], mutant: Option<Mutant>) -> (usize, Option<String>) {
 /// Three agents that know of no cluster issue, receive and accept two operator overrides in every order.
 #[test]
 fn overrides_sharing_founder_never_both_take_effect() {
-    let (states, violation) = explore(&[], None);
+    let no_mutant = None;
+    let (states, violation) = explore(&[], no_mutant);
 
     println!("{states} states");
     assert_eq!(violation, None);
@@ -349,9 +350,10 @@ fn overrides_sharing_founder_never_both_take_effect() {
 /// Three agents handle two rival overrides in every order, after a ballot whose result no server has been told.
 #[test]
 fn overrides_stay_exclusive_when_one_agent_knows_agreed_config() {
+    let no_mutant = None;
     let informed_agent = 1;
 
-    let (states, violation) = explore(&[informed_agent], None);
+    let (states, violation) = explore(&[informed_agent], no_mutant);
 
     println!("{states} states");
     assert_eq!(violation, None);

@@ -299,6 +299,7 @@ fn intact_voter_starts_exactly_when_majority_has_responded() {
     for peers in 0..=4 {
         let later_reports_per_peer = vec![0; peers];
 
+        // Searches every order of events for a start that comes too early or fails to come.
         assert_safe(&later_reports_per_peer, PEERS_NOT_SEEN_ALIVE);
     }
 }

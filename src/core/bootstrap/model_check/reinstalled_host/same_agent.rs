@@ -172,7 +172,9 @@ fn check(mutant: Option<Mutant>) -> Result<(), Violation> {
 /// when both the leader and the voter list show this, and must not wait after that.
 #[test]
 fn emptied_voter_starts_once_for_each_removal() {
-    assert_eq!(check(None), Ok(()));
+    let no_mutant = None;
+
+    assert_eq!(check(no_mutant), Ok(()));
 
     assert_eq!(
         check(Some(Mutant::TrustsLeader)),

@@ -77,10 +77,11 @@ fn ignores_ballot_request_not_sent_by_its_proposer() {
 /// The proposer discovers more servers during its ballot, and counts them again at its next step.
 #[test]
 fn ballot_ends_when_proposer_exceeds_server_limit() {
+    let highest_round_seen = 0;
     let server_limit = 5;
     let mut paxos = PaxosInstance::new(BootstrapRecord::blank(key(0)));
     run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, part| {
-        paxos.start_round(0, part)
+        paxos.start_round(highest_round_seen, part)
     })
     .unwrap();
 

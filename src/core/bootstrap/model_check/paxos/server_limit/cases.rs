@@ -44,7 +44,7 @@ const RESETS: [Bounds; 2] = [
 /// that counts more than three servers.
 #[test]
 fn split_brain_is_impossible_if_quorum_knows_of_excess_server() {
-    assert_safe(OLDER_AGENTS);
+    assert_no_detectable_split_brain(OLDER_AGENTS);
 }
 
 /// One of three servers that expect two founders is reset and returns under a fourth id. A quorum that knows of all
@@ -52,7 +52,7 @@ fn split_brain_is_impossible_if_quorum_knows_of_excess_server() {
 #[test]
 fn server_limit_stays_safe_when_reset_adds_node_id() {
     for bounds in RESETS {
-        assert_safe(bounds);
+        assert_no_detectable_split_brain(bounds);
     }
 }
 
@@ -60,7 +60,7 @@ fn server_limit_stays_safe_when_reset_adds_node_id() {
 /// large if it counts all four servers.
 #[test]
 fn large_ballot_after_partition_creates_no_second_cluster() {
-    assert_safe(THREE_BALLOTS);
+    assert_no_detectable_split_brain(THREE_BALLOTS);
 }
 
 /// Four servers that expect two founders are split into pairs. Older agents refuse ballots that count all four.
@@ -68,7 +68,7 @@ fn large_ballot_after_partition_creates_no_second_cluster() {
 fn older_agents_on_either_side_of_partition_create_no_second_cluster() {
     // One bit per server: each server alone runs an older agent, then each side of the partition does.
     for older in [0b0001, 0b0010, 0b0100, 0b1000, 0b0011, 0b1100] {
-        assert_safe(Bounds { older, ..PARTITION });
+        assert_no_detectable_split_brain(Bounds { older, ..PARTITION });
     }
 }
 
@@ -77,10 +77,10 @@ fn older_agents_on_either_side_of_partition_create_no_second_cluster() {
 #[test]
 #[ignore = "too slow without --release"]
 fn large_ballots_are_safe_whichever_servers_each_one_counts() {
-    assert_safe(TWO_BALLOTS);
+    assert_no_detectable_split_brain(TWO_BALLOTS);
 
     for bounds in RESETS {
-        assert_safe(Bounds { older: 0, ..bounds });
+        assert_no_detectable_split_brain(Bounds { older: 0, ..bounds });
     }
 }
 
@@ -90,7 +90,7 @@ fn large_ballots_are_safe_whichever_servers_each_one_counts() {
 #[ignore = "too slow without --release"]
 fn any_mix_of_versions_is_safe_in_three_ballots() {
     for older in 1..=ALL_SERVERS {
-        assert_safe(Bounds {
+        assert_no_detectable_split_brain(Bounds {
             older,
             ..THREE_BALLOTS
         });
@@ -106,7 +106,7 @@ fn three_relaxed_ballots_are_safe_in_any_order() {
     let orders: [[&[u64]; 2]; 3] = [[&[1], &[2, 3]], [&[2], &[1, 3]], [&[3], &[1, 2]]];
 
     for rounds in orders {
-        assert_safe(Bounds {
+        assert_no_detectable_split_brain(Bounds {
             rounds,
             may_relax: true,
             ..THREE_BALLOTS
@@ -170,7 +170,7 @@ fn catches_ballot_that_becomes_large_in_phase_two() {
     assert_mutant_caught(&[PARTITION], Mutant::GrowsWhileAccepting);
 }
 
-fn assert_safe(bounds: Bounds) {
+fn assert_no_detectable_split_brain(bounds: Bounds) {
     let ElectorateCheckResult {
         states,
         split_brains,
