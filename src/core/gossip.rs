@@ -783,10 +783,12 @@ mod tests {
         };
         let mut packet = Vec::new();
         put_header(&header, &mut packet);
-        packet.extend(1_u16.to_be_bytes());
+        let update_count = 1_u16;
+        packet.extend(update_count.to_be_bytes());
         put_member(&MemberState::down(*leaver.me()), &mut packet);
         deliver_swim(&mut leaver, &packet, peer.me().addr(), now);
 
+        // Rejoining would start a new generation, which raises `bump`.
         assert_eq!(leaver.me().bump(), 0, "a node that left must not rejoin");
         assert_eq!(
             leaver.poll_transmit(),
@@ -876,6 +878,8 @@ mod tests {
         let mut now = start();
         let (mut prober, target) = joined_pair(now);
         let unknown_kind = vec![200, 1, 2, 3];
+
+        // An item's first byte is its kind, and 8 is a coordinate.
         let invalid_coordinate = [&[8][..], &[0x7f; 12]].concat();
         let truncated_coordinate = vec![8, 0];
 
@@ -918,6 +922,7 @@ mod tests {
             now += Duration::from_millis(1);
             deliver_swim(&mut prober, &answer, target.me().addr(), now);
 
+            // The item is counted as refused, but the ack yields a round-trip time.
             assert_eq!(prober.counters().refused, before + 1, "{item:?}");
             assert_eq!(
                 prober.member(target.me().id).unwrap().rtt,
@@ -1035,7 +1040,8 @@ mod tests {
         assert_eq!(node.me().epoch(), Epoch(1));
 
         // A signed claim makes the node move past the claimed epoch.
-        let copy = LocalKey::new(key(1), cluster(), 99, None);
+        let other_instance = 99;
+        let copy = LocalKey::new(key(1), cluster(), other_instance, None);
         assert_eq!(
             epoch_after_claim(&mut node, Some(copy)),
             Epoch(6),
@@ -1095,6 +1101,8 @@ mod tests {
             node.handle_reply(exchange, Ok(&mut reply.to_vec()), now);
             (node.is_duplicate(), drain_events(&mut node))
         };
+
+        // Answers a challenge as a running process that started before the node.
         let proof_signed_by = |number| {
             move |challenge: &Challenge| {
                 let own = LocalKey::new(key(number), cluster(), 5, None);
@@ -1178,11 +1186,13 @@ mod tests {
         let mut node = machine(1, now);
         let peer = machine(2, now);
 
+        // The peer sends a state that lists the node at each epoch, signed with a copy of the node's key.
         for epoch in [Epoch(Epoch::LAST.0 - 1), Epoch::LAST] {
             let claim = node.me().with_generation(epoch, u16::MAX);
             let mut state = peer.parts.shared_state();
             state.members = vec![MemberState::alive(claim)];
-            let copy = LocalKey::new(key(1), cluster(), 99, None);
+            let other_instance = 99;
+            let copy = LocalKey::new(key(1), cluster(), other_instance, None);
             let stamp = Stamp { epoch, version: 1 };
             state
                 .records
@@ -1338,6 +1348,7 @@ mod tests {
                 .max(now);
         }
 
+        // The metadata never arrives, yet the two nodes together dial less than twice a second on average.
         assert_eq!(requester.metadata(owner.me().id), None);
         assert_eq!(requester.status(owner.me().id), Some(MemberStatus::Alive));
         eprintln!("{dials} streams");

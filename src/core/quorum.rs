@@ -419,6 +419,10 @@ mod tests {
         Failed, Healthy, Left, NoRecentContact, ServerDown, Suspect, Unknown,
     };
 
+    const NO_EXPECT: Option<NonZeroU16> = None;
+    const NOT_STALE: Option<&BTreeSet<NodeId>> = None;
+    const NO_DUPLICATE: Option<SocketAddr> = None;
+
     const ALL: [SimulatedVoterState; 7] = [
         Healthy,
         Suspect,
@@ -559,7 +563,7 @@ mod tests {
                         &founding(Some(voters), established),
                         NonZeroU16::new(expect),
                         unheard,
-                        None,
+                        NO_DUPLICATE,
                     );
 
                     let count_of = |wanted: &[SimulatedVoterState]| {
@@ -635,7 +639,7 @@ mod tests {
                         &before_bootstrap(),
                         expect.and_then(NonZeroU16::new),
                         is_stale.then_some(&unheard),
-                        None,
+                        NO_DUPLICATE,
                     );
 
                     // Only the agent has to be up. Recent contact matters only when the view is stale.
@@ -675,10 +679,10 @@ mod tests {
     fn duplicate_id_or_differing_voter_lists_mean_no_quorum() {
         let (membership, _) = view(&[Healthy; 3]);
         let assess = |bootstrap: &Status, duplicate| {
-            Quorum::assess(&membership, bootstrap, None, None, duplicate)
+            Quorum::assess(&membership, bootstrap, NO_EXPECT, NOT_STALE, duplicate)
         };
         let mut bootstrap = established_with_voters(3);
-        assert!(assess(&bootstrap, None).has_quorum());
+        assert!(assess(&bootstrap, NO_DUPLICATE).has_quorum());
         assert_eq!(
             Quorum::known_voters(&membership, &bootstrap),
             [0, 1, 2].map(id)
@@ -693,12 +697,12 @@ mod tests {
             one: DisplayList(vec![]),
             other: DisplayList(vec![]),
         }];
-        assert_eq!(assess(&bootstrap, None).status, QuorumStatus::Lost);
+        assert_eq!(assess(&bootstrap, NO_DUPLICATE).status, QuorumStatus::Lost);
 
         // The voter list is unknown.
         bootstrap.cluster.as_mut().unwrap().voters.clear();
         bootstrap.remarks.clear();
-        let without_voters = assess(&bootstrap, None);
+        let without_voters = assess(&bootstrap, NO_DUPLICATE);
         assert_eq!(without_voters.status, QuorumStatus::Lost);
         assert_eq!(without_voters.reasons.len(), 1);
     }
@@ -710,9 +714,9 @@ mod tests {
             Quorum::assess(
                 &membership,
                 &established_with_voters(voters),
-                None,
-                None,
-                None,
+                NO_EXPECT,
+                NOT_STALE,
+                NO_DUPLICATE,
             )
         };
         let mut quorum = with_voters(3);
@@ -732,7 +736,13 @@ mod tests {
         let bootstrap = established_with_voters(3);
         let begin = now();
         let assess = |servers: &[SimulatedVoterState]| {
-            Quorum::assess(&view(servers).0, &bootstrap, None, None, None)
+            Quorum::assess(
+                &view(servers).0,
+                &bootstrap,
+                NO_EXPECT,
+                NOT_STALE,
+                NO_DUPLICATE,
+            )
         };
         let mut quorum = assess(&[Healthy; 3]);
 

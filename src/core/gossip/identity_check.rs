@@ -169,6 +169,7 @@ mod tests {
         );
         seed_itself.set_seeds([previous.me().addr()], now);
 
+        // The older agent sends its state to each successor, without first checking who holds the address.
         assert!(!merges_unchecked_state(&older, &mut with_seeds));
         assert!(!merges_unchecked_state(&older, &mut with_inventory));
         assert!(
@@ -243,6 +244,7 @@ mod tests {
         let to = member.me().addr();
         let unknown = machine_at(3, to, now);
 
+        // A sync with that address gets an older agent's two replies. Neither request may contain a node id.
         local.run_actions([Action::sync(to)], now);
         let replies = [
             Reply::Differ(Vec::new().into(), None),

@@ -890,6 +890,7 @@ mod tests {
         joining.end_operator_dial(id, addr(2), Ok(()), &mut out);
         assert!(out.is_empty(), "one dial is still open");
 
+        // The last dial fails. The result lists each address with its error, if it had one.
         joining.end_operator_dial(id, addr(3), Err("silent".to_owned()), &mut out);
         let ended = vec![(addr(2), None), (addr(3), Some("silent".to_owned()))];
         let [Action::Emit(Event::JoinEnded(ended_id, results))] = &out[..] else {

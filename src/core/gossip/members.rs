@@ -978,6 +978,7 @@ mod tests {
         assert_eq!(view.members.poll_change(), None);
         assert!(view.members.index() > index);
 
+        // Compares the table with the SWIM engine, and returns the total of stale entries found so far.
         let audit = |view: &mut ClusterFixture| {
             view.members
                 .audit(&view.swim, MemberStatus::Alive, view.now);

@@ -374,10 +374,11 @@ fn each_mutant_is_caught() {
 fn wait_reason_names_incompatible_peer_until_upgraded() {
     const FOUNDER: u8 = 1;
     const SEED: u8 = 2;
+    let no_mutant = None;
 
     for is_keyed in [false, true] {
         // The only founder dials its seed, where an agent with an older protocol answers.
-        let mut model = SeedCheckModel::new(is_keyed, SeedProgram::Older, None);
+        let mut model = SeedCheckModel::new(is_keyed, SeedProgram::Older, no_mutant);
         model.take_step(Step::Answer);
         model.wait();
 

@@ -373,7 +373,8 @@ fn peer_view_goes_stale_when_seeds_or_contact_change() {
 #[test]
 fn strict_seed_gate_waits_for_pending_provider() {
     let now = now();
-    let mut machine = machine_with_gate(3, SeedGate::Strict, now);
+    let expected_servers = 3;
+    let mut machine = machine_with_gate(expected_servers, SeedGate::Strict, now);
 
     machine.note_unheard_providers(true);
     machine.finish_input(now);
@@ -399,7 +400,8 @@ fn strict_seed_gate_waits_for_pending_provider() {
 #[test]
 fn patient_seed_gate_waits_for_the_first_poll_but_not_for_a_failed_provider() {
     let now = now();
-    let mut machine = machine_with_gate(3, SeedGate::Patient, now);
+    let expected_servers = 3;
+    let mut machine = machine_with_gate(expected_servers, SeedGate::Patient, now);
     machine.note_unheard_providers(true);
 
     machine.note_first_poll_running(true);
@@ -638,6 +640,8 @@ fn held_back_server_is_down_unless_it_answers_its_driver() {
 #[test]
 fn metadata_and_status_report_reflect_cluster_and_server_state() {
     let now = now();
+
+    // The server has reported that it holds data of the cluster with the id `[7; 16]`.
     let machine = machine_with_running_server(now);
 
     let summary = machine.gossip.own_metadata().founding;

@@ -94,7 +94,7 @@ impl Agent {
     }
 
     /// Returns the time until the next poll.
-    fn see(&mut self, membership: &Membership) -> Duration {
+    fn update_view(&mut self, membership: &Membership) -> Duration {
         let quorum = Quorum::forming(membership, None);
         let view = PollView {
             me: id(self.number),
@@ -124,7 +124,7 @@ impl Agent {
             began: self.now,
             ended: self.now,
         });
-        self.see(membership)
+        self.update_view(membership)
     }
 }
 
@@ -163,7 +163,7 @@ fn agent_is_settled_from_its_first_poll_after_joining_until_it_is_alone() {
     agent.poll(EC2, LISTED, &pair);
     assert!(agent.schedule.is_settled());
 
-    agent.see(&alone);
+    agent.update_view(&alone);
     assert!(!agent.schedule.is_settled());
 }
 
@@ -178,6 +178,8 @@ fn ttl_shortens_the_interval_down_to_five_seconds() {
         let outcome = PollOutcome::Listed {
             valid_for: Some(ttl * SECOND),
         };
+
+        // `poll` returns the time until the next poll.
         let wait = Agent::new(ME).poll(DNS, outcome, &pair);
 
         assert_eq!(wait, expected * SECOND, "TTL of {ttl} s");
@@ -254,7 +256,7 @@ fn agent_takes_over_from_members_that_cannot_poll_for_it() {
         assert!(standby_wait > 500 * SECOND, "{case}");
 
         agent.now += 60 * SECOND;
-        let takeover_wait = agent.see(&changed);
+        let takeover_wait = agent.update_view(&changed);
         assert!(takeover_wait <= 10 * SECOND, "{case}");
     }
 }
@@ -276,8 +278,9 @@ fn death_of_a_seed_brings_the_next_poll_forward() {
     let regular_wait = agent.poll(EC2, LISTED, &with_seed(MemberStatus::Alive));
     assert!(regular_wait >= 20 * SECOND);
 
+    // The seed fails one second before the minimum interval between polls has passed.
     agent.now += EC2.floor - SECOND;
-    let remaining_wait = agent.see(&with_seed(MemberStatus::Failed));
+    let remaining_wait = agent.update_view(&with_seed(MemberStatus::Failed));
 
     assert_eq!(remaining_wait, SECOND, "the floor still applies");
 }

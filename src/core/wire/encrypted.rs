@@ -415,6 +415,11 @@ mod tests {
 
     use super::*;
 
+    /// Selects no particular key, so that the primary key is used.
+    const PRIMARY_KEY: Option<KeyId> = None;
+    /// The packet is not a response to a request.
+    const NO_REQUEST: Option<PacketId> = None;
+
     const SHARED_KEY: u8 = 1;
     const OTHER_KEY: u8 = 2;
 
@@ -445,15 +450,17 @@ mod tests {
 
         let SealedPacket { packet, id } = sender.seal(
             &cluster("chronik"),
-            None,
+            PRIMARY_KEY,
             Kind::Swim,
             &[b"pay", b"load"],
-            None,
+            NO_REQUEST,
         );
         assert_eq!(packet.len(), b"payload".len() + OVERHEAD);
 
         let mut copy = packet.to_vec();
-        let opened = receiver.open(&cluster("chronik"), &mut copy, None).unwrap();
+        let opened = receiver
+            .open(&cluster("chronik"), &mut copy, NO_REQUEST)
+            .unwrap();
         assert_eq!(opened.kind, Kind::Swim);
         assert_eq!(&*opened.payload, &b"payload"[..]);
         assert_eq!(
@@ -467,7 +474,7 @@ mod tests {
         // A name that is a prefix or an extension of the cluster name must be rejected too.
         for other in ["chronic", "chroni", "chronika"] {
             let error = receiver
-                .open(&cluster(other), &mut packet.to_vec(), None)
+                .open(&cluster(other), &mut packet.to_vec(), NO_REQUEST)
                 .unwrap_err();
             assert_eq!(error, WireError::Forged(key(SHARED_KEY).id()), "{other}");
         }
@@ -477,14 +484,14 @@ mod tests {
         turned[2] = Kind::Reply as u8;
         assert!(
             receiver
-                .open(&cluster("chronik"), &mut turned.to_vec(), None)
+                .open(&cluster("chronik"), &mut turned.to_vec(), NO_REQUEST)
                 .is_err()
         );
 
         // A receiver with another key cannot open the packet.
         assert_eq!(
             sealer(RECEIVER, OTHER_KEY)
-                .open(&cluster("chronik"), &mut packet.to_vec(), None)
+                .open(&cluster("chronik"), &mut packet.to_vec(), NO_REQUEST)
                 .unwrap_err(),
             WireError::UnknownKey(key(SHARED_KEY).id())
         );
@@ -493,7 +500,7 @@ mod tests {
         let plain = crate::wire::plaintext::seal(&cluster("chronik"), Kind::Swim, b"payload");
         assert_eq!(
             receiver
-                .open(&cluster("chronik"), &mut plain.to_vec(), None)
+                .open(&cluster("chronik"), &mut plain.to_vec(), NO_REQUEST)
                 .unwrap_err(),
             WireError::Plain
         );
@@ -508,7 +515,9 @@ mod tests {
             cluster: cluster(name),
             keyring: Some(Keyring::single(key(key_number))),
         };
-        let request = sender.seal(&name, None, Kind::Request, &[b"?"], None).id;
+        let request = sender
+            .seal(&name, PRIMARY_KEY, Kind::Request, &[b"?"], NO_REQUEST)
+            .id;
         let longest_short = LONG_FRAME - OVERHEAD - 1;
 
         for (payload_len, header_tag_len) in [
@@ -520,7 +529,7 @@ mod tests {
             let sealed = sender
                 .seal(
                     &name,
-                    None,
+                    PRIMARY_KEY,
                     Kind::Reply,
                     &[&vec![7; payload_len]],
                     Some(request),
@@ -560,7 +569,7 @@ mod tests {
                 "{payload_len} bytes"
             );
             assert_eq!(
-                gate(SHARED_KEY, "chronik").admits(begin, sealed.len(), None),
+                gate(SHARED_KEY, "chronik").admits(begin, sealed.len(), NO_REQUEST),
                 !is_long,
                 "{payload_len} bytes"
             );
@@ -575,9 +584,9 @@ mod tests {
             keyring: None,
             ..gate(SHARED_KEY, "chronik")
         };
-        assert!(keyless.admits(&[], 8 << 20, None));
-        assert!(gate(SHARED_KEY, "chronik").admits(&[], LONG_FRAME - 1, None));
-        assert!(!gate(SHARED_KEY, "chronik").admits(&[], LONG_FRAME, None));
+        assert!(keyless.admits(&[], 8 << 20, NO_REQUEST));
+        assert!(gate(SHARED_KEY, "chronik").admits(&[], LONG_FRAME - 1, NO_REQUEST));
+        assert!(!gate(SHARED_KEY, "chronik").admits(&[], LONG_FRAME, NO_REQUEST));
     }
 
     #[test]
@@ -587,7 +596,13 @@ mod tests {
 
         // An older agent gives a long frame the envelope version of a short one.
         let mut frame = sender
-            .seal(&name, None, Kind::Reply, &[&[7; 2 * LONG_FRAME]], None)
+            .seal(
+                &name,
+                PRIMARY_KEY,
+                Kind::Reply,
+                &[&[7; 2 * LONG_FRAME]],
+                NO_REQUEST,
+            )
             .packet
             .to_vec();
         frame[1] = SEALED_VERSION;
@@ -596,9 +611,9 @@ mod tests {
             keyring: Some(Keyring::single(key(SHARED_KEY))),
         };
 
-        assert!(!gate.admits(&frame[..LONG_FRAME], frame.len(), None));
+        assert!(!gate.admits(&frame[..LONG_FRAME], frame.len(), NO_REQUEST));
         let error = sealer(RECEIVER, SHARED_KEY)
-            .open(&name, &mut frame[..LONG_FRAME].to_vec(), None)
+            .open(&name, &mut frame[..LONG_FRAME].to_vec(), NO_REQUEST)
             .unwrap_err();
         assert_eq!(error, WireError::Version(2));
         assert!(error.to_string().contains("upgrade the older"), "{error}");
@@ -609,10 +624,14 @@ mod tests {
         let mut sender = sealer(SENDER, SHARED_KEY);
         let mut receiver = sealer(RECEIVER, SHARED_KEY);
         let name = cluster("chronik");
-        let request = sender.seal(&name, None, Kind::Request, &[b"?"], None).id;
-        let other = sender.seal(&name, None, Kind::Request, &[b"?"], None).id;
+        let request = sender
+            .seal(&name, PRIMARY_KEY, Kind::Request, &[b"?"], NO_REQUEST)
+            .id;
+        let other = sender
+            .seal(&name, PRIMARY_KEY, Kind::Request, &[b"?"], NO_REQUEST)
+            .id;
         let reply = receiver
-            .seal(&name, None, Kind::Reply, &[b"!"], Some(request))
+            .seal(&name, PRIMARY_KEY, Kind::Reply, &[b"!"], Some(request))
             .packet;
 
         assert!(
@@ -625,10 +644,10 @@ mod tests {
                 .open(&name, &mut reply.to_vec(), Some(other))
                 .is_err()
         );
-        assert!(sender.open(&name, &mut reply.to_vec(), None).is_err());
+        assert!(sender.open(&name, &mut reply.to_vec(), NO_REQUEST).is_err());
 
         let unasked = receiver
-            .seal(&name, None, Kind::Reply, &[b"!"], None)
+            .seal(&name, PRIMARY_KEY, Kind::Reply, &[b"!"], NO_REQUEST)
             .packet;
         assert!(
             sender
@@ -646,15 +665,23 @@ mod tests {
 
         // The request proves its freshness by quoting the id of the receiver's challenge.
         let challenge = receiver
-            .seal(&name, None, Kind::Challenge, &[], None)
+            .seal(&name, PRIMARY_KEY, Kind::Challenge, &[], NO_REQUEST)
             .id
             .to_bytes();
         let request = sender
-            .seal(&name, None, Kind::Request, &[&challenge, b"ask"], None)
+            .seal(
+                &name,
+                PRIMARY_KEY,
+                Kind::Request,
+                &[&challenge, b"ask"],
+                NO_REQUEST,
+            )
             .packet;
         let admitted = |sealer: &mut Sealer| {
             let mut copy = request.to_vec();
-            let opened = sealer.open(&cluster("chronik"), &mut copy, None).unwrap();
+            let opened = sealer
+                .open(&cluster("chronik"), &mut copy, NO_REQUEST)
+                .unwrap();
             let packet = opened.origin.unwrap().packet;
             matches!(
                 sealer.admit_request(packet, &opened.payload),
@@ -695,7 +722,13 @@ mod tests {
             number: 1,
         };
         let mut receiver = sealer(RECEIVER, SHARED_KEY);
-        let challenge = receiver.seal(&cluster("chronik"), None, Kind::Challenge, &[], None);
+        let challenge = receiver.seal(
+            &cluster("chronik"),
+            PRIMARY_KEY,
+            Kind::Challenge,
+            &[],
+            NO_REQUEST,
+        );
         let proof = challenge.id.to_bytes();
         for sender in 0..1_000 {
             receiver.admit_request(first_packet_of(sender), &proof);
@@ -723,7 +756,7 @@ mod tests {
         let name = cluster("chronik");
         let challenge = |receiver: &mut Sealer| {
             receiver
-                .seal(&name, None, Kind::Challenge, &[], None)
+                .seal(&name, PRIMARY_KEY, Kind::Challenge, &[], NO_REQUEST)
                 .id
                 .to_bytes()
         };
@@ -738,9 +771,15 @@ mod tests {
         }
 
         for (proof, is_new) in [(old, false), (challenge(&mut receiver), true)] {
-            let request = sender.seal(&name, None, Kind::Request, &[&proof, b"ask"], None);
+            let request = sender.seal(
+                &name,
+                PRIMARY_KEY,
+                Kind::Request,
+                &[&proof, b"ask"],
+                NO_REQUEST,
+            );
             let mut copy = request.packet.to_vec();
-            let opened = receiver.open(&name, &mut copy, None).unwrap();
+            let opened = receiver.open(&name, &mut copy, NO_REQUEST).unwrap();
 
             let check = receiver.admit_request(request.id, &opened.payload);
             let is_fresh = matches!(check, ReplayCheck::Fresh(_));
@@ -775,18 +814,18 @@ mod tests {
             let mut sender = sealer(SENDER, SHARED_KEY);
             let receiver = sealer(RECEIVER, SHARED_KEY);
             let name = cluster("chronik");
-            let packet = sender.seal(&name, None, Kind::Swim, &[&payload], None).packet;
+            let packet = sender.seal(&name, PRIMARY_KEY, Kind::Swim, &[&payload], NO_REQUEST).packet;
 
             let mut copy = packet.to_vec();
-            let opened = receiver.open(&name, &mut copy, None).unwrap();
+            let opened = receiver.open(&name, &mut copy, NO_REQUEST).unwrap();
             prop_assert_eq!(&*opened.payload, payload.as_slice());
 
             let bit = bit % (packet.len() * 8);
             let mut changed = packet.to_vec();
             changed[bit / 8] ^= 1 << (bit % 8);
-            prop_assert!(receiver.open(&name, &mut changed.to_vec(), None).is_err());
+            prop_assert!(receiver.open(&name, &mut changed.to_vec(), NO_REQUEST).is_err());
 
-            prop_assert!(receiver.open(&name, &mut packet[..length % packet.len()].to_vec(), None).is_err());
+            prop_assert!(receiver.open(&name, &mut packet[..length % packet.len()].to_vec(), NO_REQUEST).is_err());
         }
     }
 }

@@ -127,7 +127,10 @@ fn per_peer_state_is_limited_and_evicts_lowest_address() {
 #[test]
 fn agent_without_key_recognises_encrypted_packet() {
     let name: ClusterName = "chronik".parse().unwrap();
-    let plain = Wire::new(name, None);
+    let no_encryption = None;
+    let plain = Wire::new(name, no_encryption);
+
+    // Another agent encrypts a packet with key 1.
     let sealed = wire(1, &[1]).seal(addr(1), Kind::Swim, b"");
 
     assert_eq!(plain.open(&sealed).unwrap_err(), WireError::Encrypted);

@@ -383,7 +383,8 @@ mod tests {
                 before: snapshot(MemberStatus::Failed, failed_at),
                 after: snapshot(MemberStatus::Alive, returned_at),
             };
-            let degraded_until = detector.record_change(&change, Duration::MAX, returned_at);
+            let suspicion_timeout = Duration::MAX;
+            let degraded_until = detector.record_change(&change, suspicion_timeout, returned_at);
 
             assert_eq!(degraded_until, expected, "{suspicions} suspicions");
         }

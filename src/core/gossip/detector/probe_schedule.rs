@@ -210,7 +210,8 @@ mod tests {
         let probed = view.now;
         view.advance(round_trip);
         assert!(!is_due(Some(probed), &view.context()));
-        assert!(!is_due(None, &view.context()));
+        let unanswered = None;
+        assert!(!is_due(unanswered, &view.context()));
         assert_eq!(
             delay_to_next_probe(&view.context(), round_trip),
             period * 6 / 10

@@ -154,6 +154,7 @@ fn only_refused_prober_notifies_directly_and_same_members_twice() {
         (SuspicionSource::Check, Refused, 0),
         (SuspicionSource::Probe, Silent, 0),
     ] {
+        // A direct notification is a message with one update: the suspect's new state.
         let direct_notifications = |notifications: Vec<String>| -> Vec<_> {
             notifications
                 .into_iter()
@@ -322,6 +323,7 @@ fn isolated_node_delays_declaration_then_marks_it_cut_off() {
         "warn 10.0.0.2"
     );
 
+    // After 26 seconds, the 25 seconds of `ISOLATION_GRACE` are over.
     view.advance(Duration::from_secs(6));
     assert_eq!(
         review_suspicion(&mut detector, &mut view),
@@ -410,12 +412,14 @@ fn remote_declaration_applies_only_after_time_to_refute() {
         "the timer is already scheduled"
     );
 
+    // The timer fires without a refutation. From then on, a repeated declaration applies at once.
     view.advance(Timing::LAN.refute_timeout());
     let mut out = vec![];
     detector.apply_declaration(&peer(SUSPECT), 0, &view.context(), &mut out);
     assert_eq!(describe_actions(&out), ["apply Down"]);
     assert_eq!(hear_declaration(&mut detector, &view), ["apply Down"]);
 
+    // This node opens a suspicion of its own.
     let declared = SuspicionReport {
         source: SuspicionSource::Declaration,
         ..suspicion(SUSPECT, Evidence::Silent)
@@ -487,10 +491,11 @@ fn confirm_probe_uses_udp_and_tcp_and_reports_to_requesters() {
     // The suspect responds, and both requesters are told that it is alive.
     view.advance(Duration::from_millis(5));
     view.record_contact(SUSPECT);
+    let no_error = None;
     let mut out = vec![];
     detector.end_tcp_probe(
         DialPurpose::Check(peer(SUSPECT)),
-        None,
+        no_error,
         &view.context(),
         &mut out,
     );
@@ -514,6 +519,7 @@ fn confirm_probe_uses_udp_and_tcp_and_reports_to_requesters() {
         ["suspect, Check", "send 0 updates and 1 items to 10.0.0.3"]
     );
 
+    // The suspect refutes with incarnation 1, so a request about incarnation 0 is answered without a probe.
     view.apply(MemberState::new(peer(SUSPECT), 1, SwimStatus::Alive));
     let known = ["send 1 updates and 0 items to 10.0.0.3"];
     assert_eq!(
@@ -576,6 +582,7 @@ fn hostile_member_cannot_grow_accusation_table_without_limit() {
         }
     }
 
+    // Only accusations of the one real member are stored, and a member has at most six accusers.
     let kept = detector.confirmations.len();
     assert!(kept <= 6, "{kept} accusations are stored");
 }

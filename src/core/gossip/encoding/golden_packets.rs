@@ -223,6 +223,8 @@ fn protocol_1_request_identifies_its_sender() {
 #[test]
 fn protocol_1_caller_is_listed_as_incompatible_only_if_its_request_is_credible() {
     let sender: SocketAddr = SENDER.parse().unwrap();
+
+    // Delivers the named recorded request, and returns the peers that the agent then lists as incompatible.
     let incompatible_after = |mut agent: Gossip, name, from| {
         agent.handle_request(
             from,
@@ -307,6 +309,8 @@ fn requests_of_other_versions_get_the_documented_response() {
 
     // The CBOR reply `[8, [2, 2]]` says that only protocol versions 2 to 2 are supported.
     let unsupported = Some(wire::seal(&cluster(), Kind::Reply, b"\x82\x08\x82\x02\x02"));
+
+    // These are the CBOR request `[99, []]` and a packet with envelope version 9.
     let unknown_request = request(b"\x82\x18\x63\x80");
     let unknown_envelope = b"\xc7\x09\x03\x00";
 

@@ -280,6 +280,7 @@ mod tests {
         ];
         let whole = message(&[known, news, declaration], b"items");
 
+        // The filter treats `Alive` as a repeat, `Suspect` as news and `Down` as a failure declaration.
         let (filtered, declarations) = SwimPacket::decode(&whole)
             .unwrap()
             .filter_updates(keep_only_suspicions);
@@ -318,6 +319,7 @@ mod tests {
     fn message_without_updates_is_unchanged_even_if_its_count_is_cut_off() {
         let bare = message(&[], b"");
 
+        // The last two bytes are the number of updates.
         for length in [bare.len(), bare.len() - 1, bare.len() - 2] {
             assert_eq!(
                 SwimPacket::decode(&bare[..length])

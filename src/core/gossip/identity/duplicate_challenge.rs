@@ -373,6 +373,8 @@ mod tests {
     #[test]
     fn ignores_challenge_signed_with_another_key() {
         let to = peer(3).addr();
+
+        // Node 1 creates a challenge, and signs it with `OWN_KEY`.
         let challenge = begin(
             &mut PendingChallenges::default(),
             to,
@@ -426,7 +428,8 @@ mod tests {
         }
         assert_eq!(begin(&mut challenges, addr(99), INSTANCE, &mut rng), None);
 
-        challenges.end(addr(0), None, &key(OWN_KEY), &cluster());
+        let no_proof = None;
+        challenges.end(addr(0), no_proof, &key(OWN_KEY), &cluster());
         assert!(begin(&mut challenges, addr(99), INSTANCE, &mut rng).is_some());
     }
 }

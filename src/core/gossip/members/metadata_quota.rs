@@ -53,11 +53,12 @@ mod tests {
     fn full_quota_rejects_new_records_but_allows_replacement() {
         let mut quota = MetadataQuota::default();
         let stored = record(2, 1);
+        let replaces_nothing = None;
         let fitting = MAX_BYTES / cost(&stored);
 
         let mut accepted = 0;
         for _ in 0..fitting + 9 {
-            if quota.try_reserve(&stored, None) {
+            if quota.try_reserve(&stored, replaces_nothing) {
                 accepted += 1;
             }
         }
@@ -68,6 +69,6 @@ mod tests {
 
         // A recount that finds only one record frees the remaining room.
         quota.recount([&*stored].into_iter());
-        assert!(quota.try_reserve(&stored, None));
+        assert!(quota.try_reserve(&stored, replaces_nothing));
     }
 }

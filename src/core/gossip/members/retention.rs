@@ -247,6 +247,8 @@ mod tests {
         let mut retention = Retention::default();
         retention.set_voters([voter.id].into());
         retention.set_possible_voters([possible_voter.id].into());
+
+        // The table has one free slot fewer than it must keep in reserve.
         let room = Room {
             members: RESERVE.members - 1,
             ..AMPLE_ROOM

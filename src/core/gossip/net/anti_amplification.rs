@@ -354,6 +354,9 @@ mod tests {
         for received in 0..400 {
             for padding in [0, 30, 300] {
                 let mut validator = AddressValidator::new(1, ENVELOPE);
+
+                // A request of `received` bytes arrives from an unvalidated address. `limit` cuts the reply to what may
+                // be sent, which may be nothing.
                 validator.begin(to, received);
 
                 let sent = validator
@@ -369,6 +372,8 @@ mod tests {
         let mut validator = AddressValidator::new(1, ENVELOPE);
         let to = peer(2).addr();
         let other_source = peer(3).addr();
+
+        // While a request of 1,200 bytes from another address is being answered, nothing may be sent to `to`.
         validator.begin(other_source, 1_200);
 
         assert_eq!(

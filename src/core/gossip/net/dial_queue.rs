@@ -358,6 +358,8 @@ mod tests {
                 given_up
             }
         );
+
+        // Dials 0 to 55 took the `MAX_NON_MEMBER_DIALS` slots.
         let first_to_wait = ExchangeId(56);
         assert_eq!(
             dials.poll_dropped(),

@@ -297,6 +297,8 @@ mod tests {
                 Some(vec![]),
                 "another generation of the destination"
             );
+
+            // `restore` does not read the last two bytes, which are the ping's tag and number.
             for length in 0..short.len() - 2 {
                 assert_eq!(
                     restore(&short[..length], &destination),

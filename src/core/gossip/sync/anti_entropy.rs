@@ -413,6 +413,7 @@ mod tests {
         }
         assert_eq!(out.len(), 1, "three mentions schedule one fetch");
 
+        // The fetch goes to the sender and schedules a follow-up, which finds nobody left to ask.
         assert_eq!(
             anti_entropy.choose_fetch_peer(&view.context(), &mut rng, &mut out),
             Some(sender)

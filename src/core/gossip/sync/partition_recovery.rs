@@ -372,7 +372,11 @@ mod tests {
 
     /// Makes `a` dial `b`, asserts that they end up as members of each other, and returns how often each started a new
     /// generation.
-    fn reconnect(mut a: Gossip, mut b: Gossip, now: Instant) -> (u16, u16) {
+    fn assert_reconnect_and_count_renewals(
+        mut a: Gossip,
+        mut b: Gossip,
+        now: Instant,
+    ) -> (u16, u16) {
         a.parts
             .actions
             .push_front([Action::exchange(b.me().addr())]);
@@ -391,7 +395,8 @@ mod tests {
         apply(&mut caller, MemberState::down(*callee.me()), now);
         apply(&mut callee, MemberState::down(*caller.me()), now);
 
-        let (caller_renewals, callee_renewals) = reconnect(caller, callee, now);
+        let (caller_renewals, callee_renewals) =
+            assert_reconnect_and_count_renewals(caller, callee, now);
 
         // Exactly one side yields, by starting a new generation.
         assert_eq!(caller_renewals, 0);
@@ -410,6 +415,7 @@ mod tests {
             .partition
             .record_declaration(LocalConnectivity::CutOff);
 
+        // The isolated node counts only itself as a recent contact.
         let recent_contacts = isolated
             .parts
             .partition
@@ -426,7 +432,8 @@ mod tests {
         );
 
         // The side that yields starts a new generation.
-        let (connected_renewals, isolated_renewals) = reconnect(connected, isolated, now);
+        let (connected_renewals, isolated_renewals) =
+            assert_reconnect_and_count_renewals(connected, isolated, now);
         assert_eq!(connected_renewals, 0);
         assert_eq!(isolated_renewals, 1);
     }

@@ -286,8 +286,9 @@ fn roll_call_reaches_every_host_of_a_large_group() {
     let nodes = &mut group.nodes;
 
     // Closing the old list starts the roll call, and a reply may release further calls.
+    let nonce = 0;
     let mut calls = nodes[CALLER]
-        .close(&group.terminated, group.running, 0)
+        .close(&group.terminated, group.running, nonce)
         .unwrap();
     while let Some((host, call)) = calls.pop() {
         for (_, reply) in deliver(nodes, CALLER, node_of(host), &call) {
