@@ -376,6 +376,7 @@ mod tests {
 
     #[test]
     fn founders_set_the_expected_count_and_allow_a_bootstrap() {
+        // The list of founders has one id. The policy `Found` lets the agent found a new cluster.
         let config = resolve([("founders", ID), ("seed-gate", "strict")]).unwrap();
 
         assert_eq!(
@@ -396,6 +397,7 @@ mod tests {
             BootstrapPolicy::JoinOnly
         );
 
+        // Without --join-only, a count of 1 would conflict with --join.
         let alone = [
             ("join-only", "true"),
             ("bootstrap-expect", "1"),
@@ -465,6 +467,7 @@ mod tests {
 
     #[test]
     fn defaults_form_a_valid_configuration() {
+        // No flag is given. The host is named `box`, and the user is not root and has the home /home/me.
         let config = resolve([]).unwrap();
 
         assert_eq!(config.cluster.as_str(), "chronik");

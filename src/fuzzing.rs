@@ -16,6 +16,8 @@ mod tests {
 
     #[test]
     fn record_corpus_replays_without_panic() {
+        // Parses each input in fuzz/corpus/record, and mutations of them, as a state record. A panic or a slow run
+        // fails the test.
         replay::replay("record", record);
     }
 }

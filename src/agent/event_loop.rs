@@ -987,7 +987,7 @@ mod tests {
 
         leaving.request_restart();
 
-        assert!(leaving.is_moving);
+        assert!(leaving.is_moving, "the leave still ends in a restart");
     }
 
     #[test]
@@ -1000,6 +1000,6 @@ mod tests {
 
         leaving.request_restart();
 
-        assert!(!leaving.is_moving);
+        assert!(!leaving.is_moving, "the leave still ends in an exit");
     }
 }

@@ -153,6 +153,7 @@ mod tests {
         fs::write(&path, "old").unwrap();
         fs::write(&replacement, "new").unwrap();
 
+        // `with_version` runs the read, and returns the version of the file that is to count as loaded.
         let (loaded, ()) = with_version(&path, || fs::rename(&replacement, &path).unwrap());
 
         assert_ne!(loaded, key_file::version(&path));

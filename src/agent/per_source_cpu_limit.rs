@@ -226,6 +226,7 @@ mod tests {
             },
         );
 
+        // Far more sources arrive than fit. Each is charged the CPU time that this thread has used so far.
         for number in 0..10_000_u32 {
             limiter.charge(
                 IpAddr::from(number.to_be_bytes()),

@@ -64,7 +64,7 @@ mod tests {
     use crate::{os::clock::now, snapshot::ProviderReport};
 
     /// Returns a queue that holds one result, after a rescan of the given length.
-    fn after_rescan(took: Duration, ended: Instant) -> ProviderUpdates {
+    fn one_result_queued_after_rescan(took: Duration, ended: Instant) -> ProviderUpdates {
         let report = ProviderReport {
             provider: "static",
             spec: String::new(),
@@ -96,11 +96,15 @@ mod tests {
         let millis = Duration::from_millis;
 
         // After a short rescan of the seeds, the queued result is available at once.
-        assert!(after_rescan(millis(10), ended).try_recv(ended).is_some());
+        assert!(
+            one_result_queued_after_rescan(millis(10), ended)
+                .try_recv(ended)
+                .is_some()
+        );
 
         // A longer one causes a pause of four times its length, up to 5 s.
         for (took, pause) in [(100, 400), (60_000, 5_000)] {
-            let mut updates = after_rescan(millis(took), ended);
+            let mut updates = one_result_queued_after_rescan(millis(took), ended);
 
             let just_before = updates.try_recv(ended + millis(pause - 1));
             assert!(just_before.is_none(), "rescan of {took} ms");
@@ -114,7 +118,7 @@ mod tests {
     #[tokio::test]
     async fn waiting_result_arrives_after_the_pause() {
         let ended = now();
-        let mut updates = after_rescan(Duration::from_millis(11), ended);
+        let mut updates = one_result_queued_after_rescan(Duration::from_millis(11), ended);
 
         assert!(updates.recv().await.is_some());
         assert!(now() >= ended + Duration::from_millis(44));

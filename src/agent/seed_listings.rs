@@ -125,9 +125,11 @@ mod tests {
                 .finds_all_hosts
         };
 
+        // A report has the provider, the numbers of the hosts that it lists, and the time of its answer, if any.
         let cloud_inventory = report("aws", &[1], Some(now()));
         assert!(finds_all(cloud_inventory));
 
+        // A provider that has yet to answer may still list any host.
         let unread_manual_list = report("static", &[], None);
         assert!(finds_all(unread_manual_list));
 

@@ -63,6 +63,7 @@ mod tests {
         let large_fleet = 200;
         let started = now();
         let mut schedule = SnapshotSchedule::new(started);
+        // The last snapshot is taken when the fleet has come to rest, so the next would not be due for a while.
         let taken = started + SETTLE_TIME;
 
         schedule.record_activity(taken);

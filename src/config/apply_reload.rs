@@ -156,6 +156,7 @@ mod tests {
         ]);
 
         // The new settings raise --voters, and leave --replace-failed at its default.
+        // Each case has the new --server, and the values in effect after the reload.
         for (server, voters, replace_failed) in [("etcd", 5, "10m"), ("nats", 3, "never")] {
             let (followed, _) = before
                 .follow(&config(&[("server", server), ("voters", "5")]))

@@ -29,15 +29,18 @@ const LOOPBACK_UDP: Transport = Transport::Udp {
     client: IpAddr::V4(Ipv4Addr::LOCALHOST),
 };
 const REMOTE_UDP: Transport = Transport::Udp { client: ipv4(1) };
+/// The query does not state the size of response that it accepts.
+const NO_EDNS: Option<u16> = None;
 
 #[test]
 fn tcp_and_loopback_carry_every_service_with_its_address() {
     // The last targets of 400 are beyond the reach of a name compression pointer.
     for (count, ip) in [(200, ipv4 as fn(u16) -> IpAddr), (200, ipv6), (400, ipv6)] {
-        let zone = fleet(count, ip);
+        let zone = zone_with_members(count, ip);
         for (protocol, transport) in [("TCP", Transport::Tcp), ("UDP", LOOPBACK_UDP)] {
             let case = format!("{count} members from {} over {protocol}", ip(1));
 
+            // The client accepts the largest possible response. Every member serves `web` on port 8080.
             let response = ask(&zone, &query("_web._tcp.", SRV, Some(u16::MAX)), transport);
 
             assert!(!response.metadata.truncation, "{case}");
@@ -57,7 +60,8 @@ fn tcp_and_loopback_carry_every_service_with_its_address() {
 /// A client accepts 512 bytes unless it states a size with EDNS. A remote client gets less than it accepts.
 #[test]
 fn truncated_answer_has_the_records_that_fit() {
-    let zone = fleet(200, ipv6);
+    let zone = zone_with_members(200, ipv6);
+    // Each record takes 28 bytes. The limits in effect are 512, 4096 and 1232 bytes.
     for (transport, accepted, count) in [
         (LOOPBACK_UDP, None, 16),
         (LOOPBACK_UDP, Some(4096), 144),
@@ -74,7 +78,7 @@ fn truncated_answer_has_the_records_that_fit() {
 
 #[test]
 fn no_response_exceeds_the_accepted_size() {
-    let zone = fleet(20, ipv4);
+    let zone = zone_with_members(20, ipv4);
 
     for accepted in 512..1400 {
         let request = query("_web._tcp.", SRV, Some(accepted)).to_vec().unwrap();
@@ -94,9 +98,9 @@ fn no_response_exceeds_the_accepted_size() {
 /// Over many queries, the truncated answers cover all 200 addresses, but always the nine SRV records that fit.
 #[test]
 fn truncation_rotates_addresses_but_keeps_the_same_services() {
-    let zone = fleet(200, ipv4);
+    let zone = zone_with_members(200, ipv4);
     for (name, kind, count) in [("members.", A, 200), ("_web._tcp.", SRV, 9)] {
-        let mut request = query(name, kind, None);
+        let mut request = query(name, kind, NO_EDNS);
 
         let mut seen = BTreeSet::new();
         for id in 0..200 {
@@ -111,12 +115,13 @@ fn truncation_rotates_addresses_but_keeps_the_same_services() {
 /// The only member, web-1, has the tag `env=Prod` and an endpoint named `kafka.internal`.
 #[test]
 fn dotted_endpoint_is_answered_under_every_name() {
-    let zone = fleet(1, ipv4);
+    let zone = zone_with_members(1, ipv4);
     for parent in ["", "members.", "WEB-1.node.", "env.tag.", "prod.env.tag."] {
         let name = format!("_kafka.internal._tcp.{parent}");
 
-        let response = ask(&zone, &query(&name, SRV, None), LOOPBACK_UDP);
+        let response = ask(&zone, &query(&name, SRV, NO_EDNS), LOOPBACK_UDP);
 
+        // The priority and the weight, then the endpoint's port and host.
         let expected = "0 1 9093 kafka.example.com.".to_owned();
         assert_eq!(answers(&response), [expected].into(), "{name}");
     }
@@ -128,7 +133,11 @@ fn absence_is_reported_only_from_a_complete_view() {
 
     let mut cut_off = view(1, ipv4);
     cut_off.completeness = Completeness::CutOff;
-    let zones = [fleet(1, ipv4), zone_of(&cut_off), joining()];
+    let zones = [
+        zone_with_members(1, ipv4),
+        zone_of(&cut_off),
+        zone_while_joining(),
+    ];
 
     // The codes are those of a complete, a cut-off and a joining view. The only member is web-1.
     for (name, kind, expected) in [
@@ -145,7 +154,7 @@ fn absence_is_reported_only_from_a_complete_view() {
         // No leader is known.
         ("leader.", A, [ServFail; 3]),
     ] {
-        let request = query(name, kind, None);
+        let request = query(name, kind, NO_EDNS);
 
         let responses = zones
             .each_ref()
@@ -167,7 +176,7 @@ fn draining_member_keeps_only_its_own_name() {
     let zone = zone_of(&view);
 
     for (name, expected) in [("members.", "10.0.0.2"), ("web-1.node.", "10.0.0.1")] {
-        let response = ask(&zone, &query(name, A, None), LOOPBACK_UDP);
+        let response = ask(&zone, &query(name, A, NO_EDNS), LOOPBACK_UDP);
 
         assert_eq!(answers(&response), [expected.to_owned()].into(), "{name}");
     }
@@ -180,7 +189,11 @@ fn target_resolves_before_the_agent_has_joined() {
         ("10-0-0-7.ip.", A, ipv4(7)),
         ("fd000000000000000000000000000007.ip.", AAAA, ipv6(7)),
     ] {
-        let response = ask(&joining(), &query(name, kind, None), LOOPBACK_UDP);
+        let response = ask(
+            &zone_while_joining(),
+            &query(name, kind, NO_EDNS),
+            LOOPBACK_UDP,
+        );
 
         assert_eq!(response.answers[0].data, RData::from(ip), "{name}");
     }
@@ -188,7 +201,7 @@ fn target_resolves_before_the_agent_has_joined() {
 
 #[test]
 fn damaged_query_gets_a_well_formed_response_or_none() {
-    let zone = fleet(1, ipv4);
+    let zone = zone_with_members(1, ipv4);
     let valid = query("members.", A, Some(1232)).to_vec().unwrap();
 
     // Cut the query at each position, and overwrite each byte with values that are special in DNS.
@@ -250,11 +263,11 @@ fn zone_of(view: &View) -> Zone {
     Zone::new(ORIGIN, ipv4(1), &contents)
 }
 
-fn fleet(count: u16, ip: fn(u16) -> IpAddr) -> Zone {
+fn zone_with_members(count: u16, ip: fn(u16) -> IpAddr) -> Zone {
     zone_of(&view(count, ip))
 }
 
-fn joining() -> Zone {
+fn zone_while_joining() -> Zone {
     zone_of(&View::default())
 }
 

@@ -128,7 +128,7 @@ mod tests {
     use super::*;
     use crate::http::fixture;
 
-    fn index(snapshot: &Snapshot) -> u64 {
+    fn membership_index(snapshot: &Snapshot) -> u64 {
         snapshot.membership.index
     }
 
@@ -142,7 +142,7 @@ mod tests {
         let limit = api.shared.limits.long_polls;
         let query = query("index=7&wait=10m");
 
-        let polled = api.snapshot(&query, index);
+        let polled = api.snapshot(&query, membership_index);
         let changed = async {
             // Once the poll waits, publish a snapshot with the current index, and then one with a new index.
             while api.shared.long_poll_permits.available_permits() == limit {
@@ -163,7 +163,7 @@ mod tests {
         let current_index = 7;
 
         for text in ["index=6&wait=10m", "index=900&wait=10m", ""] {
-            let snapshot = api.snapshot(&query(text), index).await.unwrap();
+            let snapshot = api.snapshot(&query(text), membership_index).await.unwrap();
 
             assert_eq!(snapshot.membership.index, current_index, "{text}");
         }
@@ -174,11 +174,15 @@ mod tests {
     async fn long_poll_ends_on_timeout_and_on_shutdown() {
         let (api, _snapshots, stop) = fixture::api();
 
-        let waited = api.snapshot(&query("index=7&wait=1ms"), index).await;
+        let waited = api
+            .snapshot(&query("index=7&wait=1ms"), membership_index)
+            .await;
         assert_eq!(waited.unwrap().membership.index, 7);
 
         stop.send_replace(true);
-        let ended = api.snapshot(&query("index=7&wait=10m"), index).await;
+        let ended = api
+            .snapshot(&query("index=7&wait=10m"), membership_index)
+            .await;
         assert_eq!(ended.unwrap().membership.index, 7);
     }
 
@@ -192,7 +196,7 @@ mod tests {
             .try_acquire_many(u32::try_from(limit).unwrap());
 
         let refused = api
-            .snapshot(&query("index=7&wait=10m"), index)
+            .snapshot(&query("index=7&wait=10m"), membership_index)
             .await
             .unwrap_err();
 

@@ -438,6 +438,8 @@ mod tests {
         let ip = "198.51.100.7".parse().unwrap();
         let because = "selected by --advertise";
 
+        // The usable addresses are 127.0.0.1 and ::1 (lo), 172.17.0.1 (docker0), 203.0.113.9 (eth1), and 10.1.2.3 and
+        // fd00::3 (eth0).
         assert_advertises(
             Some(Advertise::Addr(ip, None)),
             "0.0.0.0:7946",
@@ -512,6 +514,7 @@ mod tests {
 
     #[test]
     fn advertises_specific_bind_address() {
+        // Without --advertise, the bound address is chosen, although the host has more reachable ones.
         assert_advertises(
             None,
             "127.0.0.1:7946",
@@ -523,6 +526,8 @@ mod tests {
     /// Without `--advertise`, a private address is preferred to a public one, and that to loopback.
     #[test]
     fn defaults_to_most_reachable_address_of_bound_family() {
+        // The usable addresses are 127.0.0.1 and ::1 (lo), 172.17.0.1 (docker0), 203.0.113.9 (eth1), and 10.1.2.3 and
+        // fd00::3 (eth0).
         assert_advertises(
             None,
             "0.0.0.0:7946",
@@ -673,6 +678,8 @@ mod tests {
                 .to_string()
         };
 
+        // The usable addresses are 127.0.0.1 and ::1 (lo), 172.17.0.1 (docker0), 203.0.113.9 (eth1), and 10.1.2.3 and
+        // fd00::3 (eth0).
         assert_eq!(
             error(Advertise::Interface("wlan0".to_owned(), None)),
             "--advertise wlan0: no interface of that name has a usable address here; available: lo, docker0, eth1, \

@@ -116,7 +116,7 @@ pub(crate) fn route_source(to: SocketAddr) -> Option<IpAddr> {
 mod tests {
     use super::*;
 
-    // The addresses of the host in `chosen_instead_of`.
+    // The addresses of the host in `advertised_instead_of`.
     const DEFAULT_ROUTE_IP: &str = "10.0.2.15";
     const SECOND_NETWORK_IP: &str = "192.168.56.11";
     const VIRTUAL_IP: &str = "192.168.56.100";
@@ -146,7 +146,7 @@ mod tests {
         }
     }
 
-    fn alias(ip: &str) -> Seed {
+    fn seed_leading_to_an_agent(ip: &str) -> Seed {
         Seed {
             is_alias: true,
             ..listed(ip)
@@ -154,7 +154,7 @@ mod tests {
     }
 
     /// Returns the choice on a host with a default route from 10.0.2.15, a second network with two virtual IPs, and a VPN.
-    fn chosen_instead_of(current: &str, seeds: &[Seed]) -> Option<String> {
+    fn advertised_instead_of(current: &str, seeds: &[Seed]) -> Option<String> {
         let interface = |name: &str, ip: &str, has_network| InterfaceAddr {
             name: name.to_owned(),
             ip: ip.parse().unwrap(),
@@ -189,7 +189,7 @@ mod tests {
     /// A provider lists addresses of this host as seeds. With `None`, the host keeps advertising its current one.
     #[test]
     fn prefers_a_listed_address_unless_it_may_be_virtual() {
-        let chosen = |seeds: &[Seed]| chosen_instead_of(DEFAULT_ROUTE_IP, seeds);
+        let chosen = |seeds: &[Seed]| advertised_instead_of(DEFAULT_ROUTE_IP, seeds);
 
         assert_eq!(
             chosen(&[listed(SECOND_NETWORK_IP)]).as_deref(),
@@ -214,43 +214,46 @@ mod tests {
 
     #[test]
     fn listed_vpn_address_counts_if_it_leads_to_another_seed() {
+        // This host's route to the peer starts at `VPN_IP`.
         let vpn_peer = listed("100.70.0.2");
 
-        let chosen = chosen_instead_of(DEFAULT_ROUTE_IP, &[listed(VPN_IP), vpn_peer]);
+        let chosen = advertised_instead_of(DEFAULT_ROUTE_IP, &[listed(VPN_IP), vpn_peer]);
 
         assert_eq!(chosen.as_deref(), Some(VPN_IP));
     }
 
     #[test]
     fn follows_the_route_to_a_balancer_on_a_second_network() {
-        let balancer = alias("192.168.56.200");
+        // This host's route to the balancer starts at `SECOND_NETWORK_IP`.
+        let balancer = seed_leading_to_an_agent("192.168.56.200");
 
-        let chosen = chosen_instead_of(DEFAULT_ROUTE_IP, &[balancer]);
+        let chosen = advertised_instead_of(DEFAULT_ROUTE_IP, &[balancer]);
 
         assert_eq!(chosen.as_deref(), Some(SECOND_NETWORK_IP));
     }
 
     #[test]
     fn ignores_a_balancer_beyond_the_default_route() {
-        let balancer = alias("198.51.100.7");
+        // Only the default route leads to the balancer.
+        let balancer = seed_leading_to_an_agent("198.51.100.7");
 
-        let chosen = chosen_instead_of(SECOND_NETWORK_IP, &[balancer]);
+        let chosen = advertised_instead_of(SECOND_NETWORK_IP, &[balancer]);
 
         assert_eq!(chosen, None, "the advertised address stays");
     }
 
     #[test]
     fn ignores_its_own_virtual_ip_although_it_answers() {
-        let answering_seed = alias(VIRTUAL_IP_WITHOUT_NETWORK);
+        let answering_seed = seed_leading_to_an_agent(VIRTUAL_IP_WITHOUT_NETWORK);
 
-        let chosen = chosen_instead_of(DEFAULT_ROUTE_IP, &[answering_seed]);
+        let chosen = advertised_instead_of(DEFAULT_ROUTE_IP, &[answering_seed]);
 
         assert_eq!(chosen, None, "the advertised address stays");
     }
 
     #[test]
     fn follows_the_routes_to_members_but_not_to_silent_seeds() {
-        let chosen = |seeds: &[Seed]| chosen_instead_of(DEFAULT_ROUTE_IP, seeds);
+        let chosen = |seeds: &[Seed]| advertised_instead_of(DEFAULT_ROUTE_IP, seeds);
         let on_second_network = "192.168.56.12";
         let on_default_network = "10.0.2.16";
 

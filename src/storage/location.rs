@@ -286,6 +286,7 @@ mod tests {
             ),
             (
                 Location {
+                    // The address is advertised, but is on none of this host's interfaces.
                     has_addr: false,
                     ..rebooted.clone()
                 },

@@ -81,6 +81,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(EVENTS.path(dir.path()), GOLDEN).unwrap();
 
+        // The agent starts with another id. The event has not expired at `sent_ms`, but is not announced.
         let mut record = UserEventRecord::load(dir.path(), PEER.parse().unwrap());
 
         assert!(record.outbox.announce(sent_ms).is_none());

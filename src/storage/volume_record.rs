@@ -38,6 +38,7 @@ mod tests {
         let golden =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/auxiliary-files");
 
+        // The record says that the server host-1-new has superseded host-1-old.
         let fixture = read(&golden.join("volumes-2"), IS_SAFE_WITHOUT_RECORD).unwrap();
         assert!(fixture.is_superseded("host-1-old"));
         assert!(!fixture.is_superseded("host-1-new"));

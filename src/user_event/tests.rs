@@ -29,15 +29,15 @@ fn event_arrives_once_whatever_the_senders_clock_shows() {
         let mut sender = Sender::new(SENDER, clock_ms);
         let mut receiver = Receiver::knowing(&mut sender);
 
-        sender.send_at("v1", 1);
+        sender.send_at_second("v1", 1);
 
         assert_eq!(
-            receiver.read_at([sender.record_at(1)], 1),
+            receiver.read_new_events_at_second([sender.record_at_second(1)], 1),
             ["v1"],
             "clock at {clock_ms} ms"
         );
         assert_eq!(
-            receiver.read_at([sender.record_at(9)], 9),
+            receiver.read_new_events_at_second([sender.record_at_second(9)], 9),
             NOTHING,
             "clock at {clock_ms} ms"
         );
@@ -48,15 +48,18 @@ fn event_arrives_once_whatever_the_senders_clock_shows() {
 fn restarted_member_gets_only_what_it_has_missed() {
     let mut sender = Sender::new(SENDER, CLOCK_BEHIND);
     let mut receiver = Receiver::knowing(&mut sender);
-    sender.send_at("v1", 1);
-    receiver.read_at([sender.record_at(1)], 1);
+    sender.send_at_second("v1", 1);
+    receiver.read_new_events_at_second([sender.record_at_second(1)], 1);
 
-    sender.send_at("v2", 2);
+    sender.send_at_second("v2", 2);
     // The receiver restarts from its stored inbox.
     let stored = serde_json::to_string(&receiver.inbox).unwrap();
     receiver.inbox = serde_json::from_str(&stored).unwrap();
 
-    assert_eq!(receiver.read_at([sender.record_at(300)], 300), ["v2"]);
+    assert_eq!(
+        receiver.read_new_events_at_second([sender.record_at_second(300)], 300),
+        ["v2"]
+    );
 }
 
 #[test]
@@ -65,12 +68,15 @@ fn new_member_that_meets_the_sender_late_gets_only_the_events_after_its_join() {
     let mut other_newcomer = Sender::new(OTHER_SENDER, CLOCK_BEHIND);
     let mut receiver = Receiver::new();
 
-    sender.send_at("before", 0);
+    sender.send_at_second("before", 0);
     // The receiver joins at second 1, when it first sees another member.
-    receiver.read_at([other_newcomer.record_at(1)], 1);
-    sender.send_at("after", 30);
+    receiver.read_new_events_at_second([other_newcomer.record_at_second(1)], 1);
+    sender.send_at_second("after", 30);
 
-    assert_eq!(receiver.read_at([sender.record_at(40)], 42), ["after"]);
+    assert_eq!(
+        receiver.read_new_events_at_second([sender.record_at_second(40)], 42),
+        ["after"]
+    );
 }
 
 /// A placeholder, named after its id, stands for a member whose tags have not arrived. If it counted, an event from
@@ -78,14 +84,17 @@ fn new_member_that_meets_the_sender_late_gets_only_the_events_after_its_join() {
 #[test]
 fn placeholder_does_not_count_as_a_record_without_events() {
     let mut sender = Sender::new(SENDER, CLOCK_BEHIND);
-    let mut placeholder = sender.record_at(0);
+    let mut placeholder = sender.record_at_second(0);
     Arc::make_mut(&mut placeholder.metadata).name = sender.id.to_string().parse().unwrap();
     let mut receiver = Receiver::new();
 
-    sender.send_at("before", 0);
-    receiver.read_at([placeholder], 1);
+    sender.send_at_second("before", 0);
+    receiver.read_new_events_at_second([placeholder], 1);
 
-    assert_eq!(receiver.read_at([sender.record_at(2)], 2), NOTHING);
+    assert_eq!(
+        receiver.read_new_events_at_second([sender.record_at_second(2)], 2),
+        NOTHING
+    );
 }
 
 /// A sender that has left cannot withdraw its events, so the receiver ignores them after about five minutes.
@@ -95,15 +104,15 @@ fn events_of_a_departed_sender_expire() {
         let mut sender = Sender::new(SENDER, CLOCK_BEHIND);
         let mut receiver = Receiver::knowing(&mut sender);
 
-        sender.send_at("v1", 0);
+        sender.send_at_second("v1", 0);
         let departed = Member {
             status: MemberStatus::Left,
             since: receiver.start,
-            ..sender.record_at(0)
+            ..sender.record_at_second(0)
         };
 
         assert_eq!(
-            receiver.read_at([departed], second),
+            receiver.read_new_events_at_second([departed], second),
             expected,
             "second {second}"
         );
@@ -115,16 +124,19 @@ fn fresh_event_arrives_after_a_long_partition() {
     let mut sender = Sender::new(SENDER, CLOCK_BEHIND);
     let mut receiver = Receiver::knowing(&mut sender);
 
-    sender.send_at("v1", 900);
+    sender.send_at_second("v1", 900);
     // The event first arrives while the sender still counts as failed, as it has for 900 seconds.
     let still_failed = Member {
         status: MemberStatus::Failed,
         since: receiver.start,
-        ..sender.record_at(901)
+        ..sender.record_at_second(901)
     };
-    receiver.read_at([still_failed], 901);
+    receiver.read_new_events_at_second([still_failed], 901);
 
-    assert_eq!(receiver.read_at([sender.record_at(902)], 902), ["v1"]);
+    assert_eq!(
+        receiver.read_new_events_at_second([sender.record_at_second(902)], 902),
+        ["v1"]
+    );
 }
 
 #[test]
@@ -134,11 +146,14 @@ fn missed_events_of_two_senders_arrive_in_causal_order() {
     let mut receiver = Receiver::knowing(&mut behind);
 
     // `behind` sends v2 after it has seen v1, although its clock shows an earlier time.
-    behind.seen_ltime = ahead.send_at("v1", 100).ltime;
-    behind.send_at("v2", 101);
+    behind.seen_ltime = ahead.send_at_second("v1", 100).ltime;
+    behind.send_at_second("v2", 101);
 
-    let records = [behind.record_at(102), ahead.record_at(102)];
-    assert_eq!(receiver.read_at(records, 102), ["v1", "v2"]);
+    let records = [behind.record_at_second(102), ahead.record_at_second(102)];
+    assert_eq!(
+        receiver.read_new_events_at_second(records, 102),
+        ["v1", "v2"]
+    );
 }
 
 #[test]
@@ -146,8 +161,9 @@ fn tag_keeps_its_format_and_expires() {
     let clock_ms = 0;
     let mut sender = Sender::new(SENDER, clock_ms);
 
-    sender.send_at("a\nb", 1);
+    sender.send_at_second("a\nb", 1);
 
+    // The logical time is the clock's 1000 ms plus one. The event will be 5 s old when the tag is first renewed.
     assert_eq!(
         sender.outbox.announce(1000).unwrap().tag,
         r#"[{"name":"deploy","payload":"a\nb","ltime":1001,"max_age_s":5}]"#
@@ -158,9 +174,11 @@ fn tag_keeps_its_format_and_expires() {
 /// The outbox limits both the number and the size of its events. The oldest, from second 0, expires at second 300.
 #[test]
 fn full_outbox_says_when_it_has_room() {
+    // It holds 32 events or 4096 bytes, which is enough for seven of the large events.
     for (payload, capacity) in [(String::new(), 32), ("x".repeat(512), 7)] {
         let mut outbox = Outbox::default();
-        let mut add = |now_ms| outbox.add("deploy".to_owned(), payload.clone(), 0, now_ms);
+        let seen_ltime = 0;
+        let mut add = |now_ms| outbox.add("deploy".to_owned(), payload.clone(), seen_ltime, now_ms);
 
         for second in 0..capacity {
             add(second * 1000).unwrap();
@@ -181,10 +199,13 @@ fn invalid_event_of_a_peer_is_ignored() {
     let mut receiver = Receiver::knowing(&mut sender);
 
     // A payload may not contain NUL.
-    sender.send_at("a\0b", 1);
-    sender.send_at("v2", 1);
+    sender.send_at_second("a\0b", 1);
+    sender.send_at_second("v2", 1);
 
-    assert_eq!(receiver.read_at([sender.record_at(1)], 1), ["v2"]);
+    assert_eq!(
+        receiver.read_new_events_at_second([sender.record_at_second(1)], 1),
+        ["v2"]
+    );
 }
 
 struct Sender {
@@ -204,7 +225,7 @@ impl Sender {
         }
     }
 
-    fn send_at(&mut self, payload: &str, second: u64) -> UserEvent {
+    fn send_at_second(&mut self, payload: &str, second: u64) -> UserEvent {
         let now_ms = self.clock_ms + second * 1000;
         let name = "deploy".to_owned();
         let added = self
@@ -213,7 +234,7 @@ impl Sender {
         added.unwrap()
     }
 
-    fn record_at(&mut self, second: u64) -> Member {
+    fn record_at_second(&mut self, second: u64) -> Member {
         let mut member = fixture::snapshot(0).membership.members[&self.id].clone();
         member.status = MemberStatus::Alive;
 
@@ -241,13 +262,17 @@ impl Receiver {
 
     fn knowing(sender: &mut Sender) -> Self {
         let mut receiver = Self::new();
-        receiver.read_at([sender.record_at(0)], 0);
+        receiver.read_new_events_at_second([sender.record_at_second(0)], 0);
         receiver
     }
 
     /// Returns the payloads of the new events.
-    fn read_at(&mut self, others: impl IntoIterator<Item = Member>, second: u64) -> Vec<String> {
-        let me = Sender::new(RECEIVER, 0).record_at(0);
+    fn read_new_events_at_second(
+        &mut self,
+        others: impl IntoIterator<Item = Member>,
+        second: u64,
+    ) -> Vec<String> {
+        let me = Sender::new(RECEIVER, 0).record_at_second(0);
         let members = others.into_iter().chain([me]);
         let membership = Membership {
             index: 0,

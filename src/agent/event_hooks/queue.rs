@@ -68,14 +68,15 @@ mod tests {
     /// A run holds the queue positions of the events for one call of a handler. User events never share a run.
     #[test]
     fn runs_keep_the_order_and_have_one_type() {
-        let runs = runs_of(&[JOINED, JOINED, LEFT, JOINED, USER, USER]);
+        let runs = queue_and_drain_in_runs(&[JOINED, JOINED, LEFT, JOINED, USER, USER]);
 
         assert_eq!(runs, [vec![0, 1], vec![2], vec![3], vec![4], vec![5]]);
     }
 
     #[test]
     fn new_list_replaces_the_waiting_one() {
-        let runs = runs_of(&[SERVERS_CHANGED, LEFT, SERVERS_CHANGED]);
+        // Each run holds the queue positions of the events for one call of a handler.
+        let runs = queue_and_drain_in_runs(&[SERVERS_CHANGED, LEFT, SERVERS_CHANGED]);
 
         // The list of servers that was queued at position 0 is never delivered.
         assert_eq!(runs, [[1], [2]]);
@@ -86,7 +87,8 @@ mod tests {
         let mut templates = vec![SERVERS_CHANGED];
         templates.resize(2 * MAX_QUEUED, JOINED);
 
-        let runs = runs_of(&templates);
+        // Each run holds the queue positions of the events for one call of a handler.
+        let runs = queue_and_drain_in_runs(&templates);
 
         // The list of servers, at position 0, survives although it is the oldest event. Joins fill the other places.
         assert_eq!(runs[0], [0]);
@@ -94,7 +96,7 @@ mod tests {
     }
 
     /// Queues an event for each template, and returns their positions by run.
-    fn runs_of(templates: &[EventTemplate]) -> Vec<Vec<u64>> {
+    fn queue_and_drain_in_runs(templates: &[EventTemplate]) -> Vec<Vec<u64>> {
         let mut queue = EventQueue::default();
         for (number, template) in (0..).zip(templates) {
             let event = Event::new(template, (now(), now()), vec![], None, &[]);

@@ -26,7 +26,7 @@ fn service_outlives_its_agent_for_a_limited_time() {
     for (status, hold) in [(Left, 60), (Failed, 300)] {
         let mut fleet = Fleet::of(3);
 
-        fleet.set_one(DEPARTED, status);
+        fleet.set_status(DEPARTED, status);
         fleet.wait_seconds(hold - 1);
         assert_eq!(fleet.completeness_and_size(), (Complete, 3), "{status:?}");
 
@@ -40,7 +40,8 @@ fn service_goes_with_its_first_failed_probe() {
     let mut fleet = Fleet::of(3);
     fleet.service_ports = Pending;
 
-    fleet.set_one(DEPARTED, Left);
+    // The member stays in the view while the probe of its service has no result.
+    fleet.set_status(DEPARTED, Left);
     assert_eq!(fleet.completeness_and_size(), (Complete, 3));
 
     fleet.service_ports = Refused;
@@ -55,7 +56,7 @@ fn new_agent_at_the_same_address_replaces_the_old_one() {
     let mut fleet = Fleet::of(4);
     fleet.member(successor).addr = fleet.member(DEPARTED).addr;
 
-    fleet.set_one(DEPARTED, Left);
+    fleet.set_status(DEPARTED, Left);
 
     assert_eq!(fleet.completeness_and_size(), (Complete, 3));
 }
@@ -73,7 +74,7 @@ fn isolated_agent_keeps_members_without_endpoints_while_it_loses_and_regains_the
     Arc::make_mut(&mut fleet.snapshot.quorum).stale = true;
 
     for number in 2..=5 {
-        fleet.set_one(number, Failed);
+        fleet.set_status(number, Failed);
         assert_eq!(
             fleet.completeness_and_size(),
             (CutOff, 5),
@@ -91,7 +92,7 @@ fn isolated_agent_keeps_members_without_endpoints_while_it_loses_and_regains_the
             (CutOff, 5),
             "before member {number} returns"
         );
-        fleet.set_one(number, Alive);
+        fleet.set_status(number, Alive);
     }
 
     assert_eq!(fleet.completeness_and_size(), (Complete, 5));
@@ -103,7 +104,7 @@ fn minority_is_cut_off_for_as_long_as_the_other_services_work() {
         let mut fleet = Fleet::of(10);
 
         // Most agents seem to fail, but their services keep answering probes.
-        fleet.set(first_lost..=10, Failed);
+        fleet.set_statuses(first_lost..=10, Failed);
         fleet.wait_seconds(1_000);
 
         assert_eq!(
@@ -128,7 +129,8 @@ fn scale_in_with_any_evidence_is_complete_at_once() {
         fleet.service_ports = ports;
         fleet.gossip_ports = ports;
 
-        fleet.set(remaining + 1..=10, status);
+        fleet.set_statuses(remaining + 1..=10, status);
+        // Gossip ports are probed only once the view is cut off, so their results take a second update.
         fleet.update();
 
         assert_eq!(
@@ -145,7 +147,7 @@ fn sole_survivor_drops_silent_services_at_once_and_stops_doubting_later() {
     let mut fleet = Fleet::of(2);
     fleet.service_ports = Unreachable;
 
-    fleet.set_one(only_peer, Failed);
+    fleet.set_status(only_peer, Failed);
     assert_eq!(fleet.completeness_and_size(), (CutOff, 1));
 
     // Silence may mean a partition, which the agent assumes for about five minutes.
@@ -155,7 +157,8 @@ fn sole_survivor_drops_silent_services_at_once_and_stops_doubting_later() {
 
 #[test]
 fn restarted_agent_waits_for_the_members_that_it_remembers() {
-    let mut fleet = Fleet::remembering(5);
+    // The agent is member 1, and remembers members 2 to 5. It offers no list of members until all are back.
+    let mut fleet = Fleet::after_own_restart(5);
 
     for number in 2..=5 {
         fleet.wait_seconds(10);
@@ -164,7 +167,7 @@ fn restarted_agent_waits_for_the_members_that_it_remembers() {
             None,
             "before member {number} returns"
         );
-        fleet.set_one(number, Alive);
+        fleet.set_status(number, Alive);
     }
 
     assert_eq!(fleet.completeness_and_size(), (Complete, 5));
@@ -172,10 +175,10 @@ fn restarted_agent_waits_for_the_members_that_it_remembers() {
 
 #[test]
 fn restarted_agent_gives_up_on_members_that_do_not_return() {
-    let mut fleet = Fleet::remembering(10);
+    let mut fleet = Fleet::after_own_restart(10);
 
     // Only two of its nine former peers return. It waits 15 seconds for another arrival.
-    fleet.set(2..=3, Alive);
+    fleet.set_statuses(2..=3, Alive);
     fleet.wait_seconds(15);
 
     assert_eq!(fleet.completeness_and_size(), (Complete, 3));
@@ -184,11 +187,12 @@ fn restarted_agent_gives_up_on_members_that_do_not_return() {
 #[test]
 fn restarted_agent_probes_the_members_that_are_still_restarting() {
     let running_peer = 2;
-    let mut fleet = Fleet::remembering(3);
+    let mut fleet = Fleet::after_own_restart(3);
     fleet.service_ports = Pending;
 
-    fleet.set_one(running_peer, Alive);
-    fleet.set_one(DEPARTED, Left);
+    // Of two remembered peers, one runs and one has left to restart. The view waits for the probe of its service.
+    fleet.set_status(running_peer, Alive);
+    fleet.set_status(DEPARTED, Left);
     assert_eq!(fleet.completeness_and_size(), (Joining, 2));
 
     fleet.service_ports = Open;
@@ -202,7 +206,7 @@ fn restarted_agent_does_not_revive_a_dropped_member_whose_address_answers() {
         let mut fleet = Fleet::of(2);
 
         // Gossip reports a third member that this agent does not remember. Its service port is open.
-        fleet.set_one(DEPARTED, status);
+        fleet.set_status(DEPARTED, status);
 
         assert_eq!(fleet.completeness_and_size(), (Complete, 2), "{status:?}");
     }
@@ -213,7 +217,7 @@ fn restarted_agent_does_not_revive_a_dropped_member_whose_address_answers() {
 #[test]
 fn only_a_static_seed_stops_searching() {
     for (provider, expected) in [("static", Complete), ("aws", Joining)] {
-        let mut fleet = Fleet::remembering(1);
+        let mut fleet = Fleet::after_own_restart(1);
         let mut discovery = Arc::unwrap_or_clone(fixture::snapshot(1).discovery);
         discovery.providers[0].provider = provider;
         discovery.providers[0]
@@ -235,8 +239,9 @@ fn agent_without_clients_probes_nothing_in_a_large_fleet() {
     let departed = 40;
     let mut fleet = Fleet::of(40);
 
-    fleet.set_one(departed, Left);
+    fleet.set_status(departed, Left);
 
+    // The only port to probe is that of the departed member's service.
     for (has_clients, probes) in [(true, 1), (false, 0)] {
         let ports = fleet.tracker.wanted_ports(&fleet.snapshot, has_clients);
         assert_eq!(ports.len(), probes, "has clients: {has_clients}");
@@ -255,12 +260,12 @@ struct Fleet {
 
 impl Fleet {
     fn of(size: u8) -> Self {
-        let mut fleet = Self::remembering(size);
-        fleet.set(2..=size, Alive);
+        let mut fleet = Self::after_own_restart(size);
+        fleet.set_statuses(2..=size, Alive);
         fleet
     }
 
-    fn remembering(size: u8) -> Self {
+    fn after_own_restart(size: u8) -> Self {
         let snapshot = Snapshot {
             membership: Arc::default(),
             discovery: Arc::default(),
@@ -283,11 +288,11 @@ impl Fleet {
         members.entry(new.id).or_insert(new)
     }
 
-    fn set_one(&mut self, number: u8, status: MemberStatus) {
-        self.set(number..=number, status);
+    fn set_status(&mut self, number: u8, status: MemberStatus) {
+        self.set_statuses(number..=number, status);
     }
 
-    fn set(&mut self, numbers: RangeInclusive<u8>, status: MemberStatus) {
+    fn set_statuses(&mut self, numbers: RangeInclusive<u8>, status: MemberStatus) {
         for number in numbers {
             self.member(number).status = status;
             self.member(number).since = self.snapshot.taken;

@@ -301,6 +301,7 @@ mod tests {
 
     /// The id after the sample's full state: its epoch, then the indexes of the members, the quorum and the bootstrap.
     const UP_TO_DATE: &str = "5-7-0-1";
+    const NO_LAST_EVENT_ID: Option<&str> = None;
 
     #[derive(Debug)]
     struct ReceivedEvent {
@@ -372,7 +373,7 @@ mod tests {
         let cache = &api.shared.response_cache;
         let initial = api.handle.snapshot();
 
-        let mut body = subscribe(&api, None).await;
+        let mut body = subscribe(&api, NO_LAST_EVENT_ID).await;
         let state = read_events(&mut body, 3).await;
         assert_eq!(
             names_and_ids(&state),
@@ -413,6 +414,7 @@ mod tests {
 
     #[tokio::test]
     async fn reconnecting_client_receives_missed_changes() {
+        // The sample's event id is 5-7-0-1: its epoch, then the indexes of the members, quorum and bootstrap.
         let (api, snapshots, _stop) = fixture::api();
 
         // A client that has missed nothing gets only the changes. They raise the members' index in the id to 8.
@@ -443,6 +445,7 @@ mod tests {
 
     #[tokio::test]
     async fn sends_each_new_notice_once_and_each_new_verdict() {
+        // The sample's event id is 5-7-0-1: its epoch, then the indexes of the members, quorum and bootstrap.
         let (api, snapshots, _stop) = fixture::api();
         let mut body = subscribe(&api, Some(UP_TO_DATE)).await;
 
@@ -492,7 +495,7 @@ mod tests {
         let (api, _snapshots, _stop) = fixture::api();
         let limit = api.shared.limits.long_polls;
 
-        let body = subscribe(&api, None).await;
+        let body = subscribe(&api, NO_LAST_EVENT_ID).await;
         assert_eq!(api.shared.long_poll_permits.available_permits(), limit - 1);
 
         drop(body);

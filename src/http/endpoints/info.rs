@@ -283,6 +283,7 @@ mod tests {
 
     #[test]
     fn serialises_counters_by_name() {
+        // The sample's counters have the values 1 to 16.
         let shown = serde_json::to_string(&fixture::counters()).unwrap();
 
         let expected = concat!(

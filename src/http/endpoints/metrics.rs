@@ -757,6 +757,7 @@ mod tests {
             .filter(|line| !line.starts_with("chronik_agent_log_lines_total"));
         let text: String = lines.map(|line| format!("{line}\n")).collect();
         let expected = include_str!("metrics.txt").replace("VERSION", env!("CARGO_PKG_VERSION"));
+        // `declare_summary` changes the declared type of the round-trip metric from gauge to summary.
         assert_eq!(declare_summary(&text), expected);
     }
 }

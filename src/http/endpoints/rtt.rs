@@ -171,6 +171,7 @@ mod tests {
 
         let members = &mut Arc::make_mut(&mut snapshot.membership).members;
         // Sample member 2 is 5 ms from the origin and has a height of 1 ms.
+        // Member 3 is put at the origin, with a height of 2 ms and an error of 0.4. The estimate is 5 + 1 + 2 ms.
         members.get_mut(&fixture::id(3)).unwrap().coordinate =
             Coordinate::new([0.0; 3], 0.002, 0.4).ok();
         let estimated = serde_json::json!({
@@ -189,6 +190,7 @@ mod tests {
         Arc::make_mut(&mut members.get_mut(&fixture::id(3)).unwrap().metadata).name =
             "node-2".parse().unwrap();
 
+        // Without `from`, the round trip starts at this agent.
         let refused = |from, to| rtt(&snapshot, from, to).unwrap_err();
 
         let [two, three] = [2, 3].map(fixture::id);

@@ -34,7 +34,7 @@ mod tests {
 
     const ID: &str = "0191b3a0-0000-7000-8000-000000000001";
 
-    fn is_empty_with(founding: &str) -> bool {
+    fn is_record_empty_with_founding(founding: &str) -> bool {
         is_empty_record(
             format!(r#"{{"epoch":7,"founding":{{"node_id":"{ID}",{founding}}}}}"#).as_bytes(),
         )
@@ -46,8 +46,8 @@ mod tests {
             r#""promised":null,"accepted":null,"cluster":null,"rival":null,"claim":null"#;
         let second_format = r#""cluster_name":"chronik","promised":null,"accepted":null,"notes":null,"shelved":{},
             "knowledge":{"foundings":{},"reports":{},"retired":[],"words":{}}"#;
-        assert!(is_empty_with(first_format));
-        assert!(is_empty_with(second_format));
+        assert!(is_record_empty_with_founding(first_format));
+        assert!(is_record_empty_with_founding(second_format));
 
         let voted = format!(r#""promised":{{"round":3,"node":"{ID}"}}"#);
         let reported = second_format.replace(r#""reports":{}"#, r#""reports":{"a":{"number":1}}"#);
@@ -56,7 +56,7 @@ mod tests {
             r#""shelved":{"other":{"promised":{"round":1}}}"#,
         );
         for founding in [&voted, &reported, &shelved] {
-            assert!(!is_empty_with(founding), "{founding}");
+            assert!(!is_record_empty_with_founding(founding), "{founding}");
         }
 
         // What cannot be read as a record does not count as empty.

@@ -157,6 +157,7 @@ mod tests {
         screen.draw(&mut out, &initial).unwrap();
         screen.draw(&mut out, &a_changed).unwrap();
 
+        // The help line comes first. The rows differ only in the name and in what the agent sees.
         let text = String::from_utf8(out).unwrap();
         let expected = concat!(
             "q ends all\n",
