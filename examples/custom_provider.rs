@@ -106,6 +106,7 @@ fn main() -> Result<()> {
 /// registered as a secret.
 #[test]
 fn agent_joins_through_the_registered_provider() {
+    // The run fails unless the second agent sees two active members. It returns the spec that this agent reports.
     let reported_spec = run_in_temporary_directory().unwrap();
 
     assert_eq!(

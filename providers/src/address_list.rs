@@ -324,6 +324,7 @@ mod tests {
 
     #[test]
     fn parses_every_supported_list_format() {
+        // `read` shows each parsed address as `HOST PORT`, or as `HOST` if it has no port.
         let expected = ["10.0.0.1 7946", "node-2.example.com", "fd00::1 1"];
 
         for document in [
@@ -351,6 +352,7 @@ mod tests {
     fn leading_bracket_of_an_ipv6_address_does_not_start_json() {
         let (addrs, warnings) = read("[fd00::1]:1").unwrap();
 
+        // `read` shows each parsed address as `HOST PORT`, or as `HOST` if it has no port.
         assert_eq!(addrs, ["fd00::1 1"]);
         assert!(warnings.is_empty(), "{warnings:?}");
     }
@@ -365,6 +367,7 @@ mod tests {
     /// The lines are the output of `dig` and `host`.
     #[test]
     fn extracts_target_from_dns_records() {
+        // `read` shows each parsed address as `HOST PORT`, or as `HOST` if it has no port.
         for (line, addr) in [
             ("0 5 8301 node-2.test.", "node-2.test. 8301"),
             (
@@ -392,6 +395,7 @@ mod tests {
     fn truncates_long_list_with_warning() {
         let document: String = (1..=20_000).map(|port| format!("a:{port} ")).collect();
 
+        // `read` shows each parsed address as `HOST PORT`, or as `HOST` if it has no port.
         let (addrs, warnings) = read(&document).unwrap();
 
         assert_eq!(addrs.len(), MAX_ADDRS);
@@ -469,7 +473,9 @@ mod tests {
 
     #[test]
     fn rejects_document_that_is_not_utf8() {
-        let error = ParsedAddressList::read(b"a\nb\xff", &str::to_owned).unwrap_err();
+        let no_redaction = str::to_owned;
+
+        let error = ParsedAddressList::read(b"a\nb\xff", &no_redaction).unwrap_err();
 
         assert!(error.contains("line 2 is not valid UTF-8"), "{error}");
     }

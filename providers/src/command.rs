@@ -147,6 +147,7 @@ mod tests {
             ("exit 1", "failed (exit status: 1)"),
             ("kill -9 $$", "failed (signal: 9 (SIGKILL))"),
             // Endless output: neither this `yes` nor the one below exits on its own.
+            // The limit is 10 bytes here, which the message rounds down to 0 MiB.
             ("yes", "printed more than 0 MiB and was killed"),
         ] {
             assert_eq!(

@@ -281,9 +281,10 @@ mod tests {
             "metadata": {"uid": "survivor", "ownerReferences": [owner]},
             "spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "state"}}]},
         }));
+        let uids_in_namespace = BTreeSet::new();
 
         assert_eq!(
-            presence("deleted", &selected, &BTreeSet::new()),
+            presence("deleted", &selected, &uids_in_namespace),
             Presence::Exists
         );
     }

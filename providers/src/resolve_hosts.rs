@@ -209,6 +209,7 @@ mod tests {
         let slow_ms = 200;
         let hanging_ms = 60_000;
 
+        // Each call is one poll, with a lookup of each given duration. It returns the positions of those that finished.
         let finished = indexes_finished_in_time(&resolver, &[instant_ms, slow_ms]).await;
         assert_eq!(finished, [0], "the first poll skips slow lookups");
 

@@ -300,6 +300,7 @@ mod tests {
             (&b"a\r\nb\xe4"[..], "line 2 is not valid UTF-8"),
             (b"#\xe4", "line 1 is not valid UTF-8"),
             (b"abc\nd\0e\0", "line 2 has a NUL byte"),
+            // After a byte order mark: UTF-32, UTF-16 of odd length, and UTF-16 with an unpaired surrogate.
             (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
             (b"\xff\xfea\0b", "not valid UTF-16"),
             (b"\xff\xfe\x01\xd8a\0", "not valid UTF-16"),

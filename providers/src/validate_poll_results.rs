@@ -377,7 +377,7 @@ mod tests {
         );
         assert!(answer.warnings.is_empty(), "{answer:?}");
 
-        // The provider's validity period is passed on unchanged.
+        // The provider's validity period, which `seeds` sets to one second, is passed on unchanged.
         assert_eq!(answer.valid_for, Some(Duration::from_secs(1)));
     }
 

@@ -112,10 +112,12 @@ fn filters_and_paginates_270_instances() {
     );
     assert_eq!(found.addrs, 274);
 
-    check_address_types(&fleet, &server);
+    // `addr_type` selects public IPv4 or IPv6 addresses, with a warning about instances that have none. A tag without a
+    // match finds nothing, and `port` applies to every address.
+    assert_address_types_no_match_and_port(&fleet, &server);
 }
 
-fn check_address_types(fleet: &Fleet, server: &dyn Fn(&Value) -> bool) {
+fn assert_address_types_no_match_and_port(fleet: &Fleet, server: &dyn Fn(&Value) -> bool) {
     let bare = vec!["warning: 260 of 270 instances have no public_v4 address".to_owned()];
     let public = fleet.assert_finds(
         "tag.chronik=server addr_type=public_v4",
@@ -604,6 +606,8 @@ fn aws_polls_share_a_cluster_wide_rate_limit() {
 
     let cadence = spec.connect(default_port).unwrap().cadence();
 
+    // `floor` is the minimum poll interval, and `settled` the interval once the agent has found its peers. `rationed`
+    // says whether all agents share one API quota.
     let wanted = Cadence {
         floor: Duration::from_secs(15),
         settled: Duration::from_secs(300),

@@ -57,6 +57,7 @@ async fn classifies_error_responses_and_recovers() {
     let clock = "this host's clock is wrong: set it with NTP (";
     let expired = "the credentials have expired, or this host's clock is wrong";
 
+    // Each row has EC2's reply, the number of requests before the poll gives up, and the error's kind and beginning.
     for (reply, attempts, kind, message) in [
         (
             refusal(503, "RequestLimitExceeded"),
@@ -317,6 +318,7 @@ async fn repeated_page_token_gives_a_partial_list() {
 /// Only the first 16 warnings are reported, and the one that marks the list as partial must be among them.
 #[tokio::test]
 async fn cycle_of_page_tokens_is_partial_despite_many_warnings() {
+    // Each page has 20 invalid addresses and a valid one. The tokens are t0, t1 and t0, so the third page is the last.
     let invalid = "<item><privateIpAddress>junk</privateIpAddress></item>".repeat(20);
     let ec2 = HttpDouble::start(move |_, earlier_requests| {
         let instances = format!("<instancesSet>{invalid}");

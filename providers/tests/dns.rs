@@ -77,6 +77,7 @@ async fn resolves_srv_records() {
         async move { discover_once(&spec).await }
     };
 
+    // The targets of `_gossip` are n1, n2 and n3. `gossip_seeds` has their four addresses, lowest priority first.
     assert_eq!(resolve("_gossip._udp.svc.test").await, Ok(gossip_seeds()));
     assert_eq!(
         resolve("_gossip._udp.svc.test.").await,
@@ -96,6 +97,7 @@ async fn resolves_srv_records() {
         "an alias for the target"
     );
 
+    // The only target of `_none` is `.`, which means that the service is not offered.
     assert_eq!(
         resolve("_none._udp.svc.test").await,
         Ok(seeds(&[], ZONE_TTL, &[])),

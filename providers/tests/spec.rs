@@ -278,7 +278,7 @@ const MISTAKES: &[(&str, &str, &str)] = &[
 ];
 
 /// Parses `provider=` followed by `rest`, unless that provider is not in this build.
-fn parse_if_built(rest: &str) -> Option<Result<Spec, SpecError>> {
+fn parse_with_provider_prefix(rest: &str) -> Option<Result<Spec, SpecError>> {
     Some(Spec::parse(&format!("provider={rest}")))
         .filter(|it| !matches!(it, Err(SpecError::NotBuilt { .. })))
 }
@@ -288,12 +288,15 @@ fn parse_if_built(rest: &str) -> Option<Result<Spec, SpecError>> {
 #[test]
 fn hints_lead_to_a_valid_spec() {
     for (wrong, hint, corrected) in MISTAKES {
-        let Some(corrected) = parse_if_built(corrected) else {
+        let Some(corrected) = parse_with_provider_prefix(corrected) else {
             continue;
         };
         assert_eq!(corrected.unwrap().doubts(), [""; 0], "{wrong}");
 
-        let error = parse_if_built(wrong).unwrap().unwrap_err().to_string();
+        let error = parse_with_provider_prefix(wrong)
+            .unwrap()
+            .unwrap_err()
+            .to_string();
         assert!(error.ends_with(hint), "{wrong}: {error}");
     }
 }
@@ -306,7 +309,11 @@ fn other_name_for_a_provider_suggests_the_real_one() {
         ("GCP", "gce"),
         ("kubernetes", "k8s"),
     ] {
-        let error = parse_if_built(name).unwrap().unwrap_err().to_string();
+        // The spec is `provider=NAME`. Only a known provider that is not in this build would give `None`.
+        let error = parse_with_provider_prefix(name)
+            .unwrap()
+            .unwrap_err()
+            .to_string();
 
         assert!(
             error.contains(&format!("did you mean `{meant}`?")),
@@ -391,7 +398,8 @@ fn doubtful_values_are_accepted_with_a_warning() {
             "`_a._udp.b` is read as a host name: for its SRV records, write provider=dns",
         ),
     ] {
-        let Some(spec) = parse_if_built(rest) else {
+        // A provider that is not in this build is skipped.
+        let Some(spec) = parse_with_provider_prefix(rest) else {
             continue;
         };
         let doubts = spec.unwrap().doubts();
@@ -580,6 +588,7 @@ mod aws {
             "provider=aws: no task to look for: add ecs_family=NAME, or tag_key=KEY tag_value=VALUE",
         );
 
+        // The keys of each case are appended to the valid spec `provider=aws tag.a=b`.
         for (keys, problem) in [
             (
                 "service=ecs ecs_family=a page_size=5",
@@ -621,6 +630,7 @@ mod aws {
         assert!(!debug.to_lowercase().contains("hunter"), "{debug}");
 
         // A printed spec cannot be used again, and a syntax error does not show the secret.
+        // These keys follow `provider=aws tag.a=b`, which the column includes.
         assert_extra_keys_rejected(
             "access_key_id=<redacted> secret_access_key=x",
             "access_key_id: this is the placeholder for a redacted secret: give the secret, env:NAME or file:PATH",
@@ -683,6 +693,7 @@ mod aws {
 
     #[test]
     fn rejects_invalid_credential_combinations() {
+        // The keys of each case are appended to the valid spec `provider=aws tag.a=b`.
         assert_extra_keys_rejected(
             "access_key_id=a",
             "provider=aws: access_key_id cannot be used alone: add secret_access_key",
@@ -703,6 +714,7 @@ mod aws {
 
     #[test]
     fn rejects_invalid_values() {
+        // The keys of each case are appended to the valid spec `provider=aws tag.a=b`.
         assert_extra_keys_rejected(
             "addr_type=private",
             "provider=aws: addr_type: `private` is not an address type: the types are private_v4, public_v4, private_v6, \

@@ -78,6 +78,8 @@ fn minimum_poll_interval_is_one_second() {
 
     let cadence = static_list.connect(default_port).unwrap().cadence();
 
+    // `floor` is the minimum poll interval, and `settled` the interval once the agent has found its peers. `rationed`
+    // says whether all agents share one API quota.
     let wanted = Cadence {
         floor: Duration::from_secs(1),
         settled: Duration::from_secs(30),

@@ -224,8 +224,11 @@ mod tests {
     #[test]
     fn parse_error_names_the_line() {
         let unclosed_header = "[profile x\n";
+        let profile_name = "x";
 
-        let error = settings(unclosed_header, "x").profiles.unwrap_err();
+        let error = settings(unclosed_header, profile_name)
+            .profiles
+            .unwrap_err();
 
         assert!(error.contains("line 1"), "{error}");
     }

@@ -401,7 +401,10 @@ mod tests {
     }
 
     /// Returns the addresses and the warnings for two instances that have these IPv6 addresses.
-    fn list(ipv6_by_instance: [&[&str]; 2], addr_type: AddrType) -> (Vec<String>, Vec<String>) {
+    fn addrs_and_warnings(
+        ipv6_by_instance: [&[&str]; 2],
+        addr_type: AddrType,
+    ) -> (Vec<String>, Vec<String>) {
         let mut listing = Ec2InstanceListing::default();
         for ipv6 in ipv6_by_instance {
             listing.add(&instance(ipv6), addr_type);
@@ -416,6 +419,7 @@ mod tests {
 
     #[test]
     fn private_v6_selects_unique_local_and_public_v6_selects_all() {
+        // Only fd00::1 is a unique local address, so the second instance has none.
         let ipv6_by_instance: [&[&str]; 2] = [
             &["2001:db8::1", "fd00::1", "fd00::1"],
             &["2001:db8::2", "junk"],
@@ -424,11 +428,11 @@ mod tests {
         let missing = "1 of 2 instances have no private_v6 address; 1 of them have an IPv6 address: \
             addr_type=public_v6 selects those";
 
-        let (addrs, warnings) = list(ipv6_by_instance, AddrType::PrivateV6);
+        let (addrs, warnings) = addrs_and_warnings(ipv6_by_instance, AddrType::PrivateV6);
         assert_eq!(addrs, ["[fd00::1]:7946"]);
         assert_eq!(warnings, [invalid, missing]);
 
-        let (addrs, warnings) = list(ipv6_by_instance, AddrType::PublicV6);
+        let (addrs, warnings) = addrs_and_warnings(ipv6_by_instance, AddrType::PublicV6);
         assert_eq!(
             addrs,
             ["[2001:db8::1]:7946", "[2001:db8::2]:7946", "[fd00::1]:7946"]
@@ -483,11 +487,11 @@ mod tests {
             &["2001:db8::2", "junk"],
         ];
 
-        let (addrs, warnings) = list(ipv6_by_instance, AddrType::PrivateV4);
+        let (addrs, warnings) = addrs_and_warnings(ipv6_by_instance, AddrType::PrivateV4);
         assert_eq!(addrs, ["10.0.0.1:7946"]);
         assert!(warnings.is_empty(), "{warnings:?}");
 
-        let (addrs, warnings) = list(ipv6_by_instance, AddrType::PublicV4);
+        let (addrs, warnings) = addrs_and_warnings(ipv6_by_instance, AddrType::PublicV4);
         let missing = "2 of 2 instances have no public_v4 address; 2 of them have an IPv6 address: \
             addr_type=public_v6 selects those";
         assert!(addrs.is_empty(), "{addrs:?}");

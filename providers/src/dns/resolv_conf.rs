@@ -187,6 +187,8 @@ mod tests {
     #[test]
     fn resolves_ipv6_zone_to_interface_index() {
         assert_eq!(servers("nameserver fe80::53%7"), ["[fe80::53%7]:53"]);
+
+        // The loopback interface has the index 1.
         assert_eq!(servers("nameserver fe80::53%lo"), ["[fe80::53%1]:53"]);
 
         // A server with an invalid zone is skipped, which leaves the default.

@@ -224,8 +224,10 @@ mod tests {
     #[test]
     fn ignores_records_for_other_names() {
         let ttl = 30;
+        let unrelated_ttl = 1;
+        let alias_ttl = 60;
         let expected = [("10.0.0.1".to_owned(), ttl)];
-        let unrelated = a_record("x.test.", "10.0.0.6", 1);
+        let unrelated = a_record("x.test.", "10.0.0.6", unrelated_ttl);
 
         // The query is for `m.test.`, and names are compared without case.
         let mixed = vec![unrelated.clone(), a_record("M.test.", "10.0.0.1", ttl)];
@@ -236,8 +238,8 @@ mod tests {
 
         let chain = vec![
             a_record("Y.other.", "10.0.0.1", ttl),
-            cname("x.test.", "y.OTHER.", 60),
-            cname(QUERIED, "X.test.", 60),
+            cname("x.test.", "y.OTHER.", alias_ttl),
+            cname(QUERIED, "X.test.", alias_ttl),
         ];
         assert_eq!(
             addresses_and_ttls(chain),
@@ -328,9 +330,11 @@ mod tests {
     #[test]
     fn error_code_overrides_the_records_of_a_response() {
         for code in [ResponseCode::Refused, ResponseCode::ServFail] {
-            let answers = vec![a_record(QUERIED, "10.0.0.1", 1)];
+            let ttl = 1;
+            let answers = vec![a_record(QUERIED, "10.0.0.1", ttl)];
+            let authorities = vec![];
 
-            let class = classify_records(code, answers, vec![]);
+            let class = classify_records(code, answers, authorities);
 
             assert_eq!(class, DnsResponseClass::ErrorCode(code), "{code}");
         }

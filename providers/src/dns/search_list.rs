@@ -140,6 +140,7 @@ mod tests {
 
     #[test]
     fn search_domain_is_skipped_if_the_name_would_be_too_long() {
+        // Four labels of 60 letters fit the limit of 253 characters for a name, but not with the search domain.
         let long = format!("{}.", ["a".repeat(60).as_str(); 4].join("."));
         let ndots = 1;
         let conf = conf(&["example.com."], ndots);

@@ -399,7 +399,7 @@ mod tests {
     use super::*;
 
     /// Returns the parsed pairs, or the error's column and message.
-    fn outcome(text: &str) -> Result<Vec<(String, String)>, String> {
+    fn parse_pairs(text: &str) -> Result<Vec<(String, String)>, String> {
         parse(text)
             .map(|pairs| pairs.into_iter().map(|p| (p.key, p.value)).collect())
             .map_err(|e| format!("{}: {}", e.column, e.fault))
@@ -410,7 +410,7 @@ mod tests {
             .iter()
             .map(|(k, v)| (String::from(*k), String::from(*v)))
             .collect();
-        assert_eq!(outcome(text), Ok(pairs), "{text}");
+        assert_eq!(parse_pairs(text), Ok(pairs), "{text}");
     }
 
     #[test]
@@ -456,8 +456,9 @@ mod tests {
 
     #[test]
     fn syntax_errors_report_their_column() {
+        // An error is shown as `COLUMN: MESSAGE`. Columns count characters, from 1.
         let assert_fault =
-            |text, message: &str| assert_eq!(outcome(text), Err(message.to_owned()), "{text}");
+            |text, message: &str| assert_eq!(parse_pairs(text), Err(message.to_owned()), "{text}");
 
         assert_fault(
             "provider=aws foo",
@@ -525,7 +526,7 @@ mod tests {
             "secret=x hunter2",
             "secret=\"hunter2\\q\"",
         ] {
-            let fault = outcome(text).unwrap_err();
+            let fault = parse_pairs(text).unwrap_err();
 
             assert!(!fault.contains("hunter2"), "{text}: {fault}");
         }
@@ -540,13 +541,13 @@ mod tests {
                 text.push(' ');
             }
 
-            let read: BTreeMap<_, _> = outcome(&text).unwrap().into_iter().collect();
+            let read: BTreeMap<_, _> = parse_pairs(&text).unwrap().into_iter().collect();
             prop_assert_eq!(read, pairs);
         }
 
         #[test]
         fn arbitrary_text_does_not_panic(text in any::<String>()) {
-            let _ = outcome(&text);
+            let _ = parse_pairs(&text);
         }
     }
 }

@@ -76,6 +76,8 @@ fn environment_with_profiles(name: &str) -> AwsTestEnvironment {
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn selects_same_credentials_and_region_as_boto3() {
+    // The profiles `default` and `two` have static keys, and `process` has a command. The profile `role` assumes a role
+    // with the keys of `two`, and `both` with those of `process`.
     let setup = environment_with_profiles("found");
     let [id, secret] = ACCESS_KEY_VARIABLES;
     let region = ("AWS_REGION", "us-east-1");
@@ -244,6 +246,7 @@ fn profile_with_several_sources_assumes_its_role() {
 
         let output = setup.poll("", &[]);
 
+        // The EC2 double returns this address for a request that is signed with the key from STS.
         assert_eq!(
             output.addrs,
             [format!("{IP_FOR_ASSUMED_ROLE}:7946")],
@@ -412,6 +415,7 @@ fn error_names_the_file_and_the_command() {
     let setup = AwsTestEnvironment::new("files");
     let broken = "the AWS configuration files cannot be parsed: error parsing ";
 
+    // Each check polls with the given spec keys and environment variables, and expects all fragments in the error.
     // A syntax error in the credentials file is reported with or without a region in the spec.
     setup.write_aws_file("credentials", "[default\naws_access_key_id=A\n");
     assert_poll_fails_with(

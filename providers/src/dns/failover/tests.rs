@@ -119,6 +119,7 @@ async fn resolves_if_any_server_works() {
         &[Code(Refused), Good],
         &[Code(NotImp), Good],
         &[Code(FormErr), Good],
+        // A lame server returns an empty response that proves nothing.
         &[Lame, Good],
         &[Closed, Good],
         &[TruncatedWithoutTcp, Good],
@@ -143,6 +144,7 @@ async fn resolves_if_any_server_works() {
         &[LoseDatagrams(1)],
         &[LoseDatagrams(4)],
         &[LoseDatagrams(1), Code(NXDomain)],
+        // The `Edns` servers fail or ignore a query with EDNS, but answer a plain one.
         &[EdnsCode(FormErr)],
         &[EdnsCode(NotImp)],
         &[EdnsCode(BADVERS)],
@@ -356,6 +358,8 @@ async fn hickory_alone_stops_at_the_first_bad_server() {
 
     assert!(ask_hickory(&[Good], ONE_AT_A_TIME).await.is_ok());
 
+    // Each row lists the servers in order. Our client resolves the name with them, and hickory does not. A lame server
+    // returns an empty response that proves nothing.
     assert_only_ours_resolves(
         &[
             &[Code(ServFail), Good],
