@@ -287,6 +287,8 @@ impl EventLoop {
 
         // Every member verifies each version of this agent's tags, so set them before it joins.
         self.publisher.apply_results(&mut self.machine, now());
+        self.publisher
+            .apply_operator_results(&mut self.machine, now());
         self.publisher.announce_providers(&mut self.machine, now());
 
         while !self.leaving.is_done {
@@ -800,16 +802,18 @@ impl EventLoop {
         };
         self.liveness.service_manager.tell(stage);
 
-        // `apply_results` passes the other tasks' latest results to the state machine: the gossip tags for a detach,
-        // for the endpoint checks and for the operator's features, and any request to replace a voter. A leaving node
-        // has already told gossip that it is going, and keeps the tags that it had. It still publishes snapshots, which
-        // show local clients that it is leaving.
+        // The other tasks' results become gossip tags. A leaving node has already told gossip that it is going, and keeps
+        // the tags that it had. It still publishes snapshots, which show local clients that it is leaving.
         if !is_leaving {
             self.publisher.apply_results(&mut self.machine, now);
         }
         let needs_snapshot = self.publisher.begin_refresh(&self.machine, now);
         if !needs_snapshot {
             return;
+        }
+        if !is_leaving {
+            self.publisher
+                .apply_operator_results(&mut self.machine, now);
         }
 
         // This updates the members' last contact and round-trip times, which change without a new membership index.

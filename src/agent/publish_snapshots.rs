@@ -129,10 +129,8 @@ impl Publisher {
     }
 
     /// Passes the other tasks' latest results to the state machine: the gossip tags for a detach and for the endpoint
-    /// checks, any request to replace a voter, and what the operator announces. The last also reaps terminated members.
+    /// checks, and any request to replace a voter.
     pub(super) fn apply_results(&mut self, machine: &mut Machine, now: Instant) {
-        let last = self.snapshots.borrow().clone();
-
         self.publish_join_results(machine.gossip());
 
         let detach = *self.channels.detach.borrow();
@@ -151,6 +149,11 @@ impl Publisher {
         machine.set_cloud_tags(&self.channels.cloud_tags.borrow(), now);
 
         machine.request_succession(*self.channels.succession_request.borrow());
+    }
+
+    /// Gossips what the operator announces, and reaps terminated members. This reads the tags of every member.
+    pub(super) fn apply_operator_results(&mut self, machine: &mut Machine, now: Instant) {
+        let last = self.snapshots.borrow().clone();
         self.operator
             .announce(machine, self.server.as_deref(), &last.encryption, now);
     }
@@ -304,7 +307,8 @@ impl Publisher {
 
         let taken = self.snapshots.borrow().taken;
         let members = machine.membership().members.len();
-        self.has_discovery_news() || self.schedule.is_due(taken, members, now)
+        let has_operator_news = self.operator.take_news(machine);
+        has_operator_news || self.has_discovery_news() || self.schedule.is_due(taken, members, now)
     }
 
     /// A provider's poll gets a snapshot, but does not end the fleet's rest.

@@ -14,7 +14,7 @@ use chronik_rules::{
     status::Status,
     survivors::{MajorityWatch, Position},
 };
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::{
     backup::{state::RecoveryQuery, task::host_update::PendingUpdate},
@@ -34,6 +34,7 @@ use crate::{
 
 pub(crate) struct LoopHooks {
     state: Arc<OperatorState>,
+    state_changes: watch::Receiver<()>,
     updates: mpsc::Receiver<PendingUpdate>,
     queries: mpsc::Receiver<RecoveryQuery>,
     status: StatusTracker,
@@ -65,6 +66,7 @@ impl LoopHooks {
         queries: mpsc::Receiver<RecoveryQuery>,
     ) -> Self {
         Self {
+            state_changes: state.subscribe(),
             state,
             updates,
             queries,
@@ -143,6 +145,12 @@ impl LoopHooks {
     pub(crate) fn is_poll_inconclusive(&self) -> bool {
         let health = &self.state.repair.get().server_health;
         health.state == LocalServerState::Unknown && !health.has_timed_out
+    }
+
+    /// Returns true if a feature's state has changed since the last call, or the state machine waits for the cloud.
+    pub(crate) fn take_news(&mut self, machine: &Machine) -> bool {
+        let has_changed = self.state_changes.borrow_and_update().has_changed();
+        has_changed || machine.inventory_request().is_some()
     }
 
     /// Publishes the features' results in gossip, and reaps terminated members.

@@ -188,13 +188,15 @@ impl PeerViewBuilder<'_> {
     /// membership event.
     pub(super) fn has_aged(&self, bootstrap: &Bootstrap, now: Instant) -> bool {
         let view = bootstrap.peer_view();
-        let me = self.gossip.me().id;
 
-        // Only a ballot needs direct contact, and only with servers.
-        let members = self.membership.members.values();
-        for member in members.filter(|member| member.role == Role::Server) {
-            let contact_in_view = view.nodes.get(&member.id).map(|node| node.contact);
-            if member.id != me && contact_in_view != Some(self.contact(member, now)) {
+        // Only a ballot needs direct contact, and only with servers. A new member changes the membership's index.
+        for (id, node) in &view.nodes {
+            if node.role != Role::Server {
+                continue;
+            }
+
+            let member = self.membership.members.get(id);
+            if member.is_some_and(|member| self.contact(member, now) != node.contact) {
                 return true;
             }
         }

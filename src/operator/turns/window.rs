@@ -123,11 +123,6 @@ impl Maintenance {
         self.refresh_tag(is_server, now);
     }
 
-    /// Returns true if there is no window, not even an ended one.
-    pub(crate) fn is_unset(&self) -> bool {
-        self.window.is_none()
-    }
-
     /// Merges another member's tag into this agent's window. A higher version replaces the window, the same version can
     /// only shorten it, and a lower one is ignored. An agent without a window adopts only an open one.
     fn adopt(&mut self, tag: WindowTag, now: Instant) {

@@ -14,20 +14,11 @@ const MIN_LOGGED_CHANGE: Duration = Duration::from_secs(60);
 pub(crate) struct MaintenanceRelay {
     /// The end of the open window, as last logged.
     logged: Option<Instant>,
-    /// The index of the membership that was merged last.
-    merged_index: Option<u64>,
 }
 
 impl MaintenanceRelay {
     /// Merges the members' tags into the window, and publishes this node's tag if it has changed.
     pub(crate) fn sync(&mut self, machine: &mut Machine, turns: &Turns, now: Instant) {
-        // Without a window, only a change of the members can bring one.
-        let index = Some(machine.membership().index);
-        if index == self.merged_index && turns.window().is_unset() {
-            return;
-        }
-        self.merged_index = index;
-
         turns
             .window
             .update(|window| window.merge(machine.membership(), machine.me().id, now));
