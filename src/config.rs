@@ -460,6 +460,7 @@ mod tests {
         // A build without the AWS provider rejects the spec, and its error must not leak the secret either.
         let config = resolve([("retry-join", spec), ("http-token-file", "/t")]);
 
+        // "retry" shows that the output covers the setting that has the secret.
         let printed = format!("{config:?}");
         assert!(printed.contains("retry"), "{printed}");
         assert!(!printed.contains("hush-hush"), "{printed}");
@@ -618,6 +619,8 @@ mod tests {
         };
 
         assert_eq!(endpoints(&[("server", "etcd")]), "peer=:2380 client=:2379");
+
+        // `etcd-peer` is another name for `peer`, so it replaces that default.
         assert_eq!(
             endpoints(&[("server", "etcd"), ("endpoint", "etcd-peer=db1:1")]),
             "etcd-peer=db1:1 client=:2379"

@@ -412,6 +412,7 @@ mod tests {
 
         let (_, warnings) = read(&host_and_100_numbers).unwrap();
 
+        // Each number is invalid. The first `MAX_REPORTED` (8) get a warning each, and a last one counts the other 92.
         assert_eq!(
             warnings[0],
             "line 1: `8301` is a number, not an address: write a port as HOST:PORT"

@@ -197,7 +197,8 @@ mod tests {
 
     #[tokio::test]
     async fn timeout_kills_command_and_its_children() {
-        // The unique duration identifies this test's processes.
+        // The duration is far longer than the test, and identifies its processes. `wait_for_processes_to_exit` panics
+        // if one of them survives.
         let mark = format!("84{}", std::process::id());
 
         for command in [

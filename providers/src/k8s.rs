@@ -283,6 +283,7 @@ mod tests {
         }));
         let uids_in_namespace = BTreeSet::new();
 
+        // A UID that the namespace lacks is normally `Gone`. `Exists` means that the pod may run again.
         assert_eq!(
             presence("deleted", &selected, &uids_in_namespace),
             Presence::Exists

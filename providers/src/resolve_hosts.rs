@@ -198,6 +198,8 @@ mod tests {
         indexes
     }
 
+    /// A poll stops waiting after the soft timeout, once it has an address. If the previous poll also exceeded the soft
+    /// timeout, it waits for all lookups, up to the hard timeout.
     #[tokio::test]
     async fn slow_lookups_are_skipped_on_first_poll_and_awaited_on_next() {
         let resolver = HostNameResolver {
@@ -223,6 +225,7 @@ mod tests {
         let finished = indexes_finished_in_time(&resolver, &[slow_ms, hanging_ms]).await;
         assert_eq!(finished, [0], "it waits for the first address");
 
+        // The last poll was slow, so the next one waits even for the hanging lookup.
         let resolver = HostNameResolver {
             hard_timeout: Duration::from_millis(100),
             ..resolver

@@ -52,8 +52,9 @@ fn single_error_line(output: &Output, code: i32) -> &str {
     line
 }
 
-/// The mock of EC2 has 270 running instances tagged `chronik=server`, and a few others. `assert_finds` polls with the
-/// given keys, and expects the given type of address of exactly the instances that match the predicate.
+/// moto, the mock of EC2, has 270 running instances tagged `chronik=server`. Five of them have `env=prod`, and two of
+/// those the owner `a=b`. Four more servers are stopped, and five instances are tagged `chronik=Server`. `assert_finds`
+/// polls with the given keys, and expects the given type of address of exactly the instances that match the predicate.
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn filters_and_paginates_270_instances() {
@@ -62,7 +63,7 @@ fn filters_and_paginates_270_instances() {
     let server =
         |instance: &Value| tag(instance, "chronik", "server") && instance["state"] == "running";
 
-    // go-discover reads only the first page. moto paginates, so the next assertion proves that all pages are read.
+    // The first page has only 100 instances, so finding 270 proves that all pages are read.
     assert_eq!(fleet.first_page_len, 100);
     let all = FleetPollSummary {
         addrs: 270,
@@ -312,12 +313,14 @@ fn reports_instance_without_iam_role() {
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn reports_that_no_source_has_a_region() {
+    // Neither the spec nor the environment has a region, and the last source, instance metadata, is disabled.
     let output = discover(
         "provider=aws tag.a=b",
         ONE_POLL,
         &[("AWS_EC2_METADATA_DISABLED", "true")],
     );
 
+    // `NO_REGION` is the start of the error, "no region in the spec, AWS_REGION, …", up to an opening parenthesis.
     let reason = "AWS_EC2_METADATA_DISABLED disables instance metadata)";
     assert_eq!(
         single_error_line(&output, EXIT_POLL_FAILED),
@@ -529,6 +532,7 @@ fn spec_profile_overrides_environment_keys() {
         )
     };
 
+    // The exit code 0 means that an address was found, so the profile's key was used.
     let named = poll("profile=there");
     assert_eq!(named.code, 0, "{named:?}");
     assert_eq!(named.stderr_lines.len(), 0, "{named:?}");
@@ -539,6 +543,7 @@ fn spec_profile_overrides_environment_keys() {
         "without profile=, the environment wins"
     );
 
+    // An unknown profile is an error, with no fallback to the environment's keys.
     let missing = poll("profile=nope");
     assert!(
         single_error_line(&missing, EXIT_POLL_FAILED).contains("`nope`"),
@@ -549,6 +554,7 @@ fn spec_profile_overrides_environment_keys() {
 #[tokio::test]
 #[ignore = "needs moto and openssl: tests/run --all"]
 async fn instance_metadata_timeout_suggests_hop_limit() {
+    // Connections to this metadata endpoint time out. In a container, a low hop limit also causes a timeout.
     let hole = BlackHole::open().await;
     let env = [("AWS_EC2_METADATA_SERVICE_ENDPOINT", hole.url.as_str())];
 
@@ -606,8 +612,8 @@ fn aws_polls_share_a_cluster_wide_rate_limit() {
 
     let cadence = spec.connect(default_port).unwrap().cadence();
 
-    // `floor` is the minimum poll interval, and `settled` the interval once the agent has found its peers. `rationed`
-    // says whether all agents share one API quota.
+    // With `rationed: true`, the provider declares that all agents share one rate limit. `floor` is the minimum poll
+    // interval, and `settled` the interval once the agent has found its peers.
     let wanted = Cadence {
         floor: Duration::from_secs(15),
         settled: Duration::from_secs(300),

@@ -13,7 +13,8 @@ use crate::{
 
 const CLUSTERS: usize = 40;
 
-/// The account has 40 ECS clusters, and the task of cluster N has the address 10.0.0.N.
+/// A first poll has found servers in two of the account's 40 ECS clusters. The task of cluster N has the address
+/// 10.0.0.N.
 #[tokio::test]
 async fn refresh_searches_the_matching_clusters_and_one_more() {
     let account = Account::polled_with_servers_in(&["3", "20"]).await;
@@ -23,7 +24,8 @@ async fn refresh_searches_the_matching_clusters_and_one_more() {
         assert_eq!(account.refresh().await, ["10.0.0.3", "10.0.0.20"]);
     }
 
-    // One list of the clusters, and two calls for each of three clusters per poll.
+    // The clusters are listed once. Searching one takes two calls, to list and to describe its tasks, so six calls per
+    // refresh mean three clusters: the two with servers and one more.
     assert_eq!(account.ecs.requests() - calls_before, 1 + 10 * 6);
 }
 
@@ -32,6 +34,7 @@ async fn refresh_searches_the_matching_clusters_and_one_more() {
 async fn refresh_finds_another_cluster_within_one_round() {
     let account = Account::polled_with_servers_in(&["3"]).await;
 
+    // After the first poll, a server starts in cluster 1. A round is one refresh for each of the account's clusters.
     account.run_task("1", "server");
     for _ in 0..CLUSTERS {
         account.refresh().await;

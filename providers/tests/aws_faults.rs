@@ -194,6 +194,7 @@ async fn reports_unreachable_endpoint_and_recovers() {
 
 #[tokio::test]
 async fn reports_connect_timeout_and_recovers() {
+    // This port drops connection attempts without an answer, so they time out as if there were no route.
     let hole = BlackHole::open().await;
     let client = provider(&hole.url);
 
@@ -250,7 +251,7 @@ async fn failed_page_fails_the_whole_poll() {
     assert_poll_succeeds(client.as_ref()).await;
 }
 
-/// Also covers a missing CA bundle, which causes the same error.
+/// The EC2 double presents a newly generated certificate, which no CA of the system has signed.
 #[tokio::test]
 #[ignore = "needs openssl: tests/run --all"]
 async fn reports_untrusted_endpoint_certificate() {

@@ -16,6 +16,7 @@ const DISK: &str =
 /// its list of volumes may be incomplete, and is not used.
 #[tokio::test]
 async fn lists_volumes_only_while_they_are_attached() {
+    // `DISK` is the XML that attaches the volume vol-1.
     for (state, disk, is_known) in [
         ("running", DISK, true),
         ("stopped", DISK, true),
@@ -29,6 +30,7 @@ async fn lists_volumes_only_while_they_are_attached() {
             .await
             .unwrap();
 
+        // If the volumes are known, the entry has references to i-1 and vol-1. Otherwise, i-1 has no entry.
         let expected = is_known.then(|| INSTANCE_AND_VOLUME.map(str::to_owned).to_vec());
         assert_eq!(found.get("i-1"), expected.as_ref(), "{state} {disk}");
     }
@@ -92,8 +94,9 @@ async fn instance_and_volume_must_both_be_gone() {
     }
 }
 
-/// The provider asks about i-1 in the account 111 and the region us-east-1. "Not found" proves nothing if the stored
-/// references (`ACCOUNT/REGION/ID`) point elsewhere or are incomplete, so something may remain.
+/// EC2 answers "not found" for i-1 and its volume in the account 111 and the region us-east-1. That proves nothing if
+/// the stored references (`ACCOUNT/REGION/ID`) point elsewhere or are incomplete. `remains` then returns `Some` reason,
+/// whereas `None` would confirm that both are gone.
 #[tokio::test]
 async fn absence_counts_only_in_the_recorded_account_and_region() {
     for references in [
@@ -111,7 +114,7 @@ async fn absence_counts_only_in_the_recorded_account_and_region() {
         assert!(remaining.is_some(), "{references:?}");
     }
 
-    // A response without instances does not show which account answered.
+    // These references are correct, but a response without instances does not show which account answered.
     let empty_account = provider_receiving(response("DescribeInstances", "<reservationSet/>"));
     let references = INSTANCE_AND_VOLUME.map(str::to_owned);
     let remaining = empty_account.remains("i-1", &references).await.unwrap();
@@ -192,6 +195,7 @@ async fn lists_running_instances_whatever_their_tags() {
         ("terminated", vec![]),
     ] {
         let ec2 = HttpDouble::start(move |request, _| {
+            // The provider's spec has the filter `tag.a=b`, which this request must leave out.
             assert!(!request.body.contains("tag"), "{}", request.body);
             instance(state, "")
         });

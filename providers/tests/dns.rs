@@ -90,6 +90,7 @@ async fn resolves_srv_records() {
         "an alias for the service"
     );
 
+    // The target of `_target` is a CNAME for n1, which has these two addresses.
     let target = seeds(&["10.0.0.1:7001", "[fd00::1]:7001"], N1_TTL, &[]);
     assert_eq!(
         resolve("_target._udp.svc.test").await,
@@ -104,12 +105,14 @@ async fn resolves_srv_records() {
         "not offered"
     );
 
+    // The SRV record of `_zero` has a TTL of zero, and points to n2.
     let zero_ttl = 0;
     assert_eq!(
         resolve("_zero._udp.svc.test").await,
         Ok(seeds(&["10.0.0.2:7001"], zero_ttl, &[]))
     );
 
+    // `_part` has the target n1, and three that do not resolve.
     let part = seeds(
         &["10.0.0.1:7001", "[fd00::1]:7001"],
         N1_TTL,
@@ -128,6 +131,7 @@ async fn resolves_srv_records() {
         "some targets have no address"
     );
 
+    // The only target of `_lost` does not exist.
     let lost = "no target of _lost._udp.svc.test. has an address: missing.svc.test. does not exist (NXDOMAIN)";
     assert_eq!(resolve("_lost._udp.svc.test").await, failure(lost));
 
@@ -253,12 +257,15 @@ async fn recovers_after_name_server_restart() {
     );
 }
 
+/// The provider queries dnsmasq, which forwards to Knot, the server of the test zone, and caches its answers.
 #[tokio::test]
 #[ignore = "needs name servers: tests/run --all"]
 async fn resolves_through_caching_forwarder() {
     let knot = Knot::start();
     let dnsmasq = Dnsmasq::start(&knot);
 
+    // The first lookup fills the cache for the second. `gossip_seeds` has the service's addresses in the zone, and
+    // `N1_TTL` is the shortest TTL of their records.
     for cache in ["cold", "warm"] {
         let seeds = discover_once(&dnsmasq.spec("_gossip._udp.svc.test"))
             .await
@@ -411,12 +418,13 @@ async fn reports_closed_name_server_port() {
     assert_eq!(result, failure(&message));
 }
 
-/// Tests responses that contain records other than the requested ones.
+/// The queried name selects the server's faulty response.
 #[tokio::test]
 #[ignore = "needs name servers: tests/run --all"]
 async fn drops_unrelated_records_and_invalid_seeds() {
     let server = FaultNameServer::start();
 
+    // The response has `GOOD_ADDR` for this name, and an address for another name.
     let foreign = discover_once(&server.spec("foreign")).await;
     assert_eq!(
         foreign,
@@ -473,7 +481,8 @@ async fn failed_aaaa_query_keeps_a_records_and_warns() {
     assert_eq!(answer, Ok(seeds(&[GOOD_ADDR], GOOD_TTL, &[&warning])));
 }
 
-/// Each response has one alias, so the address takes a ninth query.
+/// The server answers `chain-N` with an alias for the next lower number, and `chain-0` with `GOOD_ADDR`. The address is
+/// thus N aliases away.
 #[tokio::test]
 async fn follows_eight_aliases_but_not_nine() {
     let server = FaultNameServer::start();

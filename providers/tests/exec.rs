@@ -93,8 +93,8 @@ fn exec_polls_share_a_cluster_wide_rate_limit() {
 
     let cadence = spec.connect(default_port).unwrap().cadence();
 
-    // `floor` is the minimum poll interval, and `settled` the interval once the agent has found its peers. `rationed`
-    // says whether all agents share one API quota.
+    // With `rationed: true`, the provider declares that all agents share one rate limit. `floor` is the minimum poll
+    // interval, and `settled` the interval once the agent has found its peers.
     let wanted = Cadence {
         floor: Duration::from_secs(15),
         settled: Duration::from_secs(60),

@@ -63,7 +63,7 @@ async fn rereads_replaced_file() {
         ["10.0.0.1:7946", "10.0.0.2:1"]
     );
 
-    // An editor truncates a file before writing it, so the last good result must remain in effect meanwhile.
+    // An editor truncates a file before writing it, so an empty file is an error instead of an empty list.
     fs::write(&path, "").unwrap();
     let empty = format!("file: {} lists no address", path.display());
     assert_eq!(poll_error(provider.as_ref()).await.to_string(), empty);

@@ -287,10 +287,14 @@ fn parse_with_provider_prefix(rest: &str) -> Option<Result<Spec, SpecError>> {
 /// Providers that are not in this build are skipped.
 #[test]
 fn hints_lead_to_a_valid_spec() {
+    // For example, `aws tag_name=a tag_value=b` gets the hint "did you mean `tag_key`?", and its correction is
+    // `aws tag_key=a tag_value=b`.
     for (wrong, hint, corrected) in MISTAKES {
         let Some(corrected) = parse_with_provider_prefix(corrected) else {
             continue;
         };
+
+        // `doubts` returns the spec's warnings.
         assert_eq!(corrected.unwrap().doubts(), [""; 0], "{wrong}");
 
         let error = parse_with_provider_prefix(wrong)
@@ -571,6 +575,7 @@ mod aws {
         let empty = "provider=aws tag_key=a tag_value=b service=ec2 region=\"\" addr_type=\"\" access_key_id=\"\" \
             secret_access_key=\"\" session_token=\"\" endpoint=\"\" profile=\"\" port=\"\"";
 
+        // If they counted as set, values such as the empty port and address type would be rejected.
         assert!(Spec::parse(empty).unwrap().connect(DEFAULT_PORT).is_ok());
     }
 
@@ -672,7 +677,8 @@ mod aws {
             "provider=aws: tag_value needs the tag's name: add tag_key=KEY",
         );
 
-        // This spec and the last one also have `tag.a=b`.
+        // `assert_extra_keys_rejected` appends its keys to `provider=aws tag.a=b`, which already filters on the tag
+        // `a`.
         assert_extra_keys_rejected(
             "tag_key=a tag_value=c",
             "provider=aws: tag_key=a and tag.a name the same tag: keep one",

@@ -982,21 +982,25 @@ fn canonical(from: SocketAddr) -> SocketAddr {
 mod tests {
     use super::*;
 
+    /// An agent whose address changes (a move) leaves the cluster. It then restarts if `is_moving` is set, or else
+    /// exits.
     #[test]
     fn second_move_does_not_turn_the_restart_into_an_exit() {
-        // A first change of address has begun a leave, which is to end in a restart.
+        // The first move requests a restart, and the deadline marks its leave as begun.
         let mut leaving = LeaveProgress::default();
         leaving.request_restart();
         leaving.deadline = Some(now());
 
+        // The address changes again during that leave.
         leaving.request_restart();
 
         assert!(leaving.is_moving, "the leave still ends in a restart");
     }
 
+    /// A change of address (a move) requests a restart. After its leave, the agent restarts only if `is_moving` is set.
     #[test]
     fn move_does_not_restart_an_agent_that_is_stopping() {
-        // The deadline shows that a leave has already begun.
+        // A deadline without `is_moving` means that the agent is already leaving in order to exit.
         let mut leaving = LeaveProgress {
             deadline: Some(now()),
             ..LeaveProgress::default()

@@ -144,7 +144,8 @@ mod tests {
 
     use super::*;
 
-    /// The rename takes the place of the read. If the new file's version were recorded, it would never be loaded.
+    /// A key file counts as changed, and is reloaded, while its version differs from the one that was recorded as
+    /// loaded.
     #[test]
     fn file_that_is_replaced_during_a_read_still_counts_as_changed() {
         let dir = tempfile::tempdir().unwrap();
@@ -153,7 +154,7 @@ mod tests {
         fs::write(&path, "old").unwrap();
         fs::write(&replacement, "new").unwrap();
 
-        // `with_version` runs the read, and returns the version of the file that is to count as loaded.
+        // `with_version` returns the version to record. Its closure normally reads the file, but here replaces it.
         let (loaded, ()) = with_version(&path, || fs::rename(&replacement, &path).unwrap());
 
         assert_ne!(loaded, key_file::version(&path));

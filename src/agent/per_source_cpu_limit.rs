@@ -177,6 +177,8 @@ fn thread_cpu_time() -> Duration {
 mod tests {
     use super::*;
 
+    /// A source is refused while its recorded CPU time is at least `BURST_ALLOWANCE`. That usage drains by one second
+    /// every `SHARE_DIVISOR` seconds.
     #[test]
     fn throttles_only_the_source_that_exceeded_its_share() {
         #[expect(
@@ -202,7 +204,7 @@ mod tests {
             "the allowance refills over time"
         );
 
-        // A source that has used twice its allowance must first pay off the excess.
+        // One allowance drains per `refill_time`, so a source that has used two is still at the limit after the first.
         set_usage(&mut limiter, 2 * BURST_ALLOWANCE, begin);
         let refill_time = BURST_ALLOWANCE * SHARE_DIVISOR;
         assert!(!limiter.allow(greedy, begin + refill_time));

@@ -88,6 +88,7 @@ mod tests {
         }
     }
 
+    /// `listed_at` has the time at which a provider last confirmed each address.
     #[test]
     fn partial_poll_does_not_renew_the_addresses_that_it_keeps() {
         let [kept, also_kept, added] = [1, 2, 3];
@@ -96,6 +97,8 @@ mod tests {
         let later = first + Duration::from_secs(60);
         tracker.update(&[report("aws", &[kept, also_kept], Some(first))]);
 
+        // This warning marks a poll as partial. Its report repeats the earlier addresses without confirming them, so
+        // only the added one gets the later time.
         let warnings = vec![Seeds::PARTIAL.to_owned()];
         let partial = ProviderReport {
             warnings,
@@ -112,11 +115,13 @@ mod tests {
             .into()
         );
 
+        // A complete poll renews the address that it lists, and drops the others.
         let complete = report("aws", &[kept], Some(later));
         let listed = tracker.update(&[complete]).listed_at;
         assert_eq!(listed, [(addr(kept), later)].into());
     }
 
+    /// `finds_all_hosts` is false if the providers may omit hosts of the cluster, as a handwritten `static` list may.
     #[test]
     fn only_a_manual_list_that_has_been_read_may_omit_hosts() {
         let finds_all = |report| {

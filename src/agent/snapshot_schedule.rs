@@ -50,9 +50,11 @@ mod tests {
         let [small_fleet, large_fleet, huge_fleet] = [40, 200, 10_000];
         let started = now();
         let schedule = SnapshotSchedule::new(started);
+
+        // The last snapshot is taken after `SETTLE_TIME` without activity, when the fleet counts as at rest.
         let taken = started + SETTLE_TIME;
 
-        // At rest, the interval grows with the number of members, up to a limit.
+        // The next is then due after 25 ms per member, which is one second for 40, but after `MAX_INTERVAL` at most.
         assert!(schedule.is_due(taken, small_fleet, taken + SECOND));
         assert!(!schedule.is_due(taken, large_fleet, taken + SECOND));
         assert!(schedule.is_due(taken, huge_fleet, taken + MAX_INTERVAL));

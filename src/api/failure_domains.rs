@@ -182,15 +182,17 @@ mod tests {
     fn voters_that_are_already_down_use_up_the_tolerance() {
         // Each voter's datacenter, zone and state. An empty name is unknown.
         let voters = [("", "a", ALIVE), ("", "b", DOWN), ("", "", ALIVE)];
+
+        // Two of three voters are alive, which is a bare quorum, so no further one may fail.
         let tolerated_failures = Some(0);
 
-        // Losing zone b costs nothing more, because its voter is already down.
+        // The quorum does not survive the loss of zone a. It survives that of zone b, whose voter is already down.
         assert_eq!(
             survives_loss_by_domain(&voters, tolerated_failures),
             [("zone a".to_owned(), false), ("zone b".to_owned(), true)]
         );
 
-        // Without a tolerance, no loss counts as survivable.
+        // `None` means that the quorum is already lost, so no loss is survivable.
         for (domain, survives) in survives_loss_by_domain(&voters, None) {
             assert!(!survives, "{domain}");
         }

@@ -275,6 +275,8 @@ mod tests {
         );
     }
 
+    /// A spec's parser would end a bare key at the space, so the key is put in double quotes like the value. Its own
+    /// double quotes and backslashes are escaped, so that they survive parsing.
     #[test]
     fn key_with_a_space_keeps_its_quotes_and_backslashes() {
         for (pair, expected) in [

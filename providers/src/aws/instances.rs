@@ -419,7 +419,7 @@ mod tests {
 
     #[test]
     fn private_v6_selects_unique_local_and_public_v6_selects_all() {
-        // Only fd00::1 is a unique local address, so the second instance has none.
+        // Both instances have the id i-1. Only fd00::1 is a unique local address, so the second instance has none.
         let ipv6_by_instance: [&[&str]; 2] = [
             &["2001:db8::1", "fd00::1", "fd00::1"],
             &["2001:db8::2", "junk"],
@@ -481,7 +481,8 @@ mod tests {
 
     #[test]
     fn deduplicates_private_v4_and_warns_of_missing_public_v4() {
-        // Both instances also have the private address 10.0.0.1, and no public IPv4 address.
+        // `addrs_and_warnings` gives both instances the private address 10.0.0.1, and no public IPv4 address. Their
+        // IPv6 addresses matter only for the hint in the warning.
         let ipv6_by_instance: [&[&str]; 2] = [
             &["2001:db8::1", "fd00::1", "fd00::1"],
             &["2001:db8::2", "junk"],

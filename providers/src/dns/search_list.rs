@@ -110,6 +110,7 @@ mod tests {
 
     #[test]
     fn candidate_order_matches_libc() {
+        // The final dot of an input is only notation: the mode decides whether the two search domains apply.
         let ndots = 2;
         let conf = conf(&["ns.svc.", "svc."], ndots);
 
@@ -164,6 +165,8 @@ mod tests {
         let ndots = 5;
         let searching = conf(&["ns.svc."], ndots);
 
+        // `NoSearch` means that the user wrote neither a final dot nor `search=yes`. The name is short, because it has
+        // fewer than `ndots` dots.
         assert!(hinted("a.b.svc.", DnsSearchMode::NoSearch, &searching));
 
         // There is no hint for a fully qualified name, for one with `ndots` dots, or without search domains.

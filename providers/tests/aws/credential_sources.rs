@@ -86,11 +86,14 @@ fn selects_same_credentials_and_region_as_boto3() {
     let arn = ("AWS_ROLE_ARN", "arn:aws:iam::1:role/r");
     let no_config = ("AWS_CONFIG_FILE", "/no/such");
     let no_credentials = ("AWS_SHARED_CREDENTIALS_FILE", "/no/such");
+
+    // `$CONTAINER` and `$IMDS` expand to the URLs of doubles of those credential services.
     let uri = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1");
     let metadata = ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "$IMDS");
     let empty = |name: &'static str| (name, "");
 
-    // The address that the EC2 double returns shows which credentials and region were used.
+    // Each row has a name, the environment, the expected address, and whether boto3 must find it too. The EC2 double
+    // chooses the address by the key and region that signed the request, so it shows which were used.
     let rows: [CredentialTestCase<'_>; 16] = [
         (
             "keys and region",
@@ -227,7 +230,7 @@ fn selects_same_credentials_and_region_as_boto3() {
     }
 }
 
-/// The source profile has static keys beside an unusable source, or is the role's own profile with a command.
+/// The default profile assumes a role through STS, with the credentials of its `source_profile`.
 #[test]
 fn profile_with_several_sources_assumes_its_role() {
     let setup = AwsTestEnvironment::new("mixed");
@@ -237,8 +240,10 @@ fn profile_with_several_sources_assumes_its_role() {
     let command = r#"echo '{"Version":1,"AccessKeyId":"AKIAPROC","SecretAccessKey":"s"}'"#;
 
     for source in [
+        // The source's static keys take precedence over a failing command, and over SSO.
         format!("{base}\ncredential_process = false"),
         format!("{base}\nsso_start_url = https://sso.invalid"),
+        // The profile is its own source, and a command of one or two lines prints the keys.
         format!("source_profile = default\ncredential_process = {command}"),
         format!("source_profile = default\ncredential_process = true\n  {command}"),
     ] {
@@ -291,6 +296,7 @@ fn assert_poll_fails_with(
     assert!(output.elapsed < Duration::from_secs(30), "{output:?}");
 }
 
+/// Each check polls with the given spec keys and environment variables, and expects all fragments in the error.
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn error_names_the_credential_source() {
@@ -326,6 +332,7 @@ fn error_names_the_credential_source() {
         &[&incomplete("AWS_SESSION_TOKEN"), "AWS_ACCESS_KEY_ID and"],
     );
 
+    // The keys are complete, but the environment's region is invalid.
     for bad in [
         "garbage value",
         "us-east-1 ",
@@ -513,6 +520,7 @@ fn error_names_the_proxy() {
     let closed = format!("http://user:secret@127.0.0.1:{}", free_port());
     let [id, secret] = ACCESS_KEY_VARIABLES;
 
+    // One proxy refuses every request, and the other is not listening. The error shows only their host and port.
     for (proxy, host) in [
         (&refusing, refusing.strip_prefix("http://").unwrap()),
         (&closed, closed.rsplit('@').next().unwrap()),
@@ -542,8 +550,8 @@ fn error_names_the_proxy() {
         assert!(line.contains(&message), "{line}");
         assert!(!line.contains("user:secret"), "{line}");
 
-        // When the proxy is bypassed, the error comes from the endpoint and does not name the proxy.
-        // The EC2 double rejects the unknown region, and echoes the key and the region.
+        // `NO_PROXY` exempts the local EC2 double. It rejects the unknown region with the message `KEY-REGION`, so
+        // `AKIAENV-xx` in the error shows that the request bypassed the proxy.
         let direct = [
             id,
             secret,
@@ -563,7 +571,8 @@ fn metadata_requests_bypass_the_proxy() {
     let requests_without_role = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&requests_without_role);
 
-    // The proxy refuses everything. A role's temporary key starts with ASIA.
+    // The proxy refuses everything. Requests to EC2 are signed with the role's key, which starts with ASIA. Metadata
+    // requests are unsigned, so they would be counted.
     let proxy = HttpDouble::start(move |request, _| {
         if !signer(request).starts_with("ASIA") {
             counted.fetch_add(1, Ordering::SeqCst);
@@ -581,7 +590,8 @@ fn metadata_requests_bypass_the_proxy() {
     let container = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1");
     let token = ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "token");
 
-    // Each poll obtains its credentials directly, and fails only at the request to EC2.
+    // The credentials come from the double of instance metadata, and then from that of the container's service. Each
+    // poll gets as far as the request to EC2, and reports the proxy's refusal of it.
     for source in [&[metadata][..], &[region, container, token]] {
         let variables = [&[proxy, no_proxy, no_config, no_credentials], source].concat();
         assert_poll_fails_with(
@@ -615,6 +625,7 @@ fn custom_ca_bundle_applies_to_ec2_and_sts() {
     });
     let sts = HttpDouble::start_tls(&identity, |request, _| sts(request));
 
+    // A poll exchanges the web identity at STS for the key ASIASTS, and then calls EC2 with that key.
     let poll = |environment: &[(&str, &str)]| {
         let url = sts.url();
         let variables = [
@@ -655,6 +666,8 @@ fn custom_ca_bundle_applies_to_ec2_and_sts() {
         ["10.0.0.1:7946"],
         "ca_bundle in the profile"
     );
+
+    // Both successful polls used the key from STS, so they trusted its certificate too.
     assert_eq!(signed_with_sts_key.load(Ordering::SeqCst), 2);
 
     let missing = poll(&[("AWS_CA_BUNDLE", "/no/such")]);
@@ -672,8 +685,8 @@ fn custom_ca_bundle_applies_to_ec2_and_sts() {
     );
 }
 
-/// Checks that the error names STS instead of EC2 when STS is unresponsive or unreachable, and that the poll has enough
-/// time to report it.
+/// The profile `role` must assume its role through STS before EC2 is called, but connections to STS time out. The
+/// poll's error must name STS instead of EC2.
 #[tokio::test]
 #[ignore = "needs moto and openssl: tests/run --all"]
 async fn sts_timeout_is_attributed_to_sts() {

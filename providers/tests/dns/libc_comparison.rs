@@ -129,10 +129,12 @@ fn link_local_name_server_is_reached_through_its_interface() {
     let mut network = IsolatedDnsNetwork::start();
     network.serve_link_local();
 
-    // The server listens on the interface named `black-hole`. It is queried over UDP, and with `use-vc` over TCP.
+    // The server listens at fe80::53 on an interface whose name is `black-hole`. It is queried over UDP, and with
+    // `use-vc` over TCP.
     for options in ["", "options use-vc\n"] {
         network.write_resolv_conf(&format!("nameserver fe80::53%black-hole\n{options}"));
 
+        // The name has two addresses. The C library finds both, which shows that the setup works.
         assert_eq!(
             network.resolve_with_libc("m.svc.test").len(),
             2,

@@ -88,6 +88,7 @@ mod tests {
 
     #[tokio::test]
     async fn failures_wait_for_a_complete_view_and_leave_out_the_members_that_are_back() {
+        // There is one handler, for all events.
         let handlers = Handler::all(&[AnyEventHook::parse("*=cat").unwrap()]);
         let mut dispatcher = Dispatcher::new(handlers.clone());
 
@@ -106,6 +107,7 @@ mod tests {
         dispatcher.dispatch(vec![failure], &snapshot.membership, is_view_complete);
         assert!(handlers[0].queue.borrow().is_empty());
 
+        // No new event arrives, so the handler receives the withheld one, reduced to the member that is still failed.
         let is_view_complete = true;
         dispatcher.dispatch(vec![], &snapshot.membership, is_view_complete);
         assert_eq!(handlers[0].next_batch().await[0].sentence, "node-2 failed");

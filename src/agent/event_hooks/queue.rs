@@ -73,6 +73,7 @@ mod tests {
         assert_eq!(runs, [vec![0, 1], vec![2], vec![3], vec![4], vec![5]]);
     }
 
+    /// A `SERVERS_CHANGED` event carries the whole list of servers, so a later one makes a queued one obsolete.
     #[test]
     fn new_list_replaces_the_waiting_one() {
         // Each run holds the queue positions of the events for one call of a handler.

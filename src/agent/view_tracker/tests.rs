@@ -20,7 +20,8 @@ use crate::{
 /// The number of the member whose agent leaves or fails. The observing agent is member 1.
 const DEPARTED: u8 = 3;
 
-/// The member's service keeps answering probes, so the member stays in the view until the hold ends.
+/// The agent of one of three members leaves or fails, but its service keeps answering probes. The view lists that
+/// member for `hold` more seconds, and then shrinks to two.
 #[test]
 fn service_outlives_its_agent_for_a_limited_time() {
     for (status, hold) in [(Left, 60), (Failed, 300)] {
@@ -40,16 +41,18 @@ fn service_goes_with_its_first_failed_probe() {
     let mut fleet = Fleet::of(3);
     fleet.service_ports = Pending;
 
-    // The member stays in the view while the probe of its service has no result.
+    // One member's agent leaves. The view still lists all three while the probe of its service has no result.
     fleet.set_status(DEPARTED, Left);
     assert_eq!(fleet.completeness_and_size(), (Complete, 3));
 
+    // The probe fails, and the view drops that member without any time passing.
     fleet.service_ports = Refused;
     fleet.update();
     assert_eq!(fleet.completeness_and_size(), (Complete, 2));
 }
 
-/// A member that left normally stays listed while its port is open, but that port now belongs to the successor.
+/// All service ports are open, which would normally keep a member in the view after its agent has left. Here, the
+/// address and its ports belong to a successor.
 #[test]
 fn new_agent_at_the_same_address_replaces_the_old_one() {
     let successor = 4;
@@ -58,10 +61,12 @@ fn new_agent_at_the_same_address_replaces_the_old_one() {
 
     fleet.set_status(DEPARTED, Left);
 
+    // The view has dropped the departed member at once. Without the shared address, it would still list four.
     assert_eq!(fleet.completeness_and_size(), (Complete, 3));
 }
 
-/// Members without endpoints cannot be probed. An agent that is itself cut off must not drop them as failed.
+/// Members without endpoints cannot be probed. The agent, member 1, must still list all five while it considers itself
+/// `CutOff`, because the failures that it sees may be its own.
 #[test]
 fn isolated_agent_keeps_members_without_endpoints_while_it_loses_and_regains_them() {
     let mut fleet = Fleet::of(5);
@@ -82,10 +87,12 @@ fn isolated_agent_keeps_members_without_endpoints_while_it_loses_and_regains_the
         );
     }
 
-    // The network heals, and the peers return one by one.
+    // With no live peer, the agent stays cut off even without the stale flag: 120 s is within the five minutes for
+    // which it assumes a partition.
     Arc::make_mut(&mut fleet.snapshot.quorum).stale = false;
     fleet.wait_seconds(120);
     for number in 2..=5 {
+        // The peers return 2 s apart. The agent would give up on the rest only after 3 s without an arrival.
         fleet.wait_seconds(2);
         assert_eq!(
             fleet.completeness_and_size(),
@@ -98,6 +105,8 @@ fn isolated_agent_keeps_members_without_endpoints_while_it_loses_and_regains_the
     assert_eq!(fleet.completeness_and_size(), (Complete, 5));
 }
 
+/// The agent, member 1 of 10, is left alone or with two peers. It concludes that it is itself `CutOff`, and keeps
+/// listing all ten.
 #[test]
 fn minority_is_cut_off_for_as_long_as_the_other_services_work() {
     for first_lost in [2, 4] {
@@ -105,6 +114,8 @@ fn minority_is_cut_off_for_as_long_as_the_other_services_work() {
 
         // Most agents seem to fail, but their services keep answering probes.
         fleet.set_statuses(first_lost..=10, Failed);
+
+        // This is far beyond the five minutes after which a failed member is otherwise dropped.
         fleet.wait_seconds(1_000);
 
         assert_eq!(
@@ -115,14 +126,17 @@ fn minority_is_cut_off_for_as_long_as_the_other_services_work() {
     }
 }
 
-/// The evidence against a partition is that other peers remain, that the members left, or that their hosts refuse
-/// connections.
+/// A fleet of ten shrinks. With evidence against a partition, the agent's view is `Complete` instead of `CutOff`, and
+/// lists only the remaining members, without any time passing.
 #[test]
 fn scale_in_with_any_evidence_is_complete_at_once() {
     for (remaining, status, ports) in [
+        // The evidence is that two peers are still alive.
         (3, Left, Unreachable),
         (3, Failed, Unreachable),
+        // The others announced their leave.
         (1, Left, Unreachable),
+        // Their hosts refuse connections, so the network works.
         (1, Failed, Refused),
     ] {
         let mut fleet = Fleet::of(10);
@@ -147,10 +161,11 @@ fn sole_survivor_drops_silent_services_at_once_and_stops_doubting_later() {
     let mut fleet = Fleet::of(2);
     fleet.service_ports = Unreachable;
 
+    // The view shrinks to the agent itself. It is marked `CutOff`, because the silence may be a partition.
     fleet.set_status(only_peer, Failed);
     assert_eq!(fleet.completeness_and_size(), (CutOff, 1));
 
-    // Silence may mean a partition, which the agent assumes for about five minutes.
+    // The agent doubts for 300 s, and waits 3 s more for arrivals. Then it accepts that it is alone.
     fleet.wait_seconds(303);
     assert_eq!(fleet.completeness_and_size(), (Complete, 1));
 }
@@ -190,11 +205,13 @@ fn restarted_agent_probes_the_members_that_are_still_restarting() {
     let mut fleet = Fleet::after_own_restart(3);
     fleet.service_ports = Pending;
 
-    // Of two remembered peers, one runs and one has left to restart. The view waits for the probe of its service.
+    // Of two remembered peers, one runs and one has left to restart. While the probe of the latter's service is
+    // pending, the view stays `Joining`, with only this agent and the running peer.
     fleet.set_status(running_peer, Alive);
     fleet.set_status(DEPARTED, Left);
     assert_eq!(fleet.completeness_and_size(), (Joining, 2));
 
+    // The service answers, so its member is listed although its agent is still away.
     fleet.service_ports = Open;
     fleet.update();
     assert_eq!(fleet.completeness_and_size(), (Complete, 3));
@@ -203,21 +220,26 @@ fn restarted_agent_probes_the_members_that_are_still_restarting() {
 #[test]
 fn restarted_agent_does_not_revive_a_dropped_member_whose_address_answers() {
     for status in [Left, Failed] {
+        // The fixture's agent has just restarted. It remembers only member 2, which is alive.
         let mut fleet = Fleet::of(2);
 
-        // Gossip reports a third member that this agent does not remember. Its service port is open.
+        // Gossip still reports a third member, which was dropped before the restart. Its service port is open.
         fleet.set_status(DEPARTED, status);
 
+        // The open port would keep a remembered member in the view, but this one is not added.
         assert_eq!(fleet.completeness_and_size(), (Complete, 2), "{status:?}");
     }
 }
 
-/// An agent that is among its own seeds finds nobody else. With a static list, it accepts after five minutes that it is
-/// alone.
+/// The provider lists this agent and another host, but the agent meets nobody. A static list may be outdated, so
+/// after 300 s the agent accepts that it is alone (`Complete`). A cloud's list is current, so it keeps searching
+/// (`Joining`).
 #[test]
 fn only_a_static_seed_stops_searching() {
     for (provider, expected) in [("static", Complete), ("aws", Joining)] {
         let mut fleet = Fleet::after_own_restart(1);
+
+        // The fixture's provider already lists another host. Add the agent's own address.
         let mut discovery = Arc::unwrap_or_clone(fixture::snapshot(1).discovery);
         discovery.providers[0].provider = provider;
         discovery.providers[0]
@@ -234,6 +256,7 @@ fn only_a_static_seed_stops_searching() {
     }
 }
 
+/// With more than 16 live members, only agents that have clients probe, so that a service is not flooded.
 #[test]
 fn agent_without_clients_probes_nothing_in_a_large_fleet() {
     let departed = 40;

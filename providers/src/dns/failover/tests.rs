@@ -198,6 +198,8 @@ async fn unresponsive_server_is_tried_last_in_later_queries() {
 
     let names = resolve_twenty_names(&servers).await;
 
+    // The silent server is configured first, but is asked only for the first name. For the other 19, the working server
+    // answers before the silent one has its turn.
     for query in silent.queries() {
         assert_eq!(query.name, names[0], "{query:?}");
     }
@@ -332,6 +334,7 @@ async fn a_dropped_query_leaves_no_tasks() {
             () = until(|| !server.queries().is_empty() && tasks() > before) => {}
         }
 
+        // The query's tasks must end. `until` panics before they would time out on their own.
         until(|| tasks() == before).await;
 
         // The server's own tasks must end before the next round counts them.
