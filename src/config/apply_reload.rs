@@ -147,6 +147,7 @@ mod tests {
         assert_eq!(repeated_changes, []);
     }
 
+    /// The policy is `--voters` and `--replace-failed`. If `--server` changes too, both keep their old values.
     #[test]
     fn membership_policy_is_reloaded_unless_the_kind_of_server_changes() {
         let before = config(&[

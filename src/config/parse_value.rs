@@ -687,6 +687,7 @@ mod tests {
             assert!(!levels.would_enable("hyper", &Level::DEBUG), "{text}");
         }
 
+        // A bare word must be a level. Taken for a module's name, this typo of `info` would be accepted.
         assert!(log_level("inof").is_err());
         assert!(log_level("chronik_agent=loud").is_err());
     }

@@ -157,6 +157,7 @@ mod tests {
         for (name, flags, is_fatal) in [
             ("BIN", &[][..], false),
             ("LOG_LEVL", &[], false),
+            // A common name in Kubernetes, so it is not taken for a typo of `CLUSTER_ID`.
             ("CLUSTER_IP", &[bootstraps], false),
             ("ENCRYPT_KEYFILE", &[("encrypt-key-file", "/k")], false),
             ("HTTP_TOKENFILE", &[], true),

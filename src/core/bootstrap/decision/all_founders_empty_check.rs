@@ -243,18 +243,20 @@ mod tests {
         (check, now)
     }
 
-    /// One round of responses cannot show that the other two founders were empty at the same moment.
+    /// The local founder asks the other two whether their servers are empty. They respond at different times, so one
+    /// round cannot show that both were empty at the same moment.
     #[test]
     fn check_passes_only_after_two_full_rounds() {
         let (mut check, now) = started_check();
         let EmptyDataRequests { number, holds, to } = check.poll_requests(now).unwrap();
-        assert!(!holds, "the first round holds back no server");
+        assert!(!holds, "the first round asks no peer to delay its start");
         assert_eq!(to, [id(FOUNDER_B), id(FOUNDER_C)]);
 
         check.record_response(id(FOUNDER_B), number, EMPTY);
         check.record_response(id(FOUNDER_C), number, EMPTY);
         assert!(!check.has_passed());
 
+        // The second round asks both again. B repeats its first response, which leaves both unconfirmed.
         let second_round = check.poll_requests(now).unwrap();
         check.record_response(id(FOUNDER_B), number, EMPTY);
         assert_eq!(second_round.to, [id(FOUNDER_B), id(FOUNDER_C)]);
@@ -265,7 +267,7 @@ mod tests {
         );
         assert!(
             second_round.holds,
-            "others are not started while this node is about to pass"
+            "the last round asks the peers to delay their starts"
         );
 
         check.record_response(id(FOUNDER_B), second_round.number, EMPTY);
@@ -276,11 +278,13 @@ mod tests {
         assert!(!check.has_passed());
     }
 
+    /// The check asks founders B and C whether their servers are empty. A restart discards all confirmations.
     #[test]
     fn negative_response_restarts_check() {
         let (mut check, now) = started_check();
         let EmptyDataRequests { number, .. } = check.poll_requests(now).unwrap();
 
+        // B confirms, C's response restarts the check, and B's response arrives a second time.
         check.record_response(id(FOUNDER_B), number, EMPTY);
         check.record_response(id(FOUNDER_C), number, NOT_EMPTY);
         check.record_response(id(FOUNDER_B), number, EMPTY);
@@ -288,7 +292,7 @@ mod tests {
         assert_eq!(
             check.unconfirmed(),
             [id(FOUNDER_B), id(FOUNDER_C)],
-            "a response to a request from before the restart is ignored"
+            "B's confirmation is discarded, and its duplicate is ignored"
         );
 
         let EmptyDataRequests { number, .. } = check.poll_requests(now + REQUEST_INTERVAL).unwrap();
@@ -312,7 +316,8 @@ mod tests {
         assert!(check.has_passed());
     }
 
-    /// The second round has been aborted while responses to both rounds are still in flight.
+    /// The check passes once founders B and C have responded as empty in two rounds. B aborts the second round while
+    /// responses to both rounds are still in flight.
     #[test]
     fn late_responses_are_ignored_after_negative_response() {
         let (mut check, now) = started_check();
@@ -335,6 +340,7 @@ mod tests {
             both_respond_empty(&mut check, number);
         }
 
+        // Had the late responses counted, the check would have passed, with no founder left unconfirmed.
         assert_eq!(check.unconfirmed(), [id(FOUNDER_B), id(FOUNDER_C)]);
     }
 
@@ -345,6 +351,7 @@ mod tests {
         let (mut check, now) = started_check();
         assert!(!check.is_start_held(now));
 
+        // A peer announces its check. Neither starting another local check nor ending it lifts the hold.
         check.record_peer_check(now);
         check.start([2; 16].into(), [id(FOUNDER_B)].into(), draw_random_number);
         assert!(check.is_start_held(now));
@@ -352,6 +359,7 @@ mod tests {
         check.reset();
         assert!(check.is_start_held(now));
 
+        // The hold ends only with time, and the agent is woken for that.
         let hold_ends = now + START_HOLD_DURATION;
         assert!(!check.is_start_held(hold_ends));
         assert_eq!(check.next_deadline(now), Some(hold_ends));

@@ -23,7 +23,8 @@ const NEWEST_INDEX: u64 = 99;
 /// The reports of three initial members and three voters, the history, and the checkpoint.
 const REPORTS_OF_OLD_CLUSTER: usize = 3 + 3 + KEPT_REPORTS + 1;
 
-/// Hosts 0 to 2 were the first voters, and each replacement swaps the oldest for the next host.
+/// Hosts 0 to 2 were the first voters, and each replacement swaps the oldest for the next host. All 28 hosts have
+/// reported, but old reports expire. `REPORTS_OF_OLD_CLUSTER` remain, however many voters were replaced.
 #[test]
 fn newcomer_learns_the_voters_from_a_state_of_fixed_size() {
     for scope in [WITH_KEY, WITHOUT_KEY] {
@@ -72,9 +73,11 @@ fn full_state_shrinks_when_it_is_opened_and_stays_small_when_it_is_sent_again() 
     let verified = upgraded.pull(sender, &full);
 
     assert_eq!(upgraded.voters(), [other_voter, sender, me]);
+    // Of 256 reports, 1,024 directives (`words`) and 100 retirements, only a fixed number of each is left.
     assert_eq!(shrunk.reports.len(), REPORTS_OF_OLD_CLUSTER);
     assert_eq!(shrunk.words.len(), KEPT_COMMANDS);
     assert_eq!(shrunk.retired.len(), KEPT_COMMANDS);
+    // The expired entries that the peer sent were neither verified nor stored.
     assert_eq!(verified, ReplicatedState::default());
     assert_eq!(*upgraded.state(), shrunk);
 }
@@ -86,6 +89,7 @@ fn newcomer_gets_through_a_full_state_despite_the_signature_budget() {
     let voters = [253, 254, 255];
     let sender = voters[1];
     let mut full = full_state_of_earlier_release();
+    // The newcomer's id is among those 256, but a new host has never reported.
     full.reports.remove(&id(OUTSIDER));
     let mut newcomer = Agent::new(OUTSIDER, WITH_KEY);
     newcomer.see(&voters);
@@ -96,12 +100,14 @@ fn newcomer_gets_through_a_full_state_despite_the_signature_budget() {
     // `pull` receives the state, and returns the entries whose signatures the agent had to verify.
     let verified = newcomer.pull(sender, &full);
 
+    // It has reached the last voter list, and keeps only the latest of the state's 1,024 directives (`words`).
     assert_eq!(newcomer.voters(), voters);
     assert_eq!(newcomer.state().words.len(), KEPT_COMMANDS);
     assert_eq!(verified, ReplicatedState::default());
 }
 
-/// The kept history still covers the replica's absence, which shows that it was never a voter.
+/// A replica gets its data in a cluster so old that reports expire, and is then away for six replacements. The kept
+/// history still covers its absence, which shows that it was never a voter.
 #[test]
 fn non_voter_that_misses_a_few_replacements_starts_again() {
     let start_counter = Some(1);
@@ -116,6 +122,7 @@ fn non_voter_that_misses_a_few_replacements_starts_again() {
     replica.attest(server_with_data(OUTSIDER, start_counter));
     deployment.inform(&mut replica);
 
+    // `Join` lets a non-voter start. A server that may be a removed voter would have to wait.
     assert!(matches!(replica.machine.decision(), Decision::Join(_)));
 }
 
@@ -146,10 +153,12 @@ fn voter_without_a_key_ignores_the_checkpoint_of_a_stranger_even_when_alone() {
     };
     checkpoint.store(&mut forged, &name(), CLUSTER.id());
 
+    // The voter sees no host alive but the stranger, and receives the forged state from it.
     let voter = &mut deployment.agents[0];
     voter.see(&[OUTSIDER]);
     voter.pull(OUTSIDER, &forged);
 
+    // The three founders are still the voters.
     assert_eq!(voter.voters(), [0, 1, 2]);
 }
 
@@ -166,6 +175,7 @@ fn voter_without_a_key_learns_of_its_removal_from_a_former_voter_that_still_runs
 
     returning.pull(former_voter, deployment.agents[0].state());
 
+    // These are the current voters, after 30 replacements. The returning host is not among them.
     assert_eq!(returning.voters(), [30, 31, 32]);
 }
 
@@ -178,6 +188,7 @@ fn former_voters_that_return_as_a_majority_learn_of_their_removal_from_a_seed() 
         let deployment = deployment_after_replacements(50, scope);
         let before_removal = deployment.snapshots[&(removed, Stage::Voter)].clone();
         let mut returning = Agent::restart(removed, scope, before_removal);
+        // The host sees a fellow voter of its old list alive, which makes a majority. The seed is a current voter.
         let fellow_voter = 26;
         let seed = &deployment.agents[0];
         returning.machine.set_seed_peers([id(seed.host)].into());
@@ -186,6 +197,7 @@ fn former_voters_that_return_as_a_majority_learn_of_their_removal_from_a_seed() 
 
         returning.pull(seed.host, seed.state());
 
+        // These are the current voters, after 50 replacements.
         assert_eq!(returning.voters(), [50, 51, 52], "{scope:?}");
         assert_eq!(
             returning.machine.decision().reasons()[0].code(),
@@ -203,6 +215,7 @@ fn voter_that_was_away_for_long_resumes_without_a_key() {
     let mut deployment = deployment_after_replacements(30, WITHOUT_KEY);
     let before_absence = deployment.snapshots[&(absent, Stage::Voter)].clone();
     let mut returning = Agent::restart(absent, WITHOUT_KEY, before_absence);
+    // After 30 replacements, the first of the running agents is host 30, the seed.
     deployment.agents[0].report_voters(NEWEST_INDEX, &[absent, seed, other_voter]);
     returning.machine.set_seed_peers([id(seed)].into());
     returning.attest(server_with_data(absent, start_counter));
@@ -212,7 +225,9 @@ fn voter_that_was_away_for_long_resumes_without_a_key() {
     assert!(matches!(returning.machine.decision(), Decision::Resume(_)));
 }
 
-/// The golden file pins the stored format. It holds the record of host 25, a voter after 25 replacements.
+/// The golden file pins the stored format. It holds the record of host 25, a voter after 25 replacements. The voter
+/// lists up to index 11 have expired, so only the checkpoint links the founders to the current voters, hosts 25 to
+/// 27.
 #[test]
 fn stored_checkpoint_still_leads_to_the_voters() {
     let record = serde_json::from_str(include_str!("golden/checkpoint-1.json")).unwrap();
@@ -247,17 +262,19 @@ fn returning_host_does_not_bring_back_a_cancelled_recovery() {
     assert_eq!(voter.voters(), [24, 25, 26]);
 }
 
-/// A member is listed once, with its host number 250 plus one. That number must not be reused after the list
-/// expires.
+/// The highest member number ever assigned must stay on disk, so that it is not assigned again.
 #[test]
 fn highest_member_number_outlives_its_member() {
     let list_index = 5;
     let mut deployment = deployment_after_replacements(3, WITH_KEY);
+    // Only this list names `OUTSIDER`, whose member number, 251, is the highest.
     deployment.agents[0].report_voters(list_index, &[3, 4, OUTSIDER]);
     deployment.sync();
 
+    // After this many replacements, an ordinary list of that age has expired.
     deployment.replace_voters(22);
 
+    // Even the newest voter, which never met that member, has saved its number.
     assert_eq!(deployment.agents[2].machine.number_on_disk(), Some(251));
 }
 
@@ -265,11 +282,13 @@ fn highest_member_number_outlives_its_member() {
 /// later ones, or the list would apply again.
 #[test]
 fn forgotten_author_of_a_wrong_list_stays_forgotten() {
+    // The three voters, in the order of `deployment.agents`.
     let [author, me, omitted] = [3, 4, 5];
     let mut deployment = deployment_after_replacements(3, WITH_KEY);
     deployment.agents[0].report_voters(1_000, &[author, me]);
     deployment.sync();
     let voter = &mut deployment.agents[1];
+    // The author is no longer seen alive.
     voter.see(&[omitted]);
 
     forget(voter, author);
@@ -294,8 +313,10 @@ fn server_that_gossip_has_dropped_holds_back_only_a_newcomer_at_its_own_endpoint
     let mut unlisted = Agent::new(departed, WITH_KEY);
     deployment.inform(&mut unlisted);
     unlisted.attest(server_with_data(departed, start_counter));
+    // The leader stores the server's report, but no agent sees that host alive.
     deployment.agents[0].pull(departed, unlisted.state());
 
+    // Each time, the leader lists a voter by that host's endpoint, and an empty server with a new id appears there.
     let at_unused = decision_for_empty_newcomer_listed_at(&mut deployment, unused);
     let at_departed = decision_for_empty_newcomer_listed_at(&mut deployment, departed);
 

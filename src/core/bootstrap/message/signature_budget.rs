@@ -386,9 +386,11 @@ mod tests {
         }))
     }
 
-    /// Verifying signatures is expensive, so decoding skips every entry that the node has no use for.
+    /// Verifying signatures is expensive, so decoding skips every entry that the node has no use for. `decode_state`
+    /// returns the entries that were kept: a default state means that all were skipped.
     #[test]
     fn decodes_only_new_entries_of_requested_state() {
+        // The node knows none of the entries yet.
         let mut record = record();
 
         assert_eq!(
@@ -409,6 +411,7 @@ mod tests {
             "an unsolicited response is skipped"
         );
 
+        // A push is decoded only if the node can send a request back to its sender.
         let push = Body::state_push(&sample_state());
         assert_ne!(
             decode_state(push.clone(), &record, SENDER_REACHABLE),
@@ -451,7 +454,7 @@ mod tests {
             [id(2)]
         );
 
-        // Without a gossip key, other nodes' directives are skipped.
+        // Without a gossip key (`DirectiveScope::Here`), other nodes' directives (`words`) are skipped.
         record.knowledge = ReplicatedState::default();
         record.words = DirectiveScope::Here;
         assert_eq!(
@@ -599,6 +602,7 @@ mod tests {
         )
         .unwrap();
 
+        // The decoder returns an empty push (`Known`) in place of a state that it drops unread.
         assert_eq!(
             body,
             Body::Known(Box::default()),
@@ -630,6 +634,7 @@ mod tests {
             0
         );
 
+        // Now the certificate survives decoding, so `missing_certificate` finds it in the decoded state.
         record.accepted = Some(AcceptedProposal {
             ballot,
             terms: expectation,
@@ -647,6 +652,7 @@ mod tests {
                 .map(|certificate| certificate.id()),
             Some(founding(1).id())
         );
+        // It is still valid only under its own cluster name.
         assert!(
             record
                 .missing_certificate(&state, &"other".parse().unwrap())

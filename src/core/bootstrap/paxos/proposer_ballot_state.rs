@@ -488,6 +488,7 @@ mod tests {
             );
         }
 
+        // The ballot still requires the missing founder, until it is explicitly relaxed to any quorum.
         assert!(!round.is_relaxed());
         round.relax();
         assert!(round.is_relaxed());

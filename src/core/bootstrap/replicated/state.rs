@@ -618,6 +618,7 @@ mod tests {
     fn merge_enforces_size_limits_except_for_founders_and_voters() {
         let [sole_founder, later_voter, outsider] = [1, 8, 9];
         let ids = || (1..=2_000_u128).map(|number| NodeId::try_from(number.to_be_bytes()).unwrap());
+        // Each of these certificates names `sole_founder` as its only founder.
         let certificates = (1..=20)
             .map(sample_certificate)
             .map(|certificate| (certificate.id(), certificate))
@@ -628,7 +629,7 @@ mod tests {
             ..sample_directive(1)
         });
 
-        let all = merged_into_empty_state(&ReplicatedState {
+        let capped = merged_into_empty_state(&ReplicatedState {
             foundings: certificates,
             reports: ids().map(|id| (id, report.clone())).collect(),
             retired: ids().map(|id| (id, signed(1, retirement(id)))).collect(),
@@ -637,13 +638,13 @@ mod tests {
                 .collect(),
         });
 
-        assert_eq!(all.foundings.len(), MAX_INITIAL_CONFIGS);
-        assert_eq!(all.reports.len(), MAX_REPORTS);
-        assert_eq!(all.retired.len(), MAX_RETIRED);
-        assert_eq!(all.words.len(), MAX_DIRECTIVES);
+        assert_eq!(capped.foundings.len(), MAX_INITIAL_CONFIGS);
+        assert_eq!(capped.reports.len(), MAX_REPORTS);
+        assert_eq!(capped.retired.len(), MAX_RETIRED);
+        assert_eq!(capped.words.len(), MAX_DIRECTIVES);
 
-        let newer = ReplicatedState {
-            reports: all
+        let newer_reports = ReplicatedState {
+            reports: capped
                 .reports
                 .keys()
                 .map(|id| (*id, empty_report(sole_founder, 2)))
@@ -664,7 +665,7 @@ mod tests {
             generation: VoterListGeneration::default(),
             highest_number: None,
         };
-        let mut full = all;
+        let mut full = capped;
         // The state is full, so it takes a first report (number 1) or a retirement only from an exempt node.
         assert!(full.wants_report(id(sole_founder), 1));
         assert!(full.wants_retirement(id(sole_founder)));
@@ -689,7 +690,7 @@ mod tests {
         assert!(!full.wants_retirement(id(outsider)));
 
         assert!(
-            full.merge(&newer, &name(), id(0), DirectiveScope::Everywhere),
+            full.merge(&newer_reports, &name(), id(0), DirectiveScope::Everywhere),
             "known reporters are still updated at the size limit"
         );
     }

@@ -170,10 +170,13 @@ mod tests {
         let mut outbox = Outbox::new(name(), blank.clone());
         outbox.push(id(1), Body::Ask(7));
 
+        // One event changes the record, which holds the message until the next save. A second event undoes the
+        // change.
         outbox.commit(&changed);
         outbox.commit(&blank);
         assert_eq!(outbox.poll_message(), None);
 
+        // Exactly one save is still requested, although the record equals the one on disk.
         let unsaved = outbox.poll_save(&blank).unwrap();
         assert!(outbox.poll_save(&blank).is_none());
 

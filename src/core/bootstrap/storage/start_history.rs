@@ -237,7 +237,9 @@ mod tests {
         );
     }
 
-    /// The server id alone cannot show this, because it may be kept in a file that survives the loss of the data.
+    /// A server was started and is empty. It counts as new only if it reports that the start wrote nothing
+    /// (`unwritten`), under the id recorded for that start. The id alone proves nothing, because it may survive the
+    /// loss of the data.
     #[test]
     fn started_server_that_wrote_nothing_is_new() {
         let no_member_number = None;
@@ -261,6 +263,7 @@ mod tests {
                 "the started server's id is not recorded"
             );
 
+            // This records the server's id, with a start counter of 1.
             history.record_progress(&server.server_id, 1, goes_back);
             assert_eq!(history.classify_empty_server(&server), class, "{server:?}");
 

@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// The local server has the lowest id of the three, so it proposes once the set of servers has been stable for a
-/// second.
+/// The "oldest" server is the one with the lowest id, here the local one. It proposes once the set of servers has
+/// been stable for a second.
 #[test]
 fn oldest_of_three_servers_proposes_and_bootstraps_after_settling() {
     let mut host = Host::new(config_expecting(3));
@@ -33,6 +33,7 @@ fn oldest_of_three_servers_proposes_and_bootstraps_after_settling() {
         [founder(LOCAL), founder(PEER_B), founder(PEER_C)]
     );
 
+    // Both peers accept, so the configuration is chosen and the host announces it.
     host.receive(PEER_B, accepted(PEER_B, ballot, initial_config));
     let pushed = host.receive(PEER_C, accepted(PEER_C, ballot, initial_config));
     assert_eq!(
@@ -98,6 +99,7 @@ fn unresponsive_seed_is_skipped_after_timeout_unless_gate_is_strict() {
         host.wait(9 * SECOND);
         assert_eq!(host.reasons(), ["unheard_seeds"], "{seed_gate:?}");
 
+        // The timeout passes. The reason `agreeing` means that the ballot has started without the seed.
         host.wait(3 * SECOND);
         assert_eq!(host.reasons(), [reason_after_timeout], "{seed_gate:?}");
     }
@@ -203,6 +205,7 @@ fn ballot_proceeds_without_unresponsive_founder_only_after_timeout() {
         "any three may accept now"
     );
 
+    // `join` shows that the configuration was chosen: the host is not one of its founders.
     host.receive(PEER_B, accepted(PEER_B, ballot, &earlier));
     host.receive(PEER_C, accepted(PEER_C, ballot, &earlier));
     assert_eq!(host.decision(), "join", "its own vote completes the quorum");
@@ -214,6 +217,7 @@ fn ballot_proceeds_without_unresponsive_founder_only_after_timeout() {
 fn founder_timeout_does_not_restart_with_each_ballot() {
     const DEAD_FOUNDER: usize = PEER_D;
 
+    // The host has accepted this configuration, so it must propose it again. Only B and C are ever seen alive.
     let earlier = founded_by([PEER_B, PEER_C, DEAD_FOUNDER]);
     let expectation = three_founders();
     let accepted = Some(AcceptedProposal {
@@ -248,6 +252,7 @@ fn founder_timeout_does_not_restart_with_each_ballot() {
         promise(PEER_C, ballot, Some((earlier.ballot(), &earlier))),
     );
 
+    // A restarted timeout would hold back the `Accept` requests for another ten seconds.
     let sent_within_a_second = [sent, host.wait(SECOND)].concat();
     let requests = accept_requests(&sent_within_a_second);
     assert!(
@@ -422,6 +427,7 @@ fn refuses_ballot_if_combined_electorate_exceeds_server_limit() {
         panic!("{sent:?}")
     };
     assert_eq!(nack.refusal, Refusal::TooManyServers);
+    // The refusal tells the proposer of the three servers that the host counts.
     assert_eq!(nack.counted.as_ref().map(Electorate::len), Some(3));
 
     // The proposer cannot avoid the limit by leaving servers out.
@@ -486,6 +492,7 @@ fn large_ballot_needs_all_but_two_servers_in_both_phases() {
     host.set_peer_view(view_with_peers(6));
     let ballot = first_prepare_ballot(&host.wait(SECOND));
 
+    // The host's own vote counts in both phases. Waiting a minute shows that no timeout lowers the quorum.
     for peer in [PEER_B, PEER_C, PEER_D] {
         host.receive(peer, promise(peer, ballot, None));
     }
@@ -542,6 +549,7 @@ fn large_ballot_adopts_accepted_config_only_after_every_server_promises() {
     );
     let ballot = first_prepare_ballot(&host.wait(60 * SECOND));
 
+    // Five of the six promise, counting the host, and one has accepted a configuration. No timeout makes that enough.
     let earlier = founded_by([PEER_B, PEER_C, PEER_D]);
     host.receive(
         PEER_B,
@@ -558,6 +566,8 @@ fn large_ballot_adopts_accepted_config_only_after_every_server_promises() {
     assert_eq!(*proposed, earlier);
 }
 
+/// A refusal (`Nack`) ends the host's ballot if the peer has promised a higher one. The other refusals change
+/// nothing.
 #[test]
 fn nack_ends_ballot_or_has_no_effect() {
     let mut host = Host::new(config_expecting(3));
@@ -752,6 +762,7 @@ fn wait_reason_shows_ballot_progress() {
     let mut host = Host::new(config_expecting(3));
     host.set_peer_view(view_with_peers(2));
 
+    // The host starts a ballot, and its reason names the peers that have not answered yet.
     let ballot = first_prepare_ballot(&host.wait(SECOND));
     let Decision::Wait { reasons } = host.machine.decision() else {
         panic!("{:?}", host.machine.decision())
@@ -760,11 +771,12 @@ fn wait_reason_shows_ballot_progress() {
         matches!(&reasons[..], [Reason::Unanswered { missing, .. }] if missing.0 == [id(PEER_B), id(PEER_C)])
     );
 
+    // Both promise, so the ballot is still running, now in its second phase.
     host.receive(PEER_B, promise(PEER_B, ballot, None));
     let sent = host.receive(PEER_C, promise(PEER_C, ballot, None));
     assert_eq!(accept_requests(&sent).len(), 2);
 
-    // A peer with a different `--bootstrap-expect` ends the ballot.
+    // A peer with a different `--bootstrap-expect` ends the ballot, and the reason says so.
     let mut mismatch = view_with_peers(2);
     mismatch.nodes.get_mut(&id(PEER_B)).unwrap().expect = Some(5);
     host.set_peer_view(mismatch);
@@ -785,6 +797,7 @@ fn wait_reason_shows_that_another_node_runs_the_ballot() {
     let Decision::Wait { reasons } = host.machine.decision() else {
         panic!("{:?}", host.machine.decision())
     };
+    // With a ballot of its own, the host would give the reason `Unanswered`, since no peer has responded.
     assert!(
         matches!(reasons[..], [Reason::Agreeing { .. }]),
         "another node runs the ballot: {reasons:?}"
@@ -873,10 +886,12 @@ fn too_many_servers_reason_lists_each_server_by_name_and_id() {
     const UNNAMED_PEER: usize = PEER_B;
 
     let mut host = Host::new(config_expecting(3));
+    // Six servers could form two clusters of three. Only the host, named "a", and peers "b" and "c" are alive.
     let mut view = PeerView {
         counted: electorate_of(6),
         ..view_with_peers(2)
     };
+    // A peer without a name has its id in that field.
     view.nodes.get_mut(&id(UNNAMED_PEER)).unwrap().founder.name =
         id(UNNAMED_PEER).to_string().parse().unwrap();
 
@@ -973,11 +988,12 @@ fn refused_ballot_is_retried_once_surplus_seeds_no_longer_count() {
         counted: Some(surplus.clone()),
     };
     host.receive(PEER_B, Body::Nack(refusal));
+    // Time alone does not end the wait.
     host.wait(60 * SECOND);
     assert_eq!(
         host.reasons(),
         ["too_many_servers"],
-        "nothing is known here about those seeds"
+        "the host cannot tell whether the peer's seeds are gone"
     );
 
     // The host's own discovery lists the same seeds, and then drops them.
@@ -996,6 +1012,7 @@ fn refused_ballot_is_retried_once_surplus_seeds_no_longer_count() {
         ..view_with_peers(2)
     });
     host.set_peer_view(view_with_peers(2));
+    // The count is within the limit again, so the host starts a new, higher ballot.
     assert!(first_prepare_ballot(&host.wait(60 * SECOND)) > ballot);
 }
 

@@ -36,6 +36,7 @@ fn merges_state_only_from_response_with_matching_nonce() {
     deliver(&mut host, answer(number ^ 1));
     assert_eq!(host.machine.cluster(), None, "wrong nonce");
 
+    // The state is merged: the host now knows the cluster, and is told to bootstrap as one of its founders.
     deliver(&mut host, answer(*number));
     assert_eq!(host.decision(), "bootstrap");
 
@@ -46,6 +47,7 @@ fn merges_state_only_from_response_with_matching_nonce() {
     );
 }
 
+/// A voter list counts only if its author is a founder, or is named in a list that counts.
 #[test]
 fn node_cannot_gain_authority_through_its_own_report() {
     const OUTSIDER: usize = PEER_F;
@@ -53,6 +55,7 @@ fn node_cannot_gain_authority_through_its_own_report() {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
 
+    // The outsider lists itself. If that list counted, it would mark the cluster as established.
     host.receive_voter_list(
         OUTSIDER,
         ReportNumber(1),
@@ -68,7 +71,7 @@ fn node_cannot_gain_authority_through_its_own_report() {
     assert_eq!(
         host.machine.cluster().unwrap().config_index,
         9,
-        "a founder's list now includes the reporter"
+        "a founder has listed the outsider, so the outsider's list with index 9 now applies"
     );
 }
 
@@ -94,6 +97,7 @@ fn report_of_other_cluster_is_rejected_with_local_warning() {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
 
+    // The peers are sent nothing, and the founder keeps its decision. The warning is a remark on that decision.
     let wrong = host.server_reports_cluster(&cluster_report(foreign_cluster_id(), Index(5), &[]));
     assert!(matches!(wrong, Err(ReportRefused::OtherCluster { .. })));
     assert_eq!(host.save_and_send(), []);
@@ -103,6 +107,7 @@ fn report_of_other_cluster_is_rejected_with_local_warning() {
         [Reason::ServerDisagrees { .. }, ..]
     ));
 
+    // A report of the right cluster clears the warning. It shows that the cluster runs, so the founder resumes.
     host.server_reports_cluster(&cluster_report(cluster.id(), Index(1), &[]))
         .unwrap();
     host.save_and_send();
@@ -149,7 +154,7 @@ fn started_joiner_resumes_once_listed_as_voter() {
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
     host.set_peer_view(view_with_peers(3));
 
-    // The joiner may start only after the voters have confirmed its voter list.
+    // The joiner may start only after a majority of the voters has confirmed its voter list.
     let early = host.server_requests_start(empty_server("fourth"));
     assert_eq!(early.reasons()[0].cause(), "voter_list_check");
 
@@ -207,6 +212,8 @@ fn reported_cluster_needs_live_reporter_and_ends_on_retraction() {
     assert_eq!(host.reasons(), ["settling"]);
 }
 
+/// The agent knows no cluster. It takes the one that its server's data belongs to, and tells the first peer that
+/// appears.
 #[test]
 fn server_with_data_introduces_its_cluster() {
     let mut host = Host::new(config_expecting(3));
@@ -232,15 +239,17 @@ fn server_with_data_introduces_its_cluster() {
     ))
     .unwrap();
     host.save_and_send();
-    assert_eq!(host.decision(), "join", "its voters are known now");
+    assert_eq!(host.decision(), "join", "a non-voter joins");
 }
 
-/// A conflicting report or initial configuration must not prevent the servers of a running cluster from restarting.
+/// A founder that is committed to its cluster learns of a rival one. It only adds a warning, because a `conflict`
+/// decision would prevent its server from restarting.
 #[test]
 fn rival_cluster_does_not_change_decision_in_certified_cluster() {
     let no_server_id = None;
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let rival = founded_in(Round(2), [PEER_D, PEER_E, PEER_F]);
+    // Three things commit a founder: its server was told to bootstrap, a peer reports the voters, or it has data.
     let mut told = Host::with_initial_config(config_expecting(3), &cluster);
     told.server_asks_for_decision(no_server_id);
     let mut established = Host::with_initial_config(config_expecting(3), &cluster);
@@ -252,7 +261,7 @@ fn rival_cluster_does_not_change_decision_in_certified_cluster() {
     let mut holding = Host::with_initial_config(config_expecting(3), &cluster);
     holding.server_reports(server_with_data("first"));
 
-    for (case, mut host, decision) in [
+    for (case, mut host, decision_before_rival) in [
         ("told to bootstrap", told, "bootstrap"),
         ("established", established, "resume"),
         ("holds data", holding, "bootstrap"),
@@ -260,14 +269,14 @@ fn rival_cluster_does_not_change_decision_in_certified_cluster() {
         host.save_and_send();
 
         host.receive(PEER_E, config_push(&rival));
-        assert_eq!(host.decision(), decision, "{case}");
+        assert_eq!(host.decision(), decision_before_rival, "{case}");
         assert!(
             matches!(host.machine.remarks(), [Reason::TwoClusters { .. }, ..]),
             "{case}"
         );
 
         let restarted = Host::restarted(config_expecting(3), host.disk.clone());
-        assert_eq!(restarted.decision(), decision, "{case}");
+        assert_eq!(restarted.decision(), decision_before_rival, "{case}");
     }
 }
 
@@ -287,9 +296,11 @@ fn joins_only_pinned_cluster_and_wrong_pin_can_be_corrected() {
     let mut host = Host::new(pinned);
     assert_eq!(host.reasons(), ["join_only", "no_seeds"]);
 
+    // The host learns of a cluster other than the pinned one, and keeps waiting with the reason `join_only`.
     host.receive(PEER_B, config_push(&other));
     assert_eq!(host.reasons(), ["join_only"]);
 
+    // After a restart with that cluster pinned instead, it joins from what it has stored.
     let corrected = Config {
         admission: BootstrapPolicy::Only(other.id()),
         ..config_expecting(3)
@@ -343,6 +354,7 @@ fn state_mentions_reporters_but_only_founders_and_voters_have_authority() {
     let cluster = founded_by([LOCAL, PEER_B, FOUNDER]);
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
 
+    // The outsider publishes an empty report, and a founder lists a new voter. Nothing refers to `UNKNOWN`.
     host.receive(
         OUTSIDER,
         report_push(
@@ -365,6 +377,7 @@ fn state_mentions_reporters_but_only_founders_and_voters_have_authority() {
     assert!(state.mentions(id(OUTSIDER)));
     assert!(!state.mentions(id(UNKNOWN)));
 
+    // Authority is the right to publish a cluster's voter list. Every node is taken to be alive.
     let may_report = |server: usize, cluster_id| {
         ReportAuthority {
             me: id(server),
@@ -377,7 +390,7 @@ fn state_mentions_reporters_but_only_founders_and_voters_have_authority() {
     assert!(!may_report(OUTSIDER, cluster.id()));
     assert!(
         may_report(OUTSIDER, foreign_cluster_id()),
-        "that cluster has no founders"
+        "any node may report a cluster without known founders"
     );
 }
 

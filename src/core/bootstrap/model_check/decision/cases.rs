@@ -134,8 +134,9 @@ fn all_kind_combinations_are_safe_over_two_terms() {
     }
 }
 
-/// Counts the states by how many of three servers can end up running. The figures for the atomic check come from an
-/// independent model of the same rules.
+/// Explores every state of three founders before a client's first write, and counts the states by how many servers
+/// can end up running. A changed count means that the rules let more or fewer servers start. The figures for the
+/// atomic check that all founders are empty come from an independent model of the same rules.
 #[test]
 fn outcomes_before_first_write_match_reference_model() {
     // Each case has a table for zero, one and two lost disks. A row is ((servers running at best, at worst),
@@ -242,21 +243,22 @@ fn outcomes_before_first_write_match_reference_model() {
     }
 }
 
-/// If no disk is lost and every waiting server is visible, all founders can retry a failed first start in every
-/// interleaving.
+/// Three founders may retry a failed first start once a check finds them all empty. `count_outcomes` counts the
+/// explored states by how many servers end up running, as (in the best order of events, in the worst).
 #[test]
 fn no_race_strands_server_unless_disk_is_lost() {
     for kinds in [EXEC_SERVERS, POLLING_SERVERS, FIXED_ID_SERVERS] {
         let mut explorer = explore_and_assert_safe(kinds, |instance| instance.atomic_check = true);
         let found = count_outcomes(&mut explorer, |end| end.lost == 0);
 
+        // Equal numbers mean that no order of events leaves a server waiting that another order would start.
         assert!(
             found.keys().all(|(best, worst)| best == worst),
             "{kinds}: {found:?}"
         );
 
         // Fewer states are sure to start all three servers if founders cannot see a polling server wait.
-        let best = found[&(3, 3)];
+        let states_that_start_all = found[&(3, 3)];
         let mut unseen = explore_and_assert_safe(POLLING_SERVERS, |instance| {
             instance.atomic_check = true;
             instance.pollers_seen = false;
@@ -264,13 +266,13 @@ fn no_race_strands_server_unless_disk_is_lost() {
         if kinds == POLLING_SERVERS {
             let found = count_outcomes(&mut unseen, |end| end.lost == 0);
             assert!(
-                found[&(3, 3)] < best,
+                found[&(3, 3)] < states_that_start_all,
                 "an unseen waiting server that polls is stranded: {found:?}"
             );
         }
     }
 
-    // Servers may now start during another founder's check. Outcomes are (running at best, at worst).
+    // For contrast, a race does exist if a server may start in the middle of another founder's check.
     let mut explorer = explore_and_assert_safe(EXEC_SERVERS, |instance| {
         instance.atomic_check = false;
         instance.holds_starts = false;
@@ -478,7 +480,9 @@ fn server_id_that_survives_data_loss_is_unsafe() {
     );
 }
 
-/// The agent receives the same requests as from a reader followed by a new server, so no rule can tell the two apart.
+/// A known limit, without a mutant: a server starts on an anonymous request, votes, and loses its disk before it
+/// reports itself. To the agent this looks like a monitor followed by a new server, so it repeats `bootstrap`, which
+/// is unsafe.
 #[test]
 fn disk_loss_before_first_report_is_undetectable() {
     let no_mutant = None;
@@ -532,6 +536,7 @@ fn equivalent_start_histories_have_same_transitions() {
                 },
             ];
 
+            // Under `exec`, only the history with a recorded start is compared.
             for other in equivalents
                 .into_iter()
                 .filter(|other| instance.kinds[0] != Kind::Exec || other.started)
@@ -551,6 +556,7 @@ fn equivalent_start_histories_have_same_transitions() {
                     "{founder:?} and {other:?}"
                 );
 
+                // Both must also give the same answer to a peer that checks whether all founders are empty.
                 let looks_empty = |founder: &FounderModelState| {
                     appears_empty(0, instance.kinds[0], founder, appears_empty_until_started)
                 };
@@ -581,8 +587,10 @@ fn model_state_round_trips_through_state_machine() {
         NEVER_REPORTING_SERVERS,
     ] {
         let explorer = search_ignoring_violations(kinds);
+        // The search serves only to collect the states that a founder can reach.
         for number in 0..explorer.founders() {
             let founder = *explorer.founder(number);
+            // A check that all founders are empty runs only while an empty server waits, so a restart would lose it.
             let waits = founder.empty_check.is_some() && founder.disk.is_none();
             let agent = if waits {
                 Agent::with_waiting_server(1, explorer.instance.kinds[1], &founder)

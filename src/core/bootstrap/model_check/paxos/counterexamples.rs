@@ -119,7 +119,9 @@ fn catches_quorum_spread_over_different_ballots() {
     let mut acceptances = Vec::new();
     let mut initial_configs = Vec::new();
 
-    // In the first three ballots only the proposer accepts, so two configurations alternate.
+    // Two of the three servers are a quorum. In rounds 1 to 3 only the proposer accepts. Round 2 misses the first
+    // configuration and creates a second. Round 3 adopts the first from server 0, and round 4 the second from server
+    // 1.
     for (round, [proposer, acceptor]) in (1..).zip([[0, 1], [1, 2], [2, 0], [0, 1]]) {
         // `propose` gets the second server's promise for the given round, and the proposer accepts its own proposal.
         // `ask` then has the second server accept it too.
@@ -178,6 +180,7 @@ fn catches_quorum_spread_over_different_ballots() {
         );
     }
 
+    // The proposer of round 4 concludes its ballot, and stores a certificate for the second configuration.
     let concluded = servers.act(0, |paxos, part| paxos.conclude(part).is_some());
 
     assert!(concluded);
@@ -287,12 +290,12 @@ fn catches_joining_server_that_forgets_certified_config() {
         });
         let mut servers = Servers::new(records);
 
-        // `propose` gets the second server's promise for the given round, and the proposer accepts its own proposal.
-        // `ask` then has the second server accept it too.
+        // `propose` runs round 2 between the joiners. It returns no configuration if they know of a cluster.
         let second = servers.propose(joiner, other_joiner, 2);
 
         assert_eq!(second.is_some(), forgets, "forgets: {forgets}");
         if let Some(second) = second {
+            // The other joiner accepts too, which completes a quorum of two.
             assert!(servers.ask(joiner, other_joiner));
             assert_ne!(second, initial_config);
             assert!(

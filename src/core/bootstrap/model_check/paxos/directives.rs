@@ -198,6 +198,7 @@ fn every_delivery_order_converges_on_every_node() {
     let (outcomes, runs_that_switch_cluster) =
         deliver_in_every_pair_of_orders(|state, _| surviving_cluster(state));
 
+    // Both nodes have the same result in every row. Two directives give 2 × 2 pairs of orders, and three give 6 × 6.
     let expected = [
         // ((has a third, the second saw the first, result on one node, result on the other), runs)
         ((false, false, Disputed, Disputed), 4),
@@ -206,11 +207,12 @@ fn every_delivery_order_converges_on_every_node() {
         ((true, true, First, First), 36),
     ];
     assert_eq!(outcomes, DeliveryOrderOutcomes::from(expected));
-    // In these runs the first node moves directly from one cluster to the other while the directives arrive.
+    // Only the final result is independent of the order: in some runs, a node keeps one cluster and then the other.
     assert_eq!(runs_that_switch_cluster, 26);
 }
 
-/// If the last directive to arrive won, two nodes could keep different clusters.
+/// Two nodes receive contradictory directives on which of two rival clusters to keep. If the last to arrive won, they
+/// could keep different clusters.
 #[test]
 fn catches_directives_applied_in_arrival_order() {
     let [first, _] = rival_configs().map(|initial_config| initial_config.id());
@@ -226,7 +228,9 @@ fn catches_directives_applied_in_arrival_order() {
     let (outcomes, _) = deliver_in_every_pair_of_orders(by_arrival);
 
     assert!(
-        outcomes.keys().any(|(_, _, one, other)| one != other),
+        outcomes
+            .keys()
+            .any(|(_, _, kept_by_one, kept_by_other)| kept_by_one != kept_by_other),
         "the nodes never diverge: {outcomes:?}"
     );
 }

@@ -372,6 +372,8 @@ fn server_violation(
     )
 }
 
+/// Two of three servers accepted a configuration before an upgrade, and one may have decided on it (`is_decided`).
+/// Their states are migrated in every order while the third runs a ballot, which can certify only that configuration.
 #[test]
 fn config_accepted_before_migration_is_completed_and_never_replaced() {
     for is_decided in [false, true] {

@@ -185,11 +185,14 @@ fn unidentified_data_never_joins() {
 fn join_only_member_cannot_displace_founders() {
     let no_mutant = None;
 
+    // An operator's command applies `Everywhere` with a gossip key, and only `Here` without one.
     for (scope, is_old) in [
         (DirectiveScope::Here, false),
         (DirectiveScope::Everywhere, false),
         (DirectiveScope::Here, true),
     ] {
+        // Searches for an order of events that changes the founder's decision, or lets a current join-only agent
+        // bootstrap.
         let trace = override_violation(scope, is_old, no_mutant);
 
         assert!(trace.is_none(), "{scope:?}, old agent: {is_old}: {trace:?}");

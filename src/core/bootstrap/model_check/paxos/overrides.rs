@@ -340,6 +340,8 @@ fn explore(knows: &[usize], mutant: Option<Mutant>) -> (usize, Option<String>) {
 #[test]
 fn overrides_sharing_founder_never_both_take_effect() {
     let no_mutant = None;
+    // The empty list means that no agent knows a cluster. It is a violation if servers start under two rival
+    // overrides that share a founder, or if a server is sent from one cluster to another.
     let (states, violation) = explore(&[], no_mutant);
 
     println!("{states} states");
@@ -353,6 +355,8 @@ fn overrides_stay_exclusive_when_one_agent_knows_agreed_config() {
     let no_mutant = None;
     let informed_agent = 1;
 
+    // Only this agent knows the ballot's result. It is a violation if servers start under both overrides, or if a
+    // server is sent from one cluster to another.
     let (states, violation) = explore(&[informed_agent], no_mutant);
 
     println!("{states} states");

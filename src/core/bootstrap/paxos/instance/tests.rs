@@ -78,6 +78,7 @@ fn ignores_ballot_request_not_sent_by_its_proposer() {
 #[test]
 fn ballot_ends_when_proposer_exceeds_server_limit() {
     let highest_round_seen = 0;
+    // `run_as_server_0` sets this limit. Its second argument is the number of servers that the proposer knows.
     let server_limit = 5;
     let mut paxos = PaxosInstance::new(BootstrapRecord::blank(key(0)));
     run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, part| {
@@ -85,6 +86,7 @@ fn ballot_ends_when_proposer_exceeds_server_limit() {
     })
     .unwrap();
 
+    // `relax` serves only as a step that counts the servers again. `round` is the running ballot.
     run_as_server_0(&mut paxos, server_limit, PaxosInstance::relax);
     assert!(paxos.round().is_some());
 
@@ -238,6 +240,7 @@ fn directive_gets_next_sequence_number_and_causal_history_if_it_is_about_cluster
 #[test]
 fn restores_report_number_and_accepted_overrides_from_peers() {
     let [accepted, refused]: [ClusterId; 2] = [[1; 16].into(), [2; 16].into()];
+    // The lost report of the local node, server 0, accepted one override and refused another (`Begun`).
     let replies = [
         (accepted, OverrideReply::Accepted),
         (refused, OverrideReply::Begun),
@@ -267,6 +270,7 @@ fn restores_report_number_and_accepted_overrides_from_peers() {
 
     let own = paxos.record().own_report().unwrap();
     assert_eq!(own.number, 8, "one above the report that peers hold");
+    // An acceptance is irrevocable, so it is restored. A refusal is not.
     assert_eq!(own.consents.keys().collect::<Vec<_>>(), [&accepted]);
 
     assert!(

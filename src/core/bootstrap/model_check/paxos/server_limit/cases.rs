@@ -40,8 +40,8 @@ const RESETS: [Bounds; 2] = [
     },
 ];
 
-/// Four servers expect two founders, so two disjoint quorums exist. Older agents stay safe by refusing any ballot
-/// that counts more than three servers.
+/// Four servers expect two founders, so two disjoint quorums exist. All run older agents, which refuse any ballot
+/// that counts more than three servers. The search fails if two clusters form although one quorum knew of all four.
 #[test]
 fn split_brain_is_impossible_if_quorum_knows_of_excess_server() {
     assert_no_detectable_split_brain(OLDER_AGENTS);
@@ -56,14 +56,16 @@ fn server_limit_stays_safe_when_reset_adds_node_id() {
     }
 }
 
-/// Four servers expect two founders. Each side of a partition runs a ballot, and one side runs another, which is
-/// large if it counts all four servers.
+/// Four servers that expect two founders are split into pairs. Each pair runs a ballot, and one runs another, which
+/// is large if it counts all four servers. In every order of events, two clusters form only if neither quorum knew of
+/// all four, which no rule could detect.
 #[test]
 fn large_ballot_after_partition_creates_no_second_cluster() {
     assert_no_detectable_split_brain(THREE_BALLOTS);
 }
 
-/// Four servers that expect two founders are split into pairs. Older agents refuse ballots that count all four.
+/// Four servers that expect two founders are split into pairs. Older agents refuse ballots that count all four. In
+/// every order of events, two clusters form only if neither quorum knew of all four, which no rule could detect.
 #[test]
 fn older_agents_on_either_side_of_partition_create_no_second_cluster() {
     // One bit per server: each server alone runs an older agent, then each side of the partition does.
@@ -156,8 +158,9 @@ fn catches_large_ballot_that_concludes_after_n_accepts() {
     assert_mutant_caught(&[PARTITION], Mutant::SmallAcceptQuorum);
 }
 
-/// `a` and `b` bootstrap a cluster, which only `a` knows. `c` accepts another configuration in a later ballot with `j`.
-/// Once `c` counts all four servers, the promises of `b`, `c` and `j` report its configuration as the latest.
+/// Four servers expect two founders. One pair chooses a configuration, and the other pair accepts another in a later
+/// ballot. A third ballot counts all four. If it adopts the latest configuration after only three promises, it can
+/// miss the one server that knows of the first cluster, and the search finds a second cluster.
 #[test]
 fn catches_large_ballot_that_adopts_config_without_all_promises() {
     assert_mutant_caught(&[THREE_BALLOTS], Mutant::AdoptsWithoutAllPromises);
