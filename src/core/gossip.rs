@@ -868,6 +868,7 @@ mod tests {
         );
         exchange_all(&mut prober, &mut target, now);
 
+        // A node adds a member only with proof signed by that member, so the prober's record has arrived.
         assert_eq!(target.status(prober.me().id), Some(MemberStatus::Alive));
     }
 
@@ -963,7 +964,7 @@ mod tests {
             evidence: Evidence::Silent
         }));
 
-        // The two nodes talk for about two seconds.
+        // The two nodes gossip for about two seconds, in which the listener passes the accusations on.
         for tenth in 1..20 {
             let now = now + Duration::from_millis(100) * tenth;
             listener.handle_timeout(now);
@@ -977,7 +978,10 @@ mod tests {
             .member_state(&member.me().id)
             .unwrap()
             .incarnation;
-        assert!(incarnation > 0, "the member must refute");
+        assert!(
+            incarnation > 0,
+            "the member must refute by raising its incarnation"
+        );
     }
 
     /// The node's reply to itself was in flight when it started a new generation. That must not be mistaken for a
@@ -1000,6 +1004,7 @@ mod tests {
         node.parts.dispatch(now);
         node.handle_reply(exchange, Ok(&mut answer.to_vec()), now);
 
+        // The join ends without a `DuplicateId` event, and the node recognises the address as its own.
         let events = drain_events(&mut node);
         assert!(matches!(events[..], [Event::JoinEnded(..)]), "{events:?}");
         assert!(node.is_own(node.me().addr()));
@@ -1293,6 +1298,8 @@ mod tests {
             node.handle_datagram(hostile.me().addr(), &leave, now);
         }
 
+        // Only the one real peer may account for a membership update. Of the 18,000 messages, no more are queued than a
+        // cluster can have members.
         let Backlog { updates, items } = node.backlog();
         assert!(updates <= 1, "{updates} updates wait");
         assert!(items <= MAX_MEMBERS, "{items} rumours wait");
@@ -1348,7 +1355,7 @@ mod tests {
                 .max(now);
         }
 
-        // The metadata never arrives, yet the two nodes together dial less than twice a second on average.
+        // The metadata never arrives. Without backoff, a request every 250 ms would make about 240 dials.
         assert_eq!(requester.metadata(owner.me().id), None);
         assert_eq!(requester.status(owner.me().id), Some(MemberStatus::Alive));
         eprintln!("{dials} streams");

@@ -488,16 +488,19 @@ mod tests {
         let (mut timers, now) = timers_of_server(0);
         let later = now + ONE_MS;
 
+        // With the same servers, it keeps running.
         assert_eq!(
             timers.settles_at(&(0..3).map(id).collect(), later),
             now + TIMING.settle
         );
 
+        // A fourth server restarts it.
         assert_eq!(
             timers.settles_at(&(0..4).map(id).collect(), later),
             later + TIMING.settle
         );
 
+        // The agent makes this call while a precondition for a ballot is unmet. The servers are unchanged.
         timers.reset_settle_timer();
         let later = later + ONE_MS;
         assert_eq!(

@@ -274,6 +274,7 @@ mod tests {
             Coordinate::new([0.01, 0.0, 0.0], 0.0, 0.1).unwrap(),
         );
 
+        // A node gets its coordinate from its first valid sample. One above `MAX_RTT` is discarded.
         local.measure(peer(2).id, MAX_RTT + MS);
         assert_eq!(local.own(), None);
 

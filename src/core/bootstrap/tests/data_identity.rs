@@ -179,12 +179,14 @@ fn original_cluster_id_wins_when_an_agent_that_remembers_it_returns() {
         cluster_id_from_data(data[WIPED])
     );
 
-    // The server is running by now, so the rollback guard does not hold back the agent's report.
+    // The server is running by now, so the rollback guard does not hold back the agent's report. All three agents then
+    // receive the state with the derived id, and the state with the original one.
     hosts[WIPED].machine.rollback_guard.waive(original.id());
     for from in [WIPED, REMEMBERS] {
         replicate(&mut hosts, from);
     }
 
+    // Only the original id stays active, and the wiped agent now claims its server's data under that id.
     for (number, host) in hosts.iter().enumerate() {
         assert_eq!(
             host.disk

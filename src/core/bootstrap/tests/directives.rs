@@ -17,9 +17,11 @@ fn split_brain_is_conflict_until_operator_resolves_it() {
         matches!(&conflict.reasons[..], [Reason::TwoClusters { ours, .. }] if *ours == cluster.id())
     );
 
+    // The conflict survives a restart.
     let mut host = Host::restarted(config_expecting(3), host.disk.clone());
     assert_eq!(*host.machine.decision(), Decision::Conflict(conflict));
 
+    // The operator chooses the cluster to keep, which must be a known one.
     let unknown = foreign_cluster_id();
     assert_eq!(
         host.machine.resolve(unknown, anonymous_author(), host.now),
@@ -61,6 +63,8 @@ fn split_brain_is_conflict_until_operator_resolves_it() {
 fn reset_of_established_member_needs_consent_to_data_loss_and_retires_its_id() {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+
+    // The server reports that the cluster is running, which establishes it.
     host.server_reports_cluster(&cluster_report(cluster.id(), Index(1), &[]))
         .unwrap();
     host.save_and_send();
@@ -94,6 +98,7 @@ fn cluster_retires_once_all_founders_reset() {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
 
+    // A node that resets retires its id. The cluster stands as long as one founder is left.
     for peer in [PEER_B, PEER_C] {
         host.receive(RELAY, retirement_push(retired_ids([peer])));
         assert_eq!(host.decision(), "bootstrap", "founder {peer} has reset");
@@ -109,7 +114,7 @@ fn cluster_retires_once_all_founders_reset() {
     host.receive(RELAY, retirement_push(retired_ids([PEER_B, PEER_C])));
     assert!(
         host.reasons().contains(&"too_few_servers"),
-        "the cluster is abandoned, so a new one may be bootstrapped"
+        "the host waits for servers to found a new cluster, instead of joining the old one"
     );
 }
 
@@ -138,7 +143,7 @@ fn servers_of_retired_cluster_still_count_towards_server_limit() {
     host.receive(PEER_C, retirement_push(retired));
     assert!(
         !host.reasons().contains(&"too_many_servers"),
-        "a retired node no longer counts"
+        "a retired id no longer counts, and five servers cannot form two clusters"
     );
 }
 
@@ -151,6 +156,8 @@ fn last_generation(server: usize) -> LastNodeGeneration {
     }
 }
 
+/// The host knows of a cluster only from one peer's report. While that report counts, the host waits with
+/// `claim_unconfirmed` if the peer is down, and joins if it is alive.
 #[test]
 fn report_of_forgotten_node_is_ignored_until_it_reports_again() {
     const REPORTER: usize = PEER_B;
@@ -201,7 +208,7 @@ fn report_of_forgotten_node_is_ignored_until_it_reports_again() {
             host.now
         ),
         Ok(true),
-        "it may have voted"
+        "it is forgotten, but counts towards the server limit because it may have voted"
     );
     host.save_and_send();
     assert!(
@@ -290,7 +297,8 @@ fn forgetting_all_voters_retires_cluster_and_voids_their_votes() {
         host.save_and_send();
     }
 
-    // Six counted servers would block a new bootstrap, but the forgotten three no longer count.
+    // No cluster is left to join. The host and its five peers would be too many for a new bootstrap, as they could form
+    // two clusters of three, but the forgotten three no longer count.
     assert_eq!(host.decision(), "wait");
     assert!(
         !host.reasons().contains(&"too_many_servers"),
@@ -325,6 +333,8 @@ fn forgotten_node_still_counts_towards_server_limit() {
         Ok(true),
         "it still counts"
     );
+
+    // Gossip drops the forgotten node, which leaves three servers in view.
     view.nodes.remove(&id(FORGOTTEN));
     view.counted.ids.remove(&id(FORGOTTEN));
     host.set_peer_view(view.clone());
@@ -371,8 +381,12 @@ fn tombstone_without_gossip_key_is_removed_when_node_returns() {
         )
         .unwrap();
     host.save_and_send();
+
+    // The tombstone hides the report, which the host would otherwise wait to have confirmed.
     assert!(!host.reasons().contains(&"claim_unconfirmed"));
 
+    // The node is alive again. The host joins the cluster that it reported, and the tombstone is gone from the stored
+    // directives (`words`).
     host.set_peer_view(view_with_peers(2));
     assert_eq!(host.decision(), "join");
     assert!(host.disk.knowledge.words.is_empty());
@@ -388,6 +402,7 @@ fn gone_directive_is_shown_until_node_responds() {
     mark_down(&mut both_down, PEER_C);
     host.set_peer_view(both_down);
 
+    // The operator declares both peers permanently gone.
     for gone in [peer_b_by_id, peer_c_by_addr] {
         host.machine
             .vouch(gone, anonymous_author(), host.now)
@@ -408,7 +423,7 @@ fn gone_directive_is_shown_until_node_responds() {
     host.set_peer_view(seen);
     assert_eq!(shown(&host), [peer_b_by_id]);
 
-    // Only `PEER_B` responds.
+    // Only `PEER_B` responds. The directive for `PEER_C` was hidden, not deleted, so it is shown again.
     host.set_peer_view(view_with_peers(1));
     assert_eq!(shown(&host), [peer_c_by_addr]);
 }

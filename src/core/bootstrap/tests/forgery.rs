@@ -525,8 +525,8 @@ fn contested_server_has_no_agent_without_key_or_authority() {
     );
 }
 
-/// Some of five founders leave for a new cluster by override. Without a gossip key, the host follows them only if they
-/// are a majority.
+/// Some of five founders leave for a new cluster by override. Without a gossip key, the host joins the new cluster only
+/// if they are a majority. Otherwise both clusters stay active, which is a conflict.
 #[test]
 fn cluster_is_replaced_once_majority_of_founders_accept_override() {
     let original = founded_by([LOCAL, PEER_B, PEER_C, PEER_D, PEER_E]);

@@ -2,6 +2,8 @@
 
 use super::*;
 
+/// A cluster is established once a server reports that it is running. Until then, an operator's override replaces it as
+/// soon as all of the new founders have accepted.
 #[test]
 fn override_replaces_cluster_that_is_not_established() {
     const NEW_FOUNDER: usize = PEER_E;
@@ -38,6 +40,7 @@ fn override_replaces_cluster_that_is_not_established() {
         "some of its founders have not accepted it"
     );
 
+    // The host accepted by issuing the override. Now the other new founder does.
     let accepted = Report {
         number: 1,
         consents: [(replacement, OverrideReply::Accepted)].into(),
@@ -129,6 +132,7 @@ fn founder_checks_local_server_before_accepting_override() {
         OverrideReply::Unnamed([original.id()].into())
     );
 
+    // The server asks what to do, and is told to bootstrap the original cluster.
     host.server_asks_for_decision(no_server_id);
     host.save_and_send();
     let named = override_of(&[original.id(), incomplete.id()], DataLoss::Refused);
@@ -174,6 +178,7 @@ fn founder_checks_local_server_before_accepting_override() {
         OverrideReply::Accepted
     );
 
+    // The other founder accepts too, which puts the forced override into effect.
     let report = Report {
         number: 1,
         consents: [(forced.id(), OverrideReply::Accepted)].into(),
@@ -279,8 +284,8 @@ fn override_without_gossip_key_must_be_issued_at_each_founder() {
     );
 }
 
-/// An override applies to an empty server that has not been given a decision. For any other server it is a conflicting
-/// cluster.
+/// Two outsiders replace the cluster by an override that they have accepted, but this host has not. A server that has
+/// not been given a decision follows it. One that was told to bootstrap stays, with a warning about two clusters.
 #[test]
 fn unaccepted_override_does_not_move_server_already_told_to_bootstrap() {
     let no_server_id = None;
@@ -319,6 +324,8 @@ fn unaccepted_override_does_not_move_server_already_told_to_bootstrap() {
     assert_eq!(undecided.machine.cluster().unwrap().id, replacement.id());
 
     let mut told = Host::with_initial_config(config_expecting(3), &original);
+
+    // By asking, this server is told to bootstrap the original cluster.
     told.server_asks_for_decision(no_server_id);
     told.save_and_send();
     told.receive(PEER_E, accepted_override);
@@ -352,6 +359,7 @@ fn overrides_beyond_limit_are_refused_until_reset() {
     assert_eq!(refused, OverrideRefused::TooMany);
     assert_eq!(issued, 16);
 
+    // After a reset, the same override succeeds again. The key is kept, so that `founders` still names this host.
     let after_reset = host
         .machine
         .reset(key(LOCAL), DataLoss::Allowed, anonymous_author())
@@ -374,6 +382,8 @@ fn overrides_beyond_limit_are_refused_until_reset() {
         .unwrap();
 }
 
+/// The override is pending because `PEER_E` has not accepted it. `give_up`, the command that cancels it, accepts its id
+/// and refuses an unknown one.
 #[test]
 fn pending_override_can_be_cancelled_by_id() {
     let mut host = Host::new(config_expecting(3));
@@ -463,6 +473,7 @@ fn superseded_override_is_no_longer_pending() {
         )
     };
 
+    // The local node has accepted the earlier override, which still waits for `PEER_E`.
     let mut record =
         BootstrapRecord::blank(key(LOCAL)).with_cluster_name(&name(), DirectiveScope::Everywhere);
     record.knowledge.reports = [consent(LOCAL, &earlier)].into();
@@ -471,6 +482,7 @@ fn superseded_override_is_no_longer_pending() {
         .into();
     assert_eq!(record.pending_override(), Some(&earlier));
 
+    // Both founders of the later override accept it. It takes effect, and supersedes the earlier one that it names.
     record
         .knowledge
         .reports

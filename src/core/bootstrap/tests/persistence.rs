@@ -150,11 +150,14 @@ fn fault_stops_voting_saving_and_bootstrap() {
     let sent = host.receive(PEER_B, Body::Prepare(prepare));
     assert_eq!(refusal_in(&sent), Some(Refusal::Fault));
 
+    // A healthy founder would save this configuration and bootstrap. This one writes nothing, and waits.
     host.receive(PEER_B, config_push(&founded_by([LOCAL, PEER_B, PEER_C])));
     assert_eq!(host.disk, BootstrapRecord::blank(key(LOCAL)));
     assert!(host.reasons().contains(&"fault"));
 }
 
+/// A founder that knows its configuration is normally told to bootstrap. During a fault it waits instead, because the
+/// agent could not record that it gave this decision.
 #[test]
 fn fault_withholds_bootstrap_decision_from_founder() {
     let mut host =
@@ -277,6 +280,7 @@ fn held_messages_are_bounded_during_long_disk_failure() {
     let failed_write = host.machine.poll_save().unwrap();
     host.machine.save_failed("disk full".to_owned(), host.now);
 
+    // Nearly 10,000 more requests arrive. No response can be sent until the write succeeds.
     for round in 2..10_000 {
         host.machine
             .handle_message(id(PEER_B), &prepare_in_round(round), host.now);
@@ -393,9 +397,15 @@ fn ignores_message_for_other_cluster_name() {
     };
     host.machine.handle_message(id(PEER_B), &other, host.now);
 
-    assert_eq!(host.save_and_send(), []);
+    assert_eq!(
+        host.save_and_send(),
+        [],
+        "a `Prepare` with the host's own cluster name would be answered"
+    );
 }
 
+/// A healthy host reacts to a peer's announcement of new state by requesting that state. One with a fault sends
+/// nothing.
 #[test]
 fn does_not_request_announced_state_during_fault() {
     let mut host = Host::new(config_expecting(3));
@@ -407,6 +417,7 @@ fn does_not_request_announced_state_during_fault() {
     assert_eq!(host.save_and_send(), []);
 }
 
+/// `afresh` returns the node's record under a new id, or `None` if the node must keep its id.
 #[test]
 fn node_without_votes_may_take_new_id_unless_server_has_data() {
     let mut host = Host::new(config_expecting(3));
@@ -421,8 +432,12 @@ fn duplicate_id_takes_precedence_over_rival_cluster() {
     let no_server_id = None;
     let own = founded_by([LOCAL, PEER_B, PEER_C]);
     let rival = founded_in(Round(2), [PEER_D, PEER_E, PEER_F]);
+
+    // The address of another process that uses this node's id.
     let duplicate = Some("10.0.0.9:7946".parse().unwrap());
     let mut host = Host::with_initial_config(config_expecting(3), &own);
+
+    // The server is told to bootstrap `own`. The host then stays with that cluster, and only warns of a rival.
     host.server_asks_for_decision(no_server_id);
     host.save_and_send();
     host.receive(PEER_E, config_push(&rival));
@@ -438,7 +453,7 @@ fn duplicate_id_takes_precedence_over_rival_cluster() {
     assert_eq!(
         conflict.clusters,
         [own.id()],
-        "only the node's own cluster is listed"
+        "the conflict is about the duplicate id; one about the rival would list both clusters"
     );
 }
 
@@ -470,7 +485,11 @@ fn duplicate_id_takes_precedence_over_pending_override() {
     else {
         panic!("{reasons:?}")
     };
-    assert_eq!(&others.0[..], &[id(LOCAL)][..]);
+    assert_eq!(
+        &others.0[..],
+        &[id(LOCAL)][..],
+        "only this host has accepted"
+    );
     assert_eq!(missing.0.len(), 1, "the other founder has not accepted");
 
     host.receive(PEER_E, config_push(&own));
@@ -481,6 +500,7 @@ fn duplicate_id_takes_precedence_over_pending_override() {
         "other clusters do not cancel the override"
     );
 
+    // Another process uses this node's id. Unlike the two clusters, that turns the wait into a conflict.
     host.set_peer_view(PeerView {
         duplicate,
         ..view_with_peers(4)

@@ -58,6 +58,7 @@ fn guard_names_missing_voters_and_retries_them_at_any_address() {
     assert_eq!(to, id(PEER_B));
     assert_eq!(host.decision(), "wait");
 
+    // The voter answers and knows of nothing newer, which opens the guard.
     host.receive(
         PEER_B,
         Body::Answer(Box::new(ReplicatedStateResponse {
@@ -67,6 +68,7 @@ fn guard_names_missing_voters_and_retries_them_at_any_address() {
     );
     assert_eq!(host.wait(SECOND), [], "the request is not repeated");
 
+    // The other voter appears later, and the host does not wait for its answer.
     host.set_peer_view(view_with_peers(2));
     assert_eq!(host.decision(), "resume", "an open guard stays open");
 }
@@ -120,6 +122,7 @@ fn returning_majority_looks_for_a_recovered_cluster_for_a_limited_time() {
     const NEVER: u32 = u32::MAX;
     let no_running_server = None;
 
+    // If the recovered voter is found during the search, the local voter never resumes the old cluster.
     for found_at in 1..SEARCH_SECONDS {
         let resumed_at = second_at_which_voter_resumes(found_at, no_running_server);
         assert_eq!(resumed_at, None, "recovered voter found at {found_at} s");
@@ -128,6 +131,7 @@ fn returning_majority_looks_for_a_recovered_cluster_for_a_limited_time() {
     let resumed_at = second_at_which_voter_resumes(NEVER, no_running_server);
     assert_eq!(resumed_at, Some(SEARCH_SECONDS));
 
+    // The other returning server is running, so the local voter resumes at once, before it finds the recovered one.
     let found_at = 8;
     let running_server = Some(id(PEER_B));
     let resumed_at = second_at_which_voter_resumes(found_at, running_server);
@@ -194,6 +198,7 @@ fn peers_keep_progress_counter_when_driver_report_omits_it() {
             "the server has not reported yet ({driver_id})"
         );
 
+        // The snapshot's data is recognised as old, which is possible only if the peer's copy still had counter 6.
         for (starts, reasons) in [(5, &["server_state_old"][..]), (6, &[])] {
             reverted.server_reports(data_with_counter(starts));
             reverted.save_and_send();

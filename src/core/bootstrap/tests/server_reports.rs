@@ -28,6 +28,8 @@ fn voter_of_established_cluster_resumes_and_others_join() {
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
     assert_eq!(host.decision(), "bootstrap");
 
+    // The server reports that the cluster is running, which establishes it. It lists no voters, so the founders are the
+    // voters.
     host.server_reports_cluster(&cluster_report(cluster.id(), Index(0), &[]))
         .unwrap();
     assert_eq!(host.decision(), "bootstrap", "not before it is on disk");
@@ -35,6 +37,7 @@ fn voter_of_established_cluster_resumes_and_others_join() {
     host.save_and_send();
     assert_eq!(host.decision(), "resume");
 
+    // A newer list omits the local server, which has ordinal 1 and the endpoint 10.0.0.1:5001.
     let voters = [VoterRef::Ordinal(2), VoterRef::Id(id(PEER_F))];
     host.server_reports_cluster(&cluster_report(cluster.id(), Index(7), &voters))
         .unwrap();
@@ -97,6 +100,7 @@ fn empty_server_bootstraps_only_if_sole_recipient_and_never_started() {
         host.server_reports(empty_server("first"));
         assert_eq!(host.decision(), "bootstrap", "established: {established}");
 
+        // The server asks, and the agent records it as the recipient of the bootstrap decision.
         host.server_asks_for_decision(no_server_id);
         host.save_and_send();
         assert_eq!(
@@ -118,6 +122,7 @@ fn empty_server_bootstraps_only_if_sole_recipient_and_never_started() {
             "established: {established}"
         );
 
+        // The recipient itself may still bootstrap, until it has been seen with data.
         host.server_reports(empty_server("first"));
         assert_eq!(host.decision(), "bootstrap", "established: {established}");
 
@@ -155,8 +160,7 @@ fn started_server_found_empty_is_treated_as_data_loss() {
     assert!(matches!(decision, Decision::Wait { .. }));
 }
 
-/// A delayed response that a founder is empty is ignored if it answers a request from before a restart or from an
-/// earlier wait.
+/// A delayed response that a founder is empty is ignored if it answers a request from before a restart.
 #[test]
 fn ignores_empty_data_response_from_before_restart() {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
@@ -199,7 +203,11 @@ fn ignores_empty_data_response_from_before_restart() {
     for (from, blank) in responses.clone().into_iter().chain(responses) {
         host.receive(from, blank);
     }
-    assert_eq!(host.reasons(), ["server_state_lost"]);
+    assert_eq!(
+        host.reasons(),
+        ["server_state_lost"],
+        "the responses that allowed a bootstrap before the restart no longer do"
+    );
 }
 
 /// Returns the local state machine, restarted with a different random seed.
@@ -255,6 +263,7 @@ fn passed_empty_data_check_allows_exactly_one_bootstrap_response() {
         sent.extend(host.wait(SECOND / 2));
     }
 
+    // The check has passed, so this request is answered with `bootstrap`. The decision then returns to `wait`.
     let server_id = empty_server("second").server_id;
     let decision = host.server_asks_for_decision(Some(&server_id));
     host.save_and_send();
@@ -262,7 +271,7 @@ fn passed_empty_data_check_allows_exactly_one_bootstrap_response() {
     assert_eq!(
         host.reasons(),
         ["server_state_lost"],
-        "the next request needs a new check"
+        "a second request would be told to wait for a new check"
     );
 }
 
@@ -285,6 +294,7 @@ fn founder_with_data_keeps_bootstrapping_until_cluster_is_established() {
     host.server_reports(server_with_data("first"));
     assert_eq!(host.decision(), "bootstrap");
 
+    // A founder's voter list shows that the cluster is running, which establishes it.
     host.receive_voter_list(
         PEER_B,
         ReportNumber(1),
@@ -299,6 +309,8 @@ fn new_agent_with_data_of_voter_replaces_its_dead_agent() {
 
     let cluster = founded_by([OLD_AGENT, PEER_C, PEER_D]);
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+
+    // The first founder's agent has claimed the data of server "s1".
     let holds = Some(ServerDataClaim {
         server_id: "s1".to_owned().try_into().unwrap(),
         cluster_id: cluster.id(),
@@ -316,6 +328,7 @@ fn new_agent_with_data_of_voter_replaces_its_dead_agent() {
     };
     host.receive(OLD_AGENT, report_push(OLD_AGENT, report));
 
+    // The local agent, which is no founder, now finds the same data on its server.
     let data = ServerReport {
         cluster_id: Some(cluster.id()),
         ..server_with_data("s1")
@@ -335,6 +348,7 @@ fn new_agent_with_data_of_voter_replaces_its_dead_agent() {
     host.server_reports(data);
     host.save_and_send();
 
+    // The local agent takes over the first founder's role, ordinal and place among the voters.
     let Decision::Resume(group) = host.machine.decision() else {
         panic!("{:?}", host.machine.decision())
     };
@@ -348,9 +362,9 @@ fn new_agent_with_data_of_voter_replaces_its_dead_agent() {
     );
     assert!(
         group.voters.iter().any(|voter| voter.id == Some(id(LOCAL))),
-        "it is counted once: {group:?}"
+        "the new agent is listed: {group:?}"
     );
-    assert_eq!(group.voters.len(), 3);
+    assert_eq!(group.voters.len(), 3, "it is not a fourth voter");
 }
 
 /// The founder did not vote for the configuration. Either it was unreachable and its `--bootstrap-expect` has since
@@ -372,6 +386,7 @@ fn founder_that_did_not_vote_bootstraps_only_if_settings_match() {
         "bootstrap"
     );
 
+    // In contrast, a founder that did vote bootstraps even though it now expects five servers.
     assert_eq!(
         Host::with_initial_config(config_expecting(5), &cluster).decision(),
         "bootstrap",
@@ -414,6 +429,7 @@ fn founder_that_did_not_vote_bootstraps_only_if_settings_match() {
         let mut host = host_that_did_not_vote(config);
         assert_eq!(host.reasons(), ["expect_mismatch"], "{case}");
 
+        // The fixture's settings expect three servers, which matches the cluster.
         assert_eq!(
             Host::restarted(fixture::config(LOCAL), host.disk.clone()).decision(),
             "bootstrap",
@@ -660,7 +676,8 @@ fn retried_start_request_is_not_treated_as_data_loss() {
         ..empty_server("s1")
     };
 
-    // The same request is repeated before and after a restart, at which the cluster becomes established.
+    // A request with the same start counter is a retry. It is repeated before and after a restart, at which a peer's
+    // voter list establishes the cluster.
     for established in [false, true] {
         for _attempt in 0..2 {
             let decision = host.server_requests_start(empty_at_start(7));
@@ -703,6 +720,7 @@ fn lower_start_counter_is_detected_as_restored_backup() {
         ..server_with_data("s1")
     };
 
+    // The server starts empty with counter 7, writes data and establishes the cluster.
     host.server_requests_start(ServerReport {
         has_state: false,
         ..with_counter(7)
@@ -713,6 +731,7 @@ fn lower_start_counter_is_detected_as_restored_backup() {
     host.save_and_send();
     assert_eq!(host.decision(), "resume");
 
+    // Its data is replaced by a backup from an earlier start.
     host.server_reports(with_counter(6));
     host.save_and_send();
     assert_eq!(host.reasons(), ["server_state_old"]);
@@ -731,8 +750,13 @@ fn lower_start_counter_is_detected_as_restored_backup() {
     let mut restarted = Host::restarted(config_expecting(3), host.disk.clone());
     restarted.server_reports(with_counter(6));
     restarted.save_and_send();
-    assert_eq!(restarted.reasons(), ["server_state_old"], "it is on disk");
+    assert_eq!(
+        restarted.reasons(),
+        ["server_state_old"],
+        "counter 7 survives the restart"
+    );
 
+    // A peer confirms the agent's own state, which a restarted voter needs before it can resume.
     restarted.pass_rollback_guard();
     restarted.server_reports(ServerReport {
         starts: None,
@@ -873,6 +897,8 @@ fn server_report_is_broadcast_immediately() {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
     host.set_peer_view(view_with_peers(2));
+
+    // Drain the messages that the new peers cause. No time passes after this, so no timer can send the report.
     host.wait(2 * SECOND);
 
     host.server_reports_cluster(&cluster_report(cluster.id(), Index(1), &[]))
@@ -915,6 +941,8 @@ fn server_maps_to_live_agent_that_reports_its_data() {
         starts: Some(5),
     };
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+
+    // The server is told to bootstrap, so the host stays with this cluster when it hears of another.
     host.server_asks_for_decision(no_server_id);
     host.save_and_send();
 
@@ -951,6 +979,7 @@ fn server_maps_to_live_agent_that_reports_its_data() {
         assert_eq!(holders, [("a".to_owned(), holder)], "holder {holder}");
     }
 
+    // A claim's start counter is likewise found only under its own server and cluster.
     let authority = host.disk.authority();
     let start_counter = |server_id: &str, cluster_id| {
         authority.highest_progress(&server_id.to_owned().try_into().unwrap(), cluster_id)
@@ -1025,6 +1054,7 @@ fn server_data_is_not_published_during_fault() {
     };
     host.server_reports(data);
 
+    // Without the fault, the report that the agent shares with its peers would now claim the data in `holds`.
     assert!(
         host.machine
             .paxos

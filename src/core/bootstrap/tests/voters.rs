@@ -161,14 +161,22 @@ fn wrong_index_is_corrected_by_next_report_of_same_server() {
         ReportNumber(1),
         voter_list(cluster.id(), Index(u64::MAX), [PEER_B]),
     );
-    assert_eq!(host.machine.cluster().unwrap().voters.len(), 1);
+    assert_eq!(
+        host.machine.cluster().unwrap().voters.len(),
+        1,
+        "the list with the wrong index is in effect"
+    );
 
     host.receive_voter_list(
         PEER_B,
         ReportNumber(2),
         voter_list(cluster.id(), Index(9), [LOCAL, PEER_B, PEER_C]),
     );
-    assert_eq!(host.machine.cluster().unwrap().voters.len(), 3);
+    assert_eq!(
+        host.machine.cluster().unwrap().voters.len(),
+        3,
+        "the next list is in effect despite its lower index"
+    );
 }
 
 /// A committed voter list is known to a majority of its voters. An uncommitted one can therefore be refuted without an
@@ -180,6 +188,8 @@ fn list_is_refuted_if_majority_of_its_voters_deny_it() {
     let cluster = founded_by([LOCAL, REPORTER, PEER_C]);
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
     host.set_peer_view(view_with_peers(2));
+
+    // The number of voters shows which list is in effect: the reporter's lists have two, and the older list has three.
     host.receive_voter_list(
         REPORTER,
         ReportNumber(1),
@@ -257,7 +267,7 @@ fn list_is_refuted_if_majority_of_its_voters_deny_it() {
     assert_eq!(
         host.machine.cluster().unwrap().voters.len(),
         3,
-        "both of its voters deny it"
+        "both of its voters deny it, so the older list applies"
     );
 }
 
@@ -317,6 +327,7 @@ fn changed_unversioned_list_outranks_all_lists_known_to_reporter() {
         ..cluster_report(cluster.id(), Index(0), voters)
     };
 
+    // The local server reports other voters. The agent gives them index 2, one above the peer's list.
     host.server_reports_cluster(&unversioned_report(&[
         VoterRef::Ordinal(1),
         VoterRef::Ordinal(4),
@@ -335,6 +346,7 @@ fn changed_unversioned_list_outranks_all_lists_known_to_reporter() {
         }
     );
 
+    // The peer moves on to index 3. Repeating the unchanged local list must not outrank that.
     host.receive_voter_list(
         PEER_B,
         ReportNumber(2),
@@ -458,6 +470,8 @@ fn operator_voter_list_supersedes_all_earlier_reports() {
 fn concurrent_operator_voter_lists_conflict_unless_equal() {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+
+    // An operator's list starts a new generation. These all follow the initial generation, so they are concurrent.
     let operator_list = |voters: &[usize], index| {
         let group = voter_list(cluster.id(), index, voters.to_vec());
         GroupReport {
@@ -485,6 +499,7 @@ fn concurrent_operator_voter_lists_conflict_unless_equal() {
     );
     assert!(host.warnings().contains(&"voters_differ"));
 
+    // The operator imposes a list at this host, which has seen both.
     let adopt = EstablishedReport {
         adopt: true,
         ..cluster_report(
@@ -591,6 +606,8 @@ fn admission_status_is_accepted_only_from_founders_and_voters() {
     assert_eq!(host.machine.admits(), None, "it is a voter now");
 }
 
+/// After an operator's `recover`, the decision tells the server to restart as the only voter (`recovers`). That order
+/// ends when the server reports the running cluster.
 #[test]
 fn recovering_server_starts_alone_until_it_reports_cluster() {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
@@ -619,7 +636,7 @@ fn recovering_server_starts_alone_until_it_reports_cluster() {
     let reported = host.disk.own_report().unwrap().group.clone().unwrap();
     assert_eq!(
         reported.generation, alone.generation,
-        "later reports keep the generation"
+        "later reports keep the generation of voter lists that the recovery started"
     );
 }
 
@@ -662,9 +679,10 @@ fn operator_can_recover_from_backup_data() {
     assert_eq!(
         host.decision(),
         "resume",
-        "the earlier progress is discarded"
+        "the recovery has discarded counter 900"
     );
 
+    // Backups are still detected, now against counter 501.
     host.server_reports(data_with_counter(500));
     host.save_and_send();
     assert_eq!(host.reasons(), ["server_state_old"]);
@@ -674,13 +692,19 @@ fn operator_can_recover_from_backup_data() {
 fn warns_if_local_voter_list_differs_from_effective_list() {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
-    assert_eq!(host.warnings(), ["server_unknown"]);
+    assert_eq!(
+        host.warnings(),
+        ["server_unknown"],
+        "the server has not reported yet"
+    );
 
     host.server_reports(empty_server("a"));
     let list = |cluster_id, ordinals: &[u16]| {
         let voters: Vec<_> = ordinals.iter().copied().map(VoterRef::Ordinal).collect();
         Some(cluster_report(cluster_id, Index(1), &voters))
     };
+
+    // The effective list is the three founders, with ordinals 1 to 3. Each case is the local server's own list.
     for (case, list, warnings) in [
         (
             "a founder is missing",
@@ -726,8 +750,8 @@ fn only_founders_have_ordinals_in_initial_config() {
     );
 }
 
-/// A denial of an earlier report does not refute the reporter's current list. Two different lists with the same index
-/// are reported as `voters_differ`.
+/// Both voters of `PEER_B`'s list report another list. That refutes it only if they have `heard` its current report and
+/// their own index is older. With the same index, the host warns with `voters_differ` instead.
 #[test]
 fn list_is_refuted_only_by_voters_that_saw_it_and_report_older_one() {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
@@ -774,8 +798,9 @@ fn list_is_refuted_only_by_voters_that_saw_it_and_report_older_one() {
     }
 }
 
-/// If a kind of server adds itself to the cluster, one that has data but is not listed was either removed or
-/// interrupted during its first start.
+/// A server has data after its first start, but no voter list has named it yet. If it adds itself to the cluster
+/// (`ByItself`), it was interrupted before doing so, and is told to join. If it is added before it starts (`Admitted`),
+/// it must have been removed, and waits.
 #[test]
 fn self_joining_server_restarts_after_interrupted_first_start() {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
@@ -816,7 +841,8 @@ fn self_joining_server_restarts_after_interrupted_first_start() {
     }
 }
 
-/// A server that was never a voter may join with data of this cluster; a removed voter must be emptied first.
+/// A server that was never a voter may join with data of this cluster. A removed voter with data waits, unless it is
+/// admitted again.
 #[test]
 fn unlisted_server_with_data_joins_unless_it_was_removed() {
     let no_delay = None;
@@ -845,6 +871,7 @@ fn unlisted_server_with_data_joins_unless_it_was_removed() {
     host.save_and_send();
     assert_eq!(host.decision(), "join");
 
+    // It becomes a voter, for which an empty disk means lost data.
     host.receive(PEER_B, list(Index(2), [LOCAL, PEER_B, PEER_C]));
     assert_eq!(host.decision(), "resume");
 
@@ -852,6 +879,7 @@ fn unlisted_server_with_data_joins_unless_it_was_removed() {
     host.save_and_send();
     assert_eq!(host.reasons(), ["server_state_lost"]);
 
+    // Its data is back, but it is removed from the voters. Unlike before, it may not join.
     host.server_reports(server_with_data("a"));
     host.receive(PEER_B, list(Index(3), [PEER_B, PEER_C, PEER_D]));
     assert_eq!(host.reasons(), ["removed_voter"]);
@@ -1030,7 +1058,10 @@ fn refused_adoption_abandons_no_cluster() {
         .established_by(&adopt, anonymous_author(), host.now);
     host.save_and_send();
     assert_eq!(host.machine.cluster().unwrap().id, known.id());
-    assert!(host.disk.knowledge.words.is_empty());
+    assert!(
+        host.disk.knowledge.words.is_empty(),
+        "no directive to abandon a cluster is stored"
+    );
     assert_eq!(
         result,
         Err(ReportRefused::OtherCluster {

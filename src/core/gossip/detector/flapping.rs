@@ -288,10 +288,11 @@ mod tests {
             "the degraded period has ended"
         );
 
+        // The extension lasts a minute from the return at 2 s. These queries look ahead without changing the detector.
         assert_eq!(
             detector.timeout_factor(id, now + 61 * second),
             TIMEOUT_FACTOR,
-            "a minute after the return"
+            "59 s after the return"
         );
         assert_eq!(
             detector.timeout_factor(id, now + 62 * second),
@@ -299,6 +300,7 @@ mod tests {
             "a suspicion does not prolong the extension"
         );
 
+        // The suspicion from 3 s ends in another failure, from which the member also returns.
         detector.record_status(id, Suspect, Failed, SAME_GENERATION, now + 5 * second);
         detector.record_status(id, Failed, Alive, SAME_GENERATION, now + 30 * second);
         assert_eq!(
@@ -307,6 +309,7 @@ mod tests {
             "second false failure"
         );
 
+        // A refutation is late if only the extended timeout saved the member. This one extends it until 140 s.
         detector.record_late_refutation(id, now + 80 * second);
         assert_eq!(
             detector.timeout_factor(id, now + 139 * second),
@@ -329,6 +332,7 @@ mod tests {
             "earlier false failures have expired"
         );
 
+        // An unchanged status is no disturbance, unless the member has rejoined.
         assert!(!detector.record_status(id, Alive, Alive, SAME_GENERATION, now + 300 * second));
         assert_eq!(detector.timeout_factor(id, now + 300 * second), 1);
 
@@ -361,7 +365,8 @@ mod tests {
         let while_degraded = start + FLAP_WINDOW / 2;
         let after_recovery = start + FLAP_WINDOW;
 
-        // Three suspicions degrade a member for one `FLAP_WINDOW`. Two do not.
+        // Three suspicions degrade a member for one `FLAP_WINDOW`, and two do not. The member returns long after that.
+        // `expected` is the end of the new degraded period that then begins, if any.
         for (suspicions, failed_at, expected) in [
             (3, while_degraded, Some(returned_at + FLAP_WINDOW)),
             (3, after_recovery, None),

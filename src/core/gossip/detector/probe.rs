@@ -557,6 +557,7 @@ mod tests {
         let mut probes = Probes::default();
         probes.record_sent(&ping(PROBE), &ClusterFixture::of([]).members, now);
 
+        // Neither of these acks ends the wait for the target.
         let wrong_number = (TARGET, MessageType::Ack(PROBE - 1));
         let wrong_sender = (BYSTANDER, MessageType::Ack(PROBE));
         for (from, message) in [wrong_number, wrong_sender] {
@@ -568,6 +569,7 @@ mod tests {
             );
         }
 
+        // The matching ack arrives over TCP, which is recorded as the path to the target.
         probes.record_ack(
             &header(TARGET, MessageType::Ack(PROBE)),
             Transport::Stream,
@@ -578,6 +580,7 @@ mod tests {
             Some(Reach::Stream)
         );
 
+        // The same ack then arrives over UDP, which replaces TCP as the recorded path.
         probes.record_ack(
             &header(TARGET, MessageType::Ack(PROBE)),
             Transport::Datagram,

@@ -199,13 +199,15 @@ mod tests {
         }
     }
 
+    /// After an answered probe, the next may be sent (`is_due`) as soon as a new period begins. If no incoming probe
+    /// triggers it, a fallback timer (`delay_to_next_probe`) sends it in the middle of that period.
     #[test]
     fn probes_once_per_period_with_fallback_in_middle_of_next() {
         let mut view = ClusterFixture::of([2]);
         let period = view.timing.probe_period;
         let round_trip = period / 10;
 
-        // A probe is sent at 0.8 periods and answered at 0.9. The next is planned for 1.5.
+        // A probe is sent at 0.8 periods and answered at 0.9. The fallback is 0.6 later, at 1.5.
         view.advance(period * 8 / 10);
         let probed = view.now;
         view.advance(round_trip);
@@ -221,7 +223,7 @@ mod tests {
         view.advance(round_trip);
         assert!(is_due(Some(probed), &view.context()));
 
-        // The answer may come in the next period.
+        // Had the answer taken until now, at 1.0, the fallback would still be at 1.5.
         assert_eq!(
             delay_to_next_probe(&view.context(), round_trip * 2),
             period / 2

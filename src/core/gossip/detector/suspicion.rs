@@ -281,13 +281,15 @@ mod tests {
     #[test]
     fn confirmations_and_two_refusals_shorten_timeout() {
         use Evidence::{Refused, Silent};
+
+        // `confirmers` holds the evidence of each confirming member, and `others` counts those that could confirm.
         let timeout_secs = |own_evidence, confirmers: &[_], others| {
             new_suspicion(own_evidence)
                 .timeout(confirmers, TIMEOUTS, others)
                 .as_secs_f64()
         };
 
-        // Two confirmations bring the timeout down from four seconds to one.
+        // The timeout falls logarithmically, from four seconds without a confirmation to one second with two.
         assert_eq!(timeout_secs(Silent, &[], MANY_OTHERS), 4.0);
         assert!((timeout_secs(Silent, &[Silent], MANY_OTHERS) - 2.107).abs() < 0.001);
         assert_eq!(timeout_secs(Silent, &[Silent, Silent], MANY_OTHERS), 1.0);
@@ -323,6 +325,8 @@ mod tests {
             connect_timed_out: true,
             ..new_suspicion(Evidence::Silent)
         };
+
+        // Of `others` members that could confirm, `confirmers` have. Two are needed, or one if there is only one.
         let timeout_millis = |suspicion: &Suspicion, confirmers, others| {
             suspicion
                 .timeout(&vec![Evidence::Silent; confirmers], TIMEOUTS, others)

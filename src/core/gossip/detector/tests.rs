@@ -214,6 +214,8 @@ fn refused_connection_escalates_open_suspicion_once() {
         NO_ACTIONS,
         "the suspicion already rests on silence"
     );
+
+    // A refusal is stronger evidence, so the node gossips a new accusation and reschedules the timeout.
     assert_eq!(
         add(Evidence::Refused),
         ["accuse Refused", "schedule review"]
@@ -242,6 +244,7 @@ fn refuted_suspicion_is_dropped_without_reaching_foca() {
     view.apply(MemberState::new(peer(SUSPECT), 1, SwimStatus::Alive));
     view.advance(Duration::from_secs(60));
 
+    // The timeout is long past, but the review emits no "declare failed", the action that would tell foca.
     assert_eq!(review_suspicion(&mut detector, &mut view), NO_ACTIONS);
     let mut out = vec![];
     let late = suspicion(SUSPECT, Evidence::Silent);
@@ -543,7 +546,7 @@ fn refutes_accusations_of_self_and_drops_those_of_unknown_nodes() {
     assert_eq!(
         hear_accusation(WITNESS, LOCAL),
         ["apply Suspect"],
-        "foca refutes the accusation"
+        "the local node is marked as suspect in foca, which reacts by refuting"
     );
     assert_eq!(hear_accusation(WITNESS, STRANGER), NO_ACTIONS);
     assert_eq!(
