@@ -595,7 +595,8 @@ mod tests {
         let now = now();
         responder.note_applied(Some(7));
 
-        // Two agents are asked, and one of them answers.
+        // `RESPONDER` and `SILENT` are asked about the nodes in the second set. `poll_talk` returns each outgoing
+        // message.
         let survey = requester.survey(
             [id(RESPONDER), id(SILENT)].into(),
             &[id(RESPONDER), id(INACTIVE)].into(),
@@ -610,7 +611,8 @@ mod tests {
         let (to, answer) = responder.poll_talk().unwrap();
         assert_eq!(to, id(REQUESTER));
 
-        // A copy of the answer from a third node does not count, so the survey stays open.
+        // A copy of the answer from a third node does not count. The first request to `SILENT` is lost, so the survey
+        // stays open.
         requester.handle(id(NOT_ASKED), &answer, &view(), now);
         requester.handle(id(RESPONDER), &answer, &view(), now);
         assert_eq!(requester.poll_talk().map(|(to, _)| to), Some(id(SILENT)));
@@ -697,7 +699,8 @@ mod tests {
         let now = now();
         responder.note_applied(Some(7));
 
-        // The responder answers from `view()`, in which its server waits and has number 3.
+        // The responder is asked about two nodes. In its `view()`, its server waits and has number 3, `INACTIVE` is
+        // down, and `REACHED_BY_STREAM` is up and reachable over TCP.
         let survey = requester.survey(
             [id(RESPONDER)].into(),
             &[id(REACHED_BY_STREAM), id(INACTIVE)].into(),

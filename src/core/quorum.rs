@@ -632,6 +632,7 @@ mod tests {
                 (Some(4), 3),
             ] {
                 for is_stale in [false, true] {
+                    // Besides the servers, the membership has one healthy and one failed observer.
                     let (membership, unheard) = view(&servers);
 
                     let quorum = Quorum::assess(

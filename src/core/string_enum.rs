@@ -44,7 +44,8 @@ mod tests {
         }
     }
 
-    /// Each value also needs a lowercase name and a description of its own.
+    /// For every value of each enum, parsing the text that it displays must return that value. The text must be
+    /// lowercase, and no two values may share a text or a description.
     #[test]
     fn values_parse_from_their_display_names() {
         assert_names_are_unique_and_round_trip::<MemberStatus>();

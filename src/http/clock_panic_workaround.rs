@@ -154,6 +154,8 @@ mod tests {
             "{}"
         );
 
+        // In order: a body shorter than announced, an invalid length, conflicting lengths, a body over 64 KiB, no
+        // length, a malformed header, and oversized headers.
         for (headers, status) in [
             ("Content-Length: 4", 400),
             ("Content-Length: -1", 400),

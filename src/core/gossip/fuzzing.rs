@@ -688,6 +688,7 @@ mod tests {
     /// A kind of connection failure that no input number maps to would never be fuzzed.
     #[test]
     fn fuzzer_generates_every_dial_error() {
+        // These numbers in the fuzz input make a dial fail, and `dial_error` chooses how.
         let failure_inputs = [8, 9, 10, 11];
 
         let drawn = failure_inputs.map(dial_error);

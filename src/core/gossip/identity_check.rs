@@ -154,6 +154,9 @@ mod tests {
     fn older_agent_that_dials_the_previous_holder_is_declined_by_a_node_with_seeds() {
         let now = start();
         let (older, previous) = joined_pair(now);
+
+        // Three variants of the new node: one has another host as its seed, one has a provider that lists all hosts,
+        // and one is its own only seed.
         let successor = || machine_at(3, previous.me().addr(), now);
         let mut with_seeds = successor();
         let mut with_inventory = successor();
@@ -183,10 +186,13 @@ mod tests {
         );
     }
 
-    /// The older agent knew two seeds. A new node at the first one's address must decide whether to accept its state.
+    /// An older agent sends its state without checking who holds an address. A seed that was reinstalled with a new
+    /// node id must judge from its own seed list whether that agent belongs to its cluster.
     #[test]
     fn older_agent_rejoins_seeds_that_were_reinstalled_at_their_addresses() {
         let now = start();
+
+        // The older agent has both original seeds as members.
         let (mut older, mut first) = joined_pair(now);
         let mut second = machine(4, now);
         older.join([second.me().addr()], now);
@@ -195,6 +201,7 @@ mod tests {
         let addr = first.me().addr();
         let unrelated = machine(5, now).me().addr();
 
+        // Returns a new node at the first seed's address, which started and discovered `seeds` at `listed_at`.
         let reinstalled = |seeds: &[SocketAddr], listed_at| {
             let mut seed = machine_at(3, addr, listed_at);
             seed.set_seed_listings(
@@ -244,7 +251,8 @@ mod tests {
         let to = member.me().addr();
         let unknown = machine_at(3, to, now);
 
-        // A sync with that address gets an older agent's two replies. Neither request may contain a node id.
+        // A sync with that address makes those two requests. Every member entry contains a node id, so a request
+        // without the ids carries no entries.
         local.run_actions([Action::sync(to)], now);
         let replies = [
             Reply::Differ(Vec::new().into(), None),
@@ -266,6 +274,7 @@ mod tests {
             local.handle_reply(dial.exchange, Ok(&mut frame), now);
         }
 
+        // The second reply reveals the stranger, so nothing more is sent and its state is not merged.
         assert!(local.poll_dial().is_none());
         assert!(local.metadata(unknown.me().id).is_none());
     }

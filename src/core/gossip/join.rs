@@ -962,6 +962,8 @@ mod tests {
         // An even choice among the 201 addresses would dial each about five times.
         assert!(dials_of(seed, &out) > 40);
         assert!(dials_of(voter.addr(), &out) > 40);
+
+        // This one stands for the other 199 failed members, which are dialled rarely but not left out.
         let non_voter = peer(3);
         assert!(dials_of(non_voter.addr(), &out) > 0);
     }

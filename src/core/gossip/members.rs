@@ -835,6 +835,8 @@ mod tests {
         const SUSPECT: u8 = 3;
         const LEFT: u8 = 4;
         let mut view = ClusterFixture::of([FAILED, SUSPECT, LEFT]);
+
+        // Time passes first, so that the start of the suspicion differs from the time at which the members joined.
         let begin = view.now;
 
         view.advance(Duration::from_secs(1));
@@ -850,6 +852,8 @@ mod tests {
             "this node itself"
         );
         assert_eq!(state(peer(FAILED)), MemberLiveness::Failed);
+
+        // The failure does not apply to the generation in which that node would rejoin.
         assert_eq!(
             state(peer(FAILED).with_generation(Epoch(1), 1)),
             MemberLiveness::OtherGeneration

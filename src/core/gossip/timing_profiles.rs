@@ -137,6 +137,7 @@ pub(super) fn transmissions(size: usize) -> NonZeroU8 {
 mod tests {
     use super::*;
 
+    /// A rumour is sent `2 ln N + 5` times, rounded up, where N is the cluster size but at least 30.
     #[test]
     fn retransmissions_grow_with_cluster_size() {
         for (cluster_size, expected) in [(1, 12), (3, 12), (10, 12), (100, 15), (1_000, 19)] {

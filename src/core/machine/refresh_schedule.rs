@@ -103,6 +103,8 @@ impl RefreshTracker {
 mod tests {
     use super::*;
 
+    /// `poll_refresh` takes the version of the membership, and says whether to evaluate it again: because it is new
+    /// (`Changed`), or because `AGE_CHECK_INTERVAL`, one second, has passed since the last refresh (`Aged`).
     #[test]
     fn changes_refresh_immediately_and_ages_once_a_second() {
         const FIRST_VIEW: u64 = 1;
@@ -118,6 +120,7 @@ mod tests {
             RefreshReason::Changed
         );
 
+        // Evaluating a version flags the API's cached views as outdated.
         tracker.mark_seen(FIRST_VIEW);
         assert!(tracker.take_outdated());
         assert!(!tracker.take_outdated(), "taking the flag clears it");

@@ -205,6 +205,8 @@ impl LocalServerTracker {
 mod tests {
     use super::*;
 
+    /// `is_up` is `None`, for unknown, until a server sends the same report twice. From then on its reports are
+    /// heartbeats, and it is down if none arrives within `HEARTBEAT_TIMEOUT`.
     #[test]
     fn repeated_report_counts_as_heartbeat() {
         #[expect(
@@ -231,6 +233,7 @@ mod tests {
         assert_eq!(server.is_up(now), Some(true));
         assert_eq!(server.is_up(now + HEARTBEAT_TIMEOUT * 2), Some(false));
 
+        // A failed poll marks the server as down until its next heartbeat.
         server.mark_unresponsive();
         assert_eq!(
             server.is_up(now),
@@ -321,7 +324,8 @@ mod tests {
             "a heartbeat reports less progress"
         );
 
-        // The counter now rises every second.
+        // The counter now rises every second. It is saved after 0, 4, 12 and 28 s, and then at each of nine full
+        // minutes.
         let recordings = (0..600)
             .filter(|second| recorded(100 + second, HEARTBEAT, at(100 + second)) == [100 + second]);
         assert_eq!(recordings.count(), 13, "recordings in ten minutes");

@@ -174,6 +174,8 @@ fn every_possible_voter_is_counted() {
     let now = now();
     let gossip = gossip(now);
 
+    // The third argument is what the member announces about its vote. A server counts unless it has ruled out voting,
+    // or has left without having voted. An observer never votes, but a node of unknown role might.
     let alive = member(1, Alive, MAY_VOTE, now);
     let suspect = member(2, Suspect, NEVER_VOTES, now);
     let left_after_voting = member(3, Left, NO_LONGER_VOTES, now);
@@ -247,12 +249,15 @@ fn every_possible_voter_is_counted() {
         counted
     );
     assert_eq!(peer_view.nodes.len(), 12, "the view excludes this node");
-    // No member has been heard from directly.
+
+    // No member has been heard from directly, so active ones are `Reported` and departed ones are `Remembered`.
     for (peer, contact) in expected_contacts {
         assert_eq!(peer_view.nodes[&peer].contact, contact, "{peer}");
     }
 }
 
+/// No seed has answered. Bootstrap counts such a seed as silent, unless its address belongs to a member or to a node
+/// that an operator has removed with `forget`.
 #[test]
 fn seed_of_no_known_member_counts_as_unresponsive() {
     const MEMBER: u8 = 1;
@@ -312,6 +317,7 @@ fn seed_of_no_known_member_counts_as_unresponsive() {
     assert_eq!(silent_seeds(false), [addr(STRANGER)]);
     assert_eq!(silent_seeds(true), [addr(STRANGER), v6]);
 
+    // A second later, the providers list the stranger again, and one new address.
     let later = peer_view::build_seed_list(
         &seeds,
         [addr(STRANGER), addr(LISTED_LATER)].map(Seed::from),
@@ -402,13 +408,15 @@ fn patient_seed_gate_waits_for_the_first_poll_but_not_for_a_failed_provider() {
     let now = now();
     let expected_servers = 3;
     let mut machine = machine_with_gate(expected_servers, SeedGate::Patient, now);
+
+    // A provider has no result because its first poll is running. Bootstrap waits, with the reason `unheard_seeds`.
     machine.note_unheard_providers(true);
 
     machine.note_first_poll_running(true);
     machine.finish_input(now);
     assert!(reasons(&machine).contains(&"unheard_seeds"));
 
-    // The poll ends, and the provider still has no result.
+    // The poll ends without a result, so the provider has failed.
     machine.note_first_poll_running(false);
     machine.finish_input(now);
     assert!(!reasons(&machine).contains(&"unheard_seeds"));
@@ -544,6 +552,8 @@ fn reserved_tags_survive_a_reload_and_displace_a_large_tag_only_while_they_are_s
             .announce([].into(), large(MAX_METADATA), now)
             .is_err()
     );
+
+    // The reserved tags are all still announced, which leaves no room for the large tag.
     for tag in ReservedTag::ALL {
         let announced = tag.of(&machine.gossip.own_metadata().tags);
         assert_eq!(announced, Some(value.as_str()), "{}", tag.name());
@@ -589,16 +599,17 @@ fn missed_heartbeats_are_detected_without_input() {
     let mut machine = machine_with_running_server(now);
     assert!(!machine.has_aged(now));
 
-    // The server's last heartbeat expires after 30 seconds.
+    // The server's last heartbeat expires after 30 seconds, and the next refresh reports the server as down.
     let later = now + 31 * SECOND;
     assert!(machine.has_aged(later));
 
-    // Gossip's pause detection would also trigger a refresh, so rule that out.
+    // The jump in time may look like a pause to gossip. Record that beforehand, so that only the expired heartbeat can
+    // cause the refresh.
     machine.quorum.stale = machine.gossip.is_stale(later);
     machine.finish_input(later);
     assert_eq!(machine.founding().server.as_ref().unwrap().up, Some(false));
 
-    // A stale view needs a refresh in any case.
+    // Apart from heartbeats, a view that is stale after a pause always needs a refresh.
     machine.quorum.stale = true;
     assert!(machine.has_aged(later));
 }
@@ -648,6 +659,8 @@ fn metadata_and_status_report_reflect_cluster_and_server_state() {
     let servers_cluster_id = [7; 16];
     assert_eq!(summary.cluster_id, Some(servers_cluster_id.into()));
     assert_eq!(summary.attestation, Attestation::HoldsData);
+
+    // `account` is the status report for other agents. It shows a server that has data as `Begun`.
     assert_eq!(machine.account(now).server, ReportedServerState::Begun);
 }
 
@@ -753,6 +766,8 @@ fn answers_surveys_and_accepts_change_requests_only_from_voters() {
             .members
             .insert(id(number), member(number, status, HAS_VOTED, now));
     }
+
+    // The responder learns that `VOTER` is the cluster's only voter.
     let voters = vec![VoterRef::Id(id(VOTER)).into()];
     let report = EstablishedReport {
         cluster_id: [7; 16].into(),
@@ -764,6 +779,7 @@ fn answers_surveys_and_accepts_change_requests_only_from_voters() {
     responder.bootstrap.established(&report, now).unwrap();
     save(&mut responder, now);
 
+    // Hands `machine` an RPC message as if `from` had sent it, so that one requester can play both peers.
     let deliver = |machine: &mut Machine, from, bytes: &[u8]| {
         let Machine {
             rpc,
@@ -809,7 +825,7 @@ fn answers_surveys_and_accepts_change_requests_only_from_voters() {
         [id(VOTER)]
     );
 
-    // Both peers ask it to remove a server.
+    // Both peers ask it to remove a server. Only an accepted request becomes an event for it to act on.
     for (from, is_accepted) in [(VOTER, true), (NON_VOTER, false)] {
         requester.rpc.wish(
             id(THIS_NODE),

@@ -126,6 +126,7 @@ mod tests {
         }
     }
 
+    /// Failures belong to one outage if they are at most 60 seconds apart.
     #[test]
     fn outage_needs_two_recent_failures_and_no_live_member() {
         // Counts the members lost in an outage of "b". Each is (datacenter, status, second at which that began).

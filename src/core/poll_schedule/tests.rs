@@ -147,6 +147,7 @@ fn lone_agent_never_waits_longer_than_55_seconds_or_less_than_the_floor() {
     }
 }
 
+/// An agent is settled if it has peers and has polled its provider successfully since it found them.
 #[test]
 fn agent_is_settled_from_its_first_poll_after_joining_until_it_is_alone() {
     let alone = fleet([member(ME, SPEC, PROVIDER_WORKS)]);
@@ -156,7 +157,7 @@ fn agent_is_settled_from_its_first_poll_after_joining_until_it_is_alone() {
     ]);
     let mut agent = Agent::new(ME);
 
-    // The agent finds its peer only after this poll, whose result may not list this host yet.
+    // `poll` completes a poll first and shows the agent the membership afterwards, so this poll precedes the join.
     agent.poll(EC2, LISTED, &pair);
     assert!(!agent.schedule.is_settled());
 

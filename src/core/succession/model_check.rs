@@ -355,9 +355,11 @@ fn voter_ignores_a_change_of_two_voters() {
     const NEWCOMER: usize = 3;
     let mut nodes = start();
     let founders = voters(&[0, 1, 2]);
+
+    // Replacing founder 2 is two changes: a removal and an addition.
     let with_one_replaced = voters(&[0, 1, NEWCOMER]);
 
-    // The newcomer's proposal reaches every founder.
+    // The newcomer's proposal reaches every founder. If they accepted it, the index of its voter list would rise to 1.
     run_ballot(&mut nodes, NEWCOMER, with_one_replaced, &founders);
 
     assert_eq!(nodes[NEWCOMER].list().index, 0, "no new list is chosen");

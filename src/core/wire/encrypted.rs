@@ -479,7 +479,7 @@ mod tests {
             assert_eq!(error, WireError::Forged(key(SHARED_KEY).id()), "{other}");
         }
 
-        // The packet's kind, in its third byte, is authenticated.
+        // The third byte is the packet's kind, which gives its direction. A packet cannot be passed off as a reply.
         let mut turned = packet.to_vec();
         turned[2] = Kind::Reply as u8;
         assert!(
@@ -729,10 +729,14 @@ mod tests {
             &[],
             NO_REQUEST,
         );
+
+        // A thousand senders each get a request accepted, by quoting the challenge as their proof of freshness.
         let proof = challenge.id.to_bytes();
         for sender in 0..1_000 {
             receiver.admit_request(first_packet_of(sender), &proof);
         }
+
+        // Only sender 0 is a member, so it keeps its window, and sender 1 is forgotten.
         let member = crate::signing::fixture::key(1).id();
         let of_member = first_packet_of(0);
         let of_departed = first_packet_of(1);
@@ -745,6 +749,8 @@ mod tests {
             receiver.check_and_mark(of_departed),
             Freshness::UnknownSender
         );
+
+        // The forgotten sender's request is still refused, because its proof predates the pruning.
         let replayed = receiver.admit_request(of_departed, &proof);
         assert!(matches!(replayed, ReplayCheck::PossibleReplay));
     }

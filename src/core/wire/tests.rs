@@ -73,6 +73,7 @@ fn peer_that_missed_rotation_is_answered_with_its_key_while_installed() {
         "the peer now uses the primary key"
     );
 
+    // The peer uses the old key again. This node then makes that key its primary, and switches back.
     rotated.record_key(lagging_addr, old_key_origin);
     rotated.set_keyring(keyring(&[OLD_KEY, NEW_KEY]));
     rotated.set_keyring(keyring(&[NEW_KEY, OLD_KEY]));
@@ -82,6 +83,7 @@ fn peer_that_missed_rotation_is_answered_with_its_key_while_installed() {
         "the peer's key was forgotten when it became the primary key"
     );
 
+    // The peer uses the old key once more. That is remembered across keyring changes until the key is removed.
     rotated.record_key(lagging_addr, old_key_origin);
     rotated.set_keyring(keyring(&[NEW_KEY, OLD_KEY, SPARE_KEY]));
     assert_eq!(

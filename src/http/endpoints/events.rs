@@ -373,6 +373,8 @@ mod tests {
         let cache = &api.shared.response_cache;
         let initial = api.handle.snapshot();
 
+        // A new client gets one event for each part of the state, with the body of that part's own endpoint. The sample
+        // has epoch 5 and the indexes 7, 0 and 1, so the quorum event leaves the id unchanged.
         let mut body = subscribe(&api, NO_LAST_EVENT_ID).await;
         let state = read_events(&mut body, 3).await;
         assert_eq!(
@@ -396,6 +398,7 @@ mod tests {
             bootstrap::cached_body(cache, &initial).trim_ascii_end()
         );
 
+        // Two members change in one snapshot, which raises the members' index to 8.
         snapshots.send_replace(with_node_2_back_and_node_3_gone(&api.handle.snapshot()));
         let changes = read_events(&mut body, 2).await;
         assert_eq!(
@@ -465,6 +468,7 @@ mod tests {
             });
         }
 
+        // The operator's assessment of the cluster, its verdict, changes too. That event has no id.
         api.handle.operator.advance_verdict_index();
         snapshots.send_replace(next.into());
 

@@ -234,6 +234,7 @@ fn protocol_1_caller_is_listed_as_incompatible_only_if_its_request_is_credible()
         incompatible(&mut agent)
     };
 
+    // Without encryption, a request is credible if it comes from the host that it names as its sender.
     assert_eq!(
         incompatible_after(agent(NO_ENCRYPTION), "plain-exchange", sender),
         [(sender, PeerProtocolMismatch::Older)]
@@ -243,6 +244,8 @@ fn protocol_1_caller_is_listed_as_incompatible_only_if_its_request_is_credible()
         [],
         "sent from another host"
     );
+
+    // With encryption, it needs the key and a proof of freshness from this process, which a recording lacks.
     assert_eq!(
         incompatible_after(agent(Some(encryption())), "plain-exchange", sender),
         [],
@@ -329,6 +332,8 @@ fn requests_of_other_versions_get_the_documented_response() {
         None,
         "the sender is not authenticated"
     );
+
+    // Only agents of protocol 1 answer the version probe, which is how callers recognise them.
     assert_eq!(
         ask(agent(NO_ENCRYPTION), &request(PROBE)),
         None,

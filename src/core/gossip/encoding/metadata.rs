@@ -298,6 +298,7 @@ mod tests {
 
     #[test]
     fn earlier_releases_see_every_reserved_tag_within_their_limit() {
+        // The sample has a `zone` tag. With these user tags and the reserved ones, it exceeds `MAX_TAGS`.
         let mut full = metadata();
         full.tags.extend(
             (0..MAX_TAGS).map(|number| (format!("a{number}").parse().unwrap(), String::new())),
@@ -309,7 +310,8 @@ mod tests {
         let bytes = encode(&full).unwrap();
         assert_eq!(decode(&bytes), Ok(full));
 
-        // Earlier releases read only the `tags` field, so the reserved tags and the zone must not overflow from it.
+        // The excess goes into a second field. Earlier releases read only `tags`, which must hold those that agents act
+        // on.
         let EncodedMetadata { tags, .. } = minicbor::decode(&bytes).unwrap();
         assert_eq!(tags.len(), MAX_TAGS);
         for tag in ReservedTag::ALL.iter() {

@@ -291,6 +291,7 @@ mod tests {
         assert_eq!(declarations, [declaration]);
     }
 
+    /// foca, the SWIM engine, rejects a malformed message itself, so the filter must not repair it or act on it.
     #[test]
     fn malformed_message_reaches_foca_unfiltered() {
         let mut truncated = message(
@@ -299,12 +300,14 @@ mod tests {
         );
         truncated.pop();
 
+        // From an intact message, this filter would remove both updates and return the second as a failure declaration.
         let (filtered, declarations) = SwimPacket::decode(&truncated)
             .unwrap()
             .filter_updates(keep_only_suspicions);
         assert_eq!(filtered.bytes, truncated);
         assert_eq!(declarations, []);
 
+        // The first update is still readable. This filter classifies it as lacking its member's signature.
         let unproven = SwimPacket::decode(&truncated)
             .unwrap()
             .filter_updates(|_| UpdateDisposition::Unproven)

@@ -318,6 +318,7 @@ mod tests {
         )
     }
 
+    /// A duplicate is another process with this node's own key. It proves that by signing this node's challenge.
     #[test]
     fn proof_must_match_nonce_dialled_address_and_own_key() {
         let to = peer(3).addr();
@@ -325,7 +326,8 @@ mod tests {
         let mut rng = StdRng::seed_from_u64(1);
         let mut challenges = PendingChallenges::default();
 
-        // Challenges host 3, which signs with the key of `signer` whatever `seen` makes of the challenge.
+        // Challenges host 3 and returns the outcome. The host alters the challenge with `seen`, then signs it as
+        // `signer`.
         let mut answer = |signer: u8, seen: &dyn Fn(Challenge, &mut StdRng) -> Challenge| {
             let challenge = begin(&mut challenges, to, INSTANCE, &mut rng).unwrap();
             let seen = seen(challenge, &mut rng);

@@ -202,6 +202,8 @@ mod tests {
         assert_eq!(duplicates.addr(), None);
     }
 
+    /// Another process has this node's key. `resolve` reports that process's epoch, and `Supersede` tells this node to
+    /// raise its own above it. If both always did so, they would never stop.
     #[test]
     fn partitioned_duplicates_do_not_raise_epochs_forever() {
         const OTHER_INSTANCE: u64 = 7;
@@ -219,7 +221,7 @@ mod tests {
             )
         };
 
-        // This node outbids the other process once, and then holds back while that process keeps raising its epoch.
+        // This node outbids the other process once. When it is outbid in turn, it holds back for the `quiet` period.
         assert_eq!(resolve(Epoch(10), 0), EpochConflict::Supersede);
         assert_eq!(
             resolve(Epoch(12), 1),
@@ -229,6 +231,7 @@ mod tests {
         assert_eq!(resolve(Epoch(12), 2), EpochConflict::StillRunning(AGAIN));
         assert_eq!(resolve(Epoch(14), 3), EpochConflict::StillRunning(AGAIN));
 
+        // The quiet period is over. It began with epoch 12, and the 14 that arrived during it was not recorded.
         assert_eq!(
             resolve(Epoch(12), 20),
             EpochConflict::Supersede,

@@ -272,6 +272,7 @@ mod tests {
         fn exactly_one_of_two_generations_wins_address_conflict(a in any_peer(), epoch in 0..1_u64 << 48, bump: u16) {
             let b = a.with_generation(Epoch(epoch), bump);
 
+            // The later generation wins a conflict. Of two that differ, exactly one must be the later.
             prop_assert_eq!(a != b, a.is_later_than(&b) ^ b.is_later_than(&a));
         }
     }

@@ -188,7 +188,8 @@ mod tests {
         bytes: 4 << 20,
     };
 
-    /// Short-lived members depart one after another. Only the first two of 102 have a hundred successors.
+    /// A departed member is removed once a hundred others have both joined and departed after it. Here, peers 1 to 102
+    /// run one after another, so that holds only for the first two.
     #[test]
     fn hundred_later_members_displace_a_departure() {
         let interval = 10 * SECOND;

@@ -418,7 +418,8 @@ mod tests {
             dials.push(queued_dial(number.into(), number, DialPurpose::Exchange));
         }
 
-        // The first frame stays just below the limit, and the second exceeds it.
+        // The limit applies to the sum of the frames in flight. One stays just below it, so a second dial starts, but
+        // no third.
         for number in 1..=2 {
             assert!(dials.next().is_some(), "dial {number}");
             dials.set_frame_bytes(ExchangeId(number), MAX_BYTES - 1);

@@ -835,10 +835,12 @@ mod tests {
         let first = start_request(&mut joiner, peer(2).addr());
         let delayed = challenge(&mut joiner, &first, &mut seed).unwrap();
 
-        // The joiner's response to this request overtakes its own second attempt.
+        // While that second attempt is delayed, the seed dials the joiner and receives a newer packet from it.
         let crossing = start_request(&mut seed, peer(1).addr());
         challenge(&mut seed, &crossing, &mut joiner).unwrap();
 
+        // The delayed attempt now looks like a replay and is challenged again. The third delivers the request, which
+        // `start_request` made a `SyncDigest(7)`.
         let third = challenge(&mut joiner, &delayed, &mut seed).expect("the request is repeated");
         let opened = seed.open_request(peer(1).addr(), &mut third.frame.to_vec(), start());
         assert!(
@@ -857,7 +859,8 @@ mod tests {
         let mut joiner = link_with_keys(Some(&[1, 2, 3, 4]));
         let first = start_request(&mut joiner, peer(2).addr());
 
-        // Another process answers each attempt, so no proof is valid.
+        // A proof is valid only for the process that issued the challenge, and another one answers each attempt. All
+        // share the keys, but the fixture derives a process's identity from its first key.
         let second = challenge(
             &mut joiner,
             &first,
@@ -878,6 +881,8 @@ mod tests {
             )
             .is_none()
         );
+
+        // The request, which was a sync, is no longer pending.
         assert!(!joiner.is_syncing());
     }
 
@@ -906,6 +911,7 @@ mod tests {
             Some(peer(3).addr())
         );
 
+        // The encrypted packet caused a warning at `now`. The next is due after `WARNING_INTERVAL`, one minute.
         let mut should_warn =
             |after| link.record_foreign_sender(peer(3).addr(), &WireError::Encrypted, now + after);
         assert!(!should_warn(WARNING_INTERVAL / 2));

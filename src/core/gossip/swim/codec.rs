@@ -274,6 +274,8 @@ mod tests {
     #[test]
     fn shortened_message_is_restored_only_by_its_destination() {
         let destination = peer(2);
+
+        // The sender's address precedes the destination in the header, so both address lengths are tried.
         let v6 = peer(1);
         let v4 = Peer::new(peer(1).id, ([10, 0, 0, 1], 7946).into(), peer(1).epoch(), 3);
 
@@ -291,14 +293,14 @@ mod tests {
             assert_eq!(short.len(), whole.len() - 20, "from {src:?}");
             assert_eq!(restore(&short, &destination), Some(whole), "from {src:?}");
 
-            // A message for another generation comes back empty, and a truncated one is rejected.
+            // A receiver that is not the destination gets an empty message.
             assert_eq!(
                 restore(&short, &destination.with_generation(destination.epoch(), 4)),
                 Some(vec![]),
                 "another generation of the destination"
             );
 
-            // `restore` does not read the last two bytes, which are the ping's tag and number.
+            // A truncated message is rejected. `restore` does not read the last two bytes, the ping's tag and number.
             for length in 0..short.len() - 2 {
                 assert_eq!(
                     restore(&short[..length], &destination),

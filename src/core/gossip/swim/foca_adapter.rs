@@ -770,6 +770,8 @@ mod tests {
         );
         drain(&mut view.swim);
 
+        // A member that is active on either side is now alive. `FAILED_HERE` is forgotten, because it may only have
+        // been unreachable. The other side's claim that this node has failed is ignored.
         let mut states: Vec<_> = view
             .swim
             .states()
@@ -788,6 +790,8 @@ mod tests {
             "no suspicion is left"
         );
         assert_eq!(view.swim.me(), me);
+
+        // Every member is marked as possibly changed.
         assert!(view.swim.take_touched().is_some_and(|touched| touched.all));
     }
 }

@@ -61,6 +61,8 @@ mod tests {
     use super::*;
     use crate::gossip::fixture::{peer, start};
 
+    /// A change to this node's metadata is minor if it affects only tags or the `knowledge` digest. `delay` returns the
+    /// time until which its announcement waits, or `None` to announce it at once.
     #[test]
     fn only_minor_changes_in_quick_succession_wait() {
         let now = start();

@@ -395,16 +395,18 @@ mod tests {
         apply(&mut caller, MemberState::down(*callee.me()), now);
         apply(&mut callee, MemberState::down(*caller.me()), now);
 
+        // The caller dials the callee, after which each must list the other as active.
         let (caller_renewals, callee_renewals) =
             assert_reconnect_and_count_renewals(caller, callee, now);
 
-        // Exactly one side yields, by starting a new generation.
+        // Exactly one side must yield, by starting a new generation. They are equally strong, so their fixed ids decide
+        // which.
         assert_eq!(caller_renewals, 0);
         assert_eq!(callee_renewals, 1);
     }
 
-    /// The isolated node still lists the long-silent third member as alive, so it would otherwise appear to have a
-    /// quorum.
+    /// After a partition, the side without a quorum yields. The isolated node still lists the third of three voters as
+    /// alive, but must not claim a quorum from that, because it declared a failure while it was cut off.
     #[test]
     fn node_that_declared_failures_while_isolated_yields() {
         let now = start();
@@ -415,7 +417,7 @@ mod tests {
             .partition
             .record_declaration(LocalConnectivity::CutOff);
 
-        // The isolated node counts only itself as a recent contact.
+        // It has just heard from `connected`, yet counts only itself towards the strength of its side.
         let recent_contacts = isolated
             .parts
             .partition
@@ -431,7 +433,7 @@ mod tests {
             "contacts since the isolation belong to the other side"
         );
 
-        // The side that yields starts a new generation.
+        // `connected` dials it, and both become active members again. The side that yields starts a new generation.
         let (connected_renewals, isolated_renewals) =
             assert_reconnect_and_count_renewals(connected, isolated, now);
         assert_eq!(connected_renewals, 0);
@@ -501,11 +503,12 @@ mod tests {
             out
         };
 
+        // This node declares a member failed while it can reach others. That declaration stands.
         partition.record_declaration(LocalConnectivity::Connected);
         assert!(actions_on_contact(&partition).is_empty());
 
-        // After a declaration in isolation, contact makes the node start a new generation, which drops its
-        // declarations.
+        // After a declaration in isolation, contact causes `Renew`. That restarts the node in its next generation
+        // without its failed members, and here adds no members from the peer.
         partition.record_declaration(LocalConnectivity::CutOff);
         let out = actions_on_contact(&partition);
         let [Action::Renew { me, other_side }] = &out[..] else {
@@ -514,7 +517,8 @@ mod tests {
         assert_eq!(me.bump(), 1);
         assert_eq!(other_side.len(), 0);
 
-        // That happens only once.
+        // Once renewed, it does not renew again, and is in the settling period in which failure reports may be
+        // outdated.
         partition.record_renewal(view.now);
         assert!(actions_on_contact(&partition).is_empty());
         assert!(partition.is_settling(view.now));
