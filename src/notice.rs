@@ -912,6 +912,7 @@ mod tests {
         let mut history = History::default();
         let mut add = |row, at, since| history.add(Event::new(row, (at, since), vec![], None, &[]));
 
+        // The first time is when the event was reported, and the second is when its condition began.
         add(&QUORUM_LOST, at(12), at(10));
         add(&QUORUM_RESTORED, at(20), at(20));
         add(&QUORUM_LOST, at(31), at(30));

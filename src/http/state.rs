@@ -136,6 +136,7 @@ mod tests {
         Query::parse(&format!("/?{text}").parse().unwrap(), &[]).unwrap()
     }
 
+    /// The sample API is at index 7, so a poll for that index waits. It holds a permit until it returns.
     #[tokio::test]
     async fn long_poll_returns_when_index_changes() {
         let (api, snapshots, _stop) = fixture::api();
@@ -157,6 +158,7 @@ mod tests {
         assert_eq!(api.shared.long_poll_permits.available_permits(), limit);
     }
 
+    /// The sample API stays at index 7, so a request that waited for a change would hang for ten minutes.
     #[tokio::test]
     async fn non_current_index_returns_immediately() {
         let (api, _snapshots, _stop) = fixture::api();
@@ -186,6 +188,7 @@ mod tests {
         assert_eq!(ended.unwrap().membership.index, 7);
     }
 
+    /// Each waiting poll holds one of 512 permits. Index 7 is the current one, so this poll needs a permit too.
     #[tokio::test]
     async fn rejects_long_polls_above_limit() {
         let (api, _snapshots, _stop) = fixture::api();

@@ -385,6 +385,7 @@ mod tests {
                 .to_string()
         };
 
+        // The suffix `-down` marks the interface as down. Its private address loses even to a public one.
         let kubernetes_service = ("kube-ipvs0-down", "10.96.0.1/32");
         assert_eq!(
             chosen(&[kubernetes_service, ("eth0", "203.0.113.9")]),
@@ -401,6 +402,7 @@ mod tests {
             "10.0.0.2"
         );
 
+        // A likely shared address is still chosen if there is no other.
         assert_eq!(chosen(&[kubernetes_service]), "10.96.0.1");
     }
 
@@ -523,7 +525,8 @@ mod tests {
         );
     }
 
-    /// Without `--advertise`, a private address is preferred to a public one, and that to loopback.
+    /// Without `--advertise`, the order of preference is: private, public, a container bridge such as docker0,
+    /// loopback. Each case gives the bound address and the interfaces, then the expected address and reason.
     #[test]
     fn defaults_to_most_reachable_address_of_bound_family() {
         // The usable addresses are 127.0.0.1 and ::1 (lo), 172.17.0.1 (docker0), 203.0.113.9 (eth1), and 10.1.2.3 and

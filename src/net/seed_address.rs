@@ -186,7 +186,8 @@ mod tests {
         Some(chosen.addr.ip().to_string())
     }
 
-    /// A provider lists addresses of this host as seeds. With `None`, the host keeps advertising its current one.
+    /// A provider lists addresses of this host as seeds. One looks virtual if it is secondary on its interface
+    /// (`VIRTUAL_IP`) or a /32 (`VIRTUAL_IP_WITHOUT_NETWORK`). With `None`, the host keeps advertising its current one.
     #[test]
     fn prefers_a_listed_address_unless_it_may_be_virtual() {
         let chosen = |seeds: &[Seed]| advertised_instead_of(DEFAULT_ROUTE_IP, seeds);
@@ -212,6 +213,7 @@ mod tests {
         );
     }
 
+    /// This host's `VPN_IP` is a /32, so it would be ignored as a virtual IP if no route to another host started there.
     #[test]
     fn listed_vpn_address_counts_if_it_leads_to_another_seed() {
         // This host's route to the peer starts at `VPN_IP`.
@@ -242,6 +244,7 @@ mod tests {
         assert_eq!(chosen, None, "the advertised address stays");
     }
 
+    /// The seed is a /32 that this host holds for now. It may move to another host, so it must not be advertised.
     #[test]
     fn ignores_its_own_virtual_ip_although_it_answers() {
         let answering_seed = seed_leading_to_an_agent(VIRTUAL_IP_WITHOUT_NETWORK);
@@ -251,6 +254,8 @@ mod tests {
         assert_eq!(chosen, None, "the advertised address stays");
     }
 
+    /// The host advertises the local address from which it reaches a live member. A seed that is only `listed` has
+    /// never answered, so its route proves nothing. With `None`, the host keeps advertising `DEFAULT_ROUTE_IP`.
     #[test]
     fn follows_the_routes_to_members_but_not_to_silent_seeds() {
         let chosen = |seeds: &[Seed]| advertised_instead_of(DEFAULT_ROUTE_IP, seeds);

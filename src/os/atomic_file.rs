@@ -295,10 +295,12 @@ mod tests {
         let skips_sync = false;
 
         for steps in 0..=STEPS {
+            // The power fails while `new` replaces `old`. `done` is true if the replacement reported success.
             let (possible_contents, done) = crash_after(steps, skips_sync);
 
             let expected: BTreeSet<_> = match steps {
                 0..=3 => [old.clone()].into(),
+                // The rename may be lost until the directory is synced.
                 4 => [old.clone(), new.clone()].into(),
                 _ => [new.clone()].into(),
             };
@@ -307,6 +309,8 @@ mod tests {
         }
     }
 
+    /// Checks the simulated disk itself. If "the new one" is renamed into place without a sync, a crash can leave only
+    /// a prefix of it.
     #[test]
     fn skipping_sync_is_detected_as_torn_file() {
         let steps_through_rename = 4;
@@ -325,7 +329,9 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path();
         let path = dir.join("secret");
+        // An interrupted replacement has left its temporary file behind, readable by everyone.
         let leftover = dir.join(".secret.chronik-agent");
+        // This file only looks like a temporary one, and must not be touched.
         fs::write(dir.join("secret.new"), "an operator's own").unwrap();
         fs::write(&path, "the old one").unwrap();
         fs::write(&leftover, "half of a much longer one").unwrap();

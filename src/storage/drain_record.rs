@@ -31,6 +31,7 @@ pub(crate) fn save(state_dir: &Path, is_draining: bool) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    /// The fixture is the state directory of a drained host. The presence of the drain file is all that counts.
     #[test]
     fn version_1_records_a_drain() {
         let fixture = Path::new(env!("CARGO_MANIFEST_DIR"))

@@ -187,6 +187,8 @@ mod tests {
     use super::*;
     use chronik_core::wire::Key;
 
+    /// On a read-only file system, the error becomes advice on where to change the keys instead. That place differs
+    /// inside Kubernetes, so only the common start is checked. Other errors, such as a full disk, get no advice.
     #[test]
     fn read_only_key_file_points_to_its_source() {
         let explained = |errno: rustix::io::Errno| explain_read_only(errno.into()).to_string();
@@ -242,6 +244,7 @@ mod tests {
 
         fs::set_permissions(&path, fs::Permissions::from_mode(0o440)).unwrap();
         assert_eq!(read(&path).unwrap(), keyring);
+        // The version is a fingerprint of the file's metadata, which reveals that the file has been rewritten.
         let before = version(&path);
         assert_eq!(
             version(&path),

@@ -265,6 +265,7 @@ mod tests {
             ),
             (
                 Location {
+                    // An unknown StatefulSet does not count as another one.
                     statefulset: None,
                     ..rebooted.clone()
                 },

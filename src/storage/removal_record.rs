@@ -60,7 +60,8 @@ mod tests {
         let fixtures = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("tests/golden/state/auxiliary-files/d1215ab");
 
-        // `removed` was written without --voters, and `removed-with-voters` with --voters 3.
+        // Both fixtures record that this host's server was removed. `removed-with-voters` was written with --voters 3,
+        // so 5 is a raise. `removed` was written without --voters, so no value counts as a raise.
         for (case, voters, stays_out) in [
             ("removed", None, true),
             ("removed", Some(5), true),

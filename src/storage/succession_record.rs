@@ -87,6 +87,8 @@ pub(crate) fn save(state_dir: &Path, record: SuccessionRecord) -> io::Result<()>
 mod tests {
     use super::*;
 
+    /// The voters' hosts have a file of their own, but are saved as part of a succession record, so the test needs both
+    /// fixtures.
     #[test]
     fn hosts_of_version_1_are_read_and_written_unchanged() {
         let golden =
@@ -116,7 +118,7 @@ mod tests {
         std::fs::write(SUCCESSION.path(dir.path()), "{").unwrap();
         assert!(
             matches!(load(dir.path()), Err(StateError::Damaged { .. })),
-            "it may have held a vote"
+            "a damaged file may have held a vote, so it must not count as absent"
         );
 
         save(dir.path(), record).unwrap();

@@ -23,6 +23,8 @@ const CLOCK_BEHIND: u64 = 0;
 const CLOCK_AHEAD: u64 = 2 * DAY_MS;
 const NOTHING: [&str; 0] = [];
 
+/// The sender's gossip record repeats an event for minutes, so the second read sees `v1` again and must skip it. The
+/// sender's clock is behind the receiver's (`DAY_MS`), equal to it, or ahead of it.
 #[test]
 fn event_arrives_once_whatever_the_senders_clock_shows() {
     for clock_ms in [CLOCK_BEHIND, DAY_MS, CLOCK_AHEAD] {
@@ -79,8 +81,8 @@ fn new_member_that_meets_the_sender_late_gets_only_the_events_after_its_join() {
     );
 }
 
-/// A placeholder, named after its id, stands for a member whose tags have not arrived. If it counted, an event from
-/// before the receiver's join would later look new.
+/// A new receiver skips events from before its join, but only in the first record that it sees of each sender. A
+/// placeholder (no tags, and the id as its name) must not count as that record, or `before` would be delivered.
 #[test]
 fn placeholder_does_not_count_as_a_record_without_events() {
     let mut sender = Sender::new(SENDER, CLOCK_BEHIND);
@@ -89,6 +91,7 @@ fn placeholder_does_not_count_as_a_record_without_events() {
     let mut receiver = Receiver::new();
 
     sender.send_at_second("before", 0);
+    // The receiver joins with this first read, after the event was sent.
     receiver.read_new_events_at_second([placeholder], 1);
 
     assert_eq!(
@@ -125,7 +128,8 @@ fn fresh_event_arrives_after_a_long_partition() {
     let mut receiver = Receiver::knowing(&mut sender);
 
     sender.send_at_second("v1", 900);
-    // The event first arrives while the sender still counts as failed, as it has for 900 seconds.
+    // The event first arrives while the sender has counted as failed for 900 seconds, so it looks expired. It must be
+    // skipped without being marked as read.
     let still_failed = Member {
         status: MemberStatus::Failed,
         since: receiver.start,
@@ -133,6 +137,7 @@ fn fresh_event_arrives_after_a_long_partition() {
     };
     receiver.read_new_events_at_second([still_failed], 901);
 
+    // A second later, the sender counts as alive again.
     assert_eq!(
         receiver.read_new_events_at_second([sender.record_at_second(902)], 902),
         ["v1"]

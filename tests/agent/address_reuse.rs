@@ -55,6 +55,7 @@ fn peer_cache_finds_the_remembered_member_and_no_other() {
     b.restart();
     wait_until_dialled_three_times(&unknown);
 
+    // Any of those dials by `b` could have joined the two, but each still lists only itself.
     assert_eq!(all_list_members([&b], &[("b", "alive")]), Ok(()));
     assert_eq!(
         all_list_members([&unknown], &[("unknown", "alive")]),
@@ -96,7 +97,8 @@ fn peer_cache_of_an_earlier_release_still_connects_agents_without_seeds() {
     });
 }
 
-/// The provider's last result still has the address when the unknown node answers there.
+/// The provider's last result still has the member's address when a stranger answers there. Trusting that result would
+/// join the stranger, and only a new poll shows that the address is no longer a seed.
 #[cfg(feature = "file")]
 #[test]
 fn provider_is_polled_again_before_a_seed_introduces_the_next_holder_of_its_address() {
@@ -123,6 +125,7 @@ fn provider_is_polled_again_before_a_seed_introduces_the_next_holder_of_its_addr
     fs::rename(dir.file("next", &addrs[0]), &path).unwrap();
     watcher.signal("CONT");
 
+    // The watcher keeps dialling the address, but does not introduce itself, so the stranger stays alone.
     wait_until_dialled_three_times(&stranger);
     assert_eq!(
         all_list_members([&stranger], &[("stranger", "alive")]),

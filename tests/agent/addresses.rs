@@ -45,7 +45,8 @@ fn dual_stack_socket_reaches_ipv4_and_ipv6_peers() {
     let four = start("four", &loopback().to_string(), &[]);
     let six = start("six", "[::1]:0", &["--join", &advertised_addr(&both)]);
 
-    // `four` does not join: it has IPv4 alone, and could not answer `both` at the IPv6 address that `both` advertises.
+    // The IPv6 peer joins the dual-stack agent. This `four` is a bystander without seeds: it has only IPv4, and could
+    // not reach the IPv6 address that `both` advertises.
     poll_until(limits::timeout(TIMEOUT), || {
         all_list_members([&both, &six], &[("both", "alive"), ("six", "alive")])
     });
@@ -151,6 +152,8 @@ fn own_address_in_seeds_does_not_count_as_join() {
     assert_eq!(agent.get("/v1/self").json()["joined"], false);
 }
 
+/// The request uses only the Unix socket. The launcher replaces `DIR` with the agent's directory, and adds a TCP
+/// listener for its own use.
 #[test]
 fn api_is_served_on_unix_socket_only() {
     let agent = start(

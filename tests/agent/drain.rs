@@ -8,6 +8,7 @@ use crate::support::{
     wait::poll_until,
 };
 
+/// A drained host keeps running, but is left out of `/v1/servers`, the list that each wait reads from the given agent.
 #[test]
 fn drained_host_is_unlisted_across_a_crash_until_cancelled() {
     let (addrs, seeds) = addrs(2);
@@ -24,6 +25,7 @@ fn drained_host_is_unlisted_across_a_crash_until_cancelled() {
     web.kill();
     web.restart();
 
+    // `web` has rejoined and still omits itself, so it has remembered the drain.
     wait_until_lists_servers(&web, &["proxy"]);
 
     let cancelled = run(["drain", "--cancel", &web.http_flag()]);

@@ -171,7 +171,7 @@ async fn example_bootstraps_raft_group_and_replaces_dead_leader() {
     assert_eq!(lines_with("n4: `join` cluster "), 1);
     assert_eq!(lines_with("Raft id 4"), 1);
 
-    // Three servers list the voters before the crash, and three after `n4` has joined.
+    // Three servers print the voters' names before the crash, and three afterwards, when the list includes `n4`.
     assert_eq!(lines_with("all 3 voters are alive"), 6);
     assert_eq!(lines_with(", n4"), 3);
 

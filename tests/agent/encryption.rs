@@ -107,7 +107,8 @@ fn all_have_keys(agent: &AgentProcess, keys: &[&str]) -> Result<(), String> {
     }
 }
 
-/// Three running agents move to a new gossip key with `keys install`, `keys use` and `keys remove`.
+/// Three running agents move to a new gossip key with `keys install`, `keys use` and `keys remove`, and can still reach
+/// each other: `all_have_keys` asks one agent to collect the keyrings of all three.
 #[test]
 fn key_rotation_causes_no_failures() {
     let old = keygen();

@@ -43,6 +43,7 @@ fn failure_is_logged_once_although_its_message_changes() {
     await_log(&agent, "the provider failed;");
 
     fs::remove_file(&path).unwrap();
+    // The new error appears only in a debug line ("the provider still fails"), and is not announced as a new failure.
     await_log(&agent, "seeds cannot be read");
 
     assert_eq!(agent.log().matches("the provider failed;").count(), 1);

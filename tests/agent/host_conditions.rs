@@ -108,7 +108,7 @@ fn agent_survives_full_log_pipe() {
     assert_serves_api_and_exits_cleanly_on_sigterm(agent, &dir);
     let mut log = String::new();
     reader.read_to_string(&mut log).unwrap();
-    assert!(log.len() <= PIPE_BYTES, "the pipe was full");
+    assert!(log.len() <= PIPE_BYTES, "the pipe must cap the log");
 }
 
 /// A later second signal aborts the graceful leave, but one that follows at once must not.
@@ -142,7 +142,8 @@ fn duplicate_stop_signal_counts_as_one() {
     }
 }
 
-/// An agent can send but is unreachable, as behind a bridge without `--advertise`, or a one-way firewall.
+/// `mute` can send, but advertises an address where nothing listens, as behind a bridge or a one-way firewall. Its
+/// peers still hear from it, so each warns once and keeps it alive, instead of suspecting it again and again.
 #[test]
 fn unreachable_member_does_not_flap_and_is_logged_once() {
     let (addrs, seeds) = addrs(3);
@@ -164,7 +165,8 @@ fn unreachable_member_does_not_flap_and_is_logged_once() {
             .filter(|line| line.contains("a member is sending messages") && line.contains(&nowhere))
             .count()
     };
-    // An earlier suspicion may still be open.
+    // Each change of the member's status is logged with `name=mute`. A suspicion from before the warning may still be
+    // open, so the last change must be to `alive`.
     let is_settled = |agent: &AgentProcess| {
         let log = agent.log();
         let last = log.lines().rfind(|line| line.contains("name=mute "));

@@ -222,6 +222,8 @@ fn alternative_flag_and_variable_spellings_give_same_plan() {
     let one_dash = "-join=10.0.0.1,10.0.0.2, -join-only=YES -profile WAN -tag a=1 -tag=b=2";
     assert_eq!(plan(&mut check_command(&dir, one_dash)), expected);
 
+    // Quotes, spaces and a carriage return are ignored. `check_command` has set the state directory to `state` above
+    // too.
     let variables = [
         ("CHRONIK_AGENT_JOIN", "\"10.0.0.1, 10.0.0.2\"\r"),
         ("CHRONIK_AGENT_JOIN_ONLY", "True"),
@@ -265,6 +267,7 @@ fn state_in_a_directory_literally_named_tilde_stays_in_use() {
 #[test]
 fn example_config_is_safe_to_append_to() {
     let dir = TestDir::new();
+    // Enable the example's commented-out tag, `zone=eu-west-1a`, and append a setting at the end.
     let example = include_str!("../../deploy/chronik-agent.toml").replace("# tag =", "tag =");
     dir.file(
         "agent.toml",
@@ -273,6 +276,7 @@ fn example_config_is_safe_to_append_to() {
 
     let plan = plan(&mut check_command(&dir, "--config agent.toml"));
 
+    // The appended line has turned encryption on, and has not become a second tag.
     assert!(plan.contains("encryption  keys "), "{plan}");
     assert!(plan.contains("tags        zone=eu-west-1a\n"), "{plan}");
 }

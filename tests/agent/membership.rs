@@ -49,6 +49,7 @@ fn three_agents_converge_in_any_start_order() {
         );
         let quorum = agents[0].get("/v1/quorum").json();
         assert_eq!(quorum["expect_met"], true, "order {order:?}");
+        // The status stays `forming` until servers have started, and this test runs only agents.
         assert_eq!(quorum["status"], "forming", "order {order:?}");
     }
 }

@@ -262,6 +262,7 @@ fn secret_that_is_no_regular_file_would_fail_the_next_start() {
 #[test]
 fn runtime_tags_and_log_level_override_config_file() {
     let (agent, dir) = start_with_config("profile = 'lan'\n[tag]\nzone = 'a'\nrack = '7'\n");
+    // The file is edited but not reloaded. The commands below must not pick up its `wan` or `zone = 'c'`.
     dir.file(
         "agent.toml",
         "profile = 'wan'\n[tag]\nzone = 'c'\nrack = '7'\n",

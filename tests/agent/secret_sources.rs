@@ -108,6 +108,7 @@ fn agent_and_exec_run_on_variables_alone_and_show_none() {
         &run_in(&agent.dir, &exec, without_admin_key),
         "env:ADMIN: the environment variable is not set",
     );
+    // The stand-in server prints the key as `exec` passes it, then the inherited `ADMIN`, then its arguments.
     let started = run_in(&agent.dir, &exec, &variables);
     assert_eq!(
         started.stdout,
@@ -131,6 +132,7 @@ fn agent_and_exec_run_on_variables_alone_and_show_none() {
     for (name, secret) in variables {
         assert!(!shown.contains(secret), "{name} is in {shown}");
     }
+    // `CHRONIK_AGENT_TOKEN` has the prefix of a setting, but must not be reported as a misspelt one.
     assert!(!shown.contains("unknown environment variable"), "{shown}");
 }
 
@@ -295,6 +297,7 @@ fn certificates_and_backup_keys_come_from_variables() {
         assert_fails(&ended, "cannot write to the environment variable ALL");
     }
 
+    // `setup` refuses a variable that its systemd units would have to read later.
     let setup = run_in(
         &dir,
         "setup --dry-run --secrets env:ALL --server-secret-file env:CA",

@@ -115,6 +115,7 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
         assert_eq!(report["driver"]["answers"], false, "{wanted}");
     }
 
+    // A timeout that follows errors leaves the server's state at `down`. The member list shows it as `silent`.
     stub.stop_responding();
     wait_for_trouble("gave no answer within");
     assert_eq!(
@@ -264,7 +265,8 @@ fn write_hook(hooks: &Path, name: &str, script: &str) {
     fs::rename(new, program).unwrap();
 }
 
-/// The `members` hook fails until the server has started, and then lists it as the only member and the leader.
+/// A shell script stands in for a server that has no built-in driver. This `members` hook fails at first, like a server
+/// that has not started. Once it lists the server as the only member and the leader, its agent (node-1) shows the same.
 #[test]
 fn hooks_can_report_any_server() {
     let list = r#"{"member": "m1", "leader": "m1", "index": 9, "members": [{"member": "m1", "address": "OWN"}]}"#;
@@ -458,8 +460,9 @@ fn joining_server_gets_ordinal_on_admission() {
         ])
     });
 
-    // A single voter needs an explicit `voters add`, which in turn needs a waiting server. The server started here
-    // never becomes a voter, so the command times out.
+    // A cluster of one voter grows only on `voters add`, which fails until the newcomer's server is waiting. The
+    // command then admits it, and times out because `echo` never runs as a voter. So the timeout is the sign of
+    // admission.
     poll_until(Duration::from_secs(20), || {
         let ended = run([
             "voters",
@@ -517,6 +520,7 @@ fn hanging_flooding_or_failing_hook_is_harmless_and_killed() {
         "sleep 1000 & echo $! >$(dirname $0)/child; wait",
     );
     wait_for_trouble("it ran longer than --server-timeout 3s");
+    // The timeout must have killed the hook's child too.
     let child_pid = fs::read_to_string(hooks.join("child")).unwrap();
     let stat_path = format!("/proc/{}/stat", child_pid.trim());
     poll_until(Duration::from_secs(10), || {
@@ -526,6 +530,7 @@ fn hanging_flooding_or_failing_hook_is_harmless_and_killed() {
             _ => Ok(()),
         }
     });
+    // The agent still answers, and has taken none of that output for the member list of a running cluster.
     assert_eq!(agent.get(PEEK_DECISION_PATH).json()["established"], false);
 
     fs::remove_file(hooks.join("members")).unwrap();

@@ -130,6 +130,8 @@ fn unwritable_state_directory_is_reported() {
     );
 }
 
+/// `node.json` holds the node's identity and its bootstrap vote. If it is damaged, the agent runs, and its log says
+/// that it "cannot take part in bootstrapping", which means that it does not vote.
 #[test]
 fn corrupt_identity_is_reported_preserved_and_blocks_voting() {
     let mut agent = start("a", &loopback().to_string(), &[]);
@@ -191,7 +193,8 @@ fn corrupt_peer_cache_does_not_block_startup() {
     );
 }
 
-/// `b` has voted, so a twin with a copy of its identity cannot simply take a new node id.
+/// `b` has voted in the bootstrap, so a twin with a copy of its identity cannot simply take a new node id. The twin,
+/// which started later, stops gossiping instead, but keeps serving its API.
 #[test]
 fn copied_state_directory_is_reported_by_both_and_copy_stops() {
     let [a, b, c] = start_trio(&[]);
@@ -251,7 +254,7 @@ fn copied_state_directory_is_reported_by_both_and_copy_stops() {
         );
     }
 
-    // The members that the cluster knew stay, at their addresses.
+    // The twin has stopped gossiping: no member lists it, and the shared id keeps the name and the address of `b`.
     let all_alive = [("a", "alive"), ("b", "alive"), ("c", "alive")];
     poll_until(timeout, || all_list_members([&a, &b, &c], &all_alive));
 

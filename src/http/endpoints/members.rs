@@ -241,6 +241,8 @@ mod tests {
     use super::*;
     use crate::http::fixture;
 
+    /// The expected values are those of the sample snapshot, at index 7: this agent (node-1), a failed observer with a
+    /// measured round trip, and a suspect server known only from gossip. Only node-1 is given a version.
     #[test]
     fn serialises_every_member_field() {
         let versions = [(fixture::id(1), "1.2.3".into())].into();

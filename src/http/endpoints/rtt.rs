@@ -144,6 +144,7 @@ mod tests {
     use crate::http::fixture;
     use chronik_core::membership::Coordinate;
 
+    /// `basis` shows the source of the answer: a measurement if this agent has one, otherwise network coordinates.
     #[test]
     fn prefers_measured_rtt_to_estimate() {
         let mut snapshot = fixture::snapshot(7);

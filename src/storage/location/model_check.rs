@@ -151,13 +151,17 @@ fn move_that_waits(rule: Rule) -> Option<String> {
     None
 }
 
-/// Each search tries every sequence of observations on the rule `judge`, and returns a counterexample if there is one.
+/// `judge` decides whether state found at a new location was copied or moved. The searches try every sequence of
+/// observations, for a copy that starts although its original was seen, and for a moved volume that still waits after
+/// its old host is gone. `None` means that there is no such counterexample.
 #[test]
 fn copy_waits_and_move_resumes() {
     assert_eq!(copy_that_starts(judge), None);
     assert_eq!(move_that_waits(judge), None);
 }
 
+/// Each mutant is a broken variant of `judge`, the rule that tells a copied volume from a moved one. It is caught if
+/// the exhaustive search returns a counterexample.
 #[test]
 fn every_mutant_is_caught() {
     // Each of these rules ignores one earlier finding or one piece of evidence, and so lets a copied volume start.

@@ -40,6 +40,7 @@ mod tests {
         )
     }
 
+    /// Each text holds the fields of the `founding` object, the bootstrap state, in one of two legacy formats.
     #[test]
     fn legacy_record_is_empty_without_vote_or_cluster() {
         let first_format =
@@ -49,6 +50,7 @@ mod tests {
         assert!(is_record_empty_with_founding(first_format));
         assert!(is_record_empty_with_founding(second_format));
 
+        // A vote, a report on a cluster, or a vote kept from another `--cluster` name makes the record non-empty.
         let voted = format!(r#""promised":{{"round":3,"node":"{ID}"}}"#);
         let reported = second_format.replace(r#""reports":{}"#, r#""reports":{"a":{"number":1}}"#);
         let shelved = second_format.replace(
