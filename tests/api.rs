@@ -167,6 +167,8 @@ fn readyz_withholds_the_reasons_of_a_failed_check() {
     assert_ne!(with_reasons.json()["detail"], probe.json()["detail"]);
 }
 
+/// The agent is alone and expects three servers, so it is still waiting to bootstrap. The request has no `Accept`
+/// header.
 #[test]
 fn metrics_default_to_prometheus_text_format() {
     let response = start_one_of_three().get("/metrics");
@@ -333,6 +335,7 @@ fn errors_are_problem_documents_with_fix() {
         (agent.get("/v1/rtt"), 400, "`to` is missing: send /v1/rtt?to=NAME, or from= and to=".into()),
     ];
 
+    // `problem` also asserts that the response is a well-formed `application/problem+json` document.
     for (response, status, detail) in cases {
         assert_eq!(response.problem(), (status, detail.clone()), "{detail}");
     }

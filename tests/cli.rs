@@ -365,6 +365,7 @@ fn members_prints_lines_table_json_or_template() {
     assert_eq!(members(&["--role", "observer", "--format", "json"]).code, 2);
 }
 
+/// Each command prints the response of the API route with its name, as text or JSON. The agent is called `box`.
 #[test]
 fn show_commands_print_matching_endpoint() {
     let agent = AgentProcess::start(&[]);
@@ -431,6 +432,7 @@ fn wait_exits_when_condition_holds_or_on_timeout() {
     assert_eq!(wait("joined"), CliOutput::failed(EXIT_TIMED_OUT, expected));
 }
 
+/// `quorum` exits with 0 while all three voters are alive, and with 2 once two of them have crashed.
 #[test]
 fn quorum_exit_code_reflects_quorum() {
     let slots = agent_slots(3);
@@ -447,6 +449,7 @@ fn quorum_exit_code_reflects_quorum() {
         "{healthy:?}"
     );
 
+    // `reachability` also exits with 0 on the healthy cluster, once the agents have probed each other.
     let (reachability, _) = poll_until(TIMEOUT, || {
         let ended = run(["reachability", &survivor.http_flag()]);
         let all_reachable = "All 3 agents can reach each other over UDP and TCP.\n";

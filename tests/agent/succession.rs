@@ -73,6 +73,7 @@ fn servers_that_are_added_later_bootstrap_as_status_says() {
         }
     };
 
+    // An empty server must wait, because the hosts that were to bootstrap are no longer the voters.
     let first_answer = successors[0].put("/v1/server", r#"{"server_id":"x","has_state":false}"#);
     assert_eq!(
         first_answer.json()["reasons"][0]["cause"],
@@ -83,6 +84,7 @@ fn servers_that_are_added_later_bootstrap_as_status_says() {
     run_advised_override_on_each(&successors);
 
     for agent in &successors {
+        // The reports are heartbeats, which a waiting server keeps sending.
         poll_until(TIMEOUT, || {
             report_empty_servers();
             let told = decision(agent);
@@ -129,9 +131,11 @@ fn voter_keeps_its_vote_during_maintenance() {
 
     stopped.signal("TERM");
     stopped.wait_for_exit();
+    // `a` is still a voter. The advice must not mention a flag that is already set, or data: there is no server.
     let status = wait_for_status(&other, "voter a is unavailable");
     assert!(!status.contains("--replace-voters"), "{status}");
     assert!(!status.contains("holds data"), "{status}");
+    // The spare's wait for a vote times out.
     assert_ne!(command(&spare, "wait --for vote --timeout 2s").code, 0);
 
     assert_succeeds(&other, "maintenance off");
@@ -151,6 +155,7 @@ fn agent_that_restarts_without_its_state_is_no_problem() {
     drop(container);
     wait_for_status(&watcher, "1 agent failed");
 
+    // `start` uses a new directory. The old node id never returns, but must no longer count as a failed agent.
     let _restarted = start("container", &addrs[2], &flags);
     wait_for_status(&watcher, "HEALTHY");
 }

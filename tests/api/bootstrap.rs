@@ -167,6 +167,7 @@ fn polling_servers_retry_failed_first_start_once_all_are_empty() {
             .json()
     };
 
+    // Reading `bootstrap` with a server id counts as that server's first start.
     for host in 0..3 {
         assert_eq!(
             poll_as_empty_server(host, "first")["decision"],
@@ -175,6 +176,7 @@ fn polling_servers_retry_failed_first_start_once_all_are_empty() {
         );
     }
 
+    // The first server to return with a new id must wait. Once all three poll with new ids, each may bootstrap.
     let mut decided = [false; 3];
     let began = now();
     assert_eq!(
@@ -233,6 +235,7 @@ fn long_polling_servers_get_decision_immediately() {
     );
 }
 
+/// Three agents with `--bootstrap-expect 3` promptly agree on one cluster, whichever of them starts first.
 #[test]
 fn three_servers_start_in_any_order() {
     let slots = agent_slots(3);
@@ -297,6 +300,7 @@ fn decision_survives_restart_and_becomes_resume_after_report() {
     let slots = agent_slots(3);
     let (mut agents, answer) = bootstrap_cluster(&slots);
 
+    // All three have decided `bootstrap`. Kill one, and start it again with the same state directory.
     drop(agents.remove(RESTARTED));
     let restarted = slots[RESTARTED].start_server(&seeds(&slots));
 
@@ -348,6 +352,7 @@ fn founder_with_new_server_id_must_wait() {
         agent.put("/v1/server", &body.to_string()).json()
     };
 
+    // The server reports and then reads the decision with its id, which the agent records as its first start.
     assert_eq!(report_empty_server("first")["decision"], "bootstrap");
     assert_eq!(
         agent.get("/v1/bootstrap?server_id=first").json()["decision"],
@@ -654,8 +659,8 @@ fn operator_can_override_and_reset() {
     );
 }
 
-/// Two of three servers are permanently lost. The cluster is manually repaired to one voter, with a lower configuration
-/// index than the lost servers reported.
+/// An operator reduces three voters to one with `bootstrap adopt`, as after the loss of two servers. That list wins
+/// over their reports, whatever their index. Their agents keep running here, to deliver those reports.
 #[test]
 fn operator_voter_list_supersedes_reports_of_lost_servers() {
     const SURVIVOR: usize = 0;
@@ -744,6 +749,7 @@ fn refused_override_has_no_effect_and_can_be_cancelled() {
 
     let slots = agent_slots(3);
     let (agents, before) = bootstrap_with_key(&slots);
+    // With `begun`, the server of node-2 announces that it starts on this response.
     let begun =
         json!({"server_id": "s", "has_state": false, "once": true, "begun": true}).to_string();
     assert_eq!(
@@ -772,6 +778,7 @@ fn refused_override_has_no_effect_and_can_be_cancelled() {
         "{refused:?}"
     );
 
+    // The override would end the current cluster, but stays incomplete without the consent of node-2.
     let is_pending = |answer: &Value| answer["reasons"][0]["code"] == "override_pending";
     wait_until(&agents[BYSTANDER], PEEK_DECISION_PATH, is_pending);
     let answer = wait_until(&agents[OPERATOR], PEEK_DECISION_PATH, is_pending);
@@ -813,6 +820,7 @@ fn split_brain_blocks_only_servers_in_neither_cluster() {
     const THEIR_SEED: usize = 3;
     const NEWCOMER: usize = 6;
 
+    // Two separate clusters of three form. On all six agents, `bootstrap` is read as a server would read it.
     let slots = agent_slots(7);
     let (mut agents, ours) = bootstrap_cluster(&slots[..3]);
     let (others, theirs) = bootstrap_cluster(&slots[3..6]);
@@ -848,6 +856,7 @@ fn split_brain_blocks_only_servers_in_neither_cluster() {
         assert_eq!(answer["cluster_id"], own["cluster_id"], "agent {at}");
     }
 
+    // The newcomer is shown both clusters, but no members that its server could start with.
     let answer = wait_for_decision(&newcomer, "conflict");
     let mut clusters = answer["clusters"].as_array().unwrap().clone();
     clusters.sort_by_key(Value::to_string);

@@ -43,13 +43,14 @@ fn anonymous_read_does_not_block_founder() {
         "bootstrap\n"
     );
 
-    // The agent no longer has the report, so the next read is anonymous again.
+    // A restart drops the report of server `a`, so the next read is anonymous again. It must not block `a` either.
     agents[WITH_HEARTBEATS].kill();
     agents[WITH_HEARTBEATS].restart();
     wait_for_decision(&agents[WITH_HEARTBEATS], "bootstrap");
     send_heartbeat(&agents[WITH_HEARTBEATS], "a", NO_DATA);
     wait_for_decision(&agents[WITH_HEARTBEATS], "bootstrap");
 
+    // The same holds on a restarted agent whose anonymous reader is the `wait` command.
     agents[WITH_WAIT].kill();
     agents[WITH_WAIT].restart();
     assert_eq!(
@@ -79,7 +80,7 @@ fn late_founder_starts_after_read_but_never_after_data_loss() {
     assert_eq!(
         send_heartbeat(&agents[WITH_HEARTBEATS], "second", NO_DATA),
         "server_state_lost",
-        "it may have started on the response"
+        "`first` may have started and written data, which `second` lacks"
     );
 
     // The other late founder starts through `exec`, and writes data.
@@ -98,6 +99,7 @@ fn late_founder_starts_after_read_but_never_after_data_loss() {
     fs::remove_dir_all(data).unwrap();
     agents[WITH_EXEC].kill();
     agents[WITH_EXEC].restart();
+    // The agent answers `resume` until the report of an empty server reveals the loss.
     wait_for_decision(&agents[WITH_EXEC], "resume");
     send_heartbeat(&agents[WITH_EXEC], "new", NO_DATA);
     wait_until(&agents[WITH_EXEC], "/v1/bootstrap", |answer| {
@@ -138,7 +140,8 @@ fn read_is_not_attributed_to_exec_that_started_nothing() {
         "bootstrap\n"
     );
 
-    // The first release's `exec` reports once, and starts the server on an anonymous read.
+    // By contrast, the first release's `exec` reports once and starts the server on an anonymous read. After such a
+    // report the read does count as a start, so a second empty server means that data was lost.
     let report_once = |id: &str| {
         let body = json!({"server_id": id, "has_state": false, "once": true});
         decision_or_reason(
@@ -237,6 +240,8 @@ fn exec_without_data_directory_warns_unless_server_is_known() {
         "{first:?}"
     );
 
+    // `exec` also works once the cluster is established. It records its starts even without `--attest`, so an empty
+    // server now counts as having lost data.
     assert_eq!(run(["bootstrap", "complete", &agent.http_flag()]).code, 0);
 
     assert_eq!(exec_echo(&agent, "established").stdout, "resume\n");

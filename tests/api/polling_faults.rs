@@ -40,10 +40,12 @@ fn reinstalled_host_waits_until_its_old_voter_is_removed() {
     cluster.await_config_index(NODE_3, config_index);
     cluster.report_until_answer_is(NODE_3, &empty_server("new"), "endpoint_in_use");
 
+    // Once the old voter is removed, the empty server may join.
     cluster.publish_voters(config_index + 1, &[NODE_1, NODE_2]);
     cluster.report_until_answer_is(NODE_3, &empty_server("new"), "join");
 
-    // The leader adds the server before its first start, while the old agent is still a failed member.
+    // The leader adds the endpoint again before the server's first start. That entry means the new server, although
+    // the old agent is still listed as failed, so the answer stays `join`.
     cluster.publish_voters(config_index + 2, &[NODE_1, NODE_2, NODE_3]);
     wait_until(&cluster.agents[NODE_3], PEEK_DECISION_PATH, |answer| {
         answer["me"]["voter"] == true
@@ -96,10 +98,11 @@ fn voter_added_before_its_agent_exists_starts_empty_only_once() {
 /// Two of three servers that held data now report none. The result is the same with and without `--server`.
 #[test]
 fn every_agent_reports_servers_that_lost_their_data() {
-    // No server answers this driver.
+    // The hook in `DIR/hooks` always fails, so in both cases the agents learn of the loss only from the reports.
     for flags in [&[][..], &["--server", "hooks=DIR/hooks"]] {
         let cluster = Cluster::establish_three(flags);
 
+        // Both servers keep reporting under their old ids, until every agent's status and notices show both losses.
         poll_until(TIMEOUT, || {
             for at in [NODE_2, NODE_3] {
                 cluster.report_until_answer_is(
@@ -124,7 +127,8 @@ fn every_agent_reports_servers_that_lost_their_data() {
     }
 }
 
-/// A voter with outdated or foreign data does not count as alive.
+/// A voter with outdated or foreign data does not count as alive. Data is outdated if its start count is below the
+/// `CURRENT_START_COUNT` that each server reported when the cluster was established.
 #[test]
 fn held_back_voter_counts_again_with_its_current_data() {
     let cluster = Cluster::establish_three(&[]);

@@ -133,8 +133,8 @@ fn chronik_template_keeps_default_data_directory() {
 
     assert_eq!(exec(&[]).stdout, "data_dir = \"./data\"\n");
 
+    // The server writes to `./data`. Rendering another `data_dir` now would start it without that data.
     agent.dir.file("data/log", "");
-    // In the first release, --attest did not move the data.
     for dir in ["other", "."] {
         let kept = exec(&["--attest", dir]);
         assert_eq!(kept.stdout, "data_dir = \"./data\"\n", "{dir}: {kept:?}");
@@ -268,6 +268,7 @@ fn exec_renders_files_only_until_server_has_data() {
         "a server without data must bootstrap again"
     );
 
+    // The server writes data and changes its configuration to `newer`. From then on, only `--rewrite` replaces it.
     let write_data_and_config = format!(
         "touch {}; printf newer >{}",
         path("data/log"),

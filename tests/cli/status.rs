@@ -258,6 +258,7 @@ fn failing_check_shows_on_other_agents_and_degrades_until_one_host_works() {
 
     let _working = start("working", &addrs[2], &unchecked);
 
+    // The problem is still listed, but one working host makes the cluster healthy.
     await_health_and_problems(&watcher, "healthy", &["endpoint_failing"]);
 }
 

@@ -380,8 +380,8 @@ fn longest_literal_part(fragment: &str) -> &str {
     parts.max_by_key(|part| part.len()).unwrap()
 }
 
-/// For each row about flags, `--check` rejects the wrong flags with the row's message, and accepts every
-/// alternative that the message suggests.
+/// Each `Flags` row of the advice table has part of an error message, flags that cause it, and the alternatives that
+/// it suggests. `--check` must reject the former with that message, and accept each alternative.
 #[test]
 fn suggested_flags_are_accepted() {
     let dir = TestDir::new();
@@ -448,7 +448,8 @@ fn start_single_founder() -> (AgentProcess, impl Fn(&str) -> String) {
     (agent, fill)
 }
 
-/// For each row about HTTP, the wrong request gets the row's message, and the corrected request succeeds.
+/// Each `Request` row of the advice table has part of an error message, a request (`METHOD PATH BODY`) that causes
+/// it, and the request as corrected by its advice, which must succeed.
 #[test]
 fn suggested_requests_are_accepted() {
     let (agent, fill_placeholders) = start_single_founder();
@@ -485,8 +486,8 @@ fn suggested_requests_are_accepted() {
     }
 }
 
-/// For each row about a command, the wrong command fails with the row's message, and every suggested one
-/// succeeds.
+/// Each `Command` row of the advice table has part of an error message, a command that causes it, and the commands
+/// that it suggests, which must succeed.
 #[test]
 fn suggested_commands_succeed() {
     for (fragment, row) in advice_table() {

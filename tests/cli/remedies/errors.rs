@@ -802,6 +802,7 @@ fn suggested_command_lists_known_clusters_and_agents() {
     assert_ne!(ended.code, 0);
     assert_suggested_command_succeeds(&agent, &ended.stderr, &[]);
 
+    // Unlike `x`, this id is well-formed, but no cluster or node has it.
     for words in [
         ["resolve", "--keep", UNKNOWN_NODE_ID],
         ["vouch", "--gone", UNKNOWN_NODE_ID],

@@ -126,6 +126,7 @@ fn wrong_commands_are_answered_with_the_right_ones() {
     }
 }
 
+/// The agent answers the unknown flag `--name` by suggesting `--node-name`. `members` has no such flag.
 #[test]
 fn subcommand_error_does_not_suggest_a_flag_of_the_agent() {
     let refused = run(["members", "--name", "a"]);

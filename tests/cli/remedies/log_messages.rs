@@ -57,6 +57,7 @@ fn hosts_in_fix(line: &str) -> Vec<&str> {
     named.unwrap().split(", ").collect()
 }
 
+/// node-1 watches the two other voters fail. `await_single_log_line` asserts that its log has the event exactly once.
 #[test]
 fn quorum_loss_is_logged_once_and_suggested_fix_works() {
     let slots = agent_slots(3);
@@ -140,8 +141,8 @@ fn json_log_has_stable_field_names_and_numeric_values() {
     }
 }
 
-/// Three hooks run on the bootstrap decision: one records the event, one hangs and one fails. A fourth is for an
-/// event that does not occur.
+/// Three hooks run on the bootstrap decision: one records the event, one hangs and one fails, which is logged. The
+/// `quorum-lost` hook only has to be accepted.
 #[test]
 fn event_hooks_receive_matching_events_and_exit_with_agent() {
     let dir = TestDir::new();
@@ -187,7 +188,7 @@ fn event_hooks_receive_matching_events_and_exit_with_agent() {
         }
     });
 
-    // When piped, each event is one line of JSON.
+    // `monitor` prints the same event that the hook received, as one line of JSON.
     let mut monitor = agent_command();
     monitor
         .args(["monitor", "--since", "1h", &agent.http_flag()])

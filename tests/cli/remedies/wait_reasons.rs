@@ -110,8 +110,8 @@ fn rows() -> Vec<(&'static str, ReasonResolution)> {
     ]
 }
 
-/// `rows` says how each of the agent's reasons to wait is resolved. It must be complete, and what it claims must
-/// hold.
+/// `rows` must say for each of the agent's reasons to wait how it is resolved. A reason with a fix needs a test,
+/// either named in its row or called `CODE_ends_…`. One that resolves automatically must advise doing nothing.
 #[test]
 fn every_reason_has_table_row_and_test() {
     let known: BTreeSet<&str> = Reason::TABLE.iter().map(|entry| entry.code).collect();
@@ -250,7 +250,8 @@ fn report_voters(
     (response.status(), response.json())
 }
 
-/// Three seed addresses of dead hosts that stay listed count as three servers too many.
+/// Three of six seeds never answer. With `--bootstrap-expect 3`, they could form a second cluster, so the three live
+/// agents wait until an operator declares one of them gone.
 #[test]
 fn too_many_servers_ends_once_the_dead_are_vouched_for() {
     let slots = agent_slots(6);
@@ -282,7 +283,8 @@ fn too_many_servers_ends_once_the_dead_are_vouched_for() {
     }
 }
 
-/// The seed gate is strict, and one host that the provider lists is permanently gone.
+/// With `--seed-gate strict`, agents wait indefinitely for every seed, and the fourth is down. They bootstrap once
+/// the suggested `bootstrap vouch` has declared it gone on each of them.
 #[test]
 fn unheard_seeds_ends_once_the_dead_are_vouched_for() {
     let slots = agent_slots(4);
@@ -349,12 +351,14 @@ fn fault_ends_by_a_reset() {
 
     run_suggested_command(&agent, &await_reason(&agent, "fault"));
 
+    // A new start reads the state from disk, which shows that the corrupt file is gone.
     drop(agent);
     let again = slot.start(&["--bootstrap-expect", "1"]);
     await_decision(&again, "bootstrap");
 }
 
-/// The state file has the previous format and contains a vote.
+/// A state file in format 2, which predates node keys, contains a vote (`promised`). The agent waits with the reason
+/// `old_record`, and can bootstrap after the suggested reset.
 #[test]
 fn old_record_ends_by_a_reset() {
     let slot = &agent_slots(1)[0];
@@ -378,6 +382,7 @@ fn old_record_ends_by_a_reset() {
         &await_reason(&agent, "old_record"),
     );
 
+    // A new start reads the state from disk, which shows that the old file is gone.
     drop(agent);
     let again = slot.start(&["--bootstrap-expect", "1"]);
     await_decision(&again, "bootstrap");
@@ -453,13 +458,13 @@ fn key_was_copied_ends_by_a_reset() {
     await_reason(&copy, "duplicate_id");
     await_reason(&agent, "key_was_copied");
 
+    // The decision changes from `conflict` to `wait` once the original notices that the copy is gone.
     copy.kill();
     wait_until(&agent, PEEK_DECISION_PATH, |answer| {
         answer["decision"] == "wait"
     });
-    // Two more servers start, which would be enough to bootstrap.
+    // Two more servers start. The three would be enough to bootstrap if the original still voted.
     let others = [slots[2].start(&flags), slots[3].start(&flags)];
-    // Three servers are alive, but one of them no longer votes.
     wait_until(&agent, "/v1/members", |answer| {
         let members = answer["members"].as_array().unwrap();
         members
@@ -493,7 +498,8 @@ fn key_was_copied_ends_by_a_reset() {
     assert_bootstrap_together(&[&agent, &others[0], &others[1]]);
 }
 
-/// Peers remember a later start than the restored state file records.
+/// An agent's state file is restored from a backup, which shows because a peer remembers a later start. The agent may
+/// have forgotten a vote, so it takes part in the bootstrap only after the suggested reset.
 #[test]
 fn record_rolled_back_ends_by_a_reset() {
     const RESTORED: usize = 0;
@@ -623,7 +629,8 @@ fn override_pending_ends_by_an_override_of_those_that_live() {
     await_decision(&agents[LOST], "join");
 }
 
-/// The server's directory is restored from a backup of an earlier start.
+/// A server's directory is restored from a backup of an earlier start, so `exec` does not start it. After the advised
+/// steps, it joins as a new member.
 #[test]
 fn server_state_old_ends_with_an_empty_directory_and_a_new_server() {
     const REPORTER: usize = 0;
@@ -650,6 +657,7 @@ fn server_state_old_ends_with_an_empty_directory_and_a_new_server() {
         ])
     };
 
+    // The server starts and writes data, and the cluster is established. `exec` counts each start in the directory.
     assert_eq!(exec(&format!("echo 1 > {wal}")).code, 0);
     assert_eq!(
         run(["bootstrap", "complete", &agents[REPORTER].http_flag()]).code,
@@ -682,13 +690,13 @@ fn server_state_old_ends_with_an_empty_directory_and_a_new_server() {
     let text = await_reason(&agents[RESTORED], "server_state_old");
     assert!(text.contains("move its data directory aside"), "{text}");
 
-    // Follow the advice.
+    // Follow the advice: move the data aside and run `bootstrap reset`, which gives the agent a new node id.
     fs::rename(&data, data.with_extension("old")).unwrap();
     run_suggested_command(&agents[RESTORED], &text);
 
     let at = agents[RESTORED].http_flag();
     poll_until(Duration::from_secs(30), || {
-        // The agent is briefly unavailable.
+        // The agent is briefly unavailable after the reset.
         let shown = run(["bootstrap", &at, "--format", "json"]);
         if shown.stdout.contains(r#""decision":"join""#) {
             Ok(())
@@ -699,7 +707,8 @@ fn server_state_old_ends_with_an_empty_directory_and_a_new_server() {
     assert_eq!(exec("true").code, 0, "the server must join as a new member");
 }
 
-/// All servers were restored at once, so no newer data exists.
+/// The cluster's only server is restored from a backup, so no newer data exists. Deleting its start counter, as the
+/// message advises, lets it start with the old data.
 #[test]
 fn server_state_old_ends_where_the_count_is_deleted() {
     let slots = agent_slots(1);
@@ -821,7 +830,8 @@ fn claim_unconfirmed_ends_by_giving_the_cluster_up() {
     }
 }
 
-/// An agent that reported a cluster is permanently gone; the alternative fix is to forget that agent.
+/// node-4 claims that a cluster exists, so three new servers are told to join it. It dies before anyone confirms the
+/// claim. Once it is forgotten, the three bootstrap. With a gossip key, one `forget` applies to all of them.
 #[test]
 fn claim_unconfirmed_ends_by_forgetting_who_made_it() {
     let slots = agent_slots(4);
@@ -917,8 +927,8 @@ fn server_disagrees_ends_with_the_right_report() {
     );
 }
 
-/// etcd lists two members, but an operator publishes a list of one with a higher index. Once that is retracted,
-/// etcd's list applies.
+/// etcd lists two members, but an operator publishes a wrong list of one with a higher index. The reason
+/// `members_differ` ends when that report is retracted, and etcd's list then applies.
 #[test]
 fn members_differ_ends_with_the_wrong_report() {
     const ETCD_INDEX: u32 = 7;
@@ -983,7 +993,8 @@ fn removed_voter_ends_with_an_empty_directory() {
     await_decision(removed, "join");
 }
 
-/// Two servers report different voters, by ordinal, at the same index. No agent reports quorum until they agree.
+/// Two servers report different voters, by ordinal, at the same index, which is the condition `voters_differ`. It
+/// shows as a loss of quorum on every agent, although all are alive, until the reports agree.
 #[test]
 fn voters_differ_ends_with_the_next_report() {
     let slots = agent_slots(3);
@@ -1079,6 +1090,7 @@ fn cluster_given_up_ends_with_an_empty_directory() {
     const IN_ABANDONED_CLUSTER: usize = 3;
     const OUTSIDER: usize = 6;
 
+    // Agents 0 to 2 form the kept cluster, and 3 to 5 the other. A gossip key carries a command on one to all.
     let (_slots, agents, [kept, _]) = start_two_clusters_and_outsider();
     let conflict = await_reason(&agents[OUTSIDER], "two_clusters");
 
