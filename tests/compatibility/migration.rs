@@ -319,6 +319,8 @@ fn migrated_server_starts_only_with_its_data() {
     let launched_id = legacy_state("launched", "a")["claim"]["server_id"].take();
     let launched_id = launched_id.as_str().unwrap();
 
+    // Each case names the stage of a legacy record. In "decided" and "override", `exec` had launched no server yet, so
+    // an empty one may still bootstrap.
     for (case, node, server_id, has_state, expected) in [
         ("decided", "a", "new", EMPTY, "bootstrap"),
         ("override", "a", "s1", EMPTY, "bootstrap"),
@@ -415,6 +417,7 @@ fn launched_founders_restart_once_all_are_empty() {
     let hosts = LegacyHosts::new();
     let agents = ["a", "b", "c"].map(|node| hosts.start("launched", node, EXPECT_THREE));
 
+    // Each agent is told that its server is empty. A single `bootstrap` shows that they no longer wait for lost data.
     poll_until(TIMEOUT, || {
         let decisions = agents
             .each_ref()
@@ -463,6 +466,7 @@ fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
             await_decision(&joiner, "join")["cluster_id"],
             legacy_state("established", "a")["cluster"]["id"]
         );
+        // The API finds the observer by its former id.
         wait_for_response(&a, &format!("/v1/rtt?to={former_e}"), |rtt| {
             rtt["to"]["id"] == id(&observer)
         });
@@ -479,6 +483,7 @@ fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
             let ended = run(words);
             assert_eq!(ended.code, 0, "{}", ended.stderr);
         };
+        // These name `a`, `b` and `d`. Any other list at index 7 would add the reason `voters_differ`.
         complete(&a, "7", &["1", "peer=10.0.0.2:2380", &former_d]);
         assert_eq!(
             a.get(PEEK_DECISION_PATH).json()["reasons"],
@@ -535,6 +540,7 @@ fn empty_report_keeps_migrated_voters() {
     let agent = LegacyHosts::new().start("established", "d", EXPECT_THREE);
     let before = await_decision(&agent, "resume");
 
+    // The server reports its cluster as established, but lists no voters. That replaces neither the list nor its index.
     let report = json!({"cluster_id": before["cluster_id"], "config_index": 1, "voters": []});
     let after = agent
         .put("/v1/bootstrap/established", &report.to_string())
@@ -573,7 +579,8 @@ fn restored_backup_is_migrated_again_and_rejoins() {
     }
 }
 
-/// In the legacy record, the agent had decided on one cluster, and its server then reported another.
+/// In the legacy record, the agent had decided on one cluster, and its server then reported another. `resolve` keeps
+/// the first cluster and `retract` withdraws the report, so either restores the original `bootstrap` decision.
 #[test]
 fn migrated_conflict_is_cleared_by_resolve_or_retract() {
     let kept = legacy_state("conflict", "a")["cluster"]["id"].take();
@@ -602,6 +609,7 @@ fn override_accepts_former_ids_and_migrated_override_reaches_new_hosts() {
     let founder = hosts.start("override", "a", EXPECT_THREE);
 
     let joiner = hosts.start(NEW_HOST, "b", EXPECT_THREE);
+    // The new host has no record of its own, so it can know the sole founder only from the migrated override.
     assert_eq!(
         column(&await_decision(&joiner, "join")["founders"], "id"),
         [id(&founder)]
@@ -612,5 +620,6 @@ fn override_accepts_former_ids_and_migrated_override_reaches_new_hosts() {
     let response = founder
         .post("/v1/bootstrap/override", &request.to_string())
         .json();
+    // `complete` means that every named founder has accepted, so the former id was recognised.
     assert_eq!(response["complete"], true, "{response}");
 }

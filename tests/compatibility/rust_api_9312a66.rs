@@ -70,6 +70,7 @@ fn moved_items_keep_their_old_paths() {
     assert!(flags::FLAGS.iter().any(|flag| flag.name == "retry-join"));
 }
 
+/// Callers of release 9312a66 use the path `transport::bind`. It must still compile, and return the address it bound.
 #[tokio::test]
 async fn the_gossip_sockets_are_bound_through_transport() {
     let sockets = transport::bind("127.0.0.1:0".parse().unwrap())
@@ -147,7 +148,8 @@ fn not_done_needs_no_type_argument_and_no_third_match_arm() {
     let _ = decide;
 }
 
-/// Each paragraph uses an item that is kept for callers of release 9312a66, and checks its result.
+/// Each paragraph uses an item that is kept only for callers of release 9312a66. The expected results are written out,
+/// instead of being taken from the current API.
 #[test]
 fn former_functions_return_what_their_successors_do() {
     let unix_ms = 0x0102_0304_0506;

@@ -55,7 +55,7 @@ fn every_sidecar_route_has_a_sample() {
     assert_eq!(sampled, listed);
 }
 
-/// Each documented request is sent to a real agent, whose response must match the documented one.
+/// Every sample request on the two pages is sent to one of three agents, whose response must match the documented one.
 #[test]
 fn cluster_samples_match_three_agents() {
     let samples = Samples::read(&["members-and-quorum.md", "api/cluster.md"]);
@@ -79,7 +79,7 @@ fn cluster_samples_match_three_agents() {
     samples.send_and_compare_remaining(&first);
 }
 
-/// Each documented request is sent to a real agent, whose response must match the documented one.
+/// Every sample request on the page is sent to a real agent, whose response must match the documented one.
 #[test]
 fn agent_samples_match_a_single_agent() {
     let samples = Samples::read(&["api/agent.md"]);
@@ -96,6 +96,7 @@ fn samples_join_a_member_and_forget_it_after_it_leaves() {
     let staying = start("staying", &loopback().to_string(), &[]);
     let leaving = start("leaving", &loopback().to_string(), &[]);
     let identity = leaving.get("/v1/self").json();
+    // `fill_in` replaces a placeholder in the documented requests.
     samples.fill_in("ADDR", &identity["addr"]);
     samples.fill_in("NODE_ID", &identity["id"]);
 
@@ -113,6 +114,7 @@ fn samples_join_a_member_and_forget_it_after_it_leaves() {
     });
 
     samples.send_and_compare("DELETE /v1/members/{id}", &staying);
+    // Any other sample on the page is checked too.
     samples.send_and_compare_remaining(&staying);
 }
 
@@ -128,6 +130,7 @@ fn samples_stream_send_and_list_events() {
     // The sample of the notices includes the event that is sent here.
     samples.send_and_compare("POST /v1/events", &agent);
     samples.send_and_compare("GET /v1/notices", &agent);
+    // Any other sample on the page is checked too.
     samples.send_and_compare_remaining(&agent);
 }
 
@@ -136,6 +139,7 @@ fn samples_stream_send_and_list_events() {
 fn samples_establish_a_cluster_and_withdraw_it() {
     let mut samples = Samples::read(&["api/bootstrap.md"]);
     let (founder, cluster_id) = start_sole_founder();
+    // `fill_in` replaces a placeholder in the documented requests.
     samples.fill_in("CLUSTER_ID", &cluster_id);
 
     samples.send_and_compare("PUT /v1/server", &founder);
@@ -145,6 +149,7 @@ fn samples_establish_a_cluster_and_withdraw_it() {
     samples.send_and_compare("GET /v1/health", &founder);
 
     samples.send_and_compare("DELETE /v1/bootstrap/established", &founder);
+    // Any other sample on the page is checked too.
     samples.send_and_compare_remaining(&founder);
 }
 
@@ -152,18 +157,24 @@ fn samples_establish_a_cluster_and_withdraw_it() {
 #[test]
 fn samples_force_a_stalled_bootstrap_and_reset_a_founder() {
     let mut samples = Samples::read(&["api/overrides.md"]);
+    // One agent cannot bootstrap, because it expects three servers and its seed is dead. The other has bootstrapped
+    // alone.
     let dead_seed = format!("{}:7946", loopback());
     let stalled = AgentProcess::start(&["--bootstrap-expect=3", "--join", &dead_seed]);
     let (founder, cluster_id) = start_sole_founder();
+    // `fill_in` replaces a placeholder in the documented requests.
     samples.fill_in("ADDR", &Value::from(dead_seed));
     samples.fill_in("NODE_ID", &stalled.get("/v1/self").json()["id"]);
     samples.fill_in("CLUSTER_ID", &cluster_id);
 
+    // These requests force the stalled bootstrap.
     samples.send_and_compare("POST /v1/bootstrap/vouch", &stalled);
     samples.send_and_compare("POST /v1/bootstrap/override", &stalled);
 
+    // These need an agent that already has a cluster.
     samples.send_and_compare("POST /v1/bootstrap/resolve", &founder);
     samples.send_and_compare("POST /v1/bootstrap/reset", &founder);
+    // Any other sample on the page is checked too.
     samples.send_and_compare_remaining(&founder);
 }
 
@@ -173,6 +184,7 @@ fn samples_rotate_the_gossip_key() {
     let mut samples = Samples::read(&["api/keys.md"]);
     let dir = TestDir::new();
     let agent = AgentProcess::start(&["--encrypt-key-file", &dir.gossip_key_file()]);
+    // `fill_in` replaces a placeholder in the documented requests.
     samples.fill_in("NEW_KEY", &Value::from(run(["keygen"]).stdout.trim()));
 
     samples.send_and_compare("GET /v1/keys", &agent);
@@ -187,6 +199,7 @@ fn samples_rotate_the_gossip_key() {
 
     samples.send_and_compare("POST /v1/keys/use", &agent);
     samples.send_and_compare("POST /v1/keys/remove", &agent);
+    // Any other sample on the page is checked too.
     samples.send_and_compare_remaining(&agent);
 }
 

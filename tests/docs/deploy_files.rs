@@ -178,7 +178,8 @@ fn containers_build_with_the_pinned_toolchain() {
     }
 }
 
-/// ECS deletes every other kind of volume with its task, and stops a task whose essential container exits or is unhealthy.
+/// ECS deletes a volume with its task unless its scope is `shared`. It stops a task whose essential container exits or
+/// is unhealthy, so only the server may be essential, not the agent, and it must have no health check.
 #[test]
 fn ecs_task_keeps_its_data_and_outlives_its_agent() {
     let task: Value =
@@ -259,7 +260,8 @@ fn kubernetes_environment_is_accepted() {
     );
 }
 
-/// By default systemd gives up after five failed starts, although the cause may be temporary.
+/// By default systemd gives up after five failed starts, although the cause may be temporary. `StartLimitIntervalSec=0`
+/// turns that limit off.
 #[test]
 fn systemd_unit_restarts_indefinitely() {
     let unit = std::fs::read_to_string(deploy_path("systemd/chronik-agent.service")).unwrap();

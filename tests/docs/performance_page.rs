@@ -8,6 +8,7 @@ use std::{fs, path::Path};
 use super::generated_pages::assert_page_is_current;
 use crate::support::process::TestDir;
 
+/// The committed performance page must equal the one rendered from the benchmark results in `docs/performance`.
 #[test]
 fn page_matches_raw_results() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));

@@ -23,6 +23,7 @@ fn demo_starts_and_stops_real_etcd() {
     let mut lines = BufReader::new(demo.stdout.take().unwrap())
         .lines()
         .map_while(Result::ok);
+    // The demo prints this status once its etcd servers run and have elected a leader.
     assert!(lines.any(|line| line.ends_with("quorum yes, 3 of 3; server up (leader)")));
 
     // Ctrl-C ends the demo.

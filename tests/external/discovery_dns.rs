@@ -49,6 +49,7 @@ fn provider_status(agent: &AgentProcess) -> Value {
 #[ignore = "needs Knot DNS: tests/run --all"]
 fn running_agents_discover_agent_added_to_dns() {
     let knot = Knot::start();
+    // Three agents take their seeds only from this name server, and expect a fourth.
     let bootstrap_expect = "4";
     let ([a, b, c], took) = start_dns_trio(&knot, bootstrap_expect);
     println!("all agents list three members {took:?} after the first start");
@@ -63,6 +64,7 @@ fn running_agents_discover_agent_added_to_dns() {
         all_list_members([&a, &b, &c, &newcomer], &all)
     });
     println!("found {took:?} after it was listed");
+    // With the newcomer, all four expected servers are present.
     assert_eq!(a.get("/v1/quorum").json()["expect_met"], true);
 }
 
@@ -70,12 +72,14 @@ fn running_agents_discover_agent_added_to_dns() {
 #[ignore = "needs Knot DNS: tests/run --all"]
 fn name_server_outage_does_not_affect_cluster() {
     let mut knot = Knot::start();
+    // Three agents take their seeds only from this name server.
     let bootstrap_expect = "3";
     let ([a, b, c], _) = start_dns_trio(&knot, bootstrap_expect);
     let before = provider_status(&a);
     assert_eq!(before["error"], Value::Null);
     assert_eq!(before["addrs"].as_array().unwrap().len(), 3);
 
+    // During the outage, the DNS provider reports an error, but keeps its addresses and plans a retry.
     knot.stop();
     let (failing, _) = poll_until(20 * SECOND, || {
         let found = provider_status(&a);

@@ -199,6 +199,7 @@ fn start_healthy_hosts(addrs: &[String], seeds: &str) -> [AgentProcess; 2] {
 #[ignore = "needs root and strace: tests/run --all"]
 fn full_disk_is_reported_and_blocks_voting_until_freed() {
     require_disk_fault_tools();
+    // The first of three expected agents starts alone, and the disk of its state directory fills up.
     let (faulty, addrs, seeds) = start_faulty_host(&SMALL_DISK);
     let filler = fill_disk(&faulty);
     let record = || fs::read(state(&faulty).join("node.json")).unwrap();
@@ -312,7 +313,7 @@ fn assert_resets_only_if_written(agent: &AgentProcess) {
 }
 
 /// Each step reports the voter list with the next config index, from 1 to 5. The agent must store a report before it
-/// acknowledges it.
+/// acknowledges it. If it cannot, it refuses the report with 503 and the given cause, and keeps trying to write it.
 #[test]
 #[ignore = "needs root and strace: tests/run --all"]
 fn read_only_broken_or_slow_disk_loses_no_acknowledged_write() {

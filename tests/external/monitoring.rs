@@ -204,12 +204,12 @@ fn outages_fire_alerts() {
         fires_exactly(&["ProviderFails", "ServerWaits"])
     });
 
-    // A server reports its state twice and then stops reporting.
+    // A server sends two heartbeats and then no more, which fires `ServerSilent`.
     for _ in 0..2 {
         let report = agents[0].put("/v1/server", r#"{"server_id": "s1", "has_state": true}"#);
         assert_eq!(report.status(), 200, "{}", report.body);
     }
-    // The other two voters crash.
+    // The other two voters crash, which fires `Down`, `VoterMissing` and `QuorumLost`.
     agents[1..].iter_mut().for_each(AgentProcess::kill);
 
     let all = [

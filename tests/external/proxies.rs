@@ -84,6 +84,8 @@ fn assert_ui_api_and_events_pass_through(port: u16) {
     assert!(events.contains(&"event: members".to_owned()), "{events:?}");
 }
 
+/// Runs nginx with the configuration from the docs, which serves the agent under `/agent/`. Through that prefix, the
+/// web UI and the member list must load, and events must arrive unbuffered.
 #[test]
 #[ignore = "needs curl, nginx and HAProxy: tests/run --all"]
 fn api_and_ui_work_under_nginx_path_prefix() {
@@ -118,6 +120,8 @@ fn api_and_ui_work_under_nginx_path_prefix() {
     assert_ui_api_and_events_pass_through(port);
 }
 
+/// Runs HAProxy with the configuration from the docs, which serves the agent under `/agent/`. Through that prefix, the
+/// web UI and the member list must load, and events must arrive unbuffered.
 #[test]
 #[ignore = "needs curl, nginx and HAProxy: tests/run --all"]
 fn api_and_ui_work_under_haproxy_path_prefix() {
@@ -140,6 +144,8 @@ fn api_and_ui_work_under_haproxy_path_prefix() {
     assert_ui_api_and_events_pass_through(port);
 }
 
+/// Runs Envoy with the configuration from the docs, which serves the agent under `/agent/`. Through that prefix, the
+/// web UI and the member list must load, and events must arrive unbuffered.
 #[test]
 #[ignore = "needs curl, nginx and HAProxy: tests/run --all"]
 fn api_and_ui_work_under_envoy_path_prefix() {

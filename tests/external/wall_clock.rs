@@ -117,7 +117,7 @@ fn wall_clock_jumps_have_no_effect() {
             assert_api_shows_real_time(&shifted);
         }
 
-        // A new line in the log shows that the agent has seen the jump.
+        // A peer leaves only to make the agent log a line, whose timestamp proves that its wall clock did jump.
         leaver.signal("TERM");
         assert_eq!(leaver.wait_for_exit(), 0);
         poll_until(limits::timeout(Duration::from_secs(5)), || {
@@ -267,6 +267,8 @@ fn voter_that_started_400_days_ahead_returns_once_its_clock_is_right() {
         });
     }
 
+    // It restarts with the right clock. A quorum needs both voters, so it shows that the peer has accepted the host
+    // again.
     host.kill();
     set_clock(&host, "+0");
     host.restart();

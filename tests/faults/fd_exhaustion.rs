@@ -98,6 +98,7 @@ fn agent_keeps_gossiping_and_recovers_from_fd_exhaustion() {
     );
     assert!(accept_errors <= 2, "{}", starved.log());
 
+    // Closing the connections frees the descriptors, and the API answers again.
     drop(clients);
 
     poll_until(Duration::from_secs(15), || {

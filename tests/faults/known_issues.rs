@@ -177,6 +177,7 @@ fn rebuilt_host_reuses_its_name_immediately() {
         .find(|(status, _)| status == "alive")
         .unwrap()
         .1;
+    // This route looks a member up by name, and must pick the live one of the three.
     let rtt = watcher.get("/v1/rtt?to=web");
     assert_eq!(rtt.status(), 200);
     assert_eq!(rtt.json()["to"]["id"].as_str(), Some(alive_id.as_str()));
@@ -310,6 +311,7 @@ fn forward(from: &mut TcpStream, to: &mut TcpStream) {
 #[test]
 fn member_reachable_only_over_tcp_stays_alive() {
     let (addrs, seeds) = addrs(2);
+    // The container advertises the address of a relay, which forwards TCP to it but no UDP.
     let outside = TcpListener::bind((loopback(), 7946)).unwrap();
     let published = outside.local_addr().unwrap().to_string();
     let inside = gossip_port(&addrs[1]);
@@ -330,6 +332,7 @@ fn member_reachable_only_over_tcp_stays_alive() {
         ],
     );
 
+    // A `reach` of "stream" means that the member answers probes only over TCP.
     poll_until(TIMEOUT, || {
         let members = peer.get("/v1/members").json();
         let listed = members["members"]

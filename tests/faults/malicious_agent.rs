@@ -142,6 +142,7 @@ fn malicious_agent_cannot_make_waiting_servers_bootstrap() {
         },
     );
 
+    // Each server sees several rival clusters, so it reports a conflict instead of bootstrapping its own.
     for agent in &agents {
         let answer = wait_until(agent, PEEK_DECISION_PATH, |answer| {
             answer["decision"] == "conflict"
@@ -180,6 +181,7 @@ fn malicious_agent_cannot_block_server_restart() {
     let places = agent_slots(4);
     let (mut agents, answer) = establish_cluster(&places[..3]);
     let real_cluster: ClusterId = serde_json::from_value(answer["cluster_id"].clone()).unwrap();
+    // Reports a server with intact data and three starts, and returns the agent's decision. `resume` lets it restart.
     let attest = |agent: &AgentProcess, host: usize| {
         let server = json!({"server_id": format!("s{host}"), "has_state": true, "cluster_id": real_cluster, "starts": 3});
         agent.put("/v1/server", &server.to_string()).json()
@@ -250,6 +252,7 @@ fn malicious_agent_cannot_block_server_restart() {
         assert_eq!(voters.len(), 3, "server {host}: {answer}");
     }
 
+    // The same holds after all agents have restarted.
     agents.iter_mut().for_each(AgentProcess::kill);
     agents.iter_mut().for_each(AgentProcess::restart);
 

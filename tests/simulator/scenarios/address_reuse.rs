@@ -101,7 +101,8 @@ fn with_production_and_staging(scenario: impl Fn(&mut Deployments)) {
     }
 }
 
-/// A new staging host gets the address of a terminated production host, which production's last poll still has.
+/// Production and staging share a cluster name, and each has a provider that lists its own hosts. A new staging host
+/// gets the address of a terminated production host, which production's last poll still has.
 #[test]
 fn address_of_failed_member_does_not_merge_deployments() {
     with_production_and_staging(|both| {
@@ -110,11 +111,13 @@ fn address_of_failed_member_does_not_merge_deployments() {
 
         both.world.start(newcomer);
 
+        // Neither deployment learns of any host of the other.
         both.assert_separate_and_converged_after(2 * MINUTE);
     });
 }
 
-/// A list that nobody updates vouches for whoever has the address now. This shows that deployments can merge at all.
+/// Production and staging share a cluster name, so only their seed lists keep them apart. Production's list keeps an
+/// address that now belongs to a staging host, and thereby vouches for that host.
 #[test]
 fn stale_static_list_merges_deployments() {
     with_production_and_staging(|both| {
@@ -125,12 +128,14 @@ fn stale_static_list_merges_deployments() {
         both.world.start(newcomer);
 
         let all = [&both.production[..], &both.staging].concat();
+        // They have merged once every host lists the hosts of both deployments as alive.
         let merged = both.world.run_until(MINUTE, |world| world.all_agree(&all));
         assert!(merged.is_some(), "seed {}", both.seed);
     });
 }
 
-/// The survivors are paused, so they still list the member as alive when they next probe it and sync with it.
+/// Production and staging share a cluster name, and each has a provider that lists its own hosts. The survivors are
+/// paused, so they still list the member as alive when they next probe it and sync with it.
 #[test]
 fn address_of_member_that_is_still_listed_alive_does_not_merge_deployments() {
     with_production_and_staging(|both| {
@@ -139,6 +144,7 @@ fn address_of_member_that_is_still_listed_alive_does_not_merge_deployments() {
         }
         let newcomer = both.terminate_production_host_and_reuse_address_in_staging();
         both.world.start(newcomer);
+        // The newcomer joins staging while production is still paused.
         both.world.run_for(MINUTE);
 
         for host in &both.production {
@@ -149,7 +155,8 @@ fn address_of_member_that_is_still_listed_alive_does_not_merge_deployments() {
     });
 }
 
-/// Production cannot refresh its seeds, one of which now leads to a staging host.
+/// Production and staging share a cluster name, and each has a provider that lists its own hosts. Production cannot
+/// refresh its seeds, one of which now leads to a staging host.
 #[test]
 fn outdated_seed_introduces_nobody_while_the_provider_is_down() {
     with_production_and_staging(|both| {
@@ -164,7 +171,8 @@ fn outdated_seed_introduces_nobody_while_the_provider_is_down() {
     });
 }
 
-/// Production restarts from its peer caches, in which one address now belongs to a staging host.
+/// Production and staging share a cluster name, and each has a provider that lists its own hosts. Production restarts
+/// from its peer caches, in which one address now belongs to a staging host.
 #[test]
 fn full_restart_without_a_provider_finds_only_the_remembered_members() {
     with_production_and_staging(|both| {
@@ -174,6 +182,7 @@ fn full_restart_without_a_provider_finds_only_the_remembered_members() {
         let newcomer = both.terminate_production_host_and_reuse_address_in_staging();
         both.world.start(newcomer);
 
+        // The survivors start one at a time, so the first finds only the staging host at its cached addresses.
         for host in &both.production {
             both.world.set_provider_down(*host, true);
             both.world.start(*host);
@@ -184,7 +193,8 @@ fn full_restart_without_a_provider_finds_only_the_remembered_members() {
     });
 }
 
-/// A host joins production through a manual `join`. That command does not admit the next holder of its address.
+/// Production and staging share a cluster name, and each has a provider that lists its own hosts. A host joins
+/// production through a manual `join`. That command does not admit the next holder of its address.
 #[test]
 fn operator_vouches_only_for_the_first_agent_at_an_address() {
     with_production_and_staging(|both| {
@@ -200,6 +210,7 @@ fn operator_vouches_only_for_the_first_agent_at_an_address() {
         // This terminates `joined`, the newest production host.
         let newcomer = both.terminate_production_host_and_reuse_address_in_staging();
         both.world.start(newcomer);
+        // Production does not learn of the staging host that now has the joined address.
         both.assert_separate_and_converged_after(MINUTE);
     });
 }
@@ -217,6 +228,7 @@ fn members_that_swap_addresses_in_a_full_restart_find_each_other() {
 
         both.world.start_all(&both.production);
 
+        // Converged means that the three production hosts list each other as alive. Staging is only a bystander.
         both.assert_separate_and_converged_after(20 * SECOND);
     });
 }
@@ -229,12 +241,14 @@ fn replacement_at_the_same_address_is_found_by_the_others() {
         let replaced = both.production[2];
         let old_id = both.world.id(replaced);
 
+        // Wiping the disk makes the host a new member, with a new id, at the same address.
         both.world.crash(replaced);
         both.world.wipe(replaced);
         both.world.list_in_provider(&[replaced], vec![]);
         both.world.start(replaced);
 
-        // The provider allows one poll in 15 seconds.
+        // The provider allows one poll in 15 seconds. After that, all production hosts must list the replacement as
+        // alive.
         both.assert_separate_and_converged_after(20 * SECOND);
         assert_eq!(
             both.world.gossip(survivor).status(old_id),
@@ -261,6 +275,7 @@ fn partition_heals_while_the_provider_is_down() {
         );
 
         both.world.heal();
+        // Converged means that the three production hosts list each other as alive again. Staging is only a bystander.
         both.assert_separate_and_converged_after(10 * SECOND);
     });
 }

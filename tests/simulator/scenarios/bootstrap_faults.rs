@@ -298,8 +298,8 @@ fn run_seed(seed: u64, disk: SimDiskFaults) -> Result<(), String> {
     ran.map_err(|problem| format!("seed {seed}: {}{problem}", campaign.log))
 }
 
-/// Each seed starts servers among random network, process and disk faults. `run_seed` fails if two clusters form, or if
-/// a server still waits without cause after the faults have ended.
+/// Each seed starts servers among random network, process and disk faults. `run_seed` fails if two clusters form, if a
+/// decision or write is undone, or if a server still waits without cause after the faults have ended.
 #[test]
 fn random_faults_bootstrap_once_lose_nothing_and_reach_decision() {
     let failed: Vec<_> = seeds()

@@ -72,6 +72,7 @@ fn assert_one_cluster_and_nobody_waits(world: &Simulation, nodes: &[HostIndex]) 
     assert!(!decisions(world, nodes).contains("wait"));
 }
 
+/// Three servers expect three, so each is a founder and is told `bootstrap`.
 #[test]
 fn three_servers_bootstrap_one_cluster() {
     run_on_lossy_network(SEEDS, |world, _| {
@@ -153,6 +154,8 @@ fn one_cluster_bootstraps_within_30_seconds_after_faults() {
     });
 }
 
+/// Four servers expect three, so enough remain whichever one crashes. Across the seeds, the random victim is usually
+/// one of the three founders. It stays down, and only the running servers must reach a decision.
 #[test]
 fn founder_crash_during_bootstrap_does_not_block_others() {
     run_on_lossy_network(SEEDS, |world, rng| {
@@ -169,6 +172,7 @@ fn founder_crash_during_bootstrap_does_not_block_others() {
     });
 }
 
+/// Six servers that each expect three would be enough for two clusters, but they discover each other and form one.
 #[test]
 fn twice_the_expected_servers_bootstrap_one_cluster() {
     run_on_lossy_network(SEEDS / 4, |world, _| {
@@ -180,12 +184,14 @@ fn twice_the_expected_servers_bootstrap_one_cluster() {
     });
 }
 
+/// Six to nine servers expect three, so each side of a partition could have enough for a cluster of its own.
 #[test]
 fn many_servers_that_know_each_other_bootstrap_one_cluster_despite_faults() {
     run_on_lossy_network(SEEDS / 40, |world, rng| {
         let count = rng.random_range(6..=9);
         let nodes = start_servers(world, &vec![BOOTSTRAP_EXPECT; count]);
-        // Long enough to discover every server, but shorter than the settle time.
+        // Long enough to discover every server, but no ballot starts until the set of servers has been stable for a
+        // second.
         world.run_for(Duration::from_millis(900));
 
         // Servers become unable to send, and change sides in a partition.

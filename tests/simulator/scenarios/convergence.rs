@@ -267,6 +267,8 @@ fn partitions_heal_without_same_side_failures() {
     }
 }
 
+/// Datagrams from one member to another are lost, so their direct probes of each other go unanswered. The other three
+/// can relay probes, and nobody may be declared failed.
 #[test]
 fn indirect_probes_bypass_one_way_loss() {
     let seed = 4;

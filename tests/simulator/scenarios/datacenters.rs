@@ -183,6 +183,8 @@ fn one_broken_link_causes_no_failure_while_a_third_datacenter_reaches_both() {
     }
 }
 
+/// One of three datacenters is cut off. Whether it has 3 or 20 members, the others must list all of them as failed
+/// within the same 10 s, and nobody may be declared failed by its own side.
 #[test]
 fn datacenter_outage_is_detected_together_and_heals_within_five_seconds() {
     for size in [3, 20] {
@@ -267,7 +269,7 @@ fn at_most_a_fifth_of_the_idle_traffic_crosses_datacenters() {
     assert!(share <= 0.2, "{share}");
 }
 
-/// Many early probes go unanswered, because their targets do not know the sender yet. The suspicions are refuted at once.
+/// When 600 members start at once, the joins and refuted suspicions cause a burst of rumours, which must end in 10 s.
 #[test]
 fn rumours_end_soon_after_a_mass_join() {
     let mut world = Simulation::new(0);
@@ -281,6 +283,7 @@ fn rumours_end_soon_after_a_mass_join() {
 
     assert!(world.all_know_each_other(&nodes));
     assert_eq!(failures(&world), 0);
+    // The backlog counts the rumours that a node has yet to send. The default is none.
     for node in nodes {
         assert_eq!(world.gossip(node).backlog(), Backlog::default(), "n{node}");
     }

@@ -51,7 +51,8 @@ fn cost_is_level_after_20000_members_with_a_key() {
     assert_cost_at_most_doubles_after_departures(20_000, Some(keyring()));
 }
 
-/// An agent lists about a hundred departed members, so the newcomer learns of all 96.
+/// 96 members leave gracefully before the newcomer joins. It never saw them go, but must list them as `Left`, not
+/// `Failed`. All of them fit into the hundred or so departed members that an agent lists.
 #[test]
 fn new_host_tells_left_members_from_failed_ones() {
     let (mut world, hosts) = cluster(0, 2);
@@ -82,6 +83,7 @@ fn failed_voter_outlasts_later_departures() {
     let newcomer = start_observer(&mut world, survivor);
     world.run_for(MINUTE);
 
+    // The first of the 140 leavers has been dropped, but the voters, which crashed even earlier, are still listed.
     for host in [survivor, newcomer] {
         assert_eq!(world.status(host, departed[0]), None, "n{host}");
         assert_eq!(world.status(host, first_lost), Some(Failed), "n{host}");
@@ -95,6 +97,7 @@ fn failed_voter_outlasts_later_departures() {
 fn possible_voter_of_an_unfinished_bootstrap_outlasts_later_departures() {
     let mut world = Simulation::new(0);
     let bootstrap_expect = 3;
+    // With two of three expected servers, the bootstrap cannot finish.
     let servers = world.add_servers(2, bootstrap_expect);
     let [survivor, lost] = servers[..] else {
         unreachable!()
@@ -172,10 +175,12 @@ fn older_agent_neither_brings_members_back_nor_syncs_without_end() {
     assert!(listed(&world, current) <= MAX_LISTED);
     assert!(listed(&world, newcomer) <= MAX_LISTED);
     assert_eq!(world.gossip(current).index(), index_before);
+    // Endless syncs over the differing member lists would show as high traffic.
     assert!(bytes_per_second < 20_000, "{bytes_per_second} B/s");
 }
 
-/// As when the confirmation that an instance is terminated reaches only some agents.
+/// One agent forgets a departed member that its peer still lists, as when only one learns that an instance is
+/// terminated. If they kept syncing to settle that difference, their idle traffic would grow.
 #[test]
 fn member_that_only_one_agent_has_forgotten_causes_no_endless_syncs() {
     let (mut world, hosts) = cluster(0, 3);
@@ -194,7 +199,7 @@ fn member_that_only_one_agent_has_forgotten_causes_no_endless_syncs() {
     assert!(after <= 2 * before, "{after} bytes, and {before} before");
 }
 
-/// The agent that waits for a bootstrap keeps departed members for as long as it has room.
+/// An agent that waits for a bootstrap keeps departed members until its 6 MiB for metadata are used up.
 #[test]
 fn departed_members_make_room_for_the_tags_of_live_ones() {
     let mut world = Simulation::new(0);
@@ -202,7 +207,7 @@ fn departed_members_make_room_for_the_tags_of_live_ones() {
     let server = world.add_server(SimBootstrapSettings::expect(3), Vec::new());
     world.start(server);
 
-    // Each member leaves 15 KB of tags behind.
+    // Each member leaves 15 KB of tags behind, so 440 of them exceed that limit.
     for _ in 0..440 {
         let member = world.add_host("chronik", Vec::new());
         world.start(member);
@@ -219,6 +224,7 @@ fn departed_members_make_room_for_the_tags_of_live_ones() {
     set_large_tags(&mut world, newcomer);
     world.run_for(5 * SECOND);
 
+    // The server can hold the newcomer's tags only if it has freed space that departed members took.
     let seen = world.member(server, newcomer).unwrap();
     assert!(seen.tags == world.gossip(newcomer).own_metadata().tags);
 }

@@ -69,7 +69,8 @@ fn encrypted_clusters_form_despite_loss() {
     }
 }
 
-/// To rule out replays, a peer must prove that its packets are fresh. Waiting for that proof must not fail a member.
+/// To rule out replays, an encrypted peer must first prove that its packets are fresh. All twenty members start without
+/// such proofs, so forming the cluster is enough to test that waiting for one fails nobody.
 #[test]
 fn missing_proof_causes_no_failure_in_healthy_cluster() {
     let seed = 7;

@@ -133,10 +133,13 @@ fn detection_time_recovers_soon_after_overload() {
         world.run_for(45 * SECOND);
         assert_eq!(failures(world), []);
 
+        // 45 s after the overload, a host becomes unreachable. The time until all list it as failed is measured from
+        // here.
         world.cut(others, &[gone]);
     });
 
     let measured = summarize("an unreachable host after an overload", took);
+    // In seconds. Without an overload, the limits are almost the same: 1.0 and 1.6.
     assert!(measured.median <= 1.1, "{measured:?}");
     assert!(measured.worst <= 1.6, "{measured:?}");
 }
@@ -259,13 +262,15 @@ fn assert_all_sizes_tolerate_loss(seeds: u64, time: Duration) {
     }
 }
 
-/// Covers clusters of two to ten members, with up to 20 % loss.
+/// Clusters of two to ten healthy members run with up to 20 % loss, once for each seed. No member may be declared
+/// failed, or renew its identity, which it does to rejoin when it believes that it was.
 #[test]
 fn packet_loss_causes_no_failure_or_renewal_at_any_size() {
     assert_all_sizes_tolerate_loss(seed_count::scaled(2), 240 * SECOND);
 }
 
-/// Covers clusters of two to ten members, with up to 20 % loss.
+/// Clusters of two to ten healthy members run with up to 20 % loss, once for each seed. No member may be declared
+/// failed, or renew its identity, which it does to rejoin when it believes that it was.
 #[test]
 #[ignore = "takes minutes"]
 fn packet_loss_causes_no_failure_or_renewal_for_one_hour() {
@@ -388,9 +393,11 @@ fn extended_suspicion_timeout_expires_after_one_minute() {
             "seed {seed}: the third pause must be tolerated"
         );
 
+        // A minute passes without a pause, but with enough loss to cause suspicions.
         world.network.loss = 0.2;
         world.run_for(60 * SECOND);
         world.network.loss = 0.0;
+        // This is only for the printed diagnostics.
         let suspected = world
             .history
             .changes
@@ -401,6 +408,7 @@ fn extended_suspicion_timeout_expires_after_one_minute() {
             suspected.is_some_and(|change| world.elapsed() - change.at < 50 * SECOND);
         world.run_for(2 * SECOND);
 
+        // The extended timeout outlasted a pause of 15 s, so detection within 3 s shows that it has expired.
         world.cut(others, &[*gone]);
         let known = world.run_until(30 * SECOND, |world| {
             world.all_report_status(others, *gone, Failed)
@@ -413,6 +421,8 @@ fn extended_suspicion_timeout_expires_after_one_minute() {
     }
 }
 
+/// One member receives nothing, so all its probes go unanswered and it suspects healthy peers. It can still send those
+/// suspicions, but they must not make any other member declare a healthy one failed.
 #[test]
 fn single_faulty_prober_causes_no_failures() {
     for seed in 0..10 {
@@ -447,6 +457,7 @@ fn tcp_probes_keep_members_alive_if_udp_is_blocked() {
     world.run_for(60 * SECOND);
 
     assert_eq!(failures(&world), [], "indirect or TCP probes must succeed");
+    // `reach` tells how a member answers probes: over TCP (`Stream`), through `Others`, or over UDP (`Datagram`).
     let reach = world.member(prober, blocked).unwrap().reach;
     assert!(
         matches!(reach, Some(Reach::Stream | Reach::Others)),
@@ -514,8 +525,8 @@ fn degraded_percent(count: usize, loss: f64) -> f64 {
     percent
 }
 
-/// Uniform loss must not mark every member degraded. Clusters of three are excluded, because there a single peer makes
-/// half of the reports about a member.
+/// When all links lose packets equally, no member is worse than the rest, so few should be marked degraded. Clusters of
+/// three are excluded, because there a single peer makes half of the reports about a member.
 #[test]
 fn uniform_loss_rarely_marks_members_degraded() {
     for (count, loss, max_percent) in [
@@ -524,6 +535,7 @@ fn uniform_loss_rarely_marks_members_degraded() {
         (10, 0.25, 6.0),
         (40, 0.25, 7.0),
     ] {
+        // The share of samples with the mark, from each member's view of each other one, every second for a minute.
         let percent = degraded_percent(count, loss);
         assert!(
             percent <= max_percent,

@@ -136,7 +136,8 @@ fn rumour_reaches_all_members() {
     }
 }
 
-/// Restarts a node with its clock set back: the epoch on disk takes precedence over the clock.
+/// Restarts a node with its clock set back by a day. Its epoch, normally its start time, must continue from the one on
+/// disk. Otherwise its peers would take it for an older process, and its attempts to rejoin would cause a packet storm.
 #[test]
 fn restart_with_older_clock_joins_immediately() {
     let seed = 2;
@@ -207,6 +208,7 @@ fn copied_state_directory_is_reported_and_copy_stops() {
     world.run_for(SECOND);
 
     world.start(copy);
+    // `is_duplicate` means that the node has stopped gossiping, because an older process has its id.
     let stopped = world.run_until(30 * SECOND, |world| world.gossip(copy).is_duplicate());
     assert!(stopped.is_some(), "the copy did not stop");
 
@@ -244,7 +246,9 @@ fn five_members_with_one_long_tag(seed: u64, length: usize) -> Simulation {
 #[test]
 fn idle_cluster_sends_no_rumours() {
     let seed = 5;
+    // The tag lengths range from one that fits into a rumour (600 bytes) to one that exceeds a datagram.
     for length in [500, 900, 1_000, 1_050, 1_100, 1_150, 2_000] {
+        // The tag was set a minute ago, so its rumour should have ended.
         let mut world = five_members_with_one_long_tag(seed, length);
 
         let before = world.traffic.datagrams;
@@ -324,6 +328,7 @@ fn newest_rumour_wins_over_delayed_duplicates() {
                 .all(|node| version_seen_by(&world, *node) == 40),
             "seed {seed}: a member missed the last version"
         );
+        // Failures across the partition are expected, but none within a side.
         let own_side = |change: &&ObservedStatusChange| {
             change.status == Failed
                 && (change.observer == partitioned) == (change.subject == partitioned)
@@ -393,6 +398,7 @@ fn node_does_not_join_itself_via_own_seed() {
 
     world.run_for(60 * SECOND);
     assert!(world.all_agree(&all), "the cluster must stay converged");
+    // No node was declared failed and had to rejoin, which would count as a renewal.
     for node in all {
         assert_eq!(world.gossip(node).counters().renewals, 0, "n{node}");
     }
@@ -413,6 +419,7 @@ fn timers_of_discarded_foca_instance_are_dropped() {
             let healed = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
             assert!(healed.is_some(), "seed {seed}");
         }
+        // Each renewal discards an engine.
         assert!(
             nodes
                 .iter()
@@ -508,6 +515,7 @@ fn suspicion_expired_during_pause_can_be_refuted() {
     for seed in 0..seed_count::scaled(30) {
         let (mut world, nodes) = cluster(seed, 5);
         let (&accuser, others) = nodes.split_last().unwrap();
+        // Heavy loss makes the accuser suspect a healthy member.
         world.network.loss = 0.4;
         let suspects = |world: &Simulation| {
             nodes
@@ -532,6 +540,8 @@ fn suspicion_expired_during_pause_can_be_refuted() {
         world.resume(accuser);
         world.run_for(10 * SECOND);
 
+        // Had the expired timeout fired on resuming, the suspect would have been declared failed before it could
+        // refute.
         let accused = world.history.changes[before..]
             .iter()
             .find(|change| change.subject != accuser && change.status == Failed);
@@ -539,8 +549,8 @@ fn suspicion_expired_during_pause_can_be_refuted() {
     }
 }
 
-/// Restarts a member while it is suspect. The SWIM engine sees only an identity change, but API clients must still see
-/// the restart.
+/// A member restarts too quickly to be declared failed. API clients must still see the restart, as a higher epoch
+/// (start time) in another member's list.
 #[test]
 fn quick_restart_appears_as_new_epoch() {
     let seed = 7;

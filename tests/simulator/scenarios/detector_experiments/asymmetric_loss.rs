@@ -125,6 +125,7 @@ fn only_members_with_ingress_loss_are_declared_failed() {
             !run.declarations.failed.is_empty(),
             "seed {seed}: no member noticed"
         );
+        // No healthy member is declared failed, and no healthy member declares the faulty one failed more than twice.
         assert_only_faulty_failed("ingress loss", seed, &run, max_repeated_failures);
     }
 }
@@ -139,6 +140,7 @@ fn only_members_with_egress_loss_are_declared_failed() {
     for &(seed, count) in seed_count::scaled_prefix(&[(0, 32), (1, 32), (2, 100)]) {
         let run = run_egress_loss(seed, count, faulty_members, seconds);
 
+        // No healthy member is declared failed, and no healthy member declares the faulty one failed more than twice.
         assert_only_faulty_failed("egress loss", seed, &run, max_repeated_failures);
     }
 }
@@ -197,7 +199,8 @@ fn measure_degraded_flag(count: usize, seed: u64) -> DegradedFlagTiming {
     }
 }
 
-/// Most refutations from a lossy member arrive, so it is not declared failed, but clients see it as degraded.
+/// One of `count` members loses 80 % of its outgoing packets for 120 s. All others must mark it as degraded (or failed)
+/// within `max_after_s` seconds. From then on, the mark may be missing somewhere for at most 6 s in total.
 #[test]
 fn members_with_egress_loss_stay_marked_degraded() {
     for &(seed, count, max_after_s) in seed_count::scaled_prefix(&[
