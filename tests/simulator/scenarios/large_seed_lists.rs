@@ -76,7 +76,8 @@ fn dial_rate_stays_bounded_as_seeds_are_added() {
     world.traffic.recording = Some(Vec::new());
     world.run_for(Duration::from_secs(60));
 
-    // Four sequences of rounds go on, 1.5 s apart, and once a second a missing address is dialled.
+    // Only four sequences may go on, each with a dial every 1.5 s, and once a second a missing address is dialled. That
+    // makes about 220 dials, whereas 200 sequences would make thousands.
     let dials = world.dialled().count();
     assert!((20..=320).contains(&dials), "{dials} in a minute");
 }

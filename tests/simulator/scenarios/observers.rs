@@ -112,6 +112,7 @@ fn observers_stop_a_second_bootstrap_after_all_servers_are_wiped() {
             world.run_for(60 * SECOND);
 
             for server in servers {
+                // A second bootstrap would have given the servers a new cluster id.
                 let known = world
                     .machine(*server)
                     .founding()

@@ -271,8 +271,9 @@ fn unnotified_suspect_is_notified_on_next_contact() {
     }
 }
 
-/// The node's pings address its peers' previous generations, and a node that hears from no peer declares none failed.
-/// Recovery must not have to wait for the next anti-entropy round.
+/// Two of three nodes restart with empty member lists, and the third is not among their seeds. Its pings address their
+/// previous generations, and it declares no failure while it hears from no peer. All three must still meet again
+/// without waiting for the next anti-entropy round.
 #[test]
 fn node_rejoins_peers_that_restarted_and_forgot_it() {
     for seed in 0..20 {

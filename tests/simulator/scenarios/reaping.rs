@@ -107,6 +107,7 @@ fn sides_that_reaped_each_other_rejoin_via_seeds() {
             "seed {seed}"
         );
 
+        // With the other side reaped, the only link left is the first node, which every node has as its seed.
         world.heal();
         let healed = world.run_until(60 * SECOND, |world| world.all_agree(&nodes));
         assert!(healed.is_some(), "seed {seed}: the sides did not reconnect");

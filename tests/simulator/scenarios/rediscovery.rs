@@ -200,7 +200,8 @@ fn three_agents_poll_for_a_settled_fleet() {
     fleet.world.run_for(300 * SECOND);
     let calls = fleet.world.provider_calls - before;
 
-    // Three agents make about 10 to 15 calls each. All 30 agents would make ten times as many.
+    // An agent that polls makes about 10 to 15 calls in 300 s, so this range fits three. If all 27 observers and the
+    // servers polled, there would be ten times as many.
     assert!((30..=47).contains(&calls), "{calls}");
 }
 

@@ -62,7 +62,8 @@ enum Outcome {
     WritesLostOff,
 }
 
-/// Runs each random case with repair on and off, on `REPAIR_JOBS` threads, and prints how often each outcome occurred.
+/// Runs each random case with repair on and off, on `REPAIR_JOBS` threads. A seed fails if a property is violated, or
+/// if only the run with repair loses a write or has an outage that no new fault explains. The counts are only printed.
 #[test]
 fn random_faults_are_repaired_without_harm() {
     let seeds = environment::range("REPAIR_SEEDS", 0..seed_count::scaled(SEEDS));
@@ -215,6 +216,7 @@ fn each_cause_of_quorum_loss_only_with_repair_is_recognised() {
 
     for (cause, setup, faults) in [
         (
+            // The second fault strikes after the broken voter's removal, and before a successor has its vote.
             Outcome::FaultDuringVacancy,
             Setup::etcd(3, 0),
             vec![
@@ -223,6 +225,7 @@ fn each_cause_of_quorum_loss_only_with_repair_is_recognised() {
             ],
         ),
         (
+            // The last fault strikes when the spare has been added as a voter, but has yet to start.
             Outcome::FaultDuringJoin,
             without_learners,
             vec![
@@ -232,6 +235,7 @@ fn each_cause_of_quorum_loss_only_with_repair_is_recognised() {
             ],
         ),
         (
+            // The spare has replaced the follower, so the later faults strike two of the new voters.
             Outcome::FaultsOnNewVoters,
             Setup::etcd(3, 1),
             vec![

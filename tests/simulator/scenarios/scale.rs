@@ -200,6 +200,8 @@ fn assert_mass_join_then_one_crash(run: JoinAndCrash) {
     }
 }
 
+/// For each random seed, all members start at once, and must list each other in time. One then crashes, and all others
+/// must list it as failed in time.
 #[test]
 fn join_and_crash_100_members() {
     assert_mass_join_then_one_crash(JoinAndCrash {
@@ -250,7 +252,8 @@ fn suspicion_confirmations_are_forwarded_up_to_limit() {
     assert!(bytes_per_node < 60_000, "{bytes_per_node} bytes a node");
 }
 
-/// When many nodes join at once, most metadata arrives over TCP, and need not be gossiped again.
+/// When 300 nodes join at once, most metadata arrives over TCP. If each node queued those records for gossip too, the
+/// queues would not be empty 5 s after the join.
 #[test]
 fn metadata_received_over_tcp_is_not_gossiped_again() {
     let seed = 4;
@@ -265,6 +268,8 @@ fn metadata_received_over_tcp_is_not_gossiped_again() {
     assert_eq!(waiting, 0, "nodes with queued rumours after convergence");
 }
 
+/// For each random seed, all members start at once, and must list each other in time. One then crashes, and all others
+/// must list it as failed in time.
 #[test]
 fn join_and_crash_25_members_in_40_clusters() {
     assert_mass_join_then_one_crash(JoinAndCrash {
@@ -275,6 +280,8 @@ fn join_and_crash_25_members_in_40_clusters() {
     });
 }
 
+/// For each random seed, all members start at once, and must list each other in time. One then crashes, and all others
+/// must list it as failed in time.
 #[test]
 #[ignore = "benchmark"]
 fn join_and_crash_10_members_in_20_clusters() {
@@ -286,6 +293,8 @@ fn join_and_crash_10_members_in_20_clusters() {
     });
 }
 
+/// For each random seed, all members start at once, and must list each other in time. One then crashes, and all others
+/// must list it as failed in time.
 #[test]
 #[ignore = "benchmark; takes a minute"]
 fn join_and_crash_100_members_in_200_clusters() {
@@ -297,6 +306,8 @@ fn join_and_crash_100_members_in_200_clusters() {
     });
 }
 
+/// For each random seed, all members start at once, and must list each other in time. One then crashes, and all others
+/// must list it as failed in time.
 #[test]
 #[ignore = "benchmark; takes minutes"]
 fn join_and_crash_300_members() {
@@ -308,6 +319,8 @@ fn join_and_crash_300_members() {
     });
 }
 
+/// For each random seed, all members start at once, and must list each other in time. One then crashes, and all others
+/// must list it as failed in time.
 #[test]
 #[ignore = "benchmark; takes minutes"]
 fn join_and_crash_1000_members() {
@@ -319,6 +332,8 @@ fn join_and_crash_1000_members() {
     });
 }
 
+/// For each random seed, all members start at once, and must list each other in time. One then crashes, and all others
+/// must list it as failed in time.
 #[test]
 #[ignore = "benchmark; takes many minutes"]
 fn join_and_crash_2000_members() {
@@ -330,6 +345,8 @@ fn join_and_crash_2000_members() {
     });
 }
 
+/// For each random seed, all members start at once, and must list each other in time. One then crashes, and all others
+/// must list it as failed in time.
 #[test]
 #[ignore = "benchmark; takes an hour and 18 GB"]
 fn join_and_crash_10000_members() {

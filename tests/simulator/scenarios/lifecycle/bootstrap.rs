@@ -233,6 +233,7 @@ fn seeds_of_both_address_families_do_not_block() {
     assert!(decided.is_some(), "\n{}", world.describe());
 }
 
+/// A bootstrap waits up to 10 s for a seed that does not answer.
 #[test]
 fn unresponsive_seed_delays_bootstrap_only_until_timeout() {
     let mut world = Simulation::new(1);
@@ -421,6 +422,7 @@ fn wan_profile_bootstraps_in_first_ballot_over_slow_links() {
     let fast_round_trip_ms = 0.0;
     let slow_round_trip_ms = 300.0;
 
+    // Each run bootstraps once, so a total of 40 means that every first ballot succeeds.
     let on_lan = ballots_in_40_runs(fast_round_trip_ms, Timing::LAN, BallotTiming::LAN);
     assert_eq!(on_lan, 40);
 

@@ -7,6 +7,7 @@ use crate::world::{HostIndex, Simulation};
 
 const BOOTSTRAP_EXPECT: u16 = 3;
 
+/// In each run, exactly three servers must become the founders, and all others must join them.
 #[test]
 fn servers_that_start_at_once_bootstrap_one_cluster() {
     for (count, runs) in [(6, 8), (7, 8), (20, 3), (50, 2)] {
@@ -90,6 +91,7 @@ fn two_isolated_servers_join_cluster_of_majority() {
     }
 }
 
+/// Ten new servers would be enough for a second cluster. They must wait, because their three silent seeds may have one.
 #[test]
 fn new_servers_wait_for_listed_cluster_that_is_unreachable() {
     let seed = 1;

@@ -146,7 +146,7 @@ fn isolated_node_reports_no_quorum_after_three_seconds() {
         assert!(!cut_off.has_quorum(), "seed {seed}: {cut_off:?}");
         assert!(other.has_quorum(), "seed {seed}: {other:?}");
 
-        // By now it at most suspects the others, but it must still not count them as alive.
+        // For up to 30 s, its view is stale: it at most suspects the others. It must still not count them as alive.
         for _quarter in 0..120 {
             let settled = world.run_until(SECOND / 4, |world| !world.quorum(isolated).stale);
             if settled.is_some() {
@@ -206,6 +206,7 @@ fn new_host_does_not_give_a_lone_survivor_its_quorum_back() {
     }
 }
 
+/// Three of four expected servers run, so there are no voters yet, and `voters_alive` counts the live servers.
 #[test]
 fn node_isolated_before_bootstrap_counts_only_itself() {
     let mut world = Simulation::new(1);

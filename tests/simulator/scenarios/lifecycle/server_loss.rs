@@ -81,6 +81,7 @@ fn two_of_three_continue_with_lower_bootstrap_expect() {
     assert_no_split_brain_or_reversed_decision(&world);
 }
 
+/// One founder never returns. A fourth server makes up the expected number, but joining does not give it a vote.
 #[test]
 fn replacement_joins_two_of_three_months_later() {
     let (mut world, nodes) = three_founders(3, ServerBehaviour::Attached);
@@ -191,6 +192,7 @@ fn founder_dies_between_vote_and_bootstrap() {
     }
 }
 
+/// One of three servers crashes in mid-ballot, and stays down. Once a new server starts, none may be left waiting.
 #[test]
 fn replacement_completes_bootstrap_after_founder_dies() {
     for seed in 0..10 {
@@ -327,6 +329,7 @@ fn server_that_lost_data_never_bootstraps_again() {
     world.start(emptied);
     world.run_for(30 * SECOND);
 
+    // The agent has kept its own state, so it notices the loss. Having a reason means that its decision is to wait.
     assert!(
         matches!(world.reasons(emptied), [Reason::ServerStateLost { .. }]),
         "\n{}",
@@ -546,6 +549,9 @@ fn agent_with_unwritable_state_gossips_but_does_not_vote() {
         "\n{}",
         world.describe()
     );
+
+    // Gossip works, since all agree on the members. The bootstrap needs all three votes, so it waits for the missing
+    // one.
     assert!(world.all_agree(&nodes), "{}", world.describe());
     assert_decided(&world, &nodes, "wait");
 

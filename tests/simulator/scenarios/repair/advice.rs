@@ -132,6 +132,7 @@ fn newer_backup_is_waited_for_and_does_not_outrank_the_writes_after_it_was_given
         strike(FaultKind::DiskLoss, &[LEADER, FOLLOWER]),
     ];
 
+    // If the store can be repaired, the operator is never told to recover from the older disk.
     let run = follow_advice(STORE_CAN_BE_REPAIRED, &setup, &strikes, NO_MUTANT);
     assert_eq!(run.expect_no_violation(), Ok(()), "{}", run.log);
     assert!(!run.operator.steps.contains_key("recover"), "{}", run.log);
@@ -159,7 +160,8 @@ fn newer_backup_is_waited_for_and_does_not_outrank_the_writes_after_it_was_given
     }
 }
 
-/// Faults follow each other within seconds, so the status rests on outdated reports. Its advice must still be safe.
+/// Faults follow each other within seconds, so the status rests on outdated reports. A simulated operator follows it.
+/// Advice to recover while a majority still has its data counts as a violation, and so does advice that is refused.
 #[test]
 fn outdated_report_of_a_crash_loop_or_a_live_host_leads_to_no_recovery() {
     let manual = Setup {
@@ -225,7 +227,8 @@ fn outdated_report_of_a_crash_loop_or_a_live_host_leads_to_no_recovery() {
     }
 }
 
-/// Advice that is refused, or that does not lead to a healthy cluster, counts as a violation.
+/// A simulated operator follows the status. If it advised replacing the lost follower while the spare's disk is full,
+/// the command would be refused, which counts as a violation.
 #[test]
 fn spare_with_a_full_disk_is_not_named_as_the_successor() {
     // The seed decides when and where the operator reads the status.

@@ -33,6 +33,8 @@ fn spare_replaces_dead_voter_within_20_seconds() {
     }
 }
 
+/// The follower's data is destroyed or unreadable for good, and there is no spare. `expect_voters` also requires every
+/// voter to replicate, so it passes only once the follower's host has a new copy.
 #[test]
 fn voter_without_data_is_rebuilt_in_place() {
     for (fault, limit) in [
@@ -102,6 +104,8 @@ fn voter_with_late_volume_keeps_its_place() {
         run.inject(FaultKind::LateVolume, FOLLOWER, 2 * LONG_TIMEOUT);
 
         run.expect_voters_unchanged_for(2 * LONG_TIMEOUT)?;
+
+        // The volume is mounted now, so the voter must work again.
         run.expect_voters(&FOUNDERS, 10 * SECOND)
     });
 }
@@ -141,7 +145,8 @@ fn isolated_voter_says_that_its_view_is_partial() {
     });
 }
 
-/// `check` fails if an agent's status is better than the true state of the cluster.
+/// The former leader must not be reported as healthy once the quorum is back. The simulator compares the agents' status
+/// with the true state throughout the run, and `check` fails if a status is too good.
 #[test]
 fn voter_that_failed_during_an_outage_is_not_healthy_after_it() {
     check(&Setup::etcd(3, 0), |run| {
@@ -153,6 +158,8 @@ fn voter_that_failed_during_an_outage_is_not_healthy_after_it() {
     });
 }
 
+/// The leader's agent, which carries out repairs, is paused while it sees the follower as down. It wakes once a
+/// replacement would be due, and must not act on that outdated view.
 #[test]
 fn paused_agent_does_not_remove_a_voter_that_has_returned() {
     check(&Setup::etcd(3, 1), |run| {
@@ -228,7 +235,8 @@ fn spare_with_hung_disk_replaces_no_voter() {
     });
 }
 
-/// The simulator reports a violation if a status still hides the fault after `DETECTION_DELAY`.
+/// No writes reveal the hung disk. The simulator compares the agents' status with the true state, and fails the run if
+/// one still hides the fault after `DETECTION_DELAY`. The last step runs well past that point.
 #[test]
 fn status_notices_hung_disk_in_idle_cluster() {
     let setup = Setup {
@@ -249,6 +257,7 @@ fn voter_with_hung_disk_is_replaced_although_it_answers_only_at_times() {
         run.inject(FaultKind::HungDisk, FOLLOWER, FOREVER);
         run.run_for(20 * SECOND);
 
+        // The hung voter falls silent, and later answers again. That must not restart the wait for its replacement.
         run.inject(FaultKind::ProbesBlocked, FOLLOWER, 35 * SECOND);
         run.inject(FaultKind::AgentPause, FOLLOWER, 4 * SECOND);
 
@@ -315,6 +324,7 @@ fn interrupted_replacement_of_the_leader_is_finished() {
         // The operator presses Ctrl-C, so the agents must finish by themselves.
         run.interrupt_commands();
 
+        // They resume a replacement only after 10 s without a request, so nothing changes at first.
         run.expect_voters_unchanged_for(5 * SECOND)?;
         run.expect_voters(&[FOLLOWER, OTHER_FOLLOWER, SPARE], 30 * SECOND)
     });
@@ -377,7 +387,8 @@ fn broken_newcomer_gives_way_to_a_healthy_one() {
     });
 }
 
-/// The usual wait would outlast the notice, and two of the three voters would be gone.
+/// One voter is shut down, and another is told that it will be terminated in 70 s. The usual wait before the first is
+/// replaced would outlast that notice, and two of the three voters would be gone.
 #[test]
 fn spot_notice_shortens_the_wait_for_a_stopped_voter() {
     let second_spare = SPARE + 1;
@@ -411,11 +422,13 @@ fn repair_continues_without_the_leaders_agent() {
     }
 }
 
+/// Beside three voters and a spare, all agents are bystanders. The spare must have a lost follower's vote within 25 s.
 #[test]
 fn dead_voter_is_replaced_among_70_agents() {
     assert_spare_replaces_lost_follower_among(70);
 }
 
+/// Beside three voters and a spare, all agents are bystanders. The spare must have a lost follower's vote within 25 s.
 #[test]
 #[ignore = "too slow for CI; run by `tests/run --nightly repair`"]
 fn dead_voter_is_replaced_among_1000_agents() {
@@ -476,6 +489,7 @@ fn host_that_stays_off_after_a_power_failure_is_not_called_shut_down() {
     run.inject(FaultKind::PowerCut, SPARE, SECOND);
     run.run_for(60 * SECOND);
 
+    // The next repair is the replacement of the missing host, and `delay` says why it has not begun.
     let (_, verdict) = run.status(LEADER).unwrap();
     let delay = verdict.next.unwrap().delay.unwrap();
     assert!(delay.contains("may still be starting"), "{delay}");

@@ -208,7 +208,8 @@ fn same_store_and_identity(production: &Site, other: Site) -> Site {
     }
 }
 
-/// Another deployment shares production's store and part of its identity, and restores while production is shut down.
+/// Another deployment shares production's store and part of its identity, and tries to restore while all of production
+/// is shut down. The request does not name production with `--replace`, so it must be refused.
 #[test]
 fn cluster_that_is_scaled_to_zero_is_not_replaced_unless_it_is_named() {
     for (shares_seeds, shares_key) in [(false, true), (true, false), (true, true)] {
@@ -228,13 +229,15 @@ fn cluster_that_is_scaled_to_zero_is_not_replaced_unless_it_is_named() {
         let refusal = pair.restore_other(Request::default()).expect_err(&case);
         assert!(refusal.contains("--replace"), "{case}: {refusal}");
 
+        // Production starts again, and finds nothing in the store that stops it.
         pair.run_for(A_WHILE);
         assert!(pair.is_each_unaffected(), "{case}");
         assert_eq!(pair.production.working_voters().len(), 3, "{case}");
     }
 }
 
-/// Production cannot object, and the twin's cloud does not list it. Only a request that names it may replace it.
+/// A twin is a second deployment with production's store and identity. Production cannot object to its restore, and the
+/// twin's cloud does not list production. The restore must still be refused unless it names production.
 #[test]
 fn twin_must_name_a_cluster_that_cannot_reach_its_store() {
     for is_named in [false, true] {
@@ -251,6 +254,7 @@ fn twin_must_name_a_cluster_that_cannot_reach_its_store() {
         let result = pair.restore_other(request);
         pair.run_for(A_WHILE);
 
+        // An accepted restore affects production, because it replaces that cluster in the store.
         assert_eq!(result.is_ok(), is_named, "named: {is_named}");
         assert_eq!(pair.is_each_unaffected(), !is_named, "named: {is_named}");
     }
@@ -269,6 +273,8 @@ fn destroyed_cluster_is_not_recovered_by_another_deployment() {
         pair.inject_on_production(FaultKind::Termination, FOREVER);
         pair.run_for(A_WHILE);
 
+        // The other deployment's blank hosts recover automatically if they may. Taking production's data in that way
+        // makes `is_each_unaffected` false.
         assert_eq!(
             pair.is_each_unaffected(),
             is_separate,
@@ -294,13 +300,15 @@ fn running_majority_is_not_replaced_while_it_cannot_object() {
             ..pair.request_to_replace_production()
         });
 
+        // If production is listed, the restore is refused for lack of `--force`. Otherwise it replaces production.
         let needs_force = result.is_err_and(|why| why.contains("--force"));
         assert_eq!(needs_force, is_listed, "listed: {is_listed}");
         assert_eq!(pair.is_each_unaffected(), is_listed, "listed: {is_listed}");
     }
 }
 
-/// Another deployment restores from a copy of production's store, and that copy is then written over the original.
+/// Another deployment rehearses a restore on a copy of production's store, which marks production as replaced there.
+/// That copy is then written over the original. Production must ignore the mark, because it was made in another store.
 #[test]
 fn rehearsal_on_a_copy_that_is_synced_back_changes_nothing() {
     let rehearse = |mut pair: Pair, is_by_earlier_release| {
@@ -347,6 +355,8 @@ fn clone_neither_writes_to_its_originals_store_nor_restores_through_it() {
     pair.other
         .use_store(&pair.production.site.store, Some(&original));
     pair.run_for(A_WHILE);
+
+    // A conflict means that the clone sees the store as another cluster's.
     assert_eq!(
         pair.other.backup_state(LEADER).conflict,
         Some(original.cluster_id)
@@ -357,6 +367,7 @@ fn clone_neither_writes_to_its_originals_store_nor_restores_through_it() {
         .unwrap_err();
     assert!(refusal.contains("another cluster"), "{refusal}");
 
+    // This also fails if the clone has written to production's store.
     pair.assert_production_unharmed();
     assert_eq!(pair.other.working_voters().len(), 3);
 }
@@ -377,11 +388,14 @@ fn import_gives_an_unrelated_cluster() {
         "{}",
         pair.other.describe()
     );
+
+    // The new cluster began with imported writes, but its record lists no generation with production's id.
     assert!(pair.other.restored_writes() > 0);
     assert!(pair.other.record().generation(original).is_none());
 }
 
-/// Of three blank hosts, those with the right store find production's record in it. One of them holds back the others.
+/// Of three blank hosts, those with the right store find production's record in it. One such host is enough to hold
+/// back the others, so they bootstrap only if all three have the wrong store.
 #[test]
 fn blank_hosts_with_a_mistyped_store_do_not_bootstrap_beside_one_that_knows_the_cluster() {
     for mistyped_hosts in 1..=3 {
@@ -464,6 +478,8 @@ fn reinstatement_is_cancelled_if_the_other_cluster_does_not_stop() {
 
         let mut pair = reinstate(None);
         pair.assert_serving(Serving::Other);
+
+        // The store records the cancellation, with the server that still answers. Production stays stopped.
         let (_, reason) = pair.production.record().given_up.unwrap();
         assert!(reason.contains("other-0:2380"), "{reason}");
         assert_eq!(
@@ -471,12 +487,13 @@ fn reinstatement_is_cancelled_if_the_other_cluster_does_not_stop() {
             Some(Hold::Replaced)
         );
 
+        // Without the check for such servers, both clusters run.
         reinstate(Some(Mutant::NoPortChecks)).assert_serving(Serving::Both);
     }
 }
 
-/// The cluster that replaced production runs on without agents. Its only witness holds production back, even after a
-/// restart.
+/// The cluster that replaced production runs on without agents, so nothing stops it. Only one of production's hosts,
+/// the witness, sees its servers. That must keep production stopped, even after the witness's agent restarts.
 #[test]
 fn reinstatement_waits_for_a_server_that_only_one_host_sees() {
     let reinstate = |witness, mutant| {
@@ -496,7 +513,8 @@ fn reinstatement_waits_for_a_server_that_only_one_host_sees() {
         pair
     };
 
-    // At least one of these two is not the host that restores the data.
+    // The mutant's witness does not tell the other hosts, so production starts unless the witness itself restores the
+    // data. At least one of these two hosts does not.
     let mut is_mutant_caught = false;
     for witness in [LEADER, FOLLOWER] {
         reinstate(witness, None).assert_serving(Serving::Other);
@@ -520,6 +538,7 @@ fn reinstatement_waits_for_a_provider_that_fails() {
             pair.other.inject(FaultKind::BrokenAgent, host, FOREVER);
         }
 
+        // After the request, the witness's agent restarts with a failing provider, so it cannot list the other cluster.
         pair.reinstate_production().unwrap();
         pair.production
             .inject(FaultKind::ProviderOutage, witness, FOREVER);
@@ -637,6 +656,9 @@ fn random_mistakes_never_harm_production() {
                     pair.other
                         .inject_all(FaultKind::DiskLoss, [FOLLOWER, OTHER_FOLLOWER], SECOND)
                 }
+
+                // A shared store needs no sync, so those steps try a restore too. It does not matter whether that is
+                // refused.
                 Step::RestoreOther | Step::SyncToProduction | Step::SyncFromProduction => {
                     drop(pair.other.restore(LEADER, Request::default()))
                 }
@@ -645,7 +667,8 @@ fn random_mistakes_never_harm_production() {
         }
 
         if is_twin {
-            // Once every member is destroyed, nothing tells a twin from a successor.
+            // The final check terminates all of production's hosts. A twin whose cloud confirmed that would rightly
+            // take over as their successor, so it gets a cloud of its own.
             pair.other.site.cloud = Site::new(1).cloud;
         }
         pair.assert_production_unharmed();

@@ -35,6 +35,7 @@ fn backup_is_restored_each_time_that_all_hosts_are_terminated() {
     let replacements = [NEWCOMER, NEWCOMER + 1, NEWCOMER + 2];
     check(&auto_recovering(3, 0), |run| {
         for hosts in [FOUNDERS, replacements] {
+            // A second later, a blank host is launched in place of each.
             run.inject_all(FaultKind::Termination, hosts, SECOND);
 
             expect_recovery_from_backup(run)?;
@@ -43,6 +44,8 @@ fn backup_is_restored_each_time_that_all_hosts_are_terminated() {
     });
 }
 
+/// Only one host survives, which is a voter or the spare. The cluster must be recovered from its data, not from a
+/// backup.
 #[test]
 fn last_voter_or_spare_is_restored() {
     for (spares, survivor) in [(0, OTHER_FOLLOWER), (1, SPARE)] {
@@ -61,6 +64,7 @@ fn most_advanced_survivor_is_restored_after_a_majority_loses_its_disks() {
     for (fault, lagging, most_advanced) in [(FaultKind::DiskLoss, 3, 4), (FaultKind::Reimage, 4, 3)]
     {
         check(&auto_recovering(5, 0), |run| {
+            // One of the two survivors misses the last 5 s of writes.
             run.inject(FaultKind::PowerCut, lagging, 20 * SECOND);
             run.run_for(5 * SECOND);
 
@@ -75,6 +79,7 @@ fn most_advanced_survivor_is_restored_after_a_majority_loses_its_disks() {
 #[test]
 fn long_partition_starts_no_recovery() {
     check(&auto_recovering(3, 0), |run| {
+        // The newcomer is launched in the leader's place a second later.
         run.inject(FaultKind::Termination, LEADER, SECOND);
         run.inject(FaultKind::Isolation, FOLLOWER, 5 * LONG_TIMEOUT);
 
@@ -96,6 +101,7 @@ fn voter_that_the_store_missed_is_restored_once_the_store_is_back() {
         run.inject(FaultKind::Termination, OTHER_FOLLOWER, SECOND);
         run.run_for(60 * SECOND);
 
+        // The newcomer is left as the only voter. The store's outage ends 40 s later.
         run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], SECOND);
         run.run_for(40 * SECOND);
 
@@ -125,11 +131,14 @@ fn isolated_newcomer_does_not_replace_voters_that_the_store_missed() {
     let isolated_newcomer = 6;
     let scenario = |run: &mut Deployment| -> Checked {
         run.inject_all(FaultKind::StoreOutage, 0..isolated_newcomer, FOREVER);
+
+        // Hosts 3 to 5 replace the founders one by one, and cannot record that in the store.
         for oldest in FOUNDERS {
             run.inject(FaultKind::Termination, oldest, SECOND);
             run.expect_voters(&[oldest + 1, oldest + 2, oldest + 3], 2 * LONG_TIMEOUT)?;
         }
 
+        // This host reaches the store, but no voter. A recovery by it would count as a violation.
         run.inject(FaultKind::Isolation, isolated_newcomer, FOREVER);
         run.add_host();
         run.run_for(RECOVERY_LIMIT);
@@ -138,6 +147,7 @@ fn isolated_newcomer_does_not_replace_voters_that_the_store_missed() {
     };
     check(&auto_recovering(3, 0), scenario);
 
+    // Without the inventory, it needlessly starts a second cluster from an outdated backup.
     let without_inventory = Setup {
         recovery: Recovery::WithoutInventory,
         ..auto_recovering(3, 0)
@@ -176,6 +186,8 @@ fn spare_takes_over_from_a_restorer_that_is_lost_at_any_step() {
     }
 }
 
+/// The last voter recovers the cluster, and is terminated while a new host is still copying from it. The second
+/// recovery must use a backup instead of that unfinished copy.
 #[test]
 fn learner_that_has_copied_nothing_from_a_lost_restorer_is_not_restored() {
     let restorer = OTHER_FOLLOWER;
@@ -209,7 +221,8 @@ fn check_needs_prepare_and_export(scenario: impl Fn(&mut Deployment) -> Checked)
     assert!(scenario(mutant).is_err(), "{}", mutant.log);
 }
 
-/// The launchers take a final backup, which outlives the hosts.
+/// The servers are stopped in order, and their hosts are then terminated. The launchers export a final backup as they
+/// stop, so the new hosts must recover every write.
 #[test]
 fn orderly_shutdown_loses_nothing() {
     let leader_first = FOUNDERS;
@@ -235,6 +248,7 @@ fn orderly_shutdown_loses_nothing() {
     }
 }
 
+/// A launcher may take a final backup when its server stops. That is needless while the other two voters carry on.
 #[test]
 fn restart_beside_a_serving_majority_takes_no_backup() {
     check(&auto_recovering(3, 0), |run| {
@@ -246,7 +260,8 @@ fn restart_beside_a_serving_majority_takes_no_backup() {
     });
 }
 
-/// The older servers could not join a cluster that the upgraded one had started.
+/// Only the upgraded host keeps its data. The older servers could not join a cluster that it had started, so it must
+/// export the data for one of them to restore.
 #[test]
 fn oldest_server_restores_the_data_of_an_upgraded_survivor() {
     let upgraded = OTHER_FOLLOWER;
@@ -270,6 +285,7 @@ fn request_for_first_backup(run: &Deployment) -> Request {
     }
 }
 
+/// The restore tool unpacks (stages) a backup while the servers still run, so its failure must cause no outage.
 #[test]
 fn restore_that_cannot_be_staged_stops_no_server() {
     check_needs_prepare_and_export(|run| {
@@ -354,6 +370,8 @@ fn restore_is_finished_only_if_every_copy_is_accounted_for() {
             run.restore(FOLLOWER, request_for_first_backup(run))?;
 
             run.inject_all(fault, hosts.clone(), FOREVER);
+
+            // This launches `NEWCOMER`, a blank host, in the middle of the restore.
             run.add_host();
 
             expect_ending(run, ending, LAPSE_LIMIT)?;
@@ -390,12 +408,16 @@ fn automatic_recovery_that_cannot_be_staged_pauses_and_is_repeated() {
     check(&auto_recovering(3, 0), |run| {
         run.inject(FaultKind::BrokenRestoreTool, survivor, LAPSE_LIMIT);
         run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], FOREVER);
+
+        // The first attempt is ordered in the store, and fails because of the broken tool.
         run.run_until(RECOVERY_LIMIT, |run| run.record().order.is_some());
 
         expect_ending(run, Ending::Cancelled, LAPSE_LIMIT)?;
         run.expect_never(20 * SECOND, "the next attempt begins", |run| {
             run.record().order.is_some()
         })?;
+
+        // The tool's fault ends during this wait, so a later attempt succeeds.
         run.expect_within(LAPSE_LIMIT, "the survivor serves", |run| {
             run.working_voters() == [survivor]
         })
@@ -491,11 +513,11 @@ fn recovery_waits_for_the_key_of_the_latest_backup() {
         StoreMutant::SkipsUnreadableBackups,
         &auto_recovering(3, 0),
         |run| {
-            // The older backups are unencrypted, and the later ones need the key "a".
+            // The three hosts first take backups without a key (listed as "-"), and then with the key "a".
             assert_eq!(set_keys_and_list_used(run, [""; 3], 70 * SECOND), ["-"]);
             assert_eq!(set_keys_and_list_used(run, ["a"; 3], 70 * SECOND), ["a"]);
 
-            // The hosts that replace the founders have no key.
+            // The hosts that replace the founders have no key. They must not fall back to an older, unencrypted backup.
             run.inject_all(FaultKind::Termination, FOUNDERS, SECOND);
             run.expect_never(RECOVERY_LIMIT, "a recovery is ordered", |run| {
                 run.record().order.is_some()
@@ -553,7 +575,8 @@ fn host_without_data_polls_only_while_no_voter_can() {
             run.log
         );
 
-        // Only the host without data can object to a request from behind a partition.
+        // An isolated host orders a restore while the hosts with data cannot reach the store. Only the host without
+        // data can see the order and object, so the cancellation proves that it polls now.
         run.inject(FaultKind::Isolation, isolated, FOREVER);
         run.add_host();
         run.run_for(20 * SECOND);

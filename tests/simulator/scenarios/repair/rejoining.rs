@@ -112,8 +112,8 @@ fn guarded_server_restarts_in_contact_with_a_majority() {
     });
 }
 
-/// Without learners, a second voter suspends the quorum until it runs, so it is added only on request. The third
-/// follows by itself.
+/// Without learners, a second voter suspends the quorum until it runs. The scenario raises the target to three voters,
+/// and expects no change until it requests the second. The third must then follow by itself.
 #[test]
 fn single_voter_without_learners_grows_even_if_its_agent_restarts() {
     for restarts_at_each_step in [false, true] {

@@ -36,6 +36,8 @@ fn copying_for(snapshot_time: Duration) -> Setup {
     }
 }
 
+/// A new host needs 30 minutes to copy the data, and cannot be probed for the first five. Its copy makes progress, so
+/// it must not be removed in favour of the second new host.
 #[test]
 #[ignore = "too slow for CI; run by `tests/run --nightly repair`"]
 fn newcomer_may_copy_for_half_an_hour_although_probes_time_out() {
@@ -56,6 +58,7 @@ fn newcomer_may_copy_for_half_an_hour_although_probes_time_out() {
     assert!(scenario(mutant).is_err(), "{}", mutant.log);
 }
 
+/// Two new hosts compete for a lost follower's place. The first one's disk hangs a minute into its three-minute copy.
 #[test]
 fn newcomer_that_stops_copying_gives_way() {
     check(&copying_for(3 * MINUTE), |run| {
@@ -68,6 +71,8 @@ fn newcomer_that_stops_copying_gives_way() {
     });
 }
 
+/// Two new hosts compete for a lost follower's place. A copy takes 11 minutes, which is longer than a host may go
+/// without visible progress. If they kept displacing each other, neither would ever become a voter.
 #[test]
 #[ignore = "too slow for CI; run by `tests/run --nightly repair`"]
 fn newcomers_whose_progress_is_invisible_displace_each_other_only_once() {
@@ -95,6 +100,7 @@ fn long_backups_do_not_overlap() {
     let scenario = |run: &mut Deployment| -> Checked {
         run.inject_all(FaultKind::SlowBackups(420), FOUNDERS, FOREVER);
 
+        // This counts the backups that finish in the given time, and fails if two ever run at once.
         let scheduled = count_serial_backups(run, 10 * MINUTE)?;
         ensure_eq(scheduled, 1, "scheduled backups")?;
 
@@ -111,6 +117,7 @@ fn long_backups_do_not_overlap() {
     };
     check(&auto_recovering(3, 0), scenario);
 
+    // The scenario fails if the hosts do not tell each other that they are taking a backup.
     let mutant = &mut Deployment::new(1, &auto_recovering(3, 0));
     mutant.site.mutant = Some(StoreMutant::SilentBackups);
     assert!(scenario(mutant).is_err(), "{}", mutant.log);

@@ -60,7 +60,8 @@ fn small_or_frequent_gains_are_not_worth_a_pause() {
     });
 }
 
-/// The full database refuses writes. The spare lacks the disk space to defragment, so the alarm must wait for it.
+/// A full database raises an alarm that refuses writes. The spare lacks the disk space to defragment, and the simulator
+/// reports a violation if the alarm is cleared before the spare has done so.
 #[test]
 fn alarm_is_cleared_once_the_spare_has_room_too() {
     check_needs(Safeguard::SpareRoom, &Setup::etcd(3, 1), |run| {
@@ -77,6 +78,8 @@ fn alarm_is_cleared_once_the_spare_has_room_too() {
     });
 }
 
+/// The simulator reports a violation if a member is defragmented during a snapshot or without disk space. Failed
+/// attempts may be repeated, but only after a pause.
 #[test]
 fn defragmentation_waits_for_a_snapshot_for_disk_space_and_after_a_failure() {
     for obstacle in ["snapshot", "short disk", "failure"] {
@@ -88,6 +91,7 @@ fn defragmentation_waits_for_a_snapshot_for_disk_space_and_after_a_failure() {
             };
             set_obstacle(run, true);
 
+            // This leaves mostly unused space in every database file, so each member is due for a defragmentation.
             run.store_data(QUOTA / 2);
             run.compact(QUOTA / 20);
             run.run_for(150 * SECOND);
@@ -105,6 +109,7 @@ fn defragmentation_waits_for_a_snapshot_for_disk_space_and_after_a_failure() {
 #[test]
 fn defragmentation_is_called_off_if_another_voter_stops_after_the_grant() {
     check_needs(Safeguard::TurnTolerance, &Setup::etcd(3, 0), |run| {
+        // This leaves mostly unused space in every database file, so each member is due for a defragmentation.
         run.store_data(QUOTA / 2);
         run.compact(QUOTA / 20);
         // The follower drains once its turn is granted, before it defragments.
@@ -125,6 +130,8 @@ fn defragmentation_is_called_off_if_another_voter_stops_after_the_grant() {
     });
 }
 
+/// A manual defragmentation blocks a member for three times the repair timeout. Every status must name it as
+/// defragmenting, and the second spare, which waits outside the cluster, must not be brought in.
 #[test]
 fn member_that_an_operator_defragments_is_named_and_stays() {
     let waiting_host = SPARE + 1;

@@ -43,7 +43,8 @@ fn assert_rollout_finishes(run: &mut Deployment) {
     );
 }
 
-/// Each reboot takes long enough for the spare to step in, unless the turn holds back the repair.
+/// Each reboot takes long enough for the spare to step in, unless the turn holds back the repair. The mutant lacks that
+/// safeguard, so only its voters change.
 #[test]
 fn all_hosts_reboot_in_turns_and_none_is_replaced() {
     for (kind, mutant) in [
@@ -82,6 +83,7 @@ fn all_hosts_reboot_in_turns_and_none_is_replaced() {
     }
 }
 
+/// With one of three voters hung, a reboot of a healthy one would cost the quorum. Only the mutant grants that turn.
 #[test]
 fn only_the_broken_host_gets_a_turn_while_the_others_are_needed() {
     let healthy = FOLLOWER;
@@ -105,6 +107,8 @@ fn only_the_broken_host_gets_a_turn_while_the_others_are_needed() {
             run.ask_to_reboot(broken, FaultKind::Shutdown, seconds(10));
             run.run_for(seconds(40));
 
+            // The broken host has rebooted, although it asked later. The healthy one follows once the disk has
+            // recovered.
             assert_eq!(run.awaiting_reboot(), [healthy], "{}", run.log);
             assert_rollout_finishes(&mut run);
         }
@@ -142,6 +146,8 @@ fn host_that_does_not_come_back_is_replaced_and_stops_the_rollout() {
             "{mutant:?}\n{}",
             run.log
         );
+
+        // The queued host must still be waiting. Only the mutant, which never stops a rollout, has let it reboot.
         let has_continued = run.awaiting_reboot().is_empty();
         assert_eq!(has_continued, mutant.is_some(), "{mutant:?}\n{}", run.log);
 
@@ -202,6 +208,8 @@ fn no_turn_relies_on_a_voter_that_could_not_reconnect() {
     }
 }
 
+/// Each reboot wipes its host. The rollout can finish without losing writes only if the wiped hosts get their data
+/// back.
 #[test]
 fn host_that_comes_back_empty_is_rebuilt_and_the_rollout_continues() {
     for kind in [ServerKind::Etcd, ServerKind::WithoutLearners] {
@@ -218,7 +226,8 @@ fn host_that_comes_back_empty_is_rebuilt_and_the_rollout_continues() {
     }
 }
 
-/// A removal during the reboot would leave one running voter of two.
+/// A removal during the follower's reboot would leave one running voter of two. So the quorum survives only if the
+/// removal waits, which it does not under the mutant.
 #[test]
 fn removal_of_another_voter_waits_for_the_turn() {
     for mutant in [None, Some(Safeguard::TurnHold)] {
@@ -263,6 +272,7 @@ fn turn_is_given_back_if_another_voter_stops_before_it_is_used() {
 
     run.inject(FaultKind::Shutdown, OTHER_FOLLOWER, seconds(30));
 
+    // A reboot would now cost the quorum, so the follower must not proceed until the other voter is back.
     let used_after = run.run_until(seconds(30), |it| it.has_turn(FOLLOWER));
     assert_eq!(used_after, None, "{}", run.log);
     assert_rollout_finishes(&mut run);

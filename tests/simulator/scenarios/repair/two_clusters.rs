@@ -93,7 +93,8 @@ fn no_server_is_admitted_until_a_split_brain_is_resolved() {
     assert!(run.is_admitted(joiner), "{}", run.describe());
 }
 
-/// The old hosts return without agents and see the recovered cluster. They must remember it while its server is down.
+/// The cluster is recovered on one survivor. The two old hosts return without agents, and see it. They must not start
+/// their old servers even while the survivor's is down. Only the mutant forgets what it saw, and starts them.
 #[test]
 fn old_majority_that_has_seen_the_new_cluster_waits_through_its_restart() {
     for mutant in [None, Some(Mutant::ForgottenSuccessors)] {
@@ -116,7 +117,9 @@ fn old_majority_that_has_seen_the_new_cluster_waits_through_its_restart() {
     }
 }
 
-/// The launchers must keep checking (`NoLookout`), and recognise the successor by its cluster id (`NoLineage`).
+/// After a recovery on the survivor, the two old hosts restart the old cluster. They must stop once the survivor's
+/// server is back. Both clusters accept writes only if the launchers stop checking (`NoLookout`), or cannot recognise
+/// the successor by its cluster id (`NoLineage`).
 #[test]
 fn old_majority_that_started_alone_stops_when_the_new_cluster_appears() {
     for mutant in [Mutant::NoLookout, Mutant::NoLineage] {
@@ -131,7 +134,8 @@ fn old_majority_that_started_alone_stops_when_the_new_cluster_appears() {
     }
 }
 
-/// The recovered cluster has a random id, as with release 0.6.0, so nothing marks it as the old one's successor.
+/// The recovered cluster has a random id, as with release 0.6.0, so nothing marks it as the old one's successor. The
+/// old hosts see an unknown cluster at a voter's address, and must still not start their servers.
 #[test]
 fn old_majority_without_agents_waits_beside_a_recovery_that_shows_no_descent() {
     let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, Some(Mutant::NoLineage));
@@ -145,7 +149,8 @@ fn old_majority_without_agents_waits_beside_a_recovery_that_shows_no_descent() {
     assert_eq!(started_after, None, "{}", run.describe());
 }
 
-/// The recovered server rejects the old hosts' certificates, which they must not mistake for its absence.
+/// The recovered server rejects the old hosts' certificates. Only the mutant mistakes that for its absence, and starts
+/// the old servers, which makes two clusters.
 #[test]
 fn old_majority_does_not_start_beside_a_cluster_with_newer_secrets() {
     assert_split_only_with(Mutant::RejectionIsSilence, Recovery::WithoutStore, |run| {
@@ -157,7 +162,8 @@ fn old_majority_does_not_start_beside_a_cluster_with_newer_secrets() {
     });
 }
 
-/// Ejected servers start without any check, so the survivor must remember them and refuse even a forced recovery.
+/// An ejected server runs without an agent, and starts without any check. The survivor must remember two such servers
+/// across its reboot, and refuse even a forced recovery. The mutant forgets them, and ends with two clusters.
 #[test]
 fn ejection_outlasts_a_restart_of_the_last_agent() {
     for recovery in [Recovery::WithoutStore, Recovery::OnRequest] {
@@ -197,10 +203,13 @@ fn no_recovery_begins_beside_a_majority_that_runs_without_agents() {
         for mutant in [None, Some(Mutant::NoPortChecks)] {
             let mut run = deploy_three_voters(SEED, recovery, mutant);
             inject_on_old_majority(&mut run, FaultKind::BrokenAgent, FOREVER);
+
+            // The survivor's server restarts and cannot replicate, so it learns of no leader.
             run.inject(FaultKind::ServerStop, SURVIVOR, DETECTION);
             run.inject(FaultKind::PeerPortBlocked, SURVIVOR, FOREVER);
             run.run_for(DETECTION + 10 * SECOND);
 
+            // Only the mutant, which does not check the ports, accepts the request.
             let result = force_recovery(&mut run, recovery);
             assert_eq!(
                 result.is_ok(),
@@ -223,6 +232,8 @@ fn returning_majority_cancels_a_pending_recovery() {
         run.recover(SURVIVOR).unwrap();
         run.inject(FaultKind::ServerStop, SURVIVOR, 60 * SECOND);
         run.run_for(55 * SECOND);
+
+        // The old majority serves again, unless the mutant keeps the recovery pending.
         assert_eq!(
             run.working_voters() == OLD_MAJORITY,
             mutant.is_none(),

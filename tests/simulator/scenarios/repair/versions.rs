@@ -44,6 +44,7 @@ fn spare_that_is_too_new_is_not_promoted_and_gives_way() {
         run.inject(FaultKind::Version(7), SPARE, FOREVER);
         run.run_for(15 * SECOND);
 
+        // A voter is lost. The spare must stay barred even while its agent is heard only at times.
         run.inject(FaultKind::PacketLoss, SPARE, LONG_TIMEOUT);
         run.inject(FaultKind::HostLoss, FOLLOWER, FOREVER);
 
@@ -70,6 +71,7 @@ fn downgraded_voter_keeps_its_data_whether_or_not_it_is_replaced() {
             let reported = expect_problem(run, &Code::IncompatibleVersion, FOLLOWER);
             assert_eq!(reported, Ok(()), "{}", run.describe());
 
+            // With the right version again, the host returns as a voter or, if it was replaced, as the spare.
             run.inject(FaultKind::Version(5), FOLLOWER, FOREVER);
             run.run_for(30 * SECOND);
 

@@ -17,6 +17,8 @@ fn deploy(recovery: Recovery) -> Deployment {
     )
 }
 
+/// An operator recovers the cluster on an isolated voter, while the other two still run the old one. The mutant ignores
+/// the order to stop a server, so its old hosts neither stop nor join.
 #[test]
 fn old_majority_stops_on_the_first_contact_and_later_joins() {
     for mutant in [None, Some(Mutant::UnsupervisedServers)] {
@@ -56,6 +58,8 @@ fn old_majority_stops_on_the_first_contact_and_later_joins() {
     }
 }
 
+/// An operator recovers the cluster on a voter that reaches neither its peers nor the store. The partition never ends,
+/// so the old majority can learn of that only from the store, whose record gains a generation for each recovery.
 #[test]
 fn store_that_returns_is_told_and_stops_the_old_majority() {
     let mut run = deploy(Recovery::Automatic);
@@ -90,6 +94,7 @@ fn agent_that_is_killed_at_any_step_finishes_with_all_of_its_writes() {
         run.inject(FaultKind::AgentCrash, SURVIVOR, SECOND);
         run.run_for(60 * SECOND);
 
+        // New writes show that the recovery has finished, because the survivor alone had no quorum in the old cluster.
         let has_new_writes = run.contents_on(SURVIVOR).writes > writes_before;
         assert!(has_new_writes, "{delay:?}\n{}", run.describe());
         assert!(

@@ -247,12 +247,15 @@ fn two_remaining_hosts_have_a_quorum_and_one_has_none() {
     group.stop_gracefully(&FOUNDERS);
     assert!(group.has_quorum(last));
 
+    // No host is left to take this vote. Even the proof that all others are gone gives the last host no quorum.
     group.stop_gracefully(&[first]);
     group.terminate(&[first]);
     group.terminate(&FOUNDERS);
     group.assert_stays_without_quorum();
 }
 
+/// The stopping voter is one of only two that are alive, so the quorum is lost unless it hands over before it leaves.
+/// The two new hosts must end up with the votes of both.
 #[test]
 fn handover_survives_a_voter_that_has_just_crashed() {
     for seed in seeds() {
@@ -292,18 +295,21 @@ fn terminated_majority_is_replaced_in_every_generation() {
     }
 }
 
-/// All voters are terminated, and three new hosts learn of them only from a witness. They start a new voter list
-/// once no host is left that is merely powered off.
+/// All voters are terminated, and three new hosts learn of them only from a non-voter, the witness. The new hosts can
+/// get a quorum only by starting a new voter list, which needs a live agent on every host that exists.
 #[test]
 fn hosts_that_never_met_the_voters_start_a_new_list() {
     for seed in seeds() {
         let mut group = Group::start(seed);
+
+        // The founders hand their votes to these three successors.
         let successors = group.launch(3);
         group.stop_gracefully(&FOUNDERS);
         group.terminate(&FOUNDERS);
         let [witness] = group.launch(1).try_into().unwrap();
 
-        // After its restart, the witness knows the voters only from its disk. A stopped host prevents a new list.
+        // The voters are terminated. The witness restarts, so it tells the new hosts only what it has on disk. The
+        // stopped host still exists, which prevents a new list.
         let [stopped] = group.launch(1).try_into().unwrap();
         group.terminate(&successors);
         group.power_off(&[witness, stopped]);
@@ -311,12 +317,14 @@ fn hosts_that_never_met_the_voters_start_a_new_list() {
         group.launch(3);
         group.assert_stays_without_quorum();
 
+        // This removes the obstacle. The witness goes too, so that no remaining host has ever met the voters.
         group.terminate(&[witness, stopped]);
         group.assert_reaches_full_quorum();
     }
 }
 
-/// Two of the three voters return on the same instances with new ids, which proves that the old ids are gone.
+/// Two of the three voters return on the same instances with new ids, which proves that the old ids are gone. The old
+/// voter list has lost its majority for good, so a quorum can come only from a new list.
 #[test]
 fn containers_that_restart_without_state_start_a_new_list() {
     let mut group = Group::start(0);
@@ -340,6 +348,7 @@ fn voters_that_may_return_are_not_replaced() {
     group.power_off(majority);
     group.assert_stays_without_quorum();
 
+    // Without their tags, the hosts drop out of the provider's list.
     group.untagged.extend(majority);
     group.assert_stays_without_quorum();
 
@@ -347,7 +356,8 @@ fn voters_that_may_return_are_not_replaced() {
     group.assert_reaches_full_quorum();
 }
 
-/// The voters announce another scope than the one that the others can list, so they would be absent even if they ran.
+/// Two voters announce another scope than the one that the other hosts can list, so they would be absent from that list
+/// even if they ran. Their termination is thus unproven, and the two new hosts must not take their votes.
 #[test]
 fn absence_proves_nothing_about_voters_in_another_place() {
     let majority = &FOUNDERS[..2];
@@ -361,7 +371,9 @@ fn absence_proves_nothing_about_voters_in_another_place() {
     group.assert_stays_without_quorum();
 }
 
-/// The cut-off hosts know only terminated voters. The platform still lists the successors, which may hold the votes.
+/// The founders hand their votes to the successors, which the cut-off hosts miss. Those know only terminated voters,
+/// but must not give themselves a quorum with a new list, because the platform still lists hosts that they cannot
+/// reach.
 #[test]
 fn hosts_that_missed_a_handover_start_no_second_list() {
     let mut group = Group::start(0);
@@ -392,9 +404,11 @@ fn maintenance_mode_suspends_every_replacement() {
     group.launch(2);
     group.set_maintenance(true);
 
+    // Normally, a voter that stops hands its vote to one of the two new hosts.
     group.stop_gracefully(&[stopped]);
     assert_eq!(group.cluster.voters_of(survivor), founders);
 
+    // Normally, the remaining hosts replace a terminated majority.
     group.terminate(&[stopped, terminated]);
     group.assert_stays_without_quorum();
 
@@ -430,8 +444,11 @@ fn observer_passes_the_cluster_on_to_the_first_host_of_the_morning() {
             group.terminate(&group.cluster.hosts.clone());
             group.run_for(60 * SECOND);
             group.launch(1);
+
+            // The observer finds the single new host, and tells it of the existing cluster.
             group.poll_provider(observer);
 
+            // The three new hosts become the voters, and the observer has a quorum only if it counts them as such.
             group.launch(2);
             group.assert_reaches_full_quorum();
             group.run_for(5 * SECOND);
@@ -455,6 +472,8 @@ fn observer_follows_a_group_that_has_bootstrapped_again() {
 
             group.poll_provider(observer);
             group.assert_reaches_full_quorum();
+
+            // The earlier voters are all terminated, so a quorum means that the observer counts the new ones.
             assert!(group.has_quorum(observer), "seed {seed}");
         }
 
@@ -463,8 +482,8 @@ fn observer_follows_a_group_that_has_bootstrapped_again() {
     }
 }
 
-/// New hosts bootstrap a second cluster while the founders are off. Unlike an observer, a founder cannot just follow
-/// it.
+/// New hosts bootstrap a second cluster while the founders are off. An observer of the first cluster may just follow
+/// the second. A returning founder may not, so the new hosts must then report a conflict between the two clusters.
 #[test]
 fn voter_of_an_earlier_cluster_still_causes_a_conflict() {
     let [returning, ..] = FOUNDERS;

@@ -186,10 +186,12 @@ fn blank_host_learns_from_the_store_which_cluster_it_replaces() {
     run.run_for(DETECTION);
     let cluster = run.etcd_cluster(SURVIVOR).unwrap();
 
+    // The only running host is wiped, so it can learn the cluster id from neither its disk nor a peer.
     inject_on_old_majority(&mut run, FaultKind::PowerCut, FOREVER);
     run.inject(FaultKind::Reimage, SURVIVOR, SECOND);
     run.run_for(DETECTION);
 
+    // The agent tells its launcher which etcd cluster a restore would replace.
     assert_eq!(
         run.backup_state(SURVIVOR).instruction.replaces,
         Some(cluster)
