@@ -49,19 +49,12 @@ const NEVER_REPORTING_SERVERS: &str = "UUU";
 const ATOMIC_EMPTY_CHECK: bool = true;
 const TWO_ROUND_EMPTY_CHECK: bool = false;
 
-/// Explores an instance that is expected to be unsafe, and panics if no property is violated.
-fn assert_violation_found(kinds: &str, mutant: Option<Mutant>, at_once: bool) {
-    let instance = Instance {
-        mutant,
-        atomic_check: at_once,
-        ..Instance::of(kinds)
-    };
+/// Explores every order of events. Prints and returns the trace of the first violation of a safety property.
+fn find_safety_violation(instance: Instance) -> Option<String> {
     let mut explorer = DecisionExplorer::new(instance);
-    let violation = explorer.search().expect_err("no violation was found");
-    println!(
-        "{kinds} with mutant {mutant:?}, after {} states: {violation}",
-        explorer.visited.len()
-    );
+    let violation = explorer.search().err()?;
+    println!("after {} states: {violation}", explorer.visited.len());
+    Some(violation)
 }
 
 /// The maximum and minimum number of servers that end up running, and the number of states with that outcome.
@@ -359,125 +352,180 @@ fn catches_anonymous_read_that_hides_start() {
 /// A server can start on the response to its heartbeat. Unless that is recorded, it bootstraps again after a wipe.
 #[test]
 fn catches_unrecorded_heartbeat_response() {
-    assert_violation_found(
-        HEARTBEAT_SERVERS,
-        Some(Mutant::IgnoresHeartbeat),
-        TWO_ROUND_EMPTY_CHECK,
-    );
+    let model = Instance {
+        mutant: Some(Mutant::IgnoresHeartbeat),
+        atomic_check: TWO_ROUND_EMPTY_CHECK,
+        ..Instance::of(HEARTBEAT_SERVERS)
+    };
+
+    let violation = find_safety_violation(model);
+
+    assert!(violation.is_some(), "the mutant was not caught");
 }
 
 /// A decision that was made for a server with data is unsafe once that data is lost.
 #[test]
 fn catches_empty_start_on_decision_made_before_data_loss() {
-    assert_violation_found(
-        EXEC_SERVERS,
-        Some(Mutant::StartsAfterDataLoss),
-        TWO_ROUND_EMPTY_CHECK,
-    );
-    assert_violation_found(
-        POLLING_SERVERS,
-        Some(Mutant::StartsAfterDataLoss),
-        TWO_ROUND_EMPTY_CHECK,
-    );
+    let model = Instance {
+        mutant: Some(Mutant::StartsAfterDataLoss),
+        atomic_check: TWO_ROUND_EMPTY_CHECK,
+        ..Instance::of(EXEC_SERVERS)
+    };
+
+    let violation = find_safety_violation(model);
+
+    assert!(violation.is_some(), "the mutant was not caught");
+
+    let model = Instance {
+        mutant: Some(Mutant::StartsAfterDataLoss),
+        atomic_check: TWO_ROUND_EMPTY_CHECK,
+        ..Instance::of(POLLING_SERVERS)
+    };
+
+    let violation = find_safety_violation(model);
+
+    assert!(violation.is_some(), "the mutant was not caught");
 }
 
 /// One round of responses does not prove that all founders were empty at the same moment.
 #[test]
 fn catches_single_round_empty_data_check() {
-    assert_violation_found(EXEC_SERVERS, Some(Mutant::OneRound), TWO_ROUND_EMPTY_CHECK);
+    let model = Instance {
+        mutant: Some(Mutant::OneRound),
+        atomic_check: TWO_ROUND_EMPTY_CHECK,
+        ..Instance::of(EXEC_SERVERS)
+    };
+
+    let violation = find_safety_violation(model);
+
+    assert!(violation.is_some(), "the mutant was not caught");
 }
 
 /// Founders may have written data since they were found empty, so the result is good for one start only.
 #[test]
 fn catches_reused_empty_data_check() {
-    assert_violation_found(
-        EXEC_SERVERS,
-        Some(Mutant::ReusesEmptyCheck),
-        ATOMIC_EMPTY_CHECK,
-    );
+    let model = Instance {
+        mutant: Some(Mutant::ReusesEmptyCheck),
+        atomic_check: ATOMIC_EMPTY_CHECK,
+        ..Instance::of(EXEC_SERVERS)
+    };
+
+    let violation = find_safety_violation(model);
+
+    assert!(violation.is_some(), "the mutant was not caught");
 }
 
 /// An agent that crashes before saving forgets that it told a server to bootstrap, and repeats that after a wipe.
 #[test]
 fn catches_decision_returned_before_it_is_persisted() {
-    assert_violation_found(
-        POLLING_SERVERS,
-        Some(Mutant::PersistsDecisionLate),
-        TWO_ROUND_EMPTY_CHECK,
-    );
+    let model = Instance {
+        mutant: Some(Mutant::PersistsDecisionLate),
+        atomic_check: TWO_ROUND_EMPTY_CHECK,
+        ..Instance::of(POLLING_SERVERS)
+    };
+
+    let violation = find_safety_violation(model);
+
+    assert!(violation.is_some(), "the mutant was not caught");
 }
 
 /// An agent that crashes before saving forgets that its server has run, and bootstraps it again after a wipe.
 #[test]
 fn catches_server_started_before_start_is_persisted() {
-    assert_violation_found(
-        EXEC_SERVERS,
-        Some(Mutant::PersistsStartLate),
-        TWO_ROUND_EMPTY_CHECK,
-    );
+    let model = Instance {
+        mutant: Some(Mutant::PersistsStartLate),
+        atomic_check: TWO_ROUND_EMPTY_CHECK,
+        ..Instance::of(EXEC_SERVERS)
+    };
+
+    let violation = find_safety_violation(model);
+
+    assert!(violation.is_some(), "the mutant was not caught");
 }
 
 /// If a server keeps its id through a wipe, only the saved report of its data distinguishes it from a new one.
 #[test]
 fn catches_reported_data_that_is_not_persisted() {
-    assert_violation_found(
-        FIXED_ID_SERVERS,
-        Some(Mutant::IgnoresData),
-        TWO_ROUND_EMPTY_CHECK,
-    );
+    let model = Instance {
+        mutant: Some(Mutant::IgnoresData),
+        atomic_check: TWO_ROUND_EMPTY_CHECK,
+        ..Instance::of(FIXED_ID_SERVERS)
+    };
+
+    let violation = find_safety_violation(model);
+
+    assert!(violation.is_some(), "the mutant was not caught");
 }
 
 /// A founder that cannot be checked may hold data, so counting it as empty allows a second bootstrap.
 #[test]
 fn catches_unchecked_server_assumed_empty() {
-    assert_violation_found(
-        EXEC_SERVERS,
-        Some(Mutant::AssumesUncheckedIsEmpty),
-        TWO_ROUND_EMPTY_CHECK,
-    );
+    let model = Instance {
+        mutant: Some(Mutant::AssumesUncheckedIsEmpty),
+        atomic_check: TWO_ROUND_EMPTY_CHECK,
+        ..Instance::of(EXEC_SERVERS)
+    };
+
+    let violation = find_safety_violation(model);
+
+    assert!(violation.is_some(), "the mutant was not caught");
 }
 
 /// The third founder may hold data, so finding one peer empty does not make another bootstrap safe.
 #[test]
 fn catches_empty_data_check_of_only_one_peer() {
-    assert_violation_found(
-        EXEC_SERVERS,
-        Some(Mutant::ChecksOnePeer),
-        ATOMIC_EMPTY_CHECK,
-    );
+    let model = Instance {
+        mutant: Some(Mutant::ChecksOnePeer),
+        atomic_check: ATOMIC_EMPTY_CHECK,
+        ..Instance::of(EXEC_SERVERS)
+    };
+
+    let violation = find_safety_violation(model);
+
+    assert!(violation.is_some(), "the mutant was not caught");
 }
 
 /// A founder that knows of the established cluster must not help a peer to bootstrap again by responding as empty.
 #[test]
 fn catches_empty_response_after_cluster_is_established() {
-    assert_violation_found(
-        EXEC_SERVERS,
-        Some(Mutant::ReportsEmptyAfterEstablished),
-        ATOMIC_EMPTY_CHECK,
-    );
+    let model = Instance {
+        mutant: Some(Mutant::ReportsEmptyAfterEstablished),
+        atomic_check: ATOMIC_EMPTY_CHECK,
+        ..Instance::of(EXEC_SERVERS)
+    };
+
+    let violation = find_safety_violation(model);
+
+    assert!(violation.is_some(), "the mutant was not caught");
 }
 
 /// Once the cluster is known to be established, an earlier finding that all founders are empty is void.
 #[test]
 fn catches_bootstrap_on_passed_check_after_cluster_is_established() {
-    assert_violation_found(
-        EXEC_SERVERS,
-        Some(Mutant::BootstrapsAfterEstablished),
-        ATOMIC_EMPTY_CHECK,
-    );
+    let model = Instance {
+        mutant: Some(Mutant::BootstrapsAfterEstablished),
+        atomic_check: ATOMIC_EMPTY_CHECK,
+        ..Instance::of(EXEC_SERVERS)
+    };
+
+    let violation = find_safety_violation(model);
+
+    assert!(violation.is_some(), "the mutant was not caught");
 }
 
 /// A known limit, without a mutant: a server that votes before reporting its data, and keeps its id through a wipe,
 /// looks as if it had never started.
 #[test]
 fn server_id_that_survives_data_loss_is_unsafe() {
-    let no_mutant = None;
+    let model = Instance {
+        mutant: None,
+        atomic_check: TWO_ROUND_EMPTY_CHECK,
+        ..Instance::of(FIXED_ID_LATE_REPORTING_SERVERS)
+    };
 
-    assert_violation_found(
-        FIXED_ID_LATE_REPORTING_SERVERS,
-        no_mutant,
-        TWO_ROUND_EMPTY_CHECK,
-    );
+    let violation = find_safety_violation(model);
+
+    assert!(violation.is_some(), "the model is unexpectedly safe");
 }
 
 /// A known limit, without a mutant: a server starts on an anonymous request, votes, and loses its disk before it
@@ -485,24 +533,36 @@ fn server_id_that_survives_data_loss_is_unsafe() {
 /// is unsafe.
 #[test]
 fn disk_loss_before_first_report_is_undetectable() {
-    let no_mutant = None;
+    let model = Instance {
+        mutant: None,
+        atomic_check: TWO_ROUND_EMPTY_CHECK,
+        ..Instance::of(LATE_REPORTING_SERVERS)
+    };
 
-    assert_violation_found(LATE_REPORTING_SERVERS, no_mutant, TWO_ROUND_EMPTY_CHECK);
+    let violation = find_safety_violation(model);
+
+    assert!(violation.is_some(), "the model is unexpectedly safe");
 }
 
 /// A known limit, without a mutant: the agent cannot tell a wiped server from a new one, and repeats `bootstrap`.
 #[test]
 fn disk_loss_of_server_that_never_reports_is_undetectable() {
-    let no_mutant = None;
+    let model = Instance {
+        mutant: None,
+        atomic_check: TWO_ROUND_EMPTY_CHECK,
+        ..Instance::of(NEVER_REPORTING_SERVERS)
+    };
 
-    assert_violation_found(NEVER_REPORTING_SERVERS, no_mutant, TWO_ROUND_EMPTY_CHECK);
+    let violation = find_safety_violation(model);
+
+    assert!(violation.is_some(), "the model is unexpectedly safe");
 }
 
-/// The search merges equivalent start histories into one state. This is sound only if they have the same transitions.
+/// To save states, the search treats "the server has started" and "an earlier server was told to bootstrap" as one
+/// state. This is sound only if a founder behaves the same in both: it has the same next steps, and gives the same
+/// answer to a peer that asks whether it is empty.
 #[test]
 fn equivalent_start_histories_have_same_transitions() {
-    let appears_empty_until_started = true;
-
     for kinds in [
         EXEC_SERVERS,
         POLLING_SERVERS,
@@ -512,62 +572,70 @@ fn equivalent_start_histories_have_same_transitions() {
     ] {
         let explorer = search_ignoring_violations(kinds);
         let instance = explorer.instance;
-        let reachable: Vec<FounderModelState> = (0..explorer.founders())
-            .map(|number| *explorer.founder(number))
-            .collect();
+        let kind = instance.kinds[0];
 
-        for founder in reachable.into_iter().filter(|founder| founder.started) {
-            // A started server is equivalent to one whose bootstrap decision went to an earlier server id, or to
-            // several. Once it has started, the recipient no longer matters.
-            let equivalents = [
-                FounderModelState {
-                    started: false,
-                    recipient: ModelRecipient::Former,
-                    ..founder
-                },
-                FounderModelState {
-                    started: false,
-                    recipient: ModelRecipient::Anybody,
-                    ..founder
-                },
-                FounderModelState {
-                    recipient: ModelRecipient::This,
-                    ..founder
-                },
-            ];
+        for started in reachable_started_founders(&explorer) {
+            let told_earlier_server = FounderModelState {
+                started: false,
+                recipient: ModelRecipient::Former,
+                ..started
+            };
+            let told_several_servers = FounderModelState {
+                started: false,
+                recipient: ModelRecipient::Anybody,
+                ..started
+            };
+            let told_and_started = FounderModelState {
+                recipient: ModelRecipient::This,
+                ..started
+            };
+            // `exec` records every start, so only the history with a recorded start is compared for it.
+            let equivalents = if kind == Kind::Exec {
+                vec![told_and_started]
+            } else {
+                vec![told_earlier_server, told_several_servers, told_and_started]
+            };
 
-            // Under `exec`, only the history with a recorded start is compared.
-            for other in equivalents
-                .into_iter()
-                .filter(|other| instance.kinds[0] != Kind::Exec || other.started)
-            {
-                let transitions_of = |founder: &FounderModelState| {
-                    let steps = transitions::steps(0, founder, &instance).into_iter();
-                    let mut next: Vec<_> = steps
-                        .map(|step| (step.next.normalized(), step.label, step.loses_data))
-                        .filter(|(next, ..)| *next != founder.normalized())
-                        .collect();
-                    next.sort_unstable();
-                    next
-                };
+            for equivalent in equivalents {
                 assert_eq!(
-                    transitions_of(&founder),
-                    transitions_of(&other),
-                    "{founder:?} and {other:?}"
+                    next_steps(&started, &instance),
+                    next_steps(&equivalent, &instance),
+                    "{started:?} and {equivalent:?}"
                 );
-
-                // Both must also give the same answer to a peer that checks whether all founders are empty.
-                let looks_empty = |founder: &FounderModelState| {
-                    appears_empty(0, instance.kinds[0], founder, appears_empty_until_started)
-                };
                 assert_eq!(
-                    looks_empty(&founder),
-                    looks_empty(&other),
-                    "{founder:?} and {other:?}"
+                    tells_peer_it_is_empty(&started, kind),
+                    tells_peer_it_is_empty(&equivalent, kind),
+                    "{started:?} and {equivalent:?}"
                 );
             }
         }
     }
+}
+
+fn reachable_started_founders(explorer: &DecisionExplorer) -> Vec<FounderModelState> {
+    (0..explorer.founders())
+        .map(|number| *explorer.founder(number))
+        .filter(|founder| founder.started)
+        .collect()
+}
+
+/// Returns the steps that change the first founder's state: the next state, the label, and whether data is lost.
+fn next_steps(
+    founder: &FounderModelState,
+    instance: &Instance,
+) -> Vec<(FounderModelState, &'static str, bool)> {
+    let mut steps: Vec<_> = transitions::steps(0, founder, instance)
+        .into_iter()
+        .map(|step| (step.next.normalized(), step.label, step.loses_data))
+        .filter(|(next, ..)| *next != founder.normalized())
+        .collect();
+    steps.sort_unstable();
+    steps
+}
+
+fn tells_peer_it_is_empty(founder: &FounderModelState, kind: Kind) -> bool {
+    let appears_empty_until_started = true;
+    appears_empty(0, kind, founder, appears_empty_until_started)
 }
 
 /// Explores an instance, ignoring any property violation.

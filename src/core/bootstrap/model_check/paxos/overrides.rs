@@ -363,20 +363,24 @@ fn overrides_stay_exclusive_when_one_agent_knows_agreed_config() {
     assert_eq!(violation, None);
 }
 
-fn assert_mutant_caught(mutant: Mutant) {
-    let (states, violation) = explore(&[], Some(mutant));
-    let trace = violation.unwrap_or_else(|| panic!("{mutant:?} was not caught in {states} states"));
-    println!("{mutant:?} caught after {states} states:\n{trace}");
-}
-
 /// Two rival overrides share a founder. If they did not need its acceptance, both could take effect.
 #[test]
 fn catches_override_taking_effect_before_all_founders_accept() {
-    assert_mutant_caught(Mutant::SomeFounders);
+    let agents_that_know_a_cluster = [];
+
+    let (states, violation) = explore(&agents_that_know_a_cluster, Some(Mutant::SomeFounders));
+
+    let trace = violation.expect("the mutant was not caught");
+    println!("caught after {states} states:\n{trace}");
 }
 
 /// Two rival overrides share a founder. If it accepted both, both could take effect.
 #[test]
 fn catches_founder_that_accepts_every_override() {
-    assert_mutant_caught(Mutant::AcceptsAll);
+    let agents_that_know_a_cluster = [];
+
+    let (states, violation) = explore(&agents_that_know_a_cluster, Some(Mutant::AcceptsAll));
+
+    let trace = violation.expect("the mutant was not caught");
+    println!("caught after {states} states:\n{trace}");
 }

@@ -44,7 +44,12 @@ const RESETS: [Bounds; 2] = [
 /// that counts more than three servers. The search fails if two clusters form although one quorum knew of all four.
 #[test]
 fn split_brain_is_impossible_if_quorum_knows_of_excess_server() {
-    assert_no_detectable_split_brain(OLDER_AGENTS);
+    let bounds = OLDER_AGENTS;
+
+    let result = ElectorateModel::search(bounds);
+
+    assert_eq!(result.violation, None, "{bounds:?}");
+    assert_search_is_not_vacuous(&result, bounds);
 }
 
 /// One of three servers that expect two founders is reset and returns under a fourth id. A quorum that knows of all
@@ -52,7 +57,10 @@ fn split_brain_is_impossible_if_quorum_knows_of_excess_server() {
 #[test]
 fn server_limit_stays_safe_when_reset_adds_node_id() {
     for bounds in RESETS {
-        assert_no_detectable_split_brain(bounds);
+        let result = ElectorateModel::search(bounds);
+
+        assert_eq!(result.violation, None, "{bounds:?}");
+        assert_search_is_not_vacuous(&result, bounds);
     }
 }
 
@@ -61,7 +69,12 @@ fn server_limit_stays_safe_when_reset_adds_node_id() {
 /// all four, which no rule could detect.
 #[test]
 fn large_ballot_after_partition_creates_no_second_cluster() {
-    assert_no_detectable_split_brain(THREE_BALLOTS);
+    let bounds = THREE_BALLOTS;
+
+    let result = ElectorateModel::search(bounds);
+
+    assert_eq!(result.violation, None, "{bounds:?}");
+    assert_search_is_not_vacuous(&result, bounds);
 }
 
 /// Four servers that expect two founders are split into pairs. Older agents refuse ballots that count all four. In
@@ -70,7 +83,12 @@ fn large_ballot_after_partition_creates_no_second_cluster() {
 fn older_agents_on_either_side_of_partition_create_no_second_cluster() {
     // One bit per server: each server alone runs an older agent, then each side of the partition does.
     for older in [0b0001, 0b0010, 0b0100, 0b1000, 0b0011, 0b1100] {
-        assert_no_detectable_split_brain(Bounds { older, ..PARTITION });
+        let bounds = Bounds { older, ..PARTITION };
+
+        let result = ElectorateModel::search(bounds);
+
+        assert_eq!(result.violation, None, "{bounds:?}");
+        assert_search_is_not_vacuous(&result, bounds);
     }
 }
 
@@ -79,10 +97,20 @@ fn older_agents_on_either_side_of_partition_create_no_second_cluster() {
 #[test]
 #[ignore = "too slow without --release"]
 fn large_ballots_are_safe_whichever_servers_each_one_counts() {
-    assert_no_detectable_split_brain(TWO_BALLOTS);
+    let bounds = TWO_BALLOTS;
+
+    let result = ElectorateModel::search(bounds);
+
+    assert_eq!(result.violation, None, "{bounds:?}");
+    assert_search_is_not_vacuous(&result, bounds);
 
     for bounds in RESETS {
-        assert_no_detectable_split_brain(Bounds { older: 0, ..bounds });
+        let bounds = Bounds { older: 0, ..bounds };
+
+        let result = ElectorateModel::search(bounds);
+
+        assert_eq!(result.violation, None, "{bounds:?}");
+        assert_search_is_not_vacuous(&result, bounds);
     }
 }
 
@@ -92,10 +120,15 @@ fn large_ballots_are_safe_whichever_servers_each_one_counts() {
 #[ignore = "too slow without --release"]
 fn any_mix_of_versions_is_safe_in_three_ballots() {
     for older in 1..=ALL_SERVERS {
-        assert_no_detectable_split_brain(Bounds {
+        let bounds = Bounds {
             older,
             ..THREE_BALLOTS
-        });
+        };
+
+        let result = ElectorateModel::search(bounds);
+
+        assert_eq!(result.violation, None, "{bounds:?}");
+        assert_search_is_not_vacuous(&result, bounds);
     }
 }
 
@@ -108,11 +141,16 @@ fn three_relaxed_ballots_are_safe_in_any_order() {
     let orders: [[&[u64]; 2]; 3] = [[&[1], &[2, 3]], [&[2], &[1, 3]], [&[3], &[1, 2]]];
 
     for rounds in orders {
-        assert_no_detectable_split_brain(Bounds {
+        let bounds = Bounds {
             rounds,
             may_relax: true,
             ..THREE_BALLOTS
-        });
+        };
+
+        let result = ElectorateModel::search(bounds);
+
+        assert_eq!(result.violation, None, "{bounds:?}");
+        assert_search_is_not_vacuous(&result, bounds);
     }
 }
 
@@ -120,42 +158,119 @@ fn three_relaxed_ballots_are_safe_in_any_order() {
 /// overlook the excess server and create a second cluster.
 #[test]
 fn catches_ballot_without_electorate() {
-    assert_mutant_caught(&[OLDER_AGENTS], Mutant::OmitsElectorate);
-    assert_mutant_caught(&[PARTITION], Mutant::OmitsElectorate);
+    let mutated = Bounds {
+        mutant: Some(Mutant::OmitsElectorate),
+        ..OLDER_AGENTS
+    };
+
+    let violation = ElectorateModel::search(mutated).violation;
+
+    let split_brain = violation.expect("the mutant was not caught");
+    println!("{split_brain:?}");
+
+    let mutated = Bounds {
+        mutant: Some(Mutant::OmitsElectorate),
+        ..PARTITION
+    };
+
+    let violation = ElectorateModel::search(mutated).violation;
+
+    let split_brain = violation.expect("the mutant was not caught");
+    println!("{split_brain:?}");
 }
 
 /// Four servers expect two founders. An acceptor that votes although it knows of more servers than the proposer
 /// allows a second cluster.
 #[test]
 fn catches_vote_for_proposer_with_incomplete_electorate() {
-    assert_mutant_caught(&[OLDER_AGENTS], Mutant::VotesDespiteUnknownServers);
-    assert_mutant_caught(&[PARTITION], Mutant::VotesDespiteUnknownServers);
+    let mutated = Bounds {
+        mutant: Some(Mutant::VotesDespiteUnknownServers),
+        ..OLDER_AGENTS
+    };
+
+    let violation = ElectorateModel::search(mutated).violation;
+
+    let split_brain = violation.expect("the mutant was not caught");
+    println!("{split_brain:?}");
+
+    let mutated = Bounds {
+        mutant: Some(Mutant::VotesDespiteUnknownServers),
+        ..PARTITION
+    };
+
+    let violation = ElectorateModel::search(mutated).violation;
+
+    let split_brain = violation.expect("the mutant was not caught");
+    println!("{split_brain:?}");
 }
 
 /// Four servers expect two founders. A proposer that ignores a server discovered during its ballot can create a
 /// second cluster.
 #[test]
 fn catches_proposer_that_counts_servers_only_at_ballot_start() {
-    assert_mutant_caught(&[OLDER_AGENTS], Mutant::FreezesElectorate);
-    assert_mutant_caught(&[PARTITION], Mutant::FreezesElectorate);
+    let mutated = Bounds {
+        mutant: Some(Mutant::FreezesElectorate),
+        ..OLDER_AGENTS
+    };
+
+    let violation = ElectorateModel::search(mutated).violation;
+
+    let split_brain = violation.expect("the mutant was not caught");
+    println!("{split_brain:?}");
+
+    let mutated = Bounds {
+        mutant: Some(Mutant::FreezesElectorate),
+        ..PARTITION
+    };
+
+    let violation = ElectorateModel::search(mutated).violation;
+
+    let split_brain = violation.expect("the mutant was not caught");
+    println!("{split_brain:?}");
 }
 
 /// A reset server may have voted under its old id. If only the new id counts, a second cluster can form.
 #[test]
 fn catches_reset_that_drops_old_id_from_electorate() {
-    assert_mutant_caught(&RESETS, Mutant::ResetDropsOldId);
+    let mutated = RESETS.map(|bounds| Bounds {
+        mutant: Some(Mutant::ResetDropsOldId),
+        ..bounds
+    });
+
+    let violation = mutated
+        .into_iter()
+        .find_map(|bounds| ElectorateModel::search(bounds).violation);
+
+    let split_brain = violation.expect("the mutant was not caught");
+    println!("{split_brain:?}");
 }
 
 /// In a large ballot, four servers expect N = 2 founders. Two promises can miss what the other pair has chosen.
 #[test]
 fn catches_large_ballot_that_proposes_after_n_promises() {
-    assert_mutant_caught(&[PARTITION], Mutant::SmallPromiseQuorum);
+    let mutated = Bounds {
+        mutant: Some(Mutant::SmallPromiseQuorum),
+        ..PARTITION
+    };
+
+    let violation = ElectorateModel::search(mutated).violation;
+
+    let split_brain = violation.expect("the mutant was not caught");
+    println!("{split_brain:?}");
 }
 
 /// In a large ballot, four servers expect N = 2 founders. Two accepts leave the other pair free to bootstrap.
 #[test]
 fn catches_large_ballot_that_concludes_after_n_accepts() {
-    assert_mutant_caught(&[PARTITION], Mutant::SmallAcceptQuorum);
+    let mutated = Bounds {
+        mutant: Some(Mutant::SmallAcceptQuorum),
+        ..PARTITION
+    };
+
+    let violation = ElectorateModel::search(mutated).violation;
+
+    let split_brain = violation.expect("the mutant was not caught");
+    println!("{split_brain:?}");
 }
 
 /// Four servers expect two founders. One pair chooses a configuration, and the other pair accepts another in a later
@@ -163,27 +278,43 @@ fn catches_large_ballot_that_concludes_after_n_accepts() {
 /// miss the one server that knows of the first cluster, and the search finds a second cluster.
 #[test]
 fn catches_large_ballot_that_adopts_config_without_all_promises() {
-    assert_mutant_caught(&[THREE_BALLOTS], Mutant::AdoptsWithoutAllPromises);
+    let mutated = Bounds {
+        mutant: Some(Mutant::AdoptsWithoutAllPromises),
+        ..THREE_BALLOTS
+    };
+
+    let violation = ElectorateModel::search(mutated).violation;
+
+    let split_brain = violation.expect("the mutant was not caught");
+    println!("{split_brain:?}");
 }
 
 /// A proposer that discovers a fourth server after collecting only two promises must stop. Otherwise it can create
 /// a second cluster.
 #[test]
 fn catches_ballot_that_becomes_large_in_phase_two() {
-    assert_mutant_caught(&[PARTITION], Mutant::GrowsWhileAccepting);
+    let mutated = Bounds {
+        mutant: Some(Mutant::GrowsWhileAccepting),
+        ..PARTITION
+    };
+
+    let violation = ElectorateModel::search(mutated).violation;
+
+    let split_brain = violation.expect("the mutant was not caught");
+    println!("{split_brain:?}");
 }
 
-fn assert_no_detectable_split_brain(bounds: Bounds) {
+/// Asserts that the search reached split brains that no quorum could detect, and large ballots where they can conclude.
+fn assert_search_is_not_vacuous(result: &ElectorateCheckResult, bounds: Bounds) {
     let ElectorateCheckResult {
         states,
         split_brains,
         large_ballots,
-        violation,
-    } = ElectorateModel::search(bounds);
+        ..
+    } = *result;
     println!(
         "{bounds:?}: {states} states, {split_brains} with a split brain that no quorum could detect"
     );
-    assert_eq!(violation, None, "{bounds:?}");
     assert!(
         split_brains > 0,
         "isolated groups must be able to bootstrap twice, or the search is vacuous"
@@ -196,21 +327,4 @@ fn assert_no_detectable_split_brain(bounds: Bounds) {
             "older agents do not vote in a large ballot"
         ),
     }
-}
-
-fn assert_mutant_caught(models: &[Bounds], mutant: Mutant) {
-    let search = |bounds: &Bounds| {
-        ElectorateModel::search(Bounds {
-            mutant: Some(mutant),
-            ..*bounds
-        })
-        .violation
-    };
-    println!(
-        "{mutant:?}: {:?}",
-        models
-            .iter()
-            .find_map(search)
-            .expect("the mutant was not caught")
-    );
 }
