@@ -148,42 +148,40 @@ mod tests {
         to.status(from.me().id).is_some()
     }
 
-    /// A new node has taken over the address of an older agent's peer. It must not be drawn into that cluster if it has
-    /// its own way to find one.
+    /// Agents up to 0.4.0 send their state to a peer's address without checking who holds it now. A new node at that
+    /// address must decline the state if it has its own way to find a cluster, or two clusters could merge.
     #[test]
     fn older_agent_that_dials_the_previous_holder_is_declined_by_a_node_with_seeds() {
+        const NEW_NODE: u8 = 3;
+        const UNRELATED_SEED: u8 = 4;
+        const JOINER: u8 = 5;
+
         let now = start();
-        let (older, previous) = joined_pair(now);
+        let (older_agent, previous_holder) = joined_pair(now);
+        let reused_addr = previous_holder.me().addr();
 
-        // Three variants of the new node: one has another host as its seed, one has a provider that lists all hosts,
-        // and one is its own only seed.
-        let successor = || machine_at(3, previous.me().addr(), now);
-        let mut with_seeds = successor();
-        let mut with_inventory = successor();
-        let mut seed_itself = successor();
+        // A node with another host as its seed declines.
+        let mut with_seed = machine_at(NEW_NODE, reused_addr, now);
+        with_seed.set_seeds([machine(UNRELATED_SEED, now).me().addr()], now);
+        assert!(!merges_unchecked_state(&older_agent, &mut with_seed));
 
-        with_seeds.set_seeds([machine(4, now).me().addr()], now);
-        with_inventory.set_seed_listings(
-            SeedListings {
-                finds_all_hosts: true,
-                ..Default::default()
-            },
-            now,
-        );
-        seed_itself.set_seeds([previous.me().addr()], now);
+        // So does a node whose provider lists all hosts.
+        let mut with_provider = machine_at(NEW_NODE, reused_addr, now);
+        let complete_listing = SeedListings {
+            finds_all_hosts: true,
+            ..Default::default()
+        };
+        with_provider.set_seed_listings(complete_listing, now);
+        assert!(!merges_unchecked_state(&older_agent, &mut with_provider));
 
-        // The older agent sends its state to each successor, without first checking who holds the address.
-        assert!(!merges_unchecked_state(&older, &mut with_seeds));
-        assert!(!merges_unchecked_state(&older, &mut with_inventory));
-        assert!(
-            merges_unchecked_state(&older, &mut seed_itself),
-            "nothing else would connect it"
-        );
+        // A node that is its own only seed accepts, because nothing else would connect it.
+        let mut sole_seed = machine_at(NEW_NODE, reused_addr, now);
+        sole_seed.set_seeds([reused_addr], now);
+        assert!(merges_unchecked_state(&older_agent, &mut sole_seed));
 
-        assert!(
-            merges_unchecked_state(&machine(5, now), &mut with_seeds),
-            "an older agent may still join"
-        );
+        // An older agent that never knew the previous holder means to join the new node, and is accepted.
+        let older_joiner = machine(JOINER, now);
+        assert!(merges_unchecked_state(&older_joiner, &mut with_seed));
     }
 
     /// An older agent sends its state without checking who holds an address. A seed that was reinstalled with a new

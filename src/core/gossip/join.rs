@@ -809,13 +809,21 @@ mod tests {
         assert_eq!(joining.next_batch(), None, "three seeds have responded");
     }
 
+    /// A join round dials 20,000 seeds that never answer, a limited number at a time. A change of the seed list must
+    /// not restart the round, or the last addresses might never be dialled.
     #[test]
-    fn large_round_survives_restart_and_limits_outstanding_dials() {
+    fn large_round_survives_seed_change_and_limits_outstanding_dials() {
         let mut rng = StdRng::seed_from_u64(3);
         let cached_member = addr(77);
-        let mut joining = JoinState::new(addr(1), vec![cached_member]);
-        joining.set_seeds((2..=20_001).map(addr));
-        assert!(joining.try_begin_round(std::iter::empty(), &mut rng));
+        let own_addr = addr(1);
+        let original_seeds = (2..=20_001).map(addr);
+        let updated_seeds = (3..=20_002).map(addr);
+        let added_seed = addr(20_002);
+        let no_failed_members = std::iter::empty::<SocketAddr>;
+
+        let mut joining = JoinState::new(own_addr, vec![cached_member]);
+        joining.set_seeds(original_seeds);
+        assert!(joining.try_begin_round(no_failed_members(), &mut rng));
 
         let mut dialled = Vec::new();
         let mut outstanding = 0;
@@ -831,25 +839,32 @@ mod tests {
             }
             outstanding -= timed_out;
 
-            // Halfway through, one seed is replaced. The round continues instead of starting again.
-            if dialled.len() > 10_000 && joining.set_seeds((3..=20_002).map(addr)) {
-                assert!(!joining.try_begin_round(std::iter::empty(), &mut rng));
-                assert_eq!(
-                    joining.round.as_ref().unwrap().waiting.last(),
-                    Some(&addr(20_002)),
-                    "a new seed is dialled next"
-                );
+            // From halfway on, discovery returns the updated list. Only the first time does it contain a new seed.
+            let is_past_halfway = dialled.len() > 10_000;
+            if !is_past_halfway {
+                continue;
+            }
+            let has_new_seed = joining.set_seeds(updated_seeds.clone());
+            if has_new_seed {
+                let has_restarted = joining.try_begin_round(no_failed_members(), &mut rng);
+                assert!(!has_restarted);
+                let next_to_dial = joining.round.as_ref().unwrap().waiting.last();
+                assert_eq!(next_to_dial, Some(&added_seed));
             }
         }
 
-        assert!(
-            dialled[..TARGET_SEEDS].contains(&cached_member),
-            "a cached member is dialled first"
+        // A member from the cache is the most likely to answer, so it goes first.
+        let first_batch = &dialled[..TARGET_SEEDS];
+        assert!(first_batch.contains(&cached_member));
+
+        let distinct: BTreeSet<_> = dialled.iter().copied().collect();
+        assert_eq!(
+            distinct.len(),
+            dialled.len(),
+            "an address was dialled twice"
         );
-        let every: BTreeSet<_> = dialled.iter().copied().collect();
-        assert_eq!(every.len(), dialled.len(), "an address was dialled twice");
-        for port in 3..=20_002 {
-            assert!(every.contains(&addr(port)), "port {port}");
+        for seed in updated_seeds {
+            assert!(distinct.contains(&seed), "{seed} was not dialled");
         }
     }
 

@@ -73,7 +73,7 @@ fn report_data(host: &mut Host, data: &str) {
     host.save_and_send();
 }
 
-fn replicate(hosts: &mut [Host; 3], from: usize) {
+fn send_state_to_all(hosts: &mut [Host; 3], from: usize) {
     let state = full_state_push(&hosts[from]);
     for host in hosts {
         host.receive(from, state.clone());
@@ -101,7 +101,7 @@ fn holds(data: [&str; 3], order: [usize; 3], is_known: bool, mutant: Option<Muta
             Some(Mutant::IgnoresKnownCluster) | None => data[me].to_owned(),
         };
         report_data(&mut hosts[me], &reported);
-        replicate(&mut hosts, me);
+        send_state_to_all(&mut hosts, me);
         if (0..3).any(|me| hosts[me].decision() == "resume" && (is_known || members(me) < 2)) {
             return false;
         }
@@ -146,25 +146,28 @@ fn each_mutant_is_caught() {
     }
 }
 
+/// Two of three agents lose their state while their etcd servers keep their data, so they derive a new cluster id from
+/// that data. Once they meet the third agent, all must use the original id, or one cluster would appear to be two.
 #[test]
 fn original_cluster_id_wins_when_an_agent_that_remembers_it_returns() {
     const WIPED: usize = 0;
     const ALSO_WIPED: usize = 1;
     const REMEMBERS: usize = 2;
 
-    let no_advertised_cluster = None;
-
-    // The servers are three members of one etcd cluster. Only one agent still knows the cluster's id.
+    // The servers hold the data of members 1 to 3 of the etcd cluster "a".
     let data = ["etcd:a/1", "etcd:a/2", "etcd:a/3"];
+    let no_advertised_cluster = None;
     let mut hosts = [WIPED, ALSO_WIPED, REMEMBERS]
         .map(|me| agent_without_state(me, data, no_advertised_cluster));
+
+    // Only one agent knows the original cluster, and that its server belongs to it.
     let original = founded_by([REMEMBERS, PEER_D, PEER_E]);
     hosts[REMEMBERS].receive(ALSO_WIPED, config_push(&original));
-    let held = ServerReport {
+    let member_of_original = ServerReport {
         cluster_id: Some(original.id()),
         ..server_with_data(data[REMEMBERS])
     };
-    hosts[REMEMBERS].server_reports(held);
+    hosts[REMEMBERS].server_reports(member_of_original);
     hosts[REMEMBERS].save_and_send();
 
     // The other two meet first, and derive a cluster id from their servers' data.
@@ -173,40 +176,26 @@ fn original_cluster_id_wins_when_an_agent_that_remembers_it_returns() {
     }
     let state = full_state_push(&hosts[ALSO_WIPED]);
     hosts[WIPED].receive(ALSO_WIPED, state);
+
+    let derived_id = cluster_id_from_data(data[WIPED]);
+    let adopted_id = hosts[WIPED].machine.cluster().map(|cluster| cluster.id);
     assert_eq!(hosts[WIPED].decision(), "resume");
-    assert_eq!(
-        hosts[WIPED].machine.cluster().map(|it| it.id),
-        cluster_id_from_data(data[WIPED])
-    );
+    assert_eq!(adopted_id, derived_id);
 
-    // The server is running by now, so the rollback guard does not hold back the agent's report. All three agents then
-    // receive the state with the derived id, and the state with the original one.
+    // The server has resumed, and a running server skips the check for data from an old snapshot.
     hosts[WIPED].machine.rollback_guard.waive(original.id());
-    for from in [WIPED, REMEMBERS] {
-        replicate(&mut hosts, from);
+
+    // All agents hear of the derived id, and then of the original one.
+    send_state_to_all(&mut hosts, WIPED);
+    send_state_to_all(&mut hosts, REMEMBERS);
+
+    for (number, host) in hosts.iter().enumerate() {
+        let active_ids: Vec<_> = host.disk.active_clusters().clusters.into_keys().collect();
+        assert_eq!(active_ids, [original.id()], "host {number}");
     }
 
-    // Only the original id stays active, and the wiped agent now claims its server's data under that id.
-    for (number, host) in hosts.iter().enumerate() {
-        assert_eq!(
-            host.disk
-                .active_clusters()
-                .clusters
-                .into_keys()
-                .collect::<Vec<_>>(),
-            [original.id()],
-            "host {number}"
-        );
-    }
-    assert_eq!(
-        hosts[WIPED]
-            .disk
-            .own_report()
-            .unwrap()
-            .holds
-            .as_ref()
-            .unwrap()
-            .cluster_id,
-        original.id()
-    );
+    // The wiped agent now reports that its server's data belongs to the original cluster.
+    let report = hosts[WIPED].disk.own_report().unwrap();
+    let reported_data = report.holds.as_ref().unwrap();
+    assert_eq!(reported_data.cluster_id, original.id());
 }

@@ -379,60 +379,56 @@ fn brief_contact_does_not_let_isolated_node_declare_failures() {
 }
 
 /// Another node declares a member failed. This node suspects the member first, and marks it down only after the
-/// refutation timeout.
+/// refutation timeout. The detector only returns actions: the member's status changes only where the test changes it.
 #[test]
 fn remote_declaration_applies_only_after_time_to_refute() {
     let mut view = ClusterFixture::of([SUSPECT, WITNESS]);
     let mut detector = Detector::default();
-    let hear_declaration = |detector: &mut Detector, view: &ClusterFixture| {
-        let mut out = vec![];
-        detector.handle_declaration(&MemberState::down(peer(SUSPECT)), &view.context(), &mut out);
-        describe_actions(&out)
-    };
+    let incarnation = 0;
 
-    assert_eq!(
-        hear_declaration(&mut detector, &view),
-        ["suspect, Declaration"],
-        "the member is not yet suspect here"
-    );
+    // The member is alive here, so the declaration is only a reason to suspect it.
+    let actions = hear_that_suspect_failed(&mut detector, &view);
+    assert_eq!(actions, ["suspect, Declaration"]);
 
+    // Just after rejoining from a partition, this node ignores the declaration.
     view.is_settling = true;
-    assert_eq!(
-        hear_declaration(&mut detector, &view),
-        NO_ACTIONS,
-        "this node has just rejoined after a partition"
-    );
-
+    let actions = hear_that_suspect_failed(&mut detector, &view);
+    assert_eq!(actions, NO_ACTIONS);
     view.is_settling = false;
-    view.suspect(SUSPECT, 0);
-    assert_eq!(
-        hear_declaration(&mut detector, &view),
-        ["schedule declaration"]
-    );
-    assert_eq!(
-        hear_declaration(&mut detector, &view),
-        NO_ACTIONS,
-        "the timer is already scheduled"
-    );
 
-    // The timer fires without a refutation. From then on, a repeated declaration applies at once.
+    // Once the member is suspect here, the declaration starts a timer.
+    view.suspect(SUSPECT, incarnation);
+    let actions = hear_that_suspect_failed(&mut detector, &view);
+    assert_eq!(actions, ["schedule declaration"]);
+
+    let actions = hear_that_suspect_failed(&mut detector, &view);
+    assert_eq!(actions, NO_ACTIONS, "the timer is already scheduled");
+
+    // The timer fires without a refutation.
     view.advance(Timing::LAN.refute_timeout());
-    let mut out = vec![];
-    detector.apply_declaration(&peer(SUSPECT), 0, &view.context(), &mut out);
-    assert_eq!(describe_actions(&out), ["apply Down"]);
-    assert_eq!(hear_declaration(&mut detector, &view), ["apply Down"]);
+    let mut on_timer = vec![];
+    detector.apply_declaration(&peer(SUSPECT), incarnation, &view.context(), &mut on_timer);
+    assert_eq!(describe_actions(&on_timer), ["apply Down"]);
 
-    // This node opens a suspicion of its own.
-    let declared = SuspicionReport {
+    // The member is still suspect and its time is up, so a repeated declaration needs no timer.
+    let actions = hear_that_suspect_failed(&mut detector, &view);
+    assert_eq!(actions, ["apply Down"]);
+
+    // If this node is verifying the declaration with a suspicion of its own, that must time out first.
+    let own_suspicion = SuspicionReport {
         source: SuspicionSource::Declaration,
         ..suspicion(SUSPECT, Evidence::Silent)
     };
-    open_suspicion(&mut detector, &mut view, &declared);
-    assert_eq!(
-        hear_declaration(&mut detector, &view),
-        NO_ACTIONS,
-        "the local suspicion must time out first"
-    );
+    open_suspicion(&mut detector, &mut view, &own_suspicion);
+    let actions = hear_that_suspect_failed(&mut detector, &view);
+    assert_eq!(actions, NO_ACTIONS);
+}
+
+/// Delivers another node's declaration that `SUSPECT` has failed, and describes the detector's actions.
+fn hear_that_suspect_failed(detector: &mut Detector, view: &ClusterFixture) -> Vec<String> {
+    let mut out = vec![];
+    detector.handle_declaration(&MemberState::down(peer(SUSPECT)), &view.context(), &mut out);
+    describe_actions(&out)
 }
 
 #[test]
