@@ -9,8 +9,8 @@ use crate::{
 /// Duration of each attack.
 const ATTACK_SECONDS: u64 = 6;
 
-fn assert_limits_hold(keys: AttackKeyMode) {
-    let rows = run_attacks(ATTACK_SECONDS, keys);
+/// Prints all measurements, and returns those that exceed a limit that does not depend on machine load.
+fn over_limit(rows: &[LimitMeasurement]) -> Vec<&LimitMeasurement> {
     rows.iter().for_each(|row| eprintln!("{row}"));
 
     // Only the benchmark checks latency. A debug build uses more memory.
@@ -19,22 +19,33 @@ fn assert_limits_hold(keys: AttackKeyMode) {
         "MiB" => !limits::enforced() || row.measured <= 1.5 * row.limit,
         _ => row.holds(),
     };
-    let exceeded: Vec<_> = rows.iter().filter(|row| !holds(row)).collect();
-    assert!(exceeded.is_empty(), "{exceeded:?}");
+    rows.iter().filter(|row| !holds(row)).collect()
 }
 
 /// Five agents without encryption face floods, oversized frames and stalled connections at once. They must stay
 /// responsive, declare no member failed, and keep within their limits on memory, descriptors and connections.
 #[test]
 fn limits_hold_without_gossip_key() {
-    assert_limits_hold(AttackKeyMode::None);
+    let gossip_key = AttackKeyMode::None;
+
+    // Starts and attacks the agents. Each measurement, such as peak memory or false failures, comes with its limit.
+    let measurements = run_attacks(ATTACK_SECONDS, gossip_key);
+
+    let exceeded = over_limit(&measurements);
+    assert!(exceeded.is_empty(), "{exceeded:?}");
 }
 
 /// Five agents face floods, oversized frames and stalled connections from senders that lack the gossip key. They must
 /// stay responsive, declare no member failed, and keep within their limits on memory, descriptors and connections.
 #[test]
 fn limits_hold_with_gossip_key() {
-    assert_limits_hold(AttackKeyMode::Set);
+    let gossip_key = AttackKeyMode::Set;
+
+    // Starts and attacks the agents. Each measurement, such as peak memory or false failures, comes with its limit.
+    let measurements = run_attacks(ATTACK_SECONDS, gossip_key);
+
+    let exceeded = over_limit(&measurements);
+    assert!(exceeded.is_empty(), "{exceeded:?}");
 }
 
 /// Five agents face floods, oversized frames and stalled connections from senders that know the gossip key. They must
@@ -42,5 +53,11 @@ fn limits_hold_with_gossip_key() {
 #[test]
 #[ignore = "a debug build takes seconds to decrypt a 7 MiB frame, so the watchdog stops the agent"]
 fn limits_hold_with_stolen_gossip_key() {
-    assert_limits_hold(AttackKeyMode::Stolen);
+    let gossip_key = AttackKeyMode::Stolen;
+
+    // Starts and attacks the agents. Each measurement, such as peak memory or false failures, comes with its limit.
+    let measurements = run_attacks(ATTACK_SECONDS, gossip_key);
+
+    let exceeded = over_limit(&measurements);
+    assert!(exceeded.is_empty(), "{exceeded:?}");
 }

@@ -75,32 +75,65 @@ fn datagrams_received(agent: &AgentProcess) -> u64 {
 /// memory must stay bounded, and no member may be declared failed.
 #[test]
 fn datagram_flood_causes_no_failures() {
-    assert_cluster_survives_flood(&[]);
+    let no_flags = [];
+    let ([flooded, peer, other_peer], captured_datagrams) = tapped_trio(&no_flags);
+
+    let flood = flood_while_polling_api(&flooded, &captured_datagrams);
+
+    assert_flood_reached_agent(&flood);
+    let latency = flood.api_latency_p99;
+    limits::check(latency < MAX_LATENCY, &format!("p99 {latency:?}"));
+    check_peak_memory(&flooded);
+
+    let agents = [&flooded, &peer, &other_peer];
+    wait_until_all_list_each_other_alive(agents);
+    assert_none_declared_failed(&agents);
 }
 
 /// One of three agents is flooded with corrupt and replayed datagrams by senders that lack the gossip key.
 #[test]
 fn encrypted_agent_does_not_answer_flood() {
     let dir = TestDir::new();
+    let ([flooded, peer, other_peer], captured_datagrams) =
+        tapped_trio(&["--encrypt-key-file", &dir.gossip_key_file()]);
 
-    let answered = assert_cluster_survives_flood(&["--encrypt-key-file", &dir.gossip_key_file()]);
+    let flood = flood_while_polling_api(&flooded, &captured_datagrams);
 
-    assert_eq!(answered, 0, "answers to senders without the key");
+    assert_flood_reached_agent(&flood);
+    let latency = flood.api_latency_p99;
+    limits::check(latency < MAX_LATENCY, &format!("p99 {latency:?}"));
+    check_peak_memory(&flooded);
+
+    let agents = [&flooded, &peer, &other_peer];
+    wait_until_all_list_each_other_alive(agents);
+    assert_none_declared_failed(&agents);
+
+    assert_eq!(
+        flood.replies_to_senders, 0,
+        "answers to senders without the key"
+    );
 }
 
-/// Floods one of three agents with these flags; returns how many datagrams the senders got back.
-fn assert_cluster_survives_flood(flags: &[&str]) -> u64 {
+/// What was observed during a flood.
+struct Flood {
+    seconds: u64,
+    datagrams_received: u64,
+    replies_to_senders: u64,
+    api_latency_p99: Duration,
+}
+
+/// Floods an agent with corrupt datagrams and replays of `packets`. Every API request during the flood must succeed.
+fn flood_while_polling_api(flooded: &AgentProcess, packets: &[Vec<u8>]) -> Flood {
     let seconds = environment::number("FLOOD_SECONDS", SECONDS);
     let seed = 20_261_126;
     eprintln!("seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed);
-    let ([flooded, b, c], packets) = tapped_trio(flags);
-    let to = gossip_addr(&flooded);
+    let to = gossip_addr(flooded);
 
     // Generate the datagrams in advance, since that costs more than sending them. A quarter are replays.
     let mut next_datagram = |_| match rng.random_range(0..4) {
         0 => packets[rng.random_range(0..packets.len())].clone(),
-        _ => datagram(&mut rng, &packets),
+        _ => datagram(&mut rng, packets),
     };
     let datagrams: Vec<_> = (0..20_000).map(&mut next_datagram).collect();
 
@@ -115,7 +148,7 @@ fn assert_cluster_survives_flood(flags: &[&str]) -> u64 {
         })
         .collect();
 
-    let before = datagrams_received(&flooded);
+    let before = datagrams_received(flooded);
     let begin = now();
     let mut latencies = Vec::new();
     while begin.elapsed() < Duration::from_secs(seconds) {
@@ -123,7 +156,7 @@ fn assert_cluster_survives_flood(flags: &[&str]) -> u64 {
         assert_eq!(flooded.get("/v1/members").status(), 200);
         latencies.push(asked.elapsed());
     }
-    let after = datagrams_received(&flooded);
+    let after = datagrams_received(flooded);
     let elapsed = begin.elapsed().as_secs_f64();
 
     stop.store(true, Ordering::Relaxed);
@@ -142,26 +175,28 @@ fn assert_cluster_survives_flood(flags: &[&str]) -> u64 {
         latencies.len(),
         percentile(0.5),
         percentile(0.99),
-        rss_mb(&flooded)
+        rss_mb(flooded)
     );
 
-    let received = after - before;
+    Flood {
+        seconds,
+        datagrams_received: after - before,
+        replies_to_senders: answered,
+        api_latency_p99: percentile(0.99),
+    }
+}
+
+fn assert_flood_reached_agent(flood: &Flood) {
+    let received = flood.datagrams_received;
     assert!(received > 1_000, "no flood: {received} datagrams");
     limits::check(
-        received > 10_000 * seconds,
+        received > 10_000 * flood.seconds,
         &format!("only {received} datagrams were received"),
     );
-    limits::check(
-        percentile(0.99) < MAX_LATENCY,
-        &format!("p99 {:?}", percentile(0.99)),
-    );
-    check_peak_memory(&flooded);
+}
+
+fn wait_until_all_list_each_other_alive(agents: [&AgentProcess; 3]) {
     poll_until(limits::timeout(Duration::from_secs(5)), || {
-        all_list_members(
-            [&flooded, &b, &c],
-            &[("a", "alive"), ("b", "alive"), ("c", "alive")],
-        )
+        all_list_members(agents, &[("a", "alive"), ("b", "alive"), ("c", "alive")])
     });
-    assert_none_declared_failed(&[&flooded, &b, &c]);
-    answered
 }

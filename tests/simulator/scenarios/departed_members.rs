@@ -27,13 +27,27 @@ const MAX_LISTED: usize = 120;
 #[test]
 fn cost_is_level_after_400_members() {
     let no_keyring = None;
-    assert_cost_at_most_doubles_after_departures(400, no_keyring);
+    let (mut world, seed) = three_servers_with_seed(no_keyring);
+    come_and_go(&mut world, seed, 100, Departure::Mixed);
+    let after_100 = Cost::measure(&mut world, seed);
+
+    come_and_go(&mut world, seed, 400 - 100, Departure::Mixed);
+    let after_all = Cost::measure(&mut world, seed);
+
+    assert_cost_at_most_doubled(&after_100, &after_all);
 }
 
 /// With encryption too, storage and traffic are at most twice what they were after 100 members had come and gone.
 #[test]
 fn cost_is_level_after_400_members_with_a_key() {
-    assert_cost_at_most_doubles_after_departures(400, Some(keyring()));
+    let (mut world, seed) = three_servers_with_seed(Some(keyring()));
+    come_and_go(&mut world, seed, 100, Departure::Mixed);
+    let after_100 = Cost::measure(&mut world, seed);
+
+    come_and_go(&mut world, seed, 400 - 100, Departure::Mixed);
+    let after_all = Cost::measure(&mut world, seed);
+
+    assert_cost_at_most_doubled(&after_100, &after_all);
 }
 
 /// Storage, idle traffic and the cost of a join are at most twice what they were after 100 members had come and gone.
@@ -41,14 +55,28 @@ fn cost_is_level_after_400_members_with_a_key() {
 #[ignore = "takes minutes: tests/run --nightly scale"]
 fn cost_is_level_after_20000_members() {
     let no_keyring = None;
-    assert_cost_at_most_doubles_after_departures(20_000, no_keyring);
+    let (mut world, seed) = three_servers_with_seed(no_keyring);
+    come_and_go(&mut world, seed, 100, Departure::Mixed);
+    let after_100 = Cost::measure(&mut world, seed);
+
+    come_and_go(&mut world, seed, 20_000 - 100, Departure::Mixed);
+    let after_all = Cost::measure(&mut world, seed);
+
+    assert_cost_at_most_doubled(&after_100, &after_all);
 }
 
 /// With encryption too, storage and traffic are at most twice what they were after 100 members had come and gone.
 #[test]
 #[ignore = "takes minutes: tests/run --nightly scale"]
 fn cost_is_level_after_20000_members_with_a_key() {
-    assert_cost_at_most_doubles_after_departures(20_000, Some(keyring()));
+    let (mut world, seed) = three_servers_with_seed(Some(keyring()));
+    come_and_go(&mut world, seed, 100, Departure::Mixed);
+    let after_100 = Cost::measure(&mut world, seed);
+
+    come_and_go(&mut world, seed, 20_000 - 100, Departure::Mixed);
+    let after_all = Cost::measure(&mut world, seed);
+
+    assert_cost_at_most_doubled(&after_100, &after_all);
 }
 
 /// 96 members leave gracefully before the newcomer joins. It never saw them go, but must list them as `Left`, not
@@ -229,20 +257,18 @@ fn departed_members_make_room_for_the_tags_of_live_ones() {
     assert!(seen.tags == world.gossip(newcomer).own_metadata().tags);
 }
 
-fn assert_cost_at_most_doubles_after_departures(members: usize, keyring: Option<Keyring>) {
+/// Bootstraps three servers, and returns the one through which other members join.
+fn three_servers_with_seed(keyring: Option<Keyring>) -> (Simulation, HostIndex) {
     let mut world = Simulation::new(0);
     world.keyring = keyring;
     world.history.is_paused = true;
     let voters = world.add_servers(3, 3);
     world.bootstrap(&voters, MINUTE);
-    let seed = voters[0];
+    (world, voters[0])
+}
 
-    come_and_go(&mut world, seed, 100, Departure::Mixed);
-    let first = Cost::measure(&mut world, seed);
-    come_and_go(&mut world, seed, members - 100, Departure::Mixed);
-    let last = Cost::measure(&mut world, seed);
-
-    eprintln!("after 100 members: {first:?}\nafter {members}: {last:?}");
+fn assert_cost_at_most_doubled(first: &Cost, last: &Cost) {
+    eprintln!("first: {first:?}\nlast: {last:?}");
     assert!(last.listed <= MAX_LISTED);
     assert!(last.stored_entries <= 2 * first.stored_entries);
     assert!(last.idle_bytes <= 2 * first.idle_bytes);

@@ -222,51 +222,45 @@ fn packet_loss_causes_no_failures() {
     }
 }
 
-/// Asserts that packet loss alone causes no member to be declared failed or to renew its identity. Size matters: a
-/// cluster of two has no member for indirect probes, and a cluster of three has only one.
-fn assert_tolerates_loss(count: usize, loss: f64, seeds: u64, time: Duration) {
-    for seed in 0..seeds {
-        let (mut world, nodes) = cluster(seed, count);
-
-        world.network.loss = loss;
-        world.run_for(time);
-        world.network.loss = 0.0;
-
-        assert_eq!(
-            failures(&world),
-            [],
-            "{loss} lost, {count} members, seed {seed}"
-        );
-        let renewals: u64 = nodes
-            .iter()
-            .map(|node| world.gossip(*node).counters().renewals)
-            .sum();
-        assert_eq!(
-            renewals, 0,
-            "{loss} lost, {count} members, seed {seed}: renewed without cause"
-        );
-
-        let calm = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
-        assert!(
-            calm.is_some(),
-            "{loss} lost, {count} members, seed {seed}: did not converge"
-        );
-    }
-}
-
-fn assert_all_sizes_tolerate_loss(seeds: u64, time: Duration) {
-    for count in [2, 3, 5, 10] {
+/// Returns every combination of cluster size, loss rate and seed. Size matters: a cluster of two has no member for
+/// indirect probes, and a cluster of three has only one.
+fn packet_loss_cases(seeds: u64) -> Vec<(usize, f64, u64)> {
+    let mut cases = Vec::new();
+    for size in [2, 3, 5, 10] {
         for loss in [0.0, 0.01, 0.05, 0.1, 0.2] {
-            assert_tolerates_loss(count, loss, seeds, time);
+            for seed in 0..seeds {
+                cases.push((size, loss, seed));
+            }
         }
     }
+    cases
+}
+
+/// Counts how often the nodes have renewed their identities.
+fn total_renewals(world: &Simulation, nodes: &[HostIndex]) -> u64 {
+    nodes
+        .iter()
+        .map(|node| world.gossip(*node).counters().renewals)
+        .sum()
 }
 
 /// Clusters of two to ten healthy members run with up to 20 % loss, once for each seed. No member may be declared
 /// failed, or renew its identity, which it does to rejoin when it believes that it was.
 #[test]
 fn packet_loss_causes_no_failure_or_renewal_at_any_size() {
-    assert_all_sizes_tolerate_loss(seed_count::scaled(2), 240 * SECOND);
+    for (size, loss, seed) in packet_loss_cases(seed_count::scaled(2)) {
+        let case = format!("{loss} lost, {size} members, seed {seed}");
+        let (mut world, nodes) = cluster(seed, size);
+
+        world.network.loss = loss;
+        world.run_for(240 * SECOND);
+        world.network.loss = 0.0;
+
+        assert_eq!(failures(&world), [], "{case}");
+        assert_eq!(total_renewals(&world, &nodes), 0, "{case}");
+        let converged = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
+        assert!(converged.is_some(), "{case}: did not converge");
+    }
 }
 
 /// Clusters of two to ten healthy members run with up to 20 % loss, once for each seed. No member may be declared
@@ -275,7 +269,19 @@ fn packet_loss_causes_no_failure_or_renewal_at_any_size() {
 #[ignore = "takes minutes"]
 fn packet_loss_causes_no_failure_or_renewal_for_one_hour() {
     let seeds = 10;
-    assert_all_sizes_tolerate_loss(seeds, 3_600 * SECOND);
+    for (size, loss, seed) in packet_loss_cases(seeds) {
+        let case = format!("{loss} lost, {size} members, seed {seed}");
+        let (mut world, nodes) = cluster(seed, size);
+
+        world.network.loss = loss;
+        world.run_for(3_600 * SECOND);
+        world.network.loss = 0.0;
+
+        assert_eq!(failures(&world), [], "{case}");
+        assert_eq!(total_renewals(&world, &nodes), 0, "{case}");
+        let converged = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
+        assert!(converged.is_some(), "{case}: did not converge");
+    }
 }
 
 /// Only the paused member may be declared failed, and only if the pause lasts longer than a second.

@@ -173,43 +173,66 @@ fn assert_mass_join_then_one_crash(run: JoinAndCrash) {
             joined <= run.all_join_within,
             "seed {seed}: {count} joined after {joined:?}"
         );
-        wait_for_quiet(&mut world, &nodes, count, seed, "join");
-        measure_idle_traffic(&mut world, &nodes, count, seed, "rest");
+        assert_gossip_settles_after_join(&mut world, &nodes, seed);
 
         let known = crash(&mut world, &nodes, seed);
         assert!(
             known <= run.all_know_of_crash_within,
             "seed {seed}: a crash among {count} known after {known:?}"
         );
-        wait_for_quiet(&mut world, &nodes[..count - 1], count, seed, "crash");
-        measure_idle_traffic(
-            &mut world,
-            &nodes[..count - 1],
-            count,
-            seed,
-            "rest after a crash",
-        );
-
-        let failed =
-            |change: &&ObservedStatusChange| change.status == Failed && change.subject != count - 1;
-        assert_eq!(
-            world.history.changes.iter().find(failed),
-            None,
-            "seed {seed}: a healthy member was declared failed"
-        );
+        assert_gossip_settles_after_crash(&mut world, &nodes, seed);
+        assert_no_survivor_declared_failed(&world, &nodes, seed);
     }
+}
+
+fn assert_gossip_settles_after_join(world: &mut Simulation, nodes: &[HostIndex], seed: u64) {
+    let count = nodes.len();
+    wait_for_quiet(world, nodes, count, seed, "join");
+    measure_idle_traffic(world, nodes, count, seed, "rest");
+}
+
+fn assert_gossip_settles_after_crash(world: &mut Simulation, nodes: &[HostIndex], seed: u64) {
+    let count = nodes.len();
+    wait_for_quiet(world, &nodes[..count - 1], count, seed, "crash");
+    measure_idle_traffic(
+        world,
+        &nodes[..count - 1],
+        count,
+        seed,
+        "rest after a crash",
+    );
+}
+
+fn assert_no_survivor_declared_failed(world: &Simulation, nodes: &[HostIndex], seed: u64) {
+    let count = nodes.len();
+    let failed =
+        |change: &&ObservedStatusChange| change.status == Failed && change.subject != count - 1;
+    assert_eq!(
+        world.history.changes.iter().find(failed),
+        None,
+        "seed {seed}: a healthy member was declared failed"
+    );
 }
 
 /// For each random seed, all members start at once, and must list each other in time. One then crashes, and all others
 /// must list it as failed in time.
 #[test]
 fn join_and_crash_100_members() {
-    assert_mass_join_then_one_crash(JoinAndCrash {
-        members: 100,
-        random_seeds: 2,
-        all_join_within: 5 * SECOND,
-        all_know_of_crash_within: 5 * SECOND,
-    });
+    let members = 100;
+    let limit = 5 * SECOND;
+
+    for seed in 0..seed_count::scaled(2) {
+        let (mut world, nodes, time_to_join) = mass_join(members, seed);
+
+        assert!(time_to_join <= limit, "seed {seed}: {time_to_join:?}");
+        assert_gossip_settles_after_join(&mut world, &nodes, seed);
+
+        let time_to_detect = crash(&mut world, &nodes, seed);
+
+        assert!(time_to_detect <= limit, "seed {seed}: {time_to_detect:?}");
+        assert_gossip_settles_after_crash(&mut world, &nodes, seed);
+        assert_no_survivor_declared_failed(&world, &nodes, seed);
+    }
 }
 
 /// Ten of a hundred nodes fail at once. Three confirmations of each suspicion are enough, and they spread quickly.
@@ -272,12 +295,21 @@ fn metadata_received_over_tcp_is_not_gossiped_again() {
 /// must list it as failed in time.
 #[test]
 fn join_and_crash_25_members_in_40_clusters() {
-    assert_mass_join_then_one_crash(JoinAndCrash {
-        members: 25,
-        random_seeds: 40,
-        all_join_within: 3 * SECOND,
-        all_know_of_crash_within: 3 * SECOND,
-    });
+    let members = 25;
+    let limit = 3 * SECOND;
+
+    for seed in 0..seed_count::scaled(40) {
+        let (mut world, nodes, time_to_join) = mass_join(members, seed);
+
+        assert!(time_to_join <= limit, "seed {seed}: {time_to_join:?}");
+        assert_gossip_settles_after_join(&mut world, &nodes, seed);
+
+        let time_to_detect = crash(&mut world, &nodes, seed);
+
+        assert!(time_to_detect <= limit, "seed {seed}: {time_to_detect:?}");
+        assert_gossip_settles_after_crash(&mut world, &nodes, seed);
+        assert_no_survivor_declared_failed(&world, &nodes, seed);
+    }
 }
 
 /// For each random seed, all members start at once, and must list each other in time. One then crashes, and all others

@@ -425,26 +425,41 @@ fn repair_continues_without_the_leaders_agent() {
 /// Beside three voters and a spare, all agents are bystanders. The spare must have a lost follower's vote within 25 s.
 #[test]
 fn dead_voter_is_replaced_among_70_agents() {
-    assert_spare_replaces_lost_follower_among(70);
-}
-
-/// Beside three voters and a spare, all agents are bystanders. The spare must have a lost follower's vote within 25 s.
-#[test]
-#[ignore = "too slow for CI; run by `tests/run --nightly repair`"]
-fn dead_voter_is_replaced_among_1000_agents() {
-    assert_spare_replaces_lost_follower_among(1_000);
-}
-
-fn assert_spare_replaces_lost_follower_among(agents: usize) {
+    let voters = 3;
+    let spares = 1;
     let setup = Setup {
-        bystanders: agents - 4,
-        ..Setup::etcd(3, 1)
+        bystanders: 70 - voters - spares,
+        ..Setup::etcd(voters, spares)
     };
 
     check(&setup, |run| {
         run.inject(FaultKind::HostLoss, FOLLOWER, FOREVER);
 
         run.expect_voters(&[LEADER, OTHER_FOLLOWER, SPARE], 25 * SECOND)?;
+
+        // The lost host is replaced, and every agent must then report a complete cluster.
+        run.converge();
+        Ok(())
+    });
+}
+
+/// Beside three voters and a spare, all agents are bystanders. The spare must have a lost follower's vote within 25 s.
+#[test]
+#[ignore = "too slow for CI; run by `tests/run --nightly repair`"]
+fn dead_voter_is_replaced_among_1000_agents() {
+    let voters = 3;
+    let spares = 1;
+    let setup = Setup {
+        bystanders: 1_000 - voters - spares,
+        ..Setup::etcd(voters, spares)
+    };
+
+    check(&setup, |run| {
+        run.inject(FaultKind::HostLoss, FOLLOWER, FOREVER);
+
+        run.expect_voters(&[LEADER, OTHER_FOLLOWER, SPARE], 25 * SECOND)?;
+
+        // The lost host is replaced, and every agent must then report a complete cluster.
         run.converge();
         Ok(())
     });

@@ -13,23 +13,35 @@ use crate::{
     world::deployment::{Deployment, LONG_TIMEOUT, Setup, faults::FaultKind, space::QUOTA},
 };
 
-/// Compaction does not shrink the files. The members must defragment in turns, and none may be replaced for its pause.
+/// etcd raises an alarm and refuses writes once a database file reaches its quota. Compaction frees space inside the
+/// file, but only defragmentation, which pauses the member, shrinks it. No member may be replaced for that pause.
 #[test]
 fn ten_quotas_are_written_and_compacted_without_an_alarm() {
-    check_needs(Safeguard::DefragTurn, &Setup::etcd(3, 1), |run| {
-        let changes = run.oracle.changes.len();
+    let three_voters_and_a_spare = Setup::etcd(3, 1);
+    let bytes_per_write = QUOTA / 100 * 85;
+    let bytes_kept_by_compaction = QUOTA / 20;
 
-        // Twelve writes of 85% add up to ten quotas. Each compaction keeps 5% of the quota.
+    // The scenario must pass, and must fail without the safeguard that makes members defragment in turns.
+    check_needs(Safeguard::DefragTurn, &three_voters_and_a_spare, |run| {
+        let voter_changes_before = run.oracle.changes.len();
+
+        // Twelve writes add up to ten quotas. An alarm would refuse one of them.
         for round in 0..12 {
-            let is_stored = run.store_data(QUOTA / 100 * 85);
+            let is_stored = run.store_data(bytes_per_write);
             ensure(is_stored, &format!("write {round} is accepted"))?;
             run.run_for(5 * SECOND);
-            run.compact(QUOTA / 20);
+            run.compact(bytes_kept_by_compaction);
             run.run_for(10 * SECOND);
         }
 
+        // The agents defragment every member without being asked.
         expect_all_files_to_shrink(run)?;
-        ensure_eq(run.oracle.changes.len(), changes, "changes of the voters")
+        let voter_changes_after = run.oracle.changes.len();
+        ensure_eq(
+            voter_changes_after,
+            voter_changes_before,
+            "changes of the voters",
+        )
     });
 }
 
