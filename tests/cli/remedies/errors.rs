@@ -60,6 +60,7 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             "their addresses have been reused, run",
             Test("test_recovery_beside_neighbours_needs_force"),
         ),
+        ("is generated from the same definitions as", Informational),
         ("a majority of the voters must agree", Informational),
         (
             "is not a voter: `chronik-agent status` lists",
