@@ -116,7 +116,6 @@ pub(crate) async fn connect_for_check(
 
 /// Always fails in a build without TLS.
 #[cfg(not(feature = "tls"))]
-#[expect(clippy::unused_async, reason = "same signature as with TLS")]
 pub(crate) async fn connect_for_check(
     _: TcpStream,
     _: &str,
