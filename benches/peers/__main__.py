@@ -26,8 +26,8 @@ from wan import WanBench
 ADAPTERS = {adapter.name: adapter for adapter in (ChronikAdapter, EquippedAdapter, SerfAdapter)}
 ALL = ["start", "join", "crash", "crash_host", "crash_server", "leave", "steady", "api", "partition", "pause", "loss",
        "busy", "wan_bootstrap", "wan_crash", "wan_crash_host", "wan_baseline", "wan_baseline_host", "wan_partition",
-       "wan_soak", "server_list", "fleet_join", "fleet_growth", "fleet_loss", "fleet_replacements"]
-UNSUPPORTED = {"production": [], "serf": ["crash_server", "server_list"],
+       "wan_soak", "server_list", "fleet_join", "fleet_growth", "fleet_idle", "fleet_loss", "fleet_replacements"]
+UNSUPPORTED = {"production": [], "serf": ["fleet_idle", "crash_server", "server_list"],
                "bare": ["crash_server", "server_list", *(x for x in ALL if x.startswith("wan_"))]}
 
 
@@ -42,7 +42,7 @@ def options():
     p.add_argument("--bin", help="the agent's program; from the PATH otherwise")
     p.add_argument("--label", help="the agent's name in the results; that of --agent otherwise")
     p.add_argument("--probe-interval", help="passed to chronik-agent")
-    p.add_argument("--baseline", help="another build, whose idle traffic server_list measures first")
+    p.add_argument("--baseline", help="another build, which server_list and fleet_idle also measure")
     p.add_argument("--scenarios", type=lambda s: s.split(","), help=",".join(ALL))
     p.add_argument("--sizes", type=ints, default=[60], help="members, for join")
     p.add_argument("--crash-sizes", type=ints, default=[60], help="members, for crash* and server_list")

@@ -1,5 +1,7 @@
 """The fleet_* scenarios: discovery alone, while a fleet grows, is replaced, or loses most of its hosts."""
 
+import contextlib
+import copy
 import statistics
 import time
 from collections.abc import Sequence
@@ -8,6 +10,7 @@ from agents import UP, EquippedAdapter
 from cluster import Cluster
 from noise import rnd
 from scenarios import Bench
+from serf import SerfAdapter
 
 now = time.monotonic
 SEEDS = range(3)
@@ -15,8 +18,9 @@ STARTS_PER_S = 10
 SMALL_SIZE = 50
 SMALL_RUNS = 5
 LARGE_SIZE = 200
-# Two cores cannot start 200 of either agent faster.
+# At this rate, two cores are not the limit for either agent.
 LARGE_STARTS_PER_S = 2
+UNMEASURED_STARTS_PER_S = 4
 REPLACED_SIZE = 20
 REPLACEMENTS = 300
 REPLACEMENTS_PER_S = 2
@@ -48,7 +52,7 @@ class FleetBench:
         self.bench.join("fleet_join", self.adapter)
 
     def fleet_growth(self) -> None:
-        """Measures the costs per member until one second after the last start, and then at rest."""
+        """Measures the costs per member until one second after the last start."""
         self._grow_small_fleet()
         self._grow_large_fleet()
 
@@ -71,10 +75,35 @@ class FleetBench:
         with Cluster(self.adapter, LARGE_SIZE) as cluster:
             figures = growth_costs(cluster, hosts, LARGE_STARTS_PER_S)
             cluster.converge()
-            figures |= idle_costs(cluster, hosts)
             figures["false_failed"] = len(cluster.log_events([0] * LARGE_SIZE)[0])
 
         self.bench.emit("fleet_growth", LARGE_SIZE, noise, starts_per_s=LARGE_STARTS_PER_S, **figures)
+
+    def fleet_idle(self) -> None:
+        """Measures Serf and ours at rest over the same seconds, because a machine's speed drifts within minutes."""
+        options = copy.copy(self.bench.opt)
+        options.bin = None
+        adapters = {"serf": SerfAdapter(options)}
+        if options.baseline:
+            options.bin = options.baseline
+            adapters["installed"] = DiscoveryAdapter(options)
+        adapters[self.adapter.name] = self.adapter
+
+        noise = self.bench.noise()
+        hosts = range(LARGE_SIZE)
+        with contextlib.ExitStack() as stack:
+            # Fleets that grow together would overload the machine.
+            clusters = []
+            for adapter in adapters.values():
+                cluster = stack.enter_context(Cluster(adapter, LARGE_SIZE))
+                grow(cluster, hosts, UNMEASURED_STARTS_PER_S)
+                cluster.converge()
+                clusters.append(cluster)
+
+            results = idle_costs(clusters, hosts)
+
+        for (name, adapter), figures in zip(adapters.items(), results, strict=True):
+            self.bench.emit("fleet_idle", LARGE_SIZE, noise, agent=name, version=adapter.version(), **figures)
 
     def fleet_replacements(self) -> None:
         """Measures the costs at rest before and after many members have left for successors at new addresses."""
@@ -83,7 +112,7 @@ class FleetBench:
 
         with Cluster(self.adapter, REPLACED_SIZE + REPLACEMENTS) as cluster:
             grow(cluster, hosts, STARTS_PER_S)
-            before = idle_costs(cluster, hosts)
+            [before] = idle_costs([cluster], hosts)
 
             for successor in range(REPLACED_SIZE, cluster.n):
                 oldest = hosts.pop(len(SEEDS))
@@ -91,7 +120,7 @@ class FleetBench:
                 grow(cluster, [successor], REPLACEMENTS_PER_S)
                 hosts.append(successor)
 
-            after = idle_costs(cluster, hosts)
+            [after] = idle_costs([cluster], hosts)
             listed = active(cluster, SEEDS[0])
             if listed != {cluster.names[host] for host in hosts}:
                 message = f"after the replacements, the first seed lists {sorted(listed)}"
@@ -137,21 +166,23 @@ def growth_costs(cluster: Cluster, hosts: Sequence[int], rate: float) -> dict[st
     return {"join_bytes": round(sent), "join_cpu_s": rnd(cpu)}
 
 
-def idle_costs(cluster: Cluster, hosts: Sequence[int]) -> dict[str, float]:
-    """Lets the members settle, and then measures them at rest."""
+def idle_costs(clusters: list[Cluster], hosts: Sequence[int]) -> list[dict[str, float]]:
+    """Lets the members settle, and then measures each cluster at rest."""
     time.sleep(IDLE_S)
-    sent_before, cpu_before = costs(cluster, hosts)
-    began = now()
-
+    starts = [(now(), *costs(cluster, hosts)) for cluster in clusters]
     time.sleep(IDLE_S)
-    sent, cpu = costs(cluster, hosts)
-    seconds = now() - began
 
-    return {
-        "idle_Bps": round((sent - sent_before) / seconds),
-        "idle_cpu_s_per_min": rnd((cpu - cpu_before) / seconds * 60, 4),
-        "private_dirty_kB": statistics.median(cluster.mem(host)[2] for host in hosts),
-    }
+    results = []
+    for cluster, (began, sent_before, cpu_before) in zip(clusters, starts, strict=True):
+        seconds = now() - began
+        sent, cpu = costs(cluster, hosts)
+        figures = {
+            "idle_Bps": round((sent - sent_before) / seconds),
+            "idle_cpu_s_per_min": rnd((cpu - cpu_before) / seconds * 60, 4),
+            "private_dirty_kB": statistics.median(cluster.mem(host)[2] for host in hosts),
+        }
+        results.append(figures)
+    return results
 
 
 def costs(cluster: Cluster, hosts: Sequence[int]) -> tuple[float, float]:

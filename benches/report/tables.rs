@@ -155,21 +155,21 @@ pub(super) fn fleets(rows: &[Row]) -> String {
         ),
         (
             "200 idle: traffic (bytes/s)",
-            "fleet_growth",
+            "fleet_idle",
             200,
             "/idle_Bps",
             1.0,
         ),
         (
             "200 idle: CPU (s/min)",
-            "fleet_growth",
+            "fleet_idle",
             200,
             "/idle_cpu_s_per_min",
             1.0,
         ),
         (
             "200 idle: private memory (MiB)",
-            "fleet_growth",
+            "fleet_idle",
             200,
             "/private_dirty_kB",
             1024.0,
@@ -199,14 +199,14 @@ pub(super) fn installed_build(rows: &[Row]) -> String {
     let metrics = [
         (
             "200 idle: CPU (s/min)",
-            "fleet_growth",
+            "fleet_idle",
             200,
             "/idle_cpu_s_per_min",
             1.0,
         ),
         (
             "200 idle: private memory (MiB)",
-            "fleet_growth",
+            "fleet_idle",
             200,
             "/private_dirty_kB",
             1024.0,
