@@ -70,7 +70,15 @@ def reinstall(host):
 
 def readmit_after_disk_loss(cluster):
     first, second, wiped = cluster.hosts
-    message = wiped.wait_for_reason("server_state_lost")
+    wiped.wait_for_reason("server_state_lost", "run `chronik-agent status` on another voter's host")
+
+    def replacement_advice():
+        status = second.run("chronik-agent status").stdout
+        advice = re.search(rf"`chronik-agent voters replace {wiped}`", " ".join(status.split()))
+        assert advice, status
+        return advice[0]
+
+    message = eventually(replacement_advice)
     assert_fails(first, f"voters remove {first} --yes", f"voter {wiped} is down")
     with time_limit(20):
         progress = follow_advice(second, message, wiped)
