@@ -6,7 +6,7 @@ import statistics
 import time
 from collections.abc import Sequence
 
-from agents import UP, EquippedAdapter
+from agents import UP, Adapter, EquippedAdapter
 from cluster import Cluster
 from noise import rnd
 from scenarios import Bench
@@ -83,7 +83,7 @@ class FleetBench:
         """Measures Serf and ours at rest over the same seconds, because a machine's speed drifts within minutes."""
         options = copy.copy(self.bench.opt)
         options.bin = None
-        adapters = {"serf": SerfAdapter(options)}
+        adapters: dict[str, Adapter] = {"serf": SerfAdapter(options)}
         if options.baseline:
             options.bin = options.baseline
             adapters["installed"] = DiscoveryAdapter(options)
