@@ -300,7 +300,8 @@ fn has_specific_name(path: &str) -> bool {
 /// workspace manifest.
 fn uncommented_dependencies(manifest: &str) -> Vec<&str> {
     let mut found = Vec::new();
-    let (mut dependencies, mut above) = (false, "");
+    let mut dependencies = false;
+    let mut above = "";
     for line in manifest.lines() {
         if line.starts_with('[') {
             dependencies = line.ends_with("dependencies]");
@@ -733,7 +734,9 @@ fn suites_without_row<'a>(script: &'a str, page: &str) -> Vec<&'a str> {
 #[test]
 fn every_nightly_part_is_documented() {
     let read = |file| fs::read_to_string(root().join(file)).unwrap();
-    let (script, page) = (read("tests/scripts/nightly"), read("CONTRIBUTING.md"));
+    let script = read("tests/scripts/nightly");
+    let page = read("CONTRIBUTING.md");
+
     let found = suites_without_row(&script, &page)
         .into_iter()
         .map(str::to_owned);
