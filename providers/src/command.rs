@@ -146,9 +146,6 @@ mod tests {
             ),
             ("exit 1", "failed (exit status: 1)"),
             ("kill -9 $$", "failed (signal: 9 (SIGKILL))"),
-            // Endless output: neither this `yes` nor the one below exits on its own.
-            // The limit is 10 bytes here, which the message rounds down to 0 MiB.
-            ("yes", "printed more than 0 MiB and was killed"),
         ] {
             assert_eq!(
                 run(command, LONG_TIMEOUT, MAX_OUTPUT_BYTES).await,
@@ -156,15 +153,6 @@ mod tests {
                 "{command}"
             );
         }
-
-        // Standard error does not count towards the output limit, so only the timeout ends this command.
-        let late = run("yes >&2", Duration::from_millis(200), MAX_OUTPUT_BYTES)
-            .await
-            .unwrap_err();
-        assert_eq!(
-            late,
-            "or one of its child processes did not finish within 200ms and was killed"
-        );
 
         let missing = run("no-such-command-here", LONG_TIMEOUT, MAX_OUTPUT_BYTES)
             .await
@@ -176,9 +164,34 @@ mod tests {
         assert!(missing.contains("not found"), "{missing}");
     }
 
-    /// Waits until no process has `mark` in its command line. A killed process disappears only when its parent reaps
-    /// it.
-    async fn wait_for_processes_to_exit(mark: &str) {
+    #[tokio::test]
+    async fn endless_standard_output_ends_at_the_output_limit() {
+        let limit_bytes = 10;
+
+        let error = run("yes", LONG_TIMEOUT, limit_bytes).await.unwrap_err();
+
+        // The message rounds the limit down to whole MiB.
+        assert_eq!(error, "printed more than 0 MiB and was killed");
+    }
+
+    #[tokio::test]
+    async fn endless_standard_error_ends_at_the_timeout_instead_of_the_output_limit() {
+        let time_limit = Duration::from_millis(200);
+
+        let error = run("yes >&2", time_limit, MAX_OUTPUT_BYTES)
+            .await
+            .unwrap_err();
+
+        // The caller puts "the command" before this message.
+        assert_eq!(
+            error,
+            "or one of its child processes did not finish within 200ms and was killed"
+        );
+    }
+
+    /// Waits until no process has `mark` in its command line, and returns false on timeout. A killed process disappears
+    /// only when its parent reaps it.
+    async fn matching_processes_exit(mark: &str) -> bool {
         let is_there = || {
             let entries = std::fs::read_dir("/proc").unwrap().map_while(Result::ok);
             let mut lines =
@@ -190,39 +203,37 @@ mod tests {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(LONG_TIMEOUT, gone)
-            .await
-            .expect("all processes exit");
+        timeout(LONG_TIMEOUT, gone).await.is_ok()
     }
 
     #[tokio::test]
     async fn timeout_kills_command_and_its_children() {
-        // The duration is far longer than the test, and identifies its processes. `wait_for_processes_to_exit` panics
-        // if one of them survives.
-        let mark = format!("84{}", std::process::id());
+        // The duration is far longer than the test, and identifies its processes.
+        let unique_seconds = format!("84{}", std::process::id());
+        let time_limit = Duration::from_millis(200);
 
         for command in [
-            format!("sleep {mark} & sleep {mark}; true"),
+            format!("sleep {unique_seconds} & sleep {unique_seconds}; true"),
             // The shell exits, but its child keeps standard output open.
-            format!("sleep {mark} & echo 10.0.0.1"),
+            format!("sleep {unique_seconds} & echo 10.0.0.1"),
         ] {
-            assert!(
-                run(&command, Duration::from_millis(200), MAX_OUTPUT_BYTES)
-                    .await
-                    .is_err(),
-                "{command}"
-            );
-            wait_for_processes_to_exit(&mark).await;
-        }
+            let result = run(&command, time_limit, MAX_OUTPUT_BYTES).await;
 
-        // The caller cancels while the command is still running.
-        let command = format!("sleep {mark} & sleep {mark}; true");
-        let cancelled = run(&command, LONG_TIMEOUT, MAX_OUTPUT_BYTES);
-        assert!(
-            timeout(Duration::from_millis(200), cancelled)
-                .await
-                .is_err()
-        );
-        wait_for_processes_to_exit(&mark).await;
+            assert!(result.is_err(), "{command}");
+            assert!(matching_processes_exit(&unique_seconds).await, "{command}");
+        }
+    }
+
+    #[tokio::test]
+    async fn cancellation_kills_command_and_its_children() {
+        // The duration is far longer than the test, and identifies its processes.
+        let unique_seconds = format!("86{}", std::process::id());
+        let command = format!("sleep {unique_seconds} & sleep {unique_seconds}; true");
+
+        let running = run(&command, LONG_TIMEOUT, MAX_OUTPUT_BYTES);
+        let was_cancelled = timeout(Duration::from_millis(200), running).await.is_err();
+
+        assert!(was_cancelled);
+        assert!(matching_processes_exit(&unique_seconds).await);
     }
 }

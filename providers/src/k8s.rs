@@ -218,76 +218,87 @@ mod tests {
 
     #[test]
     fn lists_pods_that_are_starting_but_not_those_that_have_ended() {
-        let statuses = [
-            json!({"phase": "Pending", "podIP": "10.1.0.1", "hostIP": "10.0.0.1"}),
-            json!({"phase": "Running", "podIP": "fd00::2", "hostIP": "10.0.0.1"}),
-            json!({"phase": "Pending"}),
-            json!({"phase": "Failed", "podIP": "10.1.0.4", "hostIP": "10.0.0.4"}),
-        ];
-        let pod = |(number, status): (usize, _)| {
-            let pod = json!({"metadata": {"uid": "u", "labels": {"topology.kubernetes.io/zone": "a"}}, "status": status});
+        let metadata = json!({"uid": "u", "labels": {"topology.kubernetes.io/zone": "a"}});
+        let mut pods = BTreeMap::new();
+        for (name, status) in [
             (
-                format!("pod-{number}"),
-                Pod::from(&serde_json::from_value::<DynamicObject>(pod).unwrap()),
-            )
-        };
-        let pods = statuses.into_iter().enumerate().map(pod).collect();
-        let shown = |seeds: &Seeds| {
-            seeds
-                .addrs
-                .iter()
-                .map(ToString::to_string)
-                .collect::<Vec<_>>()
-        };
+                "pod-0",
+                json!({"phase": "Pending", "podIP": "10.1.0.1", "hostIP": "10.0.0.1"}),
+            ),
+            (
+                "pod-1",
+                json!({"phase": "Running", "podIP": "fd00::2", "hostIP": "10.0.0.1"}),
+            ),
+            ("pod-2", json!({"phase": "Pending"})),
+            (
+                "pod-3",
+                json!({"phase": "Failed", "podIP": "10.1.0.4", "hostIP": "10.0.0.4"}),
+            ),
+        ] {
+            let pod = parse_pod(json!({"metadata": metadata, "status": status}));
+            pods.insert(name.to_owned(), pod);
+        }
 
         let host_network = false;
-        let found = seeds(&pods, host_network, 7946);
-        assert_eq!(shown(&found), ["10.1.0.1:7946", "[fd00::2]:7946"]);
+        let port = 7946;
+        let found = seeds(&pods, host_network, port);
+        assert_eq!(addr_strings(&found), ["10.1.0.1:7946", "[fd00::2]:7946"]);
         assert_eq!(found.instances[&found.addrs[0]].zone.as_deref(), Some("a"));
 
-        // On the host's network, the two pods share the address of their node.
+        // On the host's network, pod-0 and pod-1 share the address of their node.
         let host_network = true;
-        assert_eq!(shown(&seeds(&pods, host_network, 1)), ["10.0.0.1:1"]);
+        let port = 1;
+        let found = seeds(&pods, host_network, port);
+        assert_eq!(addr_strings(&found), ["10.0.0.1:1"]);
 
-        assert_eq!(pending(&pods), ["the pod pod-2 has no address yet"]);
+        let warnings = pending(&pods);
+        assert_eq!(warnings, ["the pod pod-2 has no address yet"]);
     }
 
-    fn only_pod(pod: serde_json::Value) -> BTreeMap<String, Pod> {
+    fn addr_strings(seeds: &Seeds) -> Vec<String> {
+        seeds.addrs.iter().map(ToString::to_string).collect()
+    }
+
+    fn parse_pod(pod: serde_json::Value) -> Pod {
         let object: DynamicObject = serde_json::from_value(pod).unwrap();
-        [("pod".to_owned(), Pod::from(&object))].into()
+        Pod::from(&object)
     }
 
     #[test]
     fn pod_is_gone_once_it_is_deleted_or_has_ended() {
-        // The pod `relabelled` is still in the namespace, but no longer matches the selector.
-        let selected =
-            only_pod(json!({"metadata": {"uid": "evicted"}, "status": {"phase": "Failed"}}));
-        let all_uids = ["evicted", "relabelled"].map(str::to_owned).into();
+        let evicted =
+            parse_pod(json!({"metadata": {"uid": "evicted"}, "status": {"phase": "Failed"}}));
+        let pods_matching_selector = BTreeMap::from([("pod".to_owned(), evicted)]);
+        let uids_in_namespace = BTreeSet::from(["evicted", "relabelled"].map(str::to_owned));
+        let presence_of = |uid: &str| presence(uid, &pods_matching_selector, &uids_in_namespace);
 
-        assert_eq!(presence("deleted", &selected, &all_uids), Presence::Gone);
-        assert_eq!(presence("evicted", &selected, &all_uids), Presence::Gone);
-        assert_eq!(
-            presence("relabelled", &selected, &all_uids),
-            Presence::Exists
-        );
+        assert_eq!(presence_of("deleted"), Presence::Gone);
+        assert_eq!(presence_of("evicted"), Presence::Gone);
+
+        // This pod no longer matches the selector, but is still in the namespace.
+        assert_eq!(presence_of("relabelled"), Presence::Exists);
     }
 
-    /// The surviving pod shows that the members keep their data, so a deleted one can run again under another UID.
+    /// A StatefulSet with volumes recreates a deleted pod with its data, so that pod counts as existing. The provider
+    /// infers the kind of workload from the surviving pods.
     #[test]
     fn pod_of_a_statefulset_with_volumes_may_return() {
         let owner =
             json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "a", "uid": "a"});
-        let selected = only_pod(json!({
+        let stateful = json!({
             "metadata": {"uid": "survivor", "ownerReferences": [owner]},
             "spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "state"}}]},
-        }));
-        let uids_in_namespace = BTreeSet::new();
+        });
+        let stateless = json!({"metadata": {"uid": "survivor"}});
+        let uids_in_namespace = BTreeSet::from(["survivor".to_owned()]);
 
-        // A UID that the namespace lacks is normally `Gone`. `Exists` means that the pod may run again.
-        assert_eq!(
-            presence("deleted", &selected, &uids_in_namespace),
-            Presence::Exists
-        );
+        for (survivor, expected) in [(stateful, Presence::Exists), (stateless, Presence::Gone)] {
+            let pods = BTreeMap::from([("pod".to_owned(), parse_pod(survivor.clone()))]);
+
+            let deleted_pod = presence("deleted-uid", &pods, &uids_in_namespace);
+
+            assert_eq!(deleted_pod, expected, "{survivor}");
+        }
     }
 
     #[test]

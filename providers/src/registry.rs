@@ -422,10 +422,10 @@ mod tests {
         let manifest = include_str!("../Cargo.toml");
 
         for name in NAMES.into_iter().filter(|name| *name != "static") {
-            assert!(
-                manifest.contains(&format!("\n{} = [", feature(name))),
-                "{name}"
-            );
+            let feature_name = feature(name);
+            let feature_definition = format!("\n{feature_name} = [");
+
+            assert!(manifest.contains(&feature_definition), "{name}");
         }
     }
 }

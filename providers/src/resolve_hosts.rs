@@ -145,18 +145,23 @@ mod tests {
 
     const DEFAULT_PORT: u16 = 1;
 
-    /// Returns a name with an overlong label, so that its lookup fails before any DNS query is sent.
-    fn unresolvable_address() -> Address {
+    fn unvalidated_address(name: &str) -> Address {
         Address {
-            host: Host::Name(HostName::unchecked("a".repeat(64))),
+            host: Host::Name(HostName::unchecked(name.to_owned())),
             port: None,
         }
     }
 
     #[tokio::test]
     async fn failed_lookup_is_a_warning_if_others_succeed() {
+        // A label has at most 63 characters, so this lookup fails without a DNS query.
+        let overlong = "a".repeat(64);
+
         let seeds = HostNameResolver::new(DEFAULT_PORT)
-            .look_up(&[unresolvable_address(), "10.0.0.1:2".parse().unwrap()])
+            .look_up(&[
+                unvalidated_address(&overlong),
+                "10.0.0.1:2".parse().unwrap(),
+            ])
             .await
             .unwrap();
 
@@ -165,25 +170,31 @@ mod tests {
             panic!("{seeds:?}")
         };
 
-        // The unresolvable name is one label of 64 letters.
-        let expected = format!("{}: the name cannot be looked up: ", "a".repeat(64));
+        let expected = format!("{overlong}: the name cannot be looked up: ");
         assert!(warning.starts_with(&expected), "{warning}");
     }
 
     #[tokio::test]
     async fn fails_if_no_name_resolves() {
+        // A label has at most 63 characters, so these lookups fail without a DNS query.
+        let first = "a".repeat(64);
+        let second = "b".repeat(64);
+        let addresses = [unvalidated_address(&first), unvalidated_address(&second)];
+
         let error = HostNameResolver::new(DEFAULT_PORT)
-            .look_up(&[unresolvable_address(), unresolvable_address()])
+            .look_up(&addresses)
             .await
             .unwrap_err();
 
-        // Both failures are reported on one line.
+        for name in [first, second] {
+            let failure = format!("{name}: the name cannot be looked up: ");
+            assert!(error.contains(&failure), "{name}: {error}");
+        }
         assert_eq!(error.lines().count(), 1, "{error}");
     }
 
-    /// Simulates lookups that take the given numbers of milliseconds, and returns the indexes of those that finish in
-    /// time.
-    async fn indexes_finished_in_time(resolver: &HostNameResolver, took: &[u64]) -> Vec<usize> {
+    /// Simulates a poll whose lookups take these numbers of milliseconds, and returns those that finish in time.
+    async fn poll_with_lookups_taking(resolver: &HostNameResolver, took: &[u64]) -> Vec<u64> {
         let lookups = stream::iter(took.iter().enumerate()).map(async |(index, took)| {
             timeout(Duration::from_millis(*took), std::future::pending::<()>())
                 .await
@@ -195,7 +206,7 @@ mod tests {
             .await;
         let mut indexes: Vec<_> = answers.into_iter().map(|(index, _)| index).collect();
         indexes.sort_unstable();
-        indexes
+        indexes.into_iter().map(|index| took[index]).collect()
     }
 
     /// A poll stops waiting after the soft timeout, once it has an address. If the previous poll also exceeded the soft
@@ -211,26 +222,29 @@ mod tests {
         let slow_ms = 200;
         let hanging_ms = 60_000;
 
-        // Each call is one poll, with a lookup of each given duration. It returns the positions of those that finished.
-        let finished = indexes_finished_in_time(&resolver, &[instant_ms, slow_ms]).await;
-        assert_eq!(finished, [0], "the first poll skips slow lookups");
+        let finished = poll_with_lookups_taking(&resolver, &[instant_ms, slow_ms]).await;
+        assert_eq!(finished, [instant_ms], "the first poll skips slow lookups");
 
-        let finished = indexes_finished_in_time(&resolver, &[instant_ms, slow_ms]).await;
-        assert_eq!(finished, [0, 1], "the next poll waits for all");
+        let finished = poll_with_lookups_taking(&resolver, &[instant_ms, slow_ms]).await;
+        assert_eq!(
+            finished,
+            [instant_ms, slow_ms],
+            "the next poll waits for all"
+        );
 
         // After a fast poll, the resolver no longer waits for all.
-        let finished = indexes_finished_in_time(&resolver, &[instant_ms, instant_ms]).await;
-        assert_eq!(finished, [0, 1]);
+        let finished = poll_with_lookups_taking(&resolver, &[instant_ms, instant_ms]).await;
+        assert_eq!(finished, [instant_ms, instant_ms]);
 
-        let finished = indexes_finished_in_time(&resolver, &[slow_ms, hanging_ms]).await;
-        assert_eq!(finished, [0], "it waits for the first address");
+        let finished = poll_with_lookups_taking(&resolver, &[slow_ms, hanging_ms]).await;
+        assert_eq!(finished, [slow_ms], "it waits only for the first address");
 
         // The last poll was slow, so the next one waits even for the hanging lookup.
         let resolver = HostNameResolver {
             hard_timeout: Duration::from_millis(100),
             ..resolver
         };
-        let finished = indexes_finished_in_time(&resolver, &[instant_ms, hanging_ms]).await;
-        assert_eq!(finished, [0], "the hard timeout ends the wait");
+        let finished = poll_with_lookups_taking(&resolver, &[instant_ms, hanging_ms]).await;
+        assert_eq!(finished, [instant_ms], "the hard timeout ends the wait");
     }
 }

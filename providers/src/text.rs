@@ -366,7 +366,7 @@ mod tests {
 
     #[test]
     fn text_over_the_limit_loses_its_middle() {
-        // The limit is in bytes, half for each end. A two-byte `ü` does not fit beside `a` or `b`, and is not split.
+        // The limit is in bytes, half for each end. A two-byte `ü` does not fit with `a` or `b`, and is not split.
         let limit = 4;
 
         assert_eq!(abridged("abcd", limit), "abcd");

@@ -341,7 +341,7 @@ mod tests {
             assert_eq!(addr_strings(&answer), ["10.0.0.2:1"], "{addr}");
             assert_eq!(answer.warnings, [warning], "{addr}");
 
-            // Without a valid address beside it, the poll fails.
+            // If it is the only address, the poll fails.
             let alone = check(seeds(&[addr]), Reach::All).unwrap_err();
             assert_eq!(
                 alone,
@@ -362,8 +362,13 @@ mod tests {
             "127.0.0.1:2",
             "[::1]:2",
         ];
+        let valid_for = Some(Duration::from_secs(1));
+        let polled = Seeds {
+            valid_for,
+            ..seeds(&listed)
+        };
 
-        let answer = check(seeds(&listed), Reach::All).unwrap();
+        let answer = check(polled, Reach::All).unwrap();
 
         assert_eq!(
             addr_strings(&answer),
@@ -376,9 +381,7 @@ mod tests {
             ]
         );
         assert!(answer.warnings.is_empty(), "{answer:?}");
-
-        // The provider's validity period, which `seeds` sets to one second, is passed on unchanged.
-        assert_eq!(answer.valid_for, Some(Duration::from_secs(1)));
+        assert_eq!(answer.valid_for, valid_for);
     }
 
     #[test]
@@ -416,12 +419,11 @@ mod tests {
     #[test]
     fn limits_addresses_and_warnings() {
         let one_too_many = (0..=MAX_ADDRS).map(|n| {
-            SocketAddr::from((
-                [10, 0, u8::try_from(n >> 8).unwrap(), n.to_le_bytes()[0]],
-                1,
-            ))
+            let [high, low] = u16::try_from(n).unwrap().to_be_bytes();
+            SocketAddr::from(([10, 0, high, low], 1))
         });
-        let warnings = (0..100)
+        let provider_warnings = 100;
+        let warnings = (0..provider_warnings)
             .map(|n| format!("{n} {}\n", "long ".repeat(1_000)))
             .collect();
 
@@ -437,11 +439,11 @@ mod tests {
 
         assert_eq!(answer.addrs.len(), MAX_ADDRS);
 
-        // The dropped address adds a warning. Of those 101, the first 16 are kept, and a last line counts the rest.
-        assert_eq!(answer.warnings.len(), MAX_WARNINGS + 1);
+        // The dropped address adds a warning. The first 16 are kept, and a last line counts the rest.
+        let omitted = provider_warnings + 1 - 16;
         assert_eq!(
-            answer.warnings.last().map(String::as_str),
-            Some("85 more warnings")
+            answer.warnings[MAX_WARNINGS..],
+            [format!("{omitted} more warnings")]
         );
 
         // The extra character is the ellipsis.

@@ -23,7 +23,7 @@ use crate::{
 pub(crate) const REGION_AND_CREDENTIALS: &str =
     "region=us-east-1 access_key_id=any secret_access_key=any";
 /// The start of the error that a poll returns when no region is configured.
-const NO_REGION: &str = "error: aws: no region in the spec, AWS_REGION, a profile, ECS or instance metadata: add region=REGION (";
+const NO_REGION_ERROR_PREFIX: &str = "error: aws: no region in the spec, AWS_REGION, a profile, ECS or instance metadata: add region=REGION (";
 /// An EC2 `DescribeInstances` response with no instances.
 const NO_INSTANCES: &str =
     "<DescribeInstancesResponse><reservationSet/></DescribeInstancesResponse>";
@@ -83,7 +83,7 @@ fn filters_and_paginates_270_instances() {
     fleet.assert_finds("tag.chronik=serv*", "private_v4", &server);
     let any_case = |instance: &Value| server(instance) || tag(instance, "chronik", "Server");
     let found = fleet.assert_finds("tag.chronik=?erver", "private_v4", &any_case);
-    assert_eq!(found.addrs, 275);
+    assert_eq!(found.addrs, 270 + 5);
 
     // An instance must have all of the tags.
     let prod = |instance: &Value| server(instance) && tag(instance, "env", "prod");
@@ -111,31 +111,27 @@ fn filters_and_paginates_270_instances() {
         "private_v4",
         &running_or_stopped,
     );
-    assert_eq!(found.addrs, 274);
+    assert_eq!(found.addrs, 270 + 4);
 
-    // `addr_type` selects public IPv4 or IPv6 addresses, with a warning about instances that have none. A tag without a
-    // match finds nothing, and `port` applies to every address.
-    assert_address_types_no_match_and_port(&fleet, &server);
-}
-
-fn assert_address_types_no_match_and_port(fleet: &Fleet, server: &dyn Fn(&Value) -> bool) {
-    let bare = vec!["warning: 260 of 270 instances have no public_v4 address".to_owned()];
+    // `addr_type` selects the kind of address. Only ten of the servers have a public IPv4 address.
+    let warnings = vec!["warning: 260 of 270 instances have no public_v4 address".to_owned()];
     let public = fleet.assert_finds(
         "tag.chronik=server addr_type=public_v4",
         "public_v4",
-        server,
+        &server,
     );
     assert_eq!(
         public,
         FleetPollSummary {
             addrs: 10,
-            warnings: bare
+            warnings
         }
     );
 
+    // Three other instances have two public IPv6 addresses each, and no private one.
     let v6 = |instance: &Value| instance["tags"]["chronik"] == "v6";
     let all = FleetPollSummary {
-        addrs: 6,
+        addrs: 3 * 2,
         warnings: vec![],
     };
     assert_eq!(
@@ -154,6 +150,7 @@ fn assert_address_types_no_match_and_port(fleet: &Fleet, server: &dyn Fn(&Value)
     assert!(nobody.addrs.is_empty(), "{nobody:?}");
     assert!(nobody.stderr_lines.is_empty(), "{nobody:?}");
 
+    // `port` applies to every address.
     let port = fleet.poll("tag.env=prod port=1");
     assert_eq!(port.addrs.len(), 5, "{port:?}");
     for addr in &port.addrs {
@@ -167,10 +164,10 @@ fn assert_address_types_no_match_and_port(fleet: &Fleet, server: &dyn Fn(&Value)
 fn distinguishes_wrong_credentials_from_missing_permission() {
     let moto = Moto::start();
     let users = moto.fill("users", &[]);
-    let key = |user: &str, half: &str| users[user][half].as_str().unwrap().to_owned();
-    let poll = |id: &str, secret: &str, more: &str| {
+    let key = |user: &str, field: &str| users[user][field].as_str().unwrap().to_owned();
+    let poll = |id: &str, secret: &str, extra_keys: &str| {
         let spec = format!(
-            "provider=aws tag.chronik=server endpoint={} region=us-east-1 access_key_id={id} secret_access_key={secret:?} {more}",
+            "provider=aws tag.chronik=server endpoint={} region=us-east-1 access_key_id={id} secret_access_key={secret:?} {extra_keys}",
             moto.url
         );
         discover(
@@ -182,8 +179,14 @@ fn distinguishes_wrong_credentials_from_missing_permission() {
 
     let id = key("reader", "id");
     let secret = key("reader", "secret");
-    assert_eq!(poll(&id, &secret, "").addrs.len(), 1);
-    assert_eq!(poll(&id, "env:CHRONIK_SECRET", "").addrs.len(), 1);
+    for valid_secret in [secret.as_str(), "env:CHRONIK_SECRET"] {
+        let output = poll(&id, valid_secret, "");
+        assert_eq!(
+            output.addrs.len(),
+            1,
+            "the reader finds the instance: {output:?}"
+        );
+    }
 
     let wrong = "error: aws: the credentials are wrong: check access key, secret and session token, and this \
         host's clock (AuthFailure: AWS was not able to validate the provided access credentials, HTTP 401";
@@ -204,13 +207,14 @@ fn distinguishes_wrong_credentials_from_missing_permission() {
     );
 }
 
-/// Checks that only tasks of the requested ECS cluster and family are found.
+/// moto, the mock of ECS, runs three tasks. Each is named `FAMILY TAG`, after its family and the value of its tag
+/// `chronik`. Only `other a` is in the cluster `two`.
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn filters_ecs_tasks_by_family_cluster_and_tag() {
     let moto = Moto::start();
-    let made = moto.fill("tasks", &[]);
-    let addr = |task: &str| made[task][0].as_str().unwrap().to_owned() + ":7946";
+    let ips_by_task = moto.fill("tasks", &[]);
+    let addr = |task: &str| ips_by_task[task][0].as_str().unwrap().to_owned() + ":7946";
     let poll = |keys: &str| {
         let output = discover(
             &format!(
@@ -227,7 +231,6 @@ fn filters_ecs_tasks_by_family_cluster_and_tag() {
             .collect::<std::collections::BTreeSet<_>>()
     };
 
-    // Each task is named for its family and the value of its tag `chronik`. Only the last is in the cluster `two`.
     let [chronik_a, chronik_b, other_a] = ["chronik a", "chronik b", "other a"].map(addr);
     assert_eq!(
         poll("ecs_family=chronik"),
@@ -241,7 +244,7 @@ fn filters_ecs_tasks_by_family_cluster_and_tag() {
     assert_eq!(poll("tag.chronik=a ecs_family=chronik"), [chronik_a].into());
     assert_eq!(poll("ecs_family=nobody"), [].into());
 
-    let unknown = discover(
+    let unknown_cluster = discover(
         &format!(
             "provider=aws service=ecs ecs_family=a ecs_cluster=none endpoint={} {REGION_AND_CREDENTIALS}",
             moto.url
@@ -250,7 +253,7 @@ fn filters_ecs_tasks_by_family_cluster_and_tag() {
         &[],
     );
     assert!(
-        single_error_line(&unknown, EXIT_POLL_FAILED)
+        single_error_line(&unknown_cluster, EXIT_POLL_FAILED)
             .starts_with("error: aws: ECS refused the request (ClusterNotFoundException")
     );
 }
@@ -264,7 +267,8 @@ fn reads_region_and_role_from_instance_metadata() {
         assert!(signed.contains("Credential=ASIAROLE/"), "{signed}");
         assert!(signed.contains("/us-east-1/ec2/"), "{signed}");
         assert_eq!(token, "session");
-        assert!(request.body.contains("MaxResults=1000"), "{}", request.body);
+        let default_page_size = "MaxResults=1000";
+        assert!(request.body.contains(default_page_size), "{}", request.body);
         Reply::Response(200, "", ONE_INSTANCE.to_owned())
     });
 
@@ -284,11 +288,9 @@ fn reads_region_and_role_from_instance_metadata() {
     assert_eq!(output.addrs, ["10.0.0.1:7946"; 3]);
     assert_eq!(ec2.requests(), 3);
     assert_eq!(ec2.connections(), 1, "one client for all polls");
-    assert_eq!(
-        imds.requests(),
-        4,
-        "region and credentials are asked for once: token, region, role, credentials"
-    );
+
+    let fetched_once = ["metadata token", "region", "role name", "credentials"];
+    assert_eq!(imds.requests(), fetched_once.len());
 }
 
 #[test]
@@ -320,11 +322,10 @@ fn reports_that_no_source_has_a_region() {
         &[("AWS_EC2_METADATA_DISABLED", "true")],
     );
 
-    // `NO_REGION` is the start of the error, "no region in the spec, AWS_REGION, …", up to an opening parenthesis.
-    let reason = "AWS_EC2_METADATA_DISABLED disables instance metadata)";
     assert_eq!(
         single_error_line(&output, EXIT_POLL_FAILED),
-        format!("{NO_REGION}{reason}")
+        "error: aws: no region in the spec, AWS_REGION, a profile, ECS or instance metadata: add region=REGION \
+         (AWS_EC2_METADATA_DISABLED disables instance metadata)"
     );
 }
 
@@ -349,7 +350,7 @@ fn finds_region_and_role_that_appear_after_startup() {
     let [region, role] = output.stderr_lines.as_slice() else {
         panic!("{:?}", output.stderr_lines)
     };
-    assert!(region.starts_with(NO_REGION), "{region}");
+    assert!(region.starts_with(NO_REGION_ERROR_PREFIX), "{region}");
     assert!(
         role.starts_with("error: aws: no credentials in the spec,"),
         "{role}"
@@ -359,62 +360,62 @@ fn finds_region_and_role_that_appear_after_startup() {
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn reports_why_credentials_are_unavailable() {
-    let good = write_temp_file("good", "[profile a]\n");
-    let broken = write_temp_file("broken", "garbage\n[profile x\n");
-    let assert_fails = |keys: &str, env: &[(&str, &str)], message: &str| {
-        let spec = format!("provider=aws tag.a=b region=us-east-1 {keys}");
-        let output = discover(
-            &spec,
-            ONE_POLL,
-            &[&[("AWS_EC2_METADATA_DISABLED", "true")], env].concat(),
-        );
+    let valid_config = write_temp_file("good", "[profile a]\n");
+    let broken_config = write_temp_file("broken", "garbage\n[profile x\n");
+    let closed_url = format!("http://127.0.0.1:{}/x", crate::daemon::free_port());
+    let undefined = "profile `nope` was not defined: could not find source profile nope";
+
+    for (spec_keys, mut env, error_start) in [
+        (
+            "",
+            vec![
+                ("AWS_PROFILE", "nope"),
+                ("AWS_CONFIG_FILE", valid_config.as_str()),
+            ],
+            format!(
+                "no credentials in the spec, the AWS_* environment, a profile, a web identity, ECS or instance \
+                 metadata: give the instance a role that allows ec2:DescribeInstances ({undefined}"
+            ),
+        ),
+        (
+            "profile=nope",
+            vec![("AWS_CONFIG_FILE", valid_config.as_str())],
+            format!(
+                "the profile `nope` provides no credentials: check the AWS configuration files ({undefined}"
+            ),
+        ),
+        (
+            "",
+            vec![("AWS_CONFIG_FILE", broken_config.as_str())],
+            format!(
+                "the AWS configuration files cannot be parsed: error parsing {broken_config} on line 1"
+            ),
+        ),
+        (
+            "",
+            vec![
+                ("AWS_WEB_IDENTITY_TOKEN_FILE", "/no/such"),
+                ("AWS_ROLE_ARN", "arn:aws:iam::1:role/x"),
+            ],
+            "AWS_WEB_IDENTITY_TOKEN_FILE=/no/such cannot be read: No such file".to_owned(),
+        ),
+        (
+            "",
+            vec![("AWS_CONTAINER_CREDENTIALS_FULL_URI", closed_url.as_str())],
+            format!("the container's credential service at {closed_url} returned no credentials ("),
+        ),
+    ] {
+        env.push(("AWS_EC2_METADATA_DISABLED", "true"));
+        let spec = format!("provider=aws tag.a=b region=us-east-1 {spec_keys}");
+
+        let output = discover(&spec, ONE_POLL, &env);
+
         let line = single_error_line(&output, EXIT_POLL_FAILED);
         assert!(
-            line.starts_with(&format!("error: aws: {message}")),
-            "{line}"
+            line.starts_with(&format!("error: aws: {error_start}")),
+            "{env:?}: {line}"
         );
-    };
-
-    // The environment, and then the spec, names a profile that does not exist.
-    let undefined = "profile `nope` was not defined: could not find source profile nope";
-    let nothing = "no credentials in the spec, the AWS_* environment, a profile, a web identity, ECS or instance metadata: \
-        give the instance a role that allows ec2:DescribeInstances (";
-    assert_fails(
-        "",
-        &[("AWS_PROFILE", "nope"), ("AWS_CONFIG_FILE", &good)],
-        &format!("{nothing}{undefined}"),
-    );
-
-    let named = "the profile `nope` provides no credentials: check the AWS configuration files (";
-    assert_fails(
-        "profile=nope",
-        &[("AWS_CONFIG_FILE", &good)],
-        &format!("{named}{undefined}"),
-    );
-
-    let unreadable =
-        format!("the AWS configuration files cannot be parsed: error parsing {broken} on line 1");
-    assert_fails("", &[("AWS_CONFIG_FILE", &broken)], &unreadable);
-
-    let web = [
-        ("AWS_WEB_IDENTITY_TOKEN_FILE", "/no/such"),
-        ("AWS_ROLE_ARN", "arn:aws:iam::1:role/x"),
-    ];
-    assert_fails(
-        "",
-        &web,
-        "AWS_WEB_IDENTITY_TOKEN_FILE=/no/such cannot be read: No such file",
-    );
-
-    // Nothing listens at the address of the container's credential service.
-    let port = crate::daemon::free_port();
-    let ecs = format!("http://127.0.0.1:{port}/x");
-    let service = format!("the container's credential service at {ecs} returned no credentials (");
-    assert_fails(
-        "",
-        &[("AWS_CONTAINER_CREDENTIALS_FULL_URI", &ecs)],
-        &service,
-    );
+    }
 }
 
 #[test]
@@ -438,26 +439,26 @@ fn region_sources_are_tried_in_order() {
         ),
         _ => Reply::Response(404, "", String::new()),
     });
-    let imds = imds::start(Role::Attached).url();
+    let imds_in_us_east_1 = imds::start(Role::Attached).url();
     let ecs = ecs.url() + "/v4/x";
     let profile = "region = ap-south-1\naws_access_key_id = AKIAPROFILE\naws_secret_access_key = x";
     let config = write_temp_file("region", &format!("[profile there]\n{profile}\n"));
     let always = [
-        ("AWS_EC2_METADATA_SERVICE_ENDPOINT", imds.as_str()),
+        (
+            "AWS_EC2_METADATA_SERVICE_ENDPOINT",
+            imds_in_us_east_1.as_str(),
+        ),
         ("AWS_CONFIG_FILE", config.as_str()),
     ];
 
     let region_used = |keys: &str, env: &[(&str, &str)]| {
         let spec = format!("provider=aws tag.a=b endpoint={} {keys}", ec2.url());
         let output = discover(&spec, ONE_POLL, &[&always, env].concat());
-        let line = single_error_line(&output, EXIT_POLL_FAILED).to_owned();
-        line.split("Seen: ")
-            .nth(1)
-            .unwrap_or(&line)
-            .split(',')
-            .next()
-            .unwrap()
-            .to_owned()
+        // The error quotes EC2's reply as `Seen: REGION, HTTP 400`.
+        let line = single_error_line(&output, EXIT_POLL_FAILED);
+        let (_, reply) = line.split_once("Seen: ").expect(line);
+        let (region, _) = reply.split_once(',').expect(line);
+        region.to_owned()
     };
     let task = ("ECS_CONTAINER_METADATA_URI_V4", ecs.as_str());
     let aws_region = ("AWS_REGION", "us-west-2");
@@ -532,8 +533,8 @@ fn spec_profile_overrides_environment_keys() {
         )
     };
 
-    // The exit code 0 means that an address was found, so the profile's key was used.
     let named = poll("profile=there");
+    assert_eq!(named.addrs, ["10.0.0.1:7946"], "{named:?}");
     assert_eq!(named.code, 0, "{named:?}");
     assert_eq!(named.stderr_lines.len(), 0, "{named:?}");
 
@@ -570,7 +571,7 @@ async fn instance_metadata_timeout_suggests_hop_limit() {
     // Without a region in the spec, the request for the region times out.
     let output = discover("provider=aws tag.a=b", ONE_POLL, &env);
     let line = single_error_line(&output, EXIT_POLL_FAILED);
-    assert!(line.starts_with(NO_REGION), "{line}");
+    assert!(line.starts_with(NO_REGION_ERROR_PREFIX), "{line}");
     assert!(line.ends_with(hint), "{line}");
 }
 
@@ -606,18 +607,21 @@ async fn rereads_secret_file_after_rejection() {
 
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
-fn aws_polls_share_a_cluster_wide_rate_limit() {
+fn aws_declares_its_poll_intervals_and_a_shared_quota() {
     let default_port = 1;
     let spec = Spec::parse("provider=aws tag.a=b").unwrap();
 
     let cadence = spec.connect(default_port).unwrap().cadence();
 
-    // With `rationed: true`, the provider declares that all agents share one rate limit. `floor` is the minimum poll
-    // interval, and `settled` the interval once the agent has found its peers.
-    let wanted = Cadence {
-        floor: Duration::from_secs(15),
-        settled: Duration::from_secs(300),
-        rationed: true,
-    };
-    assert_eq!(cadence, wanted);
+    let minimum_interval = Duration::from_secs(15);
+    let interval_after_joining = Duration::from_secs(300);
+    let agents_share_one_quota = true;
+    assert_eq!(
+        cadence,
+        Cadence {
+            floor: minimum_interval,
+            settled: interval_after_joining,
+            rationed: agents_share_one_quota
+        }
+    );
 }

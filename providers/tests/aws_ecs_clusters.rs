@@ -11,58 +11,79 @@ use crate::{
     http_double::{HttpDouble, Reply, Request},
 };
 
-const CLUSTERS: usize = 40;
+const CLUSTERS_IN_ACCOUNT: usize = 40;
 
-/// A first poll has found servers in two of the account's 40 ECS clusters. The task of cluster N has the address
-/// 10.0.0.N.
+/// The account has 40 ECS clusters. To save API calls, a refresh searches only those in which the last poll found
+/// servers, and one other.
 #[tokio::test]
 async fn refresh_searches_the_matching_clusters_and_one_more() {
-    let account = Account::polled_with_servers_in(&["3", "20"]).await;
+    let server_clusters = ["3", "20"];
+    let account = Account::polled_with_servers_in(&server_clusters).await;
     let calls_before = account.ecs.requests();
 
-    for _ in 0..10 {
-        assert_eq!(account.refresh().await, ["10.0.0.3", "10.0.0.20"]);
+    let refreshes = 10;
+    for _ in 0..refreshes {
+        assert_eq!(
+            account.refreshed_ips().await,
+            server_clusters.map(task_ip_in)
+        );
     }
 
-    // The clusters are listed once. Searching one takes two calls, to list and to describe its tasks, so six calls per
-    // refresh mean three clusters: the two with servers and one more.
-    assert_eq!(account.ecs.requests() - calls_before, 1 + 10 * 6);
+    let list_clusters_calls = 1;
+    let searches = refreshes * (server_clusters.len() + 1);
+    let calls_per_search = ["ListTasks", "DescribeTasks"].len();
+    assert_eq!(
+        account.ecs.requests() - calls_before,
+        list_clusters_calls + searches * calls_per_search
+    );
 }
 
-/// Each refresh searches one further ECS cluster in turn. The task of cluster N has the address 10.0.0.N.
+/// A refresh searches the ECS clusters with known servers, and one of the others in turn.
 #[tokio::test]
 async fn refresh_finds_another_cluster_within_one_round() {
-    let account = Account::polled_with_servers_in(&["3"]).await;
+    let old_cluster = "3";
+    let new_cluster = "1";
+    let account = Account::polled_with_servers_in(&[old_cluster]).await;
 
-    // After the first poll, a server starts in cluster 1. A round is one refresh for each of the account's clusters.
-    account.run_task("1", "server");
-    for _ in 0..CLUSTERS {
-        account.refresh().await;
+    account.run_task_with_role(new_cluster, "server");
+    for _ in 0..CLUSTERS_IN_ACCOUNT {
+        account.provider.refresh().await.unwrap();
     }
 
-    assert_eq!(account.refresh().await, ["10.0.0.1", "10.0.0.3"]);
+    assert_eq!(
+        account.refreshed_ips().await,
+        [task_ip_in(new_cluster), task_ip_in(old_cluster)]
+    );
 }
 
-/// Unlike a refresh, a full poll searches every ECS cluster. The task of cluster N has the address 10.0.0.N.
+/// Unlike a refresh, `discover` searches every ECS cluster of the account.
 #[tokio::test]
 async fn discover_finds_another_cluster_at_once() {
-    let account = Account::polled_with_servers_in(&["3"]).await;
+    let old_cluster = "3";
+    let new_cluster = "20";
+    let account = Account::polled_with_servers_in(&[old_cluster]).await;
 
-    account.run_task("20", "server");
+    account.run_task_with_role(new_cluster, "server");
     let seeds = account.provider.discover().await.unwrap();
 
-    assert_eq!(ips(&seeds), ["10.0.0.3", "10.0.0.20"]);
+    assert_eq!(
+        ips(&seeds),
+        [task_ip_in(old_cluster), task_ip_in(new_cluster)]
+    );
 }
 
-/// The only ECS cluster with a known server is deleted. The task of cluster N has the address 10.0.0.N.
+/// A refresh normally searches few ECS clusters. If the only one with a known server is deleted, a single refresh must
+/// still find the server in another.
 #[tokio::test]
 async fn refresh_follows_the_tasks_out_of_a_deleted_cluster() {
-    let account = Account::polled_with_servers_in(&["3"]).await;
+    let old_cluster = "3";
+    let new_cluster = "20";
+    let account = Account::polled_with_servers_in(&[old_cluster]).await;
 
-    account.run_task("20", "server");
-    account.delete_cluster("3");
+    account.run_task_with_role(new_cluster, "server");
+    account.delete_cluster(old_cluster);
 
-    assert_eq!(account.refresh().await, ["10.0.0.20"]);
+    assert_eq!(account.refreshed_ips().await, [task_ip_in(new_cluster)]);
 }
 
 /// The tag `role` of each cluster's only task. A cluster's name is the last byte of that task's address.
@@ -90,18 +111,18 @@ impl Account {
             provider,
         };
 
-        for number in 1..=CLUSTERS {
-            account.run_task(&number.to_string(), "web");
+        for number in 1..=CLUSTERS_IN_ACCOUNT {
+            account.run_task_with_role(&number.to_string(), "web");
         }
         for cluster in clusters {
-            account.run_task(cluster, "server");
+            account.run_task_with_role(cluster, "server");
         }
 
         account.provider.discover().await.unwrap();
         account
     }
 
-    fn run_task(&self, cluster: &str, role: &'static str) {
+    fn run_task_with_role(&self, cluster: &str, role: &'static str) {
         self.roles.send_modify(|roles| {
             roles.insert(cluster.to_owned(), role);
         });
@@ -113,9 +134,13 @@ impl Account {
         });
     }
 
-    async fn refresh(&self) -> Vec<String> {
+    async fn refreshed_ips(&self) -> Vec<String> {
         ips(&self.provider.refresh().await.unwrap())
     }
+}
+
+fn task_ip_in(cluster: &str) -> String {
+    format!("10.0.0.{cluster}")
 }
 
 fn ips(seeds: &Seeds) -> Vec<String> {
@@ -140,7 +165,7 @@ fn reply(request: &Request, roles: &Roles) -> Reply {
         return respond(200, json!({"taskArns": [cluster]}));
     }
 
-    let address = json!({"name": "privateIPv4Address", "value": format!("10.0.0.{cluster}")});
+    let address = json!({"name": "privateIPv4Address", "value": task_ip_in(cluster)});
     let task = json!({
         "taskArn": cluster,
         "lastStatus": "RUNNING",

@@ -19,7 +19,7 @@ pub(crate) fn provider(url: &str) -> Box<dyn Discover> {
 }
 
 /// Polls, and asserts that the poll fails with a one-line error of at most 400 characters plus an ellipsis.
-async fn assert_poll_fails(provider: &dyn Discover) -> DiscoverError {
+async fn poll_expecting_error(provider: &dyn Discover) -> DiscoverError {
     let error = provider.discover().await.unwrap_err();
     assert!(!error.message.contains('\n'), "{error}");
     assert!(error.message.chars().count() <= 401, "{error}");
@@ -154,7 +154,7 @@ async fn classifies_error_responses_and_recovers() {
         });
         let provider = provider(&ec2.url());
 
-        let error = assert_poll_fails(provider.as_ref()).await;
+        let error = poll_expecting_error(provider.as_ref()).await;
         assert!(error.message.starts_with(message), "{message}: {error}");
         assert_eq!(error.kind, kind, "{error}");
         assert_eq!(ec2.requests(), attempts, "{error}");
@@ -169,7 +169,7 @@ async fn reports_unreachable_endpoint_and_recovers() {
     let client = provider(&format!("http://127.0.0.1:{port}"));
 
     // Nothing listens on the port yet.
-    let refused = assert_poll_fails(client.as_ref()).await;
+    let refused = poll_expecting_error(client.as_ref()).await;
     let message = "EC2 cannot be reached: check region and endpoint (";
     assert!(refused.message.starts_with(message), "{refused}");
     assert!(refused.message.contains("Connection refused"), "{refused}");
@@ -177,19 +177,31 @@ async fn reports_unreachable_endpoint_and_recovers() {
 
     let _up = HttpDouble::start_at(port, |_, _| one_instance_reply());
     assert_poll_succeeds(client.as_ref()).await;
+}
 
+#[tokio::test]
+async fn reports_endpoint_whose_name_does_not_resolve() {
     // The label is too long, so the lookup fails before any name server is queried.
-    let unknown =
-        assert_poll_fails(provider(&format!("http://{}.test", "a".repeat(64))).as_ref()).await;
-    assert!(unknown.message.starts_with(message), "{unknown}");
-    assert!(unknown.message.contains("lookup"), "{unknown}");
-    assert_eq!(unknown.kind, FailureKind::Unavailable);
+    let client = provider(&format!("http://{}.test", "a".repeat(64)));
 
-    // The server does not speak TLS.
-    let plain = HttpDouble::start(|_, _| Reply::Close);
-    let tls = assert_poll_fails(provider(&plain.url().replace("http", "https")).as_ref()).await;
-    assert!(tls.message.starts_with(message), "{tls}");
-    assert_eq!(tls.kind, FailureKind::Unavailable);
+    let error = poll_expecting_error(client.as_ref()).await;
+
+    let message = "EC2 cannot be reached: check region and endpoint (";
+    assert!(error.message.starts_with(message), "{error}");
+    assert!(error.message.contains("lookup"), "{error}");
+    assert_eq!(error.kind, FailureKind::Unavailable);
+}
+
+#[tokio::test]
+async fn reports_https_endpoint_without_tls() {
+    let plain_http = HttpDouble::start(|_, _| Reply::Close);
+    let client = provider(&plain_http.url().replace("http", "https"));
+
+    let error = poll_expecting_error(client.as_ref()).await;
+
+    let message = "EC2 cannot be reached: check region and endpoint (";
+    assert!(error.message.starts_with(message), "{error}");
+    assert_eq!(error.kind, FailureKind::Unavailable);
 }
 
 #[tokio::test]
@@ -198,7 +210,7 @@ async fn reports_connect_timeout_and_recovers() {
     let hole = BlackHole::open().await;
     let client = provider(&hole.url);
 
-    let error = assert_poll_fails(client.as_ref()).await;
+    let error = poll_expecting_error(client.as_ref()).await;
     let message = "EC2 cannot be reached: is there a route to it (NAT gateway, VPC endpoint)? (";
     assert!(error.message.starts_with(message), "{error}");
 
@@ -220,7 +232,7 @@ async fn reports_response_timeout_and_recovers() {
     });
     let client = provider(&ec2.url());
 
-    let error = assert_poll_fails(client.as_ref()).await;
+    let error = poll_expecting_error(client.as_ref()).await;
     assert!(
         error.message.starts_with("no answer from EC2 in time ("),
         "{error}"
@@ -242,12 +254,13 @@ async fn failed_page_fails_the_whole_poll() {
     });
     let client = provider(&ec2.url());
 
-    let error = assert_poll_fails(client.as_ref()).await;
+    let error = poll_expecting_error(client.as_ref()).await;
     assert_eq!(
         error.message,
         "EC2 refused the request (InvalidNextToken: Said so., HTTP 400)"
     );
 
+    // EC2 answers the next poll normally.
     assert_poll_succeeds(client.as_ref()).await;
 }
 
@@ -257,7 +270,7 @@ async fn failed_page_fails_the_whole_poll() {
 async fn reports_untrusted_endpoint_certificate() {
     let ec2 = HttpDouble::start_tls(&Identity::new("nobody"), |_, _| one_instance_reply());
 
-    let error = assert_poll_fails(provider(&ec2.url()).as_ref()).await;
+    let error = poll_expecting_error(provider(&ec2.url()).as_ref()).await;
 
     // The rest of the message names the system's CA bundle, whose path varies.
     let message = "the certificate of EC2 is not trusted: is there a CA bundle at ";
@@ -280,8 +293,10 @@ fn page_with_next_token(token: &str) -> Reply {
 
 #[tokio::test]
 async fn endless_pages_fail_the_poll_at_the_limit() {
-    let endless = HttpDouble::start(|_, earlier_requests| {
-        if earlier_requests < 200 {
+    // Every page of the first poll points to another. After that, EC2 answers normally.
+    let page_limit = 200;
+    let endless = HttpDouble::start(move |_, earlier_requests| {
+        if earlier_requests < page_limit {
             page_with_next_token(&format!("t{earlier_requests}"))
         } else {
             one_instance_reply()
@@ -289,12 +304,12 @@ async fn endless_pages_fail_the_poll_at_the_limit() {
     });
     let client = provider(&endless.url());
 
-    let error = assert_poll_fails(client.as_ref()).await;
+    let error = poll_expecting_error(client.as_ref()).await;
     assert_eq!(
         error.message,
         "EC2 returned too many pages: stopped after 200; check that the endpoint is an EC2 API"
     );
-    assert_eq!(endless.requests(), 200);
+    assert_eq!(endless.requests(), page_limit);
 
     assert_poll_succeeds(client.as_ref()).await;
 }

@@ -1,51 +1,52 @@
 //! Tests which of EC2's answers prove that an instance and its data are gone.
 
-use chronik_providers::{Discover, DiscoverError};
+use chronik_providers::{Discover, Spec};
 
 use crate::{
+    aws::REGION_AND_CREDENTIALS,
     aws_faults::{error_document, provider},
     http_double::{HttpDouble, Reply},
 };
 
-/// The instance and its volume in the stored format: account, region and id.
-const INSTANCE_AND_VOLUME: [&str; 2] = ["111/us-east-1/i-1", "111/us-east-1/vol-1"];
-const DISK: &str =
+const VOL_1_ATTACHED: &str =
     "<blockDeviceMapping><item><ebs><volumeId>vol-1</volumeId></ebs></item></blockDeviceMapping>";
 
-/// EC2 describes the instance i-1 in each state, with or without its volume. While an instance starts or terminates,
-/// its list of volumes may be incomplete, and is not used.
+/// EC2 describes the instance i-1 of the account 111 in us-east-1. While an instance starts or terminates, its list of
+/// volumes may be incomplete, and is not used.
 #[tokio::test]
 async fn lists_volumes_only_while_they_are_attached() {
-    // `DISK` is the XML that attaches the volume vol-1.
-    for (state, disk, is_known) in [
-        ("running", DISK, true),
-        ("stopped", DISK, true),
-        ("running", "", false),
-        ("pending", DISK, false),
-        ("shutting-down", DISK, false),
-        ("terminated", "", false),
-    ] {
-        let found = provider_receiving(instance(state, disk))
-            .volumes(&["i-1".to_owned()])
-            .await
-            .unwrap();
+    let no_volume = "";
+    let references = vec![
+        "111/us-east-1/i-1".to_owned(),
+        "111/us-east-1/vol-1".to_owned(),
+    ];
 
-        // If the volumes are known, the entry has references to i-1 and vol-1. Otherwise, i-1 has no entry.
-        let expected = is_known.then(|| INSTANCE_AND_VOLUME.map(str::to_owned).to_vec());
-        assert_eq!(found.get("i-1"), expected.as_ref(), "{state} {disk}");
+    for (state, volumes, expected) in [
+        ("running", VOL_1_ATTACHED, Some(&references)),
+        ("stopped", VOL_1_ATTACHED, Some(&references)),
+        ("running", no_volume, None),
+        ("pending", VOL_1_ATTACHED, None),
+        ("shutting-down", VOL_1_ATTACHED, None),
+        ("terminated", no_volume, None),
+    ] {
+        let provider = provider_receiving(instance_reply_with(state, volumes));
+
+        let by_instance = provider.volumes(&["i-1".to_owned()]).await.unwrap();
+
+        assert_eq!(by_instance.get("i-1"), expected, "{state} {volumes}");
     }
 }
 
-/// Each row has EC2's replies about an instance and its volume, and what remains of them. `None` means that both are
-/// gone.
+/// `remains` asks EC2 about an instance and its recorded volume. It says what still exists, or `None` if both are gone.
 #[tokio::test]
 async fn instance_and_volume_must_both_be_gone() {
-    let kept = Some("its volume vol-1 still exists");
+    let recorded = ["111/us-east-1/i-1", "111/us-east-1/vol-1"].map(str::to_owned);
+    let volume_remains = Some("its volume vol-1 still exists");
 
-    for (case, instance, volume, expected) in [
+    for (case, about_instance, about_volume, expected) in [
         (
             "terminated, volume unknown",
-            instance("terminated", ""),
+            instance_reply("terminated"),
             volume_not_found(),
             None,
         ),
@@ -58,75 +59,89 @@ async fn instance_and_volume_must_both_be_gone() {
         (
             "volume deleted",
             instance_not_found(),
-            volume("deleted"),
+            volume_reply("deleted"),
             None,
         ),
         (
             "volume detached",
             instance_not_found(),
-            volume("available"),
-            kept,
+            volume_reply("available"),
+            volume_remains,
         ),
         (
             "volume in use",
-            instance("terminated", ""),
-            volume("in-use"),
-            kept,
+            instance_reply("terminated"),
+            volume_reply("in-use"),
+            volume_remains,
         ),
         (
             "stopped",
-            instance("stopped", ""),
+            instance_reply("stopped"),
             volume_not_found(),
             Some("its instance i-1 is stopped"),
         ),
         (
             "shutting down",
-            instance("shutting-down", ""),
+            instance_reply("shutting-down"),
             volume_not_found(),
             Some("its instance i-1 is shutting-down"),
         ),
     ] {
-        let remaining = remains(&INSTANCE_AND_VOLUME, instance, volume)
-            .await
-            .unwrap();
+        let provider = provider_with_replies(about_instance, about_volume);
+
+        let remaining = provider.remains("i-1", &recorded).await.unwrap();
 
         assert_eq!(remaining.as_deref(), expected, "{case}");
     }
 }
 
-/// EC2 answers "not found" for i-1 and its volume in the account 111 and the region us-east-1. That proves nothing if
-/// the stored references (`ACCOUNT/REGION/ID`) point elsewhere or are incomplete. `remains` then returns `Some` reason,
-/// whereas `None` would confirm that both are gone.
+/// The provider uses the account 111 in us-east-1, where EC2 finds neither i-1 nor vol-1. That proves them gone only if
+/// both were recorded there, as `ACCOUNT/REGION/ID`.
 #[tokio::test]
 async fn absence_counts_only_in_the_recorded_account_and_region() {
-    for references in [
-        &["222/us-east-1/i-1", "222/us-east-1/vol-1"][..],
-        &["111/eu-west-1/i-1", "111/eu-west-1/vol-1"],
-        &["111/us-east-1/i-1", "222/us-east-1/vol-1"],
-        &["111/us-east-1/i-2", "111/us-east-1/vol-1"],
-        &["111/us-east-1/i-1", "vol-1"],
-        &[],
+    for (recorded, is_proven_gone) in [
+        (vec!["111/us-east-1/i-1", "111/us-east-1/vol-1"], true),
+        // Another account or region.
+        (vec!["222/us-east-1/i-1", "222/us-east-1/vol-1"], false),
+        (vec!["111/eu-west-1/i-1", "111/eu-west-1/vol-1"], false),
+        (vec!["111/us-east-1/i-1", "222/us-east-1/vol-1"], false),
+        // Another instance, or an incomplete record.
+        (vec!["111/us-east-1/i-2", "111/us-east-1/vol-1"], false),
+        (vec!["111/us-east-1/i-1", "vol-1"], false),
+        (vec![], false),
     ] {
-        let remaining = remains(references, instance_not_found(), volume_not_found())
-            .await
-            .unwrap();
+        let recorded: Vec<_> = recorded.into_iter().map(str::to_owned).collect();
+        let provider = provider_with_replies(instance_not_found(), volume_not_found());
 
-        assert!(remaining.is_some(), "{references:?}");
+        let what_may_remain = provider.remains("i-1", &recorded).await.unwrap();
+
+        assert_eq!(what_may_remain.is_none(), is_proven_gone, "{recorded:?}");
     }
-
-    // These references are correct, but a response without instances does not show which account answered.
-    let empty_account = provider_receiving(response("DescribeInstances", "<reservationSet/>"));
-    let references = INSTANCE_AND_VOLUME.map(str::to_owned);
-    let remaining = empty_account.remains("i-1", &references).await.unwrap();
-    assert!(remaining.is_some());
 }
 
-/// If EC2's reply about the instance or its volume is a refusal or says nothing, they must not count as gone.
+/// The provider learns its account from the owner of any listed instance. Without one, it may be in the wrong account.
+#[tokio::test]
+async fn empty_account_does_not_prove_that_an_instance_is_gone() {
+    let recorded = ["111/us-east-1/i-1", "111/us-east-1/vol-1"].map(str::to_owned);
+    let no_instances = response("DescribeInstances", "<reservationSet/>");
+    let provider = provider_receiving(no_instances);
+
+    let reason_for_doubt = provider.remains("i-1", &recorded).await.unwrap();
+
+    assert_eq!(
+        reason_for_doubt.unwrap(),
+        "EC2 lists no matching instance, so this may not be the account 111/us-east-1"
+    );
+}
+
+/// `remains` asks EC2 whether an instance or its recorded volume still exists. If one is not found but the reply about
+/// the other is a refusal or empty, it must fail instead of reporting both as gone.
 #[tokio::test]
 async fn failed_request_is_no_proof() {
+    let recorded = ["111/us-east-1/i-1", "111/us-east-1/vol-1"].map(str::to_owned);
     let denied = || Reply::Response(403, "", error_document("UnauthorizedOperation"));
 
-    for (instance, volume, expected) in [
+    for (about_instance, about_volume, expected) in [
         (
             denied(),
             volume_not_found(),
@@ -143,17 +158,18 @@ async fn failed_request_is_no_proof() {
             "did not say whether vol-1 exists",
         ),
     ] {
-        let error = remains(&INSTANCE_AND_VOLUME, instance, volume)
-            .await
-            .unwrap_err();
+        let provider = provider_with_replies(about_instance, about_volume);
+
+        let error = provider.remains("i-1", &recorded).await.unwrap_err();
 
         assert!(error.message.contains(expected), "{expected}: {error}");
     }
 }
 
 #[tokio::test]
-async fn inventory_includes_stopped_instances_or_fails() {
+async fn inventory_includes_stopped_instances() {
     let ec2 = HttpDouble::start(|request, _| {
+        // The request's filter must allow every state but `terminated`.
         let states = [
             "=pending",
             "=running",
@@ -164,19 +180,25 @@ async fn inventory_includes_stopped_instances_or_fails() {
         for state in states {
             assert!(request.body.contains(state), "{state}: {}", request.body);
         }
-        instance("stopped", "<privateIpAddress>10.0.0.1</privateIpAddress>")
+        instance_reply_with("stopped", "<privateIpAddress>10.0.0.1</privateIpAddress>")
     });
 
     assert_eq!(
         provider(&ec2.url()).inventory().await.unwrap().addrs,
         ["10.0.0.1:7946".parse().unwrap()]
     );
+}
 
-    // An inventory must be complete, so an instance without an address fails it.
-    let error = provider_receiving(instance("stopped", ""))
+/// An inventory must be complete, so it cannot skip the instance.
+#[tokio::test]
+async fn inventory_fails_if_an_instance_has_no_address() {
+    let without_address = instance_reply("stopped");
+
+    let error = provider_receiving(without_address)
         .inventory()
         .await
         .unwrap_err();
+
     assert_eq!(
         error.message,
         "the list may be incomplete: 1 of 1 instances have no private_v4 address"
@@ -195,30 +217,32 @@ async fn lists_running_instances_whatever_their_tags() {
         ("terminated", vec![]),
     ] {
         let ec2 = HttpDouble::start(move |request, _| {
-            // The provider's spec has the filter `tag.a=b`, which this request must leave out.
             assert!(!request.body.contains("tag"), "{}", request.body);
-            instance(state, "")
+            instance_reply(state)
         });
+        let spec_with_tag_filter = format!(
+            "provider=aws tag.a=b endpoint={} {REGION_AND_CREDENTIALS}",
+            ec2.url()
+        );
+        let provider = Spec::parse(&spec_with_tag_filter)
+            .unwrap()
+            .connect(7946)
+            .unwrap();
 
-        let running = provider(&ec2.url()).running(&ids).await.unwrap();
+        let running = provider.running(&ids).await.unwrap();
 
         assert_eq!(running, expected, "{state}");
     }
 }
 
-/// Asks about i-1 in the account 111, which gives these replies for the instance and its volume.
-async fn remains(
-    references: &[&str],
-    by_id: Reply,
-    volume: Reply,
-) -> Result<Option<String>, DiscoverError> {
+/// Returns a provider for the account 111 in us-east-1, where EC2 gives these replies about i-1 and vol-1.
+fn provider_with_replies(about_instance: Reply, about_volume: Reply) -> Box<dyn Discover> {
     let ec2 = HttpDouble::start(move |request, _| match &request.body {
-        body if body.contains("VolumeId.1=vol-1") => volume.clone(),
-        body if body.contains("InstanceId.1=i-1") => by_id.clone(),
-        _ => instance("running", ""),
+        body if body.contains("VolumeId.1=vol-1") => about_volume.clone(),
+        body if body.contains("InstanceId.1=i-1") => about_instance.clone(),
+        _ => instance_reply("running"),
     });
-    let references: Vec<_> = references.iter().map(ToString::to_string).collect();
-    provider(&ec2.url()).remains("i-1", &references).await
+    provider(&ec2.url())
 }
 
 fn provider_receiving(reply: Reply) -> Box<dyn Discover> {
@@ -233,7 +257,11 @@ fn response(operation: &str, content: &str) -> Reply {
     )
 }
 
-fn instance(state: &str, details: &str) -> Reply {
+fn instance_reply(state: &str) -> Reply {
+    instance_reply_with(state, "")
+}
+
+fn instance_reply_with(state: &str, details: &str) -> Reply {
     let content = format!(
         "<reservationSet><item><ownerId>111</ownerId><instancesSet><item><instanceId>i-1</instanceId>\
          <instanceState><name>{state}</name></instanceState>{details}</item></instancesSet></item></reservationSet>"
@@ -241,7 +269,7 @@ fn instance(state: &str, details: &str) -> Reply {
     response("DescribeInstances", &content)
 }
 
-fn volume(state: &str) -> Reply {
+fn volume_reply(state: &str) -> Reply {
     let content = format!(
         "<volumeSet><item><volumeId>vol-1</volumeId><status>{state}</status></item></volumeSet>"
     );

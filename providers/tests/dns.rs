@@ -22,6 +22,8 @@ const ZONE_TTL: u64 = 300;
 /// The TTL of the AAAA record of `n1.svc.test`, which is shorter than that of its A record.
 const N1_TTL: u64 = 20;
 
+const NO_WARNINGS: &[&str] = &[];
+
 async fn discover_once(spec: &str) -> Result<Seeds, DiscoverError> {
     Spec::parse(spec)
         .unwrap()
@@ -51,66 +53,62 @@ fn failure(message: &str) -> Result<Seeds, DiscoverError> {
     })
 }
 
-/// Returns the expected seeds of `_gossip._udp.svc.test`, lowest priority first. The TTL comes from one of the AAAA
-/// records.
-fn gossip_seeds() -> Seeds {
-    seeds(
-        &[
-            "10.0.0.1:7001",
-            "10.0.0.2:7002",
-            "[fd00::1]:7001",
-            "[fd00::3]:7003",
-        ],
-        N1_TTL,
-        &[],
-    )
-}
-
-/// Looks up each kind of SRV record in the test zone. A result has the targets' addresses, the shortest TTL of the
-/// records involved, and a warning for each target without an address.
+/// In the test zone, `_gossip` has the targets n1 (IPv4 and IPv6), n2 (IPv4) and n3 (IPv6), and `_alias` is a CNAME for
+/// it. The result has the shortest TTL of all records involved, which is that of n1.
 #[tokio::test]
 #[ignore = "needs name servers: tests/run --all"]
 async fn resolves_srv_records() {
     let knot = Knot::start();
-    let resolve = |name| {
-        let spec = knot.spec(name);
-        async move { discover_once(&spec).await }
-    };
+    let addrs = [
+        "10.0.0.1:7001",
+        "10.0.0.2:7002",
+        "[fd00::1]:7001",
+        "[fd00::3]:7003",
+    ];
 
-    // The targets of `_gossip` are n1, n2 and n3. `gossip_seeds` has their four addresses, lowest priority first.
-    assert_eq!(resolve("_gossip._udp.svc.test").await, Ok(gossip_seeds()));
-    assert_eq!(
-        resolve("_gossip._udp.svc.test.").await,
-        Ok(gossip_seeds()),
-        "a final dot"
-    );
-    assert_eq!(
-        resolve("_alias._udp.svc.test").await,
-        Ok(gossip_seeds()),
-        "an alias for the service"
-    );
+    for name in [
+        "_gossip._udp.svc.test",
+        "_gossip._udp.svc.test.",
+        "_alias._udp.svc.test",
+    ] {
+        let found = discover_once(&knot.spec(name)).await;
+
+        assert_eq!(found, Ok(seeds(&addrs, N1_TTL, NO_WARNINGS)), "{name}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs name servers: tests/run --all"]
+async fn resolves_srv_records_with_aliased_target_no_target_or_zero_ttl() {
+    let knot = Knot::start();
 
     // The target of `_target` is a CNAME for n1, which has these two addresses.
-    let target = seeds(&["10.0.0.1:7001", "[fd00::1]:7001"], N1_TTL, &[]);
+    let target = seeds(&["10.0.0.1:7001", "[fd00::1]:7001"], N1_TTL, NO_WARNINGS);
     assert_eq!(
-        resolve("_target._udp.svc.test").await,
+        discover_once(&knot.spec("_target._udp.svc.test")).await,
         Ok(target),
         "an alias for the target"
     );
 
     // The only target of `_none` is `.`, which means that the service is not offered.
     assert_eq!(
-        resolve("_none._udp.svc.test").await,
-        Ok(seeds(&[], ZONE_TTL, &[])),
+        discover_once(&knot.spec("_none._udp.svc.test")).await,
+        Ok(seeds(&[], ZONE_TTL, NO_WARNINGS)),
         "not offered"
     );
 
     // The SRV record of `_zero` has a TTL of zero, and points to n2.
     let zero_ttl = 0;
     assert_eq!(
-        resolve("_zero._udp.svc.test").await,
-        Ok(seeds(&["10.0.0.2:7001"], zero_ttl, &[]))
+        discover_once(&knot.spec("_zero._udp.svc.test")).await,
+        Ok(seeds(&["10.0.0.2:7001"], zero_ttl, NO_WARNINGS))
     );
+}
+
+#[tokio::test]
+#[ignore = "needs name servers: tests/run --all"]
+async fn unresolvable_srv_target_is_a_warning_unless_it_is_the_only_one() {
+    let knot = Knot::start();
 
     // `_part` has the target n1, and three that do not resolve.
     let part = seeds(
@@ -126,38 +124,53 @@ async fn resolves_srv_records() {
         ],
     );
     assert_eq!(
-        resolve("_part._udp.svc.test").await,
+        discover_once(&knot.spec("_part._udp.svc.test")).await,
         Ok(part),
         "some targets have no address"
     );
 
     // The only target of `_lost` does not exist.
     let lost = "no target of _lost._udp.svc.test. has an address: missing.svc.test. does not exist (NXDOMAIN)";
-    assert_eq!(resolve("_lost._udp.svc.test").await, failure(lost));
+    assert_eq!(
+        discover_once(&knot.spec("_lost._udp.svc.test")).await,
+        failure(lost)
+    );
+}
 
-    // The response with 120 targets does not fit into a datagram.
+#[tokio::test]
+#[ignore = "needs name servers: tests/run --all"]
+async fn resolves_srv_response_that_is_too_large_for_a_datagram() {
+    let knot = Knot::start();
+
+    // In the test zone, `_many` has 120 targets with these addresses.
     let many: Vec<_> = (1..=120).map(|n| format!("10.1.0.{n}:7946")).collect();
     let many: Vec<_> = many.iter().map(String::as_str).collect();
     assert_eq!(
-        resolve("_many._udp.svc.test").await,
-        Ok(seeds(&many, ZONE_TTL, &[])),
+        discover_once(&knot.spec("_many._udp.svc.test")).await,
+        Ok(seeds(&many, ZONE_TTL, NO_WARNINGS)),
         "over TCP"
     );
+}
+
+#[tokio::test]
+#[ignore = "needs name servers: tests/run --all"]
+async fn failed_srv_query_fails_the_poll() {
+    let knot = Knot::start();
 
     // The name is missing, its zone is broken, or the server does not have the zone.
     assert_eq!(
-        resolve("_x._udp.svc.test").await,
+        discover_once(&knot.spec("_x._udp.svc.test")).await,
         failure("_x._udp.svc.test. does not exist (NXDOMAIN)")
     );
     assert_eq!(
-        resolve("_x._udp.servfail.test").await,
+        discover_once(&knot.spec("_x._udp.servfail.test")).await,
         failure(&format!(
             "no name server answers for _x._udp.servfail.test.: {} returned SERVFAIL",
             knot.addr()
         ))
     );
     assert_eq!(
-        resolve("_x._udp.foreign.test").await,
+        discover_once(&knot.spec("_x._udp.foreign.test")).await,
         failure(&format!(
             "no name server answers for _x._udp.foreign.test.: {} returned REFUSED",
             knot.addr()
@@ -165,7 +178,11 @@ async fn resolves_srv_records() {
     );
 
     // Two aliases point at each other.
-    assert!(resolve("_loop._udp.svc.test").await.is_err());
+    assert!(
+        discover_once(&knot.spec("_loop._udp.svc.test"))
+            .await
+            .is_err()
+    );
 }
 
 /// In the test zone, n1 has both record types, n2 only A, and n3 only AAAA. `alias` is a CNAME for n1.
@@ -180,19 +197,27 @@ async fn resolves_a_and_aaaa_records() {
 
     assert_eq!(
         resolve("n1.svc.test", "").await,
-        Ok(seeds(&["10.0.0.1:7946", "[fd00::1]:7946"], N1_TTL, &[]))
+        Ok(seeds(
+            &["10.0.0.1:7946", "[fd00::1]:7946"],
+            N1_TTL,
+            NO_WARNINGS
+        ))
     );
     assert_eq!(
         resolve("n2.svc.test", "port=1").await,
-        Ok(seeds(&["10.0.0.2:1"], ZONE_TTL, &[]))
+        Ok(seeds(&["10.0.0.2:1"], ZONE_TTL, NO_WARNINGS))
     );
     assert_eq!(
         resolve("n3.svc.test", "").await,
-        Ok(seeds(&["[fd00::3]:7946"], ZONE_TTL, &[]))
+        Ok(seeds(&["[fd00::3]:7946"], ZONE_TTL, NO_WARNINGS))
     );
     assert_eq!(
         resolve("alias.svc.test", "").await,
-        Ok(seeds(&["10.0.0.1:7946", "[fd00::1]:7946"], N1_TTL, &[]))
+        Ok(seeds(
+            &["10.0.0.1:7946", "[fd00::1]:7946"],
+            N1_TTL,
+            NO_WARNINGS
+        ))
     );
 
     assert_eq!(
@@ -217,23 +242,23 @@ async fn zone_change_appears_on_next_poll() {
     let spec = knot.spec("_live._udp.svc.test");
     let provider = Spec::parse(&spec).unwrap().connect(7946).unwrap();
 
-    // At first, the service's only target is n1, which has two addresses.
+    // At first, the service's only target is n1, which has two addresses. The host n2 has 10.0.0.2.
     let ttl = 5;
-    let first = seeds(&["10.0.0.1:7001", "[fd00::1]:7001"], ttl, &[]);
-    assert_eq!(provider.discover().await, Ok(first));
+    let only_n1 = seeds(&["10.0.0.1:7001", "[fd00::1]:7001"], ttl, NO_WARNINGS);
+    assert_eq!(provider.discover().await, Ok(only_n1));
 
     knot.update("add _live._udp.svc.test. 5 SRV 0 0 7002 n2.svc.test.");
-    let both = seeds(
+    let n1_and_n2 = seeds(
         &["10.0.0.1:7001", "10.0.0.2:7002", "[fd00::1]:7001"],
         ttl,
-        &[],
+        NO_WARNINGS,
     );
-    assert_eq!(provider.discover().await, Ok(both));
+    assert_eq!(provider.discover().await, Ok(n1_and_n2));
 
     knot.update("delete _live._udp.svc.test. SRV 0 0 7001 n1.svc.test.");
     assert_eq!(
         provider.discover().await,
-        Ok(seeds(&["10.0.0.2:7002"], ttl, &[]))
+        Ok(seeds(&["10.0.0.2:7002"], ttl, NO_WARNINGS))
     );
 }
 
@@ -253,7 +278,7 @@ async fn recovers_after_name_server_restart() {
     knot.resume();
     assert_eq!(
         provider.discover().await,
-        Ok(seeds(&["10.0.0.2:7001"], ttl, &[]))
+        Ok(seeds(&["10.0.0.2:7001"], ttl, NO_WARNINGS))
     );
 }
 
@@ -264,14 +289,22 @@ async fn resolves_through_caching_forwarder() {
     let knot = Knot::start();
     let dnsmasq = Dnsmasq::start(&knot);
 
-    // The first lookup fills the cache for the second. `gossip_seeds` has the service's addresses in the zone, and
-    // `N1_TTL` is the shortest TTL of their records.
+    // These are the addresses of `_gossip` in the zone, and `N1_TTL` is the shortest TTL of their records.
+    let addrs = [
+        "10.0.0.1:7001",
+        "10.0.0.2:7002",
+        "[fd00::1]:7001",
+        "[fd00::3]:7003",
+    ];
+    let in_zone = seeds(&addrs, N1_TTL, NO_WARNINGS);
+
+    // The first lookup fills the cache for the second.
     for cache in ["cold", "warm"] {
         let seeds = discover_once(&dnsmasq.spec("_gossip._udp.svc.test"))
             .await
             .unwrap();
 
-        assert_eq!(seeds.addrs, gossip_seeds().addrs, "{cache}");
+        assert_eq!(seeds.addrs, in_zone.addrs, "{cache}");
         assert!(seeds.warnings.is_empty(), "{cache}: {seeds:?}");
         assert!(
             seeds.valid_for <= Some(Duration::from_secs(N1_TTL)),
@@ -291,63 +324,59 @@ async fn resolves_through_caching_forwarder() {
 #[ignore = "needs name servers: tests/run --all"]
 async fn handles_misbehaving_name_servers() {
     let server = FaultNameServer::start();
-    let resolve = |name: &str| {
-        let spec = format!(
-            "provider=dns resolver=localhost:{} name={name}.bad.test",
-            server.port
-        );
-        async move { discover_once(&spec).await }
+    let port = server.port;
+    let no_answer = |name: &str, cause: &str| {
+        format!("no name server answers for {name}.bad.test.: 127.0.0.1:{port} {cause}")
     };
-    let message = |name: &str, message: &str| {
-        format!(
-            "no name server answers for {name}.bad.test.: 127.0.0.1:{} {message}",
-            server.port
-        )
-    };
-    let silent = |name: &str| failure(&message(name, "did not respond"));
-    let resolved = Ok(seeds(&[GOOD_ADDR], GOOD_TTL, &[]));
-
-    let (drop, wrong_id, garbage, first_lost, refused, truncated, only_a, mixed, mute) = tokio::join!(
-        resolve("drop"),
-        resolve("id"),
-        resolve("garbage"),
-        resolve("second"),
-        resolve("refused"),
-        resolve("cut"),
-        resolve("aonly"),
-        resolve("_mixed._udp"),
-        resolve("_mute._udp"),
-    );
-
-    // A response with the wrong id, or one that is not DNS, counts as no response.
-    assert_eq!(drop, silent("drop"));
-    assert_eq!(wrong_id, silent("id"));
-    assert_eq!(garbage, silent("garbage"));
-
-    assert_eq!(first_lost, resolved, "the first packet is lost");
-    assert_eq!(refused, failure(&message("refused", "returned REFUSED")));
-    assert_eq!(truncated, resolved, "truncated, so retried over TCP");
-
-    let half = seeds(
-        &[GOOD_ADDR],
-        GOOD_TTL,
-        &[&message("aonly", "did not respond")],
-    );
-    assert_eq!(only_a, Ok(half.clone()), "A is answered, AAAA is not");
-
-    // The service `_mixed` has a working target, `aonly` and `drop`. The service `_mute` has only `drop`.
-    let mut warnings = half.warnings.clone();
-    warnings.push(message("drop", "did not respond"));
-    assert_eq!(
-        mixed,
-        Ok(Seeds { warnings, ..half }),
-        "some targets are answered"
-    );
-    let lost = format!(
+    let timed_out = |name: &str| no_answer(name, "did not respond");
+    let resolved = |warnings: &[&str]| Ok(seeds(&[GOOD_ADDR], GOOD_TTL, warnings));
+    let no_target = format!(
         "no target of _mute._udp.bad.test. has an address: {}",
-        message("drop", "did not respond")
+        timed_out("drop")
     );
-    assert_eq!(mute, failure(&lost));
+
+    let cases = [
+        ("no response", "drop", failure(&timed_out("drop"))),
+        ("wrong query id", "id", failure(&timed_out("id"))),
+        (
+            "response is not DNS",
+            "garbage",
+            failure(&timed_out("garbage")),
+        ),
+        ("first packet lost", "second", resolved(NO_WARNINGS)),
+        (
+            "query refused",
+            "refused",
+            failure(&no_answer("refused", "returned REFUSED")),
+        ),
+        (
+            "truncated over UDP, complete over TCP",
+            "cut",
+            resolved(NO_WARNINGS),
+        ),
+        (
+            "A is answered, AAAA is not",
+            "aonly",
+            resolved(&[&timed_out("aonly")]),
+        ),
+        (
+            "SRV targets are a working one, `aonly` and `drop`",
+            "_mixed._udp",
+            resolved(&[&timed_out("aonly"), &timed_out("drop")]),
+        ),
+        (
+            "the only SRV target is `drop`",
+            "_mute._udp",
+            failure(&no_target),
+        ),
+    ];
+
+    let checks = cases.map(async |(fault, name, expected)| {
+        let spec = format!("provider=dns resolver=localhost:{port} name={name}.bad.test");
+
+        assert_eq!(discover_once(&spec).await, expected, "{fault}");
+    });
+    futures_util::future::join_all(checks).await;
 }
 
 /// Tests every way in which a name server can fail a poll: the error is one line, and the same provider succeeds once
@@ -398,7 +427,7 @@ async fn recovers_after_each_name_server_fault() {
     let providers = futures_util::future::join_all(failing_polls).await;
 
     server.disable_faults();
-    let good = Ok(seeds(&[GOOD_ADDR], GOOD_TTL, &[]));
+    let good = Ok(seeds(&[GOOD_ADDR], GOOD_TTL, NO_WARNINGS));
     for (name, provider) in providers {
         assert_eq!(provider.discover().await, good, "{name}");
     }
@@ -418,27 +447,34 @@ async fn reports_closed_name_server_port() {
     assert_eq!(result, failure(&message));
 }
 
-/// The queried name selects the server's faulty response.
 #[tokio::test]
 #[ignore = "needs name servers: tests/run --all"]
-async fn drops_unrelated_records_and_invalid_seeds() {
+async fn drops_unrelated_records() {
     let server = FaultNameServer::start();
 
-    // The response has `GOOD_ADDR` for this name, and an address for another name.
+    // The server answers `foreign` with `GOOD_ADDR`, and adds an A record of another name.
     let foreign = discover_once(&server.spec("foreign")).await;
-    assert_eq!(
-        foreign,
-        Ok(seeds(&[GOOD_ADDR], GOOD_TTL, &[])),
-        "an A record of another name"
-    );
+    assert_eq!(foreign, Ok(seeds(&[GOOD_ADDR], GOOD_TTL, NO_WARNINGS)));
+}
 
-    // The only address of this name is 0.0.0.0.
+#[tokio::test]
+#[ignore = "needs name servers: tests/run --all"]
+async fn name_blocked_by_a_dns_filter_fails_the_poll() {
+    let server = FaultNameServer::start();
+
+    // The server answers `blocked` with only 0.0.0.0.
     let blocked = discover_once(&server.spec("blocked")).await;
     let message = "none of the 1 addresses listed can be a seed: 0.0.0.0 is not a host address (DNS filters return it \
         for blocked names): ignored";
     assert_eq!(blocked, failure(message));
+}
 
-    // One of this service's two records has the port 0.
+#[tokio::test]
+#[ignore = "needs name servers: tests/run --all"]
+async fn drops_srv_record_with_port_0() {
+    let server = FaultNameServer::start();
+
+    // The server answers with two SRV records: one for `GOOD_ADDR`, and one with the port 0.
     let zero = discover_once(&server.spec("_zeroport._udp")).await;
     let warning = "10.9.0.1:0 has the invalid port 0: ignored";
     assert_eq!(zero, Ok(seeds(&[GOOD_ADDR], GOOD_TTL, &[warning])));
@@ -460,7 +496,7 @@ async fn ttl_is_unchanged_unless_high_bit_is_set() {
     ] {
         assert_eq!(
             discover_once(&server.spec(name)).await,
-            Ok(seeds(&[GOOD_ADDR], ttl, &[])),
+            Ok(seeds(&[GOOD_ADDR], ttl, NO_WARNINGS)),
             "{name}"
         );
     }

@@ -3,6 +3,7 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    process::Command,
 };
 
 use chronik_providers::{Discover, DiscoverError, FailureKind, Spec};
@@ -80,7 +81,7 @@ async fn rereads_replaced_file() {
 #[tokio::test]
 async fn follows_config_map_symlink_swap() {
     let folder = temp_folder("config-map");
-    for (version, addr) in [("1", "10.0.0.1"), ("2", "10.0.0.2")] {
+    for (version, addr) in [("v1", "10.0.0.1"), ("v2", "10.0.0.2")] {
         fs::create_dir_all(folder.join(version)).unwrap();
         fs::write(
             folder.join(version).join("seeds.json"),
@@ -88,58 +89,63 @@ async fn follows_config_map_symlink_swap() {
         )
         .unwrap();
     }
-    let link = |to: &str, name: &str| {
+    let point_symlink = |name: &str, target: &str| {
         let _ = fs::remove_file(folder.join("new"));
-        std::os::unix::fs::symlink(to, folder.join("new")).unwrap();
+        std::os::unix::fs::symlink(target, folder.join("new")).unwrap();
         fs::rename(folder.join("new"), folder.join(name)).unwrap();
     };
 
-    link("1", "..data");
-    link("..data/seeds.json", "seeds.json");
+    point_symlink("..data", "v1");
+    point_symlink("seeds.json", "..data/seeds.json");
+    // The spec's port replaces the one in the file.
     let provider = provider(&folder.join("seeds.json"), "port=7946");
     assert_eq!(poll_addrs(provider.as_ref()).await, ["10.0.0.1:7946"]);
 
-    link("2", "..data");
+    point_symlink("..data", "v2");
     assert_eq!(poll_addrs(provider.as_ref()).await, ["10.0.0.2:7946"]);
 }
 
 #[tokio::test]
 async fn reports_unreadable_or_invalid_file() {
-    let folder = temp_folder("told");
-    let path = folder.join("seeds");
-    let assert_fails = async |path: &Path, fault: &str| {
-        let error = poll_error(provider(path, "").as_ref()).await;
-        assert_eq!(error.message, format!("{} {fault}", path.display()));
-    };
+    let temp = tempfile::tempdir().unwrap();
+    let folder = temp.path().to_owned();
+    let device = PathBuf::from("/dev/null");
 
-    assert_fails(&folder, "cannot be read: it is a directory, not a file").await;
+    let pipe = folder.join("pipe");
+    let mkfifo = Command::new("mkfifo").arg(&pipe).status().unwrap();
+    assert!(mkfifo.success());
 
-    // Reading a pipe without a writer would block a thread forever, and a device may never reach end of file.
-    assert_fails(
-        Path::new("/dev/null"),
-        "cannot be read: it is a device, not a file",
-    )
-    .await;
+    let oversized = folder.join("oversized");
+    fs::write(&oversized, "x".repeat(4 * 1024 * 1024 + 1)).unwrap();
 
-    fs::write(&path, "x".repeat((4 << 20) + 1)).unwrap();
-    assert_fails(
-        &path,
-        "cannot be read: it is larger than the limit of 4 MiB",
-    )
-    .await;
+    let binary = folder.join("binary");
+    fs::write(&binary, b"\x7fELF\xff").unwrap();
 
-    fs::write(&path, b"\x7fELF\xff").unwrap();
-    assert_fails(
-        &path,
-        "cannot be read: line 1 is not valid UTF-8; save it as UTF-8",
-    )
-    .await;
+    for (path, cause) in [
+        (folder, "it is a directory, not a file"),
+        (device, "it is a device, not a file"),
+        (pipe, "it is a pipe, not a file"),
+        (oversized, "it is larger than the limit of 4 MiB"),
+        (binary, "line 1 is not valid UTF-8; save it as UTF-8"),
+    ] {
+        let error = provider(&path, "").discover().await.unwrap_err();
 
-    // One invalid entry beside a valid one is only a warning.
+        assert_eq!(
+            error.message,
+            format!("{} cannot be read: {cause}", path.display())
+        );
+    }
+}
+
+#[tokio::test]
+async fn invalid_entry_is_only_a_warning_if_another_is_valid() {
+    let path = temp_folder("invalid-entry").join("seeds");
     fs::write(&path, "10.0.0.1\n10.0.0.2:http\n").unwrap();
+
     let seeds = provider(&path, "").discover().await.unwrap();
+
     let warning = "line 2: `10.0.0.2:http` has a bad port: a port is a number from 1 to 65535";
-    assert_eq!(seeds.addrs.len(), 1);
+    assert_eq!(seeds.addrs, ["10.0.0.1:7946".parse().unwrap()]);
     assert_eq!(seeds.warnings, [warning]);
 }
 

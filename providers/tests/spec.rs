@@ -278,7 +278,7 @@ const MISTAKES: &[(&str, &str, &str)] = &[
 ];
 
 /// Parses `provider=` followed by `rest`, unless that provider is not in this build.
-fn parse_with_provider_prefix(rest: &str) -> Option<Result<Spec, SpecError>> {
+fn parse_if_provider_is_built(rest: &str) -> Option<Result<Spec, SpecError>> {
     Some(Spec::parse(&format!("provider={rest}")))
         .filter(|it| !matches!(it, Err(SpecError::NotBuilt { .. })))
 }
@@ -290,18 +290,17 @@ fn hints_lead_to_a_valid_spec() {
     // For example, `aws tag_name=a tag_value=b` gets the hint "did you mean `tag_key`?", and its correction is
     // `aws tag_key=a tag_value=b`.
     for (wrong, hint, corrected) in MISTAKES {
-        let Some(corrected) = parse_with_provider_prefix(corrected) else {
+        let Some(corrected) = parse_if_provider_is_built(corrected) else {
             continue;
         };
 
-        // `doubts` returns the spec's warnings.
-        assert_eq!(corrected.unwrap().doubts(), [""; 0], "{wrong}");
-
-        let error = parse_with_provider_prefix(wrong)
-            .unwrap()
+        let error = Spec::parse(&format!("provider={wrong}"))
             .unwrap_err()
             .to_string();
         assert!(error.ends_with(hint), "{wrong}: {error}");
+
+        let warnings = corrected.expect("the correction is valid").doubts();
+        assert!(warnings.is_empty(), "{wrong}: {warnings:?}");
     }
 }
 
@@ -313,9 +312,7 @@ fn other_name_for_a_provider_suggests_the_real_one() {
         ("GCP", "gce"),
         ("kubernetes", "k8s"),
     ] {
-        // The spec is `provider=NAME`. Only a known provider that is not in this build would give `None`.
-        let error = parse_with_provider_prefix(name)
-            .unwrap()
+        let error = Spec::parse(&format!("provider={name}"))
             .unwrap_err()
             .to_string();
 
@@ -403,7 +400,7 @@ fn doubtful_values_are_accepted_with_a_warning() {
         ),
     ] {
         // A provider that is not in this build is skipped.
-        let Some(spec) = parse_with_provider_prefix(rest) else {
+        let Some(spec) = parse_if_provider_is_built(rest) else {
             continue;
         };
         let doubts = spec.unwrap().doubts();
@@ -552,11 +549,6 @@ mod aws {
         }
     }
 
-    /// Asserts that an AWS spec with `keys` and the mandatory tag filter is rejected with the given error message.
-    fn assert_extra_keys_rejected(keys: &str, message: &str) {
-        assert_rejected(&format!("provider=aws tag.a=b {keys}"), message);
-    }
-
     #[test]
     fn accepts_go_discover_specs() {
         assert_canonical_form(
@@ -593,7 +585,6 @@ mod aws {
             "provider=aws: no task to look for: add ecs_family=NAME, or tag_key=KEY tag_value=VALUE",
         );
 
-        // The keys of each case are appended to the valid spec `provider=aws tag.a=b`.
         for (keys, problem) in [
             (
                 "service=ecs ecs_family=a page_size=5",
@@ -608,7 +599,10 @@ mod aws {
                 "ECS does not list the public IPv4 addresses of tasks: leave addr_type out",
             ),
         ] {
-            assert_extra_keys_rejected(keys, &format!("provider=aws: {problem}"));
+            assert_rejected(
+                &format!("provider=aws tag.a=b {keys}"),
+                &format!("provider=aws: {problem}"),
+            );
         }
     }
 
@@ -633,15 +627,20 @@ mod aws {
 
         let debug = format!("{:?}", Spec::parse(text).unwrap());
         assert!(!debug.to_lowercase().contains("hunter"), "{debug}");
+    }
 
-        // A printed spec cannot be used again, and a syntax error does not show the secret.
-        // These keys follow `provider=aws tag.a=b`, which the column includes.
-        assert_extra_keys_rejected(
-            "access_key_id=<redacted> secret_access_key=x",
+    #[test]
+    fn redacted_placeholder_is_rejected_as_a_secret() {
+        assert_rejected(
+            "provider=aws tag.a=b access_key_id=<redacted> secret_access_key=x",
             "access_key_id: this is the placeholder for a redacted secret: give the secret, env:NAME or file:PATH",
         );
-        assert_extra_keys_rejected(
-            "secret_access_key=hunter2=",
+    }
+
+    #[test]
+    fn syntax_error_does_not_show_the_secret() {
+        assert_rejected(
+            "provider=aws tag.a=b secret_access_key=hunter2=",
             "column 47: the value of `secret_access_key` has a `=` in it: quote it, as in secret_access_key=\"VALUE\", or put a space before the next key",
         );
     }
@@ -677,10 +676,8 @@ mod aws {
             "provider=aws: tag_value needs the tag's name: add tag_key=KEY",
         );
 
-        // `assert_extra_keys_rejected` appends its keys to `provider=aws tag.a=b`, which already filters on the tag
-        // `a`.
-        assert_extra_keys_rejected(
-            "tag_key=a tag_value=c",
+        assert_rejected(
+            "provider=aws tag.a=b tag_key=a tag_value=c",
             "provider=aws: tag_key=a and tag.a name the same tag: keep one",
         );
         assert_rejected(
@@ -691,54 +688,52 @@ mod aws {
             "provider=aws tag.=a",
             "unknown key `tag.` for provider=aws; did you mean `tag.KEY`?",
         );
-        assert_extra_keys_rejected(
-            "tag.a=c",
+        assert_rejected(
+            "provider=aws tag.a=b tag.a=c",
             "column 22: `tag.a` is given twice: keep one, or give a spec for each value to find the hosts of both",
         );
     }
 
     #[test]
     fn rejects_invalid_credential_combinations() {
-        // The keys of each case are appended to the valid spec `provider=aws tag.a=b`.
-        assert_extra_keys_rejected(
-            "access_key_id=a",
+        assert_rejected(
+            "provider=aws tag.a=b access_key_id=a",
             "provider=aws: access_key_id cannot be used alone: add secret_access_key",
         );
-        assert_extra_keys_rejected(
-            "secret_access_key=a",
+        assert_rejected(
+            "provider=aws tag.a=b secret_access_key=a",
             "provider=aws: secret_access_key cannot be used alone: add access_key_id",
         );
-        assert_extra_keys_rejected(
-            "session_token=a",
+        assert_rejected(
+            "provider=aws tag.a=b session_token=a",
             "provider=aws: session_token needs access keys: add access_key_id and secret_access_key",
         );
-        assert_extra_keys_rejected(
-            "profile=p session_token=a",
+        assert_rejected(
+            "provider=aws tag.a=b profile=p session_token=a",
             "provider=aws: profile and access keys are mutually exclusive: keep profile, or access_key_id and secret_access_key",
         );
     }
 
     #[test]
     fn rejects_invalid_values() {
-        // The keys of each case are appended to the valid spec `provider=aws tag.a=b`.
-        assert_extra_keys_rejected(
-            "addr_type=private",
+        assert_rejected(
+            "provider=aws tag.a=b addr_type=private",
             "provider=aws: addr_type: `private` is not an address type: the types are private_v4, public_v4, private_v6, \
              public_v6",
         );
-        assert_extra_keys_rejected(
-            "states=up",
+        assert_rejected(
+            "provider=aws tag.a=b states=up",
             "provider=aws: states: `up` is not an instance state: the states are pending, running, shutting-down, \
              stopped, stopping, terminated",
         );
-        assert_extra_keys_rejected(
-            "region=US",
+        assert_rejected(
+            "provider=aws tag.a=b region=US",
             "provider=aws: region: `US` is not a valid region: write one like us-east-1",
         );
 
         for size in ["4", "1001", "x"] {
-            assert_extra_keys_rejected(
-                &format!("page_size={size}"),
+            assert_rejected(
+                &format!("provider=aws tag.a=b page_size={size}"),
                 &format!(
                     "provider=aws: page_size: `{size}` is not a valid EC2 page size: use a number from 5 to 1000"
                 ),
@@ -753,8 +748,8 @@ mod aws {
             "http://u:p@h",
             "http://h?q",
         ] {
-            assert_extra_keys_rejected(
-                &format!("endpoint={url:?}"),
+            assert_rejected(
+                &format!("provider=aws tag.a=b endpoint={url:?}"),
                 &format!(
                     "provider=aws: endpoint: `{url}` is not a valid endpoint: write https://HOST[:PORT][/PATH] or http://…"
                 ),

@@ -72,20 +72,23 @@ async fn resolves_host_names() {
 }
 
 #[test]
-fn minimum_poll_interval_is_one_second() {
+fn static_list_declares_its_poll_intervals_and_no_shared_quota() {
     let default_port = 1;
-    let static_list = Spec::parse("a").unwrap();
+    let static_list = Spec::parse("provider=static addrs=a").unwrap();
 
     let cadence = static_list.connect(default_port).unwrap().cadence();
 
-    // `floor` is the minimum poll interval, and `settled` the interval once the agent has found its peers. `rationed`
-    // says whether all agents share one API quota.
-    let wanted = Cadence {
-        floor: Duration::from_secs(1),
-        settled: Duration::from_secs(30),
-        rationed: false,
-    };
-    assert_eq!(cadence, wanted);
+    let minimum_interval = Duration::from_secs(1);
+    let interval_after_joining = Duration::from_secs(30);
+    let agents_share_one_quota = false;
+    assert_eq!(
+        cadence,
+        Cadence {
+            floor: minimum_interval,
+            settled: interval_after_joining,
+            rationed: agents_share_one_quota
+        }
+    );
 }
 
 #[test]

@@ -222,10 +222,24 @@ mod tests {
 
     use super::*;
 
-    /// The endpoint returns empty pages with the same token for ever. A lookup by id must be complete, whereas the list
-    /// of all instances may end early.
+    /// A lookup by id must be complete, so it follows the tokens up to the limit of 200 pages. The list of all
+    /// instances may be partial, so it ends without an error.
     #[tokio::test]
     async fn repeated_page_token_fails_only_a_lookup_by_id() {
+        let auto_scaling = client_receiving_empty_pages_with_the_same_token();
+
+        let by_id = Box::pin(auto_scaling.instances(Some(vec!["i-1".to_owned()]))).await;
+        assert_eq!(
+            by_id.unwrap_err().message,
+            "Auto Scaling returned too many pages: stopped after 200"
+        );
+
+        let no_id_filter = None;
+        let all = Box::pin(auto_scaling.instances(no_id_filter)).await;
+        assert!(all.unwrap().is_empty());
+    }
+
+    fn client_receiving_empty_pages_with_the_same_token() -> AutoScaling {
         let credentials =
             aws_sdk_autoscaling::config::Credentials::new("any", "any", None, None, "test");
         let config = aws_sdk_autoscaling::Config::builder()
@@ -234,19 +248,10 @@ mod tests {
             .credentials_provider(credentials)
             .http_client(http_client_fn(|_, _| SharedHttpConnector::new(SameToken)))
             .build();
-        let auto_scaling = AutoScaling {
+        AutoScaling {
             client: Client::from_conf(config),
             endpoint: AwsEndpointInfo::default(),
-        };
-
-        let by_id = Box::pin(auto_scaling.instances(Some(vec!["i-1".to_owned()]))).await;
-        assert_eq!(
-            by_id.unwrap_err().message,
-            "Auto Scaling returned too many pages: stopped after 200"
-        );
-
-        let all = Box::pin(auto_scaling.instances(None)).await;
-        assert!(all.unwrap().is_empty());
+        }
     }
 
     /// An in-memory endpoint that answers every request with the same page token.

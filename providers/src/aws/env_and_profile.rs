@@ -193,12 +193,16 @@ mod tests {
 
     #[test]
     fn two_missing_files_give_no_profile() {
-        let files = file_set(SharedFile::Missing, SharedFile::Missing).build();
+        let config_file = SharedFile::Missing;
+        let credentials_file = SharedFile::Missing;
+        let files = file_set(config_file, credentials_file).build();
         let env = Env::from_slice(&[]);
         let fs = Fs::from_slice(&[]);
 
+        // The AWS SDK's loader is asynchronous, but finishes at once on this in-memory file system.
         let loaded = futures_util::FutureExt::now_or_never(source::load(&env, &fs, &files));
-        let profiles = EnvConfigSections::parse(loaded.unwrap().unwrap()).unwrap();
+        let contents = loaded.unwrap().expect("missing files are not an error");
+        let profiles = EnvConfigSections::parse(contents).unwrap();
 
         assert!(profiles.is_empty());
     }

@@ -364,20 +364,26 @@ mod tests {
     #[test]
     fn reports_clock_skew_in_minutes() {
         let ours = SystemTime::UNIX_EPOCH + Duration::from_secs(10_000);
-        let error_if_ec2_is_at = |seconds: u64| {
-            Skew::between(ours, SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
-                .error_message(Service::Ec2)
-        };
+        let error_if_ec2_is_at =
+            |time: SystemTime| Skew::between(ours, time).error_message(Service::Ec2);
+        let second = Duration::from_secs(1);
+        let minute = Duration::from_secs(60);
 
         // A difference of up to four minutes is tolerated.
-        assert_eq!(error_if_ec2_is_at(10_000), None);
-        assert_eq!(error_if_ec2_is_at(10_240), None);
+        assert_eq!(error_if_ec2_is_at(ours), None);
+        assert_eq!(error_if_ec2_is_at(ours + 4 * minute), None);
 
         let behind = "this host's clock is 5 min behind EC2's: set it with NTP";
-        assert_eq!(error_if_ec2_is_at(10_301).as_deref(), Some(behind));
+        assert_eq!(
+            error_if_ec2_is_at(ours + 5 * minute + second).as_deref(),
+            Some(behind)
+        );
 
         let ahead = "this host's clock is 10 min ahead of EC2's: set it with NTP";
-        assert_eq!(error_if_ec2_is_at(9_400).as_deref(), Some(ahead));
+        assert_eq!(
+            error_if_ec2_is_at(ours - 10 * minute).as_deref(),
+            Some(ahead)
+        );
     }
 
     #[test]

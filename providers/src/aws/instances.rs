@@ -386,7 +386,7 @@ mod tests {
 
     use super::*;
 
-    fn instance(v6: &[&str]) -> Instance {
+    fn instance_with_ips(id: &str, private_v4: &str, v6: &[&str]) -> Instance {
         let v6 = v6
             .iter()
             .map(|ip| InstanceIpv6Address::builder().ipv6_address(*ip).build());
@@ -394,20 +394,20 @@ mod tests {
             .set_ipv6_addresses(Some(v6.collect()))
             .build();
         Instance::builder()
-            .instance_id("i-1")
-            .private_ip_address("10.0.0.1")
+            .instance_id(id)
+            .private_ip_address(private_v4)
             .network_interfaces(interface)
             .build()
     }
 
-    /// Returns the addresses and the warnings for two instances that have these IPv6 addresses.
+    /// Returns the addresses and the warnings of a poll that finds these instances.
     fn addrs_and_warnings(
-        ipv6_by_instance: [&[&str]; 2],
+        instances: &[Instance],
         addr_type: AddrType,
     ) -> (Vec<String>, Vec<String>) {
         let mut listing = Ec2InstanceListing::default();
-        for ipv6 in ipv6_by_instance {
-            listing.add(&instance(ipv6), addr_type);
+        for instance in instances {
+            listing.add(instance, addr_type);
         }
 
         let seeds = listing.into_seeds(addr_type, 7946);
@@ -419,20 +419,25 @@ mod tests {
 
     #[test]
     fn private_v6_selects_unique_local_and_public_v6_selects_all() {
-        // Both instances have the id i-1. Only fd00::1 is a unique local address, so the second instance has none.
-        let ipv6_by_instance: [&[&str]; 2] = [
-            &["2001:db8::1", "fd00::1", "fd00::1"],
-            &["2001:db8::2", "junk"],
+        let unique_local = "fd00::1";
+        let private_v4 = "10.0.0.1";
+        let instances = [
+            instance_with_ips(
+                "i-1",
+                private_v4,
+                &["2001:db8::1", unique_local, unique_local],
+            ),
+            instance_with_ips("i-2", private_v4, &["2001:db8::2", "junk"]),
         ];
-        let invalid = "i-1 has the address `junk`, which is invalid";
+        let invalid = "i-2 has the address `junk`, which is invalid";
         let missing = "1 of 2 instances have no private_v6 address; 1 of them have an IPv6 address: \
             addr_type=public_v6 selects those";
 
-        let (addrs, warnings) = addrs_and_warnings(ipv6_by_instance, AddrType::PrivateV6);
+        let (addrs, warnings) = addrs_and_warnings(&instances, AddrType::PrivateV6);
         assert_eq!(addrs, ["[fd00::1]:7946"]);
         assert_eq!(warnings, [invalid, missing]);
 
-        let (addrs, warnings) = addrs_and_warnings(ipv6_by_instance, AddrType::PublicV6);
+        let (addrs, warnings) = addrs_and_warnings(&instances, AddrType::PublicV6);
         assert_eq!(
             addrs,
             ["[2001:db8::1]:7946", "[2001:db8::2]:7946", "[fd00::1]:7946"]
@@ -481,18 +486,18 @@ mod tests {
 
     #[test]
     fn deduplicates_private_v4_and_warns_of_missing_public_v4() {
-        // `addrs_and_warnings` gives both instances the private address 10.0.0.1, and no public IPv4 address. Their
-        // IPv6 addresses matter only for the hint in the warning.
-        let ipv6_by_instance: [&[&str]; 2] = [
-            &["2001:db8::1", "fd00::1", "fd00::1"],
-            &["2001:db8::2", "junk"],
+        // Neither instance has a public IPv4 address. Their IPv6 addresses matter only for the hint in the warning.
+        let private_v4 = "10.0.0.1";
+        let instances = [
+            instance_with_ips("i-1", private_v4, &["2001:db8::1", "fd00::1", "fd00::1"]),
+            instance_with_ips("i-2", private_v4, &["2001:db8::2", "junk"]),
         ];
 
-        let (addrs, warnings) = addrs_and_warnings(ipv6_by_instance, AddrType::PrivateV4);
+        let (addrs, warnings) = addrs_and_warnings(&instances, AddrType::PrivateV4);
         assert_eq!(addrs, ["10.0.0.1:7946"]);
         assert!(warnings.is_empty(), "{warnings:?}");
 
-        let (addrs, warnings) = addrs_and_warnings(ipv6_by_instance, AddrType::PublicV4);
+        let (addrs, warnings) = addrs_and_warnings(&instances, AddrType::PublicV4);
         let missing = "2 of 2 instances have no public_v4 address; 2 of them have an IPv6 address: \
             addr_type=public_v6 selects those";
         assert!(addrs.is_empty(), "{addrs:?}");

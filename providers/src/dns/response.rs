@@ -225,7 +225,6 @@ mod tests {
     fn ignores_records_for_other_names() {
         let ttl = 30;
         let unrelated_ttl = 1;
-        let alias_ttl = 60;
         let expected = [("10.0.0.1".to_owned(), ttl)];
         let unrelated = a_record("x.test.", "10.0.0.6", unrelated_ttl);
 
@@ -235,17 +234,19 @@ mod tests {
 
         let only_unrelated = classify_records(ResponseCode::NoError, vec![unrelated], vec![]);
         assert_eq!(only_unrelated, DnsResponseClass::Empty);
+    }
 
+    #[test]
+    fn follows_cname_chain_in_any_order_and_letter_case() {
+        let ttl = 30;
+        let alias_ttl = 60;
         let chain = vec![
             a_record("Y.other.", "10.0.0.1", ttl),
             cname("x.test.", "y.OTHER.", alias_ttl),
             cname(QUERIED, "X.test.", alias_ttl),
         ];
-        assert_eq!(
-            addresses_and_ttls(chain),
-            expected,
-            "behind aliases, in any order"
-        );
+
+        assert_eq!(addresses_and_ttls(chain), [("10.0.0.1".to_owned(), ttl)]);
     }
 
     #[test]
@@ -265,33 +266,41 @@ mod tests {
     /// See RFC 2181, section 8.
     #[test]
     fn ttl_above_the_maximum_counts_as_zero() {
-        for (sent, expected) in [(MAX_TTL, MAX_TTL), (MAX_TTL + 6, 0)] {
-            let (_, ttl) = addresses_and_ttls(vec![a_record(QUERIED, "10.0.0.1", sent)])[0];
+        let above_maximum = MAX_TTL + 6;
+
+        for (sent, expected) in [(MAX_TTL, MAX_TTL), (above_maximum, 0)] {
+            let answers = vec![a_record(QUERIED, "10.0.0.1", sent)];
+
+            let (_, ttl) = addresses_and_ttls(answers)[0];
 
             assert_eq!(ttl, expected, "{sent}");
         }
     }
 
     #[test]
-    fn follows_cname_without_records_and_stops_at_loop() {
-        let classify = |answers| classify_records(ResponseCode::NoError, answers, vec![]);
+    fn cname_without_an_address_gives_the_alias_to_query_next() {
+        let ttl = 5;
+        let answers = vec![cname(QUERIED, "x.", ttl)];
+        let authorities = vec![];
 
-        // The response has no address for the alias's target, so that name is to be queried next.
-        let next = ConclusiveDnsAnswer::Alias(WithTtl {
+        let class = classify_records(ResponseCode::NoError, answers, authorities);
+
+        let alias = ConclusiveDnsAnswer::Alias(WithTtl {
             data: name("x."),
-            ttl: 5,
+            ttl,
         });
-        assert_eq!(
-            classify(vec![cname(QUERIED, "x.", 5)]),
-            DnsResponseClass::Answer(next)
-        );
+        assert_eq!(class, DnsResponseClass::Answer(alias));
+    }
 
-        // A loop of aliases must end, without records.
-        let circle = vec![cname(QUERIED, "x.", 5), cname("x.", QUERIED, 5)];
-        assert!(matches!(
-            classify(circle),
-            DnsResponseClass::Empty | DnsResponseClass::Answer(ConclusiveDnsAnswer::Alias(_))
-        ));
+    #[test]
+    fn loop_of_two_cnames_counts_as_an_empty_response() {
+        let ttl = 5;
+        let answers = vec![cname(QUERIED, "x.", ttl), cname("x.", QUERIED, ttl)];
+        let authorities = vec![];
+
+        let class = classify_records(ResponseCode::NoError, answers, authorities);
+
+        assert_eq!(class, DnsResponseClass::Empty);
     }
 
     /// From a server without recursion, the proof is NXDOMAIN, or an SOA among the authority records.

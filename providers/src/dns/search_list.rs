@@ -151,31 +151,32 @@ mod tests {
         assert_eq!(candidates, [long]);
     }
 
+    /// A name is short if it has fewer than `ndots` dots. The mode records how the user wrote it: `FullyQualified` with
+    /// a final dot, and `NoSearch` with neither that nor `search=yes`.
     #[test]
     fn error_for_short_name_suggests_search_list() {
-        let hinted = |name, search_mode, conf: &ResolvConf| {
-            add_search_hint(
-                String::new(),
-                &Name::from_ascii(name).unwrap(),
-                search_mode,
-                conf,
-            )
-            .contains("search=yes")
-        };
+        use DnsSearchMode::{FullyQualified, NoSearch};
         let ndots = 5;
-        let searching = conf(&["ns.svc."], ndots);
+        let with_domains = conf(&["ns.svc."], ndots);
+        let without_domains = conf(&[], ndots);
 
-        // `NoSearch` means that the user wrote neither a final dot nor `search=yes`. The name is short, because it has
-        // fewer than `ndots` dots.
-        assert!(hinted("a.b.svc.", DnsSearchMode::NoSearch, &searching));
+        for (case, name, mode, resolv_conf, expects_hint) in [
+            ("short name", "a.b.svc.", NoSearch, &with_domains, true),
+            (
+                "final dot",
+                "a.b.svc.",
+                FullyQualified,
+                &with_domains,
+                false,
+            ),
+            ("long name", "a.b.c.d.e.f.", NoSearch, &with_domains, false),
+            ("no search list", "a.", NoSearch, &without_domains, false),
+        ] {
+            let name = Name::from_ascii(name).unwrap();
 
-        // There is no hint for a fully qualified name, for one with `ndots` dots, or without search domains.
-        assert!(!hinted(
-            "a.b.svc.",
-            DnsSearchMode::FullyQualified,
-            &searching
-        ));
-        assert!(!hinted("a.b.c.d.e.f.", DnsSearchMode::NoSearch, &searching));
-        assert!(!hinted("a.", DnsSearchMode::NoSearch, &conf(&[], ndots)));
+            let error = add_search_hint(String::new(), &name, mode, resolv_conf);
+
+            assert_eq!(error.contains("search=yes"), expects_hint, "{case}");
+        }
     }
 }

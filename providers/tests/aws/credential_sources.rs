@@ -19,9 +19,13 @@ use crate::{
     aws_faults::error_document,
     black_hole::BlackHole,
     daemon::free_port,
-    example_process::{EXIT_POLL_FAILED, ONE_POLL, discover},
+    example_process::{EXIT_POLL_FAILED, ONE_POLL, Output, discover},
     http_double::{HttpDouble, Identity, Reply},
 };
+
+/// Adds nothing to the spec, which has only a tag filter and the endpoint of the EC2 double.
+const NO_SPEC_KEYS: &str = "";
+const NO_VARIABLES: &[(&str, &str)] = &[];
 
 /// An access key in the environment.
 const ACCESS_KEY_VARIABLES: [(&str, &str); 2] = [
@@ -78,7 +82,7 @@ fn environment_with_profiles(name: &str) -> AwsTestEnvironment {
 fn selects_same_credentials_and_region_as_boto3() {
     // The profiles `default` and `two` have static keys, and `process` has a command. The profile `role` assumes a role
     // with the keys of `two`, and `both` with those of `process`.
-    let setup = environment_with_profiles("found");
+    let setup = environment_with_profiles("boto3");
     let [id, secret] = ACCESS_KEY_VARIABLES;
     let region = ("AWS_REGION", "us-east-1");
     let default_region = ("AWS_DEFAULT_REGION", "us-east-1");
@@ -208,7 +212,7 @@ fn selects_same_credentials_and_region_as_boto3() {
     ];
 
     for (row, environment, expected_ip, comparison) in rows {
-        let ours = setup.poll("", environment);
+        let ours = setup.poll(NO_SPEC_KEYS, environment);
         let boto = if comparison == Boto3::Agrees {
             setup.run_boto3(environment)
         } else {
@@ -235,21 +239,21 @@ fn selects_same_credentials_and_region_as_boto3() {
 fn profile_with_several_sources_assumes_its_role() {
     let setup = AwsTestEnvironment::new("mixed");
     let role = "[default]\nregion = us-east-1\nrole_arn = arn:aws:iam::1:role/r";
-    let base =
+    let source_with_static_keys =
         "source_profile = base\n[profile base]\naws_access_key_id = A\naws_secret_access_key = s";
-    let command = r#"echo '{"Version":1,"AccessKeyId":"AKIAPROC","SecretAccessKey":"s"}'"#;
+    let print_keys = r#"echo '{"Version":1,"AccessKeyId":"AKIAPROC","SecretAccessKey":"s"}'"#;
 
     for source in [
         // The source's static keys take precedence over a failing command, and over SSO.
-        format!("{base}\ncredential_process = false"),
-        format!("{base}\nsso_start_url = https://sso.invalid"),
+        format!("{source_with_static_keys}\ncredential_process = false"),
+        format!("{source_with_static_keys}\nsso_start_url = https://sso.invalid"),
         // The profile is its own source, and a command of one or two lines prints the keys.
-        format!("source_profile = default\ncredential_process = {command}"),
-        format!("source_profile = default\ncredential_process = true\n  {command}"),
+        format!("source_profile = default\ncredential_process = {print_keys}"),
+        format!("source_profile = default\ncredential_process = true\n  {print_keys}"),
     ] {
         setup.write_aws_file("config", &format!("{role}\n{source}\n"));
 
-        let output = setup.poll("", &[]);
+        let output = setup.poll(NO_SPEC_KEYS, NO_VARIABLES);
 
         // The EC2 double returns this address for a request that is signed with the key from STS.
         assert_eq!(
@@ -272,7 +276,7 @@ fn invalid_output_of_a_command_stays_out_of_the_error() {
         let config = format!("[default]\ncredential_process = echo '{printed}'\n");
         setup.write_aws_file("config", &config);
 
-        let output = setup.poll("region=us-east-1", &[]);
+        let output = setup.poll("region=us-east-1", NO_VARIABLES);
 
         let line = single_error_line(&output, EXIT_POLL_FAILED);
         assert!(line.contains("could not parse response"), "{line}");
@@ -280,59 +284,55 @@ fn invalid_output_of_a_command_stays_out_of_the_error() {
     }
 }
 
-/// Asserts that a poll fails with a one-line error that contains all of `words`.
-fn assert_poll_fails_with(
-    setup: &AwsTestEnvironment,
-    keys: &str,
-    row: &[(&str, &str)],
-    words: &[&str],
-) {
-    let output = setup.poll(keys, row);
-    let line = single_error_line(&output, EXIT_POLL_FAILED);
-    for word in words {
-        assert!(line.contains(word), "{word}: {line}");
-    }
-    // The provider's own timeouts must end the poll, not the 30 s timeout that applies to every provider.
-    assert!(output.elapsed < Duration::from_secs(30), "{output:?}");
+/// Polls `spec` once in the test environment, with these further variables.
+fn discover_in(setup: &AwsTestEnvironment, spec: &str, variables: &[(&str, &str)]) -> Output {
+    let environment = setup.environment(variables);
+    let environment: Vec<_> = environment
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_str()))
+        .collect();
+    discover(spec, ONE_POLL, &environment)
 }
 
-/// Each check polls with the given spec keys and environment variables, and expects all fragments in the error.
+/// Returns the one-line error of a poll that must have failed.
+fn error_of(output: &Output) -> String {
+    // The provider's own timeouts must end the poll, not the 30 s timeout that applies to every provider.
+    assert!(output.elapsed < Duration::from_secs(30), "{output:?}");
+    single_error_line(output, EXIT_POLL_FAILED).to_owned()
+}
+
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
-fn error_names_the_credential_source() {
-    let setup = AwsTestEnvironment::new("named");
+fn error_names_the_missing_part_of_an_access_key() {
+    let setup = AwsTestEnvironment::new("incomplete-key");
     let [id, secret] = ACCESS_KEY_VARIABLES;
     let region = "region=us-east-1";
 
     // The environment has only one part of an access key.
     let incomplete = |half| format!("{half} is set, but the credentials are incomplete");
-    assert_poll_fails_with(
-        &setup,
-        region,
-        &[id],
-        &[
-            &incomplete("AWS_ACCESS_KEY_ID"),
-            "set AWS_SECRET_ACCESS_KEY too",
-        ],
-    );
-    assert_poll_fails_with(
-        &setup,
-        region,
-        &[secret],
-        &[
-            &incomplete("AWS_SECRET_ACCESS_KEY"),
-            "set AWS_ACCESS_KEY_ID too",
-        ],
-    );
-    let session = [("AWS_SESSION_TOKEN", "t")];
-    assert_poll_fails_with(
-        &setup,
-        region,
-        &session,
-        &[&incomplete("AWS_SESSION_TOKEN"), "AWS_ACCESS_KEY_ID and"],
-    );
+    let error = error_of(&setup.poll(region, &[id]));
+    assert!(error.contains(&incomplete("AWS_ACCESS_KEY_ID")), "{error}");
+    assert!(error.contains("set AWS_SECRET_ACCESS_KEY too"), "{error}");
 
-    // The keys are complete, but the environment's region is invalid.
+    let error = error_of(&setup.poll(region, &[secret]));
+    assert!(
+        error.contains(&incomplete("AWS_SECRET_ACCESS_KEY")),
+        "{error}"
+    );
+    assert!(error.contains("set AWS_ACCESS_KEY_ID too"), "{error}");
+
+    let session = [("AWS_SESSION_TOKEN", "t")];
+    let error = error_of(&setup.poll(region, &session));
+    assert!(error.contains(&incomplete("AWS_SESSION_TOKEN")), "{error}");
+    assert!(error.contains("AWS_ACCESS_KEY_ID and"), "{error}");
+}
+
+#[test]
+#[ignore = "needs moto and openssl: tests/run --all"]
+fn error_names_an_invalid_region_variable() {
+    let setup = AwsTestEnvironment::new("invalid-region");
+    let [id, secret] = ACCESS_KEY_VARIABLES;
+
     for bad in [
         "garbage value",
         "us-east-1 ",
@@ -342,31 +342,35 @@ fn error_names_the_credential_source() {
     ] {
         let message =
             format!("AWS_REGION is {bad:?}, which is not a valid region: write one like us-east-1");
-        assert_poll_fails_with(&setup, "", &[id, secret, ("AWS_REGION", bad)], &[&message]);
+        let error = error_of(&setup.poll(NO_SPEC_KEYS, &[id, secret, ("AWS_REGION", bad)]));
+        assert!(error.contains(&message), "{error}");
     }
+}
 
-    // A web identity has no role.
+#[test]
+#[ignore = "needs moto and openssl: tests/run --all"]
+fn error_says_why_a_web_identity_gives_no_credentials() {
+    let setup = AwsTestEnvironment::new("web-identity");
+    let region = "region=us-east-1";
+
+    // STS exchanges the token for the credentials of a role, but no role is given.
     let token = ("AWS_WEB_IDENTITY_TOKEN_FILE", "$HOME/token");
     let arn = ("AWS_ROLE_ARN", "arn:aws:iam::1:role/r");
-    assert_poll_fails_with(
-        &setup,
-        region,
-        &[token],
-        &["also needs a role: set AWS_ROLE_ARN"],
+    let error = error_of(&setup.poll(region, &[token]));
+    assert!(
+        error.contains("also needs a role: set AWS_ROLE_ARN"),
+        "{error}"
     );
 
     // STS is unreachable.
     let closed = format!("http://127.0.0.1:{}", free_port());
     let gone = [token, arn, ("AWS_ENDPOINT_URL_STS", closed.as_str())];
-    assert_poll_fails_with(
-        &setup,
-        region,
-        &gone,
-        &[
-            &format!("aws: STS at {closed}, called with the token from"),
-            "Connection refused",
-        ],
+    let error = error_of(&setup.poll(region, &gone));
+    assert!(
+        error.contains(&format!("aws: STS at {closed}, called with the token from")),
+        "{error}"
     );
+    assert!(error.contains("Connection refused"), "{error}");
 
     // STS refuses the web identity.
     let refusing = HttpDouble::start(|_, _| {
@@ -376,14 +380,11 @@ fn error_names_the_credential_source() {
     });
     let url = refusing.url();
     let refused = [token, arn, ("AWS_ENDPOINT_URL_STS", url.as_str())];
-    assert_poll_fails_with(
-        &setup,
-        region,
-        &refused,
-        &[
-            "refused the request",
-            "Not authorized to perform sts:AssumeRoleWithWebIdentity",
-        ],
+    let error = error_of(&setup.poll(region, &refused));
+    assert!(error.contains("refused the request"), "{error}");
+    assert!(
+        error.contains("Not authorized to perform sts:AssumeRoleWithWebIdentity"),
+        "{error}"
     );
 
     // STS never answers.
@@ -392,91 +393,101 @@ fn error_names_the_credential_source() {
     let message = format!(
         "STS at {silent}, called with the token from AWS_WEB_IDENTITY_TOKEN_FILE, returned no credentials within 8s"
     );
-    assert_poll_fails_with(&setup, region, &silence, &[&message]);
+    let error = error_of(&setup.poll(region, &silence));
+    assert!(error.contains(&message), "{error}");
+}
 
-    // The container's token is wrong, or its file is missing.
+#[test]
+#[ignore = "needs moto and openssl: tests/run --all"]
+fn error_names_the_container_service_or_its_missing_token_file() {
+    let setup = AwsTestEnvironment::new("container");
+    let region = "region=us-east-1";
+
+    // `$CONTAINER` expands to the URL of a double of the credential service, which rejects this token.
     let container = [
         ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1"),
         ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "bad"),
     ];
-    let place = format!(
+    let message = format!(
         "the container's credential service at {}/v1 returned no credentials",
         setup.container.url()
     );
-    assert_poll_fails_with(&setup, region, &container, &[&place]);
+    let error = error_of(&setup.poll(region, &container));
+    assert!(error.contains(&message), "{error}");
+
     let missing = [
         ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "$CONTAINER/v1"),
         ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "/no/such"),
     ];
-    assert_poll_fails_with(
-        &setup,
-        region,
-        &missing,
-        &["AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE=/no/such cannot be read"],
+    let error = error_of(&setup.poll(region, &missing));
+    assert!(
+        error.contains("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE=/no/such cannot be read"),
+        "{error}"
     );
 }
 
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
-fn error_names_the_file_and_the_command() {
+fn error_names_the_aws_file_that_has_a_syntax_error() {
     let setup = AwsTestEnvironment::new("files");
     let broken = "the AWS configuration files cannot be parsed: error parsing ";
 
-    // Each check polls with the given spec keys and environment variables, and expects all fragments in the error.
     // A syntax error in the credentials file is reported with or without a region in the spec.
     setup.write_aws_file("credentials", "[default\naws_access_key_id=A\n");
-    assert_poll_fails_with(
-        &setup,
-        "",
-        &[],
-        &["add region=REGION", broken, ".aws/credentials on line 1"],
-    );
-    assert_poll_fails_with(
-        &setup,
-        "region=us-east-1",
-        &[],
-        &[broken, ".aws/credentials on line 1"],
-    );
+    let error = error_of(&setup.poll(NO_SPEC_KEYS, NO_VARIABLES));
+    assert!(error.contains("add region=REGION"), "{error}");
+    assert!(error.contains(broken), "{error}");
+    assert!(error.contains(".aws/credentials on line 1"), "{error}");
+
+    let error = error_of(&setup.poll("region=us-east-1", NO_VARIABLES));
+    assert!(error.contains(broken), "{error}");
+    assert!(error.contains(".aws/credentials on line 1"), "{error}");
 
     // So is one in the configuration file.
     setup.write_aws_file("credentials", "");
     setup.write_aws_file("config", "[profile x\nregion=us-east-1\n");
-    assert_poll_fails_with(
-        &setup,
-        "",
-        &ACCESS_KEY_VARIABLES,
-        &[broken, ".aws/config on line 1"],
-    );
+    let error = error_of(&setup.poll(NO_SPEC_KEYS, &ACCESS_KEY_VARIABLES));
+    assert!(error.contains(broken), "{error}");
+    assert!(error.contains(".aws/config on line 1"), "{error}");
+}
 
-    // The command of the profile `p` prints a secret and fails. The profile `s` uses SSO.
+#[test]
+#[ignore = "needs moto and openssl: tests/run --all"]
+fn error_names_a_failed_credential_process_without_its_output() {
+    let setup = AwsTestEnvironment::new("failed-process");
     let secret = "wJalrXUtnFEMI";
-    setup.write_aws_file(
-        "config",
-        &format!(
-            "[profile p]\nregion=us-east-1\ncredential_process=echo {secret} >&2; exit 3\n\
-             [profile s]\nregion=us-east-1\nsso_start_url=https://x.awsapps.com/start\nsso_region=us-east-1\n\
-             sso_account_id=1\nsso_role_name=r\n"
-        ),
-    );
-    let output = setup.poll("profile=p", &[]);
+    let config =
+        format!("[profile p]\nregion=us-east-1\ncredential_process=echo {secret} >&2; exit 3\n");
+    setup.write_aws_file("config", &config);
+
+    let output = setup.poll("profile=p", NO_VARIABLES);
     let line = single_error_line(&output, EXIT_POLL_FAILED);
     assert!(
         line.contains("the credential_process of the profile `p` failed (exit status: 3)"),
         "{line}"
     );
     assert!(!line.contains(secret), "{line}");
+}
 
-    assert_poll_fails_with(
-        &setup,
-        "profile=s",
-        &[],
-        &["the profile `s` needs an interactive login (SSO), which is not supported"],
+#[test]
+#[ignore = "needs moto and openssl: tests/run --all"]
+fn error_says_that_sso_is_not_supported() {
+    let setup = AwsTestEnvironment::new("sso");
+    let config = "[profile s]\nregion=us-east-1\nsso_start_url=https://x.awsapps.com/start\nsso_region=us-east-1\n\
+        sso_account_id=1\nsso_role_name=r\n";
+    setup.write_aws_file("config", config);
+
+    let error = error_of(&setup.poll("profile=s", NO_VARIABLES));
+
+    assert!(
+        error.contains("the profile `s` needs an interactive login (SSO), which is not supported"),
+        "{error}"
     );
 }
 
 /// Returns the number of processes with the given command line.
-fn count_processes(words: &[&str]) -> usize {
-    let line = words.join("\0");
+fn count_processes(arguments: &[&str]) -> usize {
+    let line = arguments.join("\0");
     let entries = fs::read_dir("/proc").unwrap().map_while(Result::ok);
     let lines = entries.filter_map(|entry| fs::read(entry.path().join("cmdline")).ok());
     lines
@@ -499,7 +510,8 @@ async fn hanging_credential_process_is_killed() {
 
     let message =
         "the credential_process of the profile `p` printed no credentials within 7s and was killed";
-    assert_poll_fails_with(&setup, "profile=p", &[], &[message]);
+    let error = error_of(&setup.poll("profile=p", NO_VARIABLES));
+    assert!(error.contains(message), "{error}");
 
     // A killed process exits only when it is next scheduled.
     let gone = async {
@@ -534,31 +546,41 @@ fn error_names_the_proxy() {
         let message = format!(
             "EC2 cannot be reached through the proxy {host} of HTTPS_PROXY: check the proxy and NO_PROXY"
         );
-        let environment = setup.environment(&variables);
-        let environment: Vec<_> = environment
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.as_str()))
-            .collect();
 
-        let output = discover(
+        let output = discover_in(
+            &setup,
             "provider=aws tag.a=b region=us-east-1 endpoint=https://ec2.test",
-            ONE_POLL,
-            &environment,
+            &variables,
         );
 
         let line = single_error_line(&output, EXIT_POLL_FAILED);
         assert!(line.contains(&message), "{line}");
         assert!(!line.contains("user:secret"), "{line}");
+    }
+}
 
-        // `NO_PROXY` exempts the local EC2 double. It rejects the unknown region with the message `KEY-REGION`, so
-        // `AKIAENV-xx` in the error shows that the request bypassed the proxy.
-        let direct = [
+#[test]
+#[ignore = "needs moto and openssl: tests/run --all"]
+fn no_proxy_exempts_the_endpoint() {
+    let setup = AwsTestEnvironment::new("no-proxy");
+    let refusing = HttpDouble::start(|_, _| Reply::Response(403, "", String::new())).url();
+    let closed = format!("http://user:secret@127.0.0.1:{}", free_port());
+    let [id, secret] = ACCESS_KEY_VARIABLES;
+
+    // Neither proxy forwards anything, so only a direct request reaches the EC2 double on 127.0.0.1.
+    for proxy in [refusing.as_str(), closed.as_str()] {
+        let variables = [
             id,
             secret,
-            ("HTTPS_PROXY", proxy.as_str()),
+            ("HTTP_PROXY", proxy),
+            ("HTTPS_PROXY", proxy),
             ("NO_PROXY", "127.0.0.1"),
         ];
-        assert_poll_fails_with(&setup, "region=xx", &direct, &["AKIAENV-xx"]);
+
+        let output = setup.poll("region=eu-west-3", &variables);
+
+        let listed_by_ec2 = format!("{IP_FOR_ENV_KEYS}:7946");
+        assert_eq!(output.addrs, [listed_by_ec2], "{proxy}: {output:?}");
     }
 }
 
@@ -567,7 +589,7 @@ fn error_names_the_proxy() {
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn metadata_requests_bypass_the_proxy() {
-    let setup = environment_with_profiles("past");
+    let setup = environment_with_profiles("proxy-bypass");
     let requests_without_role = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&requests_without_role);
 
@@ -594,12 +616,9 @@ fn metadata_requests_bypass_the_proxy() {
     // poll gets as far as the request to EC2, and reports the proxy's refusal of it.
     for source in [&[metadata][..], &[region, container, token]] {
         let variables = [&[proxy, no_proxy, no_config, no_credentials], source].concat();
-        assert_poll_fails_with(
-            &setup,
-            "",
-            &variables,
-            &["the answer is not from EC2", "a proxy in between"],
-        );
+        let error = error_of(&setup.poll(NO_SPEC_KEYS, &variables));
+        assert!(error.contains("the answer is not from EC2"), "{error}");
+        assert!(error.contains("a proxy in between"), "{error}");
     }
 
     assert_eq!(
@@ -633,26 +652,17 @@ fn custom_ca_bundle_applies_to_ec2_and_sts() {
             ("AWS_ROLE_ARN", "arn:aws:iam::1:role/r"),
             ("AWS_ENDPOINT_URL_STS", url.as_str()),
         ];
-        let environment = setup.environment(&[&variables[..], environment].concat());
-        let environment: Vec<_> = environment
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.as_str()))
-            .collect();
-        discover(
-            &format!(
-                "provider=aws tag.a=b region=us-east-1 endpoint={}",
-                ec2.url()
-            ),
-            ONE_POLL,
-            &environment,
-        )
+        let spec = format!(
+            "provider=aws tag.a=b region=us-east-1 endpoint={}",
+            ec2.url()
+        );
+        discover_in(&setup, &spec, &[&variables[..], environment].concat())
     };
 
     // Without a bundle, the certificate is rejected.
-    assert!(
-        single_error_line(&poll(&[]), EXIT_POLL_FAILED).contains("invalid peer certificate"),
-        "STS is asked first"
-    );
+    let untrusted = poll(NO_VARIABLES);
+    let error = single_error_line(&untrusted, EXIT_POLL_FAILED);
+    assert!(error.contains("invalid peer certificate"), "{error}");
 
     // With a bundle from the environment or the profile, both services are reached.
     let bundle = [("AWS_CA_BUNDLE", identity.certificate.as_str())];
@@ -670,6 +680,7 @@ fn custom_ca_bundle_applies_to_ec2_and_sts() {
     // Both successful polls used the key from STS, so they trusted its certificate too.
     assert_eq!(signed_with_sts_key.load(Ordering::SeqCst), 2);
 
+    // A bundle that is missing or empty is an error, with no fallback to that of the profile.
     let missing = poll(&[("AWS_CA_BUNDLE", "/no/such")]);
     assert!(
         single_error_line(&missing, EXIT_POLL_FAILED)
@@ -690,18 +701,19 @@ fn custom_ca_bundle_applies_to_ec2_and_sts() {
 #[tokio::test]
 #[ignore = "needs moto and openssl: tests/run --all"]
 async fn sts_timeout_is_attributed_to_sts() {
-    let setup = environment_with_profiles("dark");
-    let hole = BlackHole::open().await;
+    let setup = environment_with_profiles("sts-timeout");
+    let unreachable_sts = BlackHole::open().await;
     let variables = [
         ("AWS_PROFILE", "role"),
-        ("AWS_ENDPOINT_URL_STS", hole.url.as_str()),
+        ("AWS_ENDPOINT_URL_STS", unreachable_sts.url.as_str()),
     ];
 
     let message = format!(
         "aws: STS at {}, called to assume the role of the profile `role`,",
-        hole.url
+        unreachable_sts.url
     );
-    assert_poll_fails_with(&setup, "", &variables, &[&message]);
+    let error = error_of(&setup.poll(NO_SPEC_KEYS, &variables));
+    assert!(error.contains(&message), "{error}");
 }
 
 /// Checks that clock skew is distinguished from a wrong key, using the `Date` header of EC2's response.

@@ -41,35 +41,40 @@ const SERVER_COMBINATIONS: &[&str] = &[
     "silent bogus good",
 ];
 
-fn resolv_conf(row: &str) -> String {
-    let addr = |word: &str| SERVERS.iter().find(|(known, _)| *known == word).unwrap().1;
-    let servers: String = row
+fn resolv_conf(name_servers: &str) -> String {
+    let addr = |label: &str| SERVERS.iter().find(|(known, _)| *known == label).unwrap().1;
+    let servers: String = name_servers
         .split(' ')
-        .map(|word| format!("nameserver {}\n", addr(word)))
+        .map(|label| format!("nameserver {}\n", addr(label)))
         .collect();
     // By default the C library waits 5 s for an unresponsive server.
     servers + "options timeout:1\n"
 }
 
-/// Each row lists the name servers for `resolv.conf`, of which at least one works. The zone has two members, under a
-/// host name and as a service.
+/// Each combination has a working name server, often after some that refuse, fail or stay silent. The zone lists two
+/// hosts: as A records of `m`, which get the default port 7946, and as SRV records of `_c._udp`, with the ports 7001
+/// and 7002.
 #[test]
 #[ignore = "needs name servers and namespaces: tests/run --all"]
 fn resolves_whenever_libc_does() {
     let network = IsolatedDnsNetwork::start();
     let members: [IpAddr; 2] = ["10.0.0.1", "10.0.0.2"].map(|ip| ip.parse().unwrap());
 
-    for row in SERVER_COMBINATIONS {
-        network.write_resolv_conf(&resolv_conf(row));
+    for name_servers in SERVER_COMBINATIONS {
+        network.write_resolv_conf(&resolv_conf(name_servers));
 
         let hosts = network.run_provider("provider=dns name=m.svc.test");
         let service = network.run_provider("provider=dns name=_c._udp.svc.test");
         let c_library = network.resolve_with_libc("m.svc.test");
-        println!("{row:24} hosts {hosts:?}, service {service:?}, C library {c_library:?}");
+        println!("{name_servers:24} hosts {hosts:?}, service {service:?}, C library {c_library:?}");
 
-        assert_eq!(c_library, members, "{row}");
-        assert_eq!(hosts, ["10.0.0.1:7946", "10.0.0.2:7946"], "{row}");
-        assert_eq!(service, ["10.0.0.1:7001", "10.0.0.2:7002"], "{row}");
+        assert_eq!(c_library, members, "{name_servers}");
+        assert_eq!(hosts, ["10.0.0.1:7946", "10.0.0.2:7946"], "{name_servers}");
+        assert_eq!(
+            service,
+            ["10.0.0.1:7001", "10.0.0.2:7002"],
+            "{name_servers}"
+        );
     }
 }
 
@@ -99,14 +104,17 @@ fn search_list_is_used_only_if_enabled() {
     }
 }
 
-/// Checks that the error names each server and how it failed.
 #[test]
 #[ignore = "needs name servers and namespaces: tests/run --all"]
 fn error_names_each_failing_name_server() {
     let network = IsolatedDnsNetwork::start();
 
-    // The first server fails DNSSEC validation, the second lacks the zone, and the third is not running.
-    network.write_resolv_conf(&resolv_conf("bogus foreign closed"));
+    let failing_dnssec = "nameserver 127.0.0.12";
+    let without_the_zone = "nameserver 127.0.0.18";
+    let not_running = "nameserver 127.0.0.99";
+    network.write_resolv_conf(&format!(
+        "{failing_dnssec}\n{without_the_zone}\n{not_running}\noptions timeout:1\n"
+    ));
     let message = "error: dns: no name server answers for m.svc.test.: 127.0.0.12 returned SERVFAIL, \
         127.0.0.18 returned REFUSED, 127.0.0.99 is not a name server: the port is closed";
     assert_eq!(

@@ -25,7 +25,7 @@ fn name() -> Name {
 }
 
 /// Starts simulated servers with these behaviours, and returns a client for them.
-fn servers(behaviours: &[Behaviour]) -> (NameServerPool, Vec<NameServer>) {
+fn client_and_servers(behaviours: &[Behaviour]) -> (NameServerPool, Vec<NameServer>) {
     let running: Vec<_> = behaviours.iter().copied().map(NameServer::start).collect();
     (
         NameServerPool::new(
@@ -43,7 +43,7 @@ fn servers(behaviours: &[Behaviour]) -> (NameServerPool, Vec<NameServer>) {
 async fn query_servers(
     behaviours: &[Behaviour],
 ) -> (Result<ConclusiveDnsAnswer, String>, Vec<usize>) {
-    let (servers, running) = servers(behaviours);
+    let (servers, running) = client_and_servers(behaviours);
     let answer = servers
         .query(&name(), RecordType::A)
         .await
@@ -69,7 +69,7 @@ async fn query_servers(
 
 /// Resolves the name with hickory's own `Resolver`, which queries `parallel` servers at a time, in the given order.
 async fn ask_hickory(behaviours: &[Behaviour], parallel: usize) -> Result<Lookup, NetError> {
-    let (_, running) = servers(behaviours);
+    let (_, running) = client_and_servers(behaviours);
     let configs = running.iter().map(|server| {
         let mut config = NameServerConfig::udp_and_tcp(server.addr.ip());
         config
@@ -88,18 +88,10 @@ async fn ask_hickory(behaviours: &[Behaviour], parallel: usize) -> Result<Lookup
     builder.build()?.lookup(name(), RecordType::A).await
 }
 
-/// Asserts that our failover finds the records with each list of servers, and that hickory alone does not.
-async fn assert_only_ours_resolves(rows: &[&[Behaviour]], parallel: usize) {
-    let results = rows.iter().map(async |behaviours| {
-        tokio::join!(query_servers(behaviours), ask_hickory(behaviours, parallel))
-    });
-    for (behaviours, ((ours, _), hickory)) in rows.iter().zip(join_all(results).await) {
-        assert!(
-            matches!(ours, Ok(ConclusiveDnsAnswer::Records(_))),
-            "{behaviours:?}: {ours:?}"
-        );
-        assert!(hickory.is_err(), "{behaviours:?}: {hickory:?}");
-    }
+/// Returns true if our failover finds the records with these servers.
+async fn our_client_resolves(behaviours: &[Behaviour]) -> bool {
+    let (answer, _) = query_servers(behaviours).await;
+    matches!(answer, Ok(ConclusiveDnsAnswer::Records(_)))
 }
 
 /// Checks that the name resolves in each of these server combinations, in which the C library would also resolve it,
@@ -192,33 +184,35 @@ async fn queries_servers_in_order_until_one_answers() {
 /// Checks that once the first query of a poll has found a server unresponsive, later queries do not wait for it.
 #[tokio::test]
 async fn unresponsive_server_is_tried_last_in_later_queries() {
-    let (servers, running) = servers(&[Behaviour::Silent, Behaviour::Good]);
-    let silent = &running[0];
-    let working = &running[1];
+    let (client, servers) = client_and_servers(&[Behaviour::Silent, Behaviour::Good]);
+    let silent = &servers[0];
+    let working = &servers[1];
 
-    let names = resolve_twenty_names(&servers).await;
+    let names = resolve_twenty_names_in_turn(&client).await;
 
     // The silent server is configured first, but is asked only for the first name. For the other 19, the working server
     // answers before the silent one has its turn.
+    assert!(!silent.queries().is_empty());
     for query in silent.queries() {
         assert_eq!(query.name, names[0], "{query:?}");
     }
-    assert_eq!(working.queries().len(), 20);
+    assert_eq!(working.queries().len(), names.len());
 }
 
-/// Checks that only the first query of a poll waits for a server that ignores EDNS.
+/// The server drops queries with EDNS, and answers plain ones. The client learns this from the first name.
 #[tokio::test]
 async fn edns_is_not_used_again_with_a_server_that_ignores_it() {
-    let (servers, running) = servers(&[Behaviour::EdnsSilent]);
+    let (client, servers) = client_and_servers(&[Behaviour::EdnsSilent]);
 
-    resolve_twenty_names(&servers).await;
+    let names = resolve_twenty_names_in_turn(&client).await;
 
-    let queries = running[0].queries();
-    let edns_queries = queries.iter().filter(|query| query.has_edns);
-    assert_eq!(edns_queries.count(), 1);
+    let received = servers[0].queries();
+    let with_edns: Vec<_> = received.iter().filter(|query| query.has_edns).collect();
+    assert_eq!(with_edns.len(), 1, "{with_edns:?}");
+    assert_eq!(with_edns[0].name, names[0]);
 }
 
-async fn resolve_twenty_names(servers: &NameServerPool) -> Vec<Name> {
+async fn resolve_twenty_names_in_turn(servers: &NameServerPool) -> Vec<Name> {
     let names: Vec<_> = (0..20)
         .map(|n| Name::from_ascii(format!("m{n}.test.")).unwrap())
         .collect();
@@ -302,14 +296,12 @@ async fn returns_negative_answer_or_error_if_no_server_has_records() {
 
 #[tokio::test]
 async fn a_malformed_response_is_reported_with_its_server() {
-    let (answer, _) = query_servers(&[Behaviour::Malformed]).await;
+    let (client, servers) = client_and_servers(&[Behaviour::Malformed]);
 
-    // The port stands for the server's position in the list.
-    let error = answer.unwrap_err();
-    assert!(
-        error.contains("127.0.0.1:1 sent an invalid response: "),
-        "{error}"
-    );
+    let error = client.query(&name(), RecordType::A).await.unwrap_err();
+
+    let expected = format!("{} sent an invalid response: ", servers[0].addr);
+    assert!(error.contains(&expected), "{error}");
 }
 
 /// Checks that a cancelled poll leaves nothing running, whether it was waiting on UDP or on TCP.
@@ -361,17 +353,19 @@ async fn hickory_alone_stops_at_the_first_bad_server() {
 
     assert!(ask_hickory(&[Good], ONE_AT_A_TIME).await.is_ok());
 
-    // Each row lists the servers in order. Our client resolves the name with them, and hickory does not. A lame server
-    // returns an empty response that proves nothing.
-    assert_only_ours_resolves(
-        &[
-            &[Code(ServFail), Good],
-            &[Code(Refused), Good],
-            &[Lame, Good],
-        ],
-        ONE_AT_A_TIME,
-    )
-    .await;
+    // A lame server returns an empty response that proves nothing.
+    let cases = [[Code(ServFail), Good], [Code(Refused), Good], [Lame, Good]];
+
+    let checks = cases.map(async |name_servers| {
+        let (ours_resolves, hickory) = tokio::join!(
+            our_client_resolves(&name_servers),
+            ask_hickory(&name_servers, ONE_AT_A_TIME)
+        );
+
+        assert!(ours_resolves, "{name_servers:?}");
+        assert!(hickory.is_err(), "{name_servers:?}: {hickory:?}");
+    });
+    join_all(checks).await;
 }
 
 /// Unlike our failover, the hickory library's resolver times out on a silent first server. With parallel queries, it
@@ -380,13 +374,24 @@ async fn hickory_alone_stops_at_the_first_bad_server() {
 async fn hickory_alone_needs_a_prompt_first_server() {
     use Behaviour::{Code, DelayMs, Good, Silent};
 
-    tokio::join!(
-        assert_only_ours_resolves(&[&[Silent, Good]], ONE_AT_A_TIME),
-        assert_only_ours_resolves(
-            &[&[DelayMs(1_500), Code(ResponseCode::NXDomain)]],
-            TWO_AT_A_TIME
+    let cases = [
+        ([Silent, Good], ONE_AT_A_TIME),
+        (
+            [DelayMs(1_500), Code(ResponseCode::NXDomain)],
+            TWO_AT_A_TIME,
         ),
-    );
+    ];
+
+    let checks = cases.map(async |(name_servers, parallelism)| {
+        let (ours_resolves, hickory) = tokio::join!(
+            our_client_resolves(&name_servers),
+            ask_hickory(&name_servers, parallelism)
+        );
+
+        assert!(ours_resolves, "{name_servers:?}");
+        assert!(hickory.is_err(), "{name_servers:?}: {hickory:?}");
+    });
+    join_all(checks).await;
 }
 
 /// Unlike our client, the hickory library's resolver fails if the server rejects or ignores EDNS, or exceeds the
@@ -395,15 +400,18 @@ async fn hickory_alone_needs_a_prompt_first_server() {
 async fn hickory_alone_misses_answers_of_a_single_server() {
     use Behaviour::{EdnsCode, EdnsSilent, Oversized};
 
-    assert_only_ours_resolves(
-        &[
-            &[EdnsCode(ResponseCode::FormErr)],
-            &[EdnsSilent],
-            &[Oversized],
-        ],
-        ONE_AT_A_TIME,
-    )
-    .await;
+    let cases = [[EdnsCode(ResponseCode::FormErr)], [EdnsSilent], [Oversized]];
+
+    let checks = cases.map(async |name_servers| {
+        let (ours_resolves, hickory) = tokio::join!(
+            our_client_resolves(&name_servers),
+            ask_hickory(&name_servers, ONE_AT_A_TIME)
+        );
+
+        assert!(ours_resolves, "{name_servers:?}");
+        assert!(hickory.is_err(), "{name_servers:?}: {hickory:?}");
+    });
+    join_all(checks).await;
 }
 
 /// The hickory library's resolver reports a closed port and a refusal as timeouts, and hides a failed TCP retry.
