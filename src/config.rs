@@ -376,39 +376,47 @@ mod tests {
 
     #[test]
     fn founders_set_the_expected_count_and_allow_a_bootstrap() {
-        // The list of founders has one id. The policy `Found` lets the agent found a new cluster.
-        let config = resolve([("founders", ID), ("seed-gate", "strict")]).unwrap();
+        let only_founder = ID;
 
+        let config = resolve([("founders", only_founder), ("seed-gate", "strict")]).unwrap();
+
+        let expected_server_count = config.terms().unwrap().expect();
+        assert_eq!(expected_server_count, 1);
         assert_eq!(
-            config.terms().map(|expectation| expectation.expect()),
-            Some(1)
+            config.admission,
+            BootstrapPolicy::Found,
+            "the agent may found a new cluster"
         );
-        assert_eq!(config.seed_gate, SeedGate::Strict);
-        assert_eq!(config.admission, BootstrapPolicy::Found);
+        assert_eq!(
+            config.seed_gate,
+            SeedGate::Strict,
+            "--founders does not override --seed-gate"
+        );
     }
 
     #[test]
     fn join_only_and_cluster_id_restrict_the_bootstrap_policy() {
         let policy = |flags: &[(&str, &str)]| resolve(flags.iter().copied()).unwrap().admission;
 
-        // All servers can share one config file: the count describes the cluster, not this node.
+        let may_found_a_cluster = BootstrapPolicy::Found;
+        assert_eq!(policy(&[("join-only", "false")]), may_found_a_cluster);
+
+        // --join-only overrides --bootstrap-expect, even the count 1, which would otherwise conflict with --join.
+        let join_only = ("join-only", "true");
         assert_eq!(
-            policy(&[("join-only", "true"), ("bootstrap-expect", "3")]),
+            policy(&[join_only, ("bootstrap-expect", "3")]),
+            BootstrapPolicy::JoinOnly
+        );
+        assert_eq!(
+            policy(&[join_only, ("bootstrap-expect", "1"), ("join", "10.0.0.1")]),
             BootstrapPolicy::JoinOnly
         );
 
-        // Without --join-only, a count of 1 would conflict with --join.
-        let alone = [
-            ("join-only", "true"),
-            ("bootstrap-expect", "1"),
-            ("join", "10.0.0.1"),
-        ];
-        assert_eq!(policy(&alone), BootstrapPolicy::JoinOnly);
-
-        assert_eq!(policy(&[("join-only", "false")]), BootstrapPolicy::Found);
-
-        let only = BootstrapPolicy::Only(ID.parse().unwrap());
-        assert_eq!(policy(&[("cluster-id", ID), ("join-only", "true")]), only);
+        let joins_only_that_cluster = BootstrapPolicy::Only(ID.parse().unwrap());
+        assert_eq!(
+            policy(&[("cluster-id", ID), join_only]),
+            joins_only_that_cluster
+        );
     }
 
     #[test]
@@ -458,11 +466,11 @@ mod tests {
             "provider=aws tag_key=a tag_value=b access_key_id=AKIA secret_access_key=hush-hush";
 
         // A build without the AWS provider rejects the spec, and its error must not leak the secret either.
-        let config = resolve([("retry-join", spec), ("http-token-file", "/t")]);
+        let config_or_error = resolve([("retry-join", spec), ("http-token-file", "/t")]);
 
-        // "retry" shows that the output covers the setting that has the secret.
-        let printed = format!("{config:?}");
-        assert!(printed.contains("retry"), "{printed}");
+        let printed = format!("{config_or_error:?}");
+        let shows_retry_join = printed.contains("retry_join") || printed.contains("retry-join");
+        assert!(shows_retry_join, "{printed}");
         assert!(!printed.contains("hush-hush"), "{printed}");
     }
 
@@ -574,6 +582,7 @@ mod tests {
     fn default_state_dir_depends_on_user() {
         let xdg = Some(PathBuf::from("/xdg"));
         let user = Host {
+            is_root: false,
             xdg_state_home: xdg,
             ..host()
         };
@@ -585,11 +594,13 @@ mod tests {
         };
         assert_eq!(root.state_dir(), Some("/var/lib/chronik-agent".into()));
 
-        let nobody = Host {
+        let user_without_home = Host {
+            is_root: false,
+            xdg_state_home: None,
             home: None,
             ..host()
         };
-        let error = Config::resolve(&Options::default(), &nobody)
+        let error = Config::resolve(&Options::default(), &user_without_home)
             .unwrap_err()
             .to_string();
         assert!(error.ends_with("give --state-dir DIR"), "{error}");

@@ -176,14 +176,14 @@ mod tests {
     #[test]
     fn only_a_changed_result_wakes_the_watchers() {
         let (api, ..) = fixture::api();
-        let check = "web=tcp".parse().unwrap();
-        publish(&check, CheckState::Passing, &api.handle);
+        let web_check = "web=tcp".parse().unwrap();
+        publish(&web_check, CheckState::Passing, &api.handle);
         let watcher = api.handle.channels.endpoint_checks.subscribe();
 
-        publish(&check, CheckState::Passing, &api.handle);
+        publish(&web_check, CheckState::Passing, &api.handle);
         assert!(!watcher.has_changed().unwrap());
 
-        publish(&check, CheckState::Failing, &api.handle);
+        publish(&web_check, CheckState::Failing, &api.handle);
         assert!(watcher.has_changed().unwrap());
     }
 }

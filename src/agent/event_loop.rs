@@ -982,14 +982,14 @@ fn canonical(from: SocketAddr) -> SocketAddr {
 mod tests {
     use super::*;
 
-    /// An agent whose address changes (a move) leaves the cluster. It then restarts if `is_moving` is set, or else
-    /// exits.
+    /// An agent whose address changes leaves the cluster. It then restarts if `is_moving` is set, and exits otherwise.
     #[test]
-    fn second_move_does_not_turn_the_restart_into_an_exit() {
-        // The first move requests a restart, and the deadline marks its leave as begun.
+    fn second_address_change_during_the_leave_still_ends_in_a_restart() {
+        // The first change requests a restart, and the deadline marks its leave as begun.
         let mut leaving = LeaveProgress::default();
         leaving.request_restart();
         leaving.deadline = Some(now());
+        assert!(leaving.is_moving);
 
         // The address changes again during that leave.
         leaving.request_restart();
@@ -997,17 +997,19 @@ mod tests {
         assert!(leaving.is_moving, "the leave still ends in a restart");
     }
 
-    /// A change of address (a move) requests a restart. After its leave, the agent restarts only if `is_moving` is set.
+    /// An address change requests a restart. The agent restarts after leaving the cluster only if `is_moving` is set.
     #[test]
-    fn move_does_not_restart_an_agent_that_is_stopping() {
-        // A deadline without `is_moving` means that the agent is already leaving in order to exit.
-        let mut leaving = LeaveProgress {
+    fn address_change_restarts_a_running_agent_but_not_one_that_is_stopping() {
+        let mut running = LeaveProgress::default();
+        let mut stopping = LeaveProgress {
             deadline: Some(now()),
             ..LeaveProgress::default()
         };
 
-        leaving.request_restart();
+        running.request_restart();
+        stopping.request_restart();
 
-        assert!(!leaving.is_moving, "the leave still ends in an exit");
+        assert!(running.is_moving);
+        assert!(!stopping.is_moving);
     }
 }

@@ -176,48 +176,51 @@ fn thread_cpu_time() -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::os::clock::now;
 
-    /// A source is refused while its recorded CPU time is at least `BURST_ALLOWANCE`. That usage drains by one second
-    /// every `SHARE_DIVISOR` seconds.
     #[test]
     fn throttles_only_the_source_that_exceeded_its_share() {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "tests need an arbitrary start time"
-        )]
-        let begin = Instant::now();
+        let start = now();
         let greedy = IpAddr::from([10, 0, 0, 1]);
         let other = IpAddr::from([10, 0, 0, 2]);
         let mut limiter = CpuLimiter::default();
-        let set_usage = |limiter: &mut CpuLimiter, used, at| {
-            limiter.sources.insert(greedy, SourceCpuUsage { used, at })
+        assert!(limiter.allow(greedy, start));
+
+        let whole_allowance = SourceCpuUsage {
+            used: BURST_ALLOWANCE,
+            at: start,
         };
-        assert!(limiter.allow(greedy, begin));
+        limiter.sources.insert(greedy, whole_allowance);
 
-        set_usage(&mut limiter, BURST_ALLOWANCE, begin);
-        assert!(!limiter.allow(greedy, begin));
-        assert!(limiter.allow(other, begin));
-        assert_eq!(limiter.usage(begin)[0].refused, 1);
+        assert!(!limiter.allow(greedy, start));
+        assert!(limiter.allow(other, start));
+        let [cpu_metrics, _] = limiter.usage(start);
+        assert_eq!(cpu_metrics.refused, 1);
 
-        assert!(
-            limiter.allow(greedy, begin + Duration::from_millis(1)),
-            "the allowance refills over time"
-        );
+        // Recorded usage drains over time, so it is below the allowance a moment later.
+        assert!(limiter.allow(greedy, start + Duration::from_millis(1)));
+    }
 
-        // One allowance drains per `refill_time`, so a source that has used two is still at the limit after the first.
-        set_usage(&mut limiter, 2 * BURST_ALLOWANCE, begin);
-        let refill_time = BURST_ALLOWANCE * SHARE_DIVISOR;
-        assert!(!limiter.allow(greedy, begin + refill_time));
-        assert!(limiter.allow(greedy, begin + refill_time * 2));
+    /// A source's recorded CPU time drains by one second every `SHARE_DIVISOR` seconds.
+    #[test]
+    fn source_is_refused_until_its_usage_drains_below_the_allowance() {
+        let start = now();
+        let source = IpAddr::from([10, 0, 0, 1]);
+        let mut limiter = CpuLimiter::default();
+        let two_allowances = SourceCpuUsage {
+            used: 2 * BURST_ALLOWANCE,
+            at: start,
+        };
+        limiter.sources.insert(source, two_allowances);
+
+        let time_to_drain_one = BURST_ALLOWANCE * SHARE_DIVISOR;
+        assert!(!limiter.allow(source, start + time_to_drain_one));
+        assert!(limiter.allow(source, start + 2 * time_to_drain_one));
     }
 
     #[test]
     fn source_table_is_bounded_and_keeps_heaviest_source() {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "tests need an arbitrary start time"
-        )]
-        let begin = Instant::now();
+        let begin = now();
         let heaviest = IpAddr::from([9, 9, 9, 9]);
         let mut limiter = CpuLimiter::default();
         limiter.sources.insert(
@@ -228,13 +231,11 @@ mod tests {
             },
         );
 
-        // Far more sources arrive than fit. Each is charged the CPU time that this thread has used so far.
+        // Far more sources arrive than fit. Each is charged this test's own CPU time, far less than `heaviest` used.
+        let since_thread_start = CpuStopwatch(Duration::ZERO);
         for number in 0..10_000_u32 {
-            limiter.charge(
-                IpAddr::from(number.to_be_bytes()),
-                CpuStopwatch(Duration::ZERO),
-                begin,
-            );
+            let light_source = IpAddr::from(number.to_be_bytes());
+            limiter.charge(light_source, since_thread_start, begin);
         }
 
         assert_eq!(limiter.sources.len(), MAX_SOURCES);

@@ -63,8 +63,7 @@ mod tests {
     use super::*;
     use crate::{os::clock::now, snapshot::ProviderReport};
 
-    /// Returns a queue that holds one result, after a rescan of the given length.
-    fn one_result_queued_after_rescan(took: Duration, ended: Instant) -> ProviderUpdates {
+    fn queue_with_one_result() -> ProviderUpdates {
         let report = ProviderReport {
             provider: "static",
             spec: String::new(),
@@ -85,42 +84,50 @@ mod tests {
         });
         assert!(sent.is_ok());
 
-        let mut updates = ProviderUpdates::new(queue);
-        updates.record_rescan(took, ended);
-        updates
+        ProviderUpdates::new(queue)
     }
 
     #[test]
-    fn pause_follows_only_a_long_rescan_and_is_limited() {
-        let ended = now();
+    fn short_rescan_of_the_seeds_does_not_delay_the_next_result() {
+        let mut updates = queue_with_one_result();
+        let rescan_time = Duration::from_millis(10);
+        let rescan_end = now();
+
+        updates.record_rescan(rescan_time, rescan_end);
+
+        assert!(updates.try_recv(rescan_end).is_some());
+    }
+
+    /// After a slow rescan of the seeds, providers' results are held back so that the event loop can do other work.
+    #[test]
+    fn pause_is_four_times_as_long_as_the_rescan_up_to_five_seconds() {
+        let rescan_end = now();
         let millis = Duration::from_millis;
 
-        // After a short rescan of the seeds, the queued result is available at once.
-        assert!(
-            one_result_queued_after_rescan(millis(10), ended)
-                .try_recv(ended)
-                .is_some()
-        );
+        for (rescan_ms, pause_ms) in [(100, 4 * 100), (60_000, 5_000)] {
+            let mut updates = queue_with_one_result();
 
-        // A longer one causes a pause of four times its length, up to 5 s.
-        for (took, pause) in [(100, 400), (60_000, 5_000)] {
-            let mut updates = one_result_queued_after_rescan(millis(took), ended);
+            updates.record_rescan(millis(rescan_ms), rescan_end);
 
-            let just_before = updates.try_recv(ended + millis(pause - 1));
-            assert!(just_before.is_none(), "rescan of {took} ms");
-
-            let at_the_end = updates.try_recv(ended + millis(pause));
-            assert!(at_the_end.is_some(), "rescan of {took} ms");
+            let during_pause = updates.try_recv(rescan_end + millis(pause_ms - 1));
+            assert!(during_pause.is_none(), "rescan of {rescan_ms} ms");
+            let after_pause = updates.try_recv(rescan_end + millis(pause_ms));
+            assert!(after_pause.is_some(), "rescan of {rescan_ms} ms");
         }
     }
 
-    /// One result is queued, and the pause is four times as long as the rescan before it.
+    /// After a slow rescan of the seeds, providers' results are held back for four times as long as it took.
     #[tokio::test]
     async fn waiting_result_arrives_after_the_pause() {
-        let ended = now();
-        let mut updates = one_result_queued_after_rescan(Duration::from_millis(11), ended);
+        let mut updates = queue_with_one_result();
+        let rescan_time = NEGLIGIBLE_RESCAN + Duration::from_millis(1);
+        let rescan_end = now();
+        updates.record_rescan(rescan_time, rescan_end);
 
-        assert!(updates.recv().await.is_some());
-        assert!(now() >= ended + Duration::from_millis(44));
+        let result = updates.recv().await;
+        let received_at = now();
+
+        assert!(result.is_some());
+        assert!(received_at >= rescan_end + 4 * rescan_time);
     }
 }

@@ -72,11 +72,15 @@ mod tests {
         ([10, 0, 0, host], 7946).into()
     }
 
-    fn report(provider: &'static str, hosts: &[u8], answered: Option<Instant>) -> ProviderReport {
+    fn report(
+        provider: &'static str,
+        addrs: &[SocketAddr],
+        answered: Option<Instant>,
+    ) -> ProviderReport {
         ProviderReport {
             provider,
             spec: String::new(),
-            addrs: hosts.iter().copied().map(addr).collect(),
+            addrs: addrs.to_vec(),
             instances: BTreeMap::new(),
             answered,
             took: None,
@@ -91,54 +95,53 @@ mod tests {
     /// `listed_at` has the time at which a provider last confirmed each address.
     #[test]
     fn partial_poll_does_not_renew_the_addresses_that_it_keeps() {
-        let [kept, also_kept, added] = [1, 2, 3];
+        let [kept, also_kept, added] = [1, 2, 3].map(addr);
         let mut tracker = SeedListingTracker::default();
-        let first = now();
-        let later = first + Duration::from_secs(60);
-        tracker.update(&[report("aws", &[kept, also_kept], Some(first))]);
+        let first_poll_at = now();
+        let second_poll_at = first_poll_at + Duration::from_secs(60);
+        tracker.update(&[report("aws", &[kept, also_kept], Some(first_poll_at))]);
 
         // This warning marks a poll as partial. Its report repeats the earlier addresses without confirming them, so
         // only the added one gets the later time.
         let warnings = vec![Seeds::PARTIAL.to_owned()];
         let partial = ProviderReport {
             warnings,
-            ..report("aws", &[kept, also_kept, added], Some(later))
+            ..report("aws", &[kept, also_kept, added], Some(second_poll_at))
         };
         let listed = tracker.update(&[partial]).listed_at;
         assert_eq!(
             listed,
             [
-                (addr(kept), first),
-                (addr(also_kept), first),
-                (addr(added), later)
+                (kept, first_poll_at),
+                (also_kept, first_poll_at),
+                (added, second_poll_at)
             ]
             .into()
         );
 
         // A complete poll renews the address that it lists, and drops the others.
-        let complete = report("aws", &[kept], Some(later));
+        let complete = report("aws", &[kept], Some(second_poll_at));
         let listed = tracker.update(&[complete]).listed_at;
-        assert_eq!(listed, [(addr(kept), later)].into());
+        assert_eq!(listed, [(kept, second_poll_at)].into());
     }
 
-    /// `finds_all_hosts` is false if the providers may omit hosts of the cluster, as a handwritten `static` list may.
+    /// A cloud lists every host, whereas a handwritten `static` list may name only some. A provider that has yet to
+    /// answer may still list any host, so it counts like a cloud.
     #[test]
     fn only_a_manual_list_that_has_been_read_may_omit_hosts() {
-        let finds_all = |report| {
-            SeedListingTracker::default()
-                .update(&[report])
-                .finds_all_hosts
-        };
+        for (provider, addrs, answered_at, finds_all_hosts) in [
+            ("aws", vec![addr(1)], Some(now()), true),
+            ("static", vec![], None, true),
+            ("static", vec![addr(1)], Some(now()), false),
+        ] {
+            let mut tracker = SeedListingTracker::default();
 
-        // A report has the provider, the numbers of the hosts that it lists, and the time of its answer, if any.
-        let cloud_inventory = report("aws", &[1], Some(now()));
-        assert!(finds_all(cloud_inventory));
+            let listings = tracker.update(&[report(provider, &addrs, answered_at)]);
 
-        // A provider that has yet to answer may still list any host.
-        let unread_manual_list = report("static", &[], None);
-        assert!(finds_all(unread_manual_list));
-
-        let manual_list = report("static", &[1], Some(now()));
-        assert!(!finds_all(manual_list));
+            assert_eq!(
+                listings.finds_all_hosts, finds_all_hosts,
+                "{provider} with {addrs:?}"
+            );
+        }
     }
 }

@@ -43,33 +43,42 @@ mod tests {
     use super::*;
     use crate::os::clock::now;
 
-    const SECOND: Duration = Duration::from_secs(1);
-
+    /// A fleet is idle after `SETTLE_TIME` without activity. Its snapshots are then 25 ms per member apart.
     #[test]
-    fn only_a_large_fleet_at_rest_skips_snapshots() {
-        let [small_fleet, large_fleet, huge_fleet] = [40, 200, 10_000];
-        let started = now();
-        let schedule = SnapshotSchedule::new(started);
+    fn idle_snapshot_interval_grows_with_the_members_up_to_a_maximum() {
+        let last_activity = now();
+        let schedule = SnapshotSchedule::new(last_activity);
+        let last_snapshot = last_activity + SETTLE_TIME;
+        let millis = Duration::from_millis;
 
-        // The last snapshot is taken after `SETTLE_TIME` without activity, when the fleet counts as at rest.
-        let taken = started + SETTLE_TIME;
+        for (members, interval) in [
+            (40, 40 * millis(25)),
+            (200, MAX_INTERVAL),
+            (10_000, MAX_INTERVAL),
+        ] {
+            let due_at = last_snapshot + interval;
+            let just_before = due_at - millis(1);
 
-        // The next is then due after 25 ms per member, which is one second for 40, but after `MAX_INTERVAL` at most.
-        assert!(schedule.is_due(taken, small_fleet, taken + SECOND));
-        assert!(!schedule.is_due(taken, large_fleet, taken + SECOND));
-        assert!(schedule.is_due(taken, huge_fleet, taken + MAX_INTERVAL));
+            assert!(
+                !schedule.is_due(last_snapshot, members, just_before),
+                "{members}"
+            );
+            assert!(schedule.is_due(last_snapshot, members, due_at), "{members}");
+        }
     }
 
+    /// After `SETTLE_TIME` without activity, a fleet is idle and its snapshots are spaced out.
     #[test]
-    fn activity_ends_the_rest_at_once() {
-        let large_fleet = 200;
-        let started = now();
-        let mut schedule = SnapshotSchedule::new(started);
-        // The last snapshot is taken when the fleet has come to rest, so the next would not be due for a while.
-        let taken = started + SETTLE_TIME;
+    fn activity_in_an_idle_fleet_makes_a_snapshot_due_at_once() {
+        let members = 200;
+        let last_activity = now();
+        let mut schedule = SnapshotSchedule::new(last_activity);
+        let current_time = last_activity + SETTLE_TIME;
+        let last_snapshot = current_time;
+        assert!(!schedule.is_due(last_snapshot, members, current_time));
 
-        schedule.record_activity(taken);
+        schedule.record_activity(current_time);
 
-        assert!(schedule.is_due(taken, large_fleet, taken));
+        assert!(schedule.is_due(last_snapshot, members, current_time));
     }
 }

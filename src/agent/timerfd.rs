@@ -92,16 +92,6 @@ mod tests {
     use super::*;
     use crate::os::clock::now;
 
-    /// Sets the timer to `start + after`, and returns the time from `start` until it fires.
-    async fn time_until_wake(
-        timer: &mut DeadlineTimer,
-        start: Instant,
-        after: Duration,
-    ) -> Duration {
-        timer.wait(start + after, now()).await;
-        start.elapsed()
-    }
-
     #[tokio::test]
     async fn wakes_at_most_recently_set_deadline() {
         const MS: Duration = Duration::from_millis(1);
@@ -111,25 +101,26 @@ mod tests {
         };
 
         for (kind, mut timer) in [("timerfd", DeadlineTimer::new()), ("fallback", fallback)] {
-            let start = now();
-            let waited = time_until_wake(&mut timer, start, 20 * MS).await;
-            assert!(waited >= 20 * MS, "{kind}: {waited:?}");
+            let deadline = now() + 20 * MS;
+            timer.wait(deadline, now()).await;
+            assert!(now() >= deadline, "{kind}: fired early");
 
             // Set a distant deadline, and stop waiting for it.
             let start = now();
-            let cancelled =
-                tokio::time::timeout(20 * MS, time_until_wake(&mut timer, start, 10_000 * MS))
-                    .await;
-            assert!(cancelled.is_err(), "{kind}: the timer fired early");
+            let distant = start + 10_000 * MS;
+            let well_before_distant = distant - 1_000 * MS;
+            let cancelled = tokio::time::timeout(20 * MS, timer.wait(distant, now())).await;
+            assert!(cancelled.is_err(), "{kind}: fired early");
 
-            let sooner = time_until_wake(&mut timer, start, 40 * MS).await;
-            assert!(sooner >= 40 * MS, "{kind}: {sooner:?}");
-            assert!(sooner < 9_000 * MS, "{kind}: {sooner:?}");
+            // A sooner deadline replaces it.
+            let sooner = start + 40 * MS;
+            timer.wait(sooner, now()).await;
+            assert!(now() >= sooner, "{kind}: fired early");
+            assert!(now() < well_before_distant, "{kind}: fired late");
 
-            assert!(
-                time_until_wake(&mut timer, start, 10 * MS).await < 9_000 * MS,
-                "{kind}: a past deadline returns immediately"
-            );
+            let already_past = start + 10 * MS;
+            timer.wait(already_past, now()).await;
+            assert!(now() < well_before_distant, "{kind}: fired late");
         }
     }
 }

@@ -180,8 +180,13 @@ mod tests {
 
     #[test]
     fn voters_that_are_already_down_use_up_the_tolerance() {
-        // Each voter's datacenter, zone and state. An empty name is unknown.
-        let voters = [("", "a", ALIVE), ("", "b", DOWN), ("", "", ALIVE)];
+        let no_datacenter = "";
+        let no_zone = "";
+        let voters = [
+            (no_datacenter, "a", ALIVE),
+            (no_datacenter, "b", DOWN),
+            (no_datacenter, no_zone, ALIVE),
+        ];
 
         // Two of three voters are alive, which is a bare quorum, so no further one may fail.
         let tolerated_failures = Some(0);
@@ -192,9 +197,11 @@ mod tests {
             [("zone a".to_owned(), false), ("zone b".to_owned(), true)]
         );
 
-        // `None` means that the quorum is already lost, so no loss is survivable.
-        for (domain, survives) in survives_loss_by_domain(&voters, None) {
-            assert!(!survives, "{domain}");
-        }
+        // Without a quorum, no loss is survivable.
+        let quorum_already_lost = None;
+        assert_eq!(
+            survives_loss_by_domain(&voters, quorum_already_lost),
+            [("zone a".to_owned(), false), ("zone b".to_owned(), false)]
+        );
     }
 }

@@ -127,7 +127,7 @@ mod tests {
             ("endpoint", "raft=:5001"),
         ]);
 
-        let (followed, changes) = before.follow(&next).unwrap();
+        let (reloaded, changes) = before.follow(&next).unwrap();
 
         let message: Vec<String> = changes.iter().map(ToString::to_string).collect();
         assert_eq!(
@@ -139,11 +139,15 @@ mod tests {
                 "--bind stays 10.0.0.1:1 until a restart, and is 10.0.0.1:2 then",
             ]
         );
-        assert_eq!(followed.bind, before.bind);
-        assert_eq!(followed.tags, next.tags);
-        assert!(followed.retry_join.is_empty());
+        assert_eq!(reloaded.bind, before.bind);
+        assert_eq!(reloaded.tags, next.tags);
+        assert!(
+            reloaded.seed_specs().is_empty(),
+            "the seed of --join is gone"
+        );
 
-        let (_, repeated_changes) = followed.follow(&followed).unwrap();
+        // Reloading the settings that are already in effect changes nothing.
+        let (_, repeated_changes) = reloaded.follow(&reloaded).unwrap();
         assert_eq!(repeated_changes, []);
     }
 
@@ -156,42 +160,43 @@ mod tests {
             ("replace-failed", "never"),
         ]);
 
-        // The new settings raise --voters, and leave --replace-failed at its default.
-        // Each case has the new --server, and the values in effect after the reload.
-        for (server, voters, replace_failed) in [("etcd", 5, "10m"), ("nats", 3, "never")] {
-            let (followed, _) = before
-                .follow(&config(&[("server", server), ("voters", "5")]))
-                .unwrap();
+        let default_replace_failed = "10m";
 
-            assert_eq!(followed.voters.unwrap().get(), voters, "{server}");
-            assert_eq!(
-                followed.replace_failed.to_string(),
-                replace_failed,
-                "{server}"
-            );
-        }
+        let same_server = config(&[("server", "etcd"), ("voters", "5")]);
+        let (reloaded, _) = before.follow(&same_server).unwrap();
+        assert_eq!(reloaded.voters.unwrap().get(), 5);
+        assert_eq!(reloaded.replace_failed.to_string(), default_replace_failed);
+
+        let other_server = config(&[("server", "nats"), ("voters", "5")]);
+        let (reloaded, _) = before.follow(&other_server).unwrap();
+        assert_eq!(reloaded.voters.unwrap().get(), 3);
+        assert_eq!(reloaded.replace_failed.to_string(), "never");
     }
 
     #[test]
     fn changed_hook_arguments_require_restart() {
         let before = config(&[("on", "decision=page --team a")]);
+        let edited = config(&[("on", "decision=page --team b")]);
 
-        let (followed, changes) = before
-            .follow(&config(&[("on", "decision=page --team b")]))
-            .unwrap();
+        let (reloaded, changes) = before.follow(&edited).unwrap();
 
         assert_eq!(changes.len(), 1);
         assert!(changes[0].waits, "the change waits for a restart");
-        assert_eq!(followed.reactions, before.reactions);
+        assert_eq!(
+            reloaded.reactions, before.reactions,
+            "the old hook stays in effect"
+        );
     }
 
     #[test]
     fn rejects_reload_that_conflicts_with_non_reloadable_settings() {
         let before = config(&[("http", "10.0.0.1:1"), ("http-token-file", "/t")]);
+        let without_both_flags = config(&[]);
 
-        // The token would go at once, but the exposed address stays until a restart.
-        let error = before.follow(&config(&[])).unwrap_err().to_string();
+        // A reload removes the token at once, but --http changes only on a restart. That would expose the API.
+        let reloaded = before.follow(&without_both_flags);
 
+        let error = reloaded.unwrap_err().to_string();
         assert!(
             error.starts_with("--http 10.0.0.1:1 is not a loopback address"),
             "{error}"

@@ -407,43 +407,61 @@ mod tests {
         }
     }
 
-    /// TOML assigns every key below a header to that table. One that looks like a setting gets an error or a warning.
+    /// TOML assigns every key below a header to that table, so the setting would be ignored.
     #[test]
-    fn reports_setting_misplaced_below_table_header() {
-        let outcome = |text: &str| match parse(Path::new("agent.toml"), text) {
-            Ok(parsed) => ("accepted", parsed.warnings.concat()),
-            Err(error) => ("rejected", error.to_string()),
-        };
-
-        for (table, line, expected) in [
-            ("tag", "encrypt-key-file = '/k'", "rejected"),
-            ("tag", "  Require_Encryption = true", "rejected"),
-            ("tag", "retry-join = ['a']", "rejected"),
-            ("tag.topology", "http-token-file = '/t'", "rejected"),
-            ("endpoint", "cluster = 'blue'", "rejected"),
-            ("endpoint", "bootstrap-expect = 3", "accepted"),
-            ("tag", "cluster = 'blue'", "accepted"),
-            ("tag", "role = 'observer'", "accepted"),
+    fn setting_below_table_header_is_rejected_if_critical_or_invalid_there() {
+        for (table, line) in [
+            // Ignoring these would disable encryption or authentication.
+            ("tag", "encrypt-key-file = '/k'"),
+            ("tag", "  Require_Encryption = true"),
+            ("tag.topology", "http-token-file = '/t'"),
+            // A tag cannot be a list, and an endpoint needs a port.
+            ("tag", "retry-join = ['a']"),
+            ("endpoint", "cluster = 'blue'"),
         ] {
-            let (result, message) = outcome(&format!("[{table}]\n{line}\n"));
+            let error = parsed(&format!("[{table}]\n{line}\n")).unwrap_err();
 
             let key = line.split_whitespace().next().unwrap();
-            let complaint = format!("line 2: `{key}` is below");
-            assert_eq!(result, expected, "{line}: {message}");
-            assert!(message.contains(&complaint), "{line}: {message}");
+            assert!(
+                error.contains(&format!("line 2: `{key}` is below")),
+                "{line}: {error}"
+            );
         }
+    }
 
-        // These are clearly meant as tags, so they get no warning.
-        for deliberate in [
+    /// Each line is valid both as a top-level setting and as an entry of the table, so it may be misplaced.
+    #[test]
+    fn ambiguous_key_below_table_header_gets_a_warning() {
+        for (table, key, value) in [
+            ("endpoint", "bootstrap-expect", "3"),
+            ("tag", "cluster", "'blue'"),
+            ("tag", "role", "'observer'"),
+        ] {
+            let text = format!("[{table}]\n{key} = {value}\n");
+
+            let file = parse(Path::new("agent.toml"), &text).unwrap();
+
+            let warnings = file.warnings.concat();
+            assert!(
+                warnings.contains(&format!("line 2: `{key}` is below")),
+                "{key}: {warnings}"
+            );
+        }
+    }
+
+    #[test]
+    fn deliberate_tag_with_the_name_of_a_setting_gets_no_warning() {
+        for text in [
+            // `db` is not a valid value of the setting `role`.
             "[tag]\nrole = 'db'",
+            // These name the table on the same line.
             "tag = { cluster = 'a' }",
             "tag.cluster = 'a'",
             "tag = ['join-only=1']",
         ] {
-            let (result, warnings) = outcome(deliberate);
+            let file = parse(Path::new("agent.toml"), text).unwrap();
 
-            assert_eq!(result, "accepted", "{deliberate}");
-            assert_eq!(warnings, "", "{deliberate}");
+            assert!(file.warnings.is_empty(), "{text}: {:?}", file.warnings);
         }
     }
 
@@ -499,7 +517,10 @@ mod tests {
             parsed("http = [true]"),
             Err("--config agent.toml: `http` must be a string or a list of strings".to_owned())
         );
+    }
 
+    #[test]
+    fn syntax_error_names_line_and_column() {
         let broken = parsed("cluster = ").unwrap_err();
         assert!(
             broken.starts_with("--config agent.toml: TOML parse error at line 1, column 11"),

@@ -86,25 +86,31 @@ mod tests {
     use super::*;
     use crate::{config::event_hook::AnyEventHook, http::fixture};
 
+    /// To an agent that is cut off, all members seem to fail. Its view is then incomplete, and it withholds such
+    /// events.
     #[tokio::test]
     async fn failures_wait_for_a_complete_view_and_leave_out_the_members_that_are_back() {
-        // There is one handler, for all events.
-        let handlers = Handler::all(&[AnyEventHook::parse("*=cat").unwrap()]);
+        let hook_for_all_events = AnyEventHook::parse("*=cat").unwrap();
+        let handlers = Handler::all(&[hook_for_all_events]);
         let mut dispatcher = Dispatcher::new(handlers.clone());
 
-        // The event reports that all three members failed, but only node-2 is still failed in the snapshot.
         let snapshot = fixture::snapshot(0);
-        let everyone = snapshot
-            .membership
-            .members
-            .values()
-            .map(Subject::of)
-            .collect();
+        let members = &snapshot.membership.members;
+        let status_of_node = |number| members[&fixture::id(number)].status;
+        assert_eq!(status_of_node(1), MemberStatus::Alive);
+        assert_eq!(status_of_node(2), MemberStatus::Failed);
+        assert_eq!(status_of_node(3), MemberStatus::Suspect);
+
+        let everyone = members.values().map(Subject::of).collect();
         let times = (snapshot.taken, snapshot.taken);
-        let failure = Event::new(&notice::FAILED, times, everyone, None, &[]);
+        let everyone_failed = Event::new(&notice::FAILED, times, everyone, None, &[]);
 
         let is_view_complete = false;
-        dispatcher.dispatch(vec![failure], &snapshot.membership, is_view_complete);
+        dispatcher.dispatch(
+            vec![everyone_failed],
+            &snapshot.membership,
+            is_view_complete,
+        );
         assert!(handlers[0].queue.borrow().is_empty());
 
         // No new event arrives, so the handler receives the withheld one, reduced to the member that is still failed.

@@ -65,55 +65,64 @@ mod tests {
         os::clock::now,
     };
 
-    /// A run holds the queue positions of the events for one call of a handler. User events never share a run.
     #[test]
-    fn runs_keep_the_order_and_have_one_type() {
-        let runs = queue_and_drain_in_runs(&[JOINED, JOINED, LEFT, JOINED, USER, USER]);
+    fn consecutive_events_of_one_type_share_a_batch_except_user_events() {
+        let mut queue = EventQueue::default();
+        queue.push(numbered_event(0, &JOINED));
+        queue.push(numbered_event(1, &JOINED));
+        queue.push(numbered_event(2, &LEFT));
+        queue.push(numbered_event(3, &JOINED));
+        queue.push(numbered_event(4, &USER));
+        queue.push(numbered_event(5, &USER));
 
-        assert_eq!(runs, [vec![0, 1], vec![2], vec![3], vec![4], vec![5]]);
+        assert_eq!(event_numbers(&queue.take_batch()), [0, 1]);
+        assert_eq!(event_numbers(&queue.take_batch()), [2]);
+        assert_eq!(event_numbers(&queue.take_batch()), [3]);
+        assert_eq!(event_numbers(&queue.take_batch()), [4]);
+        assert_eq!(event_numbers(&queue.take_batch()), [5]);
+        assert!(queue.is_empty());
     }
 
     /// A `SERVERS_CHANGED` event carries the whole list of servers, so a later one makes a queued one obsolete.
     #[test]
     fn new_list_replaces_the_waiting_one() {
-        // Each run holds the queue positions of the events for one call of a handler.
-        let runs = queue_and_drain_in_runs(&[SERVERS_CHANGED, LEFT, SERVERS_CHANGED]);
+        let old_list = 0;
+        let leave = 1;
+        let new_list = 2;
+        let mut queue = EventQueue::default();
+        queue.push(numbered_event(old_list, &SERVERS_CHANGED));
+        queue.push(numbered_event(leave, &LEFT));
 
-        // The list of servers that was queued at position 0 is never delivered.
-        assert_eq!(runs, [[1], [2]]);
+        queue.push(numbered_event(new_list, &SERVERS_CHANGED));
+
+        assert_eq!(event_numbers(&queue.take_batch()), [leave]);
+        assert_eq!(event_numbers(&queue.take_batch()), [new_list]);
+        assert!(queue.is_empty());
     }
 
     #[test]
-    fn full_queue_keeps_the_list() {
-        let mut templates = vec![SERVERS_CHANGED];
-        templates.resize(2 * MAX_QUEUED, JOINED);
+    fn full_queue_drops_joins_but_keeps_an_older_servers_changed_event() {
+        let oldest = 0;
+        let mut queue = EventQueue::default();
+        queue.push(numbered_event(oldest, &SERVERS_CHANGED));
 
-        // Each run holds the queue positions of the events for one call of a handler.
-        let runs = queue_and_drain_in_runs(&templates);
+        let twice_the_capacity = u64::try_from(2 * MAX_QUEUED).unwrap();
+        for number in 1..twice_the_capacity {
+            queue.push(numbered_event(number, &JOINED));
+        }
 
-        // The list of servers, at position 0, survives although it is the oldest event. Joins fill the other places.
-        assert_eq!(runs[0], [0]);
-        assert_eq!(runs[1].len(), MAX_QUEUED - 1);
+        // A batch has events of one type. The joins fill all places but that of the oldest event.
+        assert_eq!(event_numbers(&queue.take_batch()), [oldest]);
+        let joins = queue.take_batch();
+        assert_eq!(joins.len(), MAX_QUEUED - 1);
     }
 
-    /// Queues an event for each template, and returns their positions by run.
-    fn queue_and_drain_in_runs(templates: &[EventTemplate]) -> Vec<Vec<u64>> {
-        let mut queue = EventQueue::default();
-        for (number, template) in (0..).zip(templates) {
-            let event = Event::new(template, (now(), now()), vec![], None, &[]);
-            queue.push(Event { number, ..event });
-        }
+    fn numbered_event(number: u64, template: &EventTemplate) -> Event {
+        let event = Event::new(template, (now(), now()), vec![], None, &[]);
+        Event { number, ..event }
+    }
 
-        let mut runs = Vec::new();
-        while !queue.is_empty() {
-            runs.push(
-                queue
-                    .take_batch()
-                    .iter()
-                    .map(|event| event.number)
-                    .collect(),
-            );
-        }
-        runs
+    fn event_numbers(events: &[Event]) -> Vec<u64> {
+        events.iter().map(|event| event.number).collect()
     }
 }

@@ -1,6 +1,6 @@
 //! Takes the view of one agent through restarts, partitions and scale-ins, on simulated time.
 
-use std::{ops::RangeInclusive, time::Instant};
+use std::{net::SocketAddr, time::Instant};
 
 use chronik_core::{
     membership::{
@@ -17,291 +17,358 @@ use crate::{
     view::Completeness::{Complete, CutOff, Joining},
 };
 
-/// The number of the member whose agent leaves or fails. The observing agent is member 1.
-const DEPARTED: u8 = 3;
+/// The member number of the agent under test.
+const THIS_AGENT: u8 = 1;
 
-/// The agent of one of three members leaves or fails, but its service keeps answering probes. The view lists that
-/// member for `hold` more seconds, and then shrinks to two.
+/// A peer's agent stops, but the service on its host keeps accepting connections.
 #[test]
 fn service_outlives_its_agent_for_a_limited_time() {
-    for (status, hold) in [(Left, 60), (Failed, 300)] {
-        let mut fleet = Fleet::of(3);
+    let running_peer = 2;
+    let stopped_peer = 3;
 
-        fleet.set_status(DEPARTED, status);
-        fleet.wait_seconds(hold - 1);
-        assert_eq!(fleet.completeness_and_size(), (Complete, 3), "{status:?}");
+    for (status, grace_seconds) in [(Left, 60), (Failed, 300)] {
+        let mut agent = TestAgent::with_live_peers([running_peer, stopped_peer]);
+        agent.service_probe_result = Open;
 
-        fleet.wait_seconds(1);
-        assert_eq!(fleet.completeness_and_size(), (Complete, 2), "{status:?}");
+        agent.set_peer_status(stopped_peer, status);
+        agent.advance_seconds(grace_seconds - 1);
+        assert_eq!(agent.view_completeness(), Complete, "{status:?}");
+        assert_eq!(
+            agent.view_members(),
+            [THIS_AGENT, running_peer, stopped_peer],
+            "{status:?}"
+        );
+
+        agent.advance_seconds(1);
+        assert_eq!(agent.view_completeness(), Complete, "{status:?}");
+        assert_eq!(
+            agent.view_members(),
+            [THIS_AGENT, running_peer],
+            "{status:?}"
+        );
     }
 }
 
 #[test]
-fn service_goes_with_its_first_failed_probe() {
-    let mut fleet = Fleet::of(3);
-    fleet.service_ports = Pending;
+fn departed_peer_is_listed_until_a_probe_of_its_service_fails() {
+    let running_peer = 2;
+    let departed_peer = 3;
+    let mut agent = TestAgent::with_live_peers([running_peer, departed_peer]);
 
-    // One member's agent leaves. The view still lists all three while the probe of its service has no result.
-    fleet.set_status(DEPARTED, Left);
-    assert_eq!(fleet.completeness_and_size(), (Complete, 3));
+    agent.service_probe_result = Pending;
+    agent.set_peer_status(departed_peer, Left);
+    assert_eq!(agent.view_completeness(), Complete);
+    assert_eq!(
+        agent.view_members(),
+        [THIS_AGENT, running_peer, departed_peer]
+    );
 
-    // The probe fails, and the view drops that member without any time passing.
-    fleet.service_ports = Refused;
-    fleet.update();
-    assert_eq!(fleet.completeness_and_size(), (Complete, 2));
+    agent.service_probe_result = Refused;
+    agent.update_view();
+    assert_eq!(agent.view_completeness(), Complete);
+    assert_eq!(agent.view_members(), [THIS_AGENT, running_peer]);
 }
 
-/// All service ports are open, which would normally keep a member in the view after its agent has left. Here, the
-/// address and its ports belong to a successor.
+/// An open service port keeps a departed member in the view, unless its address now belongs to another member.
 #[test]
 fn new_agent_at_the_same_address_replaces_the_old_one() {
-    let successor = 4;
-    let mut fleet = Fleet::of(4);
-    fleet.member(successor).addr = fleet.member(DEPARTED).addr;
+    let peer = 2;
+    let departed = 3;
+    let newcomer = 4;
 
-    fleet.set_status(DEPARTED, Left);
+    for (reuses_address, expected) in [
+        (false, vec![THIS_AGENT, peer, departed, newcomer]),
+        (true, vec![THIS_AGENT, peer, newcomer]),
+    ] {
+        let mut agent = TestAgent::with_live_peers([peer, departed, newcomer]);
+        agent.service_probe_result = Open;
+        if reuses_address {
+            agent.member(newcomer).addr = agent.member(departed).addr;
+        }
 
-    // The view has dropped the departed member at once. Without the shared address, it would still list four.
-    assert_eq!(fleet.completeness_and_size(), (Complete, 3));
+        agent.set_peer_status(departed, Left);
+
+        assert_eq!(agent.view_completeness(), Complete, "{reuses_address}");
+        assert_eq!(agent.view_members(), expected, "{reuses_address}");
+    }
 }
 
-/// Members without endpoints cannot be probed. The agent, member 1, must still list all five while it considers itself
-/// `CutOff`, because the failures that it sees may be its own.
+/// An agent that hears from nobody assumes that it is itself cut off. It cannot probe peers that have no endpoints, so
+/// it keeps listing them.
 #[test]
 fn isolated_agent_keeps_members_without_endpoints_while_it_loses_and_regains_them() {
-    let mut fleet = Fleet::of(5);
-    for number in 2..=5 {
-        Arc::make_mut(&mut fleet.member(number).metadata)
-            .endpoints
-            .clear();
-    }
-    // The agent has stopped hearing from its peers.
-    Arc::make_mut(&mut fleet.snapshot.quorum).stale = true;
-
-    for number in 2..=5 {
-        fleet.set_status(number, Failed);
-        assert_eq!(
-            fleet.completeness_and_size(),
-            (CutOff, 5),
-            "lost member {number}"
-        );
+    let peers = [2, 3, 4, 5];
+    let everyone = [THIS_AGENT, 2, 3, 4, 5];
+    let mut agent = TestAgent::with_live_peers(peers);
+    for peer in peers {
+        let metadata = Arc::make_mut(&mut agent.member(peer).metadata);
+        metadata.endpoints.clear();
     }
 
-    // With no live peer, the agent stays cut off even without the stale flag: 120 s is within the five minutes for
-    // which it assumes a partition.
-    Arc::make_mut(&mut fleet.snapshot.quorum).stale = false;
-    fleet.wait_seconds(120);
-    for number in 2..=5 {
-        // The peers return 2 s apart. The agent would give up on the rest only after 3 s without an arrival.
-        fleet.wait_seconds(2);
-        assert_eq!(
-            fleet.completeness_and_size(),
-            (CutOff, 5),
-            "before member {number} returns"
-        );
-        fleet.set_status(number, Alive);
+    // Gossip goes stale because no messages arrive, and declares the peers failed one by one.
+    agent.set_gossip_stale(true);
+    for peer in peers {
+        agent.set_peer_status(peer, Failed);
+
+        assert_eq!(agent.view_completeness(), CutOff, "lost {peer}");
+        assert_eq!(agent.view_members(), everyone, "lost {peer}");
     }
 
-    assert_eq!(fleet.completeness_and_size(), (Complete, 5));
+    // Having no live peer is enough to stay cut off, for up to 300 s.
+    agent.set_gossip_stale(false);
+    agent.advance_seconds(120);
+    assert_eq!(agent.view_completeness(), CutOff);
+
+    // Each peer returns just before the agent would stop waiting for the next.
+    let arrival_timeout_seconds = 3;
+    for peer in peers {
+        agent.advance_seconds(arrival_timeout_seconds - 1);
+        assert_eq!(agent.view_completeness(), CutOff, "awaiting {peer}");
+        assert_eq!(agent.view_members(), everyone, "awaiting {peer}");
+
+        agent.set_peer_status(peer, Alive);
+    }
+
+    assert_eq!(agent.view_completeness(), Complete);
+    assert_eq!(agent.view_members(), everyone);
 }
 
-/// The agent, member 1 of 10, is left alone or with two peers. It concludes that it is itself `CutOff`, and keeps
-/// listing all ten.
+/// If most agents seem to have failed although their services accept connections, this agent concludes that it is
+/// itself cut off, and keeps listing them.
 #[test]
 fn minority_is_cut_off_for_as_long_as_the_other_services_work() {
-    for first_lost in [2, 4] {
-        let mut fleet = Fleet::of(10);
+    let everyone = Vec::from_iter(THIS_AGENT..=10);
 
-        // Most agents seem to fail, but their services keep answering probes.
-        fleet.set_statuses(first_lost..=10, Failed);
+    for (case, failed_peers) in [("no live peer", 2..=10), ("two live peers", 4..=10)] {
+        let mut agent = TestAgent::with_live_peers(2..=10);
+        agent.service_probe_result = Open;
 
-        // This is far beyond the five minutes after which a failed member is otherwise dropped.
-        fleet.wait_seconds(1_000);
+        agent.set_peer_statuses(failed_peers, Failed);
+        // This is far beyond the 300 s after which a failed member is otherwise dropped.
+        agent.advance_seconds(1_000);
 
-        assert_eq!(
-            fleet.completeness_and_size(),
-            (CutOff, 10),
-            "lost members {first_lost} to 10"
-        );
+        assert_eq!(agent.view_completeness(), CutOff, "{case}");
+        assert_eq!(agent.view_members(), everyone, "{case}");
     }
 }
 
-/// A fleet of ten shrinks. With evidence against a partition, the agent's view is `Complete` instead of `CutOff`, and
-/// lists only the remaining members, without any time passing.
+/// Most peers disappear. Given any evidence that its own network works, the agent drops them from its view without
+/// waiting, instead of assuming that it is cut off.
 #[test]
 fn scale_in_with_any_evidence_is_complete_at_once() {
-    for (remaining, status, ports) in [
-        // The evidence is that two peers are still alive.
-        (3, Left, Unreachable),
-        (3, Failed, Unreachable),
-        // The others announced their leave.
-        (1, Left, Unreachable),
-        // Their hosts refuse connections, so the network works.
-        (1, Failed, Refused),
+    for (evidence, removed_peers, status, probe_result, remaining) in [
+        (
+            "live peers and leave messages",
+            4..=10,
+            Left,
+            Unreachable,
+            vec![THIS_AGENT, 2, 3],
+        ),
+        (
+            "live peers",
+            4..=10,
+            Failed,
+            Unreachable,
+            vec![THIS_AGENT, 2, 3],
+        ),
+        (
+            "leave messages",
+            2..=10,
+            Left,
+            Unreachable,
+            vec![THIS_AGENT],
+        ),
+        (
+            "refused connections",
+            2..=10,
+            Failed,
+            Refused,
+            vec![THIS_AGENT],
+        ),
     ] {
-        let mut fleet = Fleet::of(10);
-        fleet.service_ports = ports;
-        fleet.gossip_ports = ports;
+        let mut agent = TestAgent::with_live_peers(2..=10);
+        agent.service_probe_result = probe_result;
+        agent.gossip_probe_result = probe_result;
 
-        fleet.set_statuses(remaining + 1..=10, status);
-        // Gossip ports are probed only once the view is cut off, so their results take a second update.
-        fleet.update();
+        agent.set_peer_statuses(removed_peers, status);
+        // The results of the gossip probes arrive one update later.
+        agent.update_view();
 
-        assert_eq!(
-            fleet.completeness_and_size(),
-            (Complete, remaining.into()),
-            "{remaining} remain, the others are {status:?} and {ports:?}"
-        );
+        assert_eq!(agent.view_completeness(), Complete, "{evidence}");
+        assert_eq!(agent.view_members(), remaining, "{evidence}");
     }
 }
 
 #[test]
-fn sole_survivor_drops_silent_services_at_once_and_stops_doubting_later() {
+fn sole_survivor_drops_an_unreachable_peer_and_assumes_a_partition_until_a_timeout() {
     let only_peer = 2;
-    let mut fleet = Fleet::of(2);
-    fleet.service_ports = Unreachable;
+    let partition_timeout_seconds = 300;
+    let arrival_timeout_seconds = 3;
+    let mut agent = TestAgent::with_live_peers([only_peer]);
+    agent.service_probe_result = Unreachable;
 
-    // The view shrinks to the agent itself. It is marked `CutOff`, because the silence may be a partition.
-    fleet.set_status(only_peer, Failed);
-    assert_eq!(fleet.completeness_and_size(), (CutOff, 1));
+    agent.set_peer_status(only_peer, Failed);
+    assert_eq!(agent.view_completeness(), CutOff);
+    assert_eq!(agent.view_members(), [THIS_AGENT]);
 
-    // The agent doubts for 300 s, and waits 3 s more for arrivals. Then it accepts that it is alone.
-    fleet.wait_seconds(303);
-    assert_eq!(fleet.completeness_and_size(), (Complete, 1));
+    agent.advance_seconds(partition_timeout_seconds);
+    assert_eq!(agent.view_completeness(), CutOff);
+
+    // After a last wait for returning peers, the agent accepts that it is alone.
+    agent.advance_seconds(arrival_timeout_seconds);
+    assert_eq!(agent.view_completeness(), Complete);
+    assert_eq!(agent.view_members(), [THIS_AGENT]);
 }
 
 #[test]
 fn restarted_agent_waits_for_the_members_that_it_remembers() {
-    // The agent is member 1, and remembers members 2 to 5. It offers no list of members until all are back.
-    let mut fleet = Fleet::after_own_restart(5);
+    let peers = [2, 3, 4, 5];
+    let mut agent = TestAgent::restarted_remembering(peers);
 
-    for number in 2..=5 {
-        fleet.wait_seconds(10);
-        assert_eq!(
-            fleet.tracker.current().members(),
-            None,
-            "before member {number} returns"
-        );
-        fleet.set_status(number, Alive);
+    // The peers return 10 s apart, within the 15 s for which the agent waits for the next one.
+    for peer in peers {
+        agent.advance_seconds(10);
+        let members_for_clients = agent.tracker.current().members();
+        assert_eq!(members_for_clients, None, "awaiting {peer}");
+
+        agent.set_peer_status(peer, Alive);
     }
 
-    assert_eq!(fleet.completeness_and_size(), (Complete, 5));
+    assert_eq!(agent.view_completeness(), Complete);
+    assert_eq!(agent.view_members(), [THIS_AGENT, 2, 3, 4, 5]);
 }
 
 #[test]
 fn restarted_agent_gives_up_on_members_that_do_not_return() {
-    let mut fleet = Fleet::after_own_restart(10);
+    let timeout_seconds = 15;
+    let former_peers = 2..=10;
+    let mut agent = TestAgent::restarted_remembering(former_peers);
 
-    // Only two of its nine former peers return. It waits 15 seconds for another arrival.
-    fleet.set_statuses(2..=3, Alive);
-    fleet.wait_seconds(15);
+    agent.set_peer_statuses([2, 3], Alive);
+    agent.advance_seconds(timeout_seconds - 1);
+    assert_eq!(agent.view_completeness(), Joining);
 
-    assert_eq!(fleet.completeness_and_size(), (Complete, 3));
+    agent.advance_seconds(1);
+    assert_eq!(agent.view_completeness(), Complete);
+    assert_eq!(agent.view_members(), [THIS_AGENT, 2, 3]);
 }
 
 #[test]
 fn restarted_agent_probes_the_members_that_are_still_restarting() {
     let running_peer = 2;
-    let mut fleet = Fleet::after_own_restart(3);
-    fleet.service_ports = Pending;
+    let restarting_peer = 3;
+    let mut agent = TestAgent::restarted_remembering([running_peer, restarting_peer]);
 
-    // Of two remembered peers, one runs and one has left to restart. While the probe of the latter's service is
-    // pending, the view stays `Joining`, with only this agent and the running peer.
-    fleet.set_status(running_peer, Alive);
-    fleet.set_status(DEPARTED, Left);
-    assert_eq!(fleet.completeness_and_size(), (Joining, 2));
+    // The view is incomplete until the probe of the restarting peer's service has a result.
+    agent.service_probe_result = Pending;
+    agent.set_peer_status(running_peer, Alive);
+    agent.set_peer_status(restarting_peer, Left);
+    assert_eq!(agent.view_completeness(), Joining);
+    assert_eq!(agent.view_members(), [THIS_AGENT, running_peer]);
 
-    // The service answers, so its member is listed although its agent is still away.
-    fleet.service_ports = Open;
-    fleet.update();
-    assert_eq!(fleet.completeness_and_size(), (Complete, 3));
+    // The service answers, so the peer is listed although its agent is still down.
+    agent.service_probe_result = Open;
+    agent.update_view();
+    assert_eq!(agent.view_completeness(), Complete);
+    assert_eq!(
+        agent.view_members(),
+        [THIS_AGENT, running_peer, restarting_peer]
+    );
 }
 
+/// Gossip still reports a departed member that this agent does not remember. An open service port does not get it
+/// listed, because another host may have its address by now.
 #[test]
 fn restarted_agent_does_not_revive_a_dropped_member_whose_address_answers() {
+    let remembered_peer = 2;
+    let dropped_peer = 3;
+
     for status in [Left, Failed] {
-        // The fixture's agent has just restarted. It remembers only member 2, which is alive.
-        let mut fleet = Fleet::of(2);
+        let mut agent = TestAgent::restarted_remembering([remembered_peer]);
+        agent.service_probe_result = Open;
+        agent.set_peer_status(remembered_peer, Alive);
 
-        // Gossip still reports a third member, which was dropped before the restart. Its service port is open.
-        fleet.set_status(DEPARTED, status);
+        agent.set_peer_status(dropped_peer, status);
 
-        // The open port would keep a remembered member in the view, but this one is not added.
-        assert_eq!(fleet.completeness_and_size(), (Complete, 2), "{status:?}");
+        assert_eq!(agent.view_completeness(), Complete, "{status:?}");
+        assert_eq!(
+            agent.view_members(),
+            [THIS_AGENT, remembered_peer],
+            "{status:?}"
+        );
     }
 }
 
-/// The provider lists this agent and another host, but the agent meets nobody. A static list may be outdated, so
-/// after 300 s the agent accepts that it is alone (`Complete`). A cloud's list is current, so it keeps searching
-/// (`Joining`).
+/// The provider lists another host, which the agent never meets. A static list may be outdated, so the agent eventually
+/// accepts that it is alone (`Complete`). A cloud's list is current, so it keeps searching (`Joining`).
 #[test]
-fn only_a_static_seed_stops_searching() {
-    for (provider, expected) in [("static", Complete), ("aws", Joining)] {
-        let mut fleet = Fleet::after_own_restart(1);
+fn search_for_an_absent_seed_times_out_only_with_a_static_list() {
+    let timeout_seconds = 300;
+    let margin_seconds = 10;
+    let absent_seed = "10.0.0.2:7946".parse().unwrap();
 
-        // The fixture's provider already lists another host. Add the agent's own address.
-        let mut discovery = Arc::unwrap_or_clone(fixture::snapshot(1).discovery);
-        discovery.providers[0].provider = provider;
-        discovery.providers[0]
-            .addrs
-            .push(fleet.snapshot.about.advertised);
-        fleet.snapshot.discovery = Arc::new(discovery);
-        fleet.snapshot.joined = false;
+    for (provider, after_timeout) in [("static", Complete), ("aws", Joining)] {
+        let mut agent = TestAgent::restarted_remembering([]);
+        let own_addr = agent.snapshot.about.advertised;
+        agent.set_discovered_seeds(provider, vec![absent_seed, own_addr]);
+        agent.snapshot.joined = false;
 
-        fleet.wait_seconds(290);
-        assert_eq!(fleet.completeness_and_size(), (Joining, 1), "{provider}");
+        agent.advance_seconds(timeout_seconds - margin_seconds);
+        assert_eq!(agent.view_completeness(), Joining, "{provider}");
+        assert_eq!(agent.view_members(), [THIS_AGENT], "{provider}");
 
-        fleet.wait_seconds(20);
-        assert_eq!(fleet.completeness_and_size(), (expected, 1), "{provider}");
+        agent.advance_seconds(2 * margin_seconds);
+        assert_eq!(agent.view_completeness(), after_timeout, "{provider}");
+        assert_eq!(agent.view_members(), [THIS_AGENT], "{provider}");
     }
 }
 
 /// With more than 16 live members, only agents that have clients probe, so that a service is not flooded.
 #[test]
 fn agent_without_clients_probes_nothing_in_a_large_fleet() {
-    let departed = 40;
-    let mut fleet = Fleet::of(40);
+    let departed_peer = 40;
+    let mut agent = TestAgent::with_live_peers(2..=40);
+    agent.set_peer_status(departed_peer, Left);
 
-    fleet.set_status(departed, Left);
+    for (has_clients, expected) in [(true, vec![fixture::id(departed_peer)]), (false, vec![])] {
+        let ports_to_probe = agent.tracker.wanted_ports(&agent.snapshot, has_clients);
 
-    // The only port to probe is that of the departed member's service.
-    for (has_clients, probes) in [(true, 1), (false, 0)] {
-        let ports = fleet.tracker.wanted_ports(&fleet.snapshot, has_clients);
-        assert_eq!(ports.len(), probes, "has clients: {has_clients}");
+        let probed_members: Vec<_> = ports_to_probe.into_keys().map(|(id, _addr)| id).collect();
+        assert_eq!(probed_members, expected, "has clients: {has_clients}");
     }
 }
 
-/// Numbered web servers, as the agent of the first sees them.
-struct Fleet {
+/// The agent on the first of several numbered web servers.
+struct TestAgent {
     tracker: ViewTracker,
     snapshot: Snapshot,
     /// The result of each probe of an endpoint.
-    service_ports: PortState,
+    service_probe_result: PortState,
     /// The result of each probe of a gossip port.
-    gossip_ports: PortState,
+    gossip_probe_result: PortState,
 }
 
-impl Fleet {
-    fn of(size: u8) -> Self {
-        let mut fleet = Self::after_own_restart(size);
-        fleet.set_statuses(2..=size, Alive);
-        fleet
+impl TestAgent {
+    fn with_live_peers(peers: impl IntoIterator<Item = u8> + Clone) -> Self {
+        let mut agent = Self::restarted_remembering(peers.clone());
+        agent.set_peer_statuses(peers, Alive);
+        agent
     }
 
-    fn after_own_restart(size: u8) -> Self {
+    fn restarted_remembering(peers: impl IntoIterator<Item = u8>) -> Self {
         let snapshot = Snapshot {
             membership: Arc::default(),
             discovery: Arc::default(),
             ..fixture::snapshot(1)
         };
-        let mut fleet = Self {
-            tracker: ViewTracker::new((2..=size).map(fixture::id).collect(), &snapshot),
+        let mut agent = Self {
+            tracker: ViewTracker::new(peers.into_iter().map(fixture::id).collect(), &snapshot),
             snapshot,
-            service_ports: Open,
-            gossip_ports: Unreachable,
+            service_probe_result: Open,
+            gossip_probe_result: Unreachable,
         };
-        fleet.member(1);
-        fleet
+        agent.member(THIS_AGENT);
+        agent
     }
 
     /// Returns a member's entry, after adding it if it is new.
@@ -311,44 +378,64 @@ impl Fleet {
         members.entry(new.id).or_insert(new)
     }
 
-    fn set_status(&mut self, number: u8, status: MemberStatus) {
-        self.set_statuses(number..=number, status);
+    fn set_peer_status(&mut self, number: u8, status: MemberStatus) {
+        self.set_peer_statuses([number], status);
     }
 
-    fn set_statuses(&mut self, numbers: RangeInclusive<u8>, status: MemberStatus) {
+    fn set_peer_statuses(&mut self, numbers: impl IntoIterator<Item = u8>, status: MemberStatus) {
         for number in numbers {
             self.member(number).status = status;
             self.member(number).since = self.snapshot.taken;
         }
-        self.update();
+        self.update_view();
     }
 
-    fn wait_seconds(&mut self, seconds: u32) {
+    fn advance_seconds(&mut self, seconds: u32) {
         for _ in 0..seconds {
             self.snapshot.taken += Duration::from_secs(1);
-            self.update();
+            self.update_view();
         }
     }
 
-    fn update(&mut self) {
+    fn update_view(&mut self) {
         self.tracker.handle_snapshot(&self.snapshot);
 
         let mut ports = PortStates::new();
         for (id, addr) in self.tracker.wanted_ports(&self.snapshot, true).into_keys() {
             let state = if addr.port() == 80 {
-                self.service_ports
+                self.service_probe_result
             } else {
-                self.gossip_ports
+                self.gossip_probe_result
             };
             ports.insert((id, addr), state);
         }
         self.tracker.update(&self.snapshot, &ports);
     }
 
-    /// Returns the view's completeness and its number of members.
-    fn completeness_and_size(&self) -> (Completeness, usize) {
-        let view = self.tracker.current();
-        (view.completeness, view.members.len())
+    fn set_gossip_stale(&mut self, is_stale: bool) {
+        Arc::make_mut(&mut self.snapshot.quorum).stale = is_stale;
+    }
+
+    fn set_discovered_seeds(&mut self, provider: &'static str, seeds: Vec<SocketAddr>) {
+        let mut discovery = Arc::unwrap_or_clone(fixture::snapshot(1).discovery);
+        discovery.providers[0].provider = provider;
+        discovery.providers[0].addrs = seeds;
+        self.snapshot.discovery = Arc::new(discovery);
+    }
+
+    fn view_completeness(&self) -> Completeness {
+        self.tracker.current().completeness
+    }
+
+    /// Returns the numbers of the members in the view, in ascending order.
+    fn view_members(&self) -> Vec<u8> {
+        let mut numbers = Vec::new();
+        for member in &self.tracker.current().members {
+            let number = (1..=u8::MAX).find(|number| fixture::id(*number) == member.id);
+            numbers.push(number.unwrap());
+        }
+        numbers.sort_unstable();
+        numbers
     }
 }
 

@@ -101,55 +101,56 @@ fn insert_defaults(value: &mut Value, defaults: Value) {
 mod tests {
     use super::*;
 
-    /// An older agent has rejected a part of a request. The client retries without it, or gives up with `None`.
+    /// A switch that is off means the same as an absent one, so the client can retry without it.
     #[test]
-    fn stripping_unsupported_parts_never_changes_request_meaning() {
-        let reduced = |path: &str, body: &'static str, detail: &str| {
-            strip_unsupported(path, &body.into(), detail)
-        };
-
-        // A field may be dropped while it is false.
-        let unknown_adopt =
-            "cannot read the body: unknown field `adopt`, expected one of `cluster_id`, `voters`";
+    fn switch_that_an_older_agent_rejects_is_dropped_only_if_it_is_false() {
         let path = "/v1/bootstrap/established";
+        let rejection =
+            "cannot read the body: unknown field `adopt`, expected one of `cluster_id`, `voters`";
+        let retry_for = |body: &'static str| strip_unsupported(path, &body.into(), rejection);
+
         assert_eq!(
-            reduced(path, r#"{"adopt":false}"#, unknown_adopt),
+            retry_for(r#"{"adopt":false}"#),
             Some((path.to_owned(), "{}".into()))
         );
-        assert_eq!(reduced(path, r#"{"adopt":true}"#, unknown_adopt), None);
-        assert_eq!(
-            reduced(path, "{}", unknown_adopt),
-            None,
-            "nothing is left to remove"
-        );
+        assert_eq!(retry_for(r#"{"adopt":true}"#), None);
+        assert_eq!(retry_for("{}"), None, "nothing is left to remove");
+    }
 
-        // Without the id, the reset could apply to another cluster.
-        assert_eq!(
-            reduced(
-                "/v1/bootstrap/reset",
-                r#"{"cluster_id":"c"}"#,
-                "unknown field `cluster_id`"
-            ),
-            None
-        );
+    /// Without the id, the reset could apply to another cluster.
+    #[test]
+    fn reset_is_not_retried_if_an_older_agent_rejects_its_cluster_id() {
+        let body = Bytes::from(r#"{"cluster_id":"c"}"#);
+        let rejection = "unknown field `cluster_id`";
 
-        // `look` and `server_id` only control what the agent records, so both are dropped.
-        let unknown_look = "unknown query key `look`: known here: index, wait";
-        let poll = reduced(
-            "/v1/bootstrap?look=true&server_id=a&index=3",
-            "",
-            unknown_look,
-        );
-        assert_eq!(
-            poll,
-            Some(("/v1/bootstrap?index=3".to_owned(), Bytes::new()))
-        );
-        assert_eq!(reduced("/v1/bootstrap?index=3", "", unknown_look), None);
+        let retry = strip_unsupported("/v1/bootstrap/reset", &body, rejection);
 
-        // Without the filter, the answer would differ.
-        assert_eq!(
-            reduced("/v1/members?tag=a", "", "unknown query key `tag`"),
-            None
-        );
+        assert_eq!(retry, None);
+    }
+
+    /// `look` and `server_id` are optional: they only control what the agent records about the request.
+    #[test]
+    fn all_optional_query_keys_are_dropped_if_an_older_agent_rejects_one() {
+        let full_path = "/v1/bootstrap?look=true&server_id=a&index=3";
+        let reduced_path = "/v1/bootstrap?index=3";
+        let no_body = Bytes::new();
+        let rejection = "unknown query key `look`: known here: index, wait";
+
+        let retry = strip_unsupported(full_path, &no_body, rejection);
+        assert_eq!(retry, Some((reduced_path.to_owned(), no_body.clone())));
+
+        let second_retry = strip_unsupported(reduced_path, &no_body, rejection);
+        assert_eq!(second_retry, None, "nothing is left to remove");
+    }
+
+    /// Without the filter, the answer would list other members too.
+    #[test]
+    fn query_is_not_retried_if_an_older_agent_rejects_its_filter() {
+        let no_body = Bytes::new();
+        let rejection = "unknown query key `tag`";
+
+        let retry = strip_unsupported("/v1/members?tag=a", &no_body, rejection);
+
+        assert_eq!(retry, None);
     }
 }

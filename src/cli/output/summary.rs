@@ -212,15 +212,17 @@ mod tests {
     use super::*;
     use crate::api::Time;
 
-    #[test]
-    fn quorum_summary_ends_with_suggested_fix() {
-        let departed = |name: &str| UnavailableVoter {
+    fn voter_that_left(name: &str) -> UnavailableVoter {
+        UnavailableVoter {
             id: None,
             name: name.to_owned(),
             status: Some(MemberStatus::Left),
             since: None,
-        };
-        let lost = Quorum {
+        }
+    }
+
+    fn lost_quorum_with_one_of_three_alive() -> Quorum {
+        Quorum {
             index: 1,
             status: QuorumStatus::Lost,
             has_quorum: false,
@@ -230,68 +232,86 @@ mod tests {
             expect: None,
             expect_met: false,
             basis: Basis::Voters,
-            missing: vec![departed("n2"), departed("n3")],
+            missing: vec![],
             stale: false,
             reasons: vec![],
-        };
+        }
+    }
+
+    #[test]
+    fn quorum_summary_suggests_starting_the_agents_that_left() {
+        let summary = quorum(&Quorum {
+            missing: vec![voter_that_left("n2"), voter_that_left("n3")],
+            ..lost_quorum_with_one_of_three_alive()
+        });
 
         assert_eq!(
-            quorum(&lost),
+            summary,
             "NO QUORUM: 1 of 3 voters is alive, and 2 are needed. n2 left, n3 left. Run \
              `systemctl start chronik-agent` on n2, n3; `chronik-agent status` shows any further step."
         );
+    }
 
-        // If a voter's agent is alive, it is the server that needs a start.
-        let since = Some(Time("2026-01-01T00:00:00Z".parse().unwrap()));
-        let silent = UnavailableVoter {
+    #[test]
+    fn quorum_summary_suggests_starting_the_server_if_its_agent_is_alive() {
+        let voter_with_live_agent = UnavailableVoter {
+            id: None,
+            name: "n2".to_owned(),
             status: Some(MemberStatus::Alive),
-            since,
-            ..departed("n2")
+            since: Some(Time("2026-01-01T00:00:00Z".parse().unwrap())),
         };
-        let lost = Quorum {
-            missing: vec![silent],
-            ..lost
-        };
-        let message = quorum(&lost);
-        assert!(
-            message.contains(" n2 has been unresponsive for "),
-            "{message}"
-        );
-        assert!(
-            message.ends_with(" Start the server on n2, or restart it if it is already running."),
-            "{message}"
-        );
 
-        // The other states have nothing to start.
-        let reasons = vec!["the agent at 10.0.0.2:7946 has this node's id".to_owned()];
-        let conflict = Quorum {
+        let summary = quorum(&Quorum {
+            missing: vec![voter_with_live_agent],
+            ..lost_quorum_with_one_of_three_alive()
+        });
+
+        assert!(
+            summary.contains(" n2 has been unresponsive for "),
+            "{summary}"
+        );
+        assert!(
+            summary.ends_with(" Start the server on n2, or restart it if it is already running."),
+            "{summary}"
+        );
+    }
+
+    #[test]
+    fn quorum_summary_of_a_conflict_gives_only_the_reason() {
+        let summary = quorum(&Quorum {
             status: QuorumStatus::Conflict,
-            reasons,
-            missing: vec![],
-            ..lost
-        };
+            reasons: vec!["the agent at 10.0.0.2:7946 has this node's id".to_owned()],
+            ..lost_quorum_with_one_of_three_alive()
+        });
+
         assert_eq!(
-            quorum(&conflict),
+            summary,
             "NO QUORUM: the agent at 10.0.0.2:7946 has this node's id."
         );
+    }
 
-        let before_bootstrap = Quorum {
+    #[test]
+    fn quorum_summary_before_bootstrap_says_that_there_is_no_cluster() {
+        let summary = quorum(&Quorum {
             status: QuorumStatus::Forming,
             basis: Basis::Expect,
-            missing: vec![departed("n2")],
-            reasons: vec![],
-            ..lost
-        };
-        assert!(quorum(&before_bootstrap).starts_with("There is no cluster yet"));
+            missing: vec![voter_that_left("n2")],
+            ..lost_quorum_with_one_of_three_alive()
+        });
 
-        let back = Quorum {
+        assert!(summary.starts_with("There is no cluster yet"), "{summary}");
+    }
+
+    #[test]
+    fn summary_of_a_restored_quorum_counts_the_voters() {
+        let summary = quorum(&Quorum {
             status: QuorumStatus::Quorate,
             voters_alive: 3,
-            missing: vec![],
-            ..lost
-        };
+            ..lost_quorum_with_one_of_three_alive()
+        });
+
         assert_eq!(
-            quorum(&back),
+            summary,
             "There is a quorum: all 3 voters are alive, and 2 are needed."
         );
     }

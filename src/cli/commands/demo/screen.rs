@@ -142,13 +142,10 @@ mod tests {
         }
     }
 
-    fn screen(output_kind: DemoOutputKind) -> Screen {
-        Screen::new(output_kind, vec!["q ends all".to_owned()])
-    }
-
     #[test]
     fn prints_one_line_per_change_to_pipe() {
-        let mut screen = screen(DemoOutputKind::Pipe);
+        let hints = vec!["q ends all".to_owned()];
+        let mut screen = Screen::new(DemoOutputKind::Pipe, hints);
         let mut out = Vec::new();
         let initial = [row("a", "1 alive"), row("b", "1 alive")];
         let a_changed = [row("a", "2 alive"), row("b", "1 alive")];
@@ -157,7 +154,7 @@ mod tests {
         screen.draw(&mut out, &initial).unwrap();
         screen.draw(&mut out, &a_changed).unwrap();
 
-        // The help line comes first. The rows differ only in the name and in what the agent sees.
+        // The hint comes first. `row` sets the name and the `sees` column, and gives the others fixed values.
         let text = String::from_utf8(out).unwrap();
         let expected = concat!(
             "q ends all\n",
@@ -170,16 +167,18 @@ mod tests {
 
     #[test]
     fn redraws_terminal_in_place() {
-        let mut screen = screen(DemoOutputKind::Terminal);
+        let hints = vec!["q ends all".to_owned()];
+        let mut screen = Screen::new(DemoOutputKind::Terminal, hints);
         let mut out = Vec::new();
 
         screen.draw(&mut out, &[row("a", "1 alive")]).unwrap();
         screen.draw(&mut out, &[row("a", "2 alive")]).unwrap();
 
-        // Each frame has three lines, and the second frame erases the first.
+        // A frame has the heading, the row and the hint. The second frame erases the first.
+        let frame_lines = 3;
+        let move_up_and_erase = format!("\x1b[{frame_lines}A\x1b[J");
         let text = String::from_utf8(out).unwrap();
-        let erase_three_lines = "\x1b[3A\x1b[J";
-        assert_eq!(text.matches(erase_three_lines).count(), 1, "{text}");
-        assert_eq!(text.matches('\n').count(), 6);
+        assert_eq!(text.matches(&move_up_and_erase).count(), 1, "{text}");
+        assert_eq!(text.matches('\n').count(), 2 * frame_lines);
     }
 }
