@@ -486,11 +486,11 @@ mod tests {
 
     #[test]
     fn deduplicates_private_v4_and_warns_of_missing_public_v4() {
-        // Neither instance has a public IPv4 address. Their IPv6 addresses matter only for the hint in the warning.
+        // EC2 lists i-1 twice, with no public IPv4 address. The IPv6 addresses matter only for the hint in the warning.
         let private_v4 = "10.0.0.1";
         let instances = [
             instance_with_ips("i-1", private_v4, &["2001:db8::1", "fd00::1", "fd00::1"]),
-            instance_with_ips("i-2", private_v4, &["2001:db8::2", "junk"]),
+            instance_with_ips("i-1", private_v4, &["2001:db8::2", "junk"]),
         ];
 
         let (addrs, warnings) = addrs_and_warnings(&instances, AddrType::PrivateV4);
