@@ -17,6 +17,10 @@ use crate::{
     state_search::StateSearch,
 };
 
+/// The scope of an operator's commands with and without a gossip encryption key.
+const WITH_GOSSIP_KEY: DirectiveScope = DirectiveScope::Everywhere;
+const WITHOUT_GOSSIP_KEY: DirectiveScope = DirectiveScope::Here;
+
 const FOUNDER: usize = 1;
 const LATER_VOTER: usize = 6;
 /// The number of the key that an agent generates after it has lost its state.
@@ -28,10 +32,13 @@ const NEW_KEY: usize = 200;
 fn former_voter_cannot_start_with_a_key() {
     let no_mutant = None;
 
+    // Either every voter is replaced in turn, or all but the leader.
     for turnover in [Turnover::Everyone, Turnover::AroundLeader] {
-        let deployment = aged_deployment(DirectiveScope::Everywhere, turnover);
+        let deployment = deployment_with_expired_reports(WITH_GOSSIP_KEY, turnover);
 
-        assert_eq!(find_violation(&deployment, no_mutant), None);
+        let violation = find_violation_by_returning_voter(&deployment, no_mutant);
+
+        assert_eq!(violation, None, "{turnover:?}");
     }
 }
 
@@ -41,19 +48,22 @@ fn former_voter_cannot_start_with_a_key() {
 fn former_voter_cannot_start_without_a_key() {
     let no_mutant = None;
 
+    // Either every voter is replaced in turn, or all but the leader.
     for turnover in [Turnover::Everyone, Turnover::AroundLeader] {
-        let deployment = aged_deployment(DirectiveScope::Here, turnover);
+        let deployment = deployment_with_expired_reports(WITHOUT_GOSSIP_KEY, turnover);
 
-        assert_eq!(find_violation(&deployment, no_mutant), None);
+        let violation = find_violation_by_returning_voter(&deployment, no_mutant);
+
+        assert_eq!(violation, None, "{turnover:?}");
     }
 }
 
 /// A replaced voter returns after its reports have expired. Only the checkpoint shows how old its data is.
 #[test]
 fn mutant_that_forgets_how_far_the_history_has_expired_is_caught() {
-    let deployment = aged_deployment(DirectiveScope::Everywhere, Turnover::Everyone);
+    let deployment = deployment_with_expired_reports(WITH_GOSSIP_KEY, Turnover::Everyone);
 
-    let violation = find_violation(&deployment, Some(Mutant::NoExpiredVersion));
+    let violation = find_violation_by_returning_voter(&deployment, Some(Mutant::NoExpiredVersion));
 
     assert!(violation.unwrap().starts_with("joins with its old data"));
 }
@@ -61,9 +71,10 @@ fn mutant_that_forgets_how_far_the_history_has_expired_is_caught() {
 /// A replaced voter returns without a gossip key. If it reads only the founders' lists, it misses its removal.
 #[test]
 fn mutant_that_ignores_unverified_lists_is_caught() {
-    let deployment = aged_deployment(DirectiveScope::Here, Turnover::Everyone);
+    let deployment = deployment_with_expired_reports(WITHOUT_GOSSIP_KEY, Turnover::Everyone);
 
-    let violation = find_violation(&deployment, Some(Mutant::IgnoresUnverifiedLists));
+    let violation =
+        find_violation_by_returning_voter(&deployment, Some(Mutant::IgnoresUnverifiedLists));
 
     assert!(violation.unwrap().starts_with("starts as a voter"));
 }
@@ -71,9 +82,9 @@ fn mutant_that_ignores_unverified_lists_is_caught() {
 /// A replaced voter returns after the reports that lead from the founders to the current voters have expired.
 #[test]
 fn mutant_without_a_checkpoint_is_caught() {
-    let deployment = aged_deployment(DirectiveScope::Everywhere, Turnover::Everyone);
+    let deployment = deployment_with_expired_reports(WITH_GOSSIP_KEY, Turnover::Everyone);
 
-    let violation = find_violation(&deployment, Some(Mutant::NoCheckpoint));
+    let violation = find_violation_by_returning_voter(&deployment, Some(Mutant::NoCheckpoint));
 
     assert!(violation.unwrap().starts_with("never learns the voters"));
 }
@@ -109,7 +120,7 @@ const STEPS: [(Step, usize); 3] = [
     (Step::AgentRestarts, 1),
 ];
 
-fn aged_deployment(scope: DirectiveScope, turnover: Turnover) -> Deployment {
+fn deployment_with_expired_reports(scope: DirectiveScope, turnover: Turnover) -> Deployment {
     let mut deployment = Deployment::start(scope, turnover);
     deployment.replace_voters(30);
 
@@ -123,7 +134,10 @@ fn aged_deployment(scope: DirectiveScope, turnover: Turnover) -> Deployment {
     deployment
 }
 
-fn find_violation(deployment: &Deployment, mutant: Option<Mutant>) -> Option<String> {
+fn find_violation_by_returning_voter(
+    deployment: &Deployment,
+    mutant: Option<Mutant>,
+) -> Option<String> {
     let agents = deployment.agents.iter();
     let responses = Vec::from_iter(agents.map(|voter| (voter.host, response_of(voter, mutant))));
 

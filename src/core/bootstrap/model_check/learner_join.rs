@@ -266,10 +266,8 @@ impl World {
     fn exec(&mut self, listed: Option<Member>) -> Result<(), Violation> {
         let report = self.data_report();
         self.attest(report.clone());
-        if let Some(status) = self
-            .last_status
-            .clone()
-            .filter(|_| self.mutant == Some(Mutant::KeepsAdmission))
+        if self.mutant == Some(Mutant::KeepsAdmission)
+            && let Some(status) = self.last_status.clone()
         {
             self.agent.hear_admittance(id(0), status, self.now);
         }
@@ -328,7 +326,7 @@ impl World {
 
 /// Returns the first violation and the steps that lead to it. A state machine cannot be cloned, so each sequence is
 /// replayed from the start.
-fn check(mutant: Option<Mutant>) -> Option<(Violation, Vec<Step>)> {
+fn find_violation(mutant: Option<Mutant>) -> Option<(Violation, Vec<Step>)> {
     let ballot = Ballot {
         round: 1,
         node: id(0),
@@ -359,7 +357,7 @@ fn check(mutant: Option<Mutant>) -> Option<(Violation, Vec<Step>)> {
 #[test]
 fn learner_neither_starts_empty_as_an_old_member_nor_waits_for_an_operator() {
     let no_mutant = None;
-    let found = check(no_mutant);
+    let found = find_violation(no_mutant);
 
     assert!(found.is_none(), "{found:?}");
 }
@@ -379,7 +377,7 @@ fn each_mutant_is_caught() {
             Violation::ReportedAsRestored,
         ),
     ] {
-        let violation = check(Some(mutant)).map(|(violation, _)| violation);
+        let violation = find_violation(Some(mutant)).map(|(violation, _)| violation);
 
         assert_eq!(violation, Some(expected), "{mutant:?}");
     }

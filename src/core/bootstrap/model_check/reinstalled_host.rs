@@ -291,7 +291,8 @@ impl World {
     }
 
     fn start(&mut self) -> Result<(), Violation> {
-        let (live, truth) = (self.live_agent(), &mut self.truth);
+        let live = self.live_agent();
+        let truth = &mut self.truth;
         let Some(agent) = &mut self.agent else {
             return Ok(());
         };
@@ -345,7 +346,8 @@ impl World {
                 number: (naming == Naming::Number).then_some(number),
             }
         });
-        (self.config_index, self.truth.is_list_current) = (self.config_index + 1, false);
+        self.config_index += 1;
+        self.truth.is_list_current = false;
         let report = EstablishedReport {
             cluster_id: CERTIFICATE.id(),
             config_index: Some(self.config_index),
@@ -372,12 +374,12 @@ impl World {
             contact,
             ..peer_entry(address)
         };
-        let failed = self
-            .truth
-            .failed
-            .iter()
-            .filter(|_| mutant != Some(Mutant::IgnoresEarlierAgents));
-        let failed = failed.map(|agent| on_host(*agent, Contact::Remembered));
+        let mut failed = Vec::new();
+        if mutant != Some(Mutant::IgnoresEarlierAgents) {
+            for agent in &self.truth.failed {
+                failed.push(on_host(*agent, Contact::Remembered));
+            }
+        }
         let live = self
             .live_agent()
             .map(|agent| on_host(agent, Contact::Direct));
@@ -455,14 +457,13 @@ fn learn(agent: &mut Bootstrap, from: &Bootstrap) {
 }
 
 /// Returns the first violation and the steps that lead to it.
-fn check(case: Case) -> Option<(Violation, Vec<Step>)> {
-    let (mut pending, mut seen) = (
-        VecDeque::from([(World::new(case), Vec::new())]),
-        BTreeSet::new(),
-    );
+fn find_violation(case: Case) -> Option<(Violation, Vec<Step>)> {
+    let mut pending = VecDeque::from([(World::new(case), Vec::new())]);
+    let mut seen = BTreeSet::new();
     while let Some((world, steps)) = pending.pop_front() {
         for step in STEPS.into_iter().filter(|step| world.allows(*step)) {
-            let (mut next, steps) = (world.fork(), [&steps[..], &[step]].concat());
+            let mut next = world.fork();
+            let steps = [&steps[..], &[step]].concat();
             if let Err(violation) = next.apply(step) {
                 return Some((violation, steps));
             }
@@ -489,7 +490,7 @@ fn empty_server_never_takes_an_old_vote_and_new_member_starts() {
                 mutant: None,
             };
 
-            let found = check(case);
+            let found = find_violation(case);
 
             assert!(found.is_none(), "{case:?}: {found:?}");
         }
@@ -536,7 +537,7 @@ fn each_mutant_is_caught() {
             Violation::NewServerWaits,
         ),
     ] {
-        let found = check(Case {
+        let found = find_violation(Case {
             address,
             naming: Naming::Endpoint,
             mutant: Some(mutant),

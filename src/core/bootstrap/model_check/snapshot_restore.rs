@@ -11,6 +11,10 @@ use world::{HOSTS, Identity, Mutant, Network, Step, Violation, World};
 
 use crate::bootstrap::DirectiveScope;
 
+/// The scope of an operator's commands with and without a gossip encryption key.
+const WITH_GOSSIP_KEY: DirectiveScope = DirectiveScope::Everywhere;
+const WITHOUT_GOSSIP_KEY: DirectiveScope = DirectiveScope::Here;
+
 /// An event in the cluster's past, which ended with all servers running.
 #[derive(Debug, Clone, Copy)]
 enum Past {
@@ -160,7 +164,10 @@ fn world_after(
 }
 
 /// Returns the first violation, with a description of the run that leads to it.
-fn check(scope: DirectiveScope, mutant: Option<Mutant>) -> Result<(), (Violation, String)> {
+fn check_every_event_order(
+    scope: DirectiveScope,
+    mutant: Option<Mutant>,
+) -> Result<(), (Violation, String)> {
     let deviations = DEVIATIONS.map(|case| (case, Schedule::variations(SCRIPTS[0], &[2])));
     let documented = SCRIPTS.map(|script| (DOCUMENTED, Schedule::variations(script, &[1, 3])));
     for (case, schedules) in deviations.iter().chain(&documented) {
@@ -190,7 +197,7 @@ fn check(scope: DirectiveScope, mutant: Option<Mutant>) -> Result<(), (Violation
 fn restore_takes_one_command_with_a_gossip_key() {
     let no_mutant = None;
 
-    assert_eq!(check(DirectiveScope::Everywhere, no_mutant), Ok(()));
+    assert_eq!(check_every_event_order(WITH_GOSSIP_KEY, no_mutant), Ok(()));
 }
 
 /// Three hosts restore an etcd snapshot, with late messages and agent restarts. Without a key, `adopt` applies only
@@ -199,43 +206,49 @@ fn restore_takes_one_command_with_a_gossip_key() {
 fn restore_takes_a_command_on_each_host_without_a_gossip_key() {
     let no_mutant = None;
 
-    assert_eq!(check(DirectiveScope::Here, no_mutant), Ok(()));
+    assert_eq!(
+        check_every_event_order(WITHOUT_GOSSIP_KEY, no_mutant),
+        Ok(())
+    );
 }
 
 /// Three hosts restore an etcd snapshot. Each broken rule must cause the violation that it prevents.
 #[test]
 fn each_mutant_is_caught() {
-    use DirectiveScope::{Everywhere, Here};
     for (mutant, scope, expected) in [
         (
             Mutant::IgnoresLogIndex,
-            Everywhere,
+            WITH_GOSSIP_KEY,
             Violation::StartedWithoutCommand,
         ),
         (
             Mutant::KeepsConfirmation,
-            Everywhere,
+            WITH_GOSSIP_KEY,
             Violation::StartedWithoutCommand,
         ),
         (
             Mutant::TakesRestoreForBackup,
-            Everywhere,
+            WITH_GOSSIP_KEY,
             Violation::DataMayBeMoved,
         ),
         (
             Mutant::IgnoresRunningVoters,
-            Everywhere,
+            WITH_GOSSIP_KEY,
             Violation::ClusterReplaced,
         ),
         (
             Mutant::KeepsKnownCluster,
-            Everywhere,
+            WITH_GOSSIP_KEY,
             Violation::NotConverged,
         ),
-        (Mutant::CountsRestoredVoters, Here, Violation::NotConverged),
+        (
+            Mutant::CountsRestoredVoters,
+            WITHOUT_GOSSIP_KEY,
+            Violation::NotConverged,
+        ),
     ] {
-        let (violation, trace) =
-            check(scope, Some(mutant)).expect_err(&format!("{mutant:?} was not caught"));
+        let (violation, trace) = check_every_event_order(scope, Some(mutant))
+            .expect_err(&format!("{mutant:?} was not caught"));
 
         assert_eq!(violation, expected, "{mutant:?}: {trace}");
     }

@@ -52,34 +52,49 @@ const TWO_ROUND_EMPTY_CHECK: bool = false;
 /// Explores every order of events. Prints and returns the trace of the first violation of a safety property.
 fn find_safety_violation(instance: Instance) -> Option<String> {
     let mut explorer = DecisionExplorer::new(instance);
-    let violation = explorer.search().err()?;
-    println!("after {} states: {violation}", explorer.visited.len());
+    let result = explorer.search();
+    println!("{instance:?}: {} states", explorer.visited.len());
+
+    let violation = result.err()?;
+    println!("{violation}");
     Some(violation)
 }
 
-/// The maximum and minimum number of servers that end up running, and the number of states with that outcome.
-type OutcomeStateCount = ((usize, usize), usize);
+/// The number of servers that end up running from some state, in the best and in the worst order of events.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct RunningServers {
+    best: usize,
+    worst: usize,
+}
 
-/// Counts the states by their best and worst final outcome, including only the outcomes that match `is_meant`.
-fn count_outcomes(
+/// Counts the states by their best and worst final outcome, including only the outcomes that match `is_included`.
+fn count_states_by_outcome(
     explorer: &mut DecisionExplorer,
     is_included: impl Fn(&FinalOutcomeClass) -> bool,
-) -> BTreeMap<(usize, usize), usize> {
+) -> BTreeMap<RunningServers, usize> {
     let mut counted = BTreeMap::new();
     for (end, (count, _)) in classify_outcomes(explorer) {
         if is_included(&end) {
-            *counted.entry((end.best, end.worst)).or_default() += count;
+            let running = RunningServers {
+                best: end.best,
+                worst: end.worst,
+            };
+            *counted.entry(running).or_default() += count;
         }
     }
     counted
+}
+
+fn no_disk_lost(end: &FinalOutcomeClass) -> bool {
+    end.lost == 0
 }
 
 fn before_the_write(lost: u8) -> impl Fn(&FinalOutcomeClass) -> bool {
     move |end| end.write == Write::None && end.lost == lost
 }
 
-/// Checks each safe kind of server on its own, with both the atomic and the two-round check for empty founders. Also
-/// checks `exec` over two Raft terms.
+/// Explores every order of starts, crashes and disk losses among three founders whose servers use the agent in the same
+/// way. A lost write or a second leader in one Raft term is a safety violation.
 #[test]
 fn same_kind_servers_lose_no_write_and_elect_one_leader_per_term() {
     for kinds in [
@@ -89,27 +104,32 @@ fn same_kind_servers_lose_no_write_and_elect_one_leader_per_term() {
         ASK_FIRST_SERVERS,
         FIXED_ID_SERVERS,
     ] {
-        for is_atomic in [true, false] {
-            let explorer =
-                explore_and_assert_safe(kinds, |instance| instance.atomic_check = is_atomic);
-            println!(
-                "{kinds}, atomic check {is_atomic}: {} states",
-                explorer.visited.len()
-            );
+        for atomic_check in [ATOMIC_EMPTY_CHECK, TWO_ROUND_EMPTY_CHECK] {
+            let model = Instance {
+                atomic_check,
+                ..Instance::of(kinds)
+            };
+
+            assert_eq!(find_safety_violation(model), None, "{model:?}");
         }
     }
 
-    let explorer = explore_and_assert_safe(EXEC_SERVERS, |instance| instance.terms = 2);
-    println!("EEE, two terms: {} states", explorer.visited.len());
+    let two_raft_terms = Instance {
+        terms: 2,
+        ..Instance::of(EXEC_SERVERS)
+    };
+    assert_eq!(find_safety_violation(two_raft_terms), None);
 }
 
+/// Explores every order of starts, crashes and disk losses among three founders whose servers use the agent in
+/// different ways. A lost write or a second leader in one Raft term is a safety violation.
 #[test]
 fn mixed_kinds_lose_no_write_and_elect_one_leader_per_term() {
     // One letter per founder: `E` runs under `exec`, `p` polls, `P` asks before it reports, `k` has a fixed id.
     for kinds in ["EEp", "Epk", "EPP"] {
-        let explorer = explore_and_assert_safe(kinds, |_| {});
+        let violation = find_safety_violation(Instance::of(kinds));
 
-        println!("{kinds}: {} states", explorer.visited.len());
+        assert_eq!(violation, None, "{kinds}");
     }
 }
 
@@ -121,9 +141,12 @@ fn all_kind_combinations_are_safe_over_two_terms() {
         "EEE", "EEp", "EEP", "EEk", "Epp", "EpP", "Epk", "EPP", "EPk", "Ekk", "ppp", "ppP", "ppk",
         "pPP", "pPk", "pkk", "PPP", "PPk", "Pkk", "kkk",
     ] {
-        let explorer = explore_and_assert_safe(kinds, |instance| instance.terms = 2);
+        let model = Instance {
+            terms: 2,
+            ..Instance::of(kinds)
+        };
 
-        println!("{kinds}: {} states", explorer.visited.len());
+        assert_eq!(find_safety_violation(model), None, "{kinds}");
     }
 }
 
@@ -132,101 +155,47 @@ fn all_kind_combinations_are_safe_over_two_terms() {
 /// atomic check that all founders are empty come from an independent model of the same rules.
 #[test]
 fn outcomes_before_first_write_match_reference_model() {
-    // Each case has a table for zero, one and two lost disks. A row is ((servers running at best, at worst),
-    // number of states).
-    let figures: [(&str, bool, [[OutcomeStateCount; 5]; 3]); 3] = [
-        (
-            EXEC_SERVERS,
-            ATOMIC_EMPTY_CHECK,
-            [
-                [
-                    ((1, 1), 18),
-                    ((2, 2), 90),
-                    ((3, 1), 0),
-                    ((3, 2), 0),
-                    ((3, 3), 232),
-                ],
-                [
-                    ((1, 1), 68),
-                    ((2, 2), 303),
-                    ((3, 1), 4),
-                    ((3, 2), 3),
-                    ((3, 3), 231),
-                ],
-                [
-                    ((1, 1), 123),
-                    ((2, 2), 365),
-                    ((3, 1), 12),
-                    ((3, 2), 3),
-                    ((3, 3), 350),
-                ],
-            ],
-        ),
-        (
-            POLLING_SERVERS,
-            ATOMIC_EMPTY_CHECK,
-            [
-                [
-                    ((1, 1), 21),
-                    ((2, 2), 158),
-                    ((3, 1), 0),
-                    ((3, 2), 0),
-                    ((3, 3), 545),
-                ],
-                [
-                    ((1, 1), 95),
-                    ((2, 2), 567),
-                    ((3, 1), 6),
-                    ((3, 2), 6),
-                    ((3, 3), 493),
-                ],
-                [
-                    ((1, 1), 165),
-                    ((2, 2), 641),
-                    ((3, 1), 18),
-                    ((3, 2), 6),
-                    ((3, 3), 629),
-                ],
-            ],
-        ),
+    // Each row has an outcome, and the number of states that lead to it with zero, one and two lost disks.
+    let reference_for_exec = [
+        (RunningServers { best: 1, worst: 1 }, [18, 68, 123]),
+        (RunningServers { best: 2, worst: 2 }, [90, 303, 365]),
+        (RunningServers { best: 3, worst: 1 }, [0, 4, 12]),
+        (RunningServers { best: 3, worst: 2 }, [0, 3, 3]),
+        (RunningServers { best: 3, worst: 3 }, [232, 231, 350]),
+    ];
+    let reference_for_polling = [
+        (RunningServers { best: 1, worst: 1 }, [21, 95, 165]),
+        (RunningServers { best: 2, worst: 2 }, [158, 567, 641]),
+        (RunningServers { best: 3, worst: 1 }, [0, 6, 18]),
+        (RunningServers { best: 3, worst: 2 }, [0, 6, 6]),
+        (RunningServers { best: 3, worst: 3 }, [545, 493, 629]),
+    ];
+    let recorded_for_two_rounds = [
+        (RunningServers { best: 1, worst: 1 }, [147, 435, 643]),
+        (RunningServers { best: 2, worst: 2 }, [560, 1130, 1408]),
+        (RunningServers { best: 3, worst: 1 }, [0, 24, 44]),
+        (RunningServers { best: 3, worst: 2 }, [28, 38, 60]),
+        (RunningServers { best: 3, worst: 3 }, [710, 676, 982]),
+    ];
+
+    for (kinds, is_atomic, table) in [
+        (EXEC_SERVERS, ATOMIC_EMPTY_CHECK, reference_for_exec),
+        (POLLING_SERVERS, ATOMIC_EMPTY_CHECK, reference_for_polling),
         (
             POLLING_SERVERS,
             TWO_ROUND_EMPTY_CHECK,
-            [
-                [
-                    ((1, 1), 147),
-                    ((2, 2), 560),
-                    ((3, 1), 0),
-                    ((3, 2), 28),
-                    ((3, 3), 710),
-                ],
-                [
-                    ((1, 1), 435),
-                    ((2, 2), 1130),
-                    ((3, 1), 24),
-                    ((3, 2), 38),
-                    ((3, 3), 676),
-                ],
-                [
-                    ((1, 1), 643),
-                    ((2, 2), 1408),
-                    ((3, 1), 44),
-                    ((3, 2), 60),
-                    ((3, 3), 982),
-                ],
-            ],
+            recorded_for_two_rounds,
         ),
-    ];
-
-    for (kinds, is_atomic, expected) in figures {
+    ] {
         let mut explorer =
             explore_and_assert_safe(kinds, |instance| instance.atomic_check = is_atomic);
-        for (lost, expected) in (0..).zip(expected) {
-            let expected: BTreeMap<_, _> = expected
+        for lost in 0..=2_u8 {
+            let expected: BTreeMap<RunningServers, usize> = table
                 .into_iter()
+                .map(|(outcome, counts)| (outcome, counts[usize::from(lost)]))
                 .filter(|(_, count)| *count > 0)
                 .collect();
-            let found = count_outcomes(&mut explorer, before_the_write(lost));
+            let found = count_states_by_outcome(&mut explorer, before_the_write(lost));
 
             assert_eq!(
                 found, expected,
@@ -236,46 +205,66 @@ fn outcomes_before_first_write_match_reference_model() {
     }
 }
 
-/// Three founders may retry a failed first start once a check finds them all empty. `count_outcomes` counts the
-/// explored states by how many servers end up running, as (in the best order of events, in the worst).
+/// A founder may retry a failed first start once a check finds all three founders empty. From any reachable state, the
+/// number of servers that end up running must not depend on the order of the remaining events.
 #[test]
 fn no_race_strands_server_unless_disk_is_lost() {
+    let depends_on_order = |running: &RunningServers| running.best != running.worst;
+    let all_run = RunningServers { best: 3, worst: 3 };
+
     for kinds in [EXEC_SERVERS, POLLING_SERVERS, FIXED_ID_SERVERS] {
         let mut explorer = explore_and_assert_safe(kinds, |instance| instance.atomic_check = true);
-        let found = count_outcomes(&mut explorer, |end| end.lost == 0);
 
-        // Equal numbers mean that no order of events leaves a server waiting that another order would start.
+        let outcomes = count_states_by_outcome(&mut explorer, no_disk_lost);
+        assert!(outcomes.contains_key(&all_run), "{kinds}: {outcomes:?}");
         assert!(
-            found.keys().all(|(best, worst)| best == worst),
-            "{kinds}: {found:?}"
+            !outcomes.keys().any(depends_on_order),
+            "{kinds}: {outcomes:?}"
         );
 
-        // Fewer states are sure to start all three servers if founders cannot see a polling server wait.
-        let states_that_start_all = found[&(3, 3)];
-        let mut unseen = explore_and_assert_safe(POLLING_SERVERS, |instance| {
-            instance.atomic_check = true;
-            instance.pollers_seen = false;
-        });
-        if kinds == POLLING_SERVERS {
-            let found = count_outcomes(&mut unseen, |end| end.lost == 0);
+        // One kind of server suffices to show the exception.
+        if kinds == EXEC_SERVERS {
+            let after_disk_loss = count_states_by_outcome(&mut explorer, |end| end.lost > 0);
             assert!(
-                found[&(3, 3)] < states_that_start_all,
-                "an unseen waiting server that polls is stranded: {found:?}"
+                after_disk_loss.keys().any(depends_on_order),
+                "{after_disk_loss:?}"
             );
         }
     }
+}
 
-    // For contrast, a race does exist if a server may start in the middle of another founder's check.
+/// A founder may retry a failed first start only if it sees that the other servers are empty and waiting. If it cannot
+/// see this of servers that poll for their decision, fewer states lead to a complete cluster.
+#[test]
+fn server_is_stranded_if_waiting_pollers_are_invisible() {
+    let all_run = RunningServers { best: 3, worst: 3 };
+    let states_in_which_all_start = |pollers_seen: bool| {
+        let mut explorer = explore_and_assert_safe(POLLING_SERVERS, |instance| {
+            instance.atomic_check = true;
+            instance.pollers_seen = pollers_seen;
+        });
+        count_states_by_outcome(&mut explorer, no_disk_lost)[&all_run]
+    };
+
+    let if_visible = states_in_which_all_start(true);
+    let if_invisible = states_in_which_all_start(false);
+
+    assert!(if_invisible < if_visible, "{if_invisible} >= {if_visible}");
+}
+
+/// Normally no server starts while a founder checks that all three are empty. Without that rule, the order of events
+/// decides whether all three end up running or only one.
+#[test]
+fn server_is_stranded_if_another_starts_during_its_empty_check() {
     let mut explorer = explore_and_assert_safe(EXEC_SERVERS, |instance| {
-        instance.atomic_check = false;
+        instance.atomic_check = TWO_ROUND_EMPTY_CHECK;
         instance.holds_starts = false;
     });
-    let unheld = count_outcomes(&mut explorer, |end| end.lost == 0);
 
-    assert!(
-        unheld.contains_key(&(3, 1)),
-        "if starts are not held, one server can end up alone: {unheld:?}"
-    );
+    let outcomes = count_states_by_outcome(&mut explorer, no_disk_lost);
+
+    let all_or_only_one = RunningServers { best: 3, worst: 1 };
+    assert!(outcomes.contains_key(&all_or_only_one), "{outcomes:?}");
 }
 
 /// Monitors may request the decision at any time. That must not use up a founder's permission to bootstrap.
@@ -366,25 +355,17 @@ fn catches_unrecorded_heartbeat_response() {
 /// A decision that was made for a server with data is unsafe once that data is lost.
 #[test]
 fn catches_empty_start_on_decision_made_before_data_loss() {
-    let model = Instance {
-        mutant: Some(Mutant::StartsAfterDataLoss),
-        atomic_check: TWO_ROUND_EMPTY_CHECK,
-        ..Instance::of(EXEC_SERVERS)
-    };
+    for kinds in [EXEC_SERVERS, POLLING_SERVERS] {
+        let model = Instance {
+            mutant: Some(Mutant::StartsAfterDataLoss),
+            atomic_check: TWO_ROUND_EMPTY_CHECK,
+            ..Instance::of(kinds)
+        };
 
-    let violation = find_safety_violation(model);
+        let violation = find_safety_violation(model);
 
-    assert!(violation.is_some(), "the mutant was not caught");
-
-    let model = Instance {
-        mutant: Some(Mutant::StartsAfterDataLoss),
-        atomic_check: TWO_ROUND_EMPTY_CHECK,
-        ..Instance::of(POLLING_SERVERS)
-    };
-
-    let violation = find_safety_violation(model);
-
-    assert!(violation.is_some(), "the mutant was not caught");
+        assert!(violation.is_some(), "the mutant was not caught: {kinds}");
+    }
 }
 
 /// One round of responses does not prove that all founders were empty at the same moment.
@@ -648,6 +629,16 @@ fn search_ignoring_violations(kinds: &str) -> DecisionExplorer {
 /// Translating a founder's model state into a state machine and back gives the same state.
 #[test]
 fn model_state_round_trips_through_state_machine() {
+    const LOCAL: usize = 1;
+
+    // The agent does not track its own confirmation that it is empty. The model has one bit for each founder's.
+    let without_own_confirmation = |mut founder: FounderModelState| {
+        if let Some(check) = &mut founder.empty_check {
+            check.confirmed &= !(1 << LOCAL);
+        }
+        founder
+    };
+
     for kinds in [
         EXEC_SERVERS,
         ASK_FIRST_SERVERS,
@@ -661,25 +652,18 @@ fn model_state_round_trips_through_state_machine() {
             // A check that all founders are empty runs only while an empty server waits, so a restart would lose it.
             let waits = founder.empty_check.is_some() && founder.disk.is_none();
             let agent = if waits {
-                Agent::with_waiting_server(1, explorer.instance.kinds[1], &founder)
+                Agent::with_waiting_server(LOCAL, explorer.instance.kinds[LOCAL], &founder)
             } else {
-                Agent::restarted(1, &founder)
+                Agent::restarted(LOCAL, &founder)
             };
 
-            let read = agent.to_model_state(&founder);
+            let round_tripped = agent.to_model_state(&founder);
 
-            // The agent is founder 1, and does not track a confirmation from itself.
-            let own_bit = 1 << 1;
-            let without_own_bit = |founder: FounderModelState| FounderModelState {
-                empty_check: founder.empty_check.map(|progress| {
-                    super::state::ModelEmptyCheckProgress {
-                        confirmed: progress.confirmed & !own_bit,
-                        ..progress
-                    }
-                }),
-                ..founder
-            };
-            assert_eq!(without_own_bit(read), without_own_bit(founder), "{kinds}");
+            assert_eq!(
+                without_own_confirmation(round_tripped),
+                without_own_confirmation(founder),
+                "{kinds}"
+            );
         }
     }
 }

@@ -138,7 +138,8 @@ impl Model {
     fn run(&self, trace: &[Step]) -> Option<([ReplicatedState; 2], BootstrapRecord, [bool; 2])> {
         let mut peers = [self.peers.clone(), self.peers.clone()];
         let mut node = Node::start(config(0), self.saved.clone());
-        let (mut is_attested, mut is_answered) = (false, false);
+        let mut is_attested = false;
+        let mut is_answered = false;
         for step in trace {
             match *step {
                 Step::Attest => {
@@ -158,7 +159,8 @@ impl Model {
                     );
                 }
                 Step::Restart => {
-                    (is_attested, is_answered) = (false, false);
+                    is_attested = false;
+                    is_answered = false;
                     node = Node::start(config(0), node.disk.clone());
                 }
             }
@@ -209,15 +211,20 @@ fn rolled_back_server_never_starts() {
     use Scenario::*;
 
     let no_mutant = None;
+
+    // The variants make the report harder to attribute: it uses another server id, or another agent claims that id.
     for scenario in [
         Rollback,
         RollbackWithDriver,
         RollbackWithFormerAgent,
         RollbackWithClonedData,
     ] {
-        let trace = Model::new(scenario, no_mutant).violation();
+        let steps_that_start_server = Model::new(scenario, no_mutant).violation();
 
-        assert!(trace.is_none(), "{scenario:?}: {trace:?}");
+        assert!(
+            steps_that_start_server.is_none(),
+            "{scenario:?}: {steps_that_start_server:?}"
+        );
     }
 }
 
@@ -226,12 +233,17 @@ fn rolled_back_server_never_starts() {
 #[test]
 fn counter_of_another_voter_does_not_hold_back_the_server() {
     let no_mutant = None;
-    let trace = Model::new(Scenario::CopiedState, no_mutant).violation();
+    let steps_to_wrong_decision = Model::new(Scenario::CopiedState, no_mutant).violation();
 
-    assert!(trace.is_none(), "{trace:?}");
+    assert!(
+        steps_to_wrong_decision.is_none(),
+        "{steps_to_wrong_decision:?}"
+    );
 }
 
-/// Each mutant misjudges whether a newer report under the agent's own key means a rollback or a copied state.
+/// Peers hold a newer report under the agent's own key. If it is about the local server, that server was rolled back
+/// and must wait. If a copy of the agent made it about another server, the local one must start. Each mutant confuses
+/// the two in its scenario.
 #[test]
 fn each_mutant_is_caught() {
     use {Mutant::*, Scenario::*};

@@ -24,6 +24,10 @@ use crate::{
 /// The Paxos state machines of servers with `--bootstrap-expect 2`.
 struct Servers(Vec<PaxosInstance>);
 
+struct Round(u64);
+struct Proposer(usize);
+struct PromisedBy(usize);
+
 impl Servers {
     fn new(records: impl IntoIterator<Item = BootstrapRecord>) -> Self {
         Self(records.into_iter().map(PaxosInstance::new).collect())
@@ -34,7 +38,9 @@ impl Servers {
         server: usize,
         act: impl FnOnce(&mut PaxosInstance, &Participation<'_>) -> R,
     ) -> R {
-        let (me, name, counted) = (founder(server), name(), electorate_of(self.0.len()));
+        let me = founder(server);
+        let name = name();
+        let counted = electorate_of(self.0.len());
         let expectation = terms();
         let part = Participation {
             cluster_name: &name,
@@ -49,7 +55,7 @@ impl Servers {
 
     /// Delivers proposer `by`'s current request to `other`, and the response back. Returns true if `other` promised or
     /// accepted.
-    fn ask(&mut self, by: usize, other: usize) -> bool {
+    fn wins_vote_of(&mut self, by: usize, other: usize) -> bool {
         let Some(request) = self.0[by]
             .round()
             .map(|round| round.current_request(&terms()))
@@ -64,9 +70,14 @@ impl Servers {
 
     /// Starts a ballot at `by` and gets a promise from `other`. Returns the configuration that `by` then proposes and
     /// accepts itself.
-    fn propose(&mut self, by: usize, other: usize, round: u64) -> Option<InitialConfig> {
+    fn propose(
+        &mut self,
+        Round(round): Round,
+        Proposer(by): Proposer,
+        PromisedBy(other): PromisedBy,
+    ) -> Option<InitialConfig> {
         self.act(by, |paxos, part| paxos.start_round(round - 1, part))?;
-        if !self.ask(by, other) {
+        if !self.wins_vote_of(by, other) {
             return None;
         }
         let founders = [by, other].map(founder).to_vec();
@@ -86,6 +97,46 @@ impl Servers {
     fn accepted(&self, server: usize) -> Option<&AcceptedProposal> {
         self.0[server].record().accepted.as_ref()
     }
+
+    /// Returns the votes of the servers whose latest acceptance is from this round.
+    fn acceptances_in(&self, Round(round): Round) -> Vec<Vote> {
+        let mut votes = Vec::new();
+        for server in 0..self.0.len() {
+            if let Some(accepted) = self.accepted(server)
+                && accepted.ballot.round == round
+            {
+                votes.push(Vote {
+                    server,
+                    ballot: accepted.ballot,
+                    config: accepted.founding.clone(),
+                });
+            }
+        }
+        votes
+    }
+}
+
+/// A server's acceptance of a configuration.
+struct Vote {
+    server: usize,
+    ballot: Ballot,
+    config: InitialConfig,
+}
+
+fn has_quorum_across_ballots<'a>(
+    config: &InitialConfig,
+    votes: impl IntoIterator<Item = &'a Vote>,
+) -> bool {
+    let in_favour = votes.into_iter().filter(|vote| vote.config == *config);
+    let servers = in_favour.map(|vote| vote.server).collect();
+    is_chosen(config, config.ballot(), servers)
+}
+
+fn has_quorum_in_one_ballot(config: &InitialConfig, votes: &[Vote]) -> bool {
+    votes.iter().any(|vote| {
+        let same_ballot = votes.iter().filter(|other| other.ballot == vote.ballot);
+        has_quorum_across_ballots(config, same_ballot)
+    })
 }
 
 fn terms() -> FounderExpectation {
@@ -111,157 +162,159 @@ fn is_chosen(initial_config: &InitialConfig, ballot: Ballot, by: BTreeSet<usize>
         .is_some()
 }
 
-/// A quorum of acceptances spread over two ballots does not choose a configuration: a later ballot can still choose a
-/// different one.
+/// Two of three servers are a quorum, but only if they accept in the same ballot. Counted across ballots, two different
+/// configurations would be chosen here.
 #[test]
 fn catches_quorum_spread_over_different_ballots() {
+    let [a, b, c] = [0, 1, 2];
     let mut servers = new_servers(3);
-    let mut acceptances = Vec::new();
-    let mut initial_configs = Vec::new();
 
-    // Two of the three servers are a quorum. In rounds 1 to 3 only the proposer accepts. Round 2 misses the first
-    // configuration and creates a second. Round 3 adopts the first from server 0, and round 4 the second from server
-    // 1.
-    for (round, [proposer, acceptor]) in (1..).zip([[0, 1], [1, 2], [2, 0], [0, 1]]) {
-        // `propose` gets the second server's promise for the given round, and the proposer accepts its own proposal.
-        // `ask` then has the second server accept it too.
-        let initial_config = servers.propose(proposer, acceptor, round).unwrap();
-        if round == 4 {
-            assert!(
-                servers.ask(proposer, acceptor),
-                "the last ballot is completed"
-            );
-        }
-
-        for server in 0..3 {
-            if let Some(accepted) = servers
-                .accepted(server)
-                .filter(|accepted| accepted.ballot.round == round)
-            {
-                acceptances.push((accepted.ballot, accepted.founding.clone(), server));
-            }
-        }
-        initial_configs.push(initial_config);
-    }
-
-    let [first, second] = [&initial_configs[0], &initial_configs[1]];
+    // In rounds 1 to 3, only the proposer accepts. Neither `b` nor `c` knows of the first proposal.
+    let first = servers
+        .propose(Round(1), Proposer(a), PromisedBy(b))
+        .unwrap();
+    let mut votes_for_first = servers.acceptances_in(Round(1));
+    let second = servers
+        .propose(Round(2), Proposer(b), PromisedBy(c))
+        .unwrap();
+    let mut votes_for_second = servers.acceptances_in(Round(2));
     assert_ne!(first, second);
-    assert_eq!(initial_configs[2], *first);
-    assert_eq!(initial_configs[3], *second);
 
-    let has_quorum = |initial_config: &InitialConfig, ballot: Option<Ballot>| {
-        let matching = acceptances.iter().filter(|(at, what, _)| {
-            what == initial_config && ballot.is_none_or(|ballot| ballot == *at)
-        });
-        let by: BTreeSet<usize> = matching.map(|(_, _, by)| *by).collect();
-        is_chosen(initial_config, initial_config.ballot(), by)
-    };
-    let has_quorum_in_one_ballot = |initial_config: &InitialConfig| {
-        acceptances
+    let adopted_from_a = servers
+        .propose(Round(3), Proposer(c), PromisedBy(a))
+        .unwrap();
+    assert_eq!(adopted_from_a, first);
+    votes_for_first.extend(servers.acceptances_in(Round(3)));
+
+    // Round 4 is the only one in which two servers accept.
+    let adopted_from_b = servers
+        .propose(Round(4), Proposer(a), PromisedBy(b))
+        .unwrap();
+    assert_eq!(adopted_from_b, second);
+    assert!(servers.wins_vote_of(a, b));
+    votes_for_second.extend(servers.acceptances_in(Round(4)));
+
+    assert!(has_quorum_across_ballots(&first, &votes_for_first));
+    assert!(has_quorum_across_ballots(&second, &votes_for_second));
+    assert!(!has_quorum_in_one_ballot(&first, &votes_for_first));
+    assert!(has_quorum_in_one_ballot(&second, &votes_for_second));
+
+    // Votes from different ballots form no certificate.
+    for (config, votes) in [(&first, votes_for_first), (&second, votes_for_second)] {
+        let signed = votes
             .iter()
-            .any(|(ballot, ..)| has_quorum(initial_config, Some(*ballot)))
-    };
-
-    // Counted across ballots, both configurations would be chosen.
-    assert!(has_quorum(first, None));
-    assert!(has_quorum(second, None));
-    assert!(!has_quorum_in_one_ballot(first));
-    assert!(has_quorum_in_one_ballot(second));
-
-    // Acceptances signed for different ballots do not form a valid certificate.
-    for initial_config in [first, second] {
-        let matching = acceptances
-            .iter()
-            .filter(|(_, what, _)| what == initial_config);
-        let signed = matching.map(|(ballot, what, by)| acceptance(*by, *ballot, &terms(), what));
+            .map(|vote| acceptance(vote.server, vote.ballot, &terms(), config));
+        let certificate = Certificate::new(config.clone(), signed);
         assert_eq!(
-            Certificate::new(initial_config.clone(), signed).map(|_| ()),
-            Err(InvalidConfigCertificate::Mixed)
+            certificate.err(),
+            Some(InvalidConfigCertificate::Mixed),
+            "{config:?}"
         );
     }
 
-    // The proposer of round 4 concludes its ballot, and stores a certificate for the second configuration.
-    let concluded = servers.act(0, |paxos, part| paxos.conclude(part).is_some());
+    // Those of round 4 alone do.
+    let has_concluded = servers.act(a, |paxos, part| paxos.conclude(part).is_some());
+    let certificates = &servers.0[a].replicated_state().foundings;
+    assert!(has_concluded);
+    assert!(certificates.contains_key(&second.id()));
+}
 
-    assert!(concluded);
+/// Paxos votes are stored per cluster name, so a server that runs under another name for a while loses none.
+#[test]
+fn vote_survives_voting_under_another_cluster_name() {
+    let [first_proposer, renamed, second_proposer] = [0, 1, 2];
+    let other_name: ClusterName = "other".parse().unwrap();
+    let mut servers = new_servers_with_cluster_name(3, &name());
+    let first = servers
+        .propose(Round(1), Proposer(first_proposer), PromisedBy(renamed))
+        .unwrap();
     assert!(
-        servers.0[0]
-            .replicated_state()
-            .foundings
-            .contains_key(&second.id())
+        servers.wins_vote_of(first_proposer, renamed),
+        "chosen by two of three"
+    );
+
+    let before = servers.0[renamed].record().clone();
+    let mut record = before
+        .clone()
+        .with_cluster_name(&other_name, DirectiveScope::Everywhere);
+    assert!(!record.has_voted());
+    accept_own_proposal(&mut record, renamed, &other_name, Round(7));
+
+    let record = record.with_cluster_name(&name(), DirectiveScope::Everywhere);
+    assert_eq!(record.promised, before.promised);
+    assert_eq!(record.accepted, before.accepted);
+
+    servers.0[renamed] = PaxosInstance::new(record);
+    let second = servers
+        .propose(Round(8), Proposer(second_proposer), PromisedBy(renamed))
+        .unwrap();
+    assert!(servers.wins_vote_of(second_proposer, renamed));
+    assert_eq!(
+        second, first,
+        "the later ballot adopts the chosen configuration"
     );
 }
 
-/// Paxos votes are stored per cluster name. With shared storage, a vote under a second name would overwrite the first
-/// name's vote, and the next ballot under the first name would miss it.
+/// If all cluster names shared one record, a vote under a second name would overwrite the first name's vote, and the
+/// next ballot under the first name would miss it.
 #[test]
 fn catches_vote_record_shared_by_two_cluster_names() {
     let [first_proposer, renamed, second_proposer] = [0, 1, 2];
-    let other: ClusterName = "other".parse().unwrap();
+    let other_name: ClusterName = "other".parse().unwrap();
+    let mut servers = new_servers_with_cluster_name(3, &name());
+    let first = servers
+        .propose(Round(1), Proposer(first_proposer), PromisedBy(renamed))
+        .unwrap();
+    assert!(
+        servers.wins_vote_of(first_proposer, renamed),
+        "chosen by two of three"
+    );
 
-    for has_one_record in [false, true] {
-        let records = (0..3).map(|server| {
-            BootstrapRecord::blank(key(server))
-                .with_cluster_name(&name(), DirectiveScope::Everywhere)
-        });
-        let mut servers = Servers::new(records);
-        // `propose` gets the second server's promise for the given round, and the proposer accepts its own proposal.
-        // `ask` then has the second server accept it too.
-        let first = servers.propose(first_proposer, renamed, 1).unwrap();
-        assert!(servers.ask(first_proposer, renamed), "chosen by both");
+    let mut record = servers.0[renamed].record().clone();
+    assert!(record.has_voted());
+    accept_own_proposal(&mut record, renamed, &other_name, Round(7));
 
-        // The acceptor restarts under another cluster name and votes there.
-        let before = servers.0[renamed].record().clone();
-        let mut away = if has_one_record {
-            before.clone()
-        } else {
-            before
-                .clone()
-                .with_cluster_name(&other, DirectiveScope::Everywhere)
-        };
-        assert_eq!(away.has_voted(), has_one_record);
+    // Back under the first name, the server discards that configuration as invalid.
+    record.accepted = None;
 
-        let ballot = Ballot {
-            round: 7,
-            node: id(renamed),
-        };
-        let initial_config = InitialConfig::new(&other, ballot, vec![founder(renamed)], None);
-        away.promised = Some(ballot);
-        away.accepted = Some(AcceptedProposal {
-            ballot,
-            terms: terms(),
-            founding: initial_config,
-        });
+    servers.0[renamed] = PaxosInstance::new(record);
+    let second = servers
+        .propose(Round(8), Proposer(second_proposer), PromisedBy(renamed))
+        .unwrap();
+    assert!(servers.wins_vote_of(second_proposer, renamed));
+    assert_ne!(second, first, "two configurations are chosen");
+}
 
-        // It returns to the first name, and takes part in a later ballot.
-        let mut back = if has_one_record {
-            away
-        } else {
-            away.with_cluster_name(&name(), DirectiveScope::Everywhere)
-        };
-        if has_one_record {
-            // A configuration accepted under another cluster name is invalid under this one.
-            back.accepted = None;
-        } else {
-            assert_eq!(back.promised, before.promised);
-            assert_eq!(back.accepted, before.accepted);
-        }
-        servers.0[renamed] = PaxosInstance::new(back);
-        let second = servers.propose(second_proposer, renamed, 8).unwrap();
-        assert!(servers.ask(second_proposer, renamed));
+fn new_servers_with_cluster_name(servers: usize, cluster_name: &ClusterName) -> Servers {
+    Servers::new((0..servers).map(|server| {
+        BootstrapRecord::blank(key(server))
+            .with_cluster_name(cluster_name, DirectiveScope::Everywhere)
+    }))
+}
 
-        assert_eq!(
-            second == first,
-            !has_one_record,
-            "only a shared record lets a second configuration be chosen"
-        );
-    }
+fn accept_own_proposal(
+    record: &mut BootstrapRecord,
+    server: usize,
+    cluster_name: &ClusterName,
+    Round(round): Round,
+) {
+    let ballot = Ballot {
+        round,
+        node: id(server),
+    };
+    record.promised = Some(ballot);
+    record.accepted = Some(AcceptedProposal {
+        ballot,
+        terms: terms(),
+        founding: InitialConfig::new(cluster_name, ballot, vec![founder(server)], None),
+    });
 }
 
 /// Joining servers must persist the chosen configuration. If they forgot it, these empty servers could form a quorum
 /// and bootstrap a second cluster while the founders are down.
 #[test]
 fn catches_joining_server_that_forgets_certified_config() {
+    let founders = [0, 1];
     let [joiner, other_joiner] = [2, 3];
     let initial_config = InitialConfig::new(
         &name(),
@@ -269,39 +322,35 @@ fn catches_joining_server_that_forgets_certified_config() {
             round: 1,
             node: id(0),
         },
-        [0, 1].map(founder).to_vec(),
+        founders.map(founder).to_vec(),
         None,
     );
 
-    for forgets in [false, true] {
-        let records = (0..4).map(|server| {
-            let mut record = BootstrapRecord::blank(key(server));
-            record
-                .knowledge
-                .foundings
-                .insert(initial_config.id(), certify(&initial_config));
-            // Simulate a restart, which keeps only what is on disk.
-            let json = serde_json::to_string(&record).unwrap();
-            let mut record: BootstrapRecord = serde_json::from_str(&json).unwrap();
-            if forgets && server >= joiner {
-                record.knowledge.foundings.clear();
-            }
-            record
-        });
-        let mut servers = Servers::new(records);
+    let mut records = [founders[0], founders[1], joiner, other_joiner].map(|server| {
+        let mut record = BootstrapRecord::blank(key(server));
+        record.knowledge.foundings = [(initial_config.id(), certify(&initial_config))].into();
+        // A restart keeps only what is on disk.
+        let on_disk = serde_json::to_string(&record).unwrap();
+        serde_json::from_str::<BootstrapRecord>(&on_disk).unwrap()
+    });
 
-        // `propose` runs round 2 between the joiners. It returns no configuration if they know of a cluster.
-        let second = servers.propose(joiner, other_joiner, 2);
+    // While the joiners remember the certificate, they propose nothing.
+    let mut servers = Servers::new(records.clone());
+    let proposal = servers.propose(Round(2), Proposer(joiner), PromisedBy(other_joiner));
+    assert_eq!(proposal, None);
 
-        assert_eq!(second.is_some(), forgets, "forgets: {forgets}");
-        if let Some(second) = second {
-            // The other joiner accepts too, which completes a quorum of two.
-            assert!(servers.ask(joiner, other_joiner));
-            assert_ne!(second, initial_config);
-            assert!(
-                is_chosen(&second, second.ballot(), [joiner, other_joiner].into()),
-                "a second cluster"
-            );
-        }
-    }
+    // Without it, they are a quorum of two for a second cluster.
+    records[joiner].knowledge.foundings.clear();
+    records[other_joiner].knowledge.foundings.clear();
+    let mut servers = Servers::new(records);
+    let second = servers
+        .propose(Round(2), Proposer(joiner), PromisedBy(other_joiner))
+        .unwrap();
+    assert!(servers.wins_vote_of(joiner, other_joiner));
+    assert_ne!(second, initial_config);
+    assert!(is_chosen(
+        &second,
+        second.ballot(),
+        [joiner, other_joiner].into()
+    ));
 }

@@ -4,8 +4,6 @@
 //! causally later. An optional third directive follows both. Each directive reaches two nodes separately, in any order.
 //! The expected counts come from an independent reference model of the same rule.
 
-use std::collections::BTreeMap;
-
 use crate::{
     bootstrap::{
         cluster::initial_config::{ClusterId, InitialConfig},
@@ -143,16 +141,22 @@ fn states(
     order.iter().enumerate().map(arrive).collect()
 }
 
-/// Number of delivery orders, keyed by whether there is a third directive, whether the second followed the first, and
-/// the final result on each of the two nodes.
-type DeliveryOrderOutcomes = BTreeMap<(bool, bool, SurvivingCluster, SurvivingCluster), usize>;
+/// The result of delivering the same directives to two nodes, each in an order of its own.
+#[derive(Debug)]
+struct Run {
+    has_third: bool,
+    second_saw_first: bool,
+    result_on_one_node: SurvivingCluster,
+    result_on_other_node: SurvivingCluster,
+    /// True if the first node switches directly from one cluster to the other.
+    switches_cluster: bool,
+}
 
-/// Runs every pair of delivery orders. Returns the final results, and the number of runs in which the first node
-/// switches directly from one cluster to the other.
+/// Runs every pair of delivery orders. `weigh` decides which cluster a node keeps.
 fn deliver_in_every_pair_of_orders(
     weigh: impl Fn(&ReplicatedState, &[Signed<Directive>]) -> SurvivingCluster + Copy,
-) -> (DeliveryOrderOutcomes, usize) {
-    let (mut ends, mut turns) = (BTreeMap::new(), 0);
+) -> Vec<Run> {
+    let mut runs = Vec::new();
     for has_seen in [false, true] {
         for has_third in [false, true] {
             let first = issue_keep_directive(0, 0, &[]);
@@ -174,19 +178,18 @@ fn deliver_in_every_pair_of_orders(
                                 | [SurvivingCluster::Second, SurvivingCluster::First]
                         )
                     };
-                    turns += usize::from(one.windows(2).any(is_turn));
-                    let end = (
+                    runs.push(Run {
                         has_third,
-                        has_seen,
-                        *one.last().unwrap(),
-                        *other.last().unwrap(),
-                    );
-                    *ends.entry(end).or_default() += 1;
+                        second_saw_first: has_seen,
+                        result_on_one_node: *one.last().unwrap(),
+                        result_on_other_node: *other.last().unwrap(),
+                        switches_cluster: one.windows(2).any(is_turn),
+                    });
                 }
             }
         }
     }
-    (ends, turns)
+    runs
 }
 
 /// One directive keeps the first of two rival clusters, another keeps the second, and an optional third, which has
@@ -195,20 +198,35 @@ fn deliver_in_every_pair_of_orders(
 fn every_delivery_order_converges_on_every_node() {
     use SurvivingCluster::{Disputed, First, Second};
 
-    let (outcomes, runs_that_switch_cluster) =
-        deliver_in_every_pair_of_orders(|state, _| surviving_cluster(state));
+    let runs = deliver_in_every_pair_of_orders(|state, _| surviving_cluster(state));
 
-    // Both nodes have the same result in every row. Two directives give 2 × 2 pairs of orders, and three give 6 × 6.
-    let expected = [
-        // ((has a third, the second saw the first, result on one node, result on the other), runs)
-        ((false, false, Disputed, Disputed), 4),
-        ((false, true, Second, Second), 4),
-        ((true, false, First, First), 36),
-        ((true, true, First, First), 36),
-    ];
-    assert_eq!(outcomes, DeliveryOrderOutcomes::from(expected));
-    // Only the final result is independent of the order: in some runs, a node keeps one cluster and then the other.
-    assert_eq!(runs_that_switch_cluster, 26);
+    for run in &runs {
+        let expected = if run.has_third {
+            First
+        } else if run.second_saw_first {
+            Second
+        } else {
+            Disputed
+        };
+        assert_eq!(run.result_on_one_node, expected, "{run:?}");
+        assert_eq!(run.result_on_other_node, expected, "{run:?}");
+    }
+
+    // Two directives have two orders, and three have six.
+    for (has_third, orders) in [(false, 2), (true, 6)] {
+        for second_saw_first in [false, true] {
+            let case = (has_third, second_saw_first);
+            let runs_of_case = runs
+                .iter()
+                .filter(|run| (run.has_third, run.second_saw_first) == case);
+            assert_eq!(runs_of_case.count(), orders * orders, "{case:?}");
+        }
+    }
+
+    // Before the last directive arrives, a node may keep the other cluster. An independent model counted such runs.
+    let switches_in_reference_model = 26;
+    let switches = runs.iter().filter(|run| run.switches_cluster).count();
+    assert_eq!(switches, switches_in_reference_model);
 }
 
 /// Two nodes receive contradictory directives on which of two rival clusters to keep. If the last to arrive won, they
@@ -216,7 +234,7 @@ fn every_delivery_order_converges_on_every_node() {
 #[test]
 fn catches_directives_applied_in_arrival_order() {
     let [first, _] = rival_configs().map(|initial_config| initial_config.id());
-    let by_arrival = |_: &ReplicatedState, arrived: &[Signed<Directive>]| {
+    let last_to_arrive_wins = |_: &ReplicatedState, arrived: &[Signed<Directive>]| {
         let keeps_first = matches!(&arrived.last().unwrap().said, DirectiveAction::Keep { kept, .. } if *kept == first);
         if keeps_first {
             SurvivingCluster::First
@@ -225,46 +243,43 @@ fn catches_directives_applied_in_arrival_order() {
         }
     };
 
-    let (outcomes, _) = deliver_in_every_pair_of_orders(by_arrival);
+    let runs = deliver_in_every_pair_of_orders(last_to_arrive_wins);
 
-    assert!(
-        outcomes
-            .keys()
-            .any(|(_, _, kept_by_one, kept_by_other)| kept_by_one != kept_by_other),
-        "the nodes never diverge: {outcomes:?}"
-    );
+    let nodes_disagree = |run: &Run| run.result_on_one_node != run.result_on_other_node;
+    assert!(runs.iter().any(nodes_disagree), "{runs:?}");
 }
 
 /// Two directives keep rival clusters. A third settles the dispute only because it records that it has seen both.
 #[test]
 fn catches_directives_without_causal_history() {
-    let without_history = |state: &ReplicatedState, _: &[Signed<Directive>]| {
-        let mut forgetful = state.clone();
-        forgetful.words = forgetful
+    let runs = deliver_in_every_pair_of_orders(|state, _| {
+        surviving_cluster(&without_causal_history(state))
+    });
+
+    let runs_with_third: Vec<_> = runs.iter().filter(|run| run.has_third).collect();
+    assert!(!runs_with_third.is_empty());
+    for run in runs_with_third {
+        assert_eq!(
+            run.result_on_one_node,
+            SurvivingCluster::Disputed,
+            "{run:?}"
+        );
+    }
+}
+
+/// Returns the state as if no directive recorded which others its author had seen.
+fn without_causal_history(state: &ReplicatedState) -> ReplicatedState {
+    let mut stripped = state.clone();
+    stripped.words.clear();
+    for original in state.words.values() {
+        let author = (0..3).find(|node| id(*node) == original.node).unwrap();
+        let directive = Directive {
+            seen: [].into(),
+            ..(**original).clone()
+        };
+        stripped
             .words
-            .into_values()
-            .map(|directive| {
-                let node = (0..3).find(|node| id(*node) == directive.node).unwrap();
-                signed(
-                    node,
-                    Directive {
-                        seen: [].into(),
-                        ..(*directive).clone()
-                    },
-                )
-            })
-            .map(|directive| (directive.id(), directive))
-            .collect();
-        surviving_cluster(&forgetful)
-    };
-
-    let (outcomes, _) = deliver_in_every_pair_of_orders(without_history);
-
-    let is_decided = |(has_third, _, one, _): &(bool, bool, SurvivingCluster, SurvivingCluster)| {
-        *has_third && *one != SurvivingCluster::Disputed
-    };
-    assert!(
-        !outcomes.keys().any(is_decided),
-        "a third directive cannot end the dispute without causal history: {outcomes:?}"
-    );
+            .insert(directive.id(), signed(author, directive));
+    }
+    stripped
 }

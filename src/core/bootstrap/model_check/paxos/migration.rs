@@ -18,6 +18,10 @@ use crate::{
     node::{NodeId, Role},
 };
 
+/// The scope of an operator's commands with and without a gossip encryption key.
+const WITH_GOSSIP_KEY: DirectiveScope = DirectiveScope::Everywhere;
+const WITHOUT_GOSSIP_KEY: DirectiveScope = DirectiveScope::Here;
+
 /// A server id as `exec` wrote it.
 const SERVER_ID: &str = "5f0c9a1e-3b1d-4c55-9d57-0d6f3c1f7a42";
 
@@ -99,7 +103,8 @@ type Servers = [Option<(PaxosInstance, bool)>; 3];
 
 impl MigratedVotesModel {
     fn record(&self, server: usize) -> BootstrapRecord {
-        let (initial_config, mut fields) = (legacy_config(self.terms.expect()), json!({}));
+        let initial_config = legacy_config(self.terms.expect());
+        let mut fields = json!({});
         if server < 2 && self.mutant != Some(Mutant::DropsAccept) {
             fields["promised"] = json!(initial_config.ballot());
             fields["accepted"] = json!({"ballot": initial_config.ballot(), "terms": self.terms, "founding": initial_config});
@@ -165,10 +170,14 @@ impl MigratedVotesModel {
         for (peer, (other, has_other_begun)) in
             (0..3).filter_map(|peer| Some((peer, servers[peer].as_ref()?)))
         {
-            let Some(round) = paxos.round().filter(|_| peer != server) else {
+            if peer == server {
+                continue;
+            }
+            let Some(round) = paxos.round() else {
                 continue;
             };
-            let (mut proposer, mut acceptor) = (paxos.clone(), other.clone());
+            let mut proposer = paxos.clone();
+            let mut acceptor = other.clone();
             let request: Body = round.current_request(part.terms.unwrap());
             let answer = acceptor.receive(
                 id(server),
@@ -186,7 +195,8 @@ impl MigratedVotesModel {
     /// certify another.
     fn outcomes(&self) -> (bool, bool) {
         let earlier = legacy_config(self.terms.expect()).id();
-        let (mut seen, mut pending) = (BTreeSet::new(), vec![Servers::default()]);
+        let mut seen = BTreeSet::new();
+        let mut pending = vec![Servers::default()];
         let mut certified = BTreeSet::new();
         while let Some(servers) = pending.pop() {
             let before = servers
@@ -206,11 +216,11 @@ impl MigratedVotesModel {
     }
 }
 
-fn counted_terms() -> FounderExpectation {
+fn expect_two_founders() -> FounderExpectation {
     FounderExpectation::Count(2.try_into().unwrap())
 }
 
-fn named_terms() -> FounderExpectation {
+fn three_named_founders() -> FounderExpectation {
     FounderExpectation::Named(
         (0..3)
             .map(|server| legacy_founder(server).id)
@@ -243,7 +253,8 @@ enum Step {
 fn legacy_cluster(stage: Stage, me: usize, mutant: Option<Mutant>) -> Cluster {
     let mut cluster = Cluster::founded(legacy_config(3));
     if stage == Stage::Joined {
-        (cluster.established, cluster.config_index) = (true, 7);
+        cluster.established = true;
+        cluster.config_index = 7;
         if mutant != Some(Mutant::DropsVoters) {
             cluster.voters[2] = Voter {
                 ordinal: None,
@@ -251,7 +262,8 @@ fn legacy_cluster(stage: Stage, me: usize, mutant: Option<Mutant>) -> Cluster {
             };
         }
         if mutant == Some(Mutant::AwaitsUnmigrated) {
-            (cluster.voters[0].id, cluster.voters[1].id) = (Some(id(7)), Some(id(8)));
+            cluster.voters[0].id = Some(id(7));
+            cluster.voters[1].id = Some(id(8));
         }
     }
     cluster
@@ -260,7 +272,7 @@ fn legacy_cluster(stage: Stage, me: usize, mutant: Option<Mutant>) -> Cluster {
 /// Invariants: a server with data is started, unless it waits for a migrated peer or (with a gossip key) for a copy of
 /// its agent. A server that has lost its data is not started. Of two copies of a founder, neither initialises while it
 /// knows of the other.
-fn server_violation(
+fn find_wrong_start_decision(
     stage: Stage,
     scope: DirectiveScope,
     mutant: Option<Mutant>,
@@ -299,8 +311,9 @@ fn server_violation(
         ],
         |trace| {
             let mut node = Node::start(config.clone(), record.clone());
-            let (mut has_data, mut attested, mut heard) =
-                (stage != Stage::Decided, None, BTreeSet::new());
+            let mut has_data = stage != Stage::Decided;
+            let mut attested = None;
+            let mut heard = BTreeSet::new();
             for step in trace {
                 match step {
                     Step::Attest => {
@@ -317,11 +330,9 @@ fn server_violation(
                     }
                     Step::Wipe => has_data = false,
                     Step::Restart => {
-                        (node, attested, heard) = (
-                            Node::start(config.clone(), node.disk),
-                            None,
-                            BTreeSet::new(),
-                        );
+                        node = Node::start(config.clone(), node.disk);
+                        attested = None;
+                        heard = BTreeSet::new();
                     }
                     Step::PeerMigrates | Step::CopyMigrates => {
                         let (server, record) = if matches!(step, Step::PeerMigrates) {
@@ -378,7 +389,7 @@ fn server_violation(
 fn config_accepted_before_migration_is_completed_and_never_replaced() {
     for is_decided in [false, true] {
         let model = MigratedVotesModel {
-            terms: counted_terms(),
+            terms: expect_two_founders(),
             is_decided,
             mutant: None,
         };
@@ -390,13 +401,13 @@ fn config_accepted_before_migration_is_completed_and_never_replaced() {
     }
 }
 
-/// Named founders accepted a configuration before their state was migrated. No ballot can certify it afterwards,
-/// and a new one is safe only if no server can have started on the earlier one.
+/// Founders listed by id accepted a configuration before an upgrade changed their ids, so no ballot can certify it
+/// any more. A new one is safe only if no founder has decided on the earlier one, since its server may have started.
 #[test]
 fn named_founders_agree_again_only_if_none_of_them_has_decided() {
     for is_decided in [true, false] {
         let model = MigratedVotesModel {
-            terms: named_terms(),
+            terms: three_named_founders(),
             is_decided,
             mutant: None,
         };
@@ -408,27 +419,28 @@ fn named_founders_agree_again_only_if_none_of_them_has_decided() {
     }
 }
 
-/// An agent's state is migrated from the `record 1` format at each stage of its server's life. The search then
-/// tries every order of the agent's inputs.
+/// An upgrade migrates the agent's stored state at each stage of its server's life. No order of reports, wipes and
+/// restarts may then start a wiped server, or needlessly hold back one with data.
 #[test]
 fn migrated_server_resumes_with_data_and_never_initialises_twice() {
     let no_mutant = None;
 
     for stage in [Stage::Decided, Stage::Launched, Stage::Joined] {
-        for scope in [DirectiveScope::Here, DirectiveScope::Everywhere] {
-            let trace = server_violation(stage, scope, no_mutant);
+        for scope in [WITHOUT_GOSSIP_KEY, WITH_GOSSIP_KEY] {
+            let trace = find_wrong_start_decision(stage, scope, no_mutant);
 
             assert!(trace.is_none(), "{stage:?}, {scope:?}: {trace:?}");
         }
     }
 }
 
-/// A faulty migration from the `record 1` format certifies a second configuration, or misdirects the server.
+/// A configuration was chosen before an upgrade. If the migration of the stored state loses the evidence, a later
+/// ballot can certify a second configuration.
 #[test]
-fn each_mutant_is_caught() {
+fn catches_migration_that_loses_a_vote_or_decision() {
     for (expectation, mutant) in [
-        (counted_terms(), Mutant::DropsAccept),
-        (named_terms(), Mutant::OmitsDecision),
+        (expect_two_founders(), Mutant::DropsAccept),
+        (three_named_founders(), Mutant::OmitsDecision),
     ] {
         let model = MigratedVotesModel {
             terms: expectation,
@@ -440,16 +452,20 @@ fn each_mutant_is_caught() {
 
         assert!(can_certify_another, "{mutant:?}");
     }
+}
 
+/// An upgrade migrates the agent's stored state at some stage of its server's life. With each bug, some order of events
+/// starts a wiped or copied server, or holds back one with intact data.
+#[test]
+fn catches_migration_that_leads_to_wrong_start_decision() {
     for (stage, mutant) in [
         (Stage::Launched, Mutant::ForgetsStart),
         (Stage::Joined, Mutant::DropsVoters),
         (Stage::Joined, Mutant::AwaitsUnmigrated),
         (Stage::Decided, Mutant::IgnoresCopy),
     ] {
-        assert!(
-            server_violation(stage, DirectiveScope::Here, Some(mutant)).is_some(),
-            "{mutant:?}"
-        );
+        let trace = find_wrong_start_decision(stage, WITHOUT_GOSSIP_KEY, Some(mutant));
+
+        assert!(trace.is_some(), "{mutant:?} was not caught");
     }
 }

@@ -7,8 +7,15 @@ use crate::bootstrap::{
     fixture::{config, electorate_of, id, key},
 };
 
+/// The scope of an operator's commands with and without a gossip encryption key.
+const WITH_GOSSIP_KEY: DirectiveScope = DirectiveScope::Everywhere;
+const WITHOUT_GOSSIP_KEY: DirectiveScope = DirectiveScope::Here;
+
 /// Index of the server outside the initial configuration. Servers 0 to 2 are the founders.
 const OUTSIDER: usize = 3;
+
+const OLD_AGENT: bool = true;
+const CURRENT_AGENT: bool = false;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mutant {
@@ -38,21 +45,25 @@ enum Data {
     Joined,
 }
 
-/// Invariant: once the cluster is known, a server that never reports a cluster id is told to join unless its data is
+/// Invariant: once the cluster is known, a server that never reports a cluster id may join unless its data is
 /// foreign. The voters have confirmed their list; `reinstalled_host` checks the wait for that.
-fn data_violation(mutant: Option<Mutant>) -> Option<Vec<DataStep>> {
+fn find_wrong_join_decision(mutant: Option<Mutant>) -> Option<Vec<DataStep>> {
     use DataStep::*;
     let cluster = bootstrapped_state(0..OUTSIDER);
     let joins = |node: &Node| matches!(node.machine.decision(), Decision::Join(_));
     find_violation(&[LearnCluster, Attest, Wipe, Join, Restart], |trace| {
         let mut node = Node::start(config(OUTSIDER), BootstrapRecord::blank(key(OUTSIDER)));
-        let (mut data, mut attested) = (Data::Foreign, None);
+        let mut data = Data::Foreign;
+        let mut attested = None;
         for step in trace {
             match step {
                 LearnCluster => node.receive(1, &cluster, true),
                 Wipe if data == Data::Foreign => data = Data::Empty,
                 Join if attested == Some(Data::Empty) && joins(&node) => data = Data::Joined,
-                Restart => (node, attested) = (Node::start(config(OUTSIDER), node.disk), None),
+                Restart => {
+                    node = Node::start(config(OUTSIDER), node.disk);
+                    attested = None;
+                }
                 Attest | Wipe | Join => {}
             }
             if matches!(step, Attest | Join) {
@@ -61,10 +72,11 @@ fn data_violation(mutant: Option<Mutant>) -> Option<Vec<DataStep>> {
                 }
                 (0..OUTSIDER)
                     .for_each(|voter| node.machine.rollback_guard.record_response(id(voter)));
-                let assumed = node
-                    .machine
-                    .cluster()
-                    .filter(|_| mutant == Some(Mutant::AssumesCluster));
+                let assumed = if mutant == Some(Mutant::AssumesCluster) {
+                    node.machine.cluster()
+                } else {
+                    None
+                };
                 let report = ServerReport::running(
                     "s".to_owned().try_into().unwrap(),
                     assumed.map(|it| it.id),
@@ -96,7 +108,7 @@ enum OverrideStep {
 
 /// Invariants: the founder keeps its decision, and the outsider is never told to bootstrap unless its agent `is_old`
 /// and lacks the check.
-fn override_violation(
+fn find_takeover_by_join_only_agent(
     scope: DirectiveScope,
     is_old: bool,
     mutant: Option<Mutant>,
@@ -176,7 +188,7 @@ fn override_violation(
 fn unidentified_data_never_joins() {
     let no_mutant = None;
 
-    assert_eq!(data_violation(no_mutant), None);
+    assert_eq!(find_wrong_join_decision(no_mutant), None);
 }
 
 /// A join-only agent is given an override that names it as the sole founder. The real founder keeps its decision,
@@ -185,39 +197,37 @@ fn unidentified_data_never_joins() {
 fn join_only_member_cannot_displace_founders() {
     let no_mutant = None;
 
-    // An operator's command applies `Everywhere` with a gossip key, and only `Here` without one.
     for (scope, is_old) in [
-        (DirectiveScope::Here, false),
-        (DirectiveScope::Everywhere, false),
-        (DirectiveScope::Here, true),
+        (WITHOUT_GOSSIP_KEY, CURRENT_AGENT),
+        (WITH_GOSSIP_KEY, CURRENT_AGENT),
+        (WITHOUT_GOSSIP_KEY, OLD_AGENT),
     ] {
-        // Searches for an order of events that changes the founder's decision, or lets a current join-only agent
-        // bootstrap.
-        let trace = override_violation(scope, is_old, no_mutant);
+        let trace = find_takeover_by_join_only_agent(scope, is_old, no_mutant);
 
         assert!(trace.is_none(), "{scope:?}, old agent: {is_old}: {trace:?}");
     }
 }
 
-/// Each mutant breaks a rule that decides whether a non-founder may join with its data, or override the founders.
+/// A non-founder's server reports data without a cluster id. It may join only if it got that data by joining earlier.
 #[test]
-fn each_mutant_is_caught() {
-    const OLD_AGENT: bool = true;
-    const CURRENT_AGENT: bool = false;
+fn catches_misjudged_origin_of_unidentified_data() {
+    let joins_with_foreign_data = find_wrong_join_decision(Some(Mutant::AssumesCluster));
+    let waits_with_own_data = find_wrong_join_decision(Some(Mutant::ForgetsJoin));
 
-    assert!(data_violation(Some(Mutant::AssumesCluster)).is_some());
-    assert!(data_violation(Some(Mutant::ForgetsJoin)).is_some());
+    assert!(joins_with_foreign_data.is_some());
+    assert!(waits_with_own_data.is_some());
+}
 
-    for (scope, outsider, mutant) in [
-        (
-            DirectiveScope::Everywhere,
-            CURRENT_AGENT,
-            Mutant::AcceptsOverride,
-        ),
-        (DirectiveScope::Here, OLD_AGENT, Mutant::CountsOutsider),
+/// An override names a join-only agent as the sole founder. A current agent must refuse it. An old agent does not, so
+/// the real founders must disregard it. Each mutant drops one of these rules.
+#[test]
+fn catches_override_that_makes_join_only_agent_the_founder() {
+    for (scope, agent, mutant) in [
+        (WITH_GOSSIP_KEY, CURRENT_AGENT, Mutant::AcceptsOverride),
+        (WITHOUT_GOSSIP_KEY, OLD_AGENT, Mutant::CountsOutsider),
     ] {
-        let trace = override_violation(scope, outsider, Some(mutant));
+        let trace = find_takeover_by_join_only_agent(scope, agent, Some(mutant));
 
-        assert!(trace.is_some(), "{scope:?}, old agent: {outsider}");
+        assert!(trace.is_some(), "{mutant:?} was not caught");
     }
 }

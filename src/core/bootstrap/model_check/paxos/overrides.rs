@@ -193,7 +193,7 @@ impl Search {
                 Author::default(),
                 host.server_data_state(),
             );
-            if let (false, Ok(certificate)) = (has_issued, built) {
+            if !has_issued && let Ok(certificate) = built {
                 let mut paxos = PaxosInstance::new(host.record.clone());
                 paxos.store_certificate(certificate);
                 steps.push((
@@ -220,7 +220,9 @@ impl Search {
                 asked.evaluate_overrides(paxos, self.mutant),
             ));
         }
-        if let Some(cluster_id) = host.pending_start.filter(|_| host.started.is_none()) {
+        if let Some(cluster_id) = host.pending_start
+            && host.started.is_none()
+        {
             let mut started = Host {
                 pending_start: None,
                 started: Some(cluster_id),
@@ -336,13 +338,14 @@ fn explore(knows: &[usize], mutant: Option<Mutant>) -> (usize, Option<String>) {
     (worlds.states().len(), None)
 }
 
-/// Three agents that know of no cluster issue, receive and accept two operator overrides in every order.
+/// Three agents issue, receive and accept two operator overrides in every order. It is a violation if servers start
+/// under both, or if a server is sent from one cluster to another.
 #[test]
 fn overrides_sharing_founder_never_both_take_effect() {
     let no_mutant = None;
-    // The empty list means that no agent knows a cluster. It is a violation if servers start under two rival
-    // overrides that share a founder, or if a server is sent from one cluster to another.
-    let (states, violation) = explore(&[], no_mutant);
+    let agents_that_know_a_cluster = [];
+
+    let (states, violation) = explore(&agents_that_know_a_cluster, no_mutant);
 
     println!("{states} states");
     assert_eq!(violation, None);

@@ -123,7 +123,8 @@ impl Model {
     }
 
     fn start(&self, disk: &BootstrapRecord, state: &mut State) -> Node {
-        (state.answered, state.is_attested) = (BTreeSet::new(), false);
+        state.answered = BTreeSet::new();
+        state.is_attested = false;
         let mut node = Node::start(config(0), disk.clone());
         if self.are_live && self.mutant != Some(Mutant::IgnoresLiveVoters) {
             let peers = (1..).zip(&state.peers);
@@ -257,23 +258,33 @@ impl Model {
 const PEERS_SEEN_ALIVE: bool = true;
 const PEERS_NOT_SEEN_ALIVE: bool = false;
 
-fn assert_safe(remembered: &[usize], are_live: bool) {
-    for taken in [
-        Snapshot::BeforeFirstStart,
-        Snapshot::BeforeFirstReport,
-        Snapshot::WhileRunning,
-    ] {
-        let trace = Model::new(taken, remembered, are_live, None).violation();
-        assert!(trace.is_none(), "{taken:?}, {remembered:?}: {trace:?}");
-    }
-}
+const EVERY_SNAPSHOT: [Snapshot; 3] = [
+    Snapshot::BeforeFirstStart,
+    Snapshot::BeforeFirstReport,
+    Snapshot::WhileRunning,
+];
+const NO_MUTANT: Option<Mutant> = None;
 
 /// A voter restarts from a snapshot. Both peers remember later reports, so any majority reveals the rollback.
 #[test]
 fn rolled_back_voter_of_three_never_starts() {
     let later_reports_per_peer = [1, 2];
 
-    assert_safe(&later_reports_per_peer, PEERS_NOT_SEEN_ALIVE);
+    for snapshot in EVERY_SNAPSHOT {
+        let model = Model::new(
+            snapshot,
+            &later_reports_per_peer,
+            PEERS_NOT_SEEN_ALIVE,
+            NO_MUTANT,
+        );
+
+        let steps_that_start_server = model.violation();
+
+        assert!(
+            steps_that_start_server.is_none(),
+            "{snapshot:?}: {steps_that_start_server:?}"
+        );
+    }
 }
 
 /// A voter restarts from a snapshot. One peer missed its later report, but any majority includes one that did not.
@@ -281,7 +292,21 @@ fn rolled_back_voter_of_three_never_starts() {
 fn rolled_back_voter_of_five_never_starts() {
     let later_reports_per_peer = [0, 1, 1, 1];
 
-    assert_safe(&later_reports_per_peer, PEERS_NOT_SEEN_ALIVE);
+    for snapshot in EVERY_SNAPSHOT {
+        let model = Model::new(
+            snapshot,
+            &later_reports_per_peer,
+            PEERS_NOT_SEEN_ALIVE,
+            NO_MUTANT,
+        );
+
+        let steps_that_start_server = model.violation();
+
+        assert!(
+            steps_that_start_server.is_none(),
+            "{snapshot:?}: {steps_that_start_server:?}"
+        );
+    }
 }
 
 /// A voter restarts from a snapshot, and only one peer remembers later reports. Gossip shows that peer alive, so
@@ -290,34 +315,69 @@ fn rolled_back_voter_of_five_never_starts() {
 fn one_live_witness_reveals_rollback() {
     let later_reports_per_peer = [0, 2];
 
-    assert_safe(&later_reports_per_peer, PEERS_SEEN_ALIVE);
+    for snapshot in EVERY_SNAPSHOT {
+        let model = Model::new(
+            snapshot,
+            &later_reports_per_peer,
+            PEERS_SEEN_ALIVE,
+            NO_MUTANT,
+        );
+
+        let steps_that_start_server = model.violation();
+
+        assert!(
+            steps_that_start_server.is_none(),
+            "{snapshot:?}: {steps_that_start_server:?}"
+        );
+    }
 }
 
-/// No peer remembers a report that the restarted voter lacks, so nothing suggests a rollback.
+/// No peer remembers a report that the restarted voter lacks, so nothing suggests a rollback. In every order of
+/// events, the model checks that the server may start if and only if a majority has responded.
 #[test]
 fn intact_voter_starts_exactly_when_majority_has_responded() {
     for peers in 0..=4 {
         let later_reports_per_peer = vec![0; peers];
 
-        // Searches every order of events for a start that comes too early or fails to come.
-        assert_safe(&later_reports_per_peer, PEERS_NOT_SEEN_ALIVE);
+        for snapshot in EVERY_SNAPSHOT {
+            let model = Model::new(
+                snapshot,
+                &later_reports_per_peer,
+                PEERS_NOT_SEEN_ALIVE,
+                NO_MUTANT,
+            );
+
+            let early_or_missing_start = model.violation();
+
+            assert!(
+                early_or_missing_start.is_none(),
+                "{peers} peers, {snapshot:?}: {early_or_missing_start:?}"
+            );
+        }
     }
 }
 
-/// A voter restarts from a snapshot with one rule of its rollback guard broken. The search must find a violation.
+/// A voter restarts from a snapshot. Its rollback guard holds the server back until enough peers have responded to
+/// reveal this. With any one of the guard's rules broken, some order of events starts the outdated server.
 #[test]
 fn each_mutant_is_caught() {
     use {Mutant::*, Snapshot::*};
+
+    // For each peer, how many reports it holds that the voter published after the snapshot.
+    let both_peers_know: &[usize] = &[1, 2];
+    let three_of_four_know: &[usize] = &[0, 1, 1, 1];
+    let one_of_two_knows: &[usize] = &[0, 2];
+
     for (mutant, snapshot, later_reports_per_peer) in [
-        (OpensOnTimeout, WhileRunning, &[1, 2][..]),
-        (OpensOnTimeout, BeforeFirstStart, &[1, 2]),
-        (CountsReplayedAnswer, WhileRunning, &[1, 2]),
-        (OneAnswerSuffices, WhileRunning, &[0, 1, 1, 1]),
-        (IgnoresLiveVoters, WhileRunning, &[0, 2]),
-        (OpensBeforeSaving, WhileRunning, &[1, 2]),
-        (PublishesWhileWaiting, WhileRunning, &[1, 2]),
-        (RepublishesOldProgress, WhileRunning, &[1, 2]),
-        (IgnoresReusedNumber, BeforeFirstReport, &[1, 2]),
+        (OpensOnTimeout, WhileRunning, both_peers_know),
+        (OpensOnTimeout, BeforeFirstStart, both_peers_know),
+        (CountsReplayedAnswer, WhileRunning, both_peers_know),
+        (OneAnswerSuffices, WhileRunning, three_of_four_know),
+        (IgnoresLiveVoters, WhileRunning, one_of_two_knows),
+        (OpensBeforeSaving, WhileRunning, both_peers_know),
+        (PublishesWhileWaiting, WhileRunning, both_peers_know),
+        (RepublishesOldProgress, WhileRunning, both_peers_know),
+        (IgnoresReusedNumber, BeforeFirstReport, both_peers_know),
     ] {
         let peers_seen_alive = mutant == IgnoresLiveVoters;
         let model = Model::new(

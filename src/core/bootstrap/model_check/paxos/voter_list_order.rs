@@ -59,7 +59,7 @@ fn report(
     numbers_anew: bool,
 ) -> ReplicatedState {
     let mut state = known.clone();
-    if let Some(own) = state.reports.get_mut(&id(server)).filter(|_| numbers_anew) {
+    if numbers_anew && let Some(own) = state.reports.get_mut(&id(server)) {
         let mut cleared = (**own).clone();
         cleared
             .group
@@ -147,7 +147,9 @@ fn search(numbers_anew: bool) -> (usize, Option<World>) {
         settled: None,
     };
     let mut search = StateSearch::new(start);
-    let (mut reported, mut merged, mut broken) = (HashMap::new(), HashMap::new(), HashMap::new());
+    let mut reported = HashMap::new();
+    let mut merged = HashMap::new();
+    let mut broken = HashMap::new();
     while let Some(world) = search.pop() {
         let key = (world.known, world.settled);
         if *broken
@@ -162,7 +164,8 @@ fn search(numbers_anew: bool) -> (usize, Option<World>) {
                 after.is_new[server] = true;
                 search.push(after, ());
             }
-            let (mine, is_new) = (world.known[server], world.is_new[server]);
+            let mine = world.known[server];
+            let is_new = world.is_new[server];
             if last_report_number(&numbers.values[usize::from(mine)], server)
                 < MAX_REPORTS_PER_SERVER
             {
@@ -214,10 +217,10 @@ fn search(numbers_anew: bool) -> (usize, Option<World>) {
 fn superseded_voter_list_never_takes_effect_again() {
     let renumbers_unchanged_list = false;
 
-    let (states, violation) = search(renumbers_unchanged_list);
+    let (states, old_list_back_in_effect) = search(renumbers_unchanged_list);
 
     println!("{states} states");
-    assert_eq!(violation, None);
+    assert_eq!(old_list_back_in_effect, None);
 }
 
 /// If every report got a new index, merely repeating a superseded voter list would make it win again.
@@ -225,7 +228,7 @@ fn superseded_voter_list_never_takes_effect_again() {
 fn catches_new_index_for_unchanged_voter_list() {
     let renumbers_unchanged_list = true;
 
-    let (_, violation) = search(renumbers_unchanged_list);
+    let (_, old_list_back_in_effect) = search(renumbers_unchanged_list);
 
-    assert!(violation.is_some());
+    assert!(old_list_back_in_effect.is_some());
 }

@@ -104,7 +104,9 @@ fn replay(steps: &[Step], mutant: Option<Mutant>) -> Result<[bool; 6], Violation
     world.host.server_attests(empty_server(0), now);
     world.settle();
     world.report(FOUNDERS);
-    let (mut has_run, mut was_added, mut is_admitted) = (true, false, false);
+    let mut has_run = true;
+    let mut was_added = false;
+    let mut is_admitted = false;
     let mut was_unlisted = false;
     for step in steps {
         match step {
@@ -113,7 +115,8 @@ fn replay(steps: &[Step], mutant: Option<Mutant>) -> Result<[bool; 6], Violation
                 world.report(FOUNDERS - 1);
                 world.report(FOUNDERS);
                 was_added = *step == Step::RemoveAndAdd;
-                (has_run, was_unlisted) = (!was_added, true);
+                has_run = !was_added;
+                was_unlisted = true;
             }
             Step::Admit if !was_added && mutant != Some(Mutant::TrustsList) => {}
             Step::Admit => {
@@ -152,8 +155,9 @@ fn replay(steps: &[Step], mutant: Option<Mutant>) -> Result<[bool; 6], Violation
     ])
 }
 
-fn check(mutant: Option<Mutant>) -> Result<(), Violation> {
-    let (mut pending, mut seen) = (vec![Vec::new()], BTreeSet::new());
+fn check_every_event_order(mutant: Option<Mutant>) -> Result<(), Violation> {
+    let mut pending = vec![Vec::new()];
+    let mut seen = BTreeSet::new();
     while let Some(steps) = pending.pop() {
         if seen.insert(replay(&steps, mutant)?) {
             let next = [
@@ -174,18 +178,19 @@ fn check(mutant: Option<Mutant>) -> Result<(), Violation> {
 fn emptied_voter_starts_once_for_each_removal() {
     let no_mutant = None;
 
-    assert_eq!(check(no_mutant), Ok(()));
+    assert_eq!(check_every_event_order(no_mutant), Ok(()));
 
+    // Either sign alone is unsafe, and ignoring both leaves the server waiting.
     assert_eq!(
-        check(Some(Mutant::TrustsLeader)),
+        check_every_event_order(Some(Mutant::TrustsLeader)),
         Err(Violation::StartedEmptyAsOldMember)
     );
     assert_eq!(
-        check(Some(Mutant::TrustsList)),
+        check_every_event_order(Some(Mutant::TrustsList)),
         Err(Violation::StartedEmptyAsOldMember)
     );
     assert_eq!(
-        check(Some(Mutant::NeverReadmits)),
+        check_every_event_order(Some(Mutant::NeverReadmits)),
         Err(Violation::NewServerWaits)
     );
 }

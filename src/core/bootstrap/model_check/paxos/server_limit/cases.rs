@@ -3,11 +3,12 @@
 use super::{Bounds, ElectorateCheckResult, ElectorateModel, Mutant, ServerBitSet};
 
 const ALL_SERVERS: ServerBitSet = 0b1111;
+const NO_SERVERS: ServerBitSet = 0;
 
 /// Without a reset, `a` and `c` are symmetric, so one order of their ballots suffices.
 const TWO_BALLOTS: Bounds = Bounds {
     rounds: [&[1], &[2]],
-    older: 0,
+    older: NO_SERVERS,
     is_reset: false,
     is_partitioned: false,
     may_relax: false,
@@ -64,17 +65,23 @@ fn server_limit_stays_safe_when_reset_adds_node_id() {
     }
 }
 
-/// Four servers that expect two founders are split into pairs. Each pair runs a ballot, and one runs another, which
-/// is large if it counts all four servers. In every order of events, two clusters form only if neither quorum knew of
-/// all four, which no rule could detect.
+/// Four servers that expect two founders are split into pairs. Each pair runs a ballot, and one runs another. A ballot
+/// is large if it counts all four servers. The search tries every order of events.
 #[test]
 fn large_ballot_after_partition_creates_no_second_cluster() {
-    let bounds = THREE_BALLOTS;
+    let ElectorateCheckResult {
+        violation: two_clusters_despite_large_ballot,
+        large_ballots: states_with_concluded_large_ballot,
+        split_brains: states_with_two_clusters,
+        ..
+    } = ElectorateModel::search(THREE_BALLOTS);
 
-    let result = ElectorateModel::search(bounds);
-
-    assert_eq!(result.violation, None, "{bounds:?}");
-    assert_search_is_not_vacuous(&result, bounds);
+    assert_eq!(two_clusters_despite_large_ballot, None);
+    assert!(states_with_concluded_large_ballot > 0);
+    assert!(
+        states_with_two_clusters > 0,
+        "control: pairs that never hear of each other do bootstrap twice"
+    );
 }
 
 /// Four servers that expect two founders are split into pairs. Older agents refuse ballots that count all four. In
@@ -97,16 +104,13 @@ fn older_agents_on_either_side_of_partition_create_no_second_cluster() {
 #[test]
 #[ignore = "too slow without --release"]
 fn large_ballots_are_safe_whichever_servers_each_one_counts() {
-    let bounds = TWO_BALLOTS;
+    let without_reset = [TWO_BALLOTS];
+    let with_reset = RESETS.map(|bounds| Bounds {
+        older: NO_SERVERS,
+        ..bounds
+    });
 
-    let result = ElectorateModel::search(bounds);
-
-    assert_eq!(result.violation, None, "{bounds:?}");
-    assert_search_is_not_vacuous(&result, bounds);
-
-    for bounds in RESETS {
-        let bounds = Bounds { older: 0, ..bounds };
-
+    for bounds in without_reset.into_iter().chain(with_reset) {
         let result = ElectorateModel::search(bounds);
 
         assert_eq!(result.violation, None, "{bounds:?}");
@@ -119,7 +123,10 @@ fn large_ballots_are_safe_whichever_servers_each_one_counts() {
 #[test]
 #[ignore = "too slow without --release"]
 fn any_mix_of_versions_is_safe_in_three_ballots() {
-    for older in 1..=ALL_SERVERS {
+    // One bit per server. An older agent refuses any ballot that counts all four.
+    let non_empty_subsets = 0b0001..=ALL_SERVERS;
+
+    for older in non_empty_subsets {
         let bounds = Bounds {
             older,
             ..THREE_BALLOTS
@@ -158,75 +165,48 @@ fn three_relaxed_ballots_are_safe_in_any_order() {
 /// overlook the excess server and create a second cluster.
 #[test]
 fn catches_ballot_without_electorate() {
-    let mutated = Bounds {
-        mutant: Some(Mutant::OmitsElectorate),
-        ..OLDER_AGENTS
-    };
+    for bounds in [OLDER_AGENTS, PARTITION] {
+        let mutated = Bounds {
+            mutant: Some(Mutant::OmitsElectorate),
+            ..bounds
+        };
 
-    let violation = ElectorateModel::search(mutated).violation;
+        let split_brain = ElectorateModel::search(mutated).violation;
 
-    let split_brain = violation.expect("the mutant was not caught");
-    println!("{split_brain:?}");
-
-    let mutated = Bounds {
-        mutant: Some(Mutant::OmitsElectorate),
-        ..PARTITION
-    };
-
-    let violation = ElectorateModel::search(mutated).violation;
-
-    let split_brain = violation.expect("the mutant was not caught");
-    println!("{split_brain:?}");
+        assert!(split_brain.is_some(), "not caught: {mutated:?}");
+    }
 }
 
 /// Four servers expect two founders. An acceptor that votes although it knows of more servers than the proposer
 /// allows a second cluster.
 #[test]
 fn catches_vote_for_proposer_with_incomplete_electorate() {
-    let mutated = Bounds {
-        mutant: Some(Mutant::VotesDespiteUnknownServers),
-        ..OLDER_AGENTS
-    };
+    for bounds in [OLDER_AGENTS, PARTITION] {
+        let mutated = Bounds {
+            mutant: Some(Mutant::VotesDespiteUnknownServers),
+            ..bounds
+        };
 
-    let violation = ElectorateModel::search(mutated).violation;
+        let split_brain = ElectorateModel::search(mutated).violation;
 
-    let split_brain = violation.expect("the mutant was not caught");
-    println!("{split_brain:?}");
-
-    let mutated = Bounds {
-        mutant: Some(Mutant::VotesDespiteUnknownServers),
-        ..PARTITION
-    };
-
-    let violation = ElectorateModel::search(mutated).violation;
-
-    let split_brain = violation.expect("the mutant was not caught");
-    println!("{split_brain:?}");
+        assert!(split_brain.is_some(), "not caught: {mutated:?}");
+    }
 }
 
 /// Four servers expect two founders. A proposer that ignores a server discovered during its ballot can create a
 /// second cluster.
 #[test]
 fn catches_proposer_that_counts_servers_only_at_ballot_start() {
-    let mutated = Bounds {
-        mutant: Some(Mutant::FreezesElectorate),
-        ..OLDER_AGENTS
-    };
+    for bounds in [OLDER_AGENTS, PARTITION] {
+        let mutated = Bounds {
+            mutant: Some(Mutant::FreezesElectorate),
+            ..bounds
+        };
 
-    let violation = ElectorateModel::search(mutated).violation;
+        let split_brain = ElectorateModel::search(mutated).violation;
 
-    let split_brain = violation.expect("the mutant was not caught");
-    println!("{split_brain:?}");
-
-    let mutated = Bounds {
-        mutant: Some(Mutant::FreezesElectorate),
-        ..PARTITION
-    };
-
-    let violation = ElectorateModel::search(mutated).violation;
-
-    let split_brain = violation.expect("the mutant was not caught");
-    println!("{split_brain:?}");
+        assert!(split_brain.is_some(), "not caught: {mutated:?}");
+    }
 }
 
 /// A reset server may have voted under its old id. If only the new id counts, a second cluster can form.
