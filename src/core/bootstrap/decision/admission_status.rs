@@ -173,49 +173,67 @@ impl AdmissionStatusCache {
 mod tests {
     use super::*;
 
-    #[test]
-    fn status_expires_and_rejects_text_unsafe_on_command_line() {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "only differences between instants matter"
-        )]
-        let now = Instant::now();
-        let id: ClusterId = [1; 16].into();
-        let member = |address: &str| Voter {
+    fn status_with_member_at(address: &str) -> AdmissionStatus {
+        let member = Voter {
             id: None,
             ordinal: None,
             name: None,
             endpoints: [("peer".parse().unwrap(), address.to_owned())].into(),
         };
-        let status = |wait, address: &str| AdmissionStatus {
-            cluster_id: id,
+        AdmissionStatus {
+            cluster_id: [1; 16].into(),
             is_listed: true,
-            wait,
-            members: vec![member(address)],
+            wait: None,
+            members: vec![member],
+        }
+    }
+
+    /// Member addresses end up on the server's command line.
+    #[test]
+    fn member_address_cannot_inject_members_or_flags() {
+        assert!(status_with_member_at("[::1]:2380").is_valid());
+        assert!(!status_with_member_at("a:1,b=http://c:1").is_valid());
+        assert!(!status_with_member_at("a:1\n--force-new-cluster").is_valid());
+    }
+
+    #[test]
+    fn reason_for_delay_cannot_have_control_characters_or_exceed_512_bytes() {
+        let status_with = |delay| AdmissionStatus {
+            wait: Some(delay),
+            ..status_with_member_at("a:1")
         };
-
-        // Member addresses end up on the server's command line, so they must not add members or flags.
-        assert!(status(None, "[::1]:2380").is_valid());
-        assert!(!status(None, "a:1,b=http://c:1").is_valid());
-        assert!(!status(None, "a:1\n--force-new-cluster").is_valid());
-
+        let plain = AdmissionDelay::VoterDown("a".to_owned());
         let with_control_character = AdmissionDelay::VoterDown("a\u{1b}".to_owned());
-        assert!(!status(Some(with_control_character), "a:1").is_valid());
-
-        // A text may have at most 512 bytes.
         let too_long = AdmissionDelay::Other("x".repeat(513), String::new());
-        assert!(!status(Some(too_long), "a:1").is_valid());
 
-        // A stored status applies only to its own cluster. `expire` returns the next deadline.
+        assert!(status_with(plain).is_valid());
+        assert!(!status_with(with_control_character).is_valid());
+        assert!(!status_with(too_long).is_valid());
+    }
+
+    #[test]
+    fn cached_status_applies_to_its_own_cluster_until_it_expires() {
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "only differences between instants matter"
+        )]
+        let now = Instant::now();
+        let status = status_with_member_at("a:1");
+        let own_cluster = status.cluster_id;
+        let other_cluster = ClusterId::from([2; 16]);
         let mut cache = AdmissionStatusCache::default();
         let from = [7; 16].try_into().unwrap();
-        cache.store(from, status(None, "a:1"), now);
-        assert_eq!(cache.sender(), Some(from));
-        assert_eq!(cache.for_cluster([2; 16].into()), None);
-        assert_eq!(cache.expire(now), Some(now + STATUS_TTL));
-        assert!(cache.for_cluster(id).is_some());
 
-        assert_eq!(cache.expire(now + STATUS_TTL), None);
-        assert_eq!(cache.for_cluster(id), None);
+        cache.store(from, status, now);
+        assert_eq!(cache.sender(), Some(from));
+        assert_eq!(cache.for_cluster(other_cluster), None);
+
+        let next_deadline = cache.expire(now);
+        assert_eq!(next_deadline, Some(now + STATUS_TTL));
+        assert!(cache.for_cluster(own_cluster).is_some());
+
+        let next_deadline = cache.expire(now + STATUS_TTL);
+        assert_eq!(next_deadline, None);
+        assert_eq!(cache.for_cluster(own_cluster), None);
     }
 }

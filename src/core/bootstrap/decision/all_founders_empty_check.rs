@@ -321,12 +321,8 @@ mod tests {
     #[test]
     fn late_responses_are_ignored_after_negative_response() {
         let (mut check, now) = started_check();
-        // A check numbers its requests from a random value, shifted left by 31 bits.
+
         let first = check.poll_requests(now).unwrap().number;
-        assert!(
-            first >= 1 << 31,
-            "request numbers are far from those of an earlier check"
-        );
 
         let both_respond_empty = |check: &mut EmptyDataCheck, number| {
             check.record_response(id(FOUNDER_B), number, EMPTY);
@@ -340,8 +336,18 @@ mod tests {
             both_respond_empty(&mut check, number);
         }
 
-        // Had the late responses counted, the check would have passed, with no founder left unconfirmed.
+        assert!(!check.has_passed());
         assert_eq!(check.unconfirmed(), [id(FOUNDER_B), id(FOUNDER_C)]);
+    }
+
+    /// A check numbers its requests from a random multiple of 2^31, so that responses to an earlier check do not match.
+    #[test]
+    fn request_numbers_start_far_from_zero() {
+        let (mut check, now) = started_check();
+
+        let first_number = check.poll_requests(now).unwrap().number;
+
+        assert!(first_number >= 1 << 31, "{first_number}");
     }
 
     /// While a peer checks that all founders are empty, the local server must not start.

@@ -20,11 +20,13 @@ const WITHOUT_KEY: DirectiveScope = DirectiveScope::Here;
 const OUTSIDER: usize = 250;
 /// A voter list index above any that the deployment has reported.
 const NEWEST_INDEX: u64 = 99;
+/// After this many replacements of a voter, the reports from before them have expired.
+const REPLACEMENTS_UNTIL_EXPIRY: usize = 22;
 /// The reports of three initial members and three voters, the history, and the checkpoint.
 const REPORTS_OF_OLD_CLUSTER: usize = 3 + 3 + KEPT_REPORTS + 1;
 
-/// Hosts 0 to 2 were the first voters, and each replacement swaps the oldest for the next host. All 28 hosts have
-/// reported, but old reports expire. `REPORTS_OF_OLD_CLUSTER` remain, however many voters were replaced.
+/// Every past voter has published a report, but old reports expire. `REPORTS_OF_OLD_CLUSTER` remain, however many
+/// voters were replaced.
 #[test]
 fn newcomer_learns_the_voters_from_a_state_of_fixed_size() {
     for scope in [WITH_KEY, WITHOUT_KEY] {
@@ -33,17 +35,17 @@ fn newcomer_learns_the_voters_from_a_state_of_fixed_size() {
 
         deployment.inform(&mut newcomer);
 
-        assert_eq!(newcomer.voters(), [25, 26, 27], "{scope:?}");
+        let current_voters = deployment.hosts();
+        assert_eq!(newcomer.voters(), current_voters, "{scope:?}");
         assert_eq!(
             newcomer.state().reports.len(),
             REPORTS_OF_OLD_CLUSTER,
             "{scope:?}"
         );
-        assert_eq!(
-            newcomer.machine.knowledge(),
-            deployment.agents[0].machine.knowledge(),
-            "{scope:?}"
-        );
+
+        let newcomer_digest = newcomer.machine.knowledge();
+        let voter_digest = deployment.agents[0].machine.knowledge();
+        assert_eq!(newcomer_digest, voter_digest, "{scope:?}");
     }
 }
 
@@ -63,22 +65,23 @@ fn young_cluster_has_the_digest_of_earlier_releases() {
 fn full_state_shrinks_when_it_is_opened_and_stays_small_when_it_is_sent_again() {
     let [other_voter, sender, me] = [253, 254, 255];
     let full = full_state_of_earlier_release();
+    assert!(full.reports.len() > REPORTS_OF_OLD_CLUSTER);
+    assert!(full.words.len() > KEPT_COMMANDS, "directives");
+    assert!(full.retired.len() > KEPT_COMMANDS);
     let mut record = Agent::new(me, WITH_KEY).record().clone();
     record.knowledge = full.clone();
 
     let mut upgraded = Agent::restart(me, WITH_KEY, record);
     upgraded.see(&[other_voter, sender]);
     let shrunk = upgraded.state().clone();
-    // `pull` receives the state, and returns the entries whose signatures the agent had to verify.
-    let verified = upgraded.pull(sender, &full);
 
-    assert_eq!(upgraded.voters(), [other_voter, sender, me]);
-    // Of 256 reports, 1,024 directives (`words`) and 100 retirements, only a fixed number of each is left.
     assert_eq!(shrunk.reports.len(), REPORTS_OF_OLD_CLUSTER);
     assert_eq!(shrunk.words.len(), KEPT_COMMANDS);
     assert_eq!(shrunk.retired.len(), KEPT_COMMANDS);
-    // The expired entries that the peer sent were neither verified nor stored.
-    assert_eq!(verified, ReplicatedState::default());
+
+    let entries_verified = upgraded.pull(sender, &full);
+    assert_eq!(upgraded.voters(), [other_voter, sender, me]);
+    assert_eq!(entries_verified, ReplicatedState::default());
     assert_eq!(*upgraded.state(), shrunk);
 }
 
@@ -86,24 +89,24 @@ fn full_state_shrinks_when_it_is_opened_and_stays_small_when_it_is_sent_again() 
 /// voters, until nothing is left to verify.
 #[test]
 fn newcomer_gets_through_a_full_state_despite_the_signature_budget() {
-    let voters = [253, 254, 255];
-    let sender = voters[1];
+    let last_voters = [253, 254, 255];
+    let sender = last_voters[1];
     let mut full = full_state_of_earlier_release();
     // The newcomer's id is among those 256, but a new host has never reported.
     full.reports.remove(&id(OUTSIDER));
     let mut newcomer = Agent::new(OUTSIDER, WITH_KEY);
-    newcomer.see(&voters);
+    newcomer.see(&last_voters);
 
-    for _ in 0..20 {
+    let ample_pulls = 20;
+    for _ in 0..ample_pulls {
         newcomer.pull(sender, &full);
     }
-    // `pull` receives the state, and returns the entries whose signatures the agent had to verify.
-    let verified = newcomer.pull(sender, &full);
+    let left_to_verify = newcomer.pull(sender, &full);
 
-    // It has reached the last voter list, and keeps only the latest of the state's 1,024 directives (`words`).
-    assert_eq!(newcomer.voters(), voters);
-    assert_eq!(newcomer.state().words.len(), KEPT_COMMANDS);
-    assert_eq!(verified, ReplicatedState::default());
+    let directives = &newcomer.state().words;
+    assert_eq!(newcomer.voters(), last_voters);
+    assert_eq!(directives.len(), KEPT_COMMANDS, "the older ones expire");
+    assert_eq!(left_to_verify, ReplicatedState::default());
 }
 
 /// A replica gets its data in a cluster so old that reports expire, and is then away for six replacements. The kept
@@ -111,7 +114,7 @@ fn newcomer_gets_through_a_full_state_despite_the_signature_budget() {
 #[test]
 fn non_voter_that_misses_a_few_replacements_starts_again() {
     let start_counter = Some(1);
-    let mut deployment = deployment_after_replacements(22, WITH_KEY);
+    let mut deployment = deployment_after_replacements(REPLACEMENTS_UNTIL_EXPIRY, WITH_KEY);
     let mut replica = Agent::new(OUTSIDER, WITH_KEY);
     replica.attest(empty_server(OUTSIDER));
     deployment.inform(&mut replica);
@@ -130,7 +133,7 @@ fn non_voter_that_misses_a_few_replacements_starts_again() {
 #[test]
 fn voter_of_an_old_cluster_resumes_alone() {
     let no_start_counter = None;
-    let deployment = deployment_after_replacements(22, WITHOUT_KEY);
+    let deployment = deployment_after_replacements(REPLACEMENTS_UNTIL_EXPIRY, WITHOUT_KEY);
     let voter = &deployment.agents[0];
 
     let mut restarted = Agent::restart(voter.host, WITHOUT_KEY, voter.record().clone());
@@ -139,27 +142,28 @@ fn voter_of_an_old_cluster_resumes_alone() {
     assert!(matches!(restarted.machine.decision(), Decision::Resume(_)));
 }
 
-/// A stranger lists itself as the only voter, and forges a checkpoint that trusts it.
+/// A checkpoint stands in for expired history, and says whose voter lists to trust. An outsider lists itself as the
+/// only voter, and forges a checkpoint that trusts it.
 #[test]
-fn voter_without_a_key_ignores_the_checkpoint_of_a_stranger_even_when_alone() {
+fn voter_without_a_key_ignores_the_checkpoint_of_an_outsider_even_when_alone() {
     let mut deployment = deployment_after_replacements(0, WITHOUT_KEY);
-    let mut stranger = Agent::new(OUTSIDER, WITHOUT_KEY);
-    deployment.inform(&mut stranger);
-    stranger.report_voters(NEWEST_INDEX, &[OUTSIDER]);
-    let mut forged = stranger.state().clone();
+    let real_voters = deployment.hosts();
+    let mut outsider = Agent::new(OUTSIDER, WITHOUT_KEY);
+    deployment.inform(&mut outsider);
+    outsider.report_voters(NEWEST_INDEX, &[OUTSIDER]);
+    let mut forged = outsider.state().clone();
     let checkpoint = Checkpoint {
         trusted: [id(OUTSIDER)].into(),
         ..Checkpoint::default()
     };
     checkpoint.store(&mut forged, &name(), CLUSTER.id());
 
-    // The voter sees no host alive but the stranger, and receives the forged state from it.
+    // The voter sees no host alive but the outsider, and receives the forged state from it.
     let voter = &mut deployment.agents[0];
     voter.see(&[OUTSIDER]);
     voter.pull(OUTSIDER, &forged);
 
-    // The three founders are still the voters.
-    assert_eq!(voter.voters(), [0, 1, 2]);
+    assert_eq!(voter.voters(), real_voters);
 }
 
 /// A voter returns long after it was replaced. It still trusts a fellow voter of that time, which relays the
@@ -168,15 +172,17 @@ fn voter_without_a_key_ignores_the_checkpoint_of_a_stranger_even_when_alone() {
 fn voter_without_a_key_learns_of_its_removal_from_a_former_voter_that_still_runs() {
     let removed = 6;
     let deployment = deployment_after_replacements(30, WITHOUT_KEY);
-    let before_removal = deployment.snapshots[&(removed, Stage::Voter)].clone();
-    let mut returning = Agent::restart(removed, WITHOUT_KEY, before_removal);
-    let former_voter = 7;
+    let mut returning = restart_with_state_from_time_as_voter(&deployment, removed);
+    let former_voter = removed + 1;
+    assert!(returning.voters().contains(&former_voter));
     returning.see(&[former_voter]);
 
-    returning.pull(former_voter, deployment.agents[0].state());
+    let current_state = deployment.agents[0].state();
+    returning.pull(former_voter, current_state);
 
-    // These are the current voters, after 30 replacements. The returning host is not among them.
-    assert_eq!(returning.voters(), [30, 31, 32]);
+    let current_voters = deployment.hosts();
+    assert!(!current_voters.contains(&removed));
+    assert_eq!(returning.voters(), current_voters);
 }
 
 /// Two of three former voters return long after they were replaced, and could otherwise revive their old group.
@@ -186,10 +192,11 @@ fn former_voters_that_return_as_a_majority_learn_of_their_removal_from_a_seed() 
     let removed = 25;
     for scope in [WITH_KEY, WITHOUT_KEY] {
         let deployment = deployment_after_replacements(50, scope);
-        let before_removal = deployment.snapshots[&(removed, Stage::Voter)].clone();
-        let mut returning = Agent::restart(removed, scope, before_removal);
-        // The host sees a fellow voter of its old list alive, which makes a majority. The seed is a current voter.
-        let fellow_voter = 26;
+        let mut returning = restart_with_state_from_time_as_voter(&deployment, removed);
+        let fellow_voter = removed + 1;
+        assert!(returning.voters().contains(&fellow_voter), "{scope:?}");
+
+        // The two are a live majority of their old voter list. The seed is a current voter.
         let seed = &deployment.agents[0];
         returning.machine.set_seed_peers([id(seed.host)].into());
         returning.see(&[fellow_voter, seed.host]);
@@ -197,8 +204,8 @@ fn former_voters_that_return_as_a_majority_learn_of_their_removal_from_a_seed() 
 
         returning.pull(seed.host, seed.state());
 
-        // These are the current voters, after 50 replacements.
-        assert_eq!(returning.voters(), [50, 51, 52], "{scope:?}");
+        let current_voters = deployment.hosts();
+        assert_eq!(returning.voters(), current_voters, "{scope:?}");
         assert_eq!(
             returning.machine.decision().reasons()[0].code(),
             "removed_voter",
@@ -211,12 +218,13 @@ fn former_voters_that_return_as_a_majority_learn_of_their_removal_from_a_seed() 
 #[test]
 fn voter_that_was_away_for_long_resumes_without_a_key() {
     let start_counter = Some(2);
-    let [absent, seed, other_voter] = [6, 30, 31];
+    let absent = 6;
     let mut deployment = deployment_after_replacements(30, WITHOUT_KEY);
-    let before_absence = deployment.snapshots[&(absent, Stage::Voter)].clone();
-    let mut returning = Agent::restart(absent, WITHOUT_KEY, before_absence);
-    // After 30 replacements, the first of the running agents is host 30, the seed.
-    deployment.agents[0].report_voters(NEWEST_INDEX, &[absent, seed, other_voter]);
+    let mut returning = restart_with_state_from_time_as_voter(&deployment, absent);
+    let [seed, other_voter, _]: [usize; 3] = deployment.hosts().try_into().unwrap();
+    assert!(!returning.voters().contains(&seed), "it joined later");
+
+    running_voter(&mut deployment, seed).report_voters(NEWEST_INDEX, &[absent, seed, other_voter]);
     returning.machine.set_seed_peers([id(seed)].into());
     returning.attest(server_with_data(absent, start_counter));
 
@@ -225,21 +233,24 @@ fn voter_that_was_away_for_long_resumes_without_a_key() {
     assert!(matches!(returning.machine.decision(), Decision::Resume(_)));
 }
 
-/// The golden file pins the stored format. It holds the record of host 25, a voter after 25 replacements. The voter
-/// lists up to index 11 have expired, so only the checkpoint links the founders to the current voters, hosts 25 to
-/// 27.
+/// The golden file pins the stored format. It holds a voter's record in which the early voter lists have expired, so
+/// only the checkpoint links the founders to the current voters.
 #[test]
 fn stored_checkpoint_still_leads_to_the_voters() {
+    let owner = 25;
+    let stored_voters = [owner, 26, 27];
+    let last_expired_index = 11;
     let record = serde_json::from_str(include_str!("golden/checkpoint-1.json")).unwrap();
 
-    let agent = Agent::restart(25, WITHOUT_KEY, record);
+    let agent = Agent::restart(owner, WITHOUT_KEY, record);
 
     let checkpoint = Checkpoint::of(agent.state(), CLUSTER.id()).unwrap();
-    assert_eq!(agent.voters(), [25, 26, 27]);
-    assert_eq!(checkpoint.expired_through.index.value, 11);
+    assert_eq!(agent.voters(), stored_voters);
+    assert_eq!(checkpoint.expired_through.index.value, last_expired_index);
 }
 
-/// A host saw a recovery begin but missed its cancellation. It returns after both reports have expired.
+/// A recovery makes one server the only voter. A host saw one begin but missed its cancellation, and passes on its
+/// outdated state after both reports have expired.
 #[test]
 fn returning_host_does_not_bring_back_a_cancelled_recovery() {
     let mut deployment = deployment_after_replacements(2, WITH_KEY);
@@ -253,53 +264,65 @@ fn returning_host_does_not_bring_back_a_cancelled_recovery() {
         .machine
         .cancel_recovery("a test", recovering.now)
         .unwrap();
-    deployment.replace_voters(22);
+    deployment.replace_voters(REPLACEMENTS_UNTIL_EXPIRY);
 
+    let current_voters = deployment.hosts();
+    let returning_host = OUTSIDER;
     let voter = &mut deployment.agents[0];
-    voter.pull(OUTSIDER, &seen_during_recovery);
+    voter.pull(returning_host, &seen_during_recovery);
 
-    // These are the voters after 24 replacements. A revived recovery would leave only one.
-    assert_eq!(voter.voters(), [24, 25, 26]);
+    assert_eq!(voter.voters(), current_voters);
 }
 
-/// The highest member number ever assigned must stay on disk, so that it is not assigned again.
+/// Only one outdated voter list names the member with the highest number. Voters that join much later must still save
+/// that number, so that it is not assigned again.
 #[test]
 fn highest_member_number_outlives_its_member() {
-    let list_index = 5;
+    let outdated_index = 5;
+    let departed_host = 250;
+    // Hosts are numbered from 0, and members from 1.
+    let highest_member_number = 250 + 1;
     let mut deployment = deployment_after_replacements(3, WITH_KEY);
-    // Only this list names `OUTSIDER`, whose member number, 251, is the highest.
-    deployment.agents[0].report_voters(list_index, &[3, 4, OUTSIDER]);
+    let [reporter, other_voter, _]: [usize; 3] = deployment.hosts().try_into().unwrap();
+    running_voter(&mut deployment, reporter)
+        .report_voters(outdated_index, &[reporter, other_voter, departed_host]);
     deployment.sync();
 
-    // After this many replacements, an ordinary list of that age has expired.
-    deployment.replace_voters(22);
+    deployment.replace_voters(REPLACEMENTS_UNTIL_EXPIRY);
 
-    // Even the newest voter, which never met that member, has saved its number.
-    assert_eq!(deployment.agents[2].machine.number_on_disk(), Some(251));
+    let newest_voter = deployment.agents.last().unwrap();
+    assert_eq!(
+        newest_voter.machine.number_on_disk(),
+        Some(highest_member_number)
+    );
 }
 
-/// A voter reports a wrong list with a very high index, and is forgotten. That directive must outlast a hundred
-/// later ones, or the list would apply again.
+/// An operator overrules a wrong voter list by forgetting its author. Normally only the latest `KEPT_COMMANDS`
+/// directives are kept, but this one must stay, or the list would apply again.
 #[test]
 fn forgotten_author_of_a_wrong_list_stays_forgotten() {
-    // The three voters, in the order of `deployment.agents`.
-    let [author, me, omitted] = [3, 4, 5];
     let mut deployment = deployment_after_replacements(3, WITH_KEY);
-    deployment.agents[0].report_voters(1_000, &[author, me]);
+    let [author, me, omitted]: [usize; 3] = deployment.hosts().try_into().unwrap();
+    let index_above_all_others = 1_000;
+    running_voter(&mut deployment, author).report_voters(index_above_all_others, &[author, me]);
     deployment.sync();
-    let voter = &mut deployment.agents[1];
-    // The author is no longer seen alive.
-    voter.see(&[omitted]);
+    let voter = running_voter(&mut deployment, me);
+    assert_eq!(voter.voters(), [author, me]);
 
+    // Only a node that is down can be forgotten.
+    let live_peers = [omitted];
+    voter.see(&live_peers);
     forget(voter, author);
-    for visitor in 100..200 {
-        forget(voter, visitor);
+    let last_unrelated_host = 199;
+    for unrelated_host in 100..=last_unrelated_host {
+        forget(voter, unrelated_host);
     }
 
-    // The correct list applies again. The directive about the author is kept in addition to the latest ones.
-    assert_eq!(voter.voters(), [author, me, omitted]);
-    assert_eq!(voter.state().words.len(), KEPT_COMMANDS + 1);
-    assert!(voter.state().is_forgotten(id(199)));
+    let directives = &voter.state().words;
+    assert_eq!(voter.voters(), [author, me, omitted], "the correct list");
+    assert_eq!(directives.len(), KEPT_COMMANDS + 1);
+    assert!(voter.state().is_forgotten(id(author)));
+    assert!(voter.state().is_forgotten(id(last_unrelated_host)));
 }
 
 /// A server reported data and vanished. A voter listed only by that endpoint may be that server, so an empty
@@ -316,20 +339,22 @@ fn server_that_gossip_has_dropped_holds_back_only_a_newcomer_at_its_own_endpoint
     // The leader stores the server's report, but no agent sees that host alive.
     deployment.agents[0].pull(departed, unlisted.state());
 
-    // Each time, the leader lists a voter by that host's endpoint, and an empty server with a new id appears there.
-    let at_unused = decision_for_empty_newcomer_listed_at(&mut deployment, unused);
-    let at_departed = decision_for_empty_newcomer_listed_at(&mut deployment, departed);
-
+    list_voter_by_endpoint_of(&mut deployment, unused);
+    let at_unused = decision_for_empty_newcomer_at(&deployment, unused);
     assert!(matches!(at_unused, Decision::Join(_)));
+
+    list_voter_by_endpoint_of(&mut deployment, departed);
+    let at_departed = decision_for_empty_newcomer_at(&deployment, departed);
     assert_eq!(at_departed.reasons()[0].cause(), "endpoint_in_use");
 }
 
 /// The agent warns when the directives reach three quarters of their limit.
 #[test]
 fn limit_is_announced_before_it_is_reached() {
+    let directive_limit: u64 = 1_024;
     let deployment = deployment_after_replacements(0, WITH_KEY);
     let mut record = deployment.agents[0].record().clone();
-    for number in 0..768_u64 {
+    for number in 0..directive_limit * 3 / 4 {
         let abandoned = u128::from(number).to_be_bytes().into();
         add_directive(
             &mut record.knowledge,
@@ -355,8 +380,8 @@ fn deployment_after_replacements(replacements: usize, scope: DirectiveScope) -> 
     deployment
 }
 
-/// Lists a voter by the endpoint of `host`, and returns the decision for a new, empty server there.
-fn decision_for_empty_newcomer_listed_at(deployment: &mut Deployment, host: usize) -> Decision {
+/// Has the leader report a voter that is identified only by the endpoint of `host`.
+fn list_voter_by_endpoint_of(deployment: &mut Deployment, host: usize) {
     let (name, address) = founder(host).endpoints.pop_first().unwrap();
     let voters = [VoterRef::Id(id(0)), VoterRef::Endpoint(name, address)];
     let report = EstablishedReport {
@@ -368,7 +393,10 @@ fn decision_for_empty_newcomer_listed_at(deployment: &mut Deployment, host: usiz
     };
     let leader = &mut deployment.agents[0];
     leader.machine.established(&report, leader.now).unwrap();
+}
 
+/// Returns the decision for an empty server with a new node id at the endpoint of `host`.
+fn decision_for_empty_newcomer_at(deployment: &Deployment, host: usize) -> Decision {
     let mut newcomer = Agent::restart(host, WITH_KEY, BootstrapRecord::blank(key(OUTSIDER)));
     newcomer.attest(empty_server(OUTSIDER));
     deployment.inform(&mut newcomer);
@@ -443,4 +471,18 @@ fn add_directive(state: &mut ReplicatedState, number: u64, action: DirectiveActi
         },
     };
     state.words.insert(directive.id(), signed(0, directive));
+}
+
+fn running_voter(deployment: &mut Deployment, host: usize) -> &mut Agent {
+    deployment
+        .agents
+        .iter_mut()
+        .find(|agent| agent.host == host)
+        .unwrap()
+}
+
+/// Restarts the agent of a replaced voter with the state that it had just before its removal.
+fn restart_with_state_from_time_as_voter(deployment: &Deployment, host: usize) -> Agent {
+    let record = deployment.snapshots[&(host, Stage::Voter)].clone();
+    Agent::restart(host, deployment.scope, record)
 }

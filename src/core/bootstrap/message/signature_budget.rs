@@ -309,6 +309,7 @@ mod tests {
         fixture::{acceptance, certify, founder, id, key, name, signed},
         operator::{author::Author, directive::DirectiveAction},
         paxos::ballot::Ballot,
+        replicated::state::MAX_INITIAL_CONFIGS,
         storage::record::AcceptedProposal,
     };
 
@@ -319,11 +320,11 @@ mod tests {
     const SENDER_REACHABLE: bool = true;
     const SENDER_UNREACHABLE: bool = false;
 
-    fn record() -> BootstrapRecord {
+    fn empty_record() -> BootstrapRecord {
         BootstrapRecord::blank(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere)
     }
 
-    fn founding(round: u64) -> InitialConfig {
+    fn config_from_round(round: u64) -> InitialConfig {
         InitialConfig::new(
             &name(),
             Ballot { round, node: id(1) },
@@ -334,7 +335,7 @@ mod tests {
 
     /// Returns replicated state with one entry of each kind, plus a second report.
     fn sample_state() -> ReplicatedState {
-        let initial_config = founding(1);
+        let initial_config = config_from_round(1);
         let by = Author::default();
         let directive = Directive {
             said: DirectiveAction::GoneId(id(9)),
@@ -379,6 +380,18 @@ mod tests {
         *known
     }
 
+    /// Decodes a message from a reachable sender at a node with an empty record.
+    fn decode_message(bytes: &[u8]) -> Result<Message, Error> {
+        let is_awaited = |number: u64| number == AWAITED;
+        Message::decode_and_verify(
+            bytes,
+            &empty_record(),
+            SENDER_REACHABLE,
+            is_awaited,
+            &|_, _| false,
+        )
+    }
+
     fn state_response(number: u64, state: ReplicatedState) -> Body {
         Body::Answer(Box::new(ReplicatedStateResponse {
             number,
@@ -386,88 +399,71 @@ mod tests {
         }))
     }
 
-    /// Verifying signatures is expensive, so decoding skips every entry that the node has no use for. `decode_state`
-    /// returns the entries that were kept: a default state means that all were skipped.
+    /// Verifying signatures is expensive, so decoding drops the entries that the node did not ask for.
+    #[test]
+    fn decodes_entries_of_response_only_if_it_was_requested() {
+        let awaited = state_response(AWAITED, sample_state());
+        let unsolicited = state_response(UNSOLICITED, sample_state());
+
+        let from_awaited = decode_state(awaited, &empty_record(), SENDER_REACHABLE);
+        let from_unsolicited = decode_state(unsolicited, &empty_record(), SENDER_REACHABLE);
+
+        assert_eq!(from_awaited, sample_state());
+        assert_eq!(from_unsolicited, ReplicatedState::default());
+    }
+
+    /// A push only prompts a request to its sender, so it is not worth verifying if no request can be sent.
+    #[test]
+    fn decodes_entries_of_push_only_if_sender_is_reachable() {
+        let push = Body::state_push(&sample_state());
+
+        let from_reachable = decode_state(push.clone(), &empty_record(), SENDER_REACHABLE);
+        let from_unreachable = decode_state(push, &empty_record(), SENDER_UNREACHABLE);
+
+        assert_ne!(from_reachable, ReplicatedState::default());
+        assert_eq!(from_unreachable, ReplicatedState::default());
+    }
+
+    /// Verifying signatures is expensive, so decoding drops the entries that the node already has.
     #[test]
     fn decodes_only_new_entries_of_requested_state() {
-        // The node knows none of the entries yet.
-        let mut record = record();
-
-        assert_eq!(
-            decode_state(
-                state_response(AWAITED, sample_state()),
-                &record,
-                SENDER_REACHABLE
-            ),
-            sample_state()
-        );
-        assert_eq!(
-            decode_state(
-                state_response(UNSOLICITED, sample_state()),
-                &record,
-                SENDER_REACHABLE
-            ),
-            ReplicatedState::default(),
-            "an unsolicited response is skipped"
-        );
-
-        // A push is decoded only if the node can send a request back to its sender.
-        let push = Body::state_push(&sample_state());
-        assert_ne!(
-            decode_state(push.clone(), &record, SENDER_REACHABLE),
-            ReplicatedState::default()
-        );
-        assert_eq!(
-            decode_state(push, &record, SENDER_UNREACHABLE),
-            ReplicatedState::default(),
-            "the sender is unreachable"
-        );
-
-        // Known entries are skipped, but a newer report is not.
+        let reporter = 2;
+        let mut record = empty_record();
         record.knowledge = sample_state();
-        assert_eq!(
-            decode_state(
-                state_response(AWAITED, sample_state()),
-                &record,
-                SENDER_REACHABLE
-            ),
-            ReplicatedState::default()
-        );
+        let decode =
+            |state| decode_state(state_response(AWAITED, state), &record, SENDER_REACHABLE);
+        assert_eq!(decode(sample_state()), ReplicatedState::default());
 
-        // The known report of server 2 has the number 7.
-        let mut later = sample_state();
-        later.reports.insert(
-            id(2),
-            signed(
-                2,
-                Report {
-                    number: 8,
-                    ..Report::default()
-                },
-            ),
-        );
-        assert_eq!(
-            decode_state(state_response(AWAITED, later), &record, SENDER_REACHABLE)
-                .reports
-                .into_keys()
-                .collect::<Vec<_>>(),
-            [id(2)]
-        );
+        let mut updated = sample_state();
+        let newer_report = Report {
+            number: updated.reports[&id(reporter)].number + 1,
+            ..Report::default()
+        };
+        updated
+            .reports
+            .insert(id(reporter), signed(reporter, newer_report));
 
-        // Without a gossip key (`DirectiveScope::Here`), other nodes' directives (`words`) are skipped.
-        record.knowledge = ReplicatedState::default();
-        record.words = DirectiveScope::Here;
-        assert_eq!(
-            decode_state(
-                state_response(AWAITED, sample_state()),
-                &record,
-                SENDER_REACHABLE
-            ),
-            ReplicatedState {
-                words: [].into(),
-                ..sample_state()
-            }
-        );
+        let decoded_reporters: Vec<_> = decode(updated).reports.into_keys().collect();
+        assert_eq!(decoded_reporters, [id(reporter)]);
+    }
+
+    /// Without a gossip key, a peer's directives could be forged, so they are not worth verifying.
+    #[test]
+    fn skips_directives_without_gossip_key() {
+        let without_gossip_key = BootstrapRecord {
+            words: DirectiveScope::Here,
+            ..empty_record()
+        };
+        let response = state_response(AWAITED, sample_state());
+
+        let decoded = decode_state(response, &without_gossip_key, SENDER_REACHABLE);
+
+        let all_but_directives = ReplicatedState {
+            words: [].into(),
+            ..sample_state()
+        };
+        assert_eq!(decoded, all_but_directives);
+        assert_ne!(decoded, sample_state());
     }
 
     /// A message without replicated state is decoded unchanged, and malformed bytes are rejected.
@@ -479,28 +475,13 @@ mod tests {
         };
         let bytes = minicbor::to_vec(&message).unwrap();
 
-        assert_eq!(
-            Message::decode_and_verify(&bytes, &record(), SENDER_REACHABLE, |_| true, &|_, _| {
-                false
-            })
-            .unwrap(),
-            message
-        );
+        assert_eq!(decode_message(&bytes).unwrap(), message);
 
-        // A truncated message, an empty CBOR map, and no bytes at all.
-        for bytes in [&bytes[..bytes.len() - 1], &[0xa0], &[]] {
-            assert!(
-                Message::decode_and_verify(
-                    bytes,
-                    &record(),
-                    SENDER_REACHABLE,
-                    |_| true,
-                    &|_, _| false
-                )
-                .is_err(),
-                "{bytes:?}"
-            );
-        }
+        let truncated = &bytes[..bytes.len() - 1];
+        let empty_cbor_map = [0xa0];
+        assert!(decode_message(truncated).is_err());
+        assert!(decode_message(&empty_cbor_map).is_err());
+        assert!(decode_message(&[]).is_err());
     }
 
     #[test]
@@ -521,7 +502,7 @@ mod tests {
             reports: (0..200).map(report).collect(),
             ..ReplicatedState::default()
         };
-        let record = record();
+        let record = empty_record();
 
         assert_eq!(
             decode_state(Body::state_push(&many), &record, SENDER_REACHABLE)
@@ -540,7 +521,7 @@ mod tests {
     #[test]
     fn skips_certificate_with_too_many_acceptances() {
         let limit = 2 * MOST_FOUNDERS;
-        let initial_config = founding(1);
+        let initial_config = config_from_round(1);
         let expectation = FounderExpectation::Count(NonZeroU16::MIN);
         let decode_with_acceptances = |count: usize| {
             let accepted = (0..count)
@@ -550,7 +531,11 @@ mod tests {
                 foundings: [(initial_config.id(), certificate)].into(),
                 ..ReplicatedState::default()
             };
-            decode_state(state_response(AWAITED, state), &record(), SENDER_REACHABLE)
+            decode_state(
+                state_response(AWAITED, state),
+                &empty_record(),
+                SENDER_REACHABLE,
+            )
         };
 
         let above_limit = decode_with_acceptances(limit + 1);
@@ -563,7 +548,7 @@ mod tests {
     #[test]
     fn limits_certificates_verified_per_push() {
         let certificates = (1..=9)
-            .map(founding)
+            .map(config_from_round)
             .map(|initial_config| (initial_config.id(), certify(&initial_config)))
             .collect();
         let many = ReplicatedState {
@@ -571,7 +556,7 @@ mod tests {
             ..ReplicatedState::default()
         };
 
-        let decoded = decode_state(Body::state_push(&many), &record(), SENDER_REACHABLE);
+        let decoded = decode_state(Body::state_push(&many), &empty_record(), SENDER_REACHABLE);
 
         assert_eq!(decoded.foundings.len(), MAX_VERIFIED_PER_PUSH);
     }
@@ -579,28 +564,28 @@ mod tests {
     /// An attacker cannot force signature verification by reordering the fields of an unsolicited response.
     #[test]
     fn unsolicited_response_is_skipped_regardless_of_field_order() {
+        let [cluster_name_field, body_field] = [0, 1];
+        let answer_variant = 12;
+        let [number_field, state_field] = [0, 1];
         let mut bytes = Vec::new();
         let mut encoder = minicbor::Encoder::new(&mut bytes);
 
         // The message: its cluster name, then a body of the variant `Answer`.
         encoder.map(2).unwrap();
-        encoder.u8(0).unwrap().str("test").unwrap();
-        encoder.u8(1).unwrap().array(2).unwrap();
-        encoder.u8(12).unwrap().array(1).unwrap();
+        encoder.u8(cluster_name_field).unwrap().str("test").unwrap();
+        encoder.u8(body_field).unwrap().array(2).unwrap();
+        encoder.u8(answer_variant).unwrap().array(1).unwrap();
 
         // The response, with the state ahead of the request number.
         encoder.map(2).unwrap();
-        encoder.u8(1).unwrap().encode(sample_state()).unwrap();
-        encoder.u8(0).unwrap().u64(UNSOLICITED).unwrap();
+        encoder
+            .u8(state_field)
+            .unwrap()
+            .encode(sample_state())
+            .unwrap();
+        encoder.u8(number_field).unwrap().u64(UNSOLICITED).unwrap();
 
-        let Message { body, .. } = Message::decode_and_verify(
-            &bytes,
-            &record(),
-            SENDER_REACHABLE,
-            |number| number == AWAITED,
-            &|_, _| false,
-        )
-        .unwrap();
+        let Message { body, .. } = decode_message(&bytes).unwrap();
 
         // The decoder returns an empty push (`Known`) in place of a state that it drops unread.
         assert_eq!(
@@ -610,52 +595,38 @@ mod tests {
         );
     }
 
-    /// The record is full of other certificates. A peer sends that of `founding(1)`, which is skipped until this node
-    /// has itself accepted that configuration.
+    /// A node whose record is full of certificates skips any further one, unless it has itself voted for that
+    /// configuration.
     #[test]
     fn own_accepted_config_is_exempt_from_size_limit() {
-        let mut record = record();
-        // Sixteen certificates reach the limit. `sample_state` carries the certificate of `founding(1)`.
-        record.knowledge.foundings = (2..18)
-            .map(founding)
-            .map(|initial_config| (initial_config.id(), certify(&initial_config)))
+        let config = config_from_round(1);
+        assert!(sample_state().foundings.contains_key(&config.id()));
+        let response = state_response(AWAITED, sample_state());
+        let mut record = empty_record();
+        let other_configs = (2..).map(config_from_round).take(MAX_INITIAL_CONFIGS);
+        record.knowledge.foundings = other_configs
+            .map(|other| (other.id(), certify(&other)))
             .collect();
-        let ballot = founding(1).ballot();
-        let expectation = FounderExpectation::Count(NonZeroU16::MIN);
 
-        assert_eq!(
-            decode_state(
-                state_response(AWAITED, sample_state()),
-                &record,
-                SENDER_REACHABLE
-            )
-            .foundings
-            .len(),
-            0
-        );
+        let before_vote = decode_state(response.clone(), &record, SENDER_REACHABLE);
+        assert_eq!(before_vote.foundings.len(), 0);
 
-        // Now the certificate survives decoding, so `missing_certificate` finds it in the decoded state.
         record.accepted = Some(AcceptedProposal {
-            ballot,
-            terms: expectation,
-            founding: founding(1),
+            ballot: config.ballot(),
+            terms: FounderExpectation::Count(NonZeroU16::MIN),
+            founding: config.clone(),
         });
-        let state = decode_state(
-            state_response(AWAITED, sample_state()),
-            &record,
-            SENDER_REACHABLE,
-        );
+        let after_vote = decode_state(response, &record, SENDER_REACHABLE);
+        assert!(after_vote.foundings.contains_key(&config.id()));
 
-        assert_eq!(
-            record
-                .missing_certificate(&state, &name())
-                .map(|certificate| certificate.id()),
-            Some(founding(1).id())
-        );
-        // It is still valid only under its own cluster name.
+        // The record takes the decoded certificate, but only under the cluster name that it was signed for.
+        let own_name = name();
+        let to_store = record.missing_certificate(&after_vote, &own_name);
+        assert_eq!(to_store.unwrap().id(), config.id());
+        let other_name: ClusterName = "other".parse().unwrap();
         assert!(
             record
-                .missing_certificate(&state, &"other".parse().unwrap())
+                .missing_certificate(&after_vote, &other_name)
                 .is_none()
         );
     }

@@ -324,7 +324,16 @@ mod tests {
     use super::*;
     use crate::bootstrap::fixture::{id, signed};
 
-    fn keep(kept: u8, other: u8, node: usize, seen: &[&Directive]) -> Directive {
+    struct Keep(u8);
+    struct GiveUp(u8);
+    struct HasSeen<'a>(&'a [&'a Directive]);
+
+    fn issued_at(
+        node: usize,
+        Keep(kept): Keep,
+        GiveUp(other): GiveUp,
+        HasSeen(seen): HasSeen<'_>,
+    ) -> Directive {
         let action = DirectiveAction::Keep {
             kept: [kept; 16].into(),
             given_up: [[other; 16].into()].into(),
@@ -352,22 +361,25 @@ mod tests {
         let [red_id, blue_id] = [red, blue].map(|byte| ClusterId::from([byte; 16]));
         let [first_node, second_node, third_node] = [0, 1, 2];
 
-        // The first node keeps red and gives up blue. It has seen no other directive.
-        let first = keep(red, blue, first_node, &[]);
+        let first = issued_at(first_node, Keep(red), GiveUp(blue), HasSeen(&[]));
         assert_eq!(effects_of(&[&first]).retired_clusters, [blue_id].into());
 
-        // The opposite directive is issued without knowledge of the first.
-        let concurrent = keep(blue, red, second_node, &[]);
+        let concurrent = issued_at(second_node, Keep(blue), GiveUp(red), HasSeen(&[]));
         let effects = effects_of(&[&first, &concurrent]);
         assert_eq!(effects.disputed_clusters, [red_id, blue_id].into());
 
         // Had its author seen the first, it would win.
-        let later = keep(blue, red, second_node, &[&first]);
+        let later = issued_at(second_node, Keep(blue), GiveUp(red), HasSeen(&[&first]));
         let effects = effects_of(&[&first, &later]);
         assert_eq!(effects.retired_clusters, [red_id].into());
         assert_eq!(effects.disputed_clusters, BTreeSet::new());
 
-        let third = keep(red, blue, third_node, &[&first, &concurrent]);
+        let third = issued_at(
+            third_node,
+            Keep(red),
+            GiveUp(blue),
+            HasSeen(&[&first, &concurrent]),
+        );
         let effects = effects_of(&[&first, &concurrent, &third]);
         assert_eq!(effects.retired_clusters, [blue_id].into());
         assert_eq!(effects.disputed_clusters, BTreeSet::new());
@@ -399,32 +411,30 @@ mod tests {
         assert_eq!(effects.retired_clusters, [[1; 16].into()].into());
     }
 
-    /// One directive retires a cluster. A later one, which has seen it, keeps some cluster and gives up a rival.
     #[test]
     fn retired_cluster_stays_retired_unless_explicitly_kept() {
+        let node = 1;
         let [retired, rival, unrelated]: [u8; 3] = [1, 2, 3];
-        let over = Directive {
-            said: DirectiveAction::Over([retired; 16].into()),
-            // This supplies only the remaining fields: node 1 is the author, and has seen no other directive.
-            ..keep(0, 0, 1, &[])
+        let [retired_id, rival_id] = [retired, rival].map(|byte| ClusterId::from([byte; 16]));
+        let retirement = Directive {
+            said: DirectiveAction::Over(retired_id),
+            node: id(node),
+            number: 1,
+            seen: BTreeSet::new(),
+            by: Author::default(),
         };
 
-        for (kept, expected) in [
-            (retired, vec![[rival; 16].into()]),
-            (unrelated, vec![[retired; 16].into(), [rival; 16].into()]),
-        ] {
-            let later = keep(kept, rival, 1, &[&over]);
-            let directives = [over.clone(), later]
-                .map(|directive| (directive.id(), signed(1, directive)))
-                .into();
+        let keeps_retired = issued_at(node, Keep(retired), GiveUp(rival), HasSeen(&[&retirement]));
+        let effects = effects_of(&[&retirement, &keeps_retired]);
+        assert_eq!(effects.retired_clusters, [rival_id].into());
 
-            let effects = DirectiveEffects::compute(&directives);
-
-            assert_eq!(
-                Vec::from_iter(effects.retired_clusters),
-                expected,
-                "cluster {kept} is kept"
-            );
-        }
+        let keeps_unrelated = issued_at(
+            node,
+            Keep(unrelated),
+            GiveUp(rival),
+            HasSeen(&[&retirement]),
+        );
+        let effects = effects_of(&[&retirement, &keeps_unrelated]);
+        assert_eq!(effects.retired_clusters, [retired_id, rival_id].into());
     }
 }

@@ -434,6 +434,8 @@ impl ReplicatedState {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
     use super::*;
     use crate::bootstrap::{
         Ballot, InitialConfig, ListIndex, Voter, VoterListGeneration,
@@ -479,8 +481,9 @@ mod tests {
     }
 
     /// Returns replicated state with one entry of each kind.
-    fn sample_state() -> ReplicatedState {
-        let (certificate, directive) = (sample_certificate(1), sample_directive(1));
+    fn state_with_every_entry_kind() -> ReplicatedState {
+        let certificate = sample_certificate(1);
+        let directive = sample_directive(1);
         ReplicatedState {
             foundings: [(certificate.id(), certificate)].into(),
             reports: [(
@@ -500,78 +503,97 @@ mod tests {
     }
 
     #[test]
-    fn every_entry_kind_round_trips_and_affects_digest() {
-        let all = sample_state();
+    fn every_entry_kind_survives_encoding_and_merging() {
+        let state = state_with_every_entry_kind();
 
-        assert_eq!(
-            minicbor::decode::<ReplicatedState>(&minicbor::to_vec(&all).unwrap()).unwrap(),
-            all
-        );
-        assert_eq!(merged_into_empty_state(&all), all);
+        let bytes = minicbor::to_vec(&state).unwrap();
 
-        let without = |change: fn(&mut ReplicatedState)| {
-            let mut less = all.clone();
-            change(&mut less);
-            less.digest(DirectiveScope::Everywhere)
-        };
-        let mut digests = vec![
-            ReplicatedState::default().digest(DirectiveScope::Everywhere),
-            all.digest(DirectiveScope::Everywhere),
-            without(|less| less.foundings.clear()),
-            without(|less| less.reports.clear()),
-            without(|less| less.retired.clear()),
-            without(|less| less.words.clear()),
-        ];
-        assert_eq!(digests[0], None, "an empty state has no digest");
-
-        let without_directives = digests[5];
-        assert_eq!(
-            all.digest(DirectiveScope::Here),
-            without_directives,
-            "local directives are not part of the digest"
-        );
-
-        let other = sample_directive(2);
-        let with_other_directive = ReplicatedState {
-            words: [(other.id(), signed(2, other))].into(),
-            ..all.clone()
-        };
-        digests.push(with_other_directive.digest(DirectiveScope::Everywhere));
-
-        digests.sort_unstable();
-        digests.dedup();
-        assert_eq!(digests.len(), 7, "all seven digests differ");
+        assert_eq!(minicbor::decode::<ReplicatedState>(&bytes).unwrap(), state);
+        assert_eq!(merged_into_empty_state(&state), state);
     }
 
     #[test]
-    fn merge_rejects_entries_with_wrong_cluster_name_or_signer() {
-        let [me, peer, author, bystander] = [0, 1, 2, 3];
-        let all = sample_state();
-        let other_name = "other".parse().unwrap();
-        assert!(!ReplicatedState::default().merge(
-            &all,
-            &other_name,
-            id(me),
-            DirectiveScope::Everywhere
-        ));
+    fn every_entry_kind_affects_digest() {
+        let digest_after = |change: fn(&mut ReplicatedState)| {
+            let mut state = state_with_every_entry_kind();
+            change(&mut state);
+            state.digest(DirectiveScope::Everywhere)
+        };
+        let of_empty_state = ReplicatedState::default().digest(DirectiveScope::Everywhere);
+        let unchanged = digest_after(|_| {});
+        let with_other_directive = digest_after(|state| {
+            let other_author = 2;
+            let directive = sample_directive(other_author);
+            state.words = [(directive.id(), signed(other_author, directive))].into();
+        });
 
-        let lie = sample_directive(author);
-        let lies = ReplicatedState {
-            // Filed under the wrong cluster id.
-            foundings: [([7; 16].into(), sample_certificate(1))].into(),
-            // A merge takes no entry about the merging node itself.
-            reports: [(id(me), empty_report(me, 1))].into(),
-            // One is filed under another node's id, and one is about the merging node.
-            retired: [
-                (id(bystander), signed(author, retirement(id(author)))),
-                (id(me), signed(me, retirement(id(me)))),
-            ]
-            .into(),
-            // Not signed by its author.
-            words: [(lie.id(), Signed::new(&key(peer), &name(), lie))].into(),
+        let digests = [
+            of_empty_state,
+            unchanged,
+            with_other_directive,
+            digest_after(|state| state.foundings.clear()),
+            digest_after(|state| state.reports.clear()),
+            digest_after(|state| state.retired.clear()),
+            digest_after(|state| state.words.clear()),
+        ];
+
+        let distinct = BTreeSet::from(digests);
+        assert_eq!(distinct.len(), digests.len(), "{digests:?}");
+        assert_eq!(of_empty_state, None);
+    }
+
+    /// With the scope `Here`, directives are not replicated, so they must not make two nodes' digests differ.
+    #[test]
+    fn local_directives_are_not_part_of_digest() {
+        let with_directive = state_with_every_entry_kind();
+        let mut without_directive = with_directive.clone();
+        without_directive.words.clear();
+
+        assert_eq!(
+            with_directive.digest(DirectiveScope::Here),
+            without_directive.digest(DirectiveScope::Everywhere)
+        );
+    }
+
+    #[test]
+    fn merge_rejects_entries_signed_for_another_cluster_name() {
+        let changes_empty_state = |cluster_name: &ClusterName| {
+            ReplicatedState::default().merge(
+                &state_with_every_entry_kind(),
+                cluster_name,
+                id(0),
+                DirectiveScope::Everywhere,
+            )
         };
 
-        assert_eq!(merged_into_empty_state(&lies), ReplicatedState::default());
+        assert!(changes_empty_state(&name()));
+        assert!(!changes_empty_state(&"other".parse().unwrap()));
+    }
+
+    #[test]
+    fn merge_rejects_misfiled_entries_wrong_signers_and_entries_about_local_node() {
+        let [me, impostor, author, bystander] = [0, 1, 2, 3];
+        let directive = sample_directive(author);
+        let under_wrong_cluster_id = (ClusterId::from([7; 16]), sample_certificate(1));
+        let under_wrong_node_id = (id(bystander), signed(author, retirement(id(author))));
+        let signed_by_impostor = (
+            directive.id(),
+            Signed::new(&key(impostor), &name(), directive),
+        );
+        let own_report = (id(me), empty_report(me, 1));
+        let own_retirement = (id(me), signed(me, retirement(id(me))));
+        let theirs = ReplicatedState {
+            foundings: [under_wrong_cluster_id].into(),
+            reports: [own_report].into(),
+            retired: [under_wrong_node_id, own_retirement].into(),
+            words: [signed_by_impostor].into(),
+        };
+        let mut ours = ReplicatedState::default();
+
+        let has_changed = ours.merge(&theirs, &name(), id(me), DirectiveScope::Everywhere);
+
+        assert!(!has_changed);
+        assert_eq!(ours, ReplicatedState::default());
     }
 
     #[test]
@@ -613,46 +635,77 @@ mod tests {
         assert_eq!(ours, state_with(3, 2));
     }
 
-    /// A peer may send more entries than the size limits allow.
-    #[test]
-    fn merge_enforces_size_limits_except_for_founders_and_voters() {
-        let [sole_founder, later_voter, outsider] = [1, 8, 9];
+    /// The only founder in each sample certificate.
+    const SOLE_FOUNDER: usize = 1;
+
+    /// Shared, because it takes thousands of signatures.
+    static STATE_EXCEEDING_EVERY_LIMIT: LazyLock<ReplicatedState> =
+        LazyLock::new(state_exceeding_every_size_limit);
+
+    fn state_exceeding_every_size_limit() -> ReplicatedState {
         let ids = || (1..=2_000_u128).map(|number| NodeId::try_from(number.to_be_bytes()).unwrap());
-        // Each of these certificates names `sole_founder` as its only founder.
         let certificates = (1..=20)
             .map(sample_certificate)
             .map(|certificate| (certificate.id(), certificate))
             .collect();
-        let report = empty_report(sole_founder, 1);
+        let report = empty_report(SOLE_FOUNDER, 1);
         let directives = (0..2_000).map(|number| Directive {
             number,
             ..sample_directive(1)
         });
 
-        let capped = merged_into_empty_state(&ReplicatedState {
+        ReplicatedState {
             foundings: certificates,
             reports: ids().map(|id| (id, report.clone())).collect(),
             retired: ids().map(|id| (id, signed(1, retirement(id)))).collect(),
             words: directives
                 .map(|directive| (directive.id(), signed(1, directive)))
                 .collect(),
-        });
+        }
+    }
+
+    #[test]
+    fn merge_enforces_size_limits() {
+        let capped = merged_into_empty_state(&STATE_EXCEEDING_EVERY_LIMIT);
 
         assert_eq!(capped.foundings.len(), MAX_INITIAL_CONFIGS);
         assert_eq!(capped.reports.len(), MAX_REPORTS);
         assert_eq!(capped.retired.len(), MAX_RETIRED);
         assert_eq!(capped.words.len(), MAX_DIRECTIVES);
+    }
 
-        let newer_reports = ReplicatedState {
-            reports: capped
+    #[test]
+    fn full_state_still_takes_newer_reports_of_known_nodes() {
+        let mut full = merged_into_empty_state(&STATE_EXCEEDING_EVERY_LIMIT);
+        let mut newer = ReplicatedState::default();
+        for (node, known) in &full.reports {
+            newer
                 .reports
-                .keys()
-                .map(|id| (*id, empty_report(sole_founder, 2)))
-                .collect(),
-            ..ReplicatedState::default()
-        };
+                .insert(*node, empty_report(SOLE_FOUNDER, known.number + 1));
+        }
 
-        // Founders, and the voters that they list, are exempt from the limits.
+        let has_changed = full.merge(&newer, &name(), id(0), DirectiveScope::Everywhere);
+
+        assert!(has_changed);
+    }
+
+    #[test]
+    fn founders_and_the_voters_they_list_are_exempt_from_size_limits() {
+        let [later_voter, outsider] = [8, 9];
+        let first_report = 1;
+        let mut full = merged_into_empty_state(&STATE_EXCEEDING_EVERY_LIMIT);
+
+        assert!(full.wants_report(id(SOLE_FOUNDER), first_report));
+        assert!(full.wants_retirement(id(SOLE_FOUNDER)));
+        for unlisted in [later_voter, outsider] {
+            assert!(
+                !full.wants_report(id(unlisted), first_report),
+                "server {unlisted}"
+            );
+            assert!(!full.wants_retirement(id(unlisted)), "server {unlisted}");
+        }
+
+        // The founder publishes a voter list.
         let voter = Voter {
             ordinal: None,
             ..Voter::founder(1, &founder(later_voter))
@@ -665,33 +718,22 @@ mod tests {
             generation: VoterListGeneration::default(),
             highest_number: None,
         };
-        let mut full = capped;
-        // The state is full, so it takes a first report (number 1) or a retirement only from an exempt node.
-        assert!(full.wants_report(id(sole_founder), 1));
-        assert!(full.wants_retirement(id(sole_founder)));
-        for unlisted in [later_voter, outsider] {
-            assert!(!full.wants_report(id(unlisted), 1), "server {unlisted}");
-            assert!(!full.wants_retirement(id(unlisted)), "server {unlisted}");
-        }
-
         let lists_later_voter = Report {
-            number: 1,
+            number: first_report,
             group: Some(group),
             ..Report::default()
         };
         full.reports
-            .insert(id(sole_founder), signed(sole_founder, lists_later_voter));
-
-        assert!(!full.wants_report(id(sole_founder), 1), "already known");
-        assert!(full.wants_retirement(id(sole_founder)));
-        assert!(full.wants_report(id(later_voter), 1));
-        assert!(full.wants_retirement(id(later_voter)));
-        assert!(!full.wants_report(id(outsider), 1));
-        assert!(!full.wants_retirement(id(outsider)));
+            .insert(id(SOLE_FOUNDER), signed(SOLE_FOUNDER, lists_later_voter));
 
         assert!(
-            full.merge(&newer_reports, &name(), id(0), DirectiveScope::Everywhere),
-            "known reporters are still updated at the size limit"
+            !full.wants_report(id(SOLE_FOUNDER), first_report),
+            "already known"
         );
+        assert!(full.wants_retirement(id(SOLE_FOUNDER)));
+        assert!(full.wants_report(id(later_voter), first_report));
+        assert!(full.wants_retirement(id(later_voter)));
+        assert!(!full.wants_report(id(outsider), first_report));
+        assert!(!full.wants_retirement(id(outsider)));
     }
 }

@@ -210,7 +210,7 @@ mod tests {
         ServerReport::blank(server(name))
     }
 
-    /// Server `a` is told to bootstrap. Being empty is harmless only while it has the same id and has not started.
+    /// Server `a` gets the bootstrap decision. Being empty is harmless only while it keeps its id and has not started.
     #[test]
     fn sole_recipient_of_bootstrap_decision_is_new_until_started() {
         let mut history = StartHistory::new([1; 16].into());
@@ -244,13 +244,15 @@ mod tests {
     fn started_server_that_wrote_nothing_is_new() {
         let no_member_number = None;
         let is_newcomer = false;
-        let goes_back = false;
+        let counter_may_decrease = false;
+        let [first_start, later_start] = [1, 4];
+        let id_after_first_write: ServerId = "etcd:9/8".to_owned().try_into().unwrap();
         let unwritten = ServerReport {
             unwritten: true,
             ..empty_server("a")
         };
 
-        for (server, class) in [
+        for (server, class_once_id_is_recorded) in [
             (unwritten, EmptyServerClass::New),
             (empty_server("a"), EmptyServerClass::PossibleDataLoss),
         ] {
@@ -263,12 +265,14 @@ mod tests {
                 "the started server's id is not recorded"
             );
 
-            // This records the server's id, with a start counter of 1.
-            history.record_progress(&server.server_id, 1, goes_back);
-            assert_eq!(history.classify_empty_server(&server), class, "{server:?}");
+            history.record_progress(&server.server_id, first_start, counter_may_decrease);
+            assert_eq!(
+                history.classify_empty_server(&server),
+                class_once_id_is_recorded,
+                "{server:?}"
+            );
 
-            // Later progress is recorded under another id, which etcd has once it has written data.
-            history.record_progress(&"etcd:9/8".to_owned().try_into().unwrap(), 4, goes_back);
+            history.record_progress(&id_after_first_write, later_start, counter_may_decrease);
             assert_eq!(
                 history.classify_empty_server(&server),
                 EmptyServerClass::PossibleDataLoss,

@@ -2,17 +2,20 @@
 
 use super::*;
 
-/// The "oldest" server is the one with the lowest id, here the local one. It proposes once the set of servers has
-/// been stable for a second.
+/// The server with the lowest id proposes as soon as the set of servers has been stable for a second.
 #[test]
-fn oldest_of_three_servers_proposes_and_bootstraps_after_settling() {
+fn server_with_lowest_id_proposes_and_bootstraps_after_settling() {
     let mut host = Host::new(config_expecting(3));
     assert_eq!(host.reasons(), ["too_few_servers", "no_seeds"]);
 
+    assert!(id(LOCAL) < id(PEER_B).min(id(PEER_C)));
     host.set_peer_view(view_with_peers(2));
     assert_eq!(host.reasons(), ["settling"]);
 
-    let ballot = first_prepare_ballot(&host.wait(SECOND));
+    host.wait(SECOND - SECOND / 10);
+    assert_eq!(host.disk.promised, None, "no ballot starts early");
+
+    let ballot = first_prepare_ballot(&host.wait(SECOND / 10));
     assert_eq!(
         host.disk.promised,
         Some(ballot),
@@ -62,6 +65,29 @@ fn oldest_of_three_servers_proposes_and_bootstraps_after_settling() {
         host.machine.decision(),
         "the same answer after a restart"
     );
+}
+
+/// The backoff lets the server with the lowest id run its ballot undisturbed.
+#[test]
+fn server_without_lowest_id_proposes_only_after_backoff() {
+    let BallotTiming {
+        settle,
+        wait_max: longest_backoff,
+        ..
+    } = BallotTiming::LAN;
+    assert!(id(PEER_C) > id(PEER_B));
+    let mut host_c = Host::restarted(fixture::config(PEER_C), BootstrapRecord::blank(key(PEER_C)));
+    let other_servers = [LOCAL, PEER_B].map(|server| (id(server), peer_entry(server)));
+    host_c.set_peer_view(PeerView {
+        nodes: other_servers.into(),
+        ..view_with_peers(2)
+    });
+
+    host_c.wait(settle);
+    assert!(host_c.machine.paxos.round().is_none(), "no ballot runs yet");
+
+    let ballot = first_prepare_ballot(&host_c.wait(longest_backoff));
+    assert_eq!(ballot.node, id(PEER_C));
 }
 
 #[test]
@@ -232,11 +258,13 @@ fn founder_timeout_does_not_restart_with_each_ballot() {
     };
     let mut host = Host::restarted(config_expecting(3), disk);
 
-    // A peer starts a competing ballot every second, for longer than the timeout of ten seconds.
-    for round in 2..13 {
+    // A peer starts a competing ballot every second, for longer than the timeout. Each outbids any ballot of the host.
+    let competing_rounds = (20..).step_by(10);
+    let timeout_seconds = 10;
+    for round in competing_rounds.take(timeout_seconds + 1) {
         host.set_peer_view(view_with_peers(2));
         host.wait(SECOND);
-        let prepare = prepare(Round(round * 10));
+        let prepare = prepare(Round(round));
         host.receive(PEER_B, Body::Prepare(prepare));
     }
 
@@ -370,6 +398,10 @@ fn ballot_ends_when_higher_ballot_is_promised() {
     let mut host = Host::new(config_expecting(3));
     host.set_peer_view(view_with_peers(2));
     let ballot = first_prepare_ballot(&host.wait(SECOND));
+    let unrelated_ballot = Ballot {
+        node: id(PEER_B),
+        ..ballot
+    };
     let higher = Ballot {
         round: ballot.round + 1,
         node: id(PEER_C),
@@ -392,10 +424,7 @@ fn ballot_ends_when_higher_ballot_is_promised() {
     assert!(survives_nack(ballot, Some(higher), Refusal::Fault));
     assert!(survives_nack(ballot, Some(ballot), Refusal::Promised));
     assert!(survives_nack(
-        Ballot {
-            node: id(PEER_B),
-            ..ballot
-        },
+        unrelated_ballot,
         Some(higher),
         Refusal::Promised
     ));
@@ -430,7 +459,15 @@ fn refuses_ballot_if_combined_electorate_exceeds_server_limit() {
     // The refusal tells the proposer of the three servers that the host counts.
     assert_eq!(nack.counted.as_ref().map(Electorate::len), Some(3));
 
-    // The proposer cannot avoid the limit by leaving servers out.
+    assert_eq!(host.disk.promised, None);
+}
+
+/// Otherwise a proposer could avoid the server limit by leaving servers out.
+#[test]
+fn refuses_ballot_that_omits_servers_known_to_acceptor() {
+    let mut host = Host::new(config_expecting(2));
+    host.set_peer_view(view_with_peers(2));
+
     let only_proposer = Electorate {
         ids: [(id(PEER_B), founder(PEER_B).addr)].into(),
         ..Electorate::default()
@@ -725,61 +762,67 @@ fn acceptor_rejects_invalid_initial_configs() {
     }
 }
 
-/// An accepted configuration binds later ballots until all its founders have retired their ids, or its cluster is
-/// abandoned.
+/// An accepted configuration binds later ballots, which must propose it again, unless its cluster can never run.
 #[test]
 fn vote_for_retired_cluster_is_void() {
     let initial_config = founded_by([LOCAL, PEER_B, PEER_C]);
-    let expectation = three_founders();
-    let accepted = AcceptedProposal {
+    let mut voted = BootstrapRecord::blank(key(LOCAL));
+    voted.accepted = Some(AcceptedProposal {
         ballot: initial_config.ballot(),
-        terms: expectation,
+        terms: three_founders(),
         founding: initial_config.clone(),
-    };
-    let mut record = BootstrapRecord {
-        accepted: Some(accepted),
-        ..BootstrapRecord::blank(key(LOCAL))
-    };
-    assert!(record.binding_accept().is_some());
+    });
+    assert!(voted.binding_accept().is_some());
 
-    record.knowledge.retired = retired_ids([LOCAL, PEER_B]);
-    assert!(record.binding_accept().is_some());
+    let mut one_founder_left = voted.clone();
+    one_founder_left.knowledge.retired = retired_ids([LOCAL, PEER_B]);
+    assert!(one_founder_left.binding_accept().is_some());
 
-    record.knowledge.retired = retired_ids([LOCAL, PEER_B, PEER_C]);
-    assert!(record.binding_accept().is_none());
+    let mut no_founder_left = voted.clone();
+    no_founder_left.knowledge.retired = retired_ids([LOCAL, PEER_B, PEER_C]);
+    assert!(no_founder_left.binding_accept().is_none());
 
-    // `binding_accept` is called only while no cluster is active, so a certificate means an abandoned cluster.
-    record.knowledge.retired.clear();
-    record
-        .knowledge
-        .foundings
-        .insert(initial_config.id(), certify(&initial_config));
-    assert!(record.binding_accept().is_none());
+    // Ballots run only while no cluster is active, so one that has a certificate must have been abandoned.
+    let mut abandoned = voted;
+    abandoned.knowledge.foundings = [(initial_config.id(), certify(&initial_config))].into();
+    assert!(abandoned.binding_accept().is_none());
 }
 
 #[test]
-fn wait_reason_shows_ballot_progress() {
+fn wait_reason_names_peers_that_have_not_answered_ballot() {
     let mut host = Host::new(config_expecting(3));
     host.set_peer_view(view_with_peers(2));
 
-    // The host starts a ballot, and its reason names the peers that have not answered yet.
-    let ballot = first_prepare_ballot(&host.wait(SECOND));
+    host.wait(SECOND);
+    assert!(host.machine.paxos.round().is_some(), "its ballot runs");
+
     let Decision::Wait { reasons } = host.machine.decision() else {
         panic!("{:?}", host.machine.decision())
     };
-    assert!(
-        matches!(&reasons[..], [Reason::Unanswered { missing, .. }] if missing.0 == [id(PEER_B), id(PEER_C)])
-    );
+    let [Reason::Unanswered { missing, .. }] = &reasons[..] else {
+        panic!("{reasons:?}")
+    };
+    assert_eq!(missing.0, [id(PEER_B), id(PEER_C)]);
+}
 
-    // Both promise, so the ballot is still running, now in its second phase.
+#[test]
+fn peer_with_different_bootstrap_expect_ends_running_ballot() {
+    let mut host = Host::new(config_expecting(3));
+    host.set_peer_view(view_with_peers(2));
+    let ballot = first_prepare_ballot(&host.wait(SECOND));
     host.receive(PEER_B, promise(PEER_B, ballot, None));
     let sent = host.receive(PEER_C, promise(PEER_C, ballot, None));
-    assert_eq!(accept_requests(&sent).len(), 2);
+    assert_eq!(
+        accept_requests(&sent).len(),
+        2,
+        "both peers are asked to accept"
+    );
+    assert!(host.machine.paxos.round().is_some());
 
-    // A peer with a different `--bootstrap-expect` ends the ballot, and the reason says so.
     let mut mismatch = view_with_peers(2);
     mismatch.nodes.get_mut(&id(PEER_B)).unwrap().expect = Some(5);
     host.set_peer_view(mismatch);
+
     assert!(host.reasons().contains(&"expect_mismatch"));
     assert!(host.machine.paxos.round().is_none());
 }
@@ -970,17 +1013,23 @@ fn attestation_follows_server_report() {
     assert_eq!(host.machine.attestation(), Attestation::HoldsData);
 }
 
+/// A seed address that never answers may be a server, so it counts towards the server limit. A peer refuses the
+/// ballot because it knows too many such seeds.
 #[test]
 fn refused_ballot_is_retried_once_surplus_seeds_no_longer_count() {
     let mut host = Host::new(config_expecting(3));
+    let servers = 3;
+    let silent_seeds = SERVER_LIMIT + 1 - servers;
+    let first_seed = 5;
     let surplus = Electorate {
-        silent: (5..131).map(|seed| founder(seed).addr).collect(),
-        ..electorate_of(3)
+        silent: (first_seed..first_seed + silent_seeds)
+            .map(|seed| founder(seed).addr)
+            .collect(),
+        ..electorate_of(servers)
     };
     host.set_peer_view(view_with_peers(2));
     let ballot = first_prepare_ballot(&host.wait(2 * SECOND));
 
-    // The peer counts three servers and 126 silent seeds, which is one more than the limit.
     let refusal = Nack {
         ballot,
         promised: None,
@@ -1012,6 +1061,7 @@ fn refused_ballot_is_retried_once_surplus_seeds_no_longer_count() {
         ..view_with_peers(2)
     });
     host.set_peer_view(view_with_peers(2));
+
     // The count is within the limit again, so the host starts a new, higher ballot.
     assert!(first_prepare_ballot(&host.wait(60 * SECOND)) > ballot);
 }

@@ -36,7 +36,7 @@ fn merges_state_only_from_response_with_matching_nonce() {
     deliver(&mut host, answer(number ^ 1));
     assert_eq!(host.machine.cluster(), None, "wrong nonce");
 
-    // The state is merged: the host now knows the cluster, and is told to bootstrap as one of its founders.
+    // The state is merged: the host now knows the cluster, and decides to bootstrap as one of its founders.
     deliver(&mut host, answer(*number));
     assert_eq!(host.decision(), "bootstrap");
 
@@ -225,13 +225,26 @@ fn server_with_data_introduces_its_cluster() {
     });
     host.save_and_send();
     assert_eq!(host.decision(), "resume");
+    assert_eq!(host.machine.cluster().unwrap().id, cluster_id);
     assert!(host.machine.cluster().unwrap().established);
 
     let sent = host.set_peer_view(view_with_peers(1));
     let has_own_report = |(_, body): &(NodeId, Body)| matches!(body, Body::Known(known) if known.reports.contains_key(&id(LOCAL)));
     assert!(sent.iter().any(has_own_report), "{sent:?}");
+}
 
-    // The server's voter list does not include the server itself.
+#[test]
+fn server_with_data_joins_if_its_own_voter_list_omits_it() {
+    let mut host = Host::new(config_expecting(3));
+    let cluster_id = foreign_cluster_id();
+    host.server_reports(ServerReport {
+        cluster_id: Some(cluster_id),
+        ..server_with_data("old")
+    });
+    host.save_and_send();
+    assert_eq!(host.decision(), "resume");
+    host.set_peer_view(view_with_peers(1));
+
     host.server_reports_cluster(&cluster_report(
         cluster_id,
         Index(3),
@@ -267,6 +280,7 @@ fn rival_cluster_does_not_change_decision_in_certified_cluster() {
         ("holds data", holding, "bootstrap"),
     ] {
         host.save_and_send();
+        assert_eq!(host.decision(), decision_before_rival, "{case}");
 
         host.receive(PEER_E, config_push(&rival));
         assert_eq!(host.decision(), decision_before_rival, "{case}");
@@ -344,6 +358,8 @@ fn exposes_certificate_and_state_digest() {
     assert!(one_host.machine.knowledge().is_some());
 }
 
+/// Any node can get into the replicated state by publishing a report. That must not entitle it to publish the
+/// cluster's voter list.
 #[test]
 fn state_mentions_reporters_but_only_founders_and_voters_have_authority() {
     const FOUNDER: usize = PEER_C;
@@ -377,19 +393,19 @@ fn state_mentions_reporters_but_only_founders_and_voters_have_authority() {
     assert!(state.mentions(id(OUTSIDER)));
     assert!(!state.mentions(id(UNKNOWN)));
 
-    // Authority is the right to publish a cluster's voter list. Every node is taken to be alive.
-    let may_report = |server: usize, cluster_id| {
-        ReportAuthority {
+    let may_publish_voters = |server: usize, cluster_id| {
+        let everyone_is_alive = |_: NodeId| true;
+        let authority = ReportAuthority {
             me: id(server),
             ..host.disk.authority()
-        }
-        .may_report(cluster_id, &|_| true)
+        };
+        authority.may_report(cluster_id, &everyone_is_alive)
     };
-    assert!(may_report(LOCAL, cluster.id()));
-    assert!(may_report(LATER_VOTER, cluster.id()));
-    assert!(!may_report(OUTSIDER, cluster.id()));
+    assert!(may_publish_voters(LOCAL, cluster.id()));
+    assert!(may_publish_voters(LATER_VOTER, cluster.id()));
+    assert!(!may_publish_voters(OUTSIDER, cluster.id()));
     assert!(
-        may_report(OUTSIDER, foreign_cluster_id()),
+        may_publish_voters(OUTSIDER, foreign_cluster_id()),
         "any node may report a cluster without known founders"
     );
 }

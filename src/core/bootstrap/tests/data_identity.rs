@@ -80,12 +80,16 @@ fn send_state_to_all(hosts: &mut [Host; 3], from: usize) {
     }
 }
 
-/// Safety: a server resumes only beside another member of its cluster, and never while a peer knows a cluster.
+/// Safety: a server resumes only with another member of its cluster, and never while a peer knows a cluster.
 /// Liveness: all servers with data resume if at least two have data, and all of it is of different members of one
 /// cluster.
 fn holds(data: [&str; 3], order: [usize; 3], is_known: bool, mutant: Option<Mutant>) -> bool {
-    let known = Some(ClusterId::from([7; 16]))
-        .filter(|_| is_known && mutant != Some(Mutant::IgnoresKnownCluster));
+    let sees_known_cluster = is_known && mutant != Some(Mutant::IgnoresKnownCluster);
+    let known = if sees_known_cluster {
+        Some(ClusterId::from([7; 16]))
+    } else {
+        None
+    };
     let mut hosts = [0, 1, 2].map(|me| agent_without_state(me, data, known));
     let members = |me: usize| {
         let same = data.iter().filter(|other| {
@@ -124,7 +128,7 @@ fn find_violation(mutant: Option<Mutant>) -> Option<([&'static str; 3], [usize; 
 }
 
 /// Three agents without state meet, with every combination of server data and in every order. A server may resume only
-/// beside another member of its cluster, and only if no peer knows a cluster. If all data is of two or more different
+/// with another member of its cluster, and only if no peer knows a cluster. If all data is of two or more different
 /// members of one cluster, they must resume.
 #[test]
 fn only_a_majority_of_one_cluster_resumes_from_its_data() {

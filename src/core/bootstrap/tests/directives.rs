@@ -31,32 +31,30 @@ fn split_brain_is_conflict_until_operator_resolves_it() {
     host.machine
         .resolve(cluster.id(), anonymous_author(), host.now)
         .unwrap();
-    let sent = host.save_and_send();
+    host.save_and_send();
     assert_eq!(host.decision(), "bootstrap");
+}
 
-    // Another agent, which knows only the rival, receives the host's state.
-    let mut joiner = Host::with_initial_config(config_expecting(3), &rival);
-    joiner.receive(
-        PEER_B,
-        sent.into_iter()
-            .map(|(_, body)| body)
-            .next()
-            .unwrap_or_else(|| full_state_push(&host)),
-    );
-    assert_eq!(
-        joiner.machine.cluster().unwrap().id,
-        cluster.id(),
-        "the directive applies on every node"
-    );
+/// Without a gossip key, the operator's directive could be forged.
+#[test]
+fn resolution_of_split_brain_spreads_only_with_gossip_key() {
+    let kept = founded_by([LOCAL, PEER_B, PEER_C]);
+    let rival = founded_in(Round(2), [PEER_D, PEER_E, PEER_F]);
+    let mut host = Host::with_initial_config(config_expecting(3), &kept);
+    host.receive(PEER_E, config_push(&rival));
+    host.machine
+        .resolve(kept.id(), anonymous_author(), host.now)
+        .unwrap();
+    host.save_and_send();
+
+    let mut host_with_key = Host::with_initial_config(config_expecting(3), &rival);
+    host_with_key.receive(PEER_B, full_state_push(&host));
+    assert_eq!(host_with_key.machine.cluster().unwrap().id, kept.id());
 
     let mut keyless_host =
         Host::with_initial_config(without_gossip_key(config_expecting(3)), &rival);
     keyless_host.receive(PEER_B, full_state_push(&host));
-    assert_eq!(
-        keyless_host.decision(),
-        "conflict",
-        "without a gossip key the directive could be forged"
-    );
+    assert_eq!(keyless_host.decision(), "conflict");
 }
 
 #[test]
@@ -112,6 +110,7 @@ fn cluster_retires_once_all_founders_reset() {
     let mut host = Host::restarted(config_expecting(3), new_record);
     host.receive(RELAY, config_push(&cluster));
     host.receive(RELAY, retirement_push(retired_ids([PEER_B, PEER_C])));
+    assert_eq!(host.machine.cluster(), None);
     assert!(
         host.reasons().contains(&"too_few_servers"),
         "the host waits for servers to found a new cluster, instead of joining the old one"
@@ -163,7 +162,6 @@ fn report_of_forgotten_node_is_ignored_until_it_reports_again() {
     const REPORTER: usize = PEER_B;
     const LIVE_PEER: usize = PEER_C;
 
-    let no_last_generation = None;
     let mut host = Host::new(config_expecting(3));
     let claimed: ClusterId = [7; 16].into();
     let claim = |number: ReportNumber| {
@@ -175,41 +173,8 @@ fn report_of_forgotten_node_is_ignored_until_it_reports_again() {
     host.set_peer_view(view.clone());
     assert_eq!(host.reasons(), ["claim_unconfirmed"]);
 
-    // Only a known peer that is down can be forgotten.
-    assert_eq!(
-        host.machine.forget(
-            id(LIVE_PEER),
-            no_last_generation,
-            anonymous_author(),
-            host.now
-        ),
-        Err(ForgetRefused::Alive("c".to_owned()))
-    );
-    assert_eq!(
-        host.machine
-            .forget(id(LOCAL), no_last_generation, anonymous_author(), host.now),
-        Err(ForgetRefused::Myself(id(LOCAL)))
-    );
-    assert_eq!(
-        host.machine.forget(
-            id(STRANGER),
-            no_last_generation,
-            anonymous_author(),
-            host.now
-        ),
-        Err(ForgetRefused::Unknown(id(STRANGER)))
-    );
-
-    assert_eq!(
-        host.machine.forget(
-            id(REPORTER),
-            Some(last_generation(REPORTER)),
-            anonymous_author(),
-            host.now
-        ),
-        Ok(true),
-        "it is forgotten, but counts towards the server limit because it may have voted"
-    );
+    let counts_towards_server_limit = forget_node(&mut host, REPORTER);
+    assert!(counts_towards_server_limit, "it may have voted");
     host.save_and_send();
     assert!(
         !host.reasons().contains(&"claim_unconfirmed"),
@@ -233,48 +198,65 @@ fn report_of_forgotten_node_is_ignored_until_it_reports_again() {
     assert_eq!(restarted.decision(), "join", "a new report counts again");
 }
 
+#[test]
+fn live_local_and_unknown_nodes_cannot_be_forgotten() {
+    let node_outside_view = 9;
+    let no_last_generation = None;
+    let mut host = Host::new(config_expecting(3));
+    // Peers "b" and "c" are alive.
+    host.set_peer_view(view_with_peers(2));
+
+    for (node, refusal) in [
+        (PEER_C, ForgetRefused::Alive("c".to_owned())),
+        (LOCAL, ForgetRefused::Myself(id(LOCAL))),
+        (
+            node_outside_view,
+            ForgetRefused::Unknown(id(node_outside_view)),
+        ),
+    ] {
+        let result =
+            host.machine
+                .forget(id(node), no_last_generation, anonymous_author(), host.now);
+
+        assert_eq!(result, Err(refusal), "node {node}");
+    }
+}
+
 /// A peer announces that the live local node is forgotten. A tombstone covers reports up to a given number, so a newer
 /// report cancels it.
 #[test]
 fn node_refutes_its_tombstone_with_new_report_number() {
     let mut host = Host::new(config_expecting(3));
     host.set_peer_view(view_with_peers(2));
-    let current_number = host.disk.own_report().map_or(0, |report| report.number);
-    let tombstone_push = |report: u64| {
-        let action = DirectiveAction::Forgotten(NodeTombstone {
+    assert_eq!(host.disk.own_report(), None);
+    let reports_published = 0;
+    let tombstone_up_to = |report: u64| {
+        let tombstone = NodeTombstone {
             id: id(LOCAL),
             last: Some(last_generation(LOCAL)),
             report,
             counts: false,
-        });
-        let directive = Directive {
-            said: action,
-            node: id(PEER_B),
-            // This only gives the two directives different numbers, without overflow.
-            number: report / 2 + 1,
-            seen: BTreeSet::new(),
-            by: anonymous_author(),
         };
-        Body::Known(Box::new(ReplicatedState {
-            words: [(directive.id(), signed(PEER_B, directive))].into(),
-            ..ReplicatedState::default()
-        }))
+        Body::Known(Box::new(state_with_tombstones(&[tombstone])))
     };
 
-    host.receive(PEER_B, tombstone_push(u64::MAX));
+    host.receive(PEER_B, tombstone_up_to(u64::MAX));
     assert_eq!(
         host.disk.own_report(),
         None,
-        "a tombstone for an unknown report is ignored"
+        "a tombstone for a report that was never published is ignored"
     );
 
-    host.receive(PEER_B, tombstone_push(current_number));
-    assert_eq!(host.disk.own_report().unwrap().number, current_number + 1);
+    host.receive(PEER_B, tombstone_up_to(reports_published));
+    assert_eq!(
+        host.disk.own_report().unwrap().number,
+        reports_published + 1
+    );
     assert!(!host.disk.knowledge.is_forgotten(id(LOCAL)));
 }
 
 #[test]
-fn forgetting_all_voters_retires_cluster_and_voids_their_votes() {
+fn forgetting_all_voters_retires_cluster_and_excludes_them_from_server_limit() {
     let initial_config = founded_by([PEER_B, PEER_C, PEER_D]);
     let mut host = Host::with_initial_config(config_expecting(3), &initial_config);
     let mut view = view_with_peers(5);
@@ -286,19 +268,13 @@ fn forgetting_all_voters_retires_cluster_and_voids_their_votes() {
 
     for voter in [PEER_B, PEER_C, PEER_D] {
         assert_eq!(host.decision(), "join", "before voter {voter} is forgotten");
-        host.machine
-            .forget(
-                id(voter),
-                Some(last_generation(voter)),
-                anonymous_author(),
-                host.now,
-            )
-            .unwrap();
+        forget_node(&mut host, voter);
         host.save_and_send();
     }
 
-    // No cluster is left to join. The host and its five peers would be too many for a new bootstrap, as they could form
-    // two clusters of three, but the forgotten three no longer count.
+    assert_eq!(host.machine.cluster(), None);
+
+    // Six servers could form two clusters of three, which would block a new bootstrap if all still counted.
     assert_eq!(host.decision(), "wait");
     assert!(
         !host.reasons().contains(&"too_many_servers"),
@@ -323,16 +299,8 @@ fn forgotten_node_still_counts_towards_server_limit() {
     host.set_peer_view(view.clone());
     assert!(host.reasons().contains(&"too_many_servers"));
 
-    assert_eq!(
-        host.machine.forget(
-            id(FORGOTTEN),
-            Some(last_generation(FORGOTTEN)),
-            anonymous_author(),
-            host.now
-        ),
-        Ok(true),
-        "it still counts"
-    );
+    let still_counts = forget_node(&mut host, FORGOTTEN);
+    assert!(still_counts);
 
     // Gossip drops the forgotten node, which leaves three servers in view.
     view.nodes.remove(&id(FORGOTTEN));
@@ -355,8 +323,8 @@ fn forgotten_node_still_counts_towards_server_limit() {
     );
 }
 
-/// Without a gossip encryption key the `forget` directive is not replicated, so the forgotten node never learns of it
-/// and cannot respond.
+/// Without a gossip key the `forget` directive is not replicated, so the forgotten node cannot refute its tombstone.
+/// The host must remove it by itself.
 #[test]
 fn tombstone_without_gossip_key_is_removed_when_node_returns() {
     const REPORTER: usize = PEER_B;
@@ -371,25 +339,22 @@ fn tombstone_without_gossip_key_is_removed_when_node_returns() {
     let mut view = view_with_peers(2);
     mark_down(&mut view, REPORTER);
     host.set_peer_view(view);
+    assert!(
+        host.reasons().contains(&"claim_unconfirmed"),
+        "the only node that reports the cluster is down"
+    );
 
-    host.machine
-        .forget(
-            id(REPORTER),
-            Some(last_generation(REPORTER)),
-            anonymous_author(),
-            host.now,
-        )
-        .unwrap();
+    forget_node(&mut host, REPORTER);
     host.save_and_send();
 
-    // The tombstone hides the report, which the host would otherwise wait to have confirmed.
+    let stored_directives = |host: &Host| host.disk.knowledge.words.len();
+    assert_eq!(stored_directives(&host), 1, "the tombstone");
     assert!(!host.reasons().contains(&"claim_unconfirmed"));
 
-    // The node is alive again. The host joins the cluster that it reported, and the tombstone is gone from the stored
-    // directives (`words`).
+    // The node is alive again. The host joins the cluster that it reported.
     host.set_peer_view(view_with_peers(2));
     assert_eq!(host.decision(), "join");
-    assert!(host.disk.knowledge.words.is_empty());
+    assert_eq!(stored_directives(&host), 0);
 }
 
 #[test]
@@ -428,21 +393,39 @@ fn gone_directive_is_shown_until_node_responds() {
     assert_eq!(shown(&host), [peer_c_by_addr]);
 }
 
-/// A tombstone's `counts` says that the node may have voted, and so still counts towards the server limit.
+/// Each `forget` leaves a tombstone, whose `counts` says that the node may have voted, and so still counts towards the
+/// server limit.
 #[test]
 fn node_forgotten_twice_is_counted_if_any_tombstone_counts_it() {
-    const FORGOTTEN: usize = PEER_F;
+    let node = id(PEER_F);
+    let counting = NodeTombstone {
+        id: node,
+        last: None,
+        report: 0,
+        counts: true,
+    };
+    let not_counting = NodeTombstone {
+        counts: false,
+        ..counting
+    };
+    let is_counted = |tombstones: &[NodeTombstone]| {
+        state_with_tombstones(tombstones).tombstones_by_node()[&node].counts
+    };
 
+    assert!(is_counted(&[counting, not_counting]));
+    assert!(is_counted(&[not_counting, counting]));
+    assert!(is_counted(&[counting, not_counting, counting]));
+
+    assert!(!is_counted(&[not_counting]));
+    assert!(!is_counted(&[not_counting, not_counting]));
+}
+
+/// Returns a state with one `forget` directive of `PEER_B` for each tombstone.
+fn state_with_tombstones(tombstones: &[NodeTombstone]) -> ReplicatedState {
     let mut state = ReplicatedState::default();
-    for (number, counts) in [(1, true), (2, false), (3, true)] {
-        let action = DirectiveAction::Forgotten(NodeTombstone {
-            id: id(FORGOTTEN),
-            last: None,
-            report: 0,
-            counts,
-        });
+    for (number, tombstone) in (1..).zip(tombstones) {
         let directive = Directive {
-            said: action,
+            said: DirectiveAction::Forgotten(*tombstone),
             node: id(PEER_B),
             number,
             seen: BTreeSet::new(),
@@ -452,8 +435,13 @@ fn node_forgotten_twice_is_counted_if_any_tombstone_counts_it() {
             .words
             .insert(directive.id(), signed(PEER_B, directive));
     }
-    assert!(state.tombstones_by_node()[&id(FORGOTTEN)].counts);
+    state
+}
 
-    state.words.retain(|_, directive| directive.number == 2);
-    assert!(!state.tombstones_by_node()[&id(FORGOTTEN)].counts);
+/// Runs `forget` at the host. Returns true if the node still counts towards the server limit.
+fn forget_node(host: &mut Host, node: usize) -> bool {
+    let last = Some(last_generation(node));
+    host.machine
+        .forget(id(node), last, anonymous_author(), host.now)
+        .unwrap()
 }

@@ -12,12 +12,14 @@ const WITHOUT_KEY: DirectiveScope = DirectiveScope::Here;
 
 /// Indices of the attacker's three identities.
 const ATTACKER_NODES: [usize; 3] = [7, 8, 9];
+/// The identity that sends the forgeries.
+const ATTACKER: usize = 9;
 
 /// Position in `hosts_at_each_stage()` of the server that has not yet been given a decision.
 const UNDECIDED_SERVER: usize = 0;
 
-/// Returns servers at various stages of their lifecycle, each with its expected decision.
-fn hosts_at_each_stage() -> Vec<(&'static str, Host)> {
+/// Returns servers at various stages of their lifecycle.
+fn hosts_at_each_stage() -> Vec<Host> {
     let keyless = |expect| without_gossip_key(config_expecting(expect));
     let one = founded_by([LOCAL, PEER_B, PEER_C]);
     let others = founded_by([PEER_B, PEER_C, PEER_D]);
@@ -106,13 +108,13 @@ fn hosts_at_each_stage() -> Vec<(&'static str, Host)> {
         host.save_and_send();
         assert_eq!(host.decision(), *told);
     }
-    all
+    all.into_iter().map(|(_, host)| host).collect()
 }
 
 /// Returns the false statements that an attacker can make about the `known` cluster and about others, each with a
 /// description.
 fn forged_states(known: ClusterId) -> Vec<(&'static str, ReplicatedState)> {
-    let attacker = ATTACKER_NODES[2];
+    let attacker = ATTACKER;
     let ballot = |round| Ballot {
         round,
         node: id(attacker),
@@ -275,89 +277,61 @@ fn forged_states(known: ClusterId) -> Vec<(&'static str, ReplicatedState)> {
     ]
 }
 
-/// Every forgery is sent to a host without a gossip key at every stage of its lifecycle. None may change the host's
-/// cluster or decision, or use up ordinals.
+/// A host without a gossip key receives each forged certificate, override and report, at each stage from an empty
+/// founder to a running voter. None may change its cluster or decision, or use up member numbers.
 #[test]
 fn forged_state_does_not_change_decision_in_existing_cluster() {
-    const HIGHEST_GENUINE_ORDINAL: u16 = 4;
+    const VOTERS_IN_LARGEST_CLUSTER: u16 = 4;
 
-    let mut violations = Vec::new();
-    let stages = hosts_at_each_stage().len();
-    let any_cluster = hosts_at_each_stage()
-        .swap_remove(0)
-        .1
-        .machine
-        .cluster()
-        .unwrap()
-        .id;
+    for (stage, untouched) in hosts_at_each_stage().iter().enumerate() {
+        let cluster = untouched.machine.cluster().unwrap();
 
-    for stage in 0..stages {
-        for forgery in 0..forged_states(any_cluster).len() {
-            let (_, mut host) = hosts_at_each_stage().swap_remove(stage);
-            let cluster = host.machine.cluster().unwrap().clone();
-            let (lie, state) = forged_states(cluster.id).swap_remove(forgery);
-            let before = host.machine.decision().clone();
+        for (forgery, state) in forged_states(cluster.id) {
+            let case = format!("stage {stage}, {forgery}");
+            let mut host = hosts_at_each_stage().swap_remove(stage);
+            let decision_before = host.machine.decision().clone();
 
-            host.receive(ATTACKER_NODES[2], Body::Known(Box::new(state)));
-            host.set_peer_view(view_with_peers(9));
+            host.receive(ATTACKER, Body::Known(Box::new(state)));
+            let view_including_attacker = view_with_peers(9);
+            host.set_peer_view(view_including_attacker);
             host.wait(SECOND);
 
-            // If two clusters share a name, a server that has never been started waits for an operator.
-            let may_wait = stage == UNDECIDED_SERVER && host.decision() == "conflict";
-            let is_same =
-                host.machine.cluster() == Some(&cluster) && *host.machine.decision() == before;
-            if !is_same && !may_wait {
-                violations.push(format!(
-                    "stage {stage}, {lie}: {:?}",
-                    host.machine.decision()
-                ));
+            // The exception: a server that has not fetched a decision yet may be held back by a forged rival cluster.
+            let waits_for_operator = stage == UNDECIDED_SERVER && host.decision() == "conflict";
+            if !waits_for_operator {
+                assert_eq!(host.machine.cluster(), Some(cluster), "{case}");
+                assert_eq!(*host.machine.decision(), decision_before, "{case}");
             }
 
-            let highest = host
-                .machine
-                .paxos
-                .record()
-                .authority()
-                .highest_ordinal(cluster.id);
-            if highest > HIGHEST_GENUINE_ORDINAL {
-                violations.push(format!(
-                    "stage {stage}, {lie}: numbers up to {highest} are taken"
-                ));
-            }
+            let record = host.machine.paxos.record();
+            let highest_member_number = record.authority().highest_ordinal(cluster.id);
+            assert!(
+                highest_member_number <= VOTERS_IN_LARGEST_CLUSTER,
+                "{case}: {highest_member_number}"
+            );
         }
     }
-
-    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
-/// Known limit: an attacker who invents enough founders to match `--bootstrap-expect` is indistinguishable from real
-/// members.
+/// An empty server that expects three founders receives each forged certificate, override and report, some of which
+/// name only one or two. A forgery with three may succeed: without a gossip key, it looks like a real cluster.
 #[test]
 fn forged_state_cannot_bootstrap_with_unexpected_founder_count() {
     let any_cluster = ClusterId::from([1; 16]);
-    let mut violations = Vec::new();
-    for forgery in 0..forged_states(any_cluster).len() {
+
+    for (forgery, state) in forged_states(any_cluster) {
         let mut host = Host::new(without_gossip_key(config_expecting(3)));
         host.server_reports(empty_server("s0"));
         host.set_peer_view(view_with_peers(1));
-        assert_eq!(host.decision(), "wait", "before forgery {forgery}");
+        assert_eq!(host.decision(), "wait", "before {forgery}");
 
-        let (lie, state) = forged_states(any_cluster).swap_remove(forgery);
-        host.receive(ATTACKER_NODES[2], Body::Known(Box::new(state)));
+        host.receive(ATTACKER, Body::Known(Box::new(state)));
         host.wait(SECOND);
 
-        // A decision without a cluster has no founders to check, so it counts as the expected three.
-        let founders = host
-            .machine
-            .decision()
-            .group()
-            .map_or(3, |group| group.founders.len());
-        if host.decision() == "bootstrap" && founders != 3 {
-            violations.push(format!("{lie}: {:?}", host.machine.decision()));
+        if let Decision::Bootstrap(group) = host.machine.decision() {
+            assert_eq!(group.founders.len(), 3, "{forgery}");
         }
     }
-
-    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 /// Returns a message in which `reporter` reports its server's id and cluster.

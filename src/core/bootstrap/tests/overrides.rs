@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// A cluster is established once a server reports that it is running. Until then, an operator's override replaces it as
-/// soon as all of the new founders have accepted.
+/// No server has reported that the original cluster runs, so an operator's override replaces it as soon as all of the
+/// new founders have accepted.
 #[test]
 fn override_replaces_cluster_that_is_not_established() {
     const NEW_FOUNDER: usize = PEER_E;
@@ -11,17 +11,8 @@ fn override_replaces_cluster_that_is_not_established() {
     let original = founded_by([LOCAL, PEER_B, PEER_C]);
     let mut host = Host::with_initial_config(config_expecting(3), &original);
     host.set_peer_view(view_with_peers(4));
-    let issue_override = |host: &mut Host, founders: &[usize]| {
-        let founders = founders.iter().copied().map(id).collect();
-        host.machine
-            .override_founders(&founders, DataLoss::Refused, anonymous_author(), host.now)
-    };
 
-    assert_eq!(
-        issue_override(&mut host, &[STRANGER]),
-        Err(OverrideRefused::Unknown(id(STRANGER)))
-    );
-
+    // The host accepts the override by issuing it.
     let replacement = issue_override(&mut host, &[LOCAL, NEW_FOUNDER]).unwrap();
     host.save_and_send();
     assert_eq!(host.reasons(), ["override_pending"]);
@@ -32,256 +23,240 @@ fn override_replaces_cluster_that_is_not_established() {
         "it votes for nothing else meanwhile"
     );
 
-    let mut early_bystander = Host::with_initial_config(config_expecting(3), &original);
-    early_bystander.receive(PEER_B, full_state_push(&host));
-    assert_eq!(
-        early_bystander.machine.cluster().unwrap().id,
-        original.id(),
-        "some of its founders have not accepted it"
+    host.receive(
+        NEW_FOUNDER,
+        report_push(NEW_FOUNDER, report_accepting(replacement)),
     );
-
-    // The host accepted by issuing the override. Now the other new founder does.
-    let accepted = Report {
-        number: 1,
-        consents: [(replacement, OverrideReply::Accepted)].into(),
-        ..Report::default()
-    };
-    host.receive(NEW_FOUNDER, report_push(NEW_FOUNDER, accepted));
     assert_eq!(host.machine.cluster().unwrap().id, replacement);
     assert_eq!(host.decision(), "bootstrap");
 
+    // A late announcement of the original cluster changes nothing.
     host.receive(PEER_B, config_push(&original));
-    assert_eq!(
-        host.decision(),
-        "bootstrap",
-        "a late push of the overridden cluster changes nothing"
-    );
+    assert_eq!(host.machine.cluster().unwrap().id, replacement);
+    assert_eq!(host.decision(), "bootstrap");
+}
 
-    let mut late_bystander = Host::with_initial_config(config_expecting(3), &original);
-    late_bystander.receive(PEER_B, full_state_push(&host));
-    assert_eq!(late_bystander.machine.cluster().unwrap().id, replacement);
+#[test]
+fn override_cannot_name_unknown_founder() {
+    let node_outside_view = 9;
+    let original = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &original);
+    host.set_peer_view(view_with_peers(4));
 
-    // A member for which the original cluster is established neither issues nor follows an override.
+    let result = issue_override(&mut host, &[node_outside_view]);
+
+    assert_eq!(result, Err(OverrideRefused::Unknown(id(node_outside_view))));
+}
+
+#[test]
+fn relayed_override_applies_only_once_all_its_founders_have_accepted() {
+    let original = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut issuer = Host::with_initial_config(config_expecting(3), &original);
+    issuer.set_peer_view(view_with_peers(4));
+    let replacement = issue_override(&mut issuer, &[LOCAL, PEER_E]).unwrap();
+    issuer.save_and_send();
+    let accepted_by_issuer_only = full_state_push(&issuer);
+    issuer.receive(PEER_E, report_push(PEER_E, report_accepting(replacement)));
+    let accepted_by_both = full_state_push(&issuer);
+
+    for (case, state, expected_cluster) in [
+        ("pending", accepted_by_issuer_only, original.id()),
+        ("complete", accepted_by_both, replacement),
+    ] {
+        let mut receiver = Host::with_initial_config(config_expecting(3), &original);
+
+        receiver.receive(PEER_B, state);
+
+        assert_eq!(
+            receiver.machine.cluster().unwrap().id,
+            expected_cluster,
+            "{case}"
+        );
+    }
+}
+
+#[test]
+fn member_of_running_cluster_neither_issues_nor_follows_override() {
+    // Both founders of an override accept it, unaware that the original cluster runs.
+    let original = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut issuer = Host::with_initial_config(config_expecting(3), &original);
+    issuer.set_peer_view(view_with_peers(4));
+    let replacement = issue_override(&mut issuer, &[LOCAL, PEER_E]).unwrap();
+    issuer.save_and_send();
+    issuer.receive(PEER_E, report_push(PEER_E, report_accepting(replacement)));
+
+    // The server of another founder reports that it does.
     let mut member = Host::restarted(fixture::config(PEER_C), BootstrapRecord::blank(key(PEER_C)));
     member.receive(PEER_B, config_push(&original));
     member
         .server_reports_cluster(&cluster_report(original.id(), Index(1), &[]))
         .unwrap();
     member.save_and_send();
+
+    let own_override = issue_override(&mut member, &[PEER_C]);
     assert_eq!(
-        issue_override(&mut member, &[PEER_C]),
+        own_override,
         Err(OverrideRefused::Established(original.id()))
     );
 
-    member.receive(PEER_B, full_state_push(&host));
-    assert_eq!(
-        member.decision(),
-        "resume",
-        "an established member ignores the override"
-    );
+    member.receive(PEER_B, full_state_push(&issuer));
+    assert_eq!(member.decision(), "resume");
+    assert_eq!(member.machine.cluster().unwrap().id, original.id());
+}
 
-    // A server that has been started may hold data, which the override would lose.
-    let mut started = Host::with_initial_config(config_expecting(3), &original);
-    started.server_requests_start(empty_server("first"));
-    started.save_and_send();
+/// A server that has been started may hold data, which the override would lose.
+#[test]
+fn unforced_override_cannot_name_started_local_server() {
+    let original = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &original);
+    host.server_requests_start(empty_server("first"));
+    host.save_and_send();
+
+    let result = issue_override(&mut host, &[LOCAL]);
+
+    assert_eq!(result, Err(OverrideRefused::Begun(original.id())));
+}
+
+#[test]
+fn founder_refuses_override_that_does_not_name_the_cluster_it_replaces() {
+    let original = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &original);
+    let names_no_cluster = override_replacing(&[], [LOCAL, PEER_E]);
+
+    host.receive(PEER_E, config_push(&names_no_cluster));
+
     assert_eq!(
-        issue_override(&mut started, &[LOCAL]),
-        Err(OverrideRefused::Begun(original.id()))
+        published_reply(&host, &names_no_cluster),
+        OverrideReply::Unnamed([original.id()].into())
     );
 }
 
-/// A peer issues overrides that name the local server as a founder. Unless forced, the agent accepts one only if its
-/// server cannot have started in the original cluster.
+/// A peer's override names the local server as a founder. The agent refuses it with the reply `Begun` as long as its
+/// server may have started in the original cluster.
 #[test]
 fn founder_checks_local_server_before_accepting_override() {
-    const ISSUER: usize = PEER_E;
-
     let no_server_id = None;
     let original = founded_by([LOCAL, PEER_B, PEER_C]);
-    let override_of = |overrides: &[ClusterId], data_loss: DataLoss| {
-        let forced = matches!(data_loss, DataLoss::Allowed);
-        let operator = Override {
-            overrides: overrides.iter().copied().collect(),
-            forced,
-            by: anonymous_author(),
-        };
-        let founders = [LOCAL, ISSUER].map(founder).into();
-        InitialConfig::new(
-            &name(),
-            Ballot {
-                round: 5,
-                node: id(ISSUER),
-            },
-            founders,
-            Some(operator),
-        )
-    };
-    let reply = |host: &Host, initial_config: &InitialConfig| {
-        host.disk.own_report().unwrap().consents[&initial_config.id()].clone()
-    };
-    let receive_and_reply = |host: &mut Host, initial_config: &InitialConfig| {
-        host.receive(ISSUER, config_push(initial_config));
-        reply(host, initial_config)
-    };
-
-    // An override must name every cluster that it replaces.
     let mut host = Host::with_initial_config(config_expecting(3), &original);
-    let incomplete = override_of(&[], DataLoss::Refused);
-    assert_eq!(
-        receive_and_reply(&mut host, &incomplete),
-        OverrideReply::Unnamed([original.id()].into())
-    );
+    let replacement = override_replacing(&[original.id()], [LOCAL, PEER_E]);
 
-    // The server asks what to do, and is told to bootstrap the original cluster.
+    // The server fetches the decision to bootstrap the original cluster before the override arrives.
     host.server_asks_for_decision(no_server_id);
     host.save_and_send();
-    let named = override_of(&[original.id(), incomplete.id()], DataLoss::Refused);
-    assert_eq!(
-        receive_and_reply(&mut host, &named),
-        OverrideReply::Begun,
-        "the server was told to bootstrap and may have started"
-    );
+    host.receive(PEER_E, config_push(&replacement));
+    assert_eq!(published_reply(&host, &replacement), OverrideReply::Begun);
     assert_eq!(host.decision(), "bootstrap", "the decision is unchanged");
 
-    // A launcher reports that it is waiting to start the server, which is still empty.
-    host.server_reports(one_off(empty_server("s")));
+    let still_empty_and_not_started = one_off(empty_server("s"));
+    host.server_reports(still_empty_and_not_started);
     host.save_and_send();
     assert_eq!(
-        reply(&host, &named),
-        OverrideReply::Accepted,
-        "the server is still waiting"
+        published_reply(&host, &replacement),
+        OverrideReply::Accepted
     );
     assert_eq!(host.reasons(), ["override_pending"]);
 
+    // Once the operator cancels the override, the original decision applies again.
     host.machine
-        .give_up(named.id(), anonymous_author(), host.now)
+        .give_up(replacement.id(), anonymous_author(), host.now)
         .unwrap();
     host.save_and_send();
-    let cluster = host.machine.cluster().unwrap().id;
-    assert_eq!(host.decision(), "bootstrap", "the override was withdrawn");
-    assert_eq!(cluster, original.id(), "the override was withdrawn");
+    assert_eq!(host.decision(), "bootstrap");
+    assert_eq!(host.machine.cluster().unwrap().id, original.id());
+}
 
-    // A server that was started follows only a forced override, and only after its data is deleted.
-    let mut started = Host::with_initial_config(config_expecting(3), &original);
-    started.server_requests_start(empty_server("s"));
-    started.save_and_send();
+#[test]
+fn started_server_follows_only_forced_override_and_only_after_its_data_is_deleted() {
+    let new_founders = [LOCAL, PEER_E];
+    let original = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &original);
+    host.server_requests_start(empty_server("s"));
+    host.save_and_send();
 
-    let named = override_of(&[original.id()], DataLoss::Refused);
+    let unforced = override_replacing(&[original.id()], new_founders);
+    host.receive(PEER_E, config_push(&unforced));
     assert_eq!(
-        receive_and_reply(&mut started, &named),
-        OverrideReply::Begun
+        published_reply(&host, &unforced),
+        OverrideReply::Begun,
+        "refused, because the server has started"
     );
 
-    let forced = override_of(&[original.id(), named.id()], DataLoss::Allowed);
-    assert_eq!(
-        receive_and_reply(&mut started, &forced),
-        OverrideReply::Accepted
-    );
+    let replaced = [original.id(), unforced.id()];
+    let forced = override_with_data_loss(&replaced, new_founders, DataLoss::Allowed);
+    host.receive(PEER_E, config_push(&forced));
+    assert_eq!(published_reply(&host, &forced), OverrideReply::Accepted);
 
     // The other founder accepts too, which puts the forced override into effect.
-    let report = Report {
-        number: 1,
-        consents: [(forced.id(), OverrideReply::Accepted)].into(),
-        ..Report::default()
-    };
-    started.receive(ISSUER, report_push(ISSUER, report));
+    host.receive(PEER_E, report_push(PEER_E, report_accepting(forced.id())));
     assert_eq!(
-        started.reasons(),
+        host.reasons(),
         ["cluster_given_up"],
-        "its server holds data of the replaced cluster"
+        "the server waits with data of the replaced cluster"
     );
 
-    started.server_reports(empty_server("new"));
-    started.save_and_send();
-    assert_eq!(started.decision(), "bootstrap");
-    assert_eq!(started.machine.cluster().unwrap().id, forced.id());
+    let wiped_server = empty_server("new");
+    host.server_reports(wiped_server);
+    host.save_and_send();
+    assert_eq!(host.decision(), "bootstrap");
+    assert_eq!(host.machine.cluster().unwrap().id, forced.id());
 }
 
 /// Without a gossip encryption key, an attacker could pose as an operator, so a replicated override is not trusted.
 #[test]
 fn override_without_gossip_key_must_be_issued_at_each_founder() {
+    let command_not_run_here = OverrideReply::Unsaid;
+    let new_founders = [LOCAL, PEER_E];
     let original = founded_by([LOCAL, PEER_B, PEER_C]);
-    let keyless = || without_gossip_key(config_expecting(3));
-    let mut host = Host::with_initial_config(keyless(), &original);
+    let mut host = Host::with_initial_config(without_gossip_key(config_expecting(3)), &original);
     host.set_peer_view(view_with_peers(4));
-    let operator = Override {
-        overrides: [original.id()].into(),
-        ..Override::default()
-    };
-    let override_of = |founders: [usize; 2]| {
-        let founders = founders.map(founder).into();
-        InitialConfig::new(
-            &name(),
-            Ballot {
-                round: 5,
-                node: id(PEER_E),
-            },
-            founders,
-            Some(operator.clone()),
-        )
-    };
-    let push_accepted_by = |new: &InitialConfig, by: [usize; 2]| {
-        let replies = [(new.id(), OverrideReply::Accepted)].into();
-        let report = Report {
-            number: 1,
-            consents: replies,
-            ..Report::default()
-        };
-        let reports = by.map(|by| (id(by), signed(by, report.clone()))).into();
-        let certificates = [(new.id(), certify(new))].into();
-        Body::Known(Box::new(ReplicatedState {
-            reports,
-            foundings: certificates,
-            ..ReplicatedState::default()
-        }))
-    };
+    let replacement = override_replacing(&[original.id()], new_founders);
 
-    // An override that names this host has no effect until the operator repeats the command here.
-    let with_local = override_of([LOCAL, PEER_E]);
-    host.receive(PEER_E, push_accepted_by(&with_local, [PEER_E, PEER_F]));
+    host.receive(PEER_E, override_accepted_by(&replacement, [PEER_E, PEER_F]));
     assert_eq!(host.decision(), "bootstrap");
     assert_eq!(host.machine.cluster().unwrap().id, original.id());
-    // `Unsaid` is the reply of a founder at which the command has not been run.
-    assert_eq!(
-        host.disk.own_report().unwrap().consents[&with_local.id()],
-        OverrideReply::Unsaid
-    );
+    assert_eq!(published_reply(&host, &replacement), command_not_run_here);
 
-    let founders = [id(LOCAL), id(PEER_E)].into();
-    let agreed =
-        host.machine
-            .override_founders(&founders, DataLoss::Refused, anonymous_author(), host.now);
+    let issued_here = issue_override(&mut host, &new_founders);
     host.save_and_send();
     assert_eq!(
-        agreed,
-        Ok(with_local.id()),
+        issued_here,
+        Ok(replacement.id()),
         "the override issued at the other founder is reused"
     );
     assert_eq!(host.decision(), "bootstrap");
-    assert_eq!(host.machine.cluster().unwrap().id, with_local.id());
+    assert_eq!(host.machine.cluster().unwrap().id, replacement.id());
+}
 
-    // An override among outsiders is a rival cluster until the operator chooses it here.
-    let of_outsiders = override_of([PEER_E, PEER_F]);
-    let mut bystander = Host::with_initial_config(keyless(), &original);
-    bystander.receive(PEER_E, push_accepted_by(&of_outsiders, [PEER_E, PEER_F]));
-    assert_eq!(bystander.decision(), "conflict");
+/// The override could be forged, so it counts as a rival cluster.
+#[test]
+fn override_by_non_founders_without_gossip_key_is_conflict_until_operator_chooses_it() {
+    let non_founders = [PEER_E, PEER_F];
+    let original = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(without_gossip_key(config_expecting(3)), &original);
+    let replacement = override_replacing(&[original.id()], non_founders);
 
-    bystander
-        .machine
-        .resolve(of_outsiders.id(), anonymous_author(), bystander.now)
+    host.receive(PEER_E, override_accepted_by(&replacement, non_founders));
+    assert_eq!(host.decision(), "conflict");
+
+    host.machine
+        .resolve(replacement.id(), anonymous_author(), host.now)
         .unwrap();
-    bystander.save_and_send();
-    assert_eq!(bystander.decision(), "join");
-    assert_eq!(bystander.machine.cluster().unwrap().id, of_outsiders.id());
+    host.save_and_send();
+    assert_eq!(host.decision(), "join");
+    assert_eq!(host.machine.cluster().unwrap().id, replacement.id());
+}
 
-    let of_old_founders = override_of([PEER_B, PEER_C]);
-    let mut remaining_founder = Host::with_initial_config(keyless(), &original);
-    remaining_founder.receive(PEER_B, push_accepted_by(&of_old_founders, [PEER_B, PEER_C]));
-    assert_eq!(
-        remaining_founder.machine.cluster().unwrap().id,
-        of_old_founders.id(),
-        "most of the founders have accepted it"
-    );
+/// An attacker cannot forge the signatures of the original founders.
+#[test]
+fn override_by_majority_of_original_founders_needs_no_gossip_key() {
+    let majority = [PEER_B, PEER_C];
+    let original = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(without_gossip_key(config_expecting(3)), &original);
+    let replacement = override_replacing(&[original.id()], majority);
+
+    host.receive(PEER_B, override_accepted_by(&replacement, majority));
+
+    assert_eq!(host.machine.cluster().unwrap().id, replacement.id());
 }
 
 /// Two outsiders replace the cluster by an override that they have accepted, but this host has not. A server that has
@@ -290,33 +265,9 @@ fn override_without_gossip_key_must_be_issued_at_each_founder() {
 fn unaccepted_override_does_not_move_server_already_told_to_bootstrap() {
     let no_server_id = None;
     let original = founded_by([LOCAL, PEER_B, PEER_C]);
-    let operator = Override {
-        overrides: [original.id()].into(),
-        ..Override::default()
-    };
-    let ballot = Ballot {
-        round: 5,
-        node: id(PEER_E),
-    };
-    let replacement = InitialConfig::new(
-        &name(),
-        ballot,
-        [PEER_E, PEER_F].map(founder).into(),
-        Some(operator),
-    );
-    let accepted = || Report {
-        number: 1,
-        consents: [(replacement.id(), OverrideReply::Accepted)].into(),
-        ..Report::default()
-    };
-    let state = ReplicatedState {
-        foundings: [(replacement.id(), certify(&replacement))].into(),
-        reports: [PEER_E, PEER_F]
-            .map(|server| (id(server), signed(server, accepted())))
-            .into(),
-        ..ReplicatedState::default()
-    };
-    let accepted_override = Body::Known(Box::new(state));
+    let outsiders = [PEER_E, PEER_F];
+    let replacement = override_replacing(&[original.id()], outsiders);
+    let accepted_override = override_accepted_by(&replacement, outsiders);
 
     let mut undecided = Host::with_initial_config(config_expecting(3), &original);
     undecided.receive(PEER_E, accepted_override.clone());
@@ -325,7 +276,7 @@ fn unaccepted_override_does_not_move_server_already_told_to_bootstrap() {
 
     let mut told = Host::with_initial_config(config_expecting(3), &original);
 
-    // By asking, this server is told to bootstrap the original cluster.
+    // By asking, this server receives the decision to bootstrap the original cluster.
     told.server_asks_for_decision(no_server_id);
     told.save_and_send();
     told.receive(PEER_E, accepted_override);
@@ -337,73 +288,52 @@ fn unaccepted_override_does_not_move_server_already_told_to_bootstrap() {
     ));
 }
 
+/// Each override adds a configuration to the agent's state, which holds a limited number.
 #[test]
 fn overrides_beyond_limit_are_refused_until_reset() {
+    const MAX_STORED_CONFIGS: usize = 16;
+
     let mut host = Host::new(config_expecting(1));
-    let founders: BTreeSet<NodeId> = [id(LOCAL)].into();
-
-    let mut issued = 0;
-    let refused = loop {
-        match host.machine.override_founders(
-            &founders,
-            DataLoss::Allowed,
-            anonymous_author(),
-            host.now,
-        ) {
-            Ok(_) => issued += 1,
-            Err(refused) => break refused,
-        }
-        host.save_and_send();
-        assert_eq!(host.decision(), "bootstrap", "the latest override applies");
+    let force_override = |host: &mut Host| {
+        let founders = [id(LOCAL)].into();
+        host.machine
+            .override_founders(&founders, DataLoss::Allowed, anonymous_author(), host.now)
     };
-    assert_eq!(refused, OverrideRefused::TooMany);
-    assert_eq!(issued, 16);
 
-    // After a reset, the same override succeeds again. The key is kept, so that `founders` still names this host.
-    let after_reset = host
+    for number in 1..=MAX_STORED_CONFIGS {
+        force_override(&mut host).unwrap();
+        host.save_and_send();
+        assert_eq!(host.decision(), "bootstrap", "override {number}");
+    }
+    assert_eq!(force_override(&mut host), Err(OverrideRefused::TooMany));
+
+    // The reset keeps the key, so that the same override still names this host.
+    let reset_record = host
         .machine
         .reset(key(LOCAL), DataLoss::Allowed, anonymous_author())
         .unwrap();
-    let mut after_reset = Host::restarted(
-        config_expecting(1),
-        BootstrapRecord {
-            key: key(LOCAL),
-            ..after_reset
-        },
-    );
-    after_reset
-        .machine
-        .override_founders(
-            &founders,
-            DataLoss::Allowed,
-            anonymous_author(),
-            after_reset.now,
-        )
-        .unwrap();
+    let mut host = Host::restarted(config_expecting(1), reset_record);
+    assert!(force_override(&mut host).is_ok());
 }
 
-/// The override is pending because `PEER_E` has not accepted it. `give_up`, the command that cancels it, accepts its id
-/// and refuses an unknown one.
+/// The override is pending because `PEER_E` has not accepted it. `give_up` is the command that cancels it.
 #[test]
 fn pending_override_can_be_cancelled_by_id() {
     let mut host = Host::new(config_expecting(3));
     host.set_peer_view(view_with_peers(4));
-    let founders = [id(LOCAL), id(PEER_E)].into();
-    let pending = host
-        .machine
-        .override_founders(&founders, DataLoss::Refused, anonymous_author(), host.now)
-        .unwrap();
+    let pending = issue_override(&mut host, &[LOCAL, PEER_E]).unwrap();
     host.save_and_send();
 
     let unknown = foreign_cluster_id();
-    assert_eq!(
-        host.machine.give_up(unknown, anonymous_author(), host.now),
-        Err(ResolveRefused::Unknown(unknown))
-    );
-    assert_eq!(
-        host.machine.give_up(pending, anonymous_author(), host.now),
-        Ok(())
-    );
+    let with_wrong_id = host.machine.give_up(unknown, anonymous_author(), host.now);
+    assert_eq!(with_wrong_id, Err(ResolveRefused::Unknown(unknown)));
+    assert_eq!(host.reasons(), ["override_pending"]);
+
+    let with_right_id = host.machine.give_up(pending, anonymous_author(), host.now);
+    host.save_and_send();
+    assert_eq!(with_right_id, Ok(()));
+    assert_eq!(host.disk.pending_override(), None);
+    assert!(!host.reasons().contains(&"override_pending"));
 }
 
 /// A started server or an untrusted record prevents only an override that names the local server as a founder.
@@ -414,33 +344,22 @@ fn override_may_be_issued_at_agent_that_is_not_its_founder() {
     host.set_peer_view(view_with_peers(4));
     host.server_requests_start(empty_server("a"));
     host.save_and_send();
-    let mut issue = |founders: &[usize]| {
-        let founders = founders.iter().copied().map(id).collect();
-        host.machine
-            .override_founders(&founders, DataLoss::Refused, anonymous_author(), host.now)
-    };
 
     assert_eq!(
-        issue(&[LOCAL, PEER_E]),
+        issue_override(&mut host, &[LOCAL, PEER_E]),
         Err(OverrideRefused::Begun(cluster.id()))
     );
-    assert!(issue(&[PEER_D, PEER_E]).is_ok());
+    assert!(issue_override(&mut host, &[PEER_D, PEER_E]).is_ok());
 
-    let mut doubted = Host::new(config_expecting(3));
-    doubted.set_peer_view(view_with_peers(4));
-    doubted.machine.doubt(UntrustedRecord::Copied, doubted.now);
-    let founders = [id(PEER_D), id(PEER_E)].into();
-    assert!(
-        doubted
-            .machine
-            .override_founders(
-                &founders,
-                DataLoss::Refused,
-                anonymous_author(),
-                doubted.now
-            )
-            .is_ok()
+    let mut copied = Host::new(config_expecting(3));
+    copied.set_peer_view(view_with_peers(4));
+    copied.machine.doubt(UntrustedRecord::Copied, copied.now);
+
+    assert_eq!(
+        issue_override(&mut copied, &[LOCAL, PEER_E]),
+        Err(OverrideRefused::Doubted)
     );
+    assert!(issue_override(&mut copied, &[PEER_D, PEER_E]).is_ok());
 }
 
 #[test]
@@ -606,4 +525,62 @@ fn keyless_host_that_hears_of_override(replaced: &InitialConfig) -> (Host, Clust
     host.receive(PEER_B, config_push(&replacement));
     host.receive(PEER_B, report_push(PEER_B, consent));
     (host, replacement.id())
+}
+
+/// Returns an operator's unforced choice of new founders, issued at `PEER_E`.
+fn override_replacing(replaced: &[ClusterId], founders: [usize; 2]) -> InitialConfig {
+    override_with_data_loss(replaced, founders, DataLoss::Refused)
+}
+
+fn override_with_data_loss(
+    replaced: &[ClusterId],
+    founders: [usize; 2],
+    data_loss: DataLoss,
+) -> InitialConfig {
+    let operator = Override {
+        overrides: replaced.iter().copied().collect(),
+        forced: matches!(data_loss, DataLoss::Allowed),
+        by: anonymous_author(),
+    };
+    let ballot = Ballot {
+        round: 5,
+        node: id(PEER_E),
+    };
+    InitialConfig::new(
+        &name(),
+        ballot,
+        founders.map(founder).into(),
+        Some(operator),
+    )
+}
+
+fn report_accepting(replacement: ClusterId) -> Report {
+    Report {
+        number: 1,
+        consents: [(replacement, OverrideReply::Accepted)].into(),
+        ..Report::default()
+    }
+}
+
+/// Returns a message that announces an override, with the acceptances of these servers.
+fn override_accepted_by(replacement: &InitialConfig, servers: [usize; 2]) -> Body {
+    let report = report_accepting(replacement.id());
+    Body::Known(Box::new(ReplicatedState {
+        reports: servers
+            .map(|server| (id(server), signed(server, report.clone())))
+            .into(),
+        foundings: [(replacement.id(), certify(replacement))].into(),
+        ..ReplicatedState::default()
+    }))
+}
+
+fn published_reply(host: &Host, replacement: &InitialConfig) -> OverrideReply {
+    host.disk.own_report().unwrap().consents[&replacement.id()].clone()
+}
+
+/// Runs `bootstrap override` at the host, without consent to data loss. Returns the id of the new cluster.
+fn issue_override(host: &mut Host, founders: &[usize]) -> Result<ClusterId, OverrideRefused> {
+    let founders = founders.iter().copied().map(id).collect();
+    host.machine
+        .override_founders(&founders, DataLoss::Refused, anonymous_author(), host.now)
 }

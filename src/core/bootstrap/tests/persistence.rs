@@ -15,17 +15,19 @@ fn messages_and_decision_are_held_until_record_is_saved() {
     let promise_write = host.machine.poll_save().unwrap();
     assert!(host.machine.poll_save().is_none());
 
-    // The host learns a configuration, which needs a second write. Only the first write completes.
-    let number = host.machine.timers.state_request_nonce(id(PEER_B));
+    // A response to a state request brings a configuration, which needs a second write.
+    let nonce = host.machine.timers.state_request_nonce(id(PEER_B));
     let Body::Known(state) = config_push(&founded_in(Round(5), [LOCAL, PEER_B, PEER_C])) else {
         panic!("not a state push")
     };
     let body = Body::Answer(Box::new(ReplicatedStateResponse {
-        number,
+        number: nonce,
         knowledge: *state,
     }));
     host.machine
         .handle_message(id(PEER_B), &message_with(body), host.now);
+
+    // Only the first write completes.
     host.machine.saved(promise_write, host.now);
     assert!(matches!(
         host.machine.poll_message().unwrap().message.body,
@@ -47,28 +49,10 @@ fn messages_and_decision_are_held_until_record_is_saved() {
 #[test]
 fn untrusted_record_blocks_voting_until_config_is_chosen() {
     let mut host = Host::new(config_expecting(3));
-    assert!(
-        host.disk.afresh(key(NEW_IDENTITY)).is_some(),
-        "an unused id may be replaced"
-    );
-
     host.receive(PEER_B, Body::Prepare(prepare(Round(1))));
-    assert_eq!(host.disk.afresh(key(NEW_IDENTITY)), None, "it has voted");
-
-    // Once the key is known to be copied, that reason takes precedence over a rollback.
-    for (distrust, code) in [
-        (UntrustedRecord::RolledBack, "record_rolled_back"),
-        (UntrustedRecord::Copied, "key_was_copied"),
-        (UntrustedRecord::RolledBack, "key_was_copied"),
-    ] {
-        host.machine.doubt(distrust, host.now);
-        host.save_and_send();
-        assert!(
-            host.reasons().contains(&code),
-            "{code}: {:?}",
-            host.reasons()
-        );
-    }
+    assert!(host.machine.has_voted());
+    host.machine.doubt(UntrustedRecord::Copied, host.now);
+    host.save_and_send();
 
     // After a restart, the host still neither proposes, votes nor founds a cluster by override.
     let mut host = Host::restarted(config_expecting(3), host.disk);
@@ -88,6 +72,7 @@ fn untrusted_record_blocks_voting_until_config_is_chosen() {
         Err(OverrideRefused::Doubted)
     );
 
+    // The other servers choose a configuration.
     host.receive(PEER_B, config_push(&founded_by([LOCAL, PEER_B, PEER_C])));
     assert_eq!(
         host.decision(),
@@ -162,6 +147,7 @@ fn fault_stops_voting_saving_and_bootstrap() {
 fn fault_withholds_bootstrap_decision_from_founder() {
     let mut host =
         Host::with_initial_config(config_expecting(3), &founded_by([LOCAL, PEER_B, PEER_C]));
+    assert_eq!(host.decision(), "bootstrap");
 
     host.machine.handle_fault(
         Reason::Fault {
@@ -177,11 +163,13 @@ fn fault_withholds_bootstrap_decision_from_founder() {
     );
 }
 
-/// A quarantine is a fault of the kind `NotAdmitted`. It hides the reasons that a lone host otherwise gives, such as
-/// `too_few_servers`.
+/// An agent is quarantined if its state may be a copy. That fault is recognised by its kind, `NotAdmitted`, so the
+/// text here is arbitrary.
 #[test]
 fn quarantine_is_the_only_reason_whatever_its_wording() {
     let mut host = Host::new(config_expecting(3));
+    assert_eq!(host.reasons(), ["too_few_servers", "no_seeds"]);
+
     let fault = Reason::NotAdmitted {
         why: "a copy".to_owned(),
         remedy: String::new(),
@@ -309,9 +297,8 @@ fn duplicate_id_is_conflict_and_blocks_voting() {
     assert_eq!(refusal_in(&sent), Some(Refusal::Fault));
 }
 
-#[test]
-fn messages_and_record_round_trip() {
-    // Fill the record with a start history, a report, two clusters and a directive.
+/// Returns a host whose record has a start history, a report, two clusters and a directive.
+fn host_with_populated_record() -> Host {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
     host.server_requests_start(empty_server("first"));
@@ -328,6 +315,12 @@ fn messages_and_record_round_trip() {
         .resolve(cluster.id(), anonymous_author(), host.now)
         .unwrap();
     host.save_and_send();
+    host
+}
+
+#[test]
+fn record_round_trips_as_json_and_rejects_unknown_fields() {
+    let host = host_with_populated_record();
 
     // The record is stored as JSON, apart from the directive scope (`words`), which is a setting.
     let json = serde_json::to_string(&host.disk).unwrap();
@@ -345,8 +338,11 @@ fn messages_and_record_round_trip() {
         serde_json::from_str::<BootstrapRecord>(&newer).is_err(),
         "an unknown field must not be dropped silently"
     );
+}
 
-    // Messages are sent as CBOR.
+#[test]
+fn ballot_and_state_messages_round_trip_as_cbor() {
+    let host = host_with_populated_record();
     let named: BTreeSet<NodeId> = (0..3).map(id).collect();
     let ballot = Ballot {
         round: 5,
@@ -404,17 +400,20 @@ fn ignores_message_for_other_cluster_name() {
     );
 }
 
-/// A healthy host reacts to a peer's announcement of new state by requesting that state. One with a fault sends
-/// nothing.
 #[test]
 fn does_not_request_announced_state_during_fault() {
-    let mut host = Host::new(config_expecting(3));
-    host.machine.handle_fault(Reason::OldRecord, host.now);
+    let mut healthy = Host::new(config_expecting(3));
+    let mut faulty = Host::new(config_expecting(3));
+    faulty.machine.handle_fault(Reason::OldRecord, faulty.now);
+    let announcement = message_with(config_push(&founded_by([LOCAL, PEER_B, PEER_C])));
 
-    let known = message_with(config_push(&founded_by([LOCAL, PEER_B, PEER_C])));
-    host.machine.handle_message(id(PEER_B), &known, host.now);
+    for host in [&mut healthy, &mut faulty] {
+        host.machine
+            .handle_message(id(PEER_B), &announcement, host.now);
+    }
 
-    assert_eq!(host.save_and_send(), []);
+    assert!(matches!(healthy.save_and_send()[..], [(_, Body::Ask(_))]));
+    assert_eq!(faulty.save_and_send(), []);
 }
 
 /// `afresh` returns the node's record under a new id, or `None` if the node must keep its id.
@@ -433,35 +432,37 @@ fn duplicate_id_takes_precedence_over_rival_cluster() {
     let own = founded_by([LOCAL, PEER_B, PEER_C]);
     let rival = founded_in(Round(2), [PEER_D, PEER_E, PEER_F]);
 
-    // The address of another process that uses this node's id.
-    let duplicate = Some("10.0.0.9:7946".parse().unwrap());
+    let addr = "10.0.0.9:7946".parse().unwrap();
     let mut host = Host::with_initial_config(config_expecting(3), &own);
 
-    // The server is told to bootstrap `own`. The host then stays with that cluster, and only warns of a rival.
+    // Once its server has fetched the decision to bootstrap, the host only warns of a rival.
     host.server_asks_for_decision(no_server_id);
     host.save_and_send();
     host.receive(PEER_E, config_push(&rival));
+    assert_eq!(host.decision(), "bootstrap");
+    assert!(matches!(
+        host.machine.remarks(),
+        [Reason::TwoClusters { .. }, ..]
+    ));
 
+    // Another process, at `addr`, uses this node's id.
     host.set_peer_view(PeerView {
-        duplicate,
+        duplicate: Some(addr),
         ..view_with_peers(2)
     });
 
     let Decision::Conflict(conflict) = host.machine.decision() else {
         panic!("{:?}", host.machine.decision())
     };
-    assert_eq!(
-        conflict.clusters,
-        [own.id()],
-        "the conflict is about the duplicate id; one about the rival would list both clusters"
-    );
+    assert_eq!(conflict.reasons, [Reason::DuplicateId { addr }]);
+    assert_eq!(conflict.clusters, [own.id()], "the rival is not listed");
 }
 
 #[test]
 fn duplicate_id_takes_precedence_over_pending_override() {
     let own = founded_by([LOCAL, PEER_B, PEER_C]);
     let rival = founded_in(Round(2), [PEER_D, PEER_E, PEER_F]);
-    let duplicate = Some("10.0.0.9:7946".parse().unwrap());
+    let addr = "10.0.0.9:7946".parse().unwrap();
     let mut host = Host::new(config_expecting(3));
     host.set_peer_view(view_with_peers(4));
 
@@ -479,19 +480,22 @@ fn duplicate_id_takes_precedence_over_pending_override() {
     };
     let [
         Reason::OverridePending {
-            others, missing, ..
+            others: accepted_by,
+            missing,
+            ..
         },
     ] = &reasons[..]
     else {
         panic!("{reasons:?}")
     };
     assert_eq!(
-        &others.0[..],
+        &accepted_by.0[..],
         &[id(LOCAL)][..],
         "only this host has accepted"
     );
     assert_eq!(missing.0.len(), 1, "the other founder has not accepted");
 
+    // Two rival clusters would normally be a conflict.
     host.receive(PEER_E, config_push(&own));
     host.receive(PEER_E, config_push(&rival));
     assert_eq!(
@@ -502,10 +506,13 @@ fn duplicate_id_takes_precedence_over_pending_override() {
 
     // Another process uses this node's id. Unlike the two clusters, that turns the wait into a conflict.
     host.set_peer_view(PeerView {
-        duplicate,
+        duplicate: Some(addr),
         ..view_with_peers(4)
     });
-    assert_eq!(host.decision(), "conflict");
+    let Decision::Conflict(conflict) = host.machine.decision() else {
+        panic!("{:?}", host.machine.decision())
+    };
+    assert_eq!(conflict.reasons[0], Reason::DuplicateId { addr });
 }
 
 #[test]
@@ -638,4 +645,38 @@ fn cluster_id_keeps_its_bytes_and_is_displayed_with_length_of_uuid() {
 
     assert_eq!(id.as_bytes(), &[7; 16]);
     assert_eq!(id.to_string().len(), 36);
+}
+
+#[test]
+fn node_cannot_take_new_id_after_voting() {
+    let can_take_new_id = |host: &Host| host.disk.afresh(key(NEW_IDENTITY)).is_some();
+    let mut host = Host::new(config_expecting(3));
+    assert!(can_take_new_id(&host));
+
+    host.receive(PEER_B, Body::Prepare(prepare(Round(1))));
+
+    assert!(host.machine.has_voted());
+    assert!(!can_take_new_id(&host));
+}
+
+/// A node that has voted finds several reasons in turn to distrust its stored votes.
+#[test]
+fn copied_key_takes_precedence_over_rollback_as_reason_to_wait() {
+    let mut host = Host::new(config_expecting(3));
+    host.receive(PEER_B, Body::Prepare(prepare(Round(1))));
+
+    for (finding, expected_reason) in [
+        (UntrustedRecord::RolledBack, "record_rolled_back"),
+        (UntrustedRecord::Copied, "key_was_copied"),
+        (UntrustedRecord::RolledBack, "key_was_copied"),
+    ] {
+        host.machine.doubt(finding, host.now);
+        host.save_and_send();
+
+        let reasons = host.reasons();
+        assert!(
+            reasons.contains(&expected_reason),
+            "{expected_reason}: {reasons:?}"
+        );
+    }
 }

@@ -191,7 +191,8 @@ mod tests {
             addr: addr(2),
             listed: Some((Duration::from_secs(61).into(), by)),
         };
-        let text = "10.0.0.2:1 (silent for 1 min, listed by dns and by file), which never answered";
+        let seed_text =
+            "10.0.0.2:1 (silent for 1 min, listed by dns and by file), which never answered";
         let summary = |servers: u8| ElectorateSummary {
             servers: (1..=servers)
                 .map(|server| (format!("n{server}"), addr(server)))
@@ -206,14 +207,20 @@ mod tests {
         };
 
         let all = format!(
-            "n1 at 10.0.0.1:1; {text}; 10.0.0.3:1 (listed at another agent), which never answered"
+            "n1 at 10.0.0.1:1; {seed_text}; 10.0.0.3:1 (listed at another agent), which never answered"
         );
         assert_eq!(summary(1).to_string(), all);
 
-        // Sixteen entries fit. A longer summary is cut, and puts the two silent addresses first.
-        assert!(summary(14).to_string().ends_with("which never answered"));
-        let truncated = summary(15).to_string();
-        assert!(truncated.starts_with(text), "{truncated}");
+        // A summary that is too long is cut, and puts the silent addresses first.
+        let silent_addresses = 2;
+        let servers_that_fit = u8::try_from(MAX_SERVERS_SHOWN - silent_addresses).unwrap();
+        assert!(
+            summary(servers_that_fit)
+                .to_string()
+                .ends_with("which never answered")
+        );
+        let truncated = summary(servers_that_fit + 1).to_string();
+        assert!(truncated.starts_with(seed_text), "{truncated}");
         assert!(truncated.ends_with("; and 1 more"), "{truncated}");
     }
 

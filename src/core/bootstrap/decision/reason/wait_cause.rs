@@ -216,6 +216,8 @@ mod tests {
         }
     }
 
+    /// These causes share one reason code, so a reason's cause is recognised from its sentence. The leader can supply
+    /// free text as a reason, which must not be mistaken for one of them.
     #[test]
     fn each_cause_is_recognised_and_the_leader_cannot_imitate_it() {
         let cluster_id = "62561a31-11e1-d629-f1b5-a5b7a7bc0a3b".parse().unwrap();
@@ -224,10 +226,9 @@ mod tests {
             assert_eq!(reason.code(), "not_admitted", "{cause:?}");
             assert_eq!(reason.cause(), cause.code, "{cause:?}");
 
-            // The same words, sent by the leader as free text, get only the generic cause.
-            let quoted =
+            let same_text_from_leader =
                 AdmissionDelay::Other(reason.sentence(), reason.remedy()).reason(cluster_id);
-            assert_eq!(quoted.cause(), "not_admitted", "{cause:?}");
+            assert_eq!(same_text_from_leader.cause(), "not_admitted", "{cause:?}");
         }
     }
 }

@@ -10,6 +10,8 @@ use crate::bootstrap::{
 // The number of servers that the instance under test counts.
 const THREE_SERVERS: usize = 3;
 const FOUR_SERVERS: usize = 4;
+/// The largest number of servers that a ballot may count.
+const SERVER_LIMIT: usize = 5;
 
 /// Runs `act` as server 0, which counts the first `servers` servers as participants.
 fn run_as_server_0<R>(
@@ -17,15 +19,17 @@ fn run_as_server_0<R>(
     servers: usize,
     act: impl FnOnce(&mut PaxosInstance, &Participation<'_>) -> R,
 ) -> R {
-    let (founder, name, counted, expectation) =
-        (founder(0), name(), electorate_of(servers), terms());
+    let founder = founder(0);
+    let name = name();
+    let counted = electorate_of(servers);
+    let expectation = terms();
     let part = Participation {
         cluster_name: &name,
         terms: Ok(&expectation),
         founder: &founder,
         zone: None,
         electorate: &counted,
-        server_limit: Some(5),
+        server_limit: Some(SERVER_LIMIT),
     };
     act(paxos, &part)
 }
@@ -78,19 +82,21 @@ fn ignores_ballot_request_not_sent_by_its_proposer() {
 #[test]
 fn ballot_ends_when_proposer_exceeds_server_limit() {
     let highest_round_seen = 0;
-    // `run_as_server_0` sets this limit. Its second argument is the number of servers that the proposer knows.
-    let server_limit = 5;
+
     let mut paxos = PaxosInstance::new(BootstrapRecord::blank(key(0)));
     run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, part| {
         paxos.start_round(highest_round_seen, part)
     })
     .unwrap();
 
-    // `relax` serves only as a step that counts the servers again. `round` is the running ballot.
-    run_as_server_0(&mut paxos, server_limit, PaxosInstance::relax);
-    assert!(paxos.round().is_some());
+    let step_with_known_servers = |paxos: &mut PaxosInstance, servers: usize| {
+        run_as_server_0(paxos, servers, PaxosInstance::relax);
+    };
 
-    run_as_server_0(&mut paxos, server_limit + 1, PaxosInstance::relax);
+    step_with_known_servers(&mut paxos, SERVER_LIMIT);
+    assert!(paxos.round().is_some(), "the ballot still runs");
+
+    step_with_known_servers(&mut paxos, SERVER_LIMIT + 1);
     assert!(paxos.round().is_none());
     assert!(paxos.oversized_electorate().is_some());
 }
@@ -203,36 +209,45 @@ fn ignores_promise_from_outside_electorate() {
     assert!(!round.has_responded(id(outsider)));
 }
 
+/// Every directive is numbered per node. Only those about clusters overrule each other, so only they record which
+/// others they have seen.
 #[test]
 fn directive_gets_next_sequence_number_and_causal_history_if_it_is_about_clusters() {
     let retire_cluster = |cluster| DirectiveAction::Over([cluster; 16].into());
     let mut record =
         BootstrapRecord::blank(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere);
-    let other = Directive {
+    let peer_directive = Directive {
         said: retire_cluster(5),
         node: id(1),
         number: 9,
         seen: BTreeSet::new(),
         by: Author::default(),
     };
-    record.knowledge.words.insert(other.id(), signed(1, other));
+    let peer_directive_id = peer_directive.id();
+    record
+        .knowledge
+        .words
+        .insert(peer_directive_id, signed(1, peer_directive));
     let mut paxos = PaxosInstance::new(record);
 
     paxos.issue_directive(retire_cluster(6), Author::default());
     paxos.issue_directive(DirectiveAction::GoneId(id(8)), Author::default());
     paxos.issue_directive(retire_cluster(7), Author::default());
 
-    let own = paxos
-        .replicated_state()
-        .words
-        .values()
-        .filter(|directive| directive.node == id(0));
-    let mut own: Vec<_> = own
-        .map(|directive| (directive.number, directive.seen.len()))
+    let directives = paxos.replicated_state().words.values();
+    let mut own: Vec<_> = directives
+        .filter(|directive| directive.node == id(0))
         .collect();
-    own.sort_unstable();
-    // The first has seen the peer's directive, the second is about a node, and the third has also seen the first.
-    assert_eq!(own, [(1, 1), (2, 0), (3, 2)]);
+    own.sort_by_key(|directive| directive.number);
+    let numbers: Vec<_> = own.iter().map(|directive| directive.number).collect();
+    assert_eq!(numbers, [1, 2, 3], "the peer's number does not matter");
+
+    let [first, about_node, last] = own[..] else {
+        panic!("{numbers:?}")
+    };
+    assert_eq!(first.seen, BTreeSet::from([peer_directive_id]));
+    assert_eq!(about_node.seen, BTreeSet::new());
+    assert_eq!(last.seen, BTreeSet::from([peer_directive_id, first.id()]));
 }
 
 /// Peers can hold a newer report than the node itself if its state was restored from a backup or its last write was
