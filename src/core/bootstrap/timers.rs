@@ -583,25 +583,30 @@ mod tests {
     fn syncs_with_each_peer_at_most_once_per_two_retry_intervals() {
         let (mut timers, now) = timers_of_server(0);
         let next_allowed = now + 2 * TIMING.retry;
-        let try_sync: fn(&mut BootstrapTimers, Instant) -> bool = |timers, now| {
-            !timers
-                .select_sync_peers([id(1)].into_iter(), Role::Server, now)
-                .is_empty()
-        };
-        let record_sync: fn(&mut BootstrapTimers, Instant) -> bool = |timers, now| {
-            timers.record_synced(&[id(1)], now);
-            true
+        let peer = id(1);
+        let start_due_syncs = |timers: &mut BootstrapTimers, at: Instant| {
+            timers.select_sync_peers([peer].into_iter(), Role::Server, at)
         };
 
-        for (case, sync) in [("we sync", try_sync), ("the peer syncs", record_sync)] {
+        for peer_initiates in [false, true] {
+            let case = format!("peer initiates: {peer_initiates}");
             timers.sync.last_synced.clear();
             timers.clear_deadline();
 
-            assert!(sync(&mut timers, now), "{case}");
+            // The first sync takes place at `now`.
+            if peer_initiates {
+                timers.record_synced(&[peer], now);
+            } else {
+                assert_eq!(start_due_syncs(&mut timers, now), [peer]);
+            }
 
-            assert!(!try_sync(&mut timers, next_allowed - ONE_MS), "{case}");
+            assert_eq!(
+                start_due_syncs(&mut timers, next_allowed - ONE_MS),
+                [],
+                "{case}"
+            );
             assert_eq!(timers.next_deadline(), Some(next_allowed), "{case}");
-            assert!(try_sync(&mut timers, next_allowed), "{case}");
+            assert_eq!(start_due_syncs(&mut timers, next_allowed), [peer], "{case}");
         }
     }
 
@@ -644,12 +649,15 @@ mod tests {
     fn sync_sets_deadline_only_if_there_is_a_peer_to_sync_with() {
         let (mut timers, now) = timers_of_server(0);
 
-        for (peer, deadline) in [(Some(200), Some(now + 2 * TIMING.retry)), (None, None)] {
-            timers.clear_deadline();
+        let sync_interval = 2 * TIMING.retry;
+        let peer = id(200);
 
-            timers.select_sync_peers(peer.into_iter().map(id), Role::Server, now);
+        timers.clear_deadline();
+        timers.select_sync_peers([peer].into_iter(), Role::Server, now);
+        assert_eq!(timers.next_deadline(), Some(now + sync_interval));
 
-            assert_eq!(timers.next_deadline(), deadline, "peer {peer:?}");
-        }
+        timers.clear_deadline();
+        timers.select_sync_peers(std::iter::empty(), Role::Server, now);
+        assert_eq!(timers.next_deadline(), None);
     }
 }

@@ -200,7 +200,7 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ),
         (
             "so it cannot set the voter list",
-            Test("operator_voter_list_supersedes_all_earlier_reports"),
+            Test("operator_voter_list_is_refused_on_host_that_is_neither_founder_nor_voter"),
         ),
         (
             "if that peer is gone or unrelated",

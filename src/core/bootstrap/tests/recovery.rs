@@ -18,14 +18,31 @@ enum Step {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mutant {
     /// Injected bug: the request is not stored.
-    Forgets,
+    ForgetsRequest,
     /// Injected bug: a stored request is issued again without any check.
-    Reissues,
+    ReissuesRequestUnchecked,
 }
 
-/// The server is told to recover exactly if the request is open and the agent has waited for its peers since it
-/// restarted. A cancelled request leaves the previous voters in effect.
-fn invariant_holds(trace: [Step; 3], mutant: Option<Mutant>) -> bool {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Request {
+    Open,
+    Completed,
+    Cancelled,
+}
+
+/// The situation after one step of a trace.
+struct State {
+    /// What the steps so far have done to the request.
+    request: Request,
+    /// True from a restart until the next `Step::Wait`.
+    has_just_restarted: bool,
+    /// Whether the agent's decision orders its server to restart as the only voter.
+    agent_orders_recovery: bool,
+    agent_voter_count: usize,
+}
+
+/// Runs `voters recover` on one of three voters, then the trace. Returns the state after each step.
+fn request_recovery_then_run(trace: [Step; 3], mutant: Option<Mutant>) -> Vec<State> {
     let initial_config = founded_by([LOCAL, PEER_B, PEER_C]);
     let cluster = initial_config.id();
     let mut host = Host::with_initial_config(config_expecting(3), &initial_config);
@@ -38,9 +55,9 @@ fn invariant_holds(trace: [Step; 3], mutant: Option<Mutant>) -> bool {
     host.save_and_send();
     let request = host.machine.pending_recovery().unwrap();
 
-    let mut is_open = true;
-    let mut is_held = false;
-    let mut voters = 1;
+    let mut status = Request::Open;
+    let mut has_just_restarted = false;
+    let mut states = Vec::new();
     for step in trace {
         match step {
             Step::Restart | Step::RestartAfterExpiry => {
@@ -49,16 +66,18 @@ fn invariant_holds(trace: [Step; 3], mutant: Option<Mutant>) -> bool {
                     None => host
                         .machine
                         .restore_recovery(request, step != Step::Restart, host.now),
-                    Some(Mutant::Reissues) => host.machine.recover(cluster, host.now).unwrap(),
-                    Some(Mutant::Forgets) => {}
+                    Some(Mutant::ReissuesRequestUnchecked) => {
+                        host.machine.recover(cluster, host.now).unwrap()
+                    }
+                    Some(Mutant::ForgetsRequest) => {}
                 }
-                is_held = true;
+                has_just_restarted = true;
             }
             Step::Wait => {
                 host.wait(30 * SECOND);
-                is_held = false;
+                has_just_restarted = false;
             }
-            Step::Recovered if !is_open => {}
+            Step::Recovered if status != Request::Open => {}
             Step::Recovered => {
                 host.server_reports_cluster(&cluster_report(
                     cluster,
@@ -66,7 +85,7 @@ fn invariant_holds(trace: [Step; 3], mutant: Option<Mutant>) -> bool {
                     &[VoterRef::Id(id(LOCAL))],
                 ))
                 .unwrap();
-                is_open = false;
+                status = Request::Completed;
             }
             Step::MajorityReturnsAtSameIndex => {
                 let heard = Some(ReportRef {
@@ -92,14 +111,13 @@ fn invariant_holds(trace: [Step; 3], mutant: Option<Mutant>) -> bool {
         }
         host.save_and_send();
 
-        if is_open
+        if status == Request::Open
             && matches!(
                 step,
                 Step::RestartAfterExpiry | Step::MajorityReturns | Step::MajorityReturnsAtSameIndex
             )
         {
-            is_open = false;
-            voters = 3;
+            status = Request::Cancelled;
         }
 
         let recovers = host
@@ -107,16 +125,17 @@ fn invariant_holds(trace: [Step; 3], mutant: Option<Mutant>) -> bool {
             .decision()
             .group()
             .is_some_and(|group| group.recovers);
-        if recovers != (is_open && !is_held)
-            || host.machine.cluster().unwrap().voters.len() != voters
-        {
-            return false;
-        }
+        states.push(State {
+            request: status,
+            has_just_restarted,
+            agent_orders_recovery: recovers,
+            agent_voter_count: host.machine.cluster().unwrap().voters.len(),
+        });
     }
-    true
+    states
 }
 
-fn find_violation(mutant: Option<Mutant>) -> Option<[Step; 3]> {
+fn all_traces_of_three_steps() -> Vec<[Step; 3]> {
     let steps = [
         Step::Restart,
         Step::RestartAfterExpiry,
@@ -126,29 +145,47 @@ fn find_violation(mutant: Option<Mutant>) -> Option<[Step; 3]> {
         Step::MajorityReturnsAtSameIndex,
     ];
     let traces = steps.map(|first| steps.map(|second| steps.map(|third| [first, second, third])));
-    traces
-        .as_flattened()
-        .as_flattened()
-        .iter()
-        .copied()
-        .find(|trace| !invariant_holds(*trace, mutant))
+    traces.as_flattened().as_flattened().to_vec()
 }
 
-/// After `voters recover`, runs every sequence of three events: restarts, waits, the recovery itself and the return of
-/// the lost majority. The server must be told to recover exactly while the request is open and the agent has waited for
-/// its peers since it restarted.
+/// An operator runs `voters recover` on one of three voters, to make it the only one. Each later step restarts the
+/// agent, waits 30 seconds, completes the recovery, or cancels it through expiry or the return of the other voters.
 #[test]
 fn stored_recovery_takes_effect_once_and_never_after_the_majority_returns() {
     let no_mutant = None;
 
-    assert_eq!(find_violation(no_mutant), None);
+    for trace in all_traces_of_three_steps() {
+        for state in request_recovery_then_run(trace, no_mutant) {
+            // A restarted agent first waits for its peers, which may have returned.
+            let must_recover = state.request == Request::Open && !state.has_just_restarted;
+            assert_eq!(state.agent_orders_recovery, must_recover, "{trace:?}");
+
+            let expected_voter_count = match state.request {
+                Request::Open | Request::Completed => 1,
+                Request::Cancelled => 3,
+            };
+            assert_eq!(state.agent_voter_count, expected_voter_count, "{trace:?}");
+        }
+    }
 }
 
-/// The model check must fail for an agent that forgets a `voters recover` request when it restarts, and for one that
-/// issues it again unchecked.
+/// The model check's traces must expose two injected bugs in how a restarted agent treats a stored `voters recover`
+/// request.
 #[test]
 fn each_mutant_is_caught() {
-    for mutant in [Mutant::Forgets, Mutant::Reissues] {
-        assert!(find_violation(Some(mutant)).is_some(), "{mutant:?}");
-    }
+    let states_with = |mutant: Mutant| {
+        all_traces_of_three_steps()
+            .into_iter()
+            .flat_map(move |trace| request_recovery_then_run(trace, Some(mutant)))
+    };
+
+    let ignores_open_request = states_with(Mutant::ForgetsRequest)
+        .filter(|state| state.request == Request::Open && !state.has_just_restarted)
+        .any(|state| !state.agent_orders_recovery);
+    assert!(ignores_open_request);
+
+    let acts_on_closed_request = states_with(Mutant::ReissuesRequestUnchecked)
+        .filter(|state| state.request != Request::Open)
+        .any(|state| state.agent_orders_recovery);
+    assert!(acts_on_closed_request);
 }

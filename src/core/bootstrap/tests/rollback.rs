@@ -12,7 +12,7 @@ fn data_with_counter(starts: u64) -> ServerReport {
 }
 
 /// Returns a voter of an established cluster of three, whose server was last started with counter 5.
-fn established_voter() -> (Host, ClusterId) {
+fn established_voter_of_three() -> (Host, ClusterId) {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
     host.server_requests_start(data_with_counter(5));
@@ -32,16 +32,25 @@ fn rebooted(disk: &BootstrapRecord) -> Host {
 /// After a reboot, the rollback guard holds a voter back until another voter's agent confirms that its state is
 /// current.
 #[test]
-fn guard_names_missing_voters_and_retries_them_at_any_address() {
-    let (before, _) = established_voter();
-    let mut host = rebooted(&before.disk);
+fn guard_names_the_other_two_voters_and_needs_one_of_them() {
+    let (before, _) = established_voter_of_three();
+    let host = rebooted(&before.disk);
     let message = host.machine.decision().reasons()[0].to_string();
     assert!(
         message.contains("1 more of these voters' agents (b, c) to confirm"),
         "{message}"
     );
+}
 
-    // One voter appears at a new address. It is asked although it advertises the same state as the host.
+/// After a reboot, the rollback guard holds one of three voters back until another confirms that its state is current.
+#[test]
+fn guard_asks_voter_at_new_address_and_opens_on_its_answer() {
+    let (before, _) = established_voter_of_three();
+    let mut host = rebooted(&before.disk);
+    assert_eq!(host.decision(), "wait");
+
+    // `PEER_B` appears with another machine's addresses. It advertises the same state digest (`knowledge`) as the host,
+    // so only the guard has a reason to ask for its state.
     let mut view = view_with_peers(1);
     let peer = view.nodes.get_mut(&id(PEER_B)).unwrap();
     let other_machine = founder(8);
@@ -73,73 +82,92 @@ fn guard_names_missing_voters_and_retries_them_at_any_address() {
     assert_eq!(host.decision(), "resume", "an open guard stays open");
 }
 
-/// `PEER_B` has returned too. Returns the second in which the local server may start, if `PEER_C`, which has been
-/// recovered, comes into contact in the second `contact`.
-fn second_at_which_voter_resumes(contact: u32, running: Option<NodeId>) -> Option<u32> {
-    let (before, cluster) = established_voter();
-    let mut host = Host::restarted(
-        Config {
-            entry: ServerJoinMethod::Admitted,
-            ..config_expecting(3)
-        },
-        before.disk,
-    );
+/// Reboots a voter of three whose server joins by admission. `PEER_B`'s agent is in contact, and `PEER_C`'s is not.
+fn voter_rebooted_with_peer_b(running_servers: &[NodeId]) -> (Host, ClusterId) {
+    let (before, cluster) = established_voter_of_three();
+    let config = Config {
+        entry: ServerJoinMethod::Admitted,
+        ..config_expecting(3)
+    };
+    let mut host = Host::restarted(config, before.disk);
     host.server_reports(data_with_counter(5));
-    host.machine.set_running_servers(running.into_iter());
+    host.machine
+        .set_running_servers(running_servers.iter().copied());
     host.set_peer_view(view_with_peers(1));
-    let mut recovered = voter_list(cluster, Index(9), [PEER_C]);
-    recovered.generation = recovered.generation.next(&recovered.voters);
-
-    for second in 1..30 {
-        for (_, body) in host
-            .wait(SECOND)
-            .into_iter()
-            .filter(|(to, _)| *to == id(PEER_B))
-        {
-            if let Body::Ask(number) = body {
-                let response = ReplicatedStateResponse {
-                    number,
-                    knowledge: ReplicatedState::default(),
-                };
-                host.receive(PEER_B, Body::Answer(Box::new(response)));
-            }
-        }
-        if second == contact {
-            host.receive_voter_list(PEER_C, ReportNumber(1), recovered.clone());
-        }
-        if host.decision() == "resume" {
-            return Some(second);
-        }
-    }
-    None
+    (host, cluster)
 }
 
-/// Two of three voters return after an operator has recovered the cluster on the third. They look for it for 20 seconds
-/// before they resume the old cluster, unless one of their servers is already running.
+/// Lets a second pass. `PEER_B` answers each state request, and knows of nothing newer.
+fn wait_one_second_with_peer_b_answering(host: &mut Host) {
+    for (to, body) in host.wait(SECOND) {
+        if to == id(PEER_B)
+            && let Body::Ask(number) = body
+        {
+            let response = ReplicatedStateResponse {
+                number,
+                knowledge: ReplicatedState::default(),
+            };
+            host.receive(PEER_B, Body::Answer(Box::new(response)));
+        }
+    }
+}
+
+/// Two of three voters return. An operator may have recovered the cluster on the third meanwhile, so they look for it
+/// before they resume the old cluster.
 #[test]
 fn returning_majority_looks_for_a_recovered_cluster_for_a_limited_time() {
     const SEARCH_SECONDS: u32 = 20;
-    const NEVER: u32 = u32::MAX;
-    let no_running_server = None;
+    let no_running_servers = [];
+    let (mut host, _) = voter_rebooted_with_peer_b(&no_running_servers);
 
-    // If the recovered voter is found during the search, the local voter never resumes the old cluster.
-    for found_at in 1..SEARCH_SECONDS {
-        let resumed_at = second_at_which_voter_resumes(found_at, no_running_server);
-        assert_eq!(resumed_at, None, "recovered voter found at {found_at} s");
+    for second in 1..SEARCH_SECONDS {
+        wait_one_second_with_peer_b_answering(&mut host);
+        assert_ne!(host.decision(), "resume", "after {second} s");
     }
 
-    let resumed_at = second_at_which_voter_resumes(NEVER, no_running_server);
-    assert_eq!(resumed_at, Some(SEARCH_SECONDS));
+    wait_one_second_with_peer_b_answering(&mut host);
+    assert_eq!(host.decision(), "resume");
+}
 
-    // The other returning server is running, so the local voter resumes at once, before it finds the recovered one.
-    let found_at = 8;
-    let running_server = Some(id(PEER_B));
-    let resumed_at = second_at_which_voter_resumes(found_at, running_server);
-    assert_eq!(
-        resumed_at,
-        Some(1),
-        "without the search, the old cluster resumes"
-    );
+/// Two of three voters return, and look for the third (`PEER_C`) before they resume. An operator has made it the only
+/// voter meanwhile, so resuming would split the cluster.
+#[test]
+fn returning_majority_that_finds_a_recovered_cluster_does_not_resume() {
+    const SEARCH_SECONDS: u32 = 20;
+    let no_running_servers = [];
+
+    for found_at in 1..SEARCH_SECONDS {
+        let (mut host, cluster) = voter_rebooted_with_peer_b(&no_running_servers);
+
+        // A recovery starts a new generation of voter lists, which supersedes the old one.
+        let mut recovered = voter_list(cluster, Index(9), [PEER_C]);
+        recovered.generation = recovered.generation.next(&recovered.voters);
+
+        for second in 1..SEARCH_SECONDS + 10 {
+            wait_one_second_with_peer_b_answering(&mut host);
+            if second == found_at {
+                host.receive_voter_list(PEER_C, ReportNumber(1), recovered.clone());
+            }
+
+            assert_ne!(
+                host.decision(),
+                "resume",
+                "after {second} s, found at {found_at} s"
+            );
+        }
+    }
+}
+
+/// Two returning voters normally look for the third for 20 seconds, in case an operator has recovered the cluster
+/// there.
+#[test]
+fn returning_voter_resumes_at_once_if_another_server_is_running() {
+    let running_servers = [id(PEER_B)];
+    let (mut host, _) = voter_rebooted_with_peer_b(&running_servers);
+
+    wait_one_second_with_peer_b_answering(&mut host);
+
+    assert_eq!(host.decision(), "resume");
 }
 
 /// After a reboot, the rollback guard holds a voter back until a peer confirms its state. Each of these events releases
@@ -148,7 +176,7 @@ fn returning_majority_looks_for_a_recovered_cluster_for_a_limited_time() {
 fn running_server_or_operator_command_opens_guard() {
     type OpenGuard = fn(&mut Host, ClusterId);
 
-    let (before, cluster) = established_voter();
+    let (before, cluster) = established_voter_of_three();
     let ways: [(&str, OpenGuard); 3] = [
         ("the server is running", |host, cluster| {
             host.server_reports_cluster(&cluster_report(cluster, Index(1), &[]))
@@ -181,13 +209,21 @@ fn running_server_or_operator_command_opens_guard() {
 /// The published counter must survive, so that peers can reveal a rollback.
 #[test]
 fn peers_keep_progress_counter_when_driver_report_omits_it() {
-    for driver_id in ["s", "redis:/a"] {
-        // The snapshot is taken at counter 5, before one more start.
-        let (mut host, _) = established_voter();
+    let launcher_id = "s";
+    let published_counter = |host: &Host| host.disk.own_data_claim().unwrap().starts;
+
+    for driver_id in [launcher_id, "redis:/a"] {
+        let (mut host, _) = established_voter_of_three();
+        assert_eq!(published_counter(&host), Some(5));
         let snapshot = host.disk.clone();
-        host.server_requests_start(data_with_counter(6));
-        host.server_reports(server_with_data(driver_id));
+
+        let launcher_report = data_with_counter(6);
+        let driver_report = server_with_data(driver_id);
+        assert_eq!(driver_report.starts, None);
+        host.server_requests_start(launcher_report);
+        host.server_reports(driver_report);
         host.save_and_send();
+        assert_eq!(published_counter(&host), Some(6), "{driver_id}");
 
         // The host is reverted to the snapshot, and a peer returns what the host last published.
         let mut reverted = Host::restarted(config_expecting(3), snapshot);
@@ -198,76 +234,61 @@ fn peers_keep_progress_counter_when_driver_report_omits_it() {
             "the server has not reported yet ({driver_id})"
         );
 
-        // The snapshot's data is recognised as old, which is possible only if the peer's copy still had counter 6.
-        for (starts, reasons) in [(5, &["server_state_old"][..]), (6, &[])] {
-            reverted.server_reports(data_with_counter(starts));
-            reverted.save_and_send();
-            assert_eq!(
-                reverted
-                    .machine
-                    .decision()
-                    .reasons()
-                    .iter()
-                    .map(Reason::code)
-                    .collect::<Vec<_>>(),
-                reasons,
-                "{driver_id}, counter {starts}"
-            );
-        }
+        // The snapshot's data is recognised as old, and only the latest data may start.
+        reverted.server_reports(data_with_counter(5));
+        reverted.save_and_send();
+        assert_eq!(reverted.reasons(), ["server_state_old"], "{driver_id}");
+
+        reverted.server_reports(data_with_counter(6));
+        reverted.save_and_send();
+        let reasons_to_wait = reverted.machine.decision().reasons().len();
+        assert_eq!(reasons_to_wait, 0, "{driver_id}");
     }
 }
 
-/// The local server is "s". A copy of this agent has published a higher start counter for server "t", which a newcomer
-/// also claims. If the newcomer is a voter, the counter is its own and the host resumes. Otherwise the host takes it as
-/// evidence of its own rollback, and waits.
+/// A peer returns a report that has this agent's signature, but that the agent does not remember. That normally means
+/// a rollback, so the agent adopts the report's server and start counter, and waits. If that server is another voter's,
+/// however, the report came from a clone of this agent on that voter's host.
 #[test]
 fn counter_of_a_voter_that_joined_later_is_not_adopted() {
     const NEWCOMER: usize = PEER_D;
+    let local_server = "s";
+    let newcomer_server = "t";
+    let newcomer_starts = 8;
+    let published_server = |host: &Host| host.disk.own_data_claim().unwrap().server_id.to_string();
 
-    for (voters, decision, published_server) in [
-        ([LOCAL, PEER_B, NEWCOMER], "resume", "s"),
-        ([LOCAL, PEER_B, PEER_C], "wait", "t"),
+    for (voters, expected_decision, expected_server) in [
+        ([LOCAL, PEER_B, NEWCOMER], "resume", local_server),
+        ([LOCAL, PEER_B, PEER_C], "wait", newcomer_server),
     ] {
-        let (mut host, cluster_id) = established_voter();
-        let claim = |ReportNumber(number): ReportNumber, starts| {
-            let server_id = server_with_data("t").server_id;
-            let holds = Some(ServerDataClaim {
-                server_id,
-                cluster_id,
-                starts: Some(starts),
-            });
-            Report {
-                number,
-                holds,
-                ..Report::default()
-            }
-        };
+        let (mut host, cluster_id) = established_voter_of_three();
+        assert_eq!(published_server(&host), local_server);
         host.receive_voter_list(
             PEER_B,
             ReportNumber(1),
             voter_list(cluster_id, Index(2), voters),
         );
+        let report_of_newcomer_server = |ReportNumber(number): ReportNumber, starts| Report {
+            number,
+            holds: Some(ServerDataClaim {
+                server_id: server_with_data(newcomer_server).server_id,
+                cluster_id,
+                starts: Some(starts),
+            }),
+            ..Report::default()
+        };
+        let newcomer_report = report_of_newcomer_server(ReportNumber(1), newcomer_starts);
+        host.receive(NEWCOMER, report_push(NEWCOMER, newcomer_report));
 
-        let starts = 8;
-        host.receive(
-            NEWCOMER,
-            report_push(NEWCOMER, claim(ReportNumber(1), starts)),
-        );
-        host.receive(
-            PEER_B,
-            report_push(LOCAL, claim(ReportNumber(100), starts + 1)),
-        );
+        let unknown_report = report_of_newcomer_server(ReportNumber(100), newcomer_starts + 1);
+        let signed_by_this_agent = report_push(LOCAL, unknown_report.clone());
+        host.receive(PEER_B, signed_by_this_agent);
 
-        assert_eq!(host.decision(), decision, "{voters:?}");
-        let own = host.disk.own_report().unwrap();
+        assert_eq!(host.decision(), expected_decision, "{voters:?}");
+        assert_eq!(published_server(&host), expected_server, "{voters:?}");
         assert!(
-            own.number > 100,
-            "the copy's report is superseded ({voters:?})"
-        );
-        assert_eq!(
-            own.holds.as_ref().unwrap().server_id.to_string(),
-            published_server,
-            "{voters:?}"
+            host.disk.own_report().unwrap().number > unknown_report.number,
+            "the unknown report is superseded ({voters:?})"
         );
     }
 }

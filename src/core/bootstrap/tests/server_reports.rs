@@ -37,8 +37,9 @@ fn voter_of_established_cluster_resumes_and_others_join() {
     host.save_and_send();
     assert_eq!(host.decision(), "resume");
 
-    // A newer list omits the local server, which has ordinal 1 and the endpoint 10.0.0.1:5001.
-    let voters = [VoterRef::Ordinal(2), VoterRef::Id(id(PEER_F))];
+    // A newer list omits the local server.
+    let peer_b = VoterRef::Ordinal(2);
+    let voters = [peer_b, VoterRef::Id(id(PEER_F))];
     host.server_reports_cluster(&cluster_report(cluster.id(), Index(7), &voters))
         .unwrap();
     host.save_and_send();
@@ -51,19 +52,29 @@ fn voter_of_established_cluster_resumes_and_others_join() {
     );
     assert_eq!(host.decision(), "join", "an older list changes nothing");
 
-    let endpoint = VoterRef::Endpoint("raft".parse().unwrap(), "10.0.0.1:5001".to_owned());
-    host.server_reports_cluster(&cluster_report(cluster.id(), Index(8), &[endpoint]))
+    // The newest list has the local server again, identified only by its Raft address.
+    let local_endpoint = VoterRef::Endpoint("raft".parse().unwrap(), "10.0.0.1:5001".to_owned());
+    host.server_reports_cluster(&cluster_report(cluster.id(), Index(8), &[local_endpoint]))
         .unwrap();
     host.save_and_send();
     assert_eq!(host.decision(), "resume", "it is named by its endpoint");
+}
 
-    // Only the ordinals 1 to 3 have been assigned.
+/// The three founders have the ordinals 1 to 3.
+#[test]
+fn rejects_voter_list_with_unassigned_ordinal() {
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+
+    // Listing a fourth server does not give it an ordinal.
+    let voters = [VoterRef::Ordinal(2), VoterRef::Id(id(PEER_F))];
+    host.server_reports_cluster(&cluster_report(cluster.id(), Index(7), &voters))
+        .unwrap();
+    host.save_and_send();
+
+    let report = cluster_report(cluster.id(), Index(9), &[VoterRef::Ordinal(4)]);
     assert_eq!(
-        host.server_reports_cluster(&cluster_report(
-            cluster.id(),
-            Index(9),
-            &[VoterRef::Ordinal(4)]
-        )),
+        host.server_reports_cluster(&report),
         Err(ReportRefused::NoSuchOrdinal(4))
     );
 }
@@ -220,6 +231,15 @@ fn restarted_with_other_seed(disk: &BootstrapRecord, now: Instant) -> Bootstrap 
     )
 }
 
+fn first_empty_data_probe(sent: &[(NodeId, Body)]) -> EmptyDataProbe {
+    for (_, body) in sent {
+        if let Body::Look(probe) = body {
+            return *probe;
+        }
+    }
+    panic!("no check request in {sent:?}")
+}
+
 /// A successful check that all founders are empty allows exactly one `bootstrap` response, and is then discarded.
 #[test]
 fn passed_empty_data_check_allows_exactly_one_bootstrap_response() {
@@ -227,7 +247,8 @@ fn passed_empty_data_check_allows_exactly_one_bootstrap_response() {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
     host.server_reports(empty_server("first"));
-    host.server_asks_for_decision(no_server_id);
+    let decision = host.server_asks_for_decision(no_server_id);
+    assert!(matches!(decision, Decision::Bootstrap(_)), "{decision:?}");
     host.save_and_send();
 
     // The server that was told to bootstrap comes back empty, with a new id.
@@ -240,26 +261,16 @@ fn passed_empty_data_check_allows_exactly_one_bootstrap_response() {
         "the server waits while the check runs"
     );
 
-    // The other founders answer two rounds of probes (`Look`) with "no data" (`Blank`).
+    // The check takes two rounds. In each, the other founders answer that they have no data and ask for no delay.
     let mut sent = host.save_and_send();
     for _round in 0..2 {
-        let as_probe = |(_, body): &(NodeId, Body)| {
-            if let Body::Look(probe) = body {
-                Some(*probe)
-            } else {
-                None
-            }
-        };
-        let probe = sent
-            .iter()
-            .find_map(as_probe)
-            .unwrap_or_else(|| panic!("no check request in {sent:?}"));
-        let blank = Body::Blank(EmptyDataProbe {
+        let probe = first_empty_data_probe(&sent);
+        let no_data = Body::Blank(EmptyDataProbe {
             holds: false,
             ..probe
         });
-        sent = host.receive(PEER_B, blank.clone());
-        sent.extend(host.receive(PEER_C, blank));
+        sent = host.receive(PEER_B, no_data.clone());
+        sent.extend(host.receive(PEER_C, no_data));
         sent.extend(host.wait(SECOND / 2));
     }
 
@@ -268,11 +279,10 @@ fn passed_empty_data_check_allows_exactly_one_bootstrap_response() {
     let decision = host.server_asks_for_decision(Some(&server_id));
     host.save_and_send();
     assert!(matches!(decision, Decision::Bootstrap(_)), "{decision:?}");
-    assert_eq!(
-        host.reasons(),
-        ["server_state_lost"],
-        "a second request would be told to wait for a new check"
-    );
+    assert_eq!(host.reasons(), ["server_state_lost"]);
+
+    let repeated = host.server_asks_for_decision(Some(&server_id));
+    assert!(matches!(repeated, Decision::Wait { .. }), "{repeated:?}");
 }
 
 #[test]
@@ -367,6 +377,37 @@ fn new_agent_with_data_of_voter_replaces_its_dead_agent() {
     assert_eq!(group.voters.len(), 3, "it is not a fourth voter");
 }
 
+/// The founder voted for a cluster of three, and now has `--bootstrap-expect 5`.
+#[test]
+fn founder_that_voted_bootstraps_although_its_settings_have_changed() {
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+
+    // The vote is known from the founder's signature on the configuration.
+    let mut signer = Host::new(config_expecting(5));
+    signer.receive(
+        PEER_B,
+        config_push_signed_by(&cluster, [LOCAL, PEER_B, PEER_C]),
+    );
+    assert_eq!(signer.decision(), "bootstrap");
+
+    // The vote is known only from the founder's own disk.
+    let vote = AcceptedProposal {
+        ballot: cluster.ballot(),
+        terms: three_founders(),
+        founding: cluster.clone(),
+    };
+    let disk = BootstrapRecord {
+        accepted: Some(vote),
+        ..BootstrapRecord::blank(key(LOCAL))
+    };
+    let mut non_signer = Host::restarted(config_expecting(5), disk);
+    non_signer.receive(
+        PEER_B,
+        config_push_signed_by(&cluster, [PEER_B, PEER_C, PEER_D]),
+    );
+    assert_eq!(non_signer.decision(), "bootstrap");
+}
+
 /// The founder did not vote for the configuration. Either it was unreachable and its `--bootstrap-expect` has since
 /// changed, or the signers are an attacker's identities.
 #[test]
@@ -386,55 +427,18 @@ fn founder_that_did_not_vote_bootstraps_only_if_settings_match() {
         "bootstrap"
     );
 
-    // In contrast, a founder that did vote bootstraps even though it now expects five servers.
-    assert_eq!(
-        Host::with_initial_config(config_expecting(5), &cluster).decision(),
-        "bootstrap",
-        "its own signature is in the certificate"
-    );
-
-    let expectation = three_founders();
-    let accepted = Some(AcceptedProposal {
-        ballot: cluster.ballot(),
-        terms: expectation,
-        founding: cluster.clone(),
-    });
-    let mut voted = Host::restarted(
-        config_expecting(5),
-        BootstrapRecord {
-            accepted,
-            ..BootstrapRecord::blank(key(LOCAL))
-        },
-    );
-    voted.receive(
-        PEER_B,
-        config_push_signed_by(&cluster, [PEER_B, PEER_C, PEER_D]),
-    );
-    assert_eq!(
-        voted.decision(),
-        "bootstrap",
-        "it accepted, although the certificate omits it"
-    );
-
     // With other settings it waits, until they are corrected or the operator gives up the cluster.
     for config in [
         config_expecting(1),
         config_expecting(5),
-        Config {
-            terms: None,
-            ..config_expecting(3)
-        },
+        config_without_expect(),
     ] {
         let case = format!("{:?}", config.terms);
         let mut host = host_that_did_not_vote(config);
         assert_eq!(host.reasons(), ["expect_mismatch"], "{case}");
 
-        // The fixture's settings expect three servers, which matches the cluster.
-        assert_eq!(
-            Host::restarted(fixture::config(LOCAL), host.disk.clone()).decision(),
-            "bootstrap",
-            "{case}"
-        );
+        let corrected = Host::restarted(config_expecting(3), host.disk.clone());
+        assert_eq!(corrected.decision(), "bootstrap", "{case}");
 
         host.machine
             .give_up(cluster.id(), anonymous_author(), host.now)
@@ -664,50 +668,55 @@ fn server_with_data_of_unknown_cluster_waits() {
     assert_eq!(host.reasons(), ["server_holds_data"]);
 }
 
-/// A start report is retried if the response was lost or the agent exited before responding. No server was started, so
-/// this is not data loss.
+/// A launcher retries its start request, with the same start counter, if the response was lost. No server was started,
+/// so its empty disk is not data loss.
 #[test]
 fn retried_start_request_is_not_treated_as_data_loss() {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
-    let empty_at_start = |number| ServerReport {
-        starts: Some(number),
-        once: true,
-        ..empty_server("s1")
+    let request = ServerReport {
+        starts: Some(7),
+        ..one_off(empty_server("s1"))
+    };
+    let restart_in_running_cluster = |host: Host| {
+        let mut host = Host::restarted(config_expecting(3), host.disk);
+        let voters = voter_list(cluster.id(), Index(1), [LOCAL, PEER_B, PEER_C]);
+        host.receive_voter_list(PEER_B, ReportNumber(1), voters);
+        host
     };
 
-    // A request with the same start counter is a retry. It is repeated before and after a restart, at which a peer's
-    // voter list establishes the cluster.
-    for established in [false, true] {
-        for _attempt in 0..2 {
-            let decision = host.server_requests_start(empty_at_start(7));
-            assert!(
-                matches!(decision, Decision::Bootstrap(_)),
-                "{established}: {decision:?}"
-            );
-            host.save_and_send();
-        }
-        host = Host::restarted(config_expecting(3), host.disk);
-        host.receive_voter_list(
-            PEER_B,
-            ReportNumber(1),
-            voter_list(cluster.id(), Index(1), [LOCAL, PEER_B, PEER_C]),
+    for attempt in ["first request", "retry"] {
+        let decision = host.server_requests_start(request.clone());
+        assert!(
+            matches!(decision, Decision::Bootstrap(_)),
+            "{attempt}: {decision:?}"
         );
+        host.save_and_send();
     }
 
-    host.server_reports(empty_at_start(7));
-    host.save_and_send();
-    assert_eq!(
-        host.reasons(),
-        ["server_state_lost"],
-        "a plain report is not a retried start request"
-    );
+    host = restart_in_running_cluster(host);
+    for attempt in ["retry after the restart", "further retry"] {
+        let decision = host.server_requests_start(request.clone());
+        assert!(
+            matches!(decision, Decision::Bootstrap(_)),
+            "{attempt}: {decision:?}"
+        );
+        host.save_and_send();
+    }
 
-    let decision = host.server_requests_start(empty_at_start(8));
-    assert!(
-        matches!(decision, Decision::Wait { .. }),
-        "another start: {decision:?}"
-    );
+    // In contrast, a report that requests no start is not a retry.
+    host = restart_in_running_cluster(host);
+    host.server_reports(request.clone());
+    host.save_and_send();
+    assert_eq!(host.reasons(), ["server_state_lost"]);
+
+    // Nor is a request with the next counter.
+    let next_start = ServerReport {
+        starts: Some(8),
+        ..request
+    };
+    let decision = host.server_requests_start(next_start);
+    assert!(matches!(decision, Decision::Wait { .. }), "{decision:?}");
 }
 
 #[test]
@@ -736,13 +745,7 @@ fn lower_start_counter_is_detected_as_restored_backup() {
     host.save_and_send();
     assert_eq!(host.reasons(), ["server_state_old"]);
     assert_eq!(
-        host.disk
-            .own_report()
-            .unwrap()
-            .holds
-            .as_ref()
-            .unwrap()
-            .starts,
+        host.disk.own_data_claim().unwrap().starts,
         Some(7),
         "the lower counter is not published"
     );
@@ -758,10 +761,8 @@ fn lower_start_counter_is_detected_as_restored_backup() {
 
     // A peer confirms the agent's own state, which a restarted voter needs before it can resume.
     restarted.pass_rollback_guard();
-    restarted.server_reports(ServerReport {
-        starts: None,
-        ..with_counter(0)
-    });
+    let without_counter = one_off(server_with_data("s1"));
+    restarted.server_reports(without_counter);
     restarted.save_and_send();
     assert_eq!(
         restarted.decision(),
@@ -777,7 +778,8 @@ fn lower_start_counter_is_detected_as_restored_backup() {
     let mut restored = Host::with_initial_config(config_expecting(3), &cluster);
     restored.server_reports(with_counter(6));
     restored.save_and_send();
-    restored.receive(PEER_B, full_state_push(&restarted));
+    let state_with_higher_counter = full_state_push(&restarted);
+    restored.receive(PEER_B, state_with_higher_counter);
     assert_eq!(restored.reasons(), ["server_state_old"]);
 }
 
@@ -802,93 +804,98 @@ fn one_off_empty_report_marks_server_as_waiting_until_timeout() {
     assert!(!host.machine.server_comes(host.now));
 }
 
-/// A peer asks (`Look`) whether the local server is empty (`Blank`). If a founder of the same cluster sets `holds`, the
-/// host also delays its server's start, so that the answer stays true.
+/// Returns a founder whose launcher is waiting to start an empty server.
+fn empty_founder_about_to_bootstrap(cluster: &InitialConfig) -> Host {
+    let mut host = Host::with_initial_config(config_expecting(3), cluster);
+    host.server_reports(one_off(empty_server("a")));
+    host.save_and_send();
+    host
+}
+
+/// A peer asks (`Look`) whether the local server is empty (`Blank`). A founder that sets `holds`, in a question or an
+/// answer, makes the host delay its server's start, so that the server stays empty during that founder's check.
 #[test]
 fn responds_to_empty_data_check_and_delays_local_start() {
-    const OUTSIDER: usize = PEER_F;
-    const HOLD: bool = true;
-    const EMPTY: bool = true;
-
-    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
-    let request = |cluster_id, holds| {
-        Body::Look(EmptyDataProbe {
-            cluster_id,
-            number: 7,
-            holds,
-        })
+    const FOUNDER: usize = PEER_B;
+    const NON_FOUNDER: usize = PEER_F;
+    let cluster = founded_by([LOCAL, FOUNDER, PEER_C]);
+    let with_hold = EmptyDataProbe {
+        cluster_id: cluster.id(),
+        number: 7,
+        holds: true,
     };
-    let waiting_host = || {
-        let mut host = Host::with_initial_config(config_expecting(3), &cluster);
-        host.server_reports(one_off(empty_server("a")));
-        host.save_and_send();
-        host
-    };
-    let answers_empty = |sent: &[(NodeId, Body)]| match sent {
-        [(_, Body::Blank(probe) | Body::NotBlank(probe)), ..] => {
-            assert!(!probe.holds, "this node runs no check of its own");
-            matches!(sent[0].1, Body::Blank(_))
-        }
-        _ => panic!("{sent:?}"),
+    let without_hold = EmptyDataProbe {
+        holds: false,
+        ..with_hold
     };
 
-    for (case, from, cluster_id, holds, expects_empty, decision) in [
-        ("founder holds", PEER_B, cluster.id(), HOLD, EMPTY, "wait"),
-        (
-            "founder only asks",
-            PEER_B,
-            cluster.id(),
-            !HOLD,
-            EMPTY,
-            "bootstrap",
-        ),
-        (
-            "outsider holds",
-            OUTSIDER,
-            cluster.id(),
-            HOLD,
-            EMPTY,
-            "bootstrap",
-        ),
-        (
-            "other cluster",
-            PEER_B,
-            foreign_cluster_id(),
-            HOLD,
-            !EMPTY,
-            "bootstrap",
-        ),
+    for (sender, probe, expected_decision) in [
+        (FOUNDER, with_hold, "wait"),
+        (FOUNDER, without_hold, "bootstrap"),
+        (NON_FOUNDER, with_hold, "bootstrap"),
     ] {
-        let mut host = waiting_host();
-        assert_eq!(
-            answers_empty(&host.receive(from, request(cluster_id, holds))),
-            expects_empty,
-            "{case}"
-        );
-        assert_eq!(host.decision(), decision, "{case}");
+        let case = format!("{probe:?} from {sender}");
 
-        // The flag has the same effect in a response.
-        let mut host = waiting_host();
-        host.receive(
-            from,
-            Body::Blank(EmptyDataProbe {
-                cluster_id,
-                number: 7,
-                holds,
-            }),
-        );
-        assert_eq!(host.decision(), decision, "{case}");
+        let mut asked = empty_founder_about_to_bootstrap(&cluster);
+        let sent = asked.receive(sender, Body::Look(probe));
+        let (_, Body::Blank(answer)) = &sent[0] else {
+            panic!("{case}: {sent:?}")
+        };
+        assert!(!answer.holds, "the host runs no check of its own: {case}");
+        assert_eq!(asked.decision(), expected_decision, "{case}");
+
+        let mut answered = empty_founder_about_to_bootstrap(&cluster);
+        answered.receive(sender, Body::Blank(probe));
+        assert_eq!(answered.decision(), expected_decision, "{case}");
     }
+}
 
-    let mut established = waiting_host();
-    established.receive_voter_list(
-        PEER_B,
-        ReportNumber(1),
-        voter_list(cluster.id(), Index(1), [LOCAL, PEER_B, PEER_C]),
-    );
+/// `Look` asks whether a founder is empty, `Blank` confirms it and `NotBlank` does not. In each, `holds` asks the
+/// recipient to delay its server's start.
+#[test]
+fn empty_data_check_of_another_cluster_is_denied_and_delays_nothing() {
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let foreign_probe = EmptyDataProbe {
+        cluster_id: foreign_cluster_id(),
+        number: 7,
+        holds: true,
+    };
+
+    let mut asked = empty_founder_about_to_bootstrap(&cluster);
+    let sent = asked.receive(PEER_B, Body::Look(foreign_probe));
+    let (_, Body::NotBlank(answer)) = &sent[0] else {
+        panic!("{sent:?}")
+    };
+    assert!(!answer.holds, "the host runs no check of its own");
+    assert_eq!(asked.decision(), "bootstrap");
+
+    let mut answered = empty_founder_about_to_bootstrap(&cluster);
+    answered.receive(PEER_B, Body::Blank(foreign_probe));
+    assert_eq!(answered.decision(), "bootstrap");
+}
+
+/// A founder asks (`Look`) whether the others are empty, in order to bootstrap again. A voter list shows that the
+/// cluster has run, so even an empty host then denies it (`NotBlank`).
+#[test]
+fn empty_data_check_is_denied_once_cluster_is_established() {
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = empty_founder_about_to_bootstrap(&cluster);
+    let voters = voter_list(cluster.id(), Index(1), [LOCAL, PEER_B, PEER_C]);
+    host.receive_voter_list(PEER_B, ReportNumber(1), voters);
+
+    let probe = EmptyDataProbe {
+        cluster_id: cluster.id(),
+        number: 7,
+        holds: true,
+    };
+    let sent = host.receive(PEER_B, Body::Look(probe));
+
+    let (_, Body::NotBlank(answer)) = &sent[0] else {
+        panic!("{sent:?}")
+    };
     assert!(
-        !answers_empty(&established.receive(PEER_B, request(cluster.id(), HOLD))),
-        "the cluster is established"
+        !answer.holds,
+        "the host does not ask the peer to delay its start"
     );
 }
 
@@ -942,7 +949,7 @@ fn server_maps_to_live_agent_that_reports_its_data() {
     };
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
 
-    // The server is told to bootstrap, so the host stays with this cluster when it hears of another.
+    // Handing out the bootstrap decision commits the host to this cluster, even when it hears of another.
     host.server_asks_for_decision(no_server_id);
     host.save_and_send();
 
@@ -965,19 +972,23 @@ fn server_maps_to_live_agent_that_reports_its_data() {
         );
     }
 
-    // The claimant with the lower id is the holder, unless it is down.
-    let mut view = view_with_peers(3);
-    mark_down(&mut view, PEER_B);
-    for (view, holder) in [(view_with_peers(3), id(PEER_B)), (view, id(PEER_C))] {
-        host.set_peer_view(view);
-        let holders: Vec<_> = host
-            .machine
+    let agent_by_server = |host: &Host| -> Vec<(String, NodeId)> {
+        host.machine
             .holders()
             .iter()
-            .map(|(server, id)| (server.to_string(), *id))
-            .collect();
-        assert_eq!(holders, [("a".to_owned(), holder)], "holder {holder}");
-    }
+            .map(|(server, agent)| (server.to_string(), *agent))
+            .collect()
+    };
+
+    // While both claimants are alive, the lower id wins.
+    assert!(id(PEER_B) < id(PEER_C));
+    host.set_peer_view(view_with_peers(3));
+    assert_eq!(agent_by_server(&host), [("a".to_owned(), id(PEER_B))]);
+
+    let mut view = view_with_peers(3);
+    mark_down(&mut view, PEER_B);
+    host.set_peer_view(view);
+    assert_eq!(agent_by_server(&host), [("a".to_owned(), id(PEER_C))]);
 
     // A claim's start counter is likewise found only under its own server and cluster.
     let authority = host.disk.authority();
@@ -990,7 +1001,7 @@ fn server_maps_to_live_agent_that_reports_its_data() {
 
     // Both claimants retire their ids, which another peer relays.
     host.receive(PEER_F, retirement_push(retired_ids([PEER_B, PEER_C])));
-    assert!(host.machine.holders().is_empty());
+    assert!(agent_by_server(&host).is_empty());
 }
 
 /// A founder's member number is its position among the founders, counted from one.
@@ -1040,26 +1051,23 @@ fn reappearing_data_is_reported_again() {
 #[test]
 fn server_data_is_not_published_during_fault() {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
-    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
-    host.machine.handle_fault(
+    let mut healthy = Host::with_initial_config(config_expecting(3), &cluster);
+    let mut faulty = Host::with_initial_config(config_expecting(3), &cluster);
+    faulty.machine.handle_fault(
         Reason::Fault {
             why: "disk full".to_owned(),
         },
-        host.now,
+        faulty.now,
     );
 
     let data = ServerReport {
         cluster_id: Some(cluster.id()),
         ..server_with_data("s1")
     };
-    host.server_reports(data);
+    healthy.server_reports(data.clone());
+    faulty.server_reports(data);
 
-    // Without the fault, the report that the agent shares with its peers would now claim the data in `holds`.
-    assert!(
-        host.machine
-            .paxos
-            .record()
-            .own_report()
-            .is_none_or(|own| own.holds.is_none())
-    );
+    let publishes_data = |host: &Host| host.machine.paxos.record().own_data_claim().is_some();
+    assert!(publishes_data(&healthy));
+    assert!(!publishes_data(&faulty));
 }

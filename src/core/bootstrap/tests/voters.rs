@@ -3,6 +3,16 @@
 
 use super::*;
 
+/// Returns the node ids in the voter list that the host considers current.
+fn voters_in_effect(host: &Host) -> Vec<NodeId> {
+    let cluster = host.machine.cluster().unwrap();
+    cluster
+        .voters
+        .iter()
+        .map(|voter| voter.id.unwrap())
+        .collect()
+}
+
 /// Returns a cluster report that lists the given voters with their ordinals.
 fn report_with_ordinals(
     cluster_id: ClusterId,
@@ -19,6 +29,19 @@ fn report_with_ordinals(
         highest_number,
         ..cluster_report(cluster_id, Index(index), &[])
     }
+}
+
+#[test]
+fn rejects_list_that_gives_two_voters_the_same_ordinal() {
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    let ordinal = 1;
+    let voters = [(LOCAL, ordinal), (PEER_B, ordinal)];
+
+    let result =
+        host.server_reports_cluster(&report_with_ordinals(cluster.id(), Index(9), &voters));
+
+    assert_eq!(result, Err(ReportRefused::SameNumber(ordinal)));
 }
 
 /// `number_on_disk` is the highest ordinal ever assigned. It outlasts the voter, so that no ordinal is used twice.
@@ -63,14 +86,7 @@ fn voter_gets_reported_ordinal_and_highest_ordinal_is_retained() {
     assert_eq!(ordinals(&host).len(), 3);
     assert_eq!(host.machine.number_on_disk(), Some(4));
 
-    let duplicate_ordinal =
-        report_with_ordinals(cluster.id(), Index(9), &[(LOCAL, 1), (PEER_B, 1)]);
-    assert_eq!(
-        host.server_reports_cluster(&duplicate_ordinal),
-        Err(ReportRefused::SameNumber(1))
-    );
-
-    // A manual report may refer to a voter by ordinal alone, and the voter keeps that ordinal.
+    // The newcomer returns. A later list that names it by ordinal alone keeps that ordinal.
     host.server_reports_cluster(&report_with_ordinals(cluster.id(), Index(10), &four_voters))
         .unwrap();
     host.server_reports_cluster(&cluster_report(
@@ -162,8 +178,8 @@ fn wrong_index_is_corrected_by_next_report_of_same_server() {
         voter_list(cluster.id(), Index(u64::MAX), [PEER_B]),
     );
     assert_eq!(
-        host.machine.cluster().unwrap().voters.len(),
-        1,
+        voters_in_effect(&host),
+        [id(PEER_B)],
         "the list with the wrong index is in effect"
     );
 
@@ -173,8 +189,8 @@ fn wrong_index_is_corrected_by_next_report_of_same_server() {
         voter_list(cluster.id(), Index(9), [LOCAL, PEER_B, PEER_C]),
     );
     assert_eq!(
-        host.machine.cluster().unwrap().voters.len(),
-        3,
+        voters_in_effect(&host),
+        [LOCAL, PEER_B, PEER_C].map(id),
         "the next list is in effect despite its lower index"
     );
 }
@@ -189,84 +205,65 @@ fn list_is_refuted_if_majority_of_its_voters_deny_it() {
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
     host.set_peer_view(view_with_peers(2));
 
-    // The number of voters shows which list is in effect: the reporter's lists have two, and the older list has three.
+    // A server denies a list by reporting an older one after its agent has heard of the list.
+    let founders = [LOCAL, REPORTER, PEER_C];
+    let founders_by_ordinal = [1, 2, 3].map(VoterRef::Ordinal);
+    let local_denial = cluster_report(cluster.id(), Index(8), &founders_by_ordinal);
+    let denial_of = |ReportNumber(number): ReportNumber| GroupReport {
+        heard: Some(ReportRef {
+            reporter: id(REPORTER),
+            number,
+        }),
+        ..voter_list(cluster.id(), Index(8), founders)
+    };
+
+    // `LOCAL` and `PEER_C` deny a list that contains only one of them.
+    let first_list = [LOCAL, REPORTER];
     host.receive_voter_list(
         REPORTER,
         ReportNumber(1),
-        voter_list(cluster.id(), Index(90), [LOCAL, REPORTER]),
+        voter_list(cluster.id(), Index(90), first_list),
     );
-    assert_eq!(host.machine.cluster().unwrap().voters.len(), 2);
+    assert_eq!(voters_in_effect(&host), first_list.map(id));
 
-    // A server denies a list by reporting an older one after its agent has heard of the list.
-    let all_founders = [
-        VoterRef::Ordinal(1),
-        VoterRef::Ordinal(2),
-        VoterRef::Ordinal(3),
-    ];
-    host.server_reports_cluster(&cluster_report(cluster.id(), Index(8), &all_founders))
-        .unwrap();
+    host.server_reports_cluster(&local_denial).unwrap();
     host.save_and_send();
     assert_eq!(
-        host.machine.cluster().unwrap().voters.len(),
-        2,
+        voters_in_effect(&host),
+        first_list.map(id),
         "one of two is not a majority"
     );
 
-    let heard = Some(ReportRef {
-        reporter: id(REPORTER),
-        number: 1,
-    });
-    host.receive_voter_list(
-        PEER_C,
-        ReportNumber(1),
-        GroupReport {
-            heard,
-            ..voter_list(cluster.id(), Index(8), [LOCAL, REPORTER, PEER_C])
-        },
-    );
+    host.receive_voter_list(PEER_C, ReportNumber(1), denial_of(ReportNumber(1)));
     assert_eq!(
-        host.machine.cluster().unwrap().voters.len(),
-        2,
+        voters_in_effect(&host),
+        first_list.map(id),
         "the second denier is not in the list"
     );
 
-    // The reporter's next list consists of the two servers that deny it.
+    // They then deny a list that contains both.
+    let second_list = [LOCAL, PEER_C];
     host.receive_voter_list(
         REPORTER,
         ReportNumber(2),
-        voter_list(cluster.id(), Index(90), [LOCAL, PEER_C]),
+        voter_list(cluster.id(), Index(90), second_list),
     );
-    host.server_reports_cluster(&cluster_report(cluster.id(), Index(8), &all_founders))
-        .unwrap();
-    let heard = Some(ReportRef {
-        reporter: id(REPORTER),
-        number: 2,
-    });
-    host.receive_voter_list(
-        PEER_C,
-        ReportNumber(2),
-        GroupReport {
-            heard,
-            ..voter_list(cluster.id(), Index(8), [])
-        },
-    );
+    host.server_reports_cluster(&local_denial).unwrap();
+    let empty_denial = GroupReport {
+        voters: vec![],
+        ..denial_of(ReportNumber(2))
+    };
+    host.receive_voter_list(PEER_C, ReportNumber(2), empty_denial);
     assert_eq!(
-        host.machine.cluster().unwrap().voters.len(),
-        2,
+        voters_in_effect(&host),
+        second_list.map(id),
         "an empty list refutes nothing"
     );
 
-    host.receive_voter_list(
-        PEER_C,
-        ReportNumber(3),
-        GroupReport {
-            heard,
-            ..voter_list(cluster.id(), Index(8), [LOCAL, REPORTER, PEER_C])
-        },
-    );
+    host.receive_voter_list(PEER_C, ReportNumber(3), denial_of(ReportNumber(2)));
     assert_eq!(
-        host.machine.cluster().unwrap().voters.len(),
-        3,
+        voters_in_effect(&host),
+        founders.map(id),
         "both of its voters deny it, so the older list applies"
     );
 }
@@ -384,8 +381,6 @@ fn removed_voter_waits_until_its_data_is_deleted() {
 
 #[test]
 fn operator_voter_list_supersedes_all_earlier_reports() {
-    const OUTSIDER: usize = 7;
-
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let mut host = Host::with_initial_config(config_expecting(3), &cluster);
     host.receive_voter_list(
@@ -393,23 +388,14 @@ fn operator_voter_list_supersedes_all_earlier_reports() {
         ReportNumber(4),
         voter_list(cluster.id(), Index(9), [LOCAL, PEER_B, PEER_C]),
     );
-    let voters = |host: &Host| -> Vec<NodeId> {
-        host.machine
-            .cluster()
-            .unwrap()
-            .voters
-            .iter()
-            .filter_map(|voter| voter.id)
-            .collect()
-    };
 
     let alone = [VoterRef::Id(id(LOCAL))];
     host.server_reports_cluster(&cluster_report(cluster.id(), Index(3), &alone))
         .unwrap();
     host.save_and_send();
     assert_eq!(
-        voters(&host).len(),
-        3,
+        voters_in_effect(&host),
+        [LOCAL, PEER_B, PEER_C].map(id),
         "the list with the higher index wins"
     );
 
@@ -420,7 +406,7 @@ fn operator_voter_list_supersedes_all_earlier_reports() {
     };
     host.server_reports_cluster(&adopt).unwrap();
     host.save_and_send();
-    assert_eq!(voters(&host), [id(LOCAL)]);
+    assert_eq!(voters_in_effect(&host), [id(LOCAL)]);
 
     host.receive_voter_list(
         PEER_B,
@@ -428,9 +414,9 @@ fn operator_voter_list_supersedes_all_earlier_reports() {
         voter_list(cluster.id(), Index(12), [LOCAL, PEER_B, PEER_C]),
     );
     assert_eq!(
-        voters(&host),
+        voters_in_effect(&host),
         [id(LOCAL)],
-        "the report predates the operator's list"
+        "a list of the old generation loses despite its higher index"
     );
 
     let both = [VoterRef::Id(id(LOCAL)), VoterRef::Id(id(PEER_D))];
@@ -438,23 +424,44 @@ fn operator_voter_list_supersedes_all_earlier_reports() {
         .unwrap();
     host.save_and_send();
     assert_eq!(
-        voters(&host),
+        voters_in_effect(&host),
         [id(LOCAL), id(PEER_D)],
         "its own reports keep the generation"
     );
 
-    // A voter kept by the operator's list also carries the directive in its reports, although no command was run there.
-    let host_state = full_state_push(&host);
-    let carried = host.disk.own_report().unwrap().group.clone().unwrap();
+    // A peer's list does apply if it is of the new generation.
+    let own_list = host.disk.own_report().unwrap().group.clone().unwrap();
     let theirs = GroupReport {
-        generation: carried.generation,
+        generation: own_list.generation,
         ..voter_list(cluster.id(), Index(5), [LOCAL, PEER_D, PEER_E])
     };
     host.receive_voter_list(PEER_D, ReportNumber(1), theirs);
-    assert_eq!(voters(&host), [id(LOCAL), id(PEER_D), id(PEER_E)]);
+    assert_eq!(voters_in_effect(&host), [id(LOCAL), id(PEER_D), id(PEER_E)]);
+}
 
+/// A report with `adopt` is an operator's command to impose a voter list.
+#[test]
+fn operator_voter_list_is_refused_on_host_that_is_neither_founder_nor_voter() {
+    const OUTSIDER: usize = 7;
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+
+    // A founder accepts such a command.
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    host.receive_voter_list(
+        PEER_B,
+        ReportNumber(4),
+        voter_list(cluster.id(), Index(9), [LOCAL, PEER_B, PEER_C]),
+    );
+    let adopt = EstablishedReport {
+        adopt: true,
+        ..cluster_report(cluster.id(), Index(3), &[VoterRef::Id(id(LOCAL))])
+    };
+    assert_eq!(host.server_reports_cluster(&adopt), Ok(()));
+    host.save_and_send();
+
+    // A host that has only heard of the cluster does not.
     let mut outsider = Host::restarted(config_expecting(3), BootstrapRecord::blank(key(OUTSIDER)));
-    outsider.receive(LOCAL, host_state);
+    outsider.receive(LOCAL, full_state_push(&host));
     let adopt = EstablishedReport {
         adopt: true,
         ..cluster_report(cluster.id(), Index(9), &[VoterRef::Id(id(OUTSIDER))])
@@ -526,84 +533,111 @@ fn admission_status(cluster_id: ClusterId, wait: Option<AdmissionDelay>) -> Admi
     }
 }
 
-/// The leader's agent tells a joiner that it is admitted (no delay), or why it must wait. `admits` returns the sender
-/// of the status in effect.
-#[test]
-fn admission_status_is_accepted_only_from_founders_and_voters() {
-    let cluster = founded_by([PEER_B, PEER_C, PEER_D]);
-    let joiner = Config {
+/// Returns a host with an empty server, which the leader must add to the cluster before it may start.
+fn joiner_awaiting_admission(cluster: &InitialConfig) -> Host {
+    let config = Config {
         entry: ServerJoinMethod::Admitted,
         ..config_expecting(3)
     };
-    let mut host = Host::with_initial_config(joiner, &cluster);
+    let mut host = Host::with_initial_config(config, cluster);
     host.server_reports(empty_server("a"));
     host.save_and_send();
+    host
+}
+
+fn receive_admission_status(host: &mut Host, sender: usize, status: AdmissionStatus) {
+    host.machine.hear_admittance(id(sender), status, host.now);
+}
+
+fn admitted_to(cluster_id: ClusterId) -> AdmissionStatus {
+    admission_status(cluster_id, None)
+}
+
+/// In an admission status, the leader's agent tells a joiner that it is admitted, or why it must wait.
+#[test]
+fn admission_status_is_accepted_only_if_valid_and_from_a_cluster_member() {
+    const NON_MEMBER: usize = 9;
+    let cluster = founded_by([PEER_B, PEER_C, PEER_D]);
+    let mut host = joiner_awaiting_admission(&cluster);
     assert_eq!(host.reasons(), ["not_admitted"]);
+    let accepted_sender = |host: &Host| host.machine.admits();
+    let voter_down = |name: &str| {
+        admission_status(
+            cluster.id(),
+            Some(AdmissionDelay::VoterDown(name.to_owned())),
+        )
+    };
 
-    // A status is ignored if it comes from a stranger, concerns another cluster or is too long.
-    let voter_down = || Some(AdmissionDelay::VoterDown("b".to_owned()));
-    host.machine
-        .hear_admittance(id(STRANGER), admission_status(cluster.id(), None), host.now);
-    host.machine.hear_admittance(
-        id(PEER_B),
-        admission_status(foreign_cluster_id(), None),
-        host.now,
-    );
-    let oversized = Some(AdmissionDelay::VoterDown("x".repeat(1_000)));
-    host.machine.hear_admittance(
-        id(PEER_B),
-        admission_status(cluster.id(), oversized),
-        host.now,
-    );
-    assert_eq!(host.reasons(), vec!["not_admitted"]);
-    assert_eq!(host.machine.admits(), None);
-
-    host.machine.hear_admittance(
-        id(PEER_B),
-        admission_status(cluster.id(), voter_down()),
-        host.now,
-    );
-    assert_eq!(host.reasons(), vec!["voter_down"]);
-    assert_eq!(host.machine.admits(), Some(id(PEER_B)));
-
-    host.machine
-        .hear_admittance(id(PEER_C), admission_status(cluster.id(), None), host.now);
-    assert_eq!(host.decision(), "join");
-    assert_eq!(host.machine.admits(), Some(id(PEER_C)));
-
-    // Once the server is listed as a member, a delay is at most a warning.
-    let other = Some(AdmissionDelay::Other("x".to_owned(), "y".to_owned()));
-    for (wait, warnings) in [(voter_down(), vec!["voter_down"]), (other, vec![])] {
-        let case = format!("{wait:?}");
-        let members = vec![Voter::founder(1, &founder(PEER_B))];
-        let status = AdmissionStatus {
-            is_listed: true,
-            members,
-            ..admission_status(cluster.id(), wait)
-        };
-        host.machine.hear_admittance(id(PEER_C), status, host.now);
-        assert_eq!(host.decision(), "join", "{case}");
-        assert_eq!(host.warnings(), warnings, "{case}");
+    for (case, sender, status) in [
+        ("not a member", NON_MEMBER, admitted_to(cluster.id())),
+        ("another cluster", PEER_B, admitted_to(foreign_cluster_id())),
+        ("too long", PEER_B, voter_down(&"x".repeat(1_000))),
+    ] {
+        receive_admission_status(&mut host, sender, status);
+        assert_eq!(host.reasons(), ["not_admitted"], "{case}");
+        assert_eq!(accepted_sender(&host), None, "{case}");
     }
 
-    // A status is valid for ten seconds.
-    host.wait(11 * SECOND);
-    assert_eq!(
-        host.reasons(),
-        ["not_admitted"],
-        "the admission status has expired"
-    );
+    receive_admission_status(&mut host, PEER_B, voter_down("b"));
+    assert_eq!(host.reasons(), ["voter_down"]);
+    assert_eq!(accepted_sender(&host), Some(id(PEER_B)));
 
-    host.machine
-        .hear_admittance(id(PEER_C), admission_status(cluster.id(), None), host.now);
+    receive_admission_status(&mut host, PEER_C, admitted_to(cluster.id()));
+    assert_eq!(host.decision(), "join");
+    assert_eq!(accepted_sender(&host), Some(id(PEER_C)));
+}
+
+/// The leader has already added the joiner to the cluster (`is_listed`), so a delay no longer keeps it from starting.
+#[test]
+fn admission_delay_of_listed_server_is_at_most_a_warning() {
+    const LEADER: usize = PEER_C;
+    let cluster = founded_by([PEER_B, LEADER, PEER_D]);
+    let mut host = joiner_awaiting_admission(&cluster);
+    let voter_down = AdmissionDelay::VoterDown("b".to_owned());
+    let other_delay = AdmissionDelay::Other("x".to_owned(), "y".to_owned());
+
+    for (delay, expected_warnings) in [(voter_down, vec!["voter_down"]), (other_delay, vec![])] {
+        let case = format!("{delay:?}");
+        let status = AdmissionStatus {
+            cluster_id: cluster.id(),
+            is_listed: true,
+            wait: Some(delay),
+            members: vec![Voter::founder(1, &founder(PEER_B))],
+        };
+
+        receive_admission_status(&mut host, LEADER, status);
+
+        assert_eq!(host.decision(), "join", "{case}");
+        assert_eq!(host.warnings(), expected_warnings, "{case}");
+    }
+}
+
+#[test]
+fn admission_status_ends_on_expiry_or_when_server_becomes_voter() {
+    const LEADER: usize = PEER_C;
+    let status_lifetime = 10 * SECOND;
+    let cluster = founded_by([PEER_B, LEADER, PEER_D]);
+    let mut host = joiner_awaiting_admission(&cluster);
+    let has_admission_status = |host: &Host| host.machine.admits().is_some();
+
+    receive_admission_status(&mut host, LEADER, admitted_to(cluster.id()));
+    assert_eq!(host.decision(), "join");
+
+    host.wait(status_lifetime + SECOND);
+    assert_eq!(host.reasons(), ["not_admitted"]);
+
+    receive_admission_status(&mut host, LEADER, admitted_to(cluster.id()));
+    assert!(has_admission_status(&host));
+
+    // The server starts, and appears in the voter list.
     host.server_reports(server_with_data("a"));
     host.receive_voter_list(
         PEER_B,
         ReportNumber(1),
-        voter_list(cluster.id(), Index(1), [LOCAL, PEER_B, PEER_C]),
+        voter_list(cluster.id(), Index(1), [LOCAL, PEER_B, LEADER]),
     );
-    assert_eq!(host.decision(), "resume", "it is a voter now");
-    assert_eq!(host.machine.admits(), None, "it is a voter now");
+    assert_eq!(host.decision(), "resume");
+    assert!(!has_admission_status(&host));
 }
 
 /// After an operator's `recover`, the decision tells the server to restart as the only voter (`recovers`). That order
@@ -750,56 +784,50 @@ fn only_founders_have_ordinals_in_initial_config() {
     );
 }
 
-/// Both voters of `PEER_B`'s list report another list. That refutes it only if they have `heard` its current report and
-/// their own index is older. With the same index, the host warns with `voters_differ` instead.
+/// `PEER_B` reports a voter list, but both servers in it report another. That refutes the list only if they have
+/// `heard` of that very report and still have an older index. Otherwise they may just be lagging.
 #[test]
 fn list_is_refuted_only_by_voters_that_saw_it_and_report_older_one() {
-    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
-    let earlier_report = 1;
-    let current_report = 2;
+    let founders = [LOCAL, PEER_B, PEER_C];
+    let cluster = founded_by(founders);
+    let disputed_voters = [PEER_C, PEER_D];
+    let disputed_report = 2;
+    let disputed_index = 90;
     let older_index = 8;
-    let same_index = 90;
-
-    // The disputed list has two voters, and the deniers' list has three.
-    for (case, heard, index, voters_in_effect) in [
-        ("not refuted", earlier_report, older_index, Some(2)),
-        ("refuted", current_report, older_index, Some(3)),
-        ("lists differ", current_report, same_index, None),
-    ] {
+    let host_after_denials = |ReportNumber(last_heard): ReportNumber, Index(index): Index| {
         let mut host = Host::with_initial_config(config_expecting(3), &cluster);
         host.set_peer_view(view_with_peers(3));
-        host.receive_voter_list(
-            PEER_B,
-            ReportNumber(current_report),
-            voter_list(cluster.id(), Index(same_index), [PEER_C, PEER_D]),
-        );
+        let disputed = voter_list(cluster.id(), Index(disputed_index), disputed_voters);
+        host.receive_voter_list(PEER_B, ReportNumber(disputed_report), disputed);
 
-        for denier in [PEER_C, PEER_D] {
-            let heard = Some(ReportRef {
-                reporter: id(PEER_B),
-                number: heard,
-            });
+        for voter in disputed_voters {
             let denial = GroupReport {
-                heard,
-                ..voter_list(cluster.id(), Index(index), [LOCAL, PEER_B, PEER_C])
+                heard: Some(ReportRef {
+                    reporter: id(PEER_B),
+                    number: last_heard,
+                }),
+                ..voter_list(cluster.id(), Index(index), founders)
             };
-            host.receive_voter_list(denier, ReportNumber(1), denial);
+            host.receive_voter_list(voter, ReportNumber(1), denial);
         }
+        host
+    };
 
-        let is_reported = host.warnings().contains(&"voters_differ");
-        assert_eq!(is_reported, index == same_index, "{case}");
-        if let Some(count) = voters_in_effect {
-            assert_eq!(
-                host.machine.cluster().unwrap().voters.len(),
-                count,
-                "{case}"
-            );
-        }
-    }
+    let not_refuted = host_after_denials(ReportNumber(disputed_report - 1), Index(older_index));
+    assert_eq!(voters_in_effect(&not_refuted), disputed_voters.map(id));
+    assert!(!not_refuted.warnings().contains(&"voters_differ"));
+
+    let refuted = host_after_denials(ReportNumber(disputed_report), Index(older_index));
+    assert_eq!(voters_in_effect(&refuted), founders.map(id));
+    assert!(!refuted.warnings().contains(&"voters_differ"));
+
+    // Two different lists with the same index are a conflict instead.
+    let in_conflict = host_after_denials(ReportNumber(disputed_report), Index(disputed_index));
+    assert!(in_conflict.warnings().contains(&"voters_differ"));
 }
 
 /// A server has data after its first start, but no voter list has named it yet. If it adds itself to the cluster
-/// (`ByItself`), it was interrupted before doing so, and is told to join. If it is added before it starts (`Admitted`),
+/// (`ByItself`), it was interrupted before doing so, and must join. If it is added before it starts (`Admitted`),
 /// it must have been removed, and waits.
 #[test]
 fn self_joining_server_restarts_after_interrupted_first_start() {
@@ -822,14 +850,15 @@ fn self_joining_server_restarts_after_interrupted_first_start() {
                 voter_list(cluster.id(), Index(index), voters.to_vec()),
             )
         };
+        // The first start writes data, but the cluster's voter list does not include the server.
         host.server_requests_start(empty_server("a"));
         host.save_and_send();
         host.server_reports(server_with_data("a"));
 
         host.receive(PEER_B, list(Index(1), &[PEER_B, PEER_C]));
         assert_eq!(host.decision(), expected, "{entry:?}");
-        let is_joining = host.machine.server_comes(host.now);
-        assert_eq!(is_joining, expected == "join", "{entry:?}");
+        let is_joining = |host: &Host| host.machine.server_comes(host.now);
+        assert_eq!(is_joining(&host), expected == "join", "{entry:?}");
 
         host.receive(PEER_B, list(Index(2), &[LOCAL, PEER_B, PEER_C]));
         assert_eq!(host.decision(), "resume", "{entry:?}");
@@ -837,7 +866,7 @@ fn self_joining_server_restarts_after_interrupted_first_start() {
         // The server has been listed, so its absence now means that it was removed.
         host.receive(PEER_B, list(Index(3), &[PEER_B, PEER_C]));
         assert_eq!(host.reasons(), ["removed_voter"], "{entry:?}");
-        assert!(!host.machine.server_comes(host.now), "{entry:?}");
+        assert!(!is_joining(&host), "{entry:?}");
     }
 }
 
@@ -845,7 +874,6 @@ fn self_joining_server_restarts_after_interrupted_first_start() {
 /// admitted again.
 #[test]
 fn unlisted_server_with_data_joins_unless_it_was_removed() {
-    let no_delay = None;
     let cluster = founded_by([PEER_B, PEER_C, PEER_D]);
     let list = |Index(index): Index, voters: [usize; 3]| {
         voter_list_push(
@@ -884,11 +912,7 @@ fn unlisted_server_with_data_joins_unless_it_was_removed() {
     host.receive(PEER_B, list(Index(3), [PEER_B, PEER_C, PEER_D]));
     assert_eq!(host.reasons(), ["removed_voter"]);
 
-    host.machine.hear_admittance(
-        id(PEER_B),
-        admission_status(cluster.id(), no_delay),
-        host.now,
-    );
+    receive_admission_status(&mut host, PEER_B, admitted_to(cluster.id()));
     host.wait(SECOND);
     assert_eq!(host.decision(), "join", "it was admitted again");
 }

@@ -27,10 +27,10 @@ const SAVED_STARTS: u64 = 5;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Rule {
-    Shipped,
-    AlwaysNeedsWrite,
-    IgnoresFailure,
-    DecidesFromDisk,
+    Production,
+    NeverStartsWithUnsavedState,
+    TreatsFailedWriteAsSaved,
+    DecidesFromStaleDisk,
 }
 
 type Checked = Result<(), &'static str>;
@@ -52,7 +52,11 @@ struct World {
 /// no effect.
 #[test]
 fn model_check_only_intact_data_resumes_while_writes_fail() {
-    assert_eq!(counterexample(Rule::Shipped), None);
+    let first_violation = search_all_event_sequences(Rule::Production);
+
+    if let Some((violation, peer_disk_fails, events)) = first_violation {
+        panic!("{violation} after {events:?} (the peer's disk also fails: {peer_disk_fails})");
+    }
 }
 
 /// Each mutant is a wrong rule for starting a server while its agent cannot write its state. The model check must find
@@ -60,17 +64,25 @@ fn model_check_only_intact_data_resumes_while_writes_fail() {
 #[test]
 fn model_check_catches_each_mutant() {
     for (mutant, violation) in [
-        (Rule::AlwaysNeedsWrite, "an intact voter stays down"),
-        (Rule::IgnoresFailure, "an unsaved recovery takes effect"),
-        (Rule::DecidesFromDisk, "lost or old data starts"),
+        (
+            Rule::NeverStartsWithUnsavedState,
+            "an intact voter stays down",
+        ),
+        (
+            Rule::TreatsFailedWriteAsSaved,
+            "an unsaved recovery takes effect",
+        ),
+        (Rule::DecidesFromStaleDisk, "lost or old data starts"),
     ] {
-        let found = counterexample(mutant).map(|(found, ..)| found);
+        let Some((found, _peer_disk_fails, events)) = search_all_event_sequences(mutant) else {
+            panic!("no sequence of events exposes {mutant:?}")
+        };
 
-        assert_eq!(found, Some(violation), "{mutant:?}");
+        assert_eq!(found, violation, "{mutant:?} after {events:?}");
     }
 }
 
-fn counterexample(rule: Rule) -> Option<(&'static str, bool, [Event; 3])> {
+fn search_all_event_sequences(rule: Rule) -> Option<(&'static str, bool, [Event; 3])> {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     let disks = [0, 1].map(|number| {
         let mut host =
@@ -188,7 +200,7 @@ impl World {
             let host = &mut self.hosts[from];
             if !self.is_failing[from] {
                 host.disk = unsaved.record().clone();
-            } else if self.rule != Rule::IgnoresFailure {
+            } else if self.rule != Rule::TreatsFailedWriteAsSaved {
                 host.machine.save_failed("disk full".to_owned(), host.now);
                 self.unsaved[from] = Some(unsaved);
                 break;
@@ -209,11 +221,13 @@ impl World {
     fn start(&self) -> Option<Group> {
         let Host { machine, disk, .. } = &self.hosts[0];
         let decision = match self.rule {
-            Rule::AlwaysNeedsWrite if !machine.is_durable() => return None,
-            Rule::DecidesFromDisk => DecisionOutcome::decide(disk, &machine.inputs, &[]).decision,
-            Rule::Shipped | Rule::AlwaysNeedsWrite | Rule::IgnoresFailure => {
-                machine.decision().clone()
+            Rule::NeverStartsWithUnsavedState if !machine.is_durable() => return None,
+            Rule::DecidesFromStaleDisk => {
+                DecisionOutcome::decide(disk, &machine.inputs, &[]).decision
             }
+            Rule::Production
+            | Rule::NeverStartsWithUnsavedState
+            | Rule::TreatsFailedWriteAsSaved => machine.decision().clone(),
         };
         let is_released = machine.is_durable() || machine.needs_no_write(&decision);
         if is_released {
