@@ -666,19 +666,18 @@ mod tests {
     }
 
     pub(super) fn machine_at(number: u8, addr: SocketAddr, now: Instant) -> Gossip {
-        let (timing, cached, seed) = (Timing::LAN, vec![], number.into());
         let settings = Settings {
             cluster: cluster(),
-            timing,
+            timing: Timing::LAN,
             key: key(number),
             addr,
             epoch: Epoch(1),
             former: None,
             metadata: metadata(&format!("n{number}")),
-            cached,
+            cached: vec![],
             encryption: None,
             read_record: Record::read,
-            seed,
+            seed: number.into(),
         };
         Gossip::new(settings, now).unwrap()
     }
@@ -691,7 +690,8 @@ mod tests {
 
     /// Returns two nodes that have joined each other.
     pub(super) fn joined_pair(now: Instant) -> (Gossip, Gossip) {
-        let (mut a, mut b) = (machine(1, now), machine(2, now));
+        let mut a = machine(1, now);
+        let mut b = machine(2, now);
         a.set_seeds([b.me().addr()], now);
         exchange_all(&mut a, &mut b, now);
         (a, b)
@@ -872,6 +872,27 @@ mod tests {
         assert_eq!(target.status(prober.me().id), Some(MemberStatus::Alive));
     }
 
+    /// Runs the prober's timers until it pings `target`, and returns the probe's number.
+    fn run_until_next_ping(prober: &mut Gossip, target: &Peer, now: &mut Instant) -> u8 {
+        let header_of = |sent: &Transmit| {
+            let (_, payload) = wire::open(&cluster(), &sent.payload).ok()?;
+            let message = codec::restore(payload, target)?;
+            get_header(&mut &message[..]).ok()
+        };
+
+        loop {
+            *now = prober.poll_timeout().unwrap().max(*now);
+            prober.handle_timeout(*now);
+
+            let sent: Vec<_> = std::iter::from_fn(|| prober.poll_transmit()).collect();
+            for header in sent.iter().filter_map(header_of) {
+                if let MessageType::Ping(number) = header.message {
+                    return number;
+                }
+            }
+        }
+    }
+
     /// An unknown or corrupt piggybacked item, such as one from a later version, must not invalidate the ack that
     /// carries it.
     #[test]
@@ -885,32 +906,7 @@ mod tests {
         let truncated_coordinate = vec![8, 0];
 
         for item in [unknown_kind, invalid_coordinate, truncated_coordinate] {
-            // Run the prober's timers until it sends a ping.
-            let probe_number = loop {
-                now = prober.poll_timeout().unwrap().max(now);
-                prober.handle_timeout(now);
-                let sent: Vec<_> = std::iter::from_fn(|| prober.poll_transmit()).collect();
-                let open = |sent: &Transmit| {
-                    codec::restore(
-                        wire::open(prober.parts.link.wire().cluster(), &sent.payload)
-                            .ok()?
-                            .1,
-                        target.me(),
-                    )
-                };
-                let headers = sent.iter().filter_map(open);
-                let headers = headers.filter_map(|message| get_header(&mut &message[..]).ok());
-                let number = |header: SwimHeader| {
-                    if let MessageType::Ping(number) = header.message {
-                        Some(number)
-                    } else {
-                        None
-                    }
-                };
-                if let Some(number) = headers.into_iter().find_map(number) {
-                    break number;
-                }
-            };
+            let probe_number = run_until_next_ping(&mut prober, target.me(), &mut now);
 
             // The target answers a millisecond later, with the item attached.
             let swim_message = SwimMessage {
@@ -1136,51 +1132,45 @@ mod tests {
     /// copied or rolled back.
     #[test]
     fn unknown_own_epoch_is_reported_once_and_previous_epoch_is_not() {
-        // The node's previous run had epoch 4, and this run has epoch 10.
+        const OWN_INSTANCE: u64 = 1;
+        const OTHER_INSTANCE: u64 = 7;
+        const KNOWN_TO_RUN: bool = true;
+        let previous_run = Epoch(4);
         let now = start();
         let mut node = machine(1, now);
-        node.parts.local_key = LocalKey::new(key(1), cluster(), 1, Some(Epoch(4)));
+        node.parts.local_key = LocalKey::new(key(1), cluster(), OWN_INSTANCE, Some(previous_run));
         node.parts.advance_epoch_past(Epoch(9));
         drain_events(&mut node);
 
-        // Shows the node an epoch that another process signed with its key. Returns the node's events and own epoch.
-        let mut sees_epoch = |epoch| {
-            let other = LocalKey::new(key(1), cluster(), 7, None);
-            let stamp = Stamp {
-                epoch: Epoch(epoch),
-                version: 1,
-            };
+        // Another process signs an epoch with the node's key. The node reports such a process as `ForeignLife`.
+        let events_on_seeing = |node: &mut Gossip, epoch: Epoch| {
+            let other = LocalKey::new(key(1), cluster(), OTHER_INSTANCE, None);
+            let stamp = Stamp { epoch, version: 1 };
             let record = other
                 .record(node.me().addr(), stamp, metadata("n1"))
                 .unwrap();
             node.run_actions([Action::HandleForeignGeneration(*record.life())], now);
-            (drain_events(&mut node), node.me().epoch())
+            drain_events(node)
         };
 
-        // Earlier epochs leave the node's own unchanged. `ForeignLife` says whether the other process is known to run.
-        assert_eq!(
-            sees_epoch(4),
-            (vec![], Epoch(10)),
-            "the epoch of the previous run"
-        );
-        assert_eq!(sees_epoch(5), (vec![Event::ForeignLife(false)], Epoch(10)));
-        assert_eq!(sees_epoch(6), (vec![], Epoch(10)), "already reported");
+        // The node is at epoch 10, and keeps it if the other epoch is lower.
+        assert_eq!(events_on_seeing(&mut node, previous_run), []);
+        let first_unknown = events_on_seeing(&mut node, Epoch(5));
+        assert_eq!(first_unknown, [Event::ForeignLife(!KNOWN_TO_RUN)]);
+        let second_unknown = events_on_seeing(&mut node, Epoch(6));
+        assert_eq!(second_unknown, []);
+        assert_eq!(node.me().epoch(), Epoch(10));
 
-        // The node outbids a later epoch, but only once.
-        assert_eq!(
-            sees_epoch(12),
-            (vec![Event::SaveEpoch(Epoch(13))], Epoch(13))
-        );
-        assert_eq!(
-            sees_epoch(14),
-            (vec![Event::ForeignLife(true)], Epoch(13)),
-            "the other process raised its epoch, so it is running"
-        );
-        assert_eq!(
-            sees_epoch(16),
-            (vec![], Epoch(13)),
-            "partitioned duplicates must not raise epochs forever"
-        );
+        // It moves past a higher epoch.
+        let events = events_on_seeing(&mut node, Epoch(12));
+        assert_eq!(events, [Event::SaveEpoch(Epoch(13))]);
+        assert_eq!(node.me().epoch(), Epoch(13));
+
+        // The other process does the same, so it is running. The node reports that once, and stops competing.
+        let events = events_on_seeing(&mut node, Epoch(14));
+        assert_eq!(events, [Event::ForeignLife(KNOWN_TO_RUN)]);
+        assert_eq!(events_on_seeing(&mut node, Epoch(16)), []);
+        assert_eq!(node.me().epoch(), Epoch(13));
     }
 
     /// An epoch beyond the maximum would wrap to zero on the wire, and peers would consider this node failed

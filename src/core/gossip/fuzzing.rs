@@ -115,7 +115,8 @@ pub(crate) fn frame(data: &[u8]) {
         }
     }
     if let Ok(state) = state(&mut Unstructured::new(data)) {
-        let (members, left) = (state.members.len(), state.left.len());
+        let members = state.members.len();
+        let left = state.left.len();
         let state = decode(state.encode()).expect("the encoder's own output decodes");
         assert_eq!((state.members.len(), state.left.len()), (members, left));
     }
@@ -504,7 +505,8 @@ impl GossipUnderTest {
             0 => cbor::write(&Request::Exchange(state(u)?.encode())),
             1 => cbor::write(&Request::SyncDigest(u.arbitrary()?)),
             2 => {
-                let (from, message) = (peer(u)?.id, raw(u)?);
+                let from = peer(u)?.id;
+                let message = raw(u)?;
                 let seal =
                     LocalKey::new(key_of(from), cluster(), 0, None).sign_message(id(1), &message);
                 cbor::write(&Request::Bootstrap(seal, message.into()))
@@ -534,7 +536,8 @@ impl GossipUnderTest {
             5 => raw(u)?,
             6 => cbor::write(&Reply::Differ(raw(u)?.into(), None)),
             7 => {
-                let (challenge, identity) = (challenge(u)?, peer(u)?);
+                let challenge = challenge(u)?;
+                let identity = peer(u)?;
                 let own = LocalKey::new(key_of(identity.id), cluster(), u.arbitrary()?, None);
                 cbor::write(&Reply::Proof(own.prove(
                     &challenge,

@@ -140,7 +140,7 @@ mod tests {
     };
 
     /// Sends `to` the state of `from` as releases up to 0.4.0 do, and returns true if it was merged.
-    fn merges_unchecked_state(from: &Gossip, to: &mut Gossip) -> bool {
+    fn is_state_accepted_by(from: &Gossip, to: &mut Gossip) -> bool {
         let request = cbor::write(&Request::Exchange(from.parts.shared_state().encode()));
         let mut frame = wire::seal(&cluster(), Kind::Request, &request).to_vec();
         to.handle_request(from.me().addr(), &mut frame, start())
@@ -163,7 +163,7 @@ mod tests {
         // A node with another host as its seed declines.
         let mut with_seed = machine_at(NEW_NODE, reused_addr, now);
         with_seed.set_seeds([machine(UNRELATED_SEED, now).me().addr()], now);
-        assert!(!merges_unchecked_state(&older_agent, &mut with_seed));
+        assert!(!is_state_accepted_by(&older_agent, &mut with_seed));
 
         // So does a node whose provider lists all hosts.
         let mut with_provider = machine_at(NEW_NODE, reused_addr, now);
@@ -172,16 +172,16 @@ mod tests {
             ..Default::default()
         };
         with_provider.set_seed_listings(complete_listing, now);
-        assert!(!merges_unchecked_state(&older_agent, &mut with_provider));
+        assert!(!is_state_accepted_by(&older_agent, &mut with_provider));
 
         // A node that is its own only seed accepts, because nothing else would connect it.
         let mut sole_seed = machine_at(NEW_NODE, reused_addr, now);
         sole_seed.set_seeds([reused_addr], now);
-        assert!(merges_unchecked_state(&older_agent, &mut sole_seed));
+        assert!(is_state_accepted_by(&older_agent, &mut sole_seed));
 
         // An older agent that never knew the previous holder means to join the new node, and is accepted.
         let older_joiner = machine(JOINER, now);
-        assert!(merges_unchecked_state(&older_joiner, &mut with_seed));
+        assert!(is_state_accepted_by(&older_joiner, &mut with_seed));
     }
 
     /// An older agent sends its state without checking who holds an address. A seed that was reinstalled with a new
@@ -196,47 +196,46 @@ mod tests {
         older.join([second.me().addr()], now);
         exchange_all(&mut older, &mut second, now);
         exchange_all(&mut older, &mut first, now);
-        let addr = first.me().addr();
-        let unrelated = machine(5, now).me().addr();
+        let own_addr = first.me().addr();
+        let known_seed = second.me().addr();
+        let unknown_seed = machine(5, now).me().addr();
 
-        // Returns a new node at the first seed's address, which started and discovered `seeds` at `listed_at`.
-        let reinstalled = |seeds: &[SocketAddr], listed_at| {
-            let mut seed = machine_at(3, addr, listed_at);
-            seed.set_seed_listings(
-                SeedListings {
-                    finds_all_hosts: true,
-                    ..Default::default()
-                },
-                listed_at,
-            );
-            seed.set_seeds(seeds.iter().copied(), listed_at);
+        // The first seed is reinstalled: a new node has its address, and has had `seeds` as its seed list since it
+        // started.
+        let reinstalled = |seeds: &[SocketAddr], started_at| {
+            let mut seed = machine_at(3, own_addr, started_at);
+            let complete_listing = SeedListings {
+                finds_all_hosts: true,
+                ..Default::default()
+            };
+            seed.set_seed_listings(complete_listing, started_at);
+            seed.set_seeds(seeds.iter().copied(), started_at);
             seed
         };
         let long_ago = now - std::time::Duration::from_secs(30);
 
-        // It accepts if the agent knows its other seed, or if it has long been the only seed.
-        assert!(merges_unchecked_state(
-            &older,
-            &mut reinstalled(&[addr, second.me().addr()], now)
-        ));
-        assert!(merges_unchecked_state(
-            &older,
-            &mut reinstalled(&[addr], long_ago)
-        ));
+        let mut with_known_seed = reinstalled(&[own_addr, known_seed], now);
+        assert!(is_state_accepted_by(&older, &mut with_known_seed));
+
+        let mut sole_seed_for_long = reinstalled(&[own_addr], long_ago);
         assert!(
-            !merges_unchecked_state(&older, &mut reinstalled(&[addr], now)),
-            "others may be starting"
+            is_state_accepted_by(&older, &mut sole_seed_for_long),
+            "nothing else would connect it"
         );
 
-        // With a seed that the agent does not know, it declines until an operator joins the two.
-        let mut declining = reinstalled(&[addr, unrelated], long_ago);
-        assert!(!merges_unchecked_state(&older, &mut declining));
-        declining.join([older.me().addr()], now);
-        exchange_all(&mut declining, &mut older, now);
+        let mut sole_seed_just_started = reinstalled(&[own_addr], now);
         assert!(
-            declining.status(older.me().id).is_some(),
-            "an explicit join connects them"
+            !is_state_accepted_by(&older, &mut sole_seed_just_started),
+            "other seeds may still be starting"
         );
+
+        // A seed that the agent does not know suggests another cluster, so only an operator's join connects the two.
+        let mut with_unknown_seed = reinstalled(&[own_addr, unknown_seed], long_ago);
+        assert!(!is_state_accepted_by(&older, &mut with_unknown_seed));
+
+        with_unknown_seed.join([older.me().addr()], now);
+        exchange_all(&mut with_unknown_seed, &mut older, now);
+        assert!(with_unknown_seed.status(older.me().id).is_some());
     }
 
     /// An older agent omits its id from the reply to a digest, and answers an identity query with its whole state.
@@ -249,14 +248,14 @@ mod tests {
         let to = member.me().addr();
         let unknown = machine_at(3, to, now);
 
-        // A sync with that address makes those two requests. Every member entry contains a node id, so a request
-        // without the ids carries no entries.
+        // A sync sends a digest, and then an identity query because the reply names no sender.
         local.run_actions([Action::sync(to)], now);
-        let replies = [
-            Reply::Differ(Vec::new().into(), None),
-            Reply::State(unknown.parts.shared_state().encode()),
-        ];
-        for reply in replies {
+        let no_sender_id = None;
+        let reply_to_digest = Reply::Differ(Vec::new().into(), no_sender_id);
+        let reply_to_identity_query = Reply::State(unknown.parts.shared_state().encode());
+
+        for reply in [reply_to_digest, reply_to_identity_query] {
+            // Every member entry contains a node id, so a request without the ids carries no entries.
             let dial = local.poll_dial().unwrap();
             for id in [local.me().id, member.me().id] {
                 assert!(
@@ -272,7 +271,7 @@ mod tests {
             local.handle_reply(dial.exchange, Ok(&mut frame), now);
         }
 
-        // The second reply reveals the stranger, so nothing more is sent and its state is not merged.
+        // The second reply reveals the unknown node, so nothing more is sent and its state is not merged.
         assert!(local.poll_dial().is_none());
         assert!(local.metadata(unknown.me().id).is_none());
     }

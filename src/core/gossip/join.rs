@@ -940,28 +940,29 @@ mod tests {
 
     #[test]
     fn failed_members_do_not_delay_the_next_round() {
-        let view = view_with_200_failed_members();
+        let view = view_with_failed_members(2..=201);
         let mut joining = JoinState::new(peer(1).addr(), vec![]);
         let seed = addr(9);
         joining.set_seeds([seed]);
         let mut rng = StdRng::seed_from_u64(1);
 
-        // Four batches are too few to dial all failed members, yet each of three rounds must begin and dial the seed.
-        let mut out = Vec::new();
-        for _ in 0..3 {
+        // Four batches dial at most 3 + 6 + 12 + 24 addresses. A round that covered all 200 failed members would still
+        // be running when the next is due, and the seed would not be dialled again.
+        for round in 1..=3 {
+            let mut out = Vec::new();
             joining.begin_round(&view.context(), &mut rng, &mut out);
-            joining.dial_next_batch(&view.context(), &mut out);
-            joining.dial_next_batch(&view.context(), &mut out);
-            joining.dial_next_batch(&view.context(), &mut out);
-            joining.dial_next_batch(&view.context(), &mut out);
-        }
+            for _batch in 0..4 {
+                joining.dial_next_batch(&view.context(), &mut out);
+            }
 
-        assert_eq!(dials_of(seed, &out), 3);
+            assert_eq!(dials_of(seed, &out), 1, "round {round}");
+        }
     }
 
     #[test]
     fn heal_prefers_seeds_and_voters_but_reaches_every_failed_member() {
-        let mut view = view_with_200_failed_members();
+        let failed_members = 2..=201;
+        let mut view = view_with_failed_members(failed_members.clone());
         let voter = peer(2);
         view.members.retention().set_voters([voter.id].into());
         let mut joining = JoinState::new(peer(1).addr(), vec![]);
@@ -974,18 +975,27 @@ mod tests {
             joining.heal(&view.context(), &mut rng, &mut out);
         }
 
-        // An even choice among the 201 addresses would dial each about five times.
-        assert!(dials_of(seed, &out) > 40);
-        assert!(dials_of(voter.addr(), &out) > 40);
-
-        // This one stands for the other 199 failed members, which are dialled rarely but not left out.
+        let even_share = 1_000 / 200;
+        assert!(dials_of(seed, &out) > 8 * even_share);
+        assert!(dials_of(voter.addr(), &out) > 8 * even_share);
         let non_voter = peer(3);
         assert!(dials_of(non_voter.addr(), &out) > 0);
+
+        // The choice is random, so the last few members may need more attempts.
+        let mut attempts_left = 3_000;
+        for number in failed_members {
+            while dials_of(peer(number).addr(), &out) == 0 {
+                assert!(attempts_left > 0, "member {number} is never dialled");
+                attempts_left -= 1;
+                joining.heal(&view.context(), &mut rng, &mut out);
+            }
+        }
     }
 
-    fn view_with_200_failed_members() -> ClusterFixture {
+    /// Returns a view in which these members have failed, a second apart.
+    fn view_with_failed_members(numbers: impl IntoIterator<Item = u8>) -> ClusterFixture {
         let mut view = ClusterFixture::of([]);
-        for number in 2..=201 {
+        for number in numbers {
             view.apply(MemberState::down(peer(number)));
             view.advance(Duration::from_secs(1));
         }

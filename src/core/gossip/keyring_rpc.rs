@@ -202,15 +202,6 @@ mod tests {
         Keyring::single(Key::new(zeroize::Zeroizing::new([1; Key::LEN])))
     }
 
-    fn answer_count(out: &[Action]) -> Option<usize> {
-        out.iter().find_map(|action| {
-            let Action::Emit(Event::KeysAnswered(_, answers)) = action else {
-                return None;
-            };
-            Some(answers.len())
-        })
-    }
-
     #[test]
     fn keyring_request_skips_left_members_and_includes_this_node() {
         const ALIVE: u8 = 2;
@@ -241,8 +232,19 @@ mod tests {
             peer(ALIVE).addr(),
             Err("unreachable".to_owned()),
         );
-        keyrings.end(id, answer, Some(&own), &peer(1), &mut out);
-        assert_eq!(answer_count(&out), Some(2));
+        let local = peer(1);
+        keyrings.end(id, answer, Some(&own), &local, &mut out);
+
+        let [Action::Emit(Event::KeysAnswered(_, answers))] = &out[..] else {
+            panic!("{out:?}")
+        };
+        let [member_answer, own_answer] = &answers[..] else {
+            panic!("{answers:?}")
+        };
+        assert_eq!(member_answer.id, peer(ALIVE).id);
+        assert_eq!(member_answer.state, Err("unreachable".to_owned()));
+        assert_eq!(own_answer.id, local.id);
+        assert_eq!(own_answer.state, Ok(keyrings.state(&own)));
     }
 
     #[test]

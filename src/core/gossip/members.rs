@@ -934,14 +934,12 @@ mod tests {
         view.apply(MemberState::down(failed));
         view.advance(Duration::from_secs(7));
 
-        // foca also lists this node's earlier generations, which are not in the view.
+        let absent_for = |member: Peer| view.members.absent_for(&member, view.now);
+        assert_eq!(absent_for(failed), Duration::from_secs(7));
         assert_eq!(
-            view.members.absent_for(&peer(LOCAL), view.now),
-            Duration::ZERO
-        );
-        assert_eq!(
-            view.members.absent_for(&failed, view.now),
-            Duration::from_secs(7)
+            absent_for(peer(LOCAL)),
+            Duration::ZERO,
+            "this node itself is never absent"
         );
     }
 

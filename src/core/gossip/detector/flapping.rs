@@ -245,114 +245,141 @@ fn count_unseen_refutations(MemberTransition { before, after }: &MemberTransitio
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gossip::{fixture::peer, members::MemberSnapshot};
+    use crate::gossip::{
+        fixture::{peer, start},
+        members::MemberSnapshot,
+    };
 
-    /// `record_status` returns true if the change counts as a new disturbance.
-    #[test]
-    fn three_disturbances_degrade_and_false_failure_extends_timeout() {
+    const SECOND: Duration = Duration::from_secs(1);
+    const SAME_GENERATION: bool = false;
+    const NEW_GENERATION: bool = true;
+
+    /// Records that a member is suspected and declared failed, and turns out to be alive.
+    fn record_false_failure(detector: &mut FlapDetector, id: NodeId, at: Instant) {
         use MemberStatus::{Alive, Failed, Suspect};
-        const SAME_GENERATION: bool = false;
-        const REJOINED: bool = true;
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "tests need an arbitrary start time"
-        )]
-        let now = Instant::now();
-        let id = NodeId::try_from([1; 16]).unwrap();
-        let second = Duration::from_secs(1);
+        for (before, after) in [(Alive, Suspect), (Suspect, Failed), (Failed, Alive)] {
+            detector.record_status(id, before, after, SAME_GENERATION, at);
+        }
+    }
+
+    #[test]
+    fn third_disturbance_degrades_member_for_one_window() {
+        use MemberStatus::{Alive, Failed, Suspect};
+        let id = peer(1).id;
+        let mut now = start();
         let mut detector = FlapDetector::default();
 
-        // First disturbance: the member is suspected and declared failed.
-        assert!(detector.record_status(id, Alive, Suspect, SAME_GENERATION, now));
-        assert!(
-            !detector.record_status(id, Suspect, Failed, SAME_GENERATION, now + second),
-            "suspicion and failure count as one disturbance"
-        );
-        assert_eq!(detector.timeout_factor(id, now + second), 1);
+        // A suspicion and the resulting failure are one disturbance. The return is the second.
+        for (before, after, is_disturbance) in [
+            (Alive, Suspect, true),
+            (Suspect, Failed, false),
+            (Failed, Alive, true),
+        ] {
+            let was_counted = detector.record_status(id, before, after, SAME_GENERATION, now);
+            assert_eq!(was_counted, is_disturbance, "becoming {after:?}");
+            assert_eq!(detector.degraded_until(id, now), None, "becoming {after:?}");
+            now += SECOND;
+        }
 
-        // Second disturbance: it returns, so the failure was false and its timeout is extended.
-        assert!(detector.record_status(id, Failed, Alive, SAME_GENERATION, now + 2 * second));
-        assert_eq!(detector.degraded_until(id, now + 2 * second), None);
+        let was_counted = detector.record_status(id, Alive, Suspect, SAME_GENERATION, now);
+        assert!(was_counted);
+
+        let end_of_window = now + FLAP_WINDOW;
+        assert_eq!(detector.degraded_until(id, now), Some(end_of_window));
+        assert_eq!(detector.degraded_until(id, end_of_window), None);
+    }
+
+    #[test]
+    fn return_from_failure_extends_suspicion_timeout_for_a_minute() {
+        use MemberStatus::{Alive, Failed, Suspect};
+        let id = peer(1).id;
+        let suspected_at = start();
+        let failed_at = suspected_at + SECOND;
+        let returned_at = failed_at + SECOND;
+        let mut detector = FlapDetector::default();
+
+        detector.record_status(id, Alive, Suspect, SAME_GENERATION, suspected_at);
+        detector.record_status(id, Suspect, Failed, SAME_GENERATION, failed_at);
+        assert_eq!(detector.timeout_factor(id, failed_at), 1);
+
+        detector.record_status(id, Failed, Alive, SAME_GENERATION, returned_at);
         assert_eq!(
-            detector.timeout_factor(id, now + 3 * second),
+            detector.timeout_factor(id, returned_at + SECOND),
             TIMEOUT_FACTOR
         );
 
-        // Third disturbance: another suspicion makes it degraded.
-        assert!(detector.record_status(id, Alive, Suspect, SAME_GENERATION, now + 3 * second));
-        let until = now + 3 * second + FLAP_WINDOW;
-        assert_eq!(detector.degraded_until(id, now + 3 * second), Some(until));
-        assert_eq!(
-            detector.degraded_until(id, until),
-            None,
-            "the degraded period has ended"
-        );
+        // Another suspicion does not prolong the extension.
+        detector.record_status(id, Alive, Suspect, SAME_GENERATION, returned_at + SECOND);
+        let expiry = returned_at + 60 * SECOND;
+        assert_eq!(detector.timeout_factor(id, expiry - SECOND), TIMEOUT_FACTOR);
+        assert_eq!(detector.timeout_factor(id, expiry), 1);
+    }
 
-        // The extension lasts a minute from the return at 2 s. These queries look ahead without changing the detector.
-        assert_eq!(
-            detector.timeout_factor(id, now + 61 * second),
-            TIMEOUT_FACTOR,
-            "59 s after the return"
-        );
-        assert_eq!(
-            detector.timeout_factor(id, now + 62 * second),
-            1,
-            "a suspicion does not prolong the extension"
-        );
+    /// A member that was wrongly declared failed gets a longer suspicion timeout for `EXTENSION_PERIOD`.
+    #[test]
+    fn repeated_false_failure_gives_longest_timeout_only_during_extension() {
+        let id = peer(1).id;
+        let mut now = start();
+        let mut detector = FlapDetector::default();
+        record_false_failure(&mut detector, id, now);
+        assert_eq!(detector.timeout_factor(id, now), TIMEOUT_FACTOR);
 
-        // The suspicion from 3 s ends in another failure, from which the member also returns.
-        detector.record_status(id, Suspect, Failed, SAME_GENERATION, now + 5 * second);
-        detector.record_status(id, Failed, Alive, SAME_GENERATION, now + 30 * second);
-        assert_eq!(
-            detector.timeout_factor(id, now + 31 * second),
-            MAX_TIMEOUT_FACTOR,
-            "second false failure"
-        );
+        now += EXTENSION_PERIOD / 2;
+        record_false_failure(&mut detector, id, now);
+        assert_eq!(detector.timeout_factor(id, now), MAX_TIMEOUT_FACTOR);
 
-        // A refutation is late if only the extended timeout saved the member. This one extends it until 140 s.
-        detector.record_late_refutation(id, now + 80 * second);
+        now += 2 * EXTENSION_PERIOD;
+        record_false_failure(&mut detector, id, now);
         assert_eq!(
-            detector.timeout_factor(id, now + 139 * second),
-            MAX_TIMEOUT_FACTOR,
-            "a late refutation renews the extension"
-        );
-
-        detector.record_late_refutation(id, now + 140 * second);
-        assert_eq!(
-            detector.timeout_factor(id, now + 140 * second),
-            1,
-            "the extension had already expired"
-        );
-
-        detector.record_status(id, Alive, Suspect, SAME_GENERATION, now + 200 * second);
-        detector.record_status(id, Failed, Alive, SAME_GENERATION, now + 201 * second);
-        assert_eq!(
-            detector.timeout_factor(id, now + 202 * second),
+            detector.timeout_factor(id, now),
             TIMEOUT_FACTOR,
             "earlier false failures have expired"
         );
+    }
 
-        // An unchanged status is no disturbance, unless the member has rejoined.
-        assert!(!detector.record_status(id, Alive, Alive, SAME_GENERATION, now + 300 * second));
-        assert_eq!(detector.timeout_factor(id, now + 300 * second), 1);
+    /// False failures extend a member's suspicion timeout for `EXTENSION_PERIOD`. A refutation is late if it takes
+    /// longer than the normal timeout.
+    #[test]
+    fn late_refutation_renews_extension_unless_it_has_expired() {
+        let id = peer(1).id;
+        let now = start();
+        let mut detector = FlapDetector::default();
+        record_false_failure(&mut detector, id, now);
+        record_false_failure(&mut detector, id, now);
+        assert_eq!(detector.timeout_factor(id, now), MAX_TIMEOUT_FACTOR);
 
-        assert!(
-            detector.record_status(id, Alive, Alive, REJOINED, now + 301 * second),
-            "a new generation implies a failure declaration"
-        );
+        let refuted_at = now + EXTENSION_PERIOD - 10 * SECOND;
+        detector.record_late_refutation(id, refuted_at);
+        let new_expiry = refuted_at + EXTENSION_PERIOD;
         assert_eq!(
-            detector.timeout_factor(id, now + 301 * second),
-            TIMEOUT_FACTOR
+            detector.timeout_factor(id, new_expiry - SECOND),
+            MAX_TIMEOUT_FACTOR
         );
+
+        detector.record_late_refutation(id, new_expiry);
+        assert_eq!(detector.timeout_factor(id, new_expiry), 1);
+    }
+
+    /// A member rejoins in a new generation after it was declared failed, which this node may never have seen.
+    #[test]
+    fn new_generation_of_alive_member_extends_its_suspicion_timeout() {
+        use MemberStatus::Alive;
+        let id = peer(1).id;
+        let now = start();
+        let mut detector = FlapDetector::default();
+
+        let is_disturbance = detector.record_status(id, Alive, Alive, SAME_GENERATION, now);
+        assert!(!is_disturbance);
+        assert_eq!(detector.timeout_factor(id, now), 1);
+
+        let is_disturbance = detector.record_status(id, Alive, Alive, NEW_GENERATION, now);
+        assert!(is_disturbance);
+        assert_eq!(detector.timeout_factor(id, now), TIMEOUT_FACTOR);
     }
 
     #[test]
     fn member_returns_degraded_only_if_it_was_degraded_when_it_failed() {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "tests need an arbitrary start time"
-        )]
-        let start = Instant::now();
+        let start = start();
         let peer = peer(1);
         let id = peer.id;
         let snapshot = |status, since| MemberSnapshot {
@@ -384,12 +411,20 @@ mod tests {
                 );
             }
 
+            let was_degraded_at_failure = detector.degraded_until(id, failed_at).is_some();
+            assert_eq!(
+                was_degraded_at_failure,
+                expected.is_some(),
+                "{suspicions} suspicions"
+            );
+
             let change = MemberTransition {
                 before: snapshot(MemberStatus::Failed, failed_at),
                 after: snapshot(MemberStatus::Alive, returned_at),
             };
-            let suspicion_timeout = Duration::MAX;
-            let degraded_until = detector.record_change(&change, suspicion_timeout, returned_at);
+            let unused_suspicion_timeout = Duration::MAX;
+            let degraded_until =
+                detector.record_change(&change, unused_suspicion_timeout, returned_at);
 
             assert_eq!(degraded_until, expected, "{suspicions} suspicions");
         }

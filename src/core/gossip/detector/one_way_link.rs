@@ -126,45 +126,55 @@ mod tests {
     use crate::gossip::fixture::{ClusterFixture, peer};
 
     #[test]
-    fn unreachable_member_counts_as_alive_only_while_sending() {
+    fn member_is_still_sending_only_if_heard_after_the_probe() {
+        let mut view = ClusterFixture::of([2, 3]);
+        let member = peer(2);
+        let detector = OneWayDetector::default();
+        let first_probe_at = view.now;
+        assert!(!detector.is_still_sending(&member, first_probe_at, &view.context()));
+
+        view.advance(Duration::from_millis(1));
+        view.members.record_contact(member, view.now);
+        assert!(detector.is_still_sending(&member, first_probe_at, &view.context()));
+
+        let second_probe_at = view.now;
+        assert!(!detector.is_still_sending(&member, second_probe_at, &view.context()));
+    }
+
+    /// A member that receives nothing is heard only when its own probes come round to this node. Contact from up to two
+    /// probe rounds before a probe therefore counts.
+    #[test]
+    fn unreachable_member_is_still_sending_if_heard_shortly_before_the_probe() {
         let mut view = ClusterFixture::of([2, 3]);
         let member = peer(2);
         let mut detector = OneWayDetector::default();
-        let probe_sent = view.now;
-        assert!(!detector.is_still_sending(&member, probe_sent, &view.context()));
-
-        // A packet from the member arrives after the probe was sent.
-        view.advance(Duration::from_millis(1));
         view.members.record_contact(member, view.now);
-        assert!(detector.is_still_sending(&member, probe_sent, &view.context()));
-        assert!(
-            !detector.is_still_sending(&member, view.now, &view.context()),
-            "the last contact precedes the probe"
-        );
+        let probe_soon_after = view.now + Duration::from_millis(300);
+        let probe_long_after = view.now + Duration::from_secs(9);
+        assert!(!detector.is_still_sending(&member, probe_soon_after, &view.context()));
 
-        // The third missed probe marks the member as unreachable.
-        let warnings: Vec<_> = (0..5).map(|_| detector.record_miss(member.id)).collect();
-        assert_eq!(
-            warnings,
-            [false, false, true, false, false],
-            "the warning is logged once"
-        );
+        for _ in 0..MISSED_PROBE_THRESHOLD {
+            detector.record_miss(member.id);
+        }
+        assert!(detector.is_unreachable(&member.id));
 
-        let probed = view.now + Duration::from_millis(300);
-        assert!(
-            detector.is_still_sending(&member, probed, &view.context()),
-            "older contact counts for an unreachable member"
-        );
+        assert!(detector.is_still_sending(&member, probe_soon_after, &view.context()));
+        assert!(!detector.is_still_sending(&member, probe_long_after, &view.context()));
+    }
 
-        // Contact that is nine seconds old no longer counts.
-        assert!(!detector.is_still_sending(
-            &member,
-            view.now + Duration::from_secs(9),
-            &view.context()
-        ));
+    #[test]
+    fn third_missed_probe_and_recovery_are_each_reported_once() {
+        let member = peer(2).id;
+        let mut detector = OneWayDetector::default();
 
-        // Only the first ack reports that the member is reachable again.
-        assert!(detector.record_ack(&member.id));
-        assert!(!detector.record_ack(&member.id));
+        for miss in 1..=5 {
+            let reports_unreachable = detector.record_miss(member);
+            assert_eq!(reports_unreachable, miss == 3, "miss {miss}");
+        }
+
+        for ack in 1..=2 {
+            let reports_recovery = detector.record_ack(&member);
+            assert_eq!(reports_recovery, ack == 1, "ack {ack}");
+        }
     }
 }

@@ -591,6 +591,17 @@ mod tests {
             Some(Reach::Datagram)
         );
         assert_eq!(probes.pending_target(), None);
+
+        // A later ack over TCP does not replace UDP.
+        probes.record_ack(
+            &header(TARGET, MessageType::Ack(PROBE)),
+            Transport::Stream,
+            now,
+        );
+        assert_eq!(
+            probes.path_stats(&peer(TARGET).id).reach,
+            Some(Reach::Datagram)
+        );
     }
 
     #[test]

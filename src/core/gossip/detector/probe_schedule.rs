@@ -205,28 +205,31 @@ mod tests {
     fn probes_once_per_period_with_fallback_in_middle_of_next() {
         let mut view = ClusterFixture::of([2]);
         let period = view.timing.probe_period;
-        let round_trip = period / 10;
+        // The fixture's clock starts at the beginning of a period.
+        let next_period = view.now + period;
+        let middle_of_next_period = next_period + period / 2;
 
-        // A probe is sent at 0.8 periods and answered at 0.9. The fallback is 0.6 later, at 1.5.
+        // A probe is sent and answered late in the first period.
         view.advance(period * 8 / 10);
-        let probed = view.now;
-        view.advance(round_trip);
-        assert!(!is_due(Some(probed), &view.context()));
-        let unanswered = None;
-        assert!(!is_due(unanswered, &view.context()));
-        assert_eq!(
-            delay_to_next_probe(&view.context(), round_trip),
-            period * 6 / 10
-        );
+        let sent_at = view.now;
+        let answered_probe = Some(sent_at);
+        let unanswered_probe = None;
+        let fallback_if_answered_now = |view: &ClusterFixture| {
+            let round_trip = view.now - sent_at;
+            view.now + delay_to_next_probe(&view.context(), round_trip)
+        };
+        view.advance(period / 10);
+        assert!(!is_due(answered_probe, &view.context()));
+        assert!(!is_due(unanswered_probe, &view.context()));
+        assert_eq!(fallback_if_answered_now(&view), middle_of_next_period);
 
-        // The next period begins.
-        view.advance(round_trip);
-        assert!(is_due(Some(probed), &view.context()));
-
-        // Had the answer taken until now, at 1.0, the fallback would still be at 1.5.
+        view.advance(next_period - view.now);
+        assert!(is_due(answered_probe, &view.context()));
+        assert!(!is_due(unanswered_probe, &view.context()));
         assert_eq!(
-            delay_to_next_probe(&view.context(), round_trip * 2),
-            period / 2
+            fallback_if_answered_now(&view),
+            middle_of_next_period,
+            "a slower answer does not move the fallback"
         );
     }
 }

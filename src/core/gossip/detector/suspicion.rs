@@ -291,7 +291,8 @@ mod tests {
 
         // The timeout falls logarithmically, from four seconds without a confirmation to one second with two.
         assert_eq!(timeout_secs(Silent, &[], MANY_OTHERS), 4.0);
-        assert!((timeout_secs(Silent, &[Silent], MANY_OTHERS) - 2.107).abs() < 0.001);
+        let after_one = 4.0 - (4.0 - 1.0) * 2_f64.ln() / 3_f64.ln();
+        assert!((timeout_secs(Silent, &[Silent], MANY_OTHERS) - after_one).abs() < 0.001);
         assert_eq!(timeout_secs(Silent, &[Silent, Silent], MANY_OTHERS), 1.0);
         assert_eq!(
             timeout_secs(Silent, &[Silent], 1),
@@ -310,10 +311,11 @@ mod tests {
             4.0,
             "one refused connection is not enough"
         );
-        assert_eq!(timeout_secs(Refused, &[Refused], MANY_OTHERS), 0.3);
+        let shortest = TIMEOUTS.refused.as_secs_f64();
+        assert_eq!(timeout_secs(Refused, &[Refused], MANY_OTHERS), shortest);
         assert_eq!(
             timeout_secs(Refused, &[], 0),
-            0.3,
+            shortest,
             "one refusal is enough if no other member can probe"
         );
     }
@@ -326,24 +328,42 @@ mod tests {
             ..new_suspicion(Evidence::Silent)
         };
 
-        // Of `others` members that could confirm, `confirmers` have. Two are needed, or one if there is only one.
-        let timeout_millis = |suspicion: &Suspicion, confirmers, others| {
-            suspicion
-                .timeout(&vec![Evidence::Silent; confirmers], TIMEOUTS, others)
-                .as_millis()
-        };
+        let one_confirmation = [Evidence::Silent];
+        let two_confirmations = [Evidence::Silent; 2];
+        let one_other_member = 1;
+        let no_other_members = 0;
+        assert!(TIMEOUTS.unreachable < TIMEOUTS.confirmed);
 
-        // With every confirmation that is needed, the timeout is 500 ms instead of a second.
-        assert_eq!(timeout_millis(&suspicion, 2, MANY_OTHERS), 500);
-        assert_eq!(timeout_millis(&suspicion, 1, 1), 500);
+        // The short timeout needs two confirmations, or one if only one member can confirm.
+        assert_eq!(
+            suspicion.timeout(&two_confirmations, TIMEOUTS, MANY_OTHERS),
+            TIMEOUTS.unreachable
+        );
+        assert_eq!(
+            suspicion.timeout(&one_confirmation, TIMEOUTS, one_other_member),
+            TIMEOUTS.unreachable
+        );
 
-        // With too few confirmations or none, the usual timeouts apply.
-        assert_eq!(timeout_millis(&suspicion, 1, MANY_OTHERS), 2_107);
-        assert_eq!(timeout_millis(&suspicion, 0, MANY_OTHERS), 4_000);
-        assert_eq!(timeout_millis(&suspicion, 0, 0), 1_000);
+        // With fewer, the connection timeout makes no difference.
+        let ordinary = new_suspicion(Evidence::Silent);
+        assert_eq!(
+            suspicion.timeout(&one_confirmation, TIMEOUTS, MANY_OTHERS),
+            ordinary.timeout(&one_confirmation, TIMEOUTS, MANY_OTHERS)
+        );
+        assert_eq!(
+            suspicion.timeout(&[], TIMEOUTS, MANY_OTHERS),
+            TIMEOUTS.confirmed * UNCONFIRMED_FACTOR
+        );
+        assert_eq!(
+            suspicion.timeout(&[], TIMEOUTS, no_other_members),
+            TIMEOUTS.confirmed
+        );
 
         suspicion.restart(&ClusterFixture::of([]).context());
-        assert_eq!(timeout_millis(&suspicion, 2, MANY_OTHERS), 1_000);
+        assert_eq!(
+            suspicion.timeout(&two_confirmations, TIMEOUTS, MANY_OTHERS),
+            TIMEOUTS.confirmed
+        );
     }
 
     #[test]

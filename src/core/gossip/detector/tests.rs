@@ -5,12 +5,11 @@ use rand::SeedableRng as _;
 use super::*;
 use crate::gossip::fixture::{ClusterFixture, peer};
 
-// Host number `n` has the address 10.0.0.n.
 const LOCAL: u8 = 1;
 const SUSPECT: u8 = 2;
 const WITNESS: u8 = 3;
 const OTHER_WITNESS: u8 = 4;
-const STRANGER: u8 = 9;
+const NON_MEMBER: u8 = 9;
 
 const NO_ACTIONS: [&str; 0] = [];
 
@@ -33,6 +32,21 @@ fn accusation(from: u8, accused: u8, evidence: Evidence) -> Accusation {
     }
 }
 
+/// Returns the name of a member's constant, or its IP address if it has none.
+fn role_of(member: &Peer) -> String {
+    let ip = member.addr().ip();
+    for (number, role) in [
+        (SUSPECT, "SUSPECT"),
+        (WITNESS, "WITNESS"),
+        (OTHER_WITNESS, "OTHER_WITNESS"),
+    ] {
+        if peer(number).addr().ip() == ip {
+            return role.to_owned();
+        }
+    }
+    ip.to_string()
+}
+
 /// Formats each action as one line of text, omitting payload bytes.
 fn describe_actions(out: &[Action]) -> Vec<String> {
     #[expect(
@@ -50,14 +64,14 @@ fn describe_actions(out: &[Action]) -> Vec<String> {
                 ..
             },
         ) => {
-            format!("warn {}", to.addr().ip())
+            format!("warn {}", role_of(to))
         }
         Action::Send(to, SwimMessage { updates, items, .. }) => {
             format!(
                 "send {} updates and {} items to {}",
                 updates.len(),
                 items.len(),
-                to.addr().ip()
+                role_of(to)
             )
         }
         Action::ScheduleAt(_, TimerEvent::ReviewSuspicion(_)) => "schedule review".to_owned(),
@@ -73,9 +87,11 @@ fn describe_actions(out: &[Action]) -> Vec<String> {
         Action::ScheduleAfter(_, TimerEvent::ConfirmTimeout(_)) => {
             "schedule confirm timeout".to_owned()
         }
-        Action::DeclareFailed { connectivity, .. } => format!("declare failed, {connectivity:?}"),
+        Action::DeclareFailed { connectivity, .. } => {
+            format!("declare failed while {connectivity:?}")
+        }
         Action::Apply(members, Dissemination::Gossiped) => format!("apply {:?}", members[0].status),
-        Action::Suspect(suspect) => format!("suspect, {:?}", suspect.source),
+        Action::Suspect(suspect) => format!("suspect because of {:?}", suspect.source),
         _ => format!("{action:?}"),
     };
     out.iter().map(line).collect()
@@ -119,13 +135,13 @@ fn new_suspicion_is_gossiped_notifies_suspect_and_requests_confirmation() {
         "foca still lists the member as alive"
     );
 
-    // The suspect (10.0.0.2) is warned, and the witness (10.0.0.3) is asked to confirm.
+    // The accusation is gossiped. The item for the witness is the request to confirm it.
     view.suspect(SUSPECT, 0);
     let actions = open_suspicion(&mut detector, &mut view, &suspect);
     let expected = [
         "accuse Silent",
-        "warn 10.0.0.2",
-        "send 0 updates and 1 items to 10.0.0.3",
+        "warn SUSPECT",
+        "send 0 updates and 1 items to WITNESS",
         "schedule review",
     ];
     assert_eq!(actions, expected);
@@ -139,18 +155,21 @@ fn new_suspicion_is_gossiped_notifies_suspect_and_requests_confirmation() {
     let actions = open_suspicion(&mut detector, &mut view, &check);
     assert_eq!(
         actions,
-        ["accuse Silent", "warn 10.0.0.3", "schedule review"],
+        ["accuse Silent", "warn WITNESS", "schedule review"],
         "confirmations were already requested"
     );
     assert_eq!(detector.suspicions(), 2);
 }
 
-/// A node whose own probe is refused tells 64 members directly, first of the suspicion and then of the failure.
+/// A refused connection indicates a crash. The node whose scheduled `Probe` finds it notifies members directly, first
+/// of the suspicion and then of the failure. A node that only ran a `Check` at another's request leaves that to gossip.
 #[test]
 fn only_refused_prober_notifies_directly_and_same_members_twice() {
     use Evidence::{Refused, Silent};
+    const MAX_NOTIFIED: usize = 64;
+
     for (source, evidence, expected_notified) in [
-        (SuspicionSource::Probe, Refused, 64),
+        (SuspicionSource::Probe, Refused, MAX_NOTIFIED),
         (SuspicionSource::Check, Refused, 0),
         (SuspicionSource::Probe, Silent, 0),
     ] {
@@ -165,15 +184,17 @@ fn only_refused_prober_notifies_directly_and_same_members_twice() {
         let mut detector = Detector::default();
         view.suspect(SUSPECT, 0);
 
-        let first = direct_notifications(open_suspicion(
-            &mut detector,
-            &mut view,
-            &SuspicionReport {
-                source,
-                ..suspicion(SUSPECT, evidence)
-            },
-        ));
-        assert_eq!(first.len(), expected_notified, "{source:?}, {evidence:?}");
+        let report = SuspicionReport {
+            source,
+            ..suspicion(SUSPECT, evidence)
+        };
+        let actions = open_suspicion(&mut detector, &mut view, &report);
+        let notified_of_suspicion = direct_notifications(actions);
+        assert_eq!(
+            notified_of_suspicion.len(),
+            expected_notified,
+            "{source:?}, {evidence:?}"
+        );
 
         // Two witnesses confirm the suspicion, and it times out.
         view.advance(Duration::from_secs(1));
@@ -188,12 +209,12 @@ fn only_refused_prober_notifies_directly_and_same_members_twice() {
         let declaration = review_suspicion(&mut detector, &mut view);
         assert_eq!(
             declaration.last().unwrap(),
-            "declare failed, Connected",
+            "declare failed while Connected",
             "{source:?}, {evidence:?}"
         );
+        let notified_of_failure = direct_notifications(declaration);
         assert_eq!(
-            direct_notifications(declaration),
-            first,
+            notified_of_failure, notified_of_suspicion,
             "{source:?}, {evidence:?}"
         );
     }
@@ -275,7 +296,7 @@ fn suspect_is_notified_repeatedly_until_timeout() {
 }
 
 #[test]
-fn declaration_is_prompt_if_confirmed_and_otherwise_postponed_three_times() {
+fn two_confirmations_let_failure_be_declared_within_a_second() {
     let mut view = ClusterFixture::of([SUSPECT, WITNESS, OTHER_WITNESS]);
     let mut detector = detector_with_suspicion(&mut view);
 
@@ -283,7 +304,7 @@ fn declaration_is_prompt_if_confirmed_and_otherwise_postponed_three_times() {
     view.record_contact(WITNESS);
     assert_eq!(
         review_suspicion(&mut detector, &mut view),
-        ["warn 10.0.0.2", "schedule review"],
+        ["warn SUSPECT", "schedule review"],
         "no confirmation yet"
     );
 
@@ -295,22 +316,37 @@ fn declaration_is_prompt_if_confirmed_and_otherwise_postponed_three_times() {
     }
     assert_eq!(
         review_suspicion(&mut detector, &mut view),
-        ["declare failed, Connected"]
+        ["declare failed while Connected"]
     );
+}
 
-    // Another detector gets no confirmation. At each timeout it warns the suspect again, until it gives up.
-    let mut unconfirmed = detector_with_suspicion(&mut view);
-    let mut postponements = 0;
-    loop {
-        view.advance(Duration::from_secs(4));
+/// The witness stays in contact but never confirms the suspicion, which casts doubt on it.
+#[test]
+fn unconfirmed_suspect_is_declared_failed_only_at_fourth_timeout() {
+    let longest_timeout = Duration::from_secs(4);
+    let mut view = ClusterFixture::of([SUSPECT, WITNESS, OTHER_WITNESS]);
+    view.record_contact(WITNESS);
+    let mut detector = detector_with_suspicion(&mut view);
+    let mut actions_at_next_timeout = || {
+        view.advance(longest_timeout);
         view.record_contact(WITNESS);
-        match &review_suspicion(&mut unconfirmed, &mut view)[..] {
-            [declaration] => break assert_eq!(declaration, "declare failed, Connected"),
-            again => assert_eq!(again[0], "warn 10.0.0.2"),
-        }
-        postponements += 1;
+        review_suspicion(&mut detector, &mut view)
+    };
+
+    for timeout in 1..=3 {
+        let actions = actions_at_next_timeout();
+        assert_eq!(actions[0], "warn SUSPECT", "timeout {timeout}");
+        assert_eq!(
+            actions.last().unwrap(),
+            "schedule review",
+            "timeout {timeout}"
+        );
     }
-    assert_eq!(postponements, 3);
+
+    assert_eq!(
+        actions_at_next_timeout(),
+        ["declare failed while Connected"]
+    );
 }
 
 #[test]
@@ -323,14 +359,14 @@ fn isolated_node_delays_declaration_then_marks_it_cut_off() {
     view.advance(Duration::from_secs(20));
     assert_eq!(
         review_suspicion(&mut detector, &mut view)[0],
-        "warn 10.0.0.2"
+        "warn SUSPECT"
     );
 
     // After 26 seconds, the 25 seconds of `ISOLATION_GRACE` are over.
     view.advance(Duration::from_secs(6));
     assert_eq!(
         review_suspicion(&mut detector, &mut view),
-        ["declare failed, CutOff"]
+        ["declare failed while CutOff"]
     );
 }
 
@@ -367,36 +403,39 @@ fn brief_contact_does_not_let_isolated_node_declare_failures() {
 
     assert_eq!(
         after_second_of(SILENCE),
-        "warn 10.0.0.2",
+        "warn SUSPECT",
         "this node was isolated when the timeout started"
     );
     assert_eq!(
         after_second_of(SILENCE),
-        "warn 10.0.0.2",
+        "warn SUSPECT",
         "no contact since the timeout restarted"
     );
-    assert_eq!(after_second_of(CONTACT), "declare failed, Connected");
+    assert_eq!(after_second_of(CONTACT), "declare failed while Connected");
 }
 
-/// Another node declares a member failed. This node suspects the member first, and marks it down only after the
-/// refutation timeout. The detector only returns actions: the member's status changes only where the test changes it.
+/// Another node declares a member failed that is alive in this node's view.
+#[test]
+fn remote_declaration_of_alive_member_raises_at_most_a_suspicion() {
+    let mut view = ClusterFixture::of([SUSPECT, WITNESS]);
+    let mut detector = Detector::default();
+
+    let actions = hear_that_suspect_failed(&mut detector, &view);
+    assert_eq!(actions, ["suspect because of Declaration"]);
+
+    // Just after this node has rejoined from a partition, declarations may be outdated.
+    view.is_settling = true;
+    let actions = hear_that_suspect_failed(&mut detector, &view);
+    assert_eq!(actions, NO_ACTIONS);
+}
+
+/// Another node declares a member failed that is already suspect here.
 #[test]
 fn remote_declaration_applies_only_after_time_to_refute() {
     let mut view = ClusterFixture::of([SUSPECT, WITNESS]);
     let mut detector = Detector::default();
     let incarnation = 0;
 
-    // The member is alive here, so the declaration is only a reason to suspect it.
-    let actions = hear_that_suspect_failed(&mut detector, &view);
-    assert_eq!(actions, ["suspect, Declaration"]);
-
-    // Just after rejoining from a partition, this node ignores the declaration.
-    view.is_settling = true;
-    let actions = hear_that_suspect_failed(&mut detector, &view);
-    assert_eq!(actions, NO_ACTIONS);
-    view.is_settling = false;
-
-    // Once the member is suspect here, the declaration starts a timer.
     view.suspect(SUSPECT, incarnation);
     let actions = hear_that_suspect_failed(&mut detector, &view);
     assert_eq!(actions, ["schedule declaration"]);
@@ -410,11 +449,24 @@ fn remote_declaration_applies_only_after_time_to_refute() {
     detector.apply_declaration(&peer(SUSPECT), incarnation, &view.context(), &mut on_timer);
     assert_eq!(describe_actions(&on_timer), ["apply Down"]);
 
-    // The member is still suspect and its time is up, so a repeated declaration needs no timer.
+    // The test does not carry out that action. The suspect's time is up, so a repeated declaration needs no timer.
     let actions = hear_that_suspect_failed(&mut detector, &view);
     assert_eq!(actions, ["apply Down"]);
+}
 
-    // If this node is verifying the declaration with a suspicion of its own, that must time out first.
+/// This node verifies another's failure declaration with a suspicion of its own, whose timeout then decides.
+#[test]
+fn repeated_declaration_is_ignored_while_the_first_is_being_verified() {
+    let mut view = ClusterFixture::of([SUSPECT, WITNESS]);
+    let mut detector = Detector::default();
+    let incarnation = 0;
+    view.suspect(SUSPECT, incarnation);
+    view.advance(Timing::LAN.refute_timeout());
+
+    // The time to refute is over, so a detector without such a suspicion accepts the declaration.
+    let actions = hear_that_suspect_failed(&mut Detector::default(), &view);
+    assert_eq!(actions, ["apply Down"]);
+
     let own_suspicion = SuspicionReport {
         source: SuspicionSource::Declaration,
         ..suspicion(SUSPECT, Evidence::Silent)
@@ -444,7 +496,7 @@ fn reminders_to_responsive_suspect_are_rate_limited() {
     assert_eq!(remind(&view), NO_ACTIONS, "the member is not suspect");
 
     view.suspect(SUSPECT, 0);
-    assert_eq!(remind(&view), ["warn 10.0.0.2"]);
+    assert_eq!(remind(&view), ["warn SUSPECT"]);
     assert_eq!(
         remind(&view),
         NO_ACTIONS,
@@ -452,19 +504,25 @@ fn reminders_to_responsive_suspect_are_rate_limited() {
     );
 
     view.advance(Timing::LAN.refute_timeout());
-    assert_eq!(remind(&view), ["warn 10.0.0.2"]);
+    assert_eq!(remind(&view), ["warn SUSPECT"]);
 }
 
+/// Two witnesses suspect a member, and ask this node to confirm that with a probe of its own (a `Check`).
 #[test]
 fn confirm_probe_uses_udp_and_tcp_and_reports_to_requesters() {
     let mut view = ClusterFixture::of([SUSPECT, WITNESS, OTHER_WITNESS]);
     let mut detector = Detector::default();
+    let suspected_incarnation = 0;
+    let send_suspect_state_to =
+        |host: u8| format!("send 1 updates and 0 items to {}", role_of(&peer(host)));
+    let send_accusation_to =
+        |host: u8| format!("send 0 updates and 1 items to {}", role_of(&peer(host)));
     let request_confirmation = |detector: &mut Detector, view: &ClusterFixture, requester| {
         let mut out = vec![];
         detector.start_confirm_probe(
             peer(requester),
             &peer(SUSPECT),
-            0,
+            suspected_incarnation,
             &view.context(),
             &mut out,
         );
@@ -472,11 +530,7 @@ fn confirm_probe_uses_udp_and_tcp_and_reports_to_requesters() {
     };
 
     // The first request starts a UDP ping ("warn") and a TCP dial. The second shares them.
-    let probe_actions = [
-        "warn 10.0.0.2",
-        "dial for Check",
-        "schedule confirm timeout",
-    ];
+    let probe_actions = ["warn SUSPECT", "dial for Check", "schedule confirm timeout"];
     assert_eq!(
         request_confirmation(&mut detector, &view, WITNESS),
         probe_actions
@@ -487,7 +541,7 @@ fn confirm_probe_uses_udp_and_tcp_and_reports_to_requesters() {
         "a confirmation probe is in progress"
     );
 
-    // The suspect responds, and both requesters are told that it is alive.
+    // The suspect responds, and both requesters learn that it is alive.
     view.advance(Duration::from_millis(5));
     view.record_contact(SUSPECT);
     let no_error = None;
@@ -498,10 +552,7 @@ fn confirm_probe_uses_udp_and_tcp_and_reports_to_requesters() {
         &view.context(),
         &mut out,
     );
-    let replies = [
-        "send 1 updates and 0 items to 10.0.0.3",
-        "send 1 updates and 0 items to 10.0.0.4",
-    ];
+    let replies = [WITNESS, OTHER_WITNESS].map(send_suspect_state_to);
     assert_eq!(describe_actions(&out), replies, "the suspect responded");
 
     // The next probe is refused, so this node suspects the member too and confirms to the requester.
@@ -515,15 +566,17 @@ fn confirm_probe_uses_udp_and_tcp_and_reports_to_requesters() {
     );
     assert_eq!(
         describe_actions(&out),
-        ["suspect, Check", "send 0 updates and 1 items to 10.0.0.3"]
+        [
+            "suspect because of Check".to_owned(),
+            send_accusation_to(WITNESS)
+        ]
     );
 
     // The suspect refutes with incarnation 1, so a request about incarnation 0 is answered without a probe.
     view.apply(MemberState::new(peer(SUSPECT), 1, SwimStatus::Alive));
-    let known = ["send 1 updates and 0 items to 10.0.0.3"];
     assert_eq!(
         request_confirmation(&mut detector, &view, WITNESS),
-        known,
+        [send_suspect_state_to(WITNESS)],
         "the suspicion was already refuted"
     );
 }
@@ -544,7 +597,7 @@ fn refutes_accusations_of_self_and_drops_those_of_unknown_nodes() {
         ["apply Suspect"],
         "the local node is marked as suspect in foca, which reacts by refuting"
     );
-    assert_eq!(hear_accusation(WITNESS, STRANGER), NO_ACTIONS);
+    assert_eq!(hear_accusation(WITNESS, NON_MEMBER), NO_ACTIONS);
     assert_eq!(
         hear_accusation(WITNESS, SUSPECT),
         NO_ACTIONS,

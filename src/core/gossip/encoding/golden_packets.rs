@@ -173,25 +173,27 @@ fn bootstrap_messages_of_protocol_2_decode() {
     assert!(is_expected, "{bodies:?}");
 }
 
+/// Two datagrams were recorded from an earlier release, both `plain` and encrypted (`sealed`): one agent's leave
+/// message, and a SWIM message to that agent from the address `SENDER`.
 #[test]
 fn datagrams_of_protocol_2_decode() {
     for envelope in ["plain", "sealed"] {
         let (kind, payload) = open_recorded(PROTOCOL_2, &format!("{envelope}-goodbye"));
-        let (left, seal) = leave::read(&payload).unwrap();
+        let (leaver, signature) = leave::read(&payload).unwrap();
         assert_eq!(kind, Kind::Goodbye, "{envelope}");
         assert!(
             agent(NO_ENCRYPTION)
                 .parts
                 .swim
                 .verifier()
-                .verify_leave(left, seal)
+                .verify_leave(leaver, signature)
                 .is_some(),
             "the {envelope} signature is valid"
         );
 
-        // The agent that left is the receiver of the SWIM message.
+        // The wire format abbreviates the destination, so decoding needs the receiver's identity.
         let (kind, payload) = open_recorded(PROTOCOL_2, &format!("{envelope}-swim"));
-        let message = codec::restore(&payload, &left).unwrap();
+        let message = codec::restore(&payload, &leaver).unwrap();
         let header = SwimPacket::open(&message).unwrap().unwrap().header;
         assert_eq!(kind, Kind::Swim, "{envelope}");
         assert_eq!(
@@ -199,12 +201,9 @@ fn datagrams_of_protocol_2_decode() {
             SENDER.parse::<SocketAddr>().unwrap(),
             "{envelope}"
         );
-        assert_eq!(header.dst, left, "{envelope}");
-        assert_eq!(
-            get_generation(&mut &payload[..]).unwrap(),
-            header.src,
-            "{envelope}"
-        );
+        assert_eq!(header.dst, leaver, "{envelope}");
+        let sender_at_start_of_payload = get_generation(&mut &payload[..]).unwrap();
+        assert_eq!(sender_at_start_of_payload, header.src, "{envelope}");
     }
 }
 

@@ -306,16 +306,21 @@ mod tests {
             .filter_updates(keep_only_suspicions);
         assert_eq!(filtered.bytes, truncated);
         assert_eq!(declarations, []);
+    }
 
-        // The first update is still readable. This filter classifies it as lacking its member's signature.
-        let unproven = SwimPacket::decode(&truncated)
+    /// An update is unproven if this node lacks the signature of the member that it describes.
+    #[test]
+    fn unproven_update_is_not_returned_from_malformed_message() {
+        let readable = MemberState::alive(peer(3));
+        let cut_off = MemberState::down(peer(4));
+        let mut truncated = message(&[readable, cut_off], b"");
+        truncated.pop();
+
+        let (filtered, _declarations) = SwimPacket::decode(&truncated)
             .unwrap()
-            .filter_updates(|_| UpdateDisposition::Unproven)
-            .0;
-        assert!(
-            unproven.updates.is_empty(),
-            "an unproven generation must not be returned as an update"
-        );
+            .filter_updates(|_| UpdateDisposition::Unproven);
+
+        assert_eq!(filtered.updates, []);
     }
 
     #[test]

@@ -202,40 +202,76 @@ mod tests {
         assert_eq!(duplicates.addr(), None);
     }
 
-    /// Another process has this node's key. `resolve` reports that process's epoch, and `Supersede` tells this node to
-    /// raise its own above it. If both always did so, they would never stop.
+    /// Another process has this node's key, and announces a higher epoch. `Supersede` makes this node raise its own
+    /// epoch above that, and `StillRunning` makes it hold back.
     #[test]
-    fn partitioned_duplicates_do_not_raise_epochs_forever() {
+    fn node_that_is_outbid_in_turn_keeps_its_epoch_for_the_quiet_period() {
         const OTHER_INSTANCE: u64 = 7;
         const FIRST_TIME: bool = true;
         const AGAIN: bool = false;
         let start = start();
-        let quiet = Duration::from_secs(10);
+        let second = Duration::from_secs(1);
+        let quiet_period = 10 * second;
         let mut duplicates = DuplicateTracker::default();
-        let mut resolve = |epoch, at_second| {
-            duplicates.resolve_conflict(
+        let mut other_announces =
+            |epoch, at| duplicates.resolve_conflict(OTHER_INSTANCE, epoch, quiet_period, at);
+
+        assert_eq!(other_announces(Epoch(10), start), EpochConflict::Supersede);
+
+        // The other process answers this node's epoch 11 with 12, which starts the quiet period.
+        let outbid_at = start + second;
+        assert_eq!(
+            other_announces(Epoch(12), outbid_at),
+            EpochConflict::StillRunning(FIRST_TIME)
+        );
+
+        // Announcements during that period are ignored, whatever their epoch.
+        assert_eq!(
+            other_announces(Epoch(12), outbid_at + second),
+            EpochConflict::StillRunning(AGAIN)
+        );
+        assert_eq!(
+            other_announces(Epoch(14), outbid_at + 2 * second),
+            EpochConflict::StillRunning(AGAIN)
+        );
+
+        // Afterwards, the same epoch as at its start may be the leftover of a process that is gone.
+        assert_eq!(
+            other_announces(Epoch(12), start + 2 * quiet_period),
+            EpochConflict::Supersede
+        );
+    }
+
+    /// Two processes have the same key. Every second, the one with the lower epoch hears of the other's, and decides
+    /// whether to raise its own above it (`Supersede`).
+    #[test]
+    fn partitioned_duplicates_raise_epochs_at_most_once_per_quiet_period() {
+        const OTHER_INSTANCE: u64 = 7;
+        let start = start();
+        let quiet_period = Duration::from_secs(10);
+        let mut behind = DuplicateTracker::default();
+        let mut ahead = DuplicateTracker::default();
+        let mut highest_epoch = Epoch(10);
+
+        let mut raised_at = Vec::new();
+        for elapsed in (0..100).map(Duration::from_secs) {
+            let reaction = behind.resolve_conflict(
                 OTHER_INSTANCE,
-                epoch,
-                quiet,
-                start + Duration::from_secs(at_second),
-            )
-        };
+                highest_epoch,
+                quiet_period,
+                start + elapsed,
+            );
+            if reaction == EpochConflict::Supersede {
+                highest_epoch = Epoch(highest_epoch.0 + 1);
+                raised_at.push(elapsed);
+                std::mem::swap(&mut behind, &mut ahead);
+            }
+        }
 
-        // This node outbids the other process once. When it is outbid in turn, it holds back for the `quiet` period.
-        assert_eq!(resolve(Epoch(10), 0), EpochConflict::Supersede);
-        assert_eq!(
-            resolve(Epoch(12), 1),
-            EpochConflict::StillRunning(FIRST_TIME),
-            "the other process superseded this node's epoch 11"
-        );
-        assert_eq!(resolve(Epoch(12), 2), EpochConflict::StillRunning(AGAIN));
-        assert_eq!(resolve(Epoch(14), 3), EpochConflict::StillRunning(AGAIN));
-
-        // The quiet period is over. It began with epoch 12, and the 14 that arrived during it was not recorded.
-        assert_eq!(
-            resolve(Epoch(12), 20),
-            EpochConflict::Supersede,
-            "the epoch was not raised again, so the process may be gone"
-        );
+        // Only the first raise of each process is immediate.
+        assert_eq!(raised_at[..2], [0, 1].map(Duration::from_secs));
+        for pair in raised_at[1..].windows(2) {
+            assert!(pair[1] >= pair[0] + quiet_period, "{raised_at:?}");
+        }
     }
 }

@@ -18,6 +18,9 @@ use crate::{
     wire::{self, Encryption, Key, Keyring, Kind},
 };
 
+const OWN_CLUSTER: &str = "blue";
+const OTHER_CLUSTER: &str = "green";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Occupant {
     /// An agent with this cluster name and key.
@@ -26,14 +29,14 @@ enum Occupant {
     Closes,
     Down,
     /// Answers every request with another cluster's name, unencrypted.
-    PlainRefusal,
+    UnencryptedRefusal,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mutant {
     ClosedMeansOtherCluster,
-    TrustsPlainRefusal,
-    KeepsFinding,
+    TrustsUnencryptedRefusal,
+    KeepsOutdatedFinding,
 }
 
 fn agent(number: u8, cluster: &str, secret: Option<u8>, now: Instant) -> Gossip {
@@ -65,11 +68,26 @@ fn agent(number: u8, cluster: &str, secret: Option<u8>, now: Instant) -> Gossip 
     Gossip::new(settings, now).unwrap()
 }
 
-fn holds(secret: Option<u8>, occupants: [Occupant; 2], mutant: Option<Mutant>) -> bool {
-    let (now, seed) = (start(), peer(2).addr());
-    let mut local = agent(1, "blue", secret, now);
+/// What the local node concludes from dialling one occupant of its seed's address.
+struct Finding {
+    occupant: Occupant,
+    /// True if the seed no longer counts as a possible server.
+    is_discounted: bool,
+    is_member: bool,
+}
+
+/// Starts a node with the gossip key `secret`, which dials its seed once for each successive occupant.
+fn dial_each_occupant(
+    secret: Option<u8>,
+    occupants: [Occupant; 2],
+    mutant: Option<Mutant>,
+) -> Vec<Finding> {
+    let now = start();
+    let seed = peer(2).addr();
+    let mut local = agent(1, OWN_CLUSTER, secret, now);
     local.set_seeds([seed], now);
-    occupants.into_iter().all(|occupant| {
+    let mut findings = Vec::new();
+    for occupant in occupants {
         local.join([seed], now);
         while let Some(dial) = local.poll_dial() {
             let reply = match occupant {
@@ -78,14 +96,16 @@ fn holds(secret: Option<u8>, occupants: [Occupant; 2], mutant: Option<Mutant>) -
                     .ok_or(DialError::Closed),
                 Occupant::Closes => Err(DialError::Closed),
                 Occupant::Down => Err(DialError::Refused),
-                Occupant::PlainRefusal => {
-                    Ok(wire::seal(&"green".parse().unwrap(), Kind::Refusal, &[]))
-                }
+                Occupant::UnencryptedRefusal => Ok(wire::seal(
+                    &OTHER_CLUSTER.parse().unwrap(),
+                    Kind::Refusal,
+                    &[],
+                )),
             };
             let is_mutated = mutant.is_some_and(|mutant| match mutant {
                 Mutant::ClosedMeansOtherCluster => reply == Err(DialError::Closed),
-                Mutant::TrustsPlainRefusal => occupant == Occupant::PlainRefusal,
-                Mutant::KeepsFinding => local.has_answered(seed),
+                Mutant::TrustsUnencryptedRefusal => occupant == Occupant::UnencryptedRefusal,
+                Mutant::KeepsOutdatedFinding => local.has_answered(seed),
             });
             local.handle_reply(
                 dial.exchange,
@@ -101,48 +121,86 @@ fn holds(secret: Option<u8>, occupants: [Occupant; 2], mutant: Option<Mutant>) -
                 .other_cluster
                 .extend(is_mutated.then_some(seed));
         }
-        let is_proven = occupant == Occupant::Agent("green", secret)
-            || occupant == Occupant::PlainRefusal && secret.is_none();
-        local.has_answered(seed) == is_proven && local.peer(peer(2).id).is_none()
-    })
+        findings.push(Finding {
+            occupant,
+            is_discounted: local.has_answered(seed),
+            is_member: local.peer(peer(2).id).is_some(),
+        });
+    }
+    findings
 }
 
-fn find_violation(mutant: Option<Mutant>) -> Option<(Option<u8>, [Occupant; 2])> {
-    [None, Some(1)].into_iter().find_map(|secret| {
-        let mut all = vec![Occupant::Closes, Occupant::Down, Occupant::PlainRefusal];
-        for name in ["blue", "green"] {
-            all.extend([None, Some(1), Some(2)].map(|secret| Occupant::Agent(name, secret)));
-        }
-        // That agent would become a member and count under its id.
-        all.retain(|occupant| *occupant != Occupant::Agent("blue", secret));
-        let mut pairs = all
-            .iter()
-            .flat_map(|first| all.iter().map(|second| [*first, *second]));
-        pairs
-            .find(|pair| !holds(secret, *pair, mutant))
-            .map(|pair| (secret, pair))
-    })
+fn all_occupant_pairs(secret: Option<u8>) -> Vec<[Occupant; 2]> {
+    let mut all = vec![
+        Occupant::Closes,
+        Occupant::Down,
+        Occupant::UnencryptedRefusal,
+    ];
+    for name in [OWN_CLUSTER, OTHER_CLUSTER] {
+        all.extend([None, Some(1), Some(2)].map(|secret| Occupant::Agent(name, secret)));
+    }
+    // That agent would become a member and count under its id.
+    all.retain(|occupant| *occupant != Occupant::Agent(OWN_CLUSTER, secret));
+    all.iter()
+        .flat_map(|first| all.iter().map(|second| [*first, *second]))
+        .collect()
 }
 
-/// A node dials a seed address that two occupants hold in turn: agents with other cluster names or keys, or hosts that
-/// refuse or close connections. For every such pair, with and without encryption, the seed must stop counting exactly
-/// while its latest response proves another cluster name.
+/// Two occupants hold a seed's address in turn: agents with another cluster name or key, or hosts that refuse or close
+/// connections. A discounted seed no longer counts as a possible server, so the bootstrap does not wait for it.
 #[test]
 fn seed_is_discounted_only_if_proven_to_be_in_another_cluster() {
-    let mutant = None;
+    let no_mutant = None;
 
-    assert_eq!(find_violation(mutant), None);
+    for own_key in [None, Some(1)] {
+        for occupants in all_occupant_pairs(own_key) {
+            for finding in dial_each_occupant(own_key, occupants, no_mutant) {
+                let case = format!("{:?} of {occupants:?}, key {own_key:?}", finding.occupant);
+                let proves_other_cluster = match finding.occupant {
+                    Occupant::Agent(name, its_key) => name == OTHER_CLUSTER && its_key == own_key,
+                    // It names another cluster without encryption, which a node with a key cannot trust.
+                    Occupant::UnencryptedRefusal => own_key.is_none(),
+                    Occupant::Closes | Occupant::Down => false,
+                };
+
+                assert_eq!(finding.is_discounted, proves_other_cluster, "{case}");
+                assert!(!finding.is_member, "{case}");
+            }
+        }
+    }
 }
 
-/// Each mutant concludes without current proof that a seed belongs to another cluster. The search over all pairs of
-/// occupants of the seed's address must find a counterexample for it.
+/// Two occupants hold a seed's address in turn, and the second does not prove that it is in another cluster. Each
+/// injected bug discounts the seed all the same, in a case that the model check covers.
 #[test]
 fn each_mutant_is_caught() {
-    for mutant in [
-        Mutant::ClosedMeansOtherCluster,
-        Mutant::TrustsPlainRefusal,
-        Mutant::KeepsFinding,
+    use Occupant::{Closes, Down, UnencryptedRefusal};
+    let without_key = None;
+    let with_key = Some(1);
+    let no_mutant = None;
+
+    for (mutant, own_key, occupants) in [
+        (Mutant::ClosedMeansOtherCluster, without_key, [Down, Closes]),
+        (
+            Mutant::TrustsUnencryptedRefusal,
+            with_key,
+            [Down, UnencryptedRefusal],
+        ),
+        (
+            Mutant::KeepsOutdatedFinding,
+            without_key,
+            [UnencryptedRefusal, Down],
+        ),
     ] {
-        assert!(find_violation(Some(mutant)).is_some(), "{mutant:?}");
+        assert!(
+            all_occupant_pairs(own_key).contains(&occupants),
+            "{mutant:?}"
+        );
+
+        let correct = dial_each_occupant(own_key, occupants, no_mutant);
+        let mutated = dial_each_occupant(own_key, occupants, Some(mutant));
+
+        assert!(!correct.last().unwrap().is_discounted, "{mutant:?}");
+        assert!(mutated.last().unwrap().is_discounted, "{mutant:?}");
     }
 }

@@ -226,17 +226,20 @@ mod tests {
         assert_eq!(removed, []);
     }
 
-    /// Wrong clocks make all members appear to have run at the same time, as in a mass failure. That protects only ten
-    /// minutes of departures beyond the usual hundred, so the oldest of 111 is removed.
+    /// A departed member is removed once a hundred others have joined and departed after it. A join time is derived
+    /// from the uptime, which wrong clocks can inflate, so at most ten minutes of uptime count.
     #[test]
     fn wrong_clocks_keep_only_ten_more_minutes() {
         let interval = 60 * SECOND;
-        let uptime = 1_000 * HOUR;
-        let (departures, now) = departure_series(111, interval, uptime);
+        let inflated_uptime = 1_000 * HOUR;
+        let departures_in_ten_minutes = 10;
+        let kept = 100 + departures_in_ten_minutes;
+        let (departures, now) = departure_series(kept + 1, interval, inflated_uptime);
+        let oldest = departures[0].peer;
 
         let removed = Retention::default().review(departures, FEW_LIVE_MEMBERS, AMPLE_ROOM, now);
 
-        assert_eq!(removed, [peer(1)]);
+        assert_eq!(removed, [oldest]);
     }
 
     #[test]
@@ -259,8 +262,10 @@ mod tests {
 
         assert_eq!(removed, [oldest_non_voter]);
 
-        // A peer that still lists this departure of two minutes ago cannot bring it back.
-        assert!(!retention.admits(&oldest_non_voter.id, 120 * SECOND, REAPED_AFTER, now));
+        // A peer that still lists this departure, the third of five, cannot bring it back.
+        let absent_for = 2 * interval;
+        let is_added_again = retention.admits(&oldest_non_voter.id, absent_for, REAPED_AFTER, now);
+        assert!(!is_added_again);
     }
 
     /// Returns departures at a fixed interval, and the time of the last.

@@ -392,39 +392,43 @@ mod tests {
         );
     }
 
+    /// `limit` cuts a reply to the size of the request given to `begin`, until the requester has proven its address.
     #[test]
     fn echoed_cookie_lifts_amplification_limits() {
-        let mut validator = AddressValidator::new(1, ENVELOPE);
-        let mut other = AddressValidator::new(2, ENVELOPE);
-        let me = peer(1).addr();
-        let to = peer(2).addr();
-        let impostor = peer(3).addr();
+        let local_secret = 1;
+        let remote_secret = 2;
+        let mut local = AddressValidator::new(local_secret, ENVELOPE);
+        let mut remote = AddressValidator::new(remote_secret, ENVELOPE);
+        let [local_addr, remote_addr, impostor_addr] = [1, 2, 3].map(|host| peer(host).addr());
+        let small_message = padded_ping(0);
+        let large_message = padded_ping(300);
 
-        // The first message carries a cookie, which the other node echoes in its answer.
-        let asked = validator.limit(to, &padded_ping(0)).unwrap();
-        for item in items(&asked) {
-            other.handle_item(me, &item);
+        // `limit` also appends a cookie to the first message, and its echo to the reply.
+        let with_cookie = local.limit(remote_addr, &small_message).unwrap();
+        for item in items(&with_cookie) {
+            remote.handle_item(local_addr, &item);
         }
-        other.begin(me, asked.len() + OVERHEAD);
-        let answer = other.limit(me, &padded_ping(0)).unwrap();
-        assert!(answer.len() <= asked.len());
+        remote.begin(local_addr, with_cookie.len() + OVERHEAD);
+        let with_echo = remote.limit(local_addr, &small_message).unwrap();
+        assert!(with_echo.len() <= with_cookie.len());
 
-        for (addr, is_validated) in [(impostor, false), (to, true)] {
-            for item in items(&answer) {
-                validator.handle_item(addr, &item);
-            }
-            assert_eq!(
-                validator.validated.contains(&addr),
-                is_validated,
-                "a cookie validates only its own address: {addr}"
-            );
+        // The echo proves nothing if it comes from another address.
+        for item in items(&with_echo) {
+            local.handle_item(impostor_addr, &item);
         }
+        assert!(!local.is_validated(impostor_addr));
+        let empty_request_len = 0;
+        local.begin(remote_addr, empty_request_len);
+        assert_eq!(local.limit(remote_addr, &large_message), None);
 
-        // Even an empty request now gets a full reply.
-        validator.begin(to, 0);
+        for item in items(&with_echo) {
+            local.handle_item(remote_addr, &item);
+        }
+        assert!(local.is_validated(remote_addr));
+        local.begin(remote_addr, empty_request_len);
         assert_eq!(
-            validator.limit(to, &padded_ping(300)).unwrap(),
-            padded_ping(300)
+            local.limit(remote_addr, &large_message).unwrap(),
+            large_message
         );
     }
 

@@ -418,12 +418,13 @@ mod tests {
             dials.push(queued_dial(number.into(), number, DialPurpose::Exchange));
         }
 
-        // The limit applies to the sum of the frames in flight. One stays just below it, so a second dial starts, but
-        // no third.
-        for number in 1..=2 {
-            assert!(dials.next().is_some(), "dial {number}");
-            dials.set_frame_bytes(ExchangeId(number), MAX_BYTES - 1);
-        }
+        // The first dial's frame stays below the limit, so a second dial starts.
+        assert!(dials.next().is_some());
+        dials.set_frame_bytes(ExchangeId(1), MAX_BYTES - 1);
+        assert!(dials.next().is_some());
+
+        // Together, the two frames exceed the limit, so the third dial waits until they end.
+        dials.set_frame_bytes(ExchangeId(2), MAX_BYTES - 1);
         assert!(dials.next().is_none());
 
         dials.end(ExchangeId(1));

@@ -798,7 +798,7 @@ mod tests {
         assert!(!link.is_syncing());
         assert!(poll_dial(&mut link).is_none());
 
-        let refused = start_request(&mut link, to);
+        let refused = start_sync_request(&mut link, to);
         let ended = link
             .end(refused.exchange, Err(DialError::Refused), now)
             .unwrap();
@@ -809,85 +809,81 @@ mod tests {
         );
     }
 
+    const SENT_DIGEST: u64 = 7;
+
     /// Starts a request to `to`, and returns its first attempt.
-    fn start_request(link: &mut Link, to: SocketAddr) -> Dial {
-        let content = DialContent::Payload(cbor::write(&Request::SyncDigest(7)));
+    fn start_sync_request(link: &mut Link, to: SocketAddr) -> Dial {
+        let content = DialContent::Payload(cbor::write(&Request::SyncDigest(SENT_DIGEST)));
         link.queue_request(to, DialPurpose::SyncDigest, content);
         poll_dial(link).unwrap()
     }
 
-    /// Delivers a request that `receiver` must challenge. Returns the sender's next attempt, if there is one.
-    fn challenge(sender: &mut Link, dial: &Dial, receiver: &mut Link) -> Option<Dial> {
+    /// Delivers a request that `receiver` must challenge, and returns the challenge to the sender.
+    fn deliver_and_get_challenged(sender: &mut Link, dial: &Dial, receiver: &mut Link) {
         let opened = receiver.open_request(peer(9).addr(), &mut dial.frame.to_vec(), start());
         let InboundRequest::Answered(Some(response)) = opened else {
             panic!("{opened:?}")
         };
         sender.end(dial.exchange, Ok(&mut response.to_vec()), start());
-        poll_dial(sender)
     }
 
     /// A receiver challenges an encrypted request that may be a replay, and the sender repeats it with a proof of
-    /// freshness. `challenge` plays one such round and returns the sender's next attempt.
+    /// freshness.
     #[test]
     fn request_succeeds_if_both_agents_dial_at_once() {
         let mut joiner = link_with_keys(Some(&[1, 2]));
         let mut seed = link_with_keys(Some(&[2, 1]));
-        let first = start_request(&mut joiner, peer(2).addr());
-        let delayed = challenge(&mut joiner, &first, &mut seed).unwrap();
+        let first = start_sync_request(&mut joiner, peer(2).addr());
+        deliver_and_get_challenged(&mut joiner, &first, &mut seed);
+        let delayed = poll_dial(&mut joiner).expect("a second attempt");
 
         // While that second attempt is delayed, the seed dials the joiner and receives a newer packet from it.
-        let crossing = start_request(&mut seed, peer(1).addr());
-        challenge(&mut seed, &crossing, &mut joiner).unwrap();
+        let crossing = start_sync_request(&mut seed, peer(1).addr());
+        deliver_and_get_challenged(&mut seed, &crossing, &mut joiner);
+        assert!(poll_dial(&mut seed).is_some(), "the seed also retries");
 
-        // The delayed attempt now looks like a replay and is challenged again. The third delivers the request, which
-        // `start_request` made a `SyncDigest(7)`.
-        let third = challenge(&mut joiner, &delayed, &mut seed).expect("the request is repeated");
+        // The delayed attempt now looks like a replay and is challenged again.
+        deliver_and_get_challenged(&mut joiner, &delayed, &mut seed);
+
+        // The third attempt is accepted.
+        let third = poll_dial(&mut joiner).expect("a third attempt");
         let opened = seed.open_request(peer(1).addr(), &mut third.frame.to_vec(), start());
         assert!(
             matches!(
                 opened,
-                InboundRequest::Request(Some(Request::SyncDigest(7)), _)
+                InboundRequest::Request(Some(Request::SyncDigest(SENT_DIGEST)), _)
             ),
             "{opened:?}"
         );
     }
 
-    /// A receiver challenges a request that lacks a valid proof of freshness. `challenge` plays one such round and
-    /// returns the sender's next attempt, if it makes one.
+    /// A receiver challenges an encrypted request that may be a replay, and the sender repeats it with a proof of
+    /// freshness. The proof is valid only for that receiver, but here each attempt reaches another, as behind a load
+    /// balancer.
     #[test]
     fn request_ends_at_the_third_challenge() {
-        let mut joiner = link_with_keys(Some(&[1, 2, 3, 4]));
-        let first = start_request(&mut joiner, peer(2).addr());
+        // All share four keys. The fixture derives a process's identity from its first key.
+        let mut sender = link_with_keys(Some(&[1, 2, 3, 4]));
+        let mut first_receiver = link_with_keys(Some(&[2, 1, 3, 4]));
+        let mut second_receiver = link_with_keys(Some(&[3, 1, 2, 4]));
+        let mut third_receiver = link_with_keys(Some(&[4, 1, 2, 3]));
 
-        // A proof is valid only for the process that issued the challenge, and another one answers each attempt. All
-        // share the keys, but the fixture derives a process's identity from its first key.
-        let second = challenge(
-            &mut joiner,
-            &first,
-            &mut link_with_keys(Some(&[2, 1, 3, 4])),
-        )
-        .unwrap();
-        let third = challenge(
-            &mut joiner,
-            &second,
-            &mut link_with_keys(Some(&[3, 1, 2, 4])),
-        )
-        .unwrap();
-        assert!(
-            challenge(
-                &mut joiner,
-                &third,
-                &mut link_with_keys(Some(&[4, 1, 2, 3]))
-            )
-            .is_none()
-        );
+        let attempt = start_sync_request(&mut sender, peer(2).addr());
+        assert!(sender.is_syncing());
+        deliver_and_get_challenged(&mut sender, &attempt, &mut first_receiver);
 
-        // The request, which was a sync, is no longer pending.
-        assert!(!joiner.is_syncing());
+        let attempt = poll_dial(&mut sender).expect("a second attempt");
+        deliver_and_get_challenged(&mut sender, &attempt, &mut second_receiver);
+
+        let attempt = poll_dial(&mut sender).expect("a third attempt");
+        deliver_and_get_challenged(&mut sender, &attempt, &mut third_receiver);
+
+        assert!(poll_dial(&mut sender).is_none());
+        assert!(!sender.is_syncing());
     }
 
     #[test]
-    fn wrong_cluster_and_key_are_counted_separately_and_logged_once_a_minute() {
+    fn wrong_cluster_and_key_are_counted_separately() {
         let mut link = link_with_keys(None);
         let now = start();
 
@@ -910,8 +906,22 @@ mod tests {
                 .map(|foreign_sender| foreign_sender.from),
             Some(peer(3).addr())
         );
+    }
 
-        // The encrypted packet caused a warning at `now`. The next is due after `WARNING_INTERVAL`, one minute.
+    #[test]
+    fn undecryptable_packets_cause_one_warning_per_interval() {
+        let mut link = link_with_keys(None);
+        let now = start();
+        let mut sender_with_key = link_with_keys(Some(&[1]));
+        let encrypted = sender_with_key.wire.seal(peer(2).addr(), Kind::Swim, b"");
+
+        assert!(
+            link.open_datagram(peer(3).addr(), &encrypted, now)
+                .is_none()
+        );
+        assert_eq!(link.last_warning, Some(now));
+
+        // More such packets follow.
         let mut should_warn =
             |after| link.record_foreign_sender(peer(3).addr(), &WireError::Encrypted, now + after);
         assert!(!should_warn(WARNING_INTERVAL / 2));

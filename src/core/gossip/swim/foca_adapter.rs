@@ -629,7 +629,7 @@ mod tests {
         node::Epoch,
     };
 
-    fn touched(swim: &mut FocaAdapter) -> Vec<NodeId> {
+    fn take_touched_ids(swim: &mut FocaAdapter) -> Vec<NodeId> {
         swim.take_touched()
             .map(|touched| touched.ids.into_iter().collect())
             .unwrap_or_default()
@@ -639,22 +639,25 @@ mod tests {
         std::iter::from_fn(|| swim.poll_output()).collect()
     }
 
+    /// The adapter marks members as "touched", so that the member table reads only their states from foca again.
     #[test]
     fn each_input_marks_the_members_that_it_may_change() {
         const FAILING: u8 = 2;
         const HEALTHY: u8 = 3;
         let mut swim = ClusterFixture::of([FAILING, HEALTHY]).swim;
 
+        let incarnation = 0;
         swim.apply(
-            MemberState::new(peer(FAILING), 0, SwimStatus::Suspect),
+            MemberState::new(peer(FAILING), incarnation, SwimStatus::Suspect),
             Dissemination::LocalOnly,
         );
-        assert_eq!(touched(&mut swim), [peer(FAILING).id]);
+        assert_eq!(take_touched_ids(&mut swim), [peer(FAILING).id]);
 
-        swim.declare_failed(peer(FAILING), 0);
-        assert_eq!(touched(&mut swim), [peer(FAILING).id]);
+        swim.declare_failed(peer(FAILING), incarnation);
+        assert_eq!(take_touched_ids(&mut swim), [peer(FAILING).id]);
         assert_eq!(swim.members().collect::<Vec<_>>(), [&peer(HEALTHY)]);
 
+        // Discard the failure's remaining output and marks.
         drain(&mut swim);
         swim.take_touched();
         swim.gossip();
@@ -668,19 +671,20 @@ mod tests {
     #[test]
     fn ping_goes_to_scheduled_target_and_foca_raises_no_suspicion() {
         let mut swim = ClusterFixture::of([2, 3, 4]).swim;
-        let timer = || SwimTimer::NextProbe { token: swim.token };
-        let timers = [timer(), timer(), timer()];
+        let token = swim.token;
 
-        for (target, timer) in [2, 3, 4].into_iter().zip(timers) {
+        for target in [2, 3, 4] {
+            let probe_timer = SwimTimer::NextProbe { token };
             assert_eq!(
-                swim.stage(&timer),
+                swim.stage(&probe_timer),
                 Some(ProbeStage::Next),
                 "target {target}"
             );
             swim.set_probe_target(Some(peer(target)));
-            swim.run_timer(timer);
+            swim.run_timer(probe_timer);
 
             // The ping goes to the chosen target, and foca sets its timer for indirect probes.
+            let mut has_pinged = false;
             let mut indirect_timer = None;
             for output in drain(&mut swim) {
                 match output {
@@ -692,12 +696,12 @@ mod tests {
                         let written = get_header(&mut &sent.bytes[..]).unwrap();
                         assert_eq!(sent.to, peer(target));
                         assert_eq!(written.dst, peer(target));
+                        has_pinged = true;
                     }
                     FocaOutput::Timer(timer, _) => {
                         let stage = swim.stage(&timer);
                         if stage == Some(ProbeStage::Indirect) {
                             indirect_timer = Some(timer);
-                            break;
                         }
                     }
                     FocaOutput::ProbeFailed { .. } => panic!("foca suspects a member"),
@@ -705,6 +709,9 @@ mod tests {
                 }
             }
 
+            assert!(has_pinged, "target {target}");
+
+            // The target never answers. Without the fake ack, this timer would make foca request indirect probes.
             swim.run_timer(indirect_timer.unwrap());
             assert!(
                 drain(&mut swim).is_empty(),

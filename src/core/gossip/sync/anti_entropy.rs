@@ -400,29 +400,38 @@ mod tests {
         }
     }
 
+    /// A peer gossips three times about a node whose signed record is missing here, so that peer is asked for the
+    /// record.
     #[test]
     fn peer_that_mentions_unproven_generation_is_queried_once() {
         let mut anti_entropy = AntiEntropy::new(&Timing::LAN);
         let view = ClusterFixture::of([]);
         let mut rng = StdRng::seed_from_u64(1);
         let sender = ([10, 0, 0, 2], 7946).into();
-        let mut out = vec![];
+        let is_one_fetch_timer = |actions: &[Action]| {
+            matches!(
+                actions,
+                [Action::ScheduleAfter(_, TimerEvent::FetchRecords)]
+            )
+        };
 
+        let mut out = vec![];
         for _ in 0..3 {
             anti_entropy.on_unproven_generation(sender, &Timing::LAN, &mut out);
         }
-        assert_eq!(out.len(), 1, "three mentions schedule one fetch");
+        assert!(is_one_fetch_timer(&out), "{out:?}");
 
-        // The fetch goes to the sender and schedules a follow-up, which finds nobody left to ask.
-        assert_eq!(
-            anti_entropy.choose_fetch_peer(&view.context(), &mut rng, &mut out),
-            Some(sender)
-        );
-        assert_eq!(
-            anti_entropy.choose_fetch_peer(&view.context(), &mut rng, &mut out),
-            None
-        );
-        assert_eq!(out.len(), 2, "only one follow-up is scheduled");
+        // The timer fires. The sender is asked, and a retry is scheduled.
+        out.clear();
+        let asked = anti_entropy.choose_fetch_peer(&view.context(), &mut rng, &mut out);
+        assert_eq!(asked, Some(sender));
+        assert!(is_one_fetch_timer(&out), "{out:?}");
+
+        // The retry has nobody left to ask.
+        out.clear();
+        let asked = anti_entropy.choose_fetch_peer(&view.context(), &mut rng, &mut out);
+        assert_eq!(asked, None);
+        assert!(out.is_empty(), "{out:?}");
     }
 
     /// If all nodes request the same entries first, only one node has the remainder. With 300 nodes joining at once,

@@ -370,21 +370,19 @@ mod tests {
         while node.poll_transmit().is_some() {}
     }
 
-    /// Makes `a` dial `b`, asserts that they end up as members of each other, and returns how often each started a new
-    /// generation.
-    fn assert_reconnect_and_count_renewals(
-        mut a: Gossip,
-        mut b: Gossip,
-        now: Instant,
-    ) -> (u16, u16) {
-        a.parts
+    /// Makes `caller` dial `callee`, and delivers all messages that result.
+    fn dial_and_exchange_states(caller: &mut Gossip, callee: &mut Gossip, now: Instant) {
+        caller
+            .parts
             .actions
-            .push_front([Action::exchange(b.me().addr())]);
-        a.parts.dispatch(now);
-        exchange_all(&mut a, &mut b, now + Duration::from_millis(1));
-        assert!(a.parts.members.liveness(b.me()).is_active());
-        assert!(b.parts.members.liveness(a.me()).is_active());
-        (a.me().bump(), b.me().bump())
+            .push_front([Action::exchange(callee.me().addr())]);
+        caller.parts.dispatch(now);
+        exchange_all(caller, callee, now + Duration::from_millis(1));
+    }
+
+    /// Returns how often a node has started a new generation.
+    fn renewals(node: &Gossip) -> u16 {
+        node.me().bump()
     }
 
     /// Just as a partition ended, each node declared the other failed, but neither declared the third failed.
@@ -395,14 +393,15 @@ mod tests {
         apply(&mut caller, MemberState::down(*callee.me()), now);
         apply(&mut callee, MemberState::down(*caller.me()), now);
 
-        // The caller dials the callee, after which each must list the other as active.
-        let (caller_renewals, callee_renewals) =
-            assert_reconnect_and_count_renewals(caller, callee, now);
+        dial_and_exchange_states(&mut caller, &mut callee, now);
+
+        assert!(caller.parts.members.liveness(callee.me()).is_active());
+        assert!(callee.parts.members.liveness(caller.me()).is_active());
 
         // Exactly one side must yield, by starting a new generation. They are equally strong, so their fixed ids decide
         // which.
-        assert_eq!(caller_renewals, 0);
-        assert_eq!(callee_renewals, 1);
+        assert_eq!(renewals(&caller), 0);
+        assert_eq!(renewals(&callee), 1);
     }
 
     /// After a partition, the side without a quorum yields. The isolated node still lists the third of three voters as
@@ -410,7 +409,7 @@ mod tests {
     #[test]
     fn node_that_declared_failures_while_isolated_yields() {
         let now = start();
-        let (connected, mut isolated) = pair_with_third_voter(now);
+        let (mut connected, mut isolated) = pair_with_third_voter(now);
         apply(&mut isolated, MemberState::down(*connected.me()), now);
         isolated
             .parts
@@ -433,11 +432,14 @@ mod tests {
             "contacts since the isolation belong to the other side"
         );
 
-        // `connected` dials it, and both become active members again. The side that yields starts a new generation.
-        let (connected_renewals, isolated_renewals) =
-            assert_reconnect_and_count_renewals(connected, isolated, now);
-        assert_eq!(connected_renewals, 0);
-        assert_eq!(isolated_renewals, 1);
+        dial_and_exchange_states(&mut connected, &mut isolated, now);
+
+        assert!(connected.parts.members.liveness(isolated.me()).is_active());
+        assert!(isolated.parts.members.liveness(connected.me()).is_active());
+
+        // To yield is to rejoin in a new generation.
+        assert_eq!(renewals(&connected), 0);
+        assert_eq!(renewals(&isolated), 1);
     }
 
     /// `GenerationStatus::of` compares a generation with the entry that a member list has for the same node.
