@@ -553,6 +553,9 @@ mod tests {
     const REACHED_BY_STREAM: u8 = 5;
     const UNAUTHORISED: u8 = 8;
     const INACTIVE: u8 = 9;
+    const LEADER: u8 = RESPONDER;
+
+    const NO_TICKET: Option<u64> = None;
 
     fn id(number: u8) -> NodeId {
         let mut bytes = [7; 16];
@@ -584,29 +587,26 @@ mod tests {
         }
     }
 
-    fn new_rpc(seed: u64) -> MembershipRpc {
-        MembershipRpc::new(StdRng::seed_from_u64(seed))
+    fn new_rpc(node: u8) -> MembershipRpc {
+        MembershipRpc::new(StdRng::seed_from_u64(node.into()))
     }
 
+    /// A survey asks several agents for status reports. `poll_talk` returns the next outgoing message.
     #[test]
     fn survey_retries_once_and_returns_received_reports() {
-        let mut requester = new_rpc(1);
-        let mut responder = new_rpc(2);
+        let mut requester = new_rpc(REQUESTER);
+        let mut responder = new_rpc(RESPONDER);
         let now = now();
-        responder.note_applied(Some(7));
+        let recipients = [id(RESPONDER), id(SILENT)].into();
+        let subjects = [id(RESPONDER), id(INACTIVE)].into();
 
-        // `RESPONDER` and `SILENT` are asked about the nodes in the second set. `poll_talk` returns each outgoing
-        // message.
-        let survey = requester.survey(
-            [id(RESPONDER), id(SILENT)].into(),
-            &[id(RESPONDER), id(INACTIVE)].into(),
-            now,
-        );
+        let survey = requester.survey(recipients, &subjects, now);
         let (to, request) = requester.poll_talk().unwrap();
         assert_eq!(to, id(RESPONDER));
         assert_eq!(
             responder.handle(id(REQUESTER), &request, &view(), now),
-            RpcDispatch::Here
+            RpcDispatch::Here,
+            "the request is handled"
         );
         let (to, answer) = responder.poll_talk().unwrap();
         assert_eq!(to, id(REQUESTER));
@@ -627,6 +627,7 @@ mod tests {
         );
 
         requester.handle_timeout(now + SURVEY_TIMEOUT);
+        assert_eq!(requester.poll_talk(), None, "there is no second retry");
         let Some(Event::Surveyed(finished, reports)) = requester.poll_event() else {
             panic!("the survey did not finish")
         };
@@ -636,8 +637,8 @@ mod tests {
 
     #[test]
     fn concurrent_surveys_each_get_their_responses() {
-        let mut requester = new_rpc(1);
-        let mut responder = new_rpc(2);
+        let mut requester = new_rpc(REQUESTER);
+        let mut responder = new_rpc(RESPONDER);
         let now = now();
         let surveys =
             [(); 2].map(|()| requester.survey([id(RESPONDER)].into(), &BTreeSet::new(), now));
@@ -658,7 +659,7 @@ mod tests {
 
     #[test]
     fn survey_omits_unresponsive_agent() {
-        let mut requester = new_rpc(1);
+        let mut requester = new_rpc(REQUESTER);
         let now = now();
         let survey = requester.survey([id(SILENT)].into(), &BTreeSet::new(), now);
         assert!(requester.poll_talk().is_some());
@@ -683,7 +684,7 @@ mod tests {
         let sender = id(3);
         let empty_cbor_map = [0xa0];
 
-        let dispatch = new_rpc(1).handle(sender, &empty_cbor_map, &view(), now());
+        let dispatch = new_rpc(REQUESTER).handle(sender, &empty_cbor_map, &view(), now());
 
         assert_eq!(
             dispatch,
@@ -694,20 +695,28 @@ mod tests {
 
     #[test]
     fn status_report_has_server_state_and_inactive_nodes() {
-        let mut requester = new_rpc(1);
-        let mut responder = new_rpc(2);
+        let mut requester = new_rpc(REQUESTER);
+        let mut responder = new_rpc(RESPONDER);
         let now = now();
         responder.note_applied(Some(7));
 
-        // The responder is asked about two nodes. In its `view()`, its server waits and has number 3, `INACTIVE` is
-        // down, and `REACHED_BY_STREAM` is up and reachable over TCP.
-        let survey = requester.survey(
-            [id(RESPONDER)].into(),
-            &[id(REACHED_BY_STREAM), id(INACTIVE)].into(),
-            now,
-        );
+        let stream_path = |to| ProbedPath {
+            to,
+            by: Some(Reach::Stream),
+            rtt_us: None,
+        };
+        let responder_state = RpcContext {
+            server: ReportedServerState::Waiting,
+            number: Some(3),
+            is_active: &|node| node != id(INACTIVE),
+            way: &|to| (to == id(REACHED_BY_STREAM)).then_some(stream_path(to)),
+            ..view()
+        };
+
+        let subjects = [id(REACHED_BY_STREAM), id(INACTIVE)].into();
+        let survey = requester.survey([id(RESPONDER)].into(), &subjects, now);
         let (_, request) = requester.poll_talk().unwrap();
-        responder.handle(id(REQUESTER), &request, &view(), now);
+        responder.handle(id(REQUESTER), &request, &responder_state, now);
         let (_, answer) = responder.poll_talk().unwrap();
         requester.handle(id(RESPONDER), &answer, &view(), now);
 
@@ -721,87 +730,97 @@ mod tests {
         assert_eq!(report.number, Some(3));
         assert!(report.has_away(id(INACTIVE)));
         assert!(!report.has_away(id(REACHED_BY_STREAM)));
-        assert_eq!(
-            report.ways,
-            [ProbedPath {
-                to: id(REACHED_BY_STREAM),
-                by: Some(Reach::Stream),
-                rtt_us: None
-            }]
-        );
+        assert_eq!(report.ways, [stream_path(id(REACHED_BY_STREAM))]);
     }
 
-    /// A request without a ticket returns a plan and a ticket. Repeating it with that ticket makes the change.
-    #[test]
-    fn applying_plan_requires_its_single_use_ticket() {
-        const LEADER: u8 = 2;
-        const BYSTANDER: u8 = 3;
-        let mut requester = new_rpc(1);
-        let mut leader = new_rpc(2);
-        let now = now();
+    /// Sends `leader` a request, which it agrees to if the ticket check lets it through, and returns the response.
+    fn request_removal(
+        leader: &mut MembershipRpc,
+        ticket: Option<u64>,
+        now: Instant,
+    ) -> ChangeResponse {
+        let mut requester = new_rpc(REQUESTER);
+        requester.wish(id(LEADER), ChangeOperation::Remove, "c".to_owned(), ticket);
+        let (_, request) = requester.poll_talk().unwrap();
+        leader.handle(id(REQUESTER), &request, &view(), now);
 
-        // Asks the leader to remove server "c", and returns the outcome.
-        let mut request_removal = |ticket, at| {
-            requester.wish(id(LEADER), ChangeOperation::Remove, "c".to_owned(), ticket);
-            let (_, request) = requester.poll_talk().unwrap();
-            leader.handle(id(REQUESTER), &request, &view(), at);
-
-            // The leader agrees to every request that passes the ticket check.
+        if let Some(Event::Wished(from, request)) = leader.poll_event() {
+            assert_eq!(from, id(REQUESTER));
+            assert_eq!(request.verb, ChangeOperation::Remove);
+            assert_eq!(request.node, "c");
             let verdict = if ticket.is_some() {
                 ChangeResultKind::Made
             } else {
                 ChangeResultKind::Plan
             };
-            if let Some(Event::Wished(from, request)) = leader.poll_event() {
-                assert_eq!(from, id(REQUESTER));
-                assert_eq!(request.verb, ChangeOperation::Remove);
-                assert_eq!(request.node, "c");
-                let result = ChangeResult {
-                    verdict,
-                    text: "first".to_owned(),
-                    newcomer: None,
-                };
-                leader.answer_wish(from, &request, result, at);
-            }
-
-            let (_, outcome) = leader.poll_talk().unwrap();
-            requester.handle(id(BYSTANDER), &outcome, &view(), at);
-            assert_eq!(
-                requester.poll_event(),
-                None,
-                "a response from the wrong node is ignored"
-            );
-            requester.handle(id(LEADER), &outcome, &view(), at);
-            let Some(Event::Outcome(_, outcome)) = requester.poll_event() else {
-                panic!("no response")
+            let result = ChangeResult {
+                verdict,
+                text: "remove the server".to_owned(),
+                newcomer: None,
             };
-            outcome
+            leader.answer_wish(from, &request, result, now);
+        }
+
+        let (_, response) = leader.poll_talk().unwrap();
+        requester.handle(id(NOT_ASKED), &response, &view(), now);
+        assert_eq!(
+            requester.poll_event(),
+            None,
+            "a response from the wrong node is ignored"
+        );
+
+        requester.handle(id(LEADER), &response, &view(), now);
+        let Some(Event::Outcome(_, outcome)) = requester.poll_event() else {
+            panic!("no response")
         };
+        outcome
+    }
 
-        let plan = request_removal(None, now);
+    /// A request without a ticket returns a plan and a ticket. Repeating it with that ticket makes the change.
+    #[test]
+    fn applying_plan_requires_its_single_use_ticket() {
+        let mut leader = new_rpc(LEADER);
+        let now = now();
+
+        let plan = request_removal(&mut leader, NO_TICKET, now);
         assert_eq!(plan.verdict, ChangeResultKind::Plan);
-        assert_eq!(plan.text, "first");
+        assert_eq!(plan.text, "remove the server");
 
-        assert_eq!(
-            request_removal(plan.ticket, now).verdict,
-            ChangeResultKind::Made
-        );
-        assert_eq!(
-            request_removal(plan.ticket, now).verdict,
-            ChangeResultKind::Refused,
-            "a ticket is single-use"
-        );
+        let first_use = request_removal(&mut leader, plan.ticket, now);
+        assert_eq!(first_use.verdict, ChangeResultKind::Made);
 
-        let late = request_removal(None, now);
-        assert_eq!(
-            request_removal(late.ticket, now + TICKET_LIFETIME).verdict,
-            ChangeResultKind::Refused,
-            "the ticket has expired"
-        );
+        let second_use = request_removal(&mut leader, plan.ticket, now);
+        assert_eq!(second_use.verdict, ChangeResultKind::Refused);
+    }
 
-        requester.wish(id(LEADER), ChangeOperation::Add, "d".to_owned(), None);
+    #[test]
+    fn plan_cannot_be_applied_after_its_ticket_expires() {
+        let mut leader = new_rpc(LEADER);
+        let now = now();
+        let plan = request_removal(&mut leader, NO_TICKET, now);
+        assert!(plan.ticket.is_some());
+
+        let late = request_removal(&mut leader, plan.ticket, now + TICKET_LIFETIME);
+
+        assert_eq!(late.verdict, ChangeResultKind::Refused);
+    }
+
+    /// `wish` sends a membership change request. The leader passes an accepted one on as `Event::Wished`.
+    #[test]
+    fn change_request_is_accepted_only_from_an_authorised_node() {
+        let mut requester = new_rpc(REQUESTER);
+        let mut leader = new_rpc(LEADER);
+        let context = RpcContext {
+            may_wish: &|node| node != id(UNAUTHORISED),
+            ..view()
+        };
+        requester.wish(id(LEADER), ChangeOperation::Add, "d".to_owned(), NO_TICKET);
         let (_, request) = requester.poll_talk().unwrap();
-        leader.handle(id(UNAUTHORISED), &request, &view(), now);
-        assert_eq!(leader.poll_event(), None, "an unauthorised node is refused");
+
+        leader.handle(id(UNAUTHORISED), &request, &context, now());
+        assert_eq!(leader.poll_event(), None);
+
+        leader.handle(id(REQUESTER), &request, &context, now());
+        assert!(matches!(leader.poll_event(), Some(Event::Wished(..))));
     }
 }

@@ -379,14 +379,14 @@ mod tests {
     /// The next epoch is the time on the clock, unless the previous epoch has already reached it.
     #[test]
     fn epoch_never_decreases() {
-        assert_eq!(Epoch::next(None, 50), Epoch(50));
-        assert_eq!(
-            Epoch::next(Some(Epoch(70)), 50),
-            Epoch(71),
-            "the clock went back"
-        );
-        assert_eq!(Epoch::next(Some(Epoch(70)), 90), Epoch(90));
-        assert_eq!(Epoch::next(Some(Epoch(u64::MAX)), 90), Epoch::LAST);
+        for (case, previous, clock, expected) in [
+            ("first start", None, 50, Epoch(50)),
+            ("the clock went back", Some(Epoch(70)), 50, Epoch(71)),
+            ("the clock is ahead", Some(Epoch(70)), 90, Epoch(90)),
+            ("no overflow", Some(Epoch(u64::MAX)), 90, Epoch::LAST),
+        ] {
+            assert_eq!(Epoch::next(previous, clock), expected, "{case}");
+        }
     }
 
     #[test]

@@ -553,16 +553,15 @@ mod tests {
                 for (is_stale, established) in
                     [(false, false), (false, true), (true, false), (true, true)]
                 {
-                    let (membership, unheard) = view(&servers);
+                    let (membership, without_recent_contact) = view(&servers);
                     let voters = servers.len();
-                    let unheard = is_stale.then_some(&unheard);
-                    let expect = 2;
+                    let bootstrap_expect = 2;
 
                     let quorum = Quorum::assess(
                         &membership,
                         &founding(Some(voters), established),
-                        NonZeroU16::new(expect),
-                        unheard,
+                        NonZeroU16::new(bootstrap_expect),
+                        is_stale.then_some(&without_recent_contact),
                         NO_DUPLICATE,
                     );
 
@@ -584,7 +583,7 @@ mod tests {
                     };
                     let has_majority = alive * 2 > voters;
                     let may_get_majority = (alive + starting) * 2 > voters;
-                    let status = match (has_majority, may_get_majority) {
+                    let expected_status = match (has_majority, may_get_majority) {
                         (true, _) if is_stale && voters > 1 => QuorumStatus::Lost,
                         (true, _) => QuorumStatus::Quorate,
                         (false, true) => QuorumStatus::Forming,
@@ -594,10 +593,10 @@ mod tests {
                     let case = format!(
                         "{servers:?}, stale: {is_stale}, established: {established}: {quorum:?}"
                     );
-                    assert_eq!(quorum.status, status, "{case}");
+                    assert_eq!(quorum.status, expected_status, "{case}");
                     assert_eq!(
                         quorum.has_quorum(),
-                        status == QuorumStatus::Quorate,
+                        expected_status == QuorumStatus::Quorate,
                         "{case}"
                     );
                     assert_eq!(quorum.voters, voters, "{case}");
@@ -608,12 +607,16 @@ mod tests {
                     assert_eq!(
                         quorum.reasons.len(),
                         voters - alive + usize::from(is_stale),
-                        "{case}"
+                        "one for each missing voter, and one for a stale view: {case}"
                     );
 
                     // `--bootstrap-expect` counts agents, whether or not their servers are up.
                     let agents = count_of(&[Healthy, Suspect, ServerDown]) + presumed_alive;
-                    assert_eq!(quorum.expect_met, agents >= usize::from(expect), "{case}");
+                    assert_eq!(
+                        quorum.expect_met,
+                        agents >= usize::from(bootstrap_expect),
+                        "{case}"
+                    );
                 }
             }
         }
@@ -677,35 +680,56 @@ mod tests {
     }
 
     #[test]
-    fn duplicate_id_or_differing_voter_lists_mean_no_quorum() {
+    fn known_voters_are_those_of_the_established_cluster() {
         let (membership, _) = view(&[Healthy; 3]);
-        let assess = |bootstrap: &Status, duplicate| {
-            Quorum::assess(&membership, bootstrap, NO_EXPECT, NOT_STALE, duplicate)
-        };
+        let bootstrap = established_with_voters(3);
+
+        let voters = Quorum::known_voters(&membership, &bootstrap);
+
+        assert_eq!(voters, (0..3).map(id).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn another_agent_with_the_same_id_turns_a_quorum_into_a_conflict() {
+        let (membership, _) = view(&[Healthy; 3]);
+        let bootstrap = established_with_voters(3);
+        let assess =
+            |duplicate| Quorum::assess(&membership, &bootstrap, NO_EXPECT, NOT_STALE, duplicate);
+        assert!(assess(NO_DUPLICATE).has_quorum());
+
+        let other_agent = SocketAddr::from(([10, 0, 0, 1], 7946));
+        let quorum = assess(Some(other_agent));
+
+        let reason = Reason::DuplicateId { addr: other_agent };
+        assert_eq!(quorum.status, QuorumStatus::Conflict);
+        assert_eq!(quorum.reasons, [reason.to_string()]);
+    }
+
+    #[test]
+    fn healthy_servers_have_no_quorum_while_their_voter_lists_differ() {
+        let (membership, _) = view(&[Healthy; 3]);
         let mut bootstrap = established_with_voters(3);
-        assert!(assess(&bootstrap, NO_DUPLICATE).has_quorum());
-        assert_eq!(
-            Quorum::known_voters(&membership, &bootstrap),
-            [0, 1, 2].map(id)
-        );
-
-        // Another agent uses this node's id.
-        let duplicated = assess(&bootstrap, Some(([10, 0, 0, 1], 7946).into()));
-        assert_eq!(duplicated.status, QuorumStatus::Conflict);
-        assert_eq!(duplicated.reasons.len(), 1);
-
+        // The lists in the remark are only for display.
         bootstrap.remarks = vec![Reason::VotersDiffer {
             one: DisplayList(vec![]),
             other: DisplayList(vec![]),
         }];
-        assert_eq!(assess(&bootstrap, NO_DUPLICATE).status, QuorumStatus::Lost);
 
-        // The voter list is unknown.
-        bootstrap.cluster.as_mut().unwrap().voters.clear();
-        bootstrap.remarks.clear();
-        let without_voters = assess(&bootstrap, NO_DUPLICATE);
-        assert_eq!(without_voters.status, QuorumStatus::Lost);
-        assert_eq!(without_voters.reasons.len(), 1);
+        let quorum = Quorum::assess(&membership, &bootstrap, NO_EXPECT, NOT_STALE, NO_DUPLICATE);
+
+        assert_eq!(quorum.status, QuorumStatus::Lost);
+    }
+
+    #[test]
+    fn healthy_servers_have_no_quorum_while_no_voter_is_known() {
+        let (membership, _) = view(&[Healthy; 3]);
+        let bootstrap = established_with_voters(0);
+
+        let quorum = Quorum::assess(&membership, &bootstrap, NO_EXPECT, NOT_STALE, NO_DUPLICATE);
+
+        assert_eq!(quorum.status, QuorumStatus::Lost);
+        assert_eq!(quorum.reasons.len(), 1);
+        assert!(quorum.reasons[0].contains("voters are unknown"));
     }
 
     #[test]

@@ -27,28 +27,24 @@ mod tests {
     use super::*;
     use crate::{membership::MemberStatus, node::Role};
 
-    fn assert_names_are_unique_and_round_trip<
-        T: StringEnum + Display + PartialEq + std::fmt::Debug,
-    >() {
-        let words: BTreeSet<_> = T::ALL.iter().map(|value| value.word()).collect();
-        let meanings: BTreeSet<_> = T::ALL.iter().map(|value| value.meaning()).collect();
-        assert_eq!(words.len(), T::ALL.len(), "names are unique");
-        assert_eq!(meanings.len(), T::ALL.len(), "descriptions are unique");
-
-        for value in T::ALL {
-            let word = value.word();
-            assert_eq!(T::named(word), Some(*value), "{value:?}");
-            assert_eq!(value.to_string(), word, "{value:?}");
-            assert!(word.bytes().all(|byte| byte.is_ascii_lowercase()), "{word}");
-            assert!(value.meaning().contains(' '), "{value:?}");
-        }
-    }
-
-    /// For every value of each enum, parsing the text that it displays must return that value. The text must be
-    /// lowercase, and no two values may share a text or a description.
     #[test]
-    fn values_parse_from_their_display_names() {
-        assert_names_are_unique_and_round_trip::<MemberStatus>();
-        assert_names_are_unique_and_round_trip::<Role>();
+    fn values_have_unique_lowercase_names_that_round_trip() {
+        fn check<T: StringEnum + Display + PartialEq + std::fmt::Debug>() {
+            let names: BTreeSet<_> = T::ALL.iter().map(|value| value.word()).collect();
+            let meanings: BTreeSet<_> = T::ALL.iter().map(|value| value.meaning()).collect();
+            assert_eq!(names.len(), T::ALL.len(), "names are unique");
+            assert_eq!(meanings.len(), T::ALL.len(), "descriptions are unique");
+
+            for value in T::ALL {
+                let name = value.word();
+                assert_eq!(T::named(name), Some(*value), "{value:?}");
+                assert_eq!(value.to_string(), name, "{value:?}");
+                assert!(name.bytes().all(|byte| byte.is_ascii_lowercase()), "{name}");
+                assert!(value.meaning().contains(' '), "{value:?} needs a sentence");
+            }
+        }
+
+        check::<MemberStatus>();
+        check::<Role>();
     }
 }

@@ -332,36 +332,60 @@ mod tests {
     }
 
     #[test]
-    fn postponed_timers_share_one_deadline() {
+    fn timers_postponed_together_share_the_latest_of_their_deadlines() {
         let start = start();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut timers = GossipTimers::new(StdRng::seed_from_u64(1), start);
         let batch = TimerEvent::NextJoinBatch;
-        let heal = TimerEvent::Heal;
         let leave = TimerEvent::LeaveRound(1);
-        for (second, event) in [(1, &batch), (2, &leave), (3, &heal), (5, &heal)] {
-            timers.schedule(at(second), event.clone());
-        }
-        let no_spread = Duration::ZERO;
+        timers.schedule(at(1), batch.clone());
+        timers.schedule(at(2), leave.clone());
+        timers.schedule(at(5), TimerEvent::Heal);
+        let not_before = at(1);
+        let no_jitter = Duration::ZERO;
 
-        // Postponing a timer that is not scheduled affects no other.
-        timers.postpone(|event| *event == TimerEvent::JoinRound, at(9), no_spread);
+        timers.postpone(
+            |event| *event == batch || *event == leave,
+            not_before,
+            no_jitter,
+        );
 
-        // Timers that are postponed together move to the latest of their deadlines.
-        timers.postpone(|event| *event == batch || *event == leave, at(1), no_spread);
         assert_eq!(timers.pop_due(at(1)), None);
-        assert_eq!(timers.pop_due(at(2)), Some(batch.clone()));
+        assert_eq!(timers.pop_due(at(2)), Some(batch));
         assert_eq!(timers.pop_due(at(2)), Some(leave));
+    }
 
-        // They move to the requested time if that is later still.
-        timers.postpone(|event| *event == heal, at(6), no_spread);
+    #[test]
+    fn postponing_an_unscheduled_timer_affects_no_other() {
+        let start = start();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut timers = GossipTimers::new(StdRng::seed_from_u64(1), start);
+        timers.schedule(at(3), TimerEvent::Heal);
+        let no_jitter = Duration::ZERO;
+
+        timers.postpone(|event| *event == TimerEvent::JoinRound, at(9), no_jitter);
+
+        assert_eq!(timers.pop_due(at(3)), Some(TimerEvent::Heal));
+    }
+
+    #[test]
+    fn postponed_timers_can_be_brought_forward_again() {
+        let start = start();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut timers = GossipTimers::new(StdRng::seed_from_u64(1), start);
+        let is_heal = |event: &TimerEvent| *event == TimerEvent::Heal;
+        timers.schedule(at(3), TimerEvent::Heal);
+        timers.schedule(at(5), TimerEvent::Heal);
+        let no_jitter = Duration::ZERO;
+
+        timers.postpone(is_heal, at(6), no_jitter);
         assert_eq!(timers.pop_due(at(5)), None);
 
-        // Bringing timers forward never delays them.
-        timers.bring_forward(|event| *event == heal, at(4));
-        timers.bring_forward(|event| *event == heal, at(5));
-        assert_eq!(timers.pop_due(at(4)), Some(heal.clone()));
-        assert_eq!(timers.pop_due(at(4)), Some(heal));
+        // The second call names a later time, and must not delay them.
+        timers.bring_forward(is_heal, at(4));
+        timers.bring_forward(is_heal, at(5));
+        assert_eq!(timers.pop_due(at(4)), Some(TimerEvent::Heal));
+        assert_eq!(timers.pop_due(at(4)), Some(TimerEvent::Heal));
     }
 
     #[test]

@@ -249,7 +249,7 @@ impl SeedCheckModel {
         }
     }
 
-    fn wait(&mut self) {
+    fn wait_past_seed_timeout(&mut self) {
         let end = self.now + LONG_WAIT;
         while let Some(due) = self.machine.poll_timeout().filter(|due| *due <= end) {
             self.now = due.max(self.now);
@@ -261,10 +261,11 @@ impl SeedCheckModel {
 
     /// Takes a step, and returns true if it ended a dial.
     fn take_step(&mut self, step: Step) -> bool {
-        let (now, mutant) = (self.now, self.mutant);
+        let now = self.now;
+        let mutant = self.mutant;
         match step {
             Step::Wait if mutant == Some(Mutant::IgnoresOpenDial) => {
-                self.wait();
+                self.wait_past_seed_timeout();
                 let bootstrap = &mut self.machine.bootstrap;
                 let protocols = self.machine.gossip.check_protocols(&[], self.now);
                 bootstrap.set_protocols(ProtocolCheckResults {
@@ -276,7 +277,7 @@ impl SeedCheckModel {
                     bootstrap.handle_timeout(self.now);
                 }
             }
-            Step::Wait => self.wait(),
+            Step::Wait => self.wait_past_seed_timeout(),
             Step::Answer => {
                 return self.end_dials(|model, dial| model.respond(dial).ok_or(DialError::Closed));
             }
@@ -308,7 +309,9 @@ impl SeedCheckModel {
 
     fn holds(mut self, trace: [Step; 3]) -> bool {
         use Step::*;
-        let (mut is_dialled, mut is_proven, mut is_released) = (false, false, false);
+        let mut is_dialled = false;
+        let mut is_proven = false;
+        let mut is_released = false;
         // The suffix lets every check finish, with the peer down as it would be for an upgrade.
         for step in trace.into_iter().chain([Wait, Refuse, Wait]) {
             let has_ended = self.take_step(step);
@@ -376,12 +379,13 @@ fn wait_reason_names_incompatible_peer_until_upgraded() {
     const SEED: u8 = 2;
     let no_mutant = None;
 
-    for is_keyed in [false, true] {
+    for has_gossip_key in [false, true] {
         // The only founder dials its seed, where an agent with an older protocol answers.
-        let mut model = SeedCheckModel::new(is_keyed, SeedProgram::Older, no_mutant);
+        let mut model = SeedCheckModel::new(has_gossip_key, SeedProgram::Older, no_mutant);
         model.take_step(Step::Answer);
-        model.wait();
+        model.wait_past_seed_timeout();
 
+        assert!(!model.has_bootstrapped(), "gossip key: {has_gossip_key}");
         let reasons: Vec<_> = model
             .machine
             .founding()
@@ -393,27 +397,27 @@ fn wait_reason_names_incompatible_peer_until_upgraded() {
         let expected = "incompatible agent at 10.0.0.2:7946 (older protocol version); it may belong to a running cluster, so no \
                         cluster is bootstrapped: upgrade the older agent; if that peer is gone or unrelated, remove it from the \
                         seeds or run `chronik-agent bootstrap vouch --gone ADDR` (on every waiting agent if there is no gossip key)";
-        assert_eq!(reasons, [expected], "keyed: {is_keyed}");
+        assert_eq!(reasons, [expected], "gossip key: {has_gossip_key}");
 
         // A current agent takes the seed's place, and answers the next dials.
-        let mut upgraded = gossip(SEED, is_keyed, model.now);
+        let mut upgraded = gossip(SEED, has_gossip_key, model.now);
         model.end_dials(|model, dial| {
             upgraded
                 .handle_request(addr(FOUNDER), &mut dial.frame.to_vec(), model.now)
                 .ok_or(DialError::Closed)
         });
-        let version = model
+        let seed_version = model
             .machine
             .gossip()
             .agent_version(key(SEED).id())
             .map(AsRef::as_ref);
         assert_eq!(
-            version,
+            seed_version,
             Some(env!("CARGO_PKG_VERSION")),
-            "keyed: {is_keyed}"
+            "gossip key: {has_gossip_key}"
         );
 
-        model.wait();
-        assert!(model.has_bootstrapped(), "keyed: {is_keyed}");
+        model.wait_past_seed_timeout();
+        assert!(model.has_bootstrapped(), "gossip key: {has_gossip_key}");
     }
 }

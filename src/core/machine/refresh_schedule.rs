@@ -103,57 +103,64 @@ impl RefreshTracker {
 mod tests {
     use super::*;
 
-    /// `poll_refresh` takes the version of the membership, and says whether to evaluate it again: because it is new
-    /// (`Changed`), or because `AGE_CHECK_INTERVAL`, one second, has passed since the last refresh (`Aged`).
+    const FIRST_VERSION: u64 = 1;
+    const SECOND_VERSION: u64 = 2;
+
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "tests need an arbitrary start time"
+    )]
+    fn now() -> Instant {
+        Instant::now()
+    }
+
     #[test]
-    fn changes_refresh_immediately_and_ages_once_a_second() {
-        const FIRST_VIEW: u64 = 1;
-        const SECOND_VIEW: u64 = 2;
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "tests need an arbitrary start time"
-        )]
-        let now = Instant::now();
+    fn new_membership_version_is_refreshed_at_once_and_an_unchanged_one_after_an_interval() {
+        use RefreshReason::{Aged, Changed, NotDue};
+        let mut now = now();
         let mut tracker = RefreshTracker::new(now);
-        assert_eq!(
-            tracker.poll_refresh(FIRST_VIEW, now),
-            RefreshReason::Changed
-        );
+        assert_eq!(tracker.poll_refresh(FIRST_VERSION, now), Changed);
+        tracker.mark_seen(FIRST_VERSION);
 
-        // Evaluating a version flags the API's cached views as outdated.
-        tracker.mark_seen(FIRST_VIEW);
-        assert!(tracker.take_outdated());
-        assert!(!tracker.take_outdated(), "taking the flag clears it");
+        now += AGE_CHECK_INTERVAL / 2;
+        assert_eq!(tracker.poll_refresh(FIRST_VERSION, now), NotDue);
+        assert_eq!(tracker.poll_refresh(SECOND_VERSION, now), Changed);
+        tracker.mark_seen(SECOND_VERSION);
 
-        // Within the interval, only a new version of the membership causes a refresh.
+        // That refresh has restarted the interval.
+        now += AGE_CHECK_INTERVAL / 2;
+        assert_eq!(tracker.poll_refresh(SECOND_VERSION, now), NotDue);
+
+        now += AGE_CHECK_INTERVAL / 2;
+        assert_eq!(tracker.poll_refresh(SECOND_VERSION, now), Aged);
+    }
+
+    #[test]
+    fn forced_refresh_treats_an_unchanged_membership_as_changed() {
+        let now = now();
+        let mut tracker = RefreshTracker::new(now);
+        tracker.mark_seen(FIRST_VERSION);
         assert_eq!(
-            tracker.poll_refresh(FIRST_VIEW, now + AGE_CHECK_INTERVAL / 2),
+            tracker.poll_refresh(FIRST_VERSION, now),
             RefreshReason::NotDue
         );
-        assert_eq!(
-            tracker.poll_refresh(SECOND_VIEW, now + AGE_CHECK_INTERVAL / 2),
-            RefreshReason::Changed
-        );
 
-        tracker.mark_seen(SECOND_VIEW);
-        assert_eq!(
-            tracker.poll_refresh(SECOND_VIEW, now + AGE_CHECK_INTERVAL),
-            RefreshReason::NotDue,
-            "the last refresh was half a second ago"
-        );
-        assert_eq!(
-            tracker.poll_refresh(
-                SECOND_VIEW,
-                now + AGE_CHECK_INTERVAL + AGE_CHECK_INTERVAL / 2
-            ),
-            RefreshReason::Aged
-        );
-
-        // A forced refresh needs neither a new version nor a full interval.
         tracker.force_refresh();
+
         assert_eq!(
-            tracker.poll_refresh(SECOND_VIEW, now + AGE_CHECK_INTERVAL * 2),
+            tracker.poll_refresh(FIRST_VERSION, now),
             RefreshReason::Changed
         );
+    }
+
+    #[test]
+    fn seeing_a_membership_version_flags_the_cached_views_as_outdated_once() {
+        let mut tracker = RefreshTracker::new(now());
+        assert!(tracker.take_outdated(), "no view has been computed yet");
+
+        tracker.mark_seen(FIRST_VERSION);
+
+        assert!(tracker.take_outdated());
+        assert!(!tracker.take_outdated(), "taking the flag clears it");
     }
 }

@@ -205,139 +205,148 @@ impl LocalServerTracker {
 mod tests {
     use super::*;
 
-    /// `is_up` is `None`, for unknown, until a server sends the same report twice. From then on its reports are
-    /// heartbeats, and it is down if none arrives within `HEARTBEAT_TIMEOUT`.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "tests need an arbitrary start time"
+    )]
+    fn now() -> Instant {
+        Instant::now()
+    }
+
+    fn heartbeat() -> ServerReport {
+        ServerReport {
+            has_state: true,
+            ..ServerReport::blank("s1".to_owned().try_into().unwrap())
+        }
+    }
+
+    fn server_that_is_up(now: Instant) -> LocalServerTracker {
+        let mut server = LocalServerTracker::default();
+        server.record_report(heartbeat(), now);
+        server.record_report(heartbeat(), now);
+        assert_eq!(server.is_up(now), Some(true));
+        server
+    }
+
+    fn heartbeat_with_progress(counter: u64) -> ServerReport {
+        ServerReport {
+            starts: Some(counter),
+            ..ServerReport::running("s1".to_owned().try_into().unwrap(), None, None)
+        }
+    }
+
+    /// `is_up` is `None`, for unknown, until a server sends the same report twice.
     #[test]
     fn repeated_report_counts_as_heartbeat() {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "tests need an arbitrary start time"
-        )]
-        let now = Instant::now();
-        let blank = ServerReport::blank("s1".to_owned().try_into().unwrap());
-        let report = |has_state| ServerReport {
-            has_state,
-            ..blank.clone()
+        let now = now();
+        let after_timeout = now + HEARTBEAT_TIMEOUT * 2;
+        let without_data = ServerReport::blank("s1".to_owned().try_into().unwrap());
+        let with_data = ServerReport {
+            has_state: true,
+            ..without_data.clone()
         };
         let mut server = LocalServerTracker::default();
 
-        server.record_report(report(false), now);
-        server.record_report(report(true), now);
-        assert_eq!(
-            server.is_up(now + HEARTBEAT_TIMEOUT * 2),
-            None,
-            "differing reports are no heartbeat"
-        );
+        server.record_report(without_data, now);
+        server.record_report(with_data.clone(), now);
+        assert_eq!(server.is_up(after_timeout), None, "the reports differ");
 
-        server.record_report(report(true), now);
+        server.record_report(with_data, now);
         assert_eq!(server.is_up(now), Some(true));
-        assert_eq!(server.is_up(now + HEARTBEAT_TIMEOUT * 2), Some(false));
+        assert_eq!(server.is_up(after_timeout), Some(false));
+    }
 
-        // A failed poll marks the server as down until its next heartbeat.
+    #[test]
+    fn unresponsive_server_is_up_again_after_a_heartbeat_but_not_after_a_one_off_report() {
+        let now = now();
+        let mut server = server_that_is_up(now);
+
         server.mark_unresponsive();
-        assert_eq!(
-            server.is_up(now),
-            Some(false),
-            "the server did not respond to polls"
-        );
+        assert_eq!(server.is_up(now), Some(false));
 
-        server.record_report(
-            ServerReport {
-                once: true,
-                ..report(true)
-            },
-            now,
-        );
-        assert_eq!(
-            server.is_up(now),
-            Some(false),
-            "a one-off report is not a heartbeat"
-        );
+        let one_off = ServerReport {
+            once: true,
+            ..heartbeat()
+        };
+        server.record_report(one_off, now);
+        assert_eq!(server.is_up(now), Some(false));
 
-        server.record_report(report(true), now);
+        server.record_report(heartbeat(), now);
         assert_eq!(server.is_up(now), Some(true));
+    }
 
-        // An unknown state is neither up nor down, and does not time out.
+    #[test]
+    fn server_marked_unknown_is_neither_up_nor_down_until_its_next_heartbeat() {
+        let now = now();
+        let mut server = server_that_is_up(now);
         server.mark_unresponsive();
+        assert_eq!(server.is_up(now), Some(false));
+
         server.mark_unknown();
         assert_eq!(server.is_up(now), None);
         assert_eq!(server.is_up(now + HEARTBEAT_TIMEOUT * 2), None);
 
-        server.record_report(report(true), now);
+        server.record_report(heartbeat(), now);
         assert_eq!(server.is_up(now), Some(true));
     }
 
-    /// To limit disk writes, a server's progress counter is saved at an interval that doubles from 2 s to 60 s.
+    /// A server's progress counter (`starts`) is saved only periodically. If it goes back, its last unsaved value is
+    /// stored first, so that a restore from backup can be detected.
     #[test]
     fn progress_is_recorded_periodically_and_before_it_regresses() {
         const ONE_OFF: bool = true;
         const HEARTBEAT: bool = false;
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "tests need an arbitrary start time"
-        )]
-        let now = Instant::now();
-        let at = |seconds| now + Duration::from_secs(seconds);
-        let running = ServerReport::running("s1".to_owned().try_into().unwrap(), None, None);
-        let report = |starts, once| ServerReport {
-            once,
-            starts: Some(starts),
-            ..running.clone()
-        };
+        let start = now();
         let mut server = LocalServerTracker::default();
-        // Reports a counter, and returns the counters to store.
-        let mut recorded = |starts, once, now| -> Vec<u64> {
-            let (before, recorded) = server.record_report(report(starts, once), now);
-            before
-                .into_iter()
-                .chain([recorded])
-                .filter_map(|report| report.starts)
-                .collect()
-        };
 
-        // The stored counter stays the same until the next save is due.
-        assert_eq!(recorded(5, ONE_OFF, now), [5]);
-        assert_eq!(recorded(6, HEARTBEAT, at(1)), [5]);
-        assert_eq!(
-            recorded(9, HEARTBEAT, at(2)),
-            [9],
-            "two seconds have passed"
-        );
-        assert_eq!(recorded(12, HEARTBEAT, at(5)), [9]);
-        assert_eq!(
-            recorded(13, HEARTBEAT, at(6)),
-            [13],
-            "the interval has doubled"
-        );
-        assert_eq!(recorded(15, HEARTBEAT, at(7)), [13]);
+        for (case, second, once, counter, expected_to_store) in [
+            ("first report", 0, ONE_OFF, 5, vec![5]),
+            ("no save is due", 1, HEARTBEAT, 6, vec![5]),
+            ("due after 2 s", 2, HEARTBEAT, 9, vec![9]),
+            ("no save is due", 5, HEARTBEAT, 12, vec![9]),
+            ("due after 4 s more", 6, HEARTBEAT, 13, vec![13]),
+            ("no save is due", 7, HEARTBEAT, 15, vec![13]),
+            ("goes back at a restart", 8, ONE_OFF, 7, vec![15, 7]),
+            ("no save is due", 9, HEARTBEAT, 8, vec![7]),
+            ("goes back while running", 10, HEARTBEAT, 3, vec![8, 3]),
+        ] {
+            let report = ServerReport {
+                once,
+                ..heartbeat_with_progress(counter)
+            };
+            let at = start + Duration::from_secs(second);
 
-        // When the counter goes back, its last unsaved value is stored first, so that a restore can be detected.
-        assert_eq!(
-            recorded(7, ONE_OFF, at(8)),
-            [15, 7],
-            "its data was replaced while it was down"
-        );
-        assert_eq!(recorded(8, HEARTBEAT, at(9)), [7]);
-        assert_eq!(
-            recorded(3, HEARTBEAT, at(10)),
-            [8, 3],
-            "a heartbeat reports less progress"
-        );
+            let (unsaved, current) = server.record_report(report, at);
 
-        // The counter now rises every second. It is saved after 0, 4, 12 and 28 s, and then at each of nine full
-        // minutes.
-        let recordings = (0..600)
-            .filter(|second| recorded(100 + second, HEARTBEAT, at(100 + second)) == [100 + second]);
-        assert_eq!(recordings.count(), 13, "recordings in ten minutes");
+            let reports = unsaved.into_iter().chain([current]);
+            let to_store: Vec<u64> = reports.filter_map(|report| report.starts).collect();
+            assert_eq!(to_store, expected_to_store, "second {second}: {case}");
+        }
+    }
+
+    #[test]
+    fn interval_between_saves_of_progress_doubles_from_two_seconds_to_a_minute() {
+        let start = now();
+        let mut server = LocalServerTracker::default();
+
+        // The progress counter (`starts`) rises every second for ten minutes.
+        let mut saved_at = Vec::new();
+        for second in 0..600 {
+            let counter = 100 + second;
+            let at = start + Duration::from_secs(second);
+            let (_, to_store) = server.record_report(heartbeat_with_progress(counter), at);
+            if to_store.starts == Some(counter) {
+                saved_at.push(second);
+            }
+        }
+
+        let intervals: Vec<u64> = saved_at.windows(2).map(|pair| pair[1] - pair[0]).collect();
+        assert_eq!(intervals, [2, 4, 8, 16, 32, 60, 60, 60, 60, 60, 60, 60, 60]);
     }
 
     #[test]
     fn server_that_never_answers_polls_is_down() {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "tests need an arbitrary start time"
-        )]
-        let now = Instant::now();
+        let now = now();
         let mut server = LocalServerTracker::default();
         assert_eq!(server.is_up(now), None);
 

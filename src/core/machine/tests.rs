@@ -156,103 +156,110 @@ fn save(machine: &mut Machine, now: Instant) {
 }
 
 fn reasons(machine: &Machine) -> Vec<&'static str> {
-    machine
-        .founding()
-        .decision
-        .reasons()
-        .iter()
-        .map(Reason::code)
-        .collect()
+    wait_reasons(&machine.founding().decision)
 }
 
-/// Bootstrap must count every peer that may vote or may have voted, even one that is down.
-#[test]
-fn every_possible_voter_is_counted() {
-    use MemberStatus::{Alive, Failed, Left, Suspect};
-    const COUNTED: bool = true;
-    const IGNORED: bool = false;
-    let now = now();
-    let gossip = gossip(now);
-
-    // The third argument is what the member announces about its vote. A server counts unless it has ruled out voting,
-    // or has left without having voted. An observer never votes, but a node of unknown role might.
-    let alive = member(1, Alive, MAY_VOTE, now);
-    let suspect = member(2, Suspect, NEVER_VOTES, now);
-    let left_after_voting = member(3, Left, NO_LONGER_VOTES, now);
-    let left_before_voting = member(4, Left, MAY_VOTE, now);
-    let mut observer = member(5, Alive, HAS_VOTED, now);
-    observer.metadata = Arc::new(Metadata {
-        role: Role::Observer,
-        ..metadata("n5")
-    });
-    let mut without_metadata = member(6, Failed, HAS_VOTED, now);
-    without_metadata.metadata = Arc::new(Metadata::placeholder(without_metadata.id));
-    let expected_contacts = [
-        (alive.id, Contact::Reported),
-        (suspect.id, Contact::Reported),
-        (left_after_voting.id, Contact::Remembered),
-        (without_metadata.id, Contact::Remembered),
-    ];
-
-    // A failed member is gone for good once a live or later node has its address.
-    let mut replaced_by_live = member(7, Failed, HAS_VOTED, now);
-    let live_successor = member(8, Alive, HAS_VOTED, now);
-    replaced_by_live.addr = live_successor.addr;
-    let mut replaced_by_later = member(9, Failed, HAS_VOTED, now);
-    let mut later_successor = member(10, Failed, HAS_VOTED, now);
-    replaced_by_later.addr = later_successor.addr;
-    later_successor.epoch = Epoch(2);
-
-    // These two share an address and an epoch, so neither is known to have replaced the other.
-    let mut twin = member(11, Failed, HAS_VOTED, now);
-    let other_twin = member(12, Failed, HAS_VOTED, now);
-    twin.addr = other_twin.addr;
-
-    let members = [
-        (member(THIS_NODE, Alive, HAS_VOTED, now), IGNORED),
-        (alive, COUNTED),
-        (suspect, IGNORED),
-        (left_after_voting, COUNTED),
-        (left_before_voting, IGNORED),
-        (observer, IGNORED),
-        (without_metadata, COUNTED),
-        (replaced_by_live, IGNORED),
-        (live_successor, COUNTED),
-        (replaced_by_later, IGNORED),
-        (later_successor, COUNTED),
-        (twin, COUNTED),
-        (other_twin, COUNTED),
-    ];
-    let counted: Vec<NodeId> = members
-        .iter()
-        .filter(|(_, counts)| *counts)
-        .map(|(it, _)| it.id)
-        .collect();
-    let members = members
-        .into_iter()
-        .map(|(member, _)| (member.id, member))
-        .collect();
-    let membership = Membership { index: 1, members };
-
+/// Returns what bootstrap learns about `members` from a node that has had no direct contact with any of them.
+fn peer_view_of(members: &[&Member], now: Instant) -> bootstrap::PeerView {
+    let by_id = members.iter().map(|peer| (peer.id, Member::clone(peer)));
+    let membership = Membership {
+        index: 1,
+        members: by_id.collect(),
+    };
     let builder = PeerViewBuilder {
-        gossip: &gossip,
+        gossip: &gossip(now),
         membership: &membership,
         seeds: &Seeds::new(),
         forgotten: &BTreeMap::new(),
         seed_wait: SeedWaitPolicy::default(),
         duplicate: None,
     };
-    let peer_view = builder.build(now);
+    builder.build(now)
+}
 
+/// Bootstrap must count every peer that may vote or may have voted, even one that is down.
+#[test]
+fn every_possible_voter_is_counted() {
+    use MemberStatus::{Alive, Failed, Left, Suspect};
+    let now = now();
+    let this_node = member(THIS_NODE, Alive, HAS_VOTED, now);
+    let may_vote = member(1, Alive, MAY_VOTE, now);
+    let never_votes = member(2, Suspect, NEVER_VOTES, now);
+    let left_after_voting = member(3, Left, NO_LONGER_VOTES, now);
+    let left_before_voting = member(4, Left, MAY_VOTE, now);
+    let mut observer = member(5, Alive, NEVER_VOTES, now);
+    observer.metadata = Arc::new(Metadata {
+        role: Role::Observer,
+        ..metadata("n5")
+    });
+    let mut unknown_role = member(6, Failed, MAY_VOTE, now);
+    unknown_role.metadata = Arc::new(Metadata::placeholder(unknown_role.id));
+    let members = [
+        &this_node,
+        &may_vote,
+        &never_votes,
+        &left_after_voting,
+        &left_before_voting,
+        &observer,
+        &unknown_role,
+    ];
+
+    let view = peer_view_of(&members, now);
+
+    let counted: Vec<_> = view.counted.ids.keys().copied().collect();
     assert_eq!(
-        peer_view.counted.ids.keys().copied().collect::<Vec<_>>(),
-        counted
+        counted,
+        [may_vote.id, left_after_voting.id, unknown_role.id]
     );
-    assert_eq!(peer_view.nodes.len(), 12, "the view excludes this node");
+    assert_eq!(view.nodes.len(), members.len() - 1, "all but this node");
+}
 
-    // No member has been heard from directly, so active ones are `Reported` and departed ones are `Remembered`.
-    for (peer, contact) in expected_contacts {
-        assert_eq!(peer_view.nodes[&peer].contact, contact, "{peer}");
+#[test]
+fn failed_voter_is_not_counted_once_a_live_or_later_node_has_its_address() {
+    use MemberStatus::{Alive, Failed};
+    let now = now();
+    let failed = Member {
+        epoch: Epoch(1),
+        ..member(1, Failed, HAS_VOTED, now)
+    };
+
+    for (case, status, epoch, is_still_counted) in [
+        ("the other node is alive", Alive, Epoch(1), false),
+        ("the other node started later", Failed, Epoch(2), false),
+        ("neither is known to be later", Failed, Epoch(1), true),
+    ] {
+        let other = Member {
+            addr: failed.addr,
+            epoch,
+            ..member(2, status, HAS_VOTED, now)
+        };
+
+        let view = peer_view_of(&[&failed, &other], now);
+
+        let counted = &view.counted.ids;
+        assert_eq!(counted.contains_key(&failed.id), is_still_counted, "{case}");
+        assert!(counted.contains_key(&other.id), "{case}");
+        assert_eq!(view.nodes.len(), 2, "both stay in the view: {case}");
+    }
+}
+
+/// `Reported` means that other nodes say that the peer is up. `Remembered` means that it is known only from the past.
+#[test]
+fn contact_with_a_peer_that_was_never_heard_directly_follows_its_status() {
+    let now = now();
+
+    for (status, expected) in [
+        (MemberStatus::Alive, Contact::Reported),
+        (MemberStatus::Suspect, Contact::Reported),
+        (MemberStatus::Left, Contact::Remembered),
+        (MemberStatus::Failed, Contact::Remembered),
+    ] {
+        let peer = member(1, status, HAS_VOTED, now);
+        assert_eq!(peer.last_heard, None);
+
+        let view = peer_view_of(&[&peer], now);
+
+        assert_eq!(view.nodes[&peer.id].contact, expected, "{status:?}");
     }
 }
 
@@ -262,8 +269,9 @@ fn every_possible_voter_is_counted() {
 fn seed_of_no_known_member_counts_as_unresponsive() {
     const MEMBER: u8 = 1;
     const FORGOTTEN: u8 = 2;
-    const STRANGER: u8 = 3;
-    const LISTED_LATER: u8 = 5;
+    const UNKNOWN: u8 = 3;
+    const IPV4_ONLY: bool = false;
+    const BOTH_FAMILIES: bool = true;
     let now = now();
     let gossip = gossip(now);
     let known = member(MEMBER, MemberStatus::Alive, HAS_VOTED, now);
@@ -285,7 +293,7 @@ fn seed_of_no_known_member_counts_as_unresponsive() {
         addr(THIS_NODE),
         addr(MEMBER),
         addr(FORGOTTEN),
-        addr(STRANGER),
+        addr(UNKNOWN),
         v6,
     ];
     let seeds = peer_view::build_seed_list(&Seeds::new(), listed.map(Seed::from), now);
@@ -304,7 +312,11 @@ fn seed_of_no_known_member_counts_as_unresponsive() {
             duplicate: None,
         };
         let peer_view = builder.build(now);
-        assert_eq!(peer_view.seeds, 4, "this node's own address is not counted");
+        assert_eq!(
+            peer_view.seeds,
+            listed.len() - 1,
+            "this node's own address is not counted"
+        );
         peer_view
             .counted
             .silent
@@ -313,25 +325,27 @@ fn seed_of_no_known_member_counts_as_unresponsive() {
             .collect::<Vec<_>>()
     };
 
-    // This node uses IPv4, so the IPv6 seed counts only with `both_families`.
-    assert_eq!(silent_seeds(false), [addr(STRANGER)]);
-    assert_eq!(silent_seeds(true), [addr(STRANGER), v6]);
+    assert_eq!(silent_seeds(IPV4_ONLY), [addr(UNKNOWN)]);
+    assert_eq!(silent_seeds(BOTH_FAMILIES), [addr(UNKNOWN), v6]);
+}
 
-    // A second later, the providers list the stranger again, and one new address.
-    let later = peer_view::build_seed_list(
-        &seeds,
-        [addr(STRANGER), addr(LISTED_LATER)].map(Seed::from),
-        now + SECOND,
-    );
-    let since: Vec<_> = later
-        .values()
-        .map(|SeedListing { since, .. }| *since)
+#[test]
+fn seed_keeps_the_time_at_which_it_was_first_listed() {
+    let first_poll = now();
+    let second_poll = first_poll + SECOND;
+    let old = addr(3);
+    let new = addr(5);
+    let delisted = addr(1);
+    let before =
+        peer_view::build_seed_list(&Seeds::new(), [delisted, old].map(Seed::from), first_poll);
+
+    let after = peer_view::build_seed_list(&before, [old, new].map(Seed::from), second_poll);
+
+    let listed_since: Vec<_> = after
+        .iter()
+        .map(|(seed, SeedListing { since, .. })| (*seed, *since))
         .collect();
-    assert_eq!(
-        since,
-        [now, now + SECOND],
-        "a seed keeps the time at which it was first listed"
-    );
+    assert_eq!(listed_since, [(old, first_poll), (new, second_poll)]);
 }
 
 #[test]
@@ -340,42 +354,32 @@ fn peer_view_goes_stale_when_seeds_or_contact_change() {
     const NEW_SEED: u8 = 3;
     let now = now();
     let mut machine = machine(now);
-    machine
-        .membership
-        .members
-        .insert(id(PEER), member(PEER, MemberStatus::Alive, HAS_VOTED, now));
-    let peer_view = machine.peer_view_builder().build(now);
-    machine.bootstrap.handle_sightings(peer_view, now);
-    assert!(
-        !machine
+    add_member(&mut machine, PEER, MemberStatus::Alive, now);
+    let is_view_stale = |machine: &Machine| {
+        machine
             .peer_view_builder()
             .has_aged(&machine.bootstrap, now)
-    );
+    };
+
+    // Bootstrap gets its view of the peers only this once.
+    let peer_view = machine.peer_view_builder().build(now);
+    machine.bootstrap.handle_sightings(peer_view, now);
+    assert!(!is_view_stale(&machine));
 
     machine.seeds.listed =
         peer_view::build_seed_list(&Seeds::new(), [Seed::from(addr(NEW_SEED))], now);
-    assert!(
-        machine
-            .peer_view_builder()
-            .has_aged(&machine.bootstrap, now),
-        "new unresponsive seed"
-    );
+    assert!(is_view_stale(&machine), "a seed was added");
 
     machine.seeds.listed.clear();
-    machine
-        .membership
-        .members
-        .insert(id(PEER), member(PEER, MemberStatus::Failed, HAS_VOTED, now));
-    assert!(
-        machine
-            .peer_view_builder()
-            .has_aged(&machine.bootstrap, now),
-        "the member has failed"
-    );
+    assert!(!is_view_stale(&machine), "the seeds are as before");
+
+    let peer = machine.membership.members.get_mut(&id(PEER)).unwrap();
+    peer.status = MemberStatus::Failed;
+    assert!(is_view_stale(&machine), "the peer has failed");
 }
 
 /// A provider without a result may yet list the hosts of an existing cluster, so bootstrap waits with the reason
-/// `unheard_seeds`. It does the same for a seed that has not answered.
+/// `unheard_seeds`.
 #[test]
 fn strict_seed_gate_waits_for_pending_provider() {
     let now = now();
@@ -389,8 +393,17 @@ fn strict_seed_gate_waits_for_pending_provider() {
     machine.note_unheard_providers(false);
     machine.finish_input(now);
     assert!(!reasons(&machine).contains(&"unheard_seeds"));
+}
 
-    machine.set_seeds(["[fd00::4]:7946".parse::<SocketAddr>().unwrap()], now);
+/// Bootstrap gives the reason `unheard_seeds` while it waits for a seed to answer.
+#[test]
+fn unanswered_ipv6_seed_delays_an_ipv4_node_only_if_it_awaits_both_families() {
+    let now = now();
+    let expected_servers = 3;
+    let mut machine = machine_with_gate(expected_servers, SeedGate::Strict, now);
+    let ipv6_seed: SocketAddr = "[fd00::4]:7946".parse().unwrap();
+
+    machine.set_seeds([ipv6_seed], now);
     machine.finish_input(now);
     assert!(
         !reasons(&machine).contains(&"unheard_seeds"),
@@ -448,62 +461,86 @@ fn failed_write_is_a_fault_until_retry_succeeds() {
     assert!(!machine.awaits_save());
 }
 
-#[test]
-fn unresponsive_server_is_down_and_another_may_start() {
-    let now = now();
+/// Returns a machine whose local server has repeated `report`, and so counts as up.
+fn machine_with_heartbeats_from(report: &ServerReport, now: Instant) -> Machine {
     let mut machine = machine(now);
-
-    // Server "a" repeats its report, which counts as a heartbeat.
-    machine.server_attests(empty_server_report("a"), now);
-    machine.server_attests(empty_server_report("a"), now);
+    machine.server_attests(report.clone(), now);
+    machine.server_attests(report.clone(), now);
     machine.finish_input(now);
-    let up = |machine: &Machine| machine.founding().server.as_ref().unwrap().up;
-    assert_eq!(up(&machine), Some(true));
+    assert_eq!(machine.founding().server.as_ref().unwrap().up, Some(true));
+    machine
+}
 
-    // While it is up, server "b" on the same host is told to wait, and "a" itself is not.
-    let other = "b".to_owned().try_into().unwrap();
-    let codes = |decision: Decision| {
-        decision
-            .reasons()
-            .iter()
-            .map(Reason::code)
-            .collect::<Vec<_>>()
-    };
-    assert_eq!(
-        codes(machine.server_asks(Some(&other), now)),
-        ["another_server"]
-    );
-    assert_eq!(
-        codes(machine.server_begins(empty_server_report("b"), now)),
-        ["another_server"]
-    );
-    assert_ne!(
-        codes(machine.server_asks(Some(&empty_server_report("a").server_id), now)),
-        ["another_server"]
-    );
-    let own = machine
-        .founding()
-        .decision_for(Some(&empty_server_report("a").server_id));
-    assert_eq!(own, machine.founding().decision);
+fn wait_reasons(decision: &Decision) -> Vec<&'static str> {
+    decision.reasons().iter().map(Reason::code).collect()
+}
 
-    // A report from "b" does not displace "a", and the status keeps its index while nothing happens.
-    machine.server_attests(empty_server_report("b"), now);
-    machine.finish_input(now);
-    let index = machine.founding().index;
-    machine.finish_input(now);
-    assert_eq!(machine.founding().index, index);
+#[test]
+fn second_server_on_a_host_waits_until_the_first_stops_responding() {
+    let now = now();
+    let first = empty_server_report("a");
+    let second = empty_server_report("b");
+    let mut machine = machine_with_heartbeats_from(&first, now);
 
-    // Once "a" stops responding, it no longer blocks "b".
+    let on_asking = machine.server_asks(Some(&second.server_id), now);
+    let on_starting = machine.server_begins(second.clone(), now);
+    assert_eq!(wait_reasons(&on_asking), ["another_server"]);
+    assert_eq!(wait_reasons(&on_starting), ["another_server"]);
+
+    // The first server stops responding.
     machine.server_is_silent(now);
     machine.finish_input(now);
+
+    let on_asking_again = machine.server_asks(Some(&second.server_id), now);
+    assert_ne!(wait_reasons(&on_asking_again), ["another_server"]);
+}
+
+#[test]
+fn running_server_is_not_mistaken_for_a_second_server_on_its_host() {
+    let now = now();
+    let running = empty_server_report("a");
+    let mut machine = machine_with_heartbeats_from(&running, now);
+
+    let decision = machine.server_asks(Some(&running.server_id), now);
+
+    assert_ne!(wait_reasons(&decision), ["another_server"]);
+    let status = machine.founding();
+    assert_eq!(
+        status.decision_for(Some(&running.server_id)),
+        status.decision,
+        "it gets the host's general decision"
+    );
+}
+
+#[test]
+fn report_of_a_second_server_does_not_displace_the_running_one() {
+    let now = now();
+    let running = empty_server_report("a");
+    let mut machine = machine_with_heartbeats_from(&running, now);
+
+    machine.server_attests(empty_server_report("b"), now);
+    machine.finish_input(now);
+
+    assert_eq!(machine.founding().server.as_ref().unwrap().report, running);
+}
+
+#[test]
+fn unresponsive_server_is_shown_as_down_under_a_new_status_index() {
+    let now = now();
+    let report = empty_server_report("a");
+    let mut machine = machine_with_heartbeats_from(&report, now);
+    let index = machine.founding().index;
+
+    machine.finish_input(now);
+    assert_eq!(machine.founding().index, index, "nothing has changed");
+
+    machine.server_is_silent(now);
+    machine.finish_input(now);
+
     let server = machine.founding().server.clone().unwrap();
-    assert_eq!(server.report, empty_server_report("a"));
+    assert_eq!(server.report, report);
     assert_eq!(server.up, Some(false));
     assert_eq!(machine.founding().index, index + 1);
-    assert_ne!(
-        codes(machine.server_asks(Some(&other), now)),
-        ["another_server"]
-    );
 }
 
 #[test]
@@ -513,15 +550,44 @@ fn provider_zone_is_used_unless_zone_tag_is_set() {
     let zone = |machine: &Machine| zone_of(&machine.gossip.own_metadata().tags);
     assert_eq!(zone(&machine), None);
 
-    // Other tags and endpoints do not set a zone.
+    machine.note_zone("from-provider", now);
+    assert_eq!(zone(&machine).as_deref(), Some("from-provider"));
+
+    let configured: Tags = [("zone".parse().unwrap(), "configured".to_owned())].into();
+    machine.announce(Endpoints::new(), configured, now).unwrap();
+    assert_eq!(zone(&machine).as_deref(), Some("configured"));
+
+    machine.note_zone("from-provider", now);
+    assert_eq!(zone(&machine).as_deref(), Some("configured"));
+}
+
+#[test]
+fn new_endpoints_are_announced_although_the_tags_are_unchanged() {
+    let now = now();
+    let mut machine = machine(now);
     let rack: Tags = [("rack".parse().unwrap(), "7".to_owned())].into();
     let endpoints: Endpoints = [("raft".parse().unwrap(), "10.0.0.1:5001".to_owned())].into();
-    machine.announce([].into(), rack.clone(), now).unwrap();
-    machine.announce(endpoints.clone(), rack, now).unwrap();
-    assert_eq!(zone(&machine), None);
-    assert_eq!(machine.gossip.own_metadata().endpoints, endpoints);
+    machine
+        .announce(Endpoints::new(), rack.clone(), now)
+        .unwrap();
 
-    // The first zone that a provider reports becomes the tag, which later reports do not change.
+    machine
+        .announce(endpoints.clone(), rack.clone(), now)
+        .unwrap();
+
+    assert_eq!(machine.gossip.own_metadata().endpoints, endpoints);
+    assert_eq!(machine.gossip.own_metadata().tags, rack);
+}
+
+#[test]
+fn first_zone_from_a_provider_is_added_to_the_tags_and_never_changes() {
+    let now = now();
+    let mut machine = machine(now);
+    let zone = |machine: &Machine| zone_of(&machine.gossip.own_metadata().tags);
+    let rack: Tags = [("rack".parse().unwrap(), "7".to_owned())].into();
+    machine.announce(Endpoints::new(), rack, now).unwrap();
+    assert_eq!(zone(&machine), None);
+
     for poll in 0..2 {
         machine.note_zone("west", now);
         assert_eq!(zone(&machine).as_deref(), Some("west"), "poll {poll}");
@@ -542,20 +608,19 @@ fn reserved_tags_survive_a_reload_and_displace_a_large_tag_only_while_they_are_s
         machine.set_tag(*tag, Some(&value), now);
     }
 
-    // A reload accepts a user's tag that fits by itself, even if it does not fit beside the reserved tags.
+    // A reload calls `announce`, which accepts a user's tag if it would fit without the reserved tags.
     let large = |size| Tags::from([("large".parse().unwrap(), "v".repeat(size))]);
+    let fits_alone = large(MAX_METADATA - 200);
+    let never_fits = large(MAX_METADATA);
     machine
-        .announce([].into(), large(MAX_METADATA - 200), now)
+        .announce(Endpoints::new(), fits_alone.clone(), now)
         .unwrap();
-    assert!(
-        machine
-            .announce([].into(), large(MAX_METADATA), now)
-            .is_err()
-    );
+    assert!(machine.announce(Endpoints::new(), never_fits, now).is_err());
 
-    // The reserved tags are all still announced, which leaves no room for the large tag.
+    let tags = &machine.gossip.own_metadata().tags;
+    assert!(!tags.keys().any(|name| name.as_str() == "large"));
     for tag in ReservedTag::ALL {
-        let announced = tag.of(&machine.gossip.own_metadata().tags);
+        let announced = tag.of(tags);
         assert_eq!(announced, Some(value.as_str()), "{}", tag.name());
     }
 
@@ -563,10 +628,7 @@ fn reserved_tags_survive_a_reload_and_displace_a_large_tag_only_while_they_are_s
     for tag in ReservedTag::ALL {
         machine.set_tag(*tag, None, now);
     }
-    assert_eq!(
-        machine.gossip.own_metadata().tags,
-        large(MAX_METADATA - 200)
-    );
+    assert_eq!(machine.gossip.own_metadata().tags, fits_alone);
 }
 
 /// Returns a machine whose local server has cluster data and sends heartbeats.
@@ -599,8 +661,8 @@ fn missed_heartbeats_are_detected_without_input() {
     let mut machine = machine_with_running_server(now);
     assert!(!machine.has_aged(now));
 
-    // The server's last heartbeat expires after 30 seconds, and the next refresh reports the server as down.
-    let later = now + 31 * SECOND;
+    let heartbeat_timeout = 30 * SECOND;
+    let later = now + heartbeat_timeout + SECOND;
     assert!(machine.has_aged(later));
 
     // The jump in time may look like a pause to gossip. Record that beforehand, so that only the expired heartbeat can
@@ -608,43 +670,53 @@ fn missed_heartbeats_are_detected_without_input() {
     machine.quorum.stale = machine.gossip.is_stale(later);
     machine.finish_input(later);
     assert_eq!(machine.founding().server.as_ref().unwrap().up, Some(false));
-
-    // Apart from heartbeats, a view that is stale after a pause always needs a refresh.
-    machine.quorum.stale = true;
-    assert!(machine.has_aged(later));
 }
 
-/// A server whose progress counter (`starts`) goes back is told to wait. Its reports may then come from a waiting
-/// launcher, so only an answer to the driver's poll shows that it runs.
 #[test]
-fn held_back_server_is_down_unless_it_answers_its_driver() {
+fn view_that_is_stale_after_a_pause_always_needs_a_refresh() {
     let now = now();
     let mut machine = machine_with_running_server(now);
+    let needs_refresh = |machine: &Machine| machine.has_aged(now);
+    assert!(!needs_refresh(&machine));
+
+    machine.quorum.stale = true;
+
+    assert!(needs_refresh(&machine));
+}
+
+/// A server whose progress counter (`starts`) goes back may not start. Its reports may then come from its waiting
+/// launcher, so only an answer to the agent's poll shows that it runs.
+#[test]
+fn rolled_back_server_is_down_unless_it_answers_polls() {
+    const ANSWERS: bool = true;
+    const NO_ANSWER: bool = false;
+    const UP: Option<bool> = Some(true);
+    const DOWN: Option<bool> = Some(false);
+    let start = now();
+    let mut machine = machine_with_running_server(start);
     let running = machine.founding().server.clone().unwrap().report;
+    // A new counter is recorded only two seconds after the first report.
+    let now = start + 3 * SECOND;
+    let original = 9;
+    let rolled_back = 4;
 
-    for (case, starts, has_answered, is_up) in [
-        ("running", 9, false, true),
-        ("rolled back", 4, false, false),
-        ("answers a poll", 4, true, true),
-        ("stops answering", 4, false, false),
+    for (step, counter, poll_result, expected) in [
+        ("running", original, NO_ANSWER, UP),
+        ("rolled back", rolled_back, NO_ANSWER, DOWN),
+        ("answers a poll", rolled_back, ANSWERS, UP),
+        ("stops answering", rolled_back, NO_ANSWER, DOWN),
     ] {
-        machine.server_attests(
-            ServerReport {
-                starts: Some(starts),
-                ..running.clone()
-            },
-            now + 3 * SECOND,
-        );
-        machine.server_was_polled(has_answered);
-        save(&mut machine, now + 3 * SECOND);
-        machine.finish_input(now + 3 * SECOND);
+        let report = ServerReport {
+            starts: Some(counter),
+            ..running.clone()
+        };
+        machine.server_attests(report, now);
+        machine.server_was_polled(poll_result);
+        save(&mut machine, now);
+        machine.finish_input(now);
 
-        assert_eq!(
-            machine.gossip.own_metadata().founding.server_up,
-            Some(is_up),
-            "{case}: {:?}",
-            reasons(&machine)
-        );
+        let announced = machine.gossip.own_metadata().founding.server_up;
+        assert_eq!(announced, expected, "{step}: {:?}", reasons(&machine));
     }
 }
 
@@ -652,16 +724,29 @@ fn held_back_server_is_down_unless_it_answers_its_driver() {
 fn metadata_and_status_report_reflect_cluster_and_server_state() {
     let now = now();
 
-    // The server has reported that it holds data of the cluster with the id `[7; 16]`.
-    let machine = machine_with_running_server(now);
+    let mut machine = machine(now);
+    let cluster_id = Some([7; 16].into());
+    let report = ServerReport {
+        has_state: true,
+        cluster_id,
+        ..empty_server_report("a")
+    };
+
+    // A repeated report shows that the server is running.
+    machine.server_attests(report.clone(), now);
+    machine.server_attests(report, now);
+    save(&mut machine, now);
 
     let summary = machine.gossip.own_metadata().founding;
-    let servers_cluster_id = [7; 16];
-    assert_eq!(summary.cluster_id, Some(servers_cluster_id.into()));
+    assert_eq!(summary.cluster_id, cluster_id);
     assert_eq!(summary.attestation, Attestation::HoldsData);
 
-    // `account` is the status report for other agents. It shows a server that has data as `Begun`.
-    assert_eq!(machine.account(now).server, ReportedServerState::Begun);
+    let status_report = machine.account(now);
+    assert_eq!(
+        status_report.server,
+        ReportedServerState::Begun,
+        "a server that has data has begun"
+    );
 }
 
 #[test]
@@ -700,10 +785,12 @@ fn direct_contact_lasts_three_probe_rounds_and_at_least_five_seconds() {
 }
 
 #[test]
-fn cached_last_contact_follows_gossip() {
+fn refresh_clears_cached_last_contact_of_a_peer_that_gossip_never_heard() {
     const PEER: u8 = 1;
     let now = now();
     let mut machine = machine(now);
+
+    // The peer is added only to the cached member list. No packet from it has arrived.
     let member = Member {
         last_heard: Some(now),
         ..member(PEER, MemberStatus::Alive, HAS_VOTED, now)
@@ -712,12 +799,11 @@ fn cached_last_contact_follows_gossip() {
 
     machine.refresh_contact();
 
-    // Gossip has never heard from this peer, and its record replaces the cached time.
     assert_eq!(machine.membership().members[&id(PEER)].last_heard, None);
 }
 
 #[test]
-fn bootstrap_certificate_is_published_and_reused() {
+fn rebuilt_status_shares_the_bootstrap_certificate_instead_of_copying_it() {
     let mut now = now();
     // The only founder bootstraps by itself as time passes.
     let mut machine = machine_expecting(1, now);
@@ -727,16 +813,14 @@ fn bootstrap_certificate_is_published_and_reused() {
         machine.finish_input(now);
         save(&mut machine, now);
     }
-    let shown = machine.founding().certificate.clone().unwrap();
+    let before = machine.founding().certificate.clone().unwrap();
 
+    // Force the status to be rebuilt.
     machine.refresh_tracker.mark_outdated();
     machine.finish_input(now);
 
-    // The rebuilt status shares the certificate instead of copying it.
-    assert!(Arc::ptr_eq(
-        &shown,
-        machine.founding().certificate.as_ref().unwrap()
-    ));
+    let after = machine.founding().certificate.clone().unwrap();
+    assert!(Arc::ptr_eq(&before, &after));
 }
 
 #[test]
@@ -749,26 +833,13 @@ fn reachability_is_reported_only_for_active_members() {
     assert_eq!(way_to(&failed).map(|way| way.to), None);
 }
 
-/// Without a gossip encryption key, an untrusted peer could otherwise request membership changes.
-#[test]
-fn answers_surveys_and_accepts_change_requests_only_from_voters() {
-    const VOTER: u8 = 1;
-    const NON_VOTER: u8 = 2;
-    let now = now();
-    let mut responder = machine_with_running_server(now);
-    let mut requester = machine(now);
-    for (number, status) in [
-        (VOTER, MemberStatus::Alive),
-        (NON_VOTER, MemberStatus::Failed),
-    ] {
-        responder
-            .membership
-            .members
-            .insert(id(number), member(number, status, HAS_VOTED, now));
-    }
+fn add_member(machine: &mut Machine, number: u8, status: MemberStatus, now: Instant) {
+    let peer = member(number, status, HAS_VOTED, now);
+    machine.membership.members.insert(peer.id, peer);
+}
 
-    // The responder learns that `VOTER` is the cluster's only voter.
-    let voters = vec![VoterRef::Id(id(VOTER)).into()];
+fn establish_cluster_with_only_voter(machine: &mut Machine, voter: u8, now: Instant) {
+    let voters = vec![VoterRef::Id(id(voter)).into()];
     let report = EstablishedReport {
         cluster_id: [7; 16].into(),
         config_index: Some(1),
@@ -776,70 +847,86 @@ fn answers_surveys_and_accepts_change_requests_only_from_voters() {
         highest_number: None,
         adopt: false,
     };
-    responder.bootstrap.established(&report, now).unwrap();
-    save(&mut responder, now);
+    machine.bootstrap.established(&report, now).unwrap();
+    save(machine, now);
+}
 
-    // Hands `machine` an RPC message as if `from` had sent it, so that one requester can play both peers.
-    let deliver = |machine: &mut Machine, from, bytes: &[u8]| {
-        let Machine {
-            rpc,
-            gossip,
-            membership,
-            bootstrap,
-            server,
-            ..
-        } = machine;
-        let state = rpc_dispatch::AgentState {
-            gossip,
-            membership,
-            cluster: bootstrap.cluster(),
-            own_status: rpc_dispatch::own_status_report(bootstrap, server, now),
-        };
-        assert_eq!(
-            rpc_dispatch::handle_rpc_message(rpc, state, from, bytes, now),
-            RpcDispatch::Here
-        );
+fn receive_rpc_from(machine: &mut Machine, from: NodeId, bytes: &[u8], now: Instant) {
+    let Machine {
+        rpc,
+        gossip,
+        membership,
+        bootstrap,
+        server,
+        ..
+    } = machine;
+    let state = rpc_dispatch::AgentState {
+        gossip,
+        membership,
+        cluster: bootstrap.cluster(),
+        own_status: rpc_dispatch::own_status_report(bootstrap, server, now),
     };
-
-    // The responder, which is `THIS_NODE`, is asked for its view of all three nodes.
-    requester.rpc.survey(
-        [id(THIS_NODE)].into(),
-        &[id(THIS_NODE), id(VOTER), id(NON_VOTER)].into(),
-        now,
+    assert_eq!(
+        rpc_dispatch::handle_rpc_message(rpc, state, from, bytes, now),
+        RpcDispatch::Here
     );
-    let (_, request) = requester.rpc.poll_talk().unwrap();
-    deliver(&mut responder, id(VOTER), &request);
-    let (_, response) = responder.rpc.poll_talk().unwrap();
-    deliver(&mut requester, id(THIS_NODE), &response);
-    let Some(membership_rpc::Event::Surveyed(_, reports)) = requester.rpc.poll_event() else {
+}
+
+#[test]
+fn survey_response_lists_failed_members_and_paths_to_live_ones() {
+    const LIVE: u8 = 1;
+    const FAILED: u8 = 2;
+    let now = now();
+    let mut this_node = machine_with_running_server(now);
+    add_member(&mut this_node, LIVE, MemberStatus::Alive, now);
+    add_member(&mut this_node, FAILED, MemberStatus::Failed, now);
+
+    // The live peer asks this node for its view of all three nodes.
+    let mut peer = machine(now);
+    let subjects = [id(THIS_NODE), id(LIVE), id(FAILED)].into();
+    peer.rpc.survey([id(THIS_NODE)].into(), &subjects, now);
+    let (_, request) = peer.rpc.poll_talk().unwrap();
+    receive_rpc_from(&mut this_node, id(LIVE), &request, now);
+    let (_, response) = this_node.rpc.poll_talk().unwrap();
+    receive_rpc_from(&mut peer, id(THIS_NODE), &response, now);
+
+    let Some(membership_rpc::Event::Surveyed(_, reports)) = peer.rpc.poll_event() else {
         panic!("the survey did not finish")
     };
+    let report = &reports[&id(THIS_NODE)];
+    let is_reported_down = |number| report.has_away(id(number));
+    assert!(!is_reported_down(THIS_NODE));
+    assert!(!is_reported_down(LIVE));
+    assert!(is_reported_down(FAILED));
 
-    // It reports the failed member as away, and a network path to the live one.
-    let account = &reports[&id(THIS_NODE)];
-    assert!(!account.has_away(id(THIS_NODE)));
-    assert!(!account.has_away(id(VOTER)));
-    assert!(account.has_away(id(NON_VOTER)));
-    assert_eq!(
-        account.ways.iter().map(|way| way.to).collect::<Vec<_>>(),
-        [id(VOTER)]
-    );
+    let reachable: Vec<_> = report.ways.iter().map(|path| path.to).collect();
+    assert_eq!(reachable, [id(LIVE)]);
+}
 
-    // Both peers ask it to remove a server. Only an accepted request becomes an event for it to act on.
-    for (from, is_accepted) in [(VOTER, true), (NON_VOTER, false)] {
-        requester.rpc.wish(
-            id(THIS_NODE),
-            membership_rpc::ChangeOperation::Remove,
-            "c".to_owned(),
-            None,
-        );
-        let (_, request) = requester.rpc.poll_talk().unwrap();
-        deliver(&mut responder, id(from), &request);
-        assert_eq!(
-            responder.rpc.poll_event().is_some(),
-            is_accepted,
-            "from {from}"
-        );
+/// Without a gossip encryption key, an untrusted peer could otherwise request membership changes.
+#[test]
+fn accepts_change_requests_only_from_voters() {
+    use membership_rpc::ChangeOperation::Remove;
+    const VOTER: u8 = 1;
+    const NON_VOTER: u8 = 2;
+    let now = now();
+    let mut this_node = machine_with_running_server(now);
+    add_member(&mut this_node, VOTER, MemberStatus::Alive, now);
+    add_member(&mut this_node, NON_VOTER, MemberStatus::Alive, now);
+    establish_cluster_with_only_voter(&mut this_node, VOTER, now);
+    let mut requester = machine(now);
+    let no_ticket = None;
+
+    for (from, expected) in [(VOTER, true), (NON_VOTER, false)] {
+        requester
+            .rpc
+            .wish(id(THIS_NODE), Remove, "c".to_owned(), no_ticket);
+        let (_, removal_request) = requester.rpc.poll_talk().unwrap();
+
+        receive_rpc_from(&mut this_node, id(from), &removal_request, now);
+
+        let is_accepted = this_node.rpc.poll_event().is_some();
+        assert_eq!(is_accepted, expected, "from {from}");
     }
 }
 

@@ -157,9 +157,12 @@ fn agent_is_settled_from_its_first_poll_after_joining_until_it_is_alone() {
     ]);
     let mut agent = Agent::new(ME);
 
-    // `poll` completes a poll first and shows the agent the membership afterwards, so this poll precedes the join.
-    agent.poll(EC2, LISTED, &pair);
-    assert!(!agent.schedule.is_settled());
+    agent.poll(EC2, LISTED, &alone);
+    agent.update_view(&pair);
+    assert!(
+        !agent.schedule.is_settled(),
+        "its only poll preceded the join"
+    );
 
     agent.poll(EC2, LISTED, &pair);
     assert!(agent.schedule.is_settled());
@@ -187,10 +190,10 @@ fn ttl_shortens_the_interval_down_to_five_seconds() {
     }
 }
 
-/// The figures in the manual. EC2 refills its bucket for `DescribeInstances` with 20 calls per second.
+/// EC2 allows 20 calls of `DescribeInstances` per second. The bounds are the rates in the manual, with room for jitter.
 #[test]
 fn thousand_agents_stay_within_the_rate_limit_of_ec2() {
-    // Sums the rates of all agents, each taken from the wait after its third poll.
+    // Sums the rates of all agents, each taken from the wait after its third poll, when start-up is over.
     let calls_per_second = |outcome, view_of: &dyn Fn(u16) -> Arc<Membership>| -> f64 {
         let rate = |number| {
             let mut agent = Agent::new(number);
@@ -214,8 +217,11 @@ fn thousand_agents_stay_within_the_rate_limit_of_ec2() {
     let when_throttled = calls_per_second(PollOutcome::Throttled, &|_| failing.clone());
     let when_isolated = calls_per_second(LISTED, &alone);
 
+    // Three agents poll every 20 to 30 s, and the rest almost never.
     assert!(when_healthy < 0.16, "{when_healthy}");
+    // Retries are slowed to the rate of 100 agents that poll every 50 to 55 s.
     assert!(when_throttled < 2.1, "{when_throttled}");
+    // All 1,000 poll every 50 to 55 s.
     assert!(when_isolated < 19.2, "{when_isolated}");
 }
 
@@ -223,6 +229,7 @@ fn thousand_agents_stay_within_the_rate_limit_of_ec2() {
 #[test]
 fn agent_takes_over_from_members_that_cannot_poll_for_it() {
     const STANDBY: u16 = 9;
+    const GROUP_SIZE: u32 = 4;
     let others_with = |change: &dyn Fn(u16) -> Member| {
         fleet(
             (1..4)
@@ -252,13 +259,22 @@ fn agent_takes_over_from_members_that_cannot_poll_for_it() {
         // The first result may lack this host, so the agent polls once more before it relies on the others.
         let mut agent = Agent::new(STANDBY);
         let first_wait = agent.poll(EC2, LISTED, &working);
-        assert!(first_wait < 16 * SECOND, "{case}");
-        let standby_wait = agent.poll(EC2, LISTED, &working);
-        assert!(standby_wait > 500 * SECOND, "{case}");
+        assert!(
+            first_wait <= EC2.floor + FIRST_POLL_SPREAD * GROUP_SIZE,
+            "{case}"
+        );
 
+        // On standby, it waits one usual interval per member, with a jitter of 50%.
+        let standby_wait = agent.poll(EC2, LISTED, &working);
+        assert!(standby_wait >= EC2.settled * GROUP_SIZE / 2, "{case}");
+
+        // A minute into that wait, the other three stop polling for it.
         agent.now += 60 * SECOND;
         let takeover_wait = agent.update_view(&changed);
-        assert!(takeover_wait <= 10 * SECOND, "{case}");
+        assert!(
+            takeover_wait <= 10 * SECOND,
+            "{case}: a takeover may take ten seconds"
+        );
     }
 }
 

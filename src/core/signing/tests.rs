@@ -32,9 +32,9 @@ fn key_round_trips_and_keeps_its_node_id() {
 
 #[test]
 fn signed_statement_round_trips_through_cbor_and_json() {
-    let signed = Signed::new(&key(1), &cluster(), Text("word".to_owned()));
+    let signed = Signed::new(&key(1), &cluster(), Text("text".to_owned()));
     assert_eq!(signed.signer(), key(1).id());
-    assert_eq!(signed.0.as_str(), "word");
+    assert_eq!(signed.0.as_str(), "text");
 
     let bytes = minicbor::to_vec(&signed).unwrap();
     assert_eq!(minicbor::decode::<Signed<Text>>(&bytes).unwrap(), signed);
@@ -45,7 +45,7 @@ fn signed_statement_round_trips_through_cbor_and_json() {
 
 #[test]
 fn signed_statement_with_any_altered_byte_is_rejected() {
-    let signed = Signed::new(&key(1), &cluster(), Text("word".to_owned()));
+    let signed = Signed::new(&key(1), &cluster(), Text("text".to_owned()));
     let bytes = minicbor::to_vec(&signed).unwrap();
 
     for at in 0..bytes.len() {

@@ -334,13 +334,19 @@ fn no_partition_has_two_quorums_during_a_handover() {
     assert!(!has_disjoint_quorums(Order::AddFirst, no_mutant));
 }
 
-/// Each injected bug must make its model check find a violation, which shows that the checks can fail.
+/// Shows that the model check of competing ballots can fail: with each injected bug, it finds a run in which two
+/// proposers choose different voter lists.
 #[test]
-fn each_mutant_is_caught() {
+fn ballot_check_catches_lost_votes() {
     for mutant in [Mutant::ForgetsVotes, Mutant::HidesAcceptedVote] {
         assert!(chooses_two_lists(Some(mutant)), "{mutant:?}");
     }
+}
 
+/// Shows that the model check of voter replacements can fail: with each injected bug, it finds a partition in which
+/// both sides have a quorum.
+#[test]
+fn partition_check_catches_unsafe_replacements() {
     for mutant in [Mutant::ReplacesInOneStep, Mutant::SilentFormerVoter] {
         assert!(
             has_disjoint_quorums(Order::RemoveFirst, Some(mutant)),
@@ -353,14 +359,19 @@ fn each_mutant_is_caught() {
 #[test]
 fn voter_ignores_a_change_of_two_voters() {
     const NEWCOMER: usize = 3;
-    let mut nodes = start();
     let founders = voters(&[0, 1, 2]);
+    let list_after_proposing = |proposed: &Voters| {
+        let mut nodes = start();
+        let reached = &founders;
+        run_ballot(&mut nodes, NEWCOMER, proposed.clone(), reached);
+        nodes[NEWCOMER].list().clone()
+    };
 
-    // Replacing founder 2 is two changes: a removal and an addition.
-    let with_one_replaced = voters(&[0, 1, NEWCOMER]);
+    let one_added = voters(&[0, 1, 2, NEWCOMER]);
+    assert_eq!(list_after_proposing(&one_added).voters, one_added);
 
-    // The newcomer's proposal reaches every founder. If they accepted it, the index of its voter list would rise to 1.
-    run_ballot(&mut nodes, NEWCOMER, with_one_replaced, &founders);
-
-    assert_eq!(nodes[NEWCOMER].list().index, 0, "no new list is chosen");
+    let one_added_and_one_removed = voters(&[0, 1, NEWCOMER]);
+    let list = list_after_proposing(&one_added_and_one_removed);
+    assert_eq!(list.voters, founders);
+    assert_eq!(list.index, 0, "no new list is chosen");
 }

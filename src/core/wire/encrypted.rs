@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn packet_opens_only_in_its_own_cluster_and_direction() {
+    fn packet_opens_only_in_its_own_cluster() {
         let mut sender = sealer(SENDER, SHARED_KEY);
         let receiver = sealer(RECEIVER, SHARED_KEY);
 
@@ -478,25 +478,39 @@ mod tests {
                 .unwrap_err();
             assert_eq!(error, WireError::Forged(key(SHARED_KEY).id()), "{other}");
         }
+    }
 
-        // The third byte is the packet's kind, which gives its direction. A packet cannot be passed off as a reply.
-        let mut turned = packet.to_vec();
-        turned[2] = Kind::Reply as u8;
-        assert!(
-            receiver
-                .open(&cluster("chronik"), &mut turned.to_vec(), NO_REQUEST)
-                .is_err()
-        );
+    #[test]
+    fn packet_cannot_be_passed_off_as_another_kind() {
+        let name = cluster("chronik");
+        let mut sender = sealer(SENDER, SHARED_KEY);
+        let receiver = sealer(RECEIVER, SHARED_KEY);
+        let sealed = sender.seal(&name, PRIMARY_KEY, Kind::Swim, &[b"payload"], NO_REQUEST);
+        let mut packet = sealed.packet.to_vec();
 
-        // A receiver with another key cannot open the packet.
-        assert_eq!(
-            sealer(RECEIVER, OTHER_KEY)
-                .open(&cluster("chronik"), &mut packet.to_vec(), NO_REQUEST)
-                .unwrap_err(),
-            WireError::UnknownKey(key(SHARED_KEY).id())
-        );
+        let kind_offset = 2;
+        assert_eq!(packet[kind_offset], Kind::Swim as u8);
+        packet[kind_offset] = Kind::Reply as u8;
 
-        // A receiver with a key accepts no plaintext.
+        assert!(receiver.open(&name, &mut packet, NO_REQUEST).is_err());
+    }
+
+    #[test]
+    fn receiver_with_another_key_names_the_key_that_it_lacks() {
+        let name = cluster("chronik");
+        let mut sender = sealer(SENDER, SHARED_KEY);
+        let receiver = sealer(RECEIVER, OTHER_KEY);
+        let sealed = sender.seal(&name, PRIMARY_KEY, Kind::Swim, &[b"payload"], NO_REQUEST);
+        let mut packet = sealed.packet.to_vec();
+
+        let error = receiver.open(&name, &mut packet, NO_REQUEST).unwrap_err();
+
+        assert_eq!(error, WireError::UnknownKey(key(SHARED_KEY).id()));
+    }
+
+    #[test]
+    fn receiver_with_a_key_rejects_plaintext() {
+        let receiver = sealer(RECEIVER, SHARED_KEY);
         let plain = crate::wire::plaintext::seal(&cluster("chronik"), Kind::Swim, b"payload");
         assert_eq!(
             receiver
@@ -552,41 +566,52 @@ mod tests {
             );
 
             // With the wrong key, cluster or request, only a short frame passes the gate.
-            let begin = &sealed[..sealed.len().min(HEADER_LEN + TAG_LEN)];
-            let is_long = header_tag_len > 0;
+            let first_bytes = &sealed[..sealed.len().min(HEADER_LEN + TAG_LEN)];
+            let is_short = payload_len <= longest_short;
+            let forged_len = 8 << 20;
             assert!(
-                gate(SHARED_KEY, "chronik").admits(begin, sealed.len(), Some(request)),
+                gate(SHARED_KEY, "chronik").admits(first_bytes, sealed.len(), Some(request)),
                 "{payload_len} bytes"
             );
             assert_eq!(
-                gate(OTHER_KEY, "chronik").admits(begin, sealed.len(), Some(request)),
-                !is_long,
+                gate(OTHER_KEY, "chronik").admits(first_bytes, sealed.len(), Some(request)),
+                is_short,
                 "{payload_len} bytes"
             );
             assert_eq!(
-                gate(SHARED_KEY, "other").admits(begin, sealed.len(), Some(request)),
-                !is_long,
+                gate(SHARED_KEY, "other").admits(first_bytes, sealed.len(), Some(request)),
+                is_short,
                 "{payload_len} bytes"
             );
             assert_eq!(
-                gate(SHARED_KEY, "chronik").admits(begin, sealed.len(), NO_REQUEST),
-                !is_long,
+                gate(SHARED_KEY, "chronik").admits(first_bytes, sealed.len(), NO_REQUEST),
+                is_short,
                 "{payload_len} bytes"
             );
             assert!(
-                !gate(SHARED_KEY, "chronik").admits(begin, 8 << 20, Some(request)),
+                !gate(SHARED_KEY, "chronik").admits(first_bytes, forged_len, Some(request)),
                 "the header tag covers the frame length"
             );
         }
+    }
 
-        // A gate without keys admits any length. With keys, the check starts at exactly `LONG_FRAME` bytes.
-        let keyless = Gate {
-            keyring: None,
-            ..gate(SHARED_KEY, "chronik")
+    /// The gate decides from the first bytes and the announced length of a frame whether to read the rest.
+    #[test]
+    fn gate_requires_authentication_only_for_long_frames_and_only_with_a_key() {
+        let with_key = Gate {
+            cluster: cluster("chronik"),
+            keyring: Some(Keyring::single(key(SHARED_KEY))),
         };
-        assert!(keyless.admits(&[], 8 << 20, NO_REQUEST));
-        assert!(gate(SHARED_KEY, "chronik").admits(&[], LONG_FRAME - 1, NO_REQUEST));
-        assert!(!gate(SHARED_KEY, "chronik").admits(&[], LONG_FRAME, NO_REQUEST));
+        let without_key = Gate {
+            cluster: cluster("chronik"),
+            keyring: None,
+        };
+        let unauthenticated: &[u8] = &[];
+        let eight_mib = 8 << 20;
+
+        assert!(with_key.admits(unauthenticated, LONG_FRAME - 1, NO_REQUEST));
+        assert!(!with_key.admits(unauthenticated, LONG_FRAME, NO_REQUEST));
+        assert!(without_key.admits(unauthenticated, eight_mib, NO_REQUEST));
     }
 
     #[test]
@@ -605,17 +630,21 @@ mod tests {
             )
             .packet
             .to_vec();
-        frame[1] = SEALED_VERSION;
+        let version_offset = 1;
+        assert_ne!(frame[version_offset], SEALED_VERSION);
+        frame[version_offset] = SEALED_VERSION;
         let gate = Gate {
             cluster: name.clone(),
             keyring: Some(Keyring::single(key(SHARED_KEY))),
         };
 
-        assert!(!gate.admits(&frame[..LONG_FRAME], frame.len(), NO_REQUEST));
+        // The gate rejects the frame from its first bytes, and opening those gives the reason.
+        let first_bytes = &frame[..LONG_FRAME];
+        assert!(!gate.admits(first_bytes, frame.len(), NO_REQUEST));
         let error = sealer(RECEIVER, SHARED_KEY)
-            .open(&name, &mut frame[..LONG_FRAME].to_vec(), NO_REQUEST)
+            .open(&name, &mut first_bytes.to_vec(), NO_REQUEST)
             .unwrap_err();
-        assert_eq!(error, WireError::Version(2));
+        assert_eq!(error, WireError::Version(SEALED_VERSION));
         assert!(error.to_string().contains("upgrade the older"), "{error}");
     }
 
@@ -677,7 +706,7 @@ mod tests {
                 NO_REQUEST,
             )
             .packet;
-        let admitted = |sealer: &mut Sealer| {
+        let accepts_request = |sealer: &mut Sealer| {
             let mut copy = request.to_vec();
             let opened = sealer
                 .open(&cluster("chronik"), &mut copy, NO_REQUEST)
@@ -690,26 +719,24 @@ mod tests {
         };
 
         // The bystander must reject the request, even though it knows both other processes.
-        bystander.admit(PacketId {
-            number: 0,
-            ..PacketId::from_bytes(&challenge)
-        });
-        bystander.admit(PacketId {
-            boot: BootId([SENDER; BOOT_ID_LEN]),
-            number: 0,
-        });
+        for process in [RECEIVER, SENDER] {
+            bystander.admit(PacketId {
+                boot: BootId([process; BOOT_ID_LEN]),
+                number: 0,
+            });
+        }
         assert!(
-            !admitted(&mut bystander),
+            !accepts_request(&mut bystander),
             "the request was meant for another process"
         );
 
-        assert!(admitted(&mut receiver));
-        assert!(!admitted(&mut receiver), "the request is a replay");
+        assert!(accepts_request(&mut receiver));
+        assert!(!accepts_request(&mut receiver), "the request is a replay");
 
-        // This process has the receiver's boot id, but none of its history.
+        let mut same_id_without_history = sealer(RECEIVER, SHARED_KEY);
         assert!(
-            !admitted(&mut sealer(RECEIVER, SHARED_KEY)),
-            "the process has not sent the quoted packet"
+            !accepts_request(&mut same_id_without_history),
+            "the process has not sent the quoted challenge"
         );
     }
 
@@ -755,18 +782,19 @@ mod tests {
         assert!(matches!(replayed, ReplayCheck::PossibleReplay));
     }
 
+    /// A request proves that it is fresh by quoting the id of a challenge from the receiver.
     #[test]
     fn freshness_proof_from_before_eviction_is_rejected() {
         let mut sender = sealer(SENDER, SHARED_KEY);
         let mut receiver = sealer(RECEIVER, SHARED_KEY);
         let name = cluster("chronik");
-        let challenge = |receiver: &mut Sealer| {
+        let issue_challenge = |receiver: &mut Sealer| {
             receiver
                 .seal(&name, PRIMARY_KEY, Kind::Challenge, &[], NO_REQUEST)
                 .id
                 .to_bytes()
         };
-        let old = challenge(&mut receiver);
+        let before_eviction = issue_challenge(&mut receiver);
 
         // One sender too many evicts a replay window, so a request that quotes an earlier challenge could be a replay.
         for boot in 0..=crate::wire::replay_window::MAX_SENDERS as u128 {
@@ -776,7 +804,12 @@ mod tests {
             });
         }
 
-        for (proof, is_new) in [(old, false), (challenge(&mut receiver), true)] {
+        let after_eviction = issue_challenge(&mut receiver);
+
+        for (case, proof, expected) in [
+            ("before", before_eviction, false),
+            ("after", after_eviction, true),
+        ] {
             let request = sender.seal(
                 &name,
                 PRIMARY_KEY,
@@ -789,7 +822,7 @@ mod tests {
 
             let check = receiver.admit_request(request.id, &opened.payload);
             let is_fresh = matches!(check, ReplayCheck::Fresh(_));
-            assert_eq!(is_fresh, is_new, "new proof: {is_new}");
+            assert_eq!(is_fresh, expected, "challenge from {case} the eviction");
         }
     }
 

@@ -8,6 +8,10 @@ const NEW_KEY: u8 = 1;
 const OLD_KEY: u8 = 2;
 const SPARE_KEY: u8 = 3;
 
+// The boot ids of two processes.
+const LOCAL: u8 = 1;
+const PEER: u8 = 2;
+
 fn key(number: u8) -> Key {
     Key::new(Zeroizing::new([number; Key::LEN]))
 }
@@ -37,73 +41,85 @@ fn ids(numbers: &[u8]) -> Vec<KeyId> {
     numbers.iter().map(|number| key(*number).id()).collect()
 }
 
-/// A keyring lists its primary key first. `keys_for` lists the keys to try for an address, the most likely last.
+fn receive_packet_with_key(local: &mut Wire, from: SocketAddr, key_number: u8) {
+    let packet = wire(PEER, &[key_number]).seal(addr(9), Kind::Swim, b"hello");
+    let origin = local.open(&packet).unwrap().origin;
+    local.record_key(from, origin);
+}
+
+/// Returns the keys to try for `peer`, the most likely first.
+fn keys_by_preference(local: &Wire, peer: SocketAddr) -> Vec<KeyId> {
+    local.keys_for(peer).into_iter().rev().collect()
+}
+
+/// The first key of a keyring is its primary key.
 #[test]
-fn peer_that_missed_rotation_is_answered_with_its_key_while_installed() {
-    let mut rotated = wire(1, &[NEW_KEY, OLD_KEY]);
-    let mut lagging = wire(2, &[OLD_KEY]);
+fn only_the_peer_that_missed_a_rotation_is_answered_with_the_old_key() {
+    let mut local = wire(LOCAL, &[NEW_KEY, OLD_KEY]);
+    let lagging = wire(PEER, &[OLD_KEY]);
     let lagging_addr = addr(1);
     let other_addr = addr(2);
     assert_eq!(
-        rotated.keys_for(lagging_addr),
-        ids(&[OLD_KEY, NEW_KEY]),
-        "the most likely key comes last"
+        keys_by_preference(&local, lagging_addr),
+        ids(&[NEW_KEY, OLD_KEY])
     );
 
-    // The lagging peer sends with the old key. It is answered with that key, but other addresses are not.
-    let packet = lagging.seal(addr(9), Kind::Swim, b"old");
-    let old_key_origin = rotated.open(&packet).unwrap().origin;
-    rotated.record_key(lagging_addr, old_key_origin);
-    assert_eq!(rotated.keys_for(lagging_addr), ids(&[NEW_KEY, OLD_KEY]));
-    let answer = rotated.seal(lagging_addr, Kind::Swim, b"new");
-    assert_eq!(lagging.open(&answer).unwrap().payload, &b"new"[..]);
-    assert!(
-        lagging
-            .open(&rotated.seal(other_addr, Kind::Swim, b"new"))
-            .is_err()
-    );
+    receive_packet_with_key(&mut local, lagging_addr, OLD_KEY);
+    let to_lagging = local.seal(lagging_addr, Kind::Swim, b"answer");
+    let to_other = local.seal(other_addr, Kind::Swim, b"answer");
 
-    // A packet with the new key arrives from the peer's address.
-    let own = rotated.seal(other_addr, Kind::Swim, b"x");
-    let own = rotated.open(&own).unwrap().origin;
-    rotated.record_key(lagging_addr, own);
+    assert_eq!(lagging.open(&to_lagging).unwrap().payload, &b"answer"[..]);
+    assert!(lagging.open(&to_other).is_err(), "it needs the new key");
+}
+
+#[test]
+fn key_that_a_peer_used_last_is_preferred() {
+    let mut local = wire(LOCAL, &[NEW_KEY, OLD_KEY]);
+    let peer = addr(1);
+    receive_packet_with_key(&mut local, peer, OLD_KEY);
+    assert_eq!(keys_by_preference(&local, peer), ids(&[OLD_KEY, NEW_KEY]));
+
+    receive_packet_with_key(&mut local, peer, NEW_KEY);
+
+    assert_eq!(keys_by_preference(&local, peer), ids(&[NEW_KEY, OLD_KEY]));
+}
+
+/// The first key of a keyring is its primary key. A peer's key is remembered only while it differs from that.
+#[test]
+fn key_of_a_peer_is_forgotten_when_it_becomes_the_primary_key() {
+    let mut local = wire(LOCAL, &[NEW_KEY, OLD_KEY]);
+    let peer = addr(1);
+    receive_packet_with_key(&mut local, peer, OLD_KEY);
+    assert_eq!(keys_by_preference(&local, peer), ids(&[OLD_KEY, NEW_KEY]));
+
+    local.set_keyring(keyring(&[OLD_KEY, NEW_KEY]));
+
+    // After another change of the primary key, the peer gets that key like any other.
+    local.set_keyring(keyring(&[NEW_KEY, OLD_KEY]));
+    assert_eq!(keys_by_preference(&local, peer), ids(&[NEW_KEY, OLD_KEY]));
+}
+
+#[test]
+fn key_of_a_peer_stays_preferred_until_it_leaves_the_keyring() {
+    let mut local = wire(LOCAL, &[NEW_KEY, OLD_KEY]);
+    let peer = addr(1);
+    receive_packet_with_key(&mut local, peer, OLD_KEY);
+    assert_eq!(keys_by_preference(&local, peer), ids(&[OLD_KEY, NEW_KEY]));
+
+    local.set_keyring(keyring(&[NEW_KEY, OLD_KEY, SPARE_KEY]));
     assert_eq!(
-        rotated.keys_for(lagging_addr),
-        ids(&[OLD_KEY, NEW_KEY]),
-        "the peer now uses the primary key"
+        keys_by_preference(&local, peer),
+        ids(&[OLD_KEY, NEW_KEY, SPARE_KEY])
     );
 
-    // The peer uses the old key again. This node then makes that key its primary, and switches back.
-    rotated.record_key(lagging_addr, old_key_origin);
-    rotated.set_keyring(keyring(&[OLD_KEY, NEW_KEY]));
-    rotated.set_keyring(keyring(&[NEW_KEY, OLD_KEY]));
-    assert_eq!(
-        rotated.keys_for(lagging_addr),
-        ids(&[OLD_KEY, NEW_KEY]),
-        "the peer's key was forgotten when it became the primary key"
-    );
-
-    // The peer uses the old key once more. That is remembered across keyring changes until the key is removed.
-    rotated.record_key(lagging_addr, old_key_origin);
-    rotated.set_keyring(keyring(&[NEW_KEY, OLD_KEY, SPARE_KEY]));
-    assert_eq!(
-        rotated.keys_for(lagging_addr),
-        ids(&[SPARE_KEY, NEW_KEY, OLD_KEY]),
-        "the peer's key is still remembered"
-    );
-
-    rotated.set_keyring(keyring(&[NEW_KEY, SPARE_KEY]));
-    assert_eq!(
-        rotated.keys_for(lagging_addr),
-        ids(&[SPARE_KEY, NEW_KEY]),
-        "the peer's key was removed"
-    );
+    local.set_keyring(keyring(&[NEW_KEY, SPARE_KEY]));
+    assert_eq!(keys_by_preference(&local, peer), ids(&[NEW_KEY, SPARE_KEY]));
 }
 
 #[test]
 fn per_peer_state_is_limited_and_evicts_lowest_address() {
-    let mut local = wire(1, &[NEW_KEY, OLD_KEY]);
-    let mut peer = wire(2, &[OLD_KEY]);
+    let mut local = wire(LOCAL, &[NEW_KEY, OLD_KEY]);
+    let mut peer = wire(PEER, &[OLD_KEY]);
     let packet = peer.seal(addr(0), Kind::Reply, b"");
     let origin = local.open(&packet).unwrap().origin;
 
@@ -115,15 +131,14 @@ fn per_peer_state_is_limited_and_evicts_lowest_address() {
     assert_eq!(local.proofs.len(), MAX_SENDERS);
     assert_eq!(local.other_keys.len(), MAX_SENDERS);
 
-    local.record_response(addr(9), origin);
-    assert!(
-        local.proofs.contains_key(&addr(2)),
-        "updating a known address evicts nothing"
-    );
-    assert!(
-        !local.proofs.contains_key(&addr(1)),
-        "the lowest address was evicted"
-    );
+    let lowest = addr(1);
+    assert!(!local.proofs.contains_key(&lowest));
+
+    // Another response from a known address evicts nothing.
+    let known = addr(9);
+    let next_lowest = addr(2);
+    local.record_response(known, origin);
+    assert!(local.proofs.contains_key(&next_lowest));
 }
 
 #[test]
@@ -132,8 +147,7 @@ fn agent_without_key_recognises_encrypted_packet() {
     let no_encryption = None;
     let plain = Wire::new(name, no_encryption);
 
-    // Another agent encrypts a packet with key 1.
-    let sealed = wire(1, &[1]).seal(addr(1), Kind::Swim, b"");
+    let sealed = wire(PEER, &[NEW_KEY]).seal(addr(1), Kind::Swim, b"");
 
     assert_eq!(plain.open(&sealed).unwrap_err(), WireError::Encrypted);
 }

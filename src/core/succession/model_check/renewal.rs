@@ -279,17 +279,23 @@ fn roll_call_reaches_every_host_of_a_large_group() {
     const ONLY_VOTER: usize = 0;
     const CALLER: usize = 1;
     let mut group = Group::new(Bounds {
+        founders: 1,
         hosts: 100,
         ..HANDOVERS
     })
     .terminate(ONLY_VOTER);
     let nodes = &mut group.nodes;
 
-    // Closing the old list starts the roll call, and a reply may release further calls.
+    // Closing the old list starts the roll call.
+    let running_hosts = group.running.len();
     let nonce = 0;
     let mut calls = nodes[CALLER]
         .close(&group.terminated, group.running, nonce)
         .unwrap();
+    assert!(calls.len() < running_hosts, "only a first batch is called");
+    assert!(!nodes[CALLER].is_roll_call_complete());
+
+    // Each reply may release further calls.
     while let Some((host, call)) = calls.pop() {
         for (_, reply) in deliver(nodes, CALLER, node_of(host), &call) {
             calls.extend(deliver(nodes, node_of(host), CALLER, &reply));
