@@ -236,9 +236,9 @@ mod tests {
         }
     }
 
-    /// Release 0.6.0 uses the last entry for an endpoint.
+    /// Peers of release 0.6.0 use the last entry for an endpoint, so they would miss a drain that came first.
     #[test]
-    fn drain_follows_the_results_so_that_release_0_6_0_obeys_it() {
+    fn draining_entry_comes_after_the_check_result() {
         let web: EndpointName = "web".parse().unwrap();
         let results = CheckResults::from([(web.clone(), CheckState::Passing)]);
         let endpoints = Endpoints::from([(web, "10.0.0.1:80".to_owned())]);
@@ -246,7 +246,13 @@ mod tests {
 
         let announced = encode(&results, &endpoints, is_draining).unwrap();
 
-        assert_eq!(announced, "web=passing,web=draining,chronik.host=draining");
+        let check_result = "web=passing";
+        let endpoint_drain = "web=draining";
+        let host_drain = "chronik.host=draining";
+        assert_eq!(
+            announced,
+            [check_result, endpoint_drain, host_drain].join(",")
+        );
     }
 
     #[test]

@@ -378,42 +378,60 @@ mod tests {
         }
     }
 
-    /// Each case has the tags of hosts x, y and z. They list the ids of the gossip key (`g`), the CA (`c`), the
-    /// server's loaded CA (`s`), the backup key (`b`) and the admin API key (`a`), and the secrets file's revision
-    /// (`r`).
+    fn difference_messages(tags_by_host: [(&str, &str); 3]) -> Vec<String> {
+        let hosts = tags_by_host.map(|(host, tag)| (Fingerprints::decode(tag), vec![host]));
+        differences(&hosts)
+            .into_iter()
+            .map(|difference| difference.message)
+            .collect()
+    }
+
+    /// A host's tag has the ids of its gossip key (`g`), its CA (`c`) and the CA that its server has loaded (`s`).
     #[test]
-    fn lagging_hosts_are_named() {
-        for (tags, expected) in [
-            // A secret that a host lacks or has not read is not a difference.
-            (["g=1 c=a s=a", "g=1 c=?", "g=1"], None),
-            (
-                ["c=b", "c=b", "c=b,a"],
-                Some("z differ from those of x, y: the CA is b (also accepting a), not b"),
-            ),
-            // The newest revision counts for more than the majority.
-            (
-                ["b=2 r=2", "b=1 r=1", "b=1"],
-                Some("y, z differ from those of x: the backup key is 1, not 2"),
-            ),
-            (
-                ["a=1", "a=2", "a=1"],
-                Some("y differ from those of x, z: the admin API key is 2, not 1"),
-            ),
-        ] {
-            let hosts = tags
-                .map(Fingerprints::decode)
-                .into_iter()
-                .zip(["x", "y", "z"].map(|it| vec![it]));
+    fn secret_that_a_host_lacks_or_has_not_read_is_no_difference() {
+        let complete = "g=1 c=a s=a";
+        let ca_unread = "g=1 c=?";
+        let without_ca = "g=1";
 
-            let found = differences(&Vec::from_iter(hosts))
-                .into_iter()
-                .map(|it| it.message);
+        let messages = difference_messages([("x", complete), ("y", ca_unread), ("z", without_ca)]);
 
-            assert_eq!(
-                Vec::from_iter(found),
-                Vec::from_iter(expected.map(|it| format!("the secrets of {it}"))),
-                "{tags:?}"
-            );
-        }
+        assert!(messages.is_empty(), "{messages:?}");
+    }
+
+    #[test]
+    fn host_that_accepts_an_additional_ca_is_named() {
+        let ca_b = "c=b";
+        let cas_b_and_a = "c=b,a";
+
+        let messages = difference_messages([("x", ca_b), ("y", ca_b), ("z", cas_b_and_a)]);
+
+        assert_eq!(
+            messages,
+            ["the secrets of z differ from those of x, y: the CA is b (also accepting a), not b"]
+        );
+    }
+
+    /// A host's tag has the id of its backup key (`b`) and the revision of its secrets file (`r`).
+    #[test]
+    fn hosts_behind_the_newest_revision_are_named_even_if_they_are_the_majority() {
+        let messages = difference_messages([("x", "b=2 r=2"), ("y", "b=1 r=1"), ("z", "b=1")]);
+
+        assert_eq!(
+            messages,
+            ["the secrets of y, z differ from those of x: the backup key is 1, not 2"]
+        );
+    }
+
+    #[test]
+    fn host_whose_admin_key_differs_from_the_majority_is_named() {
+        let key_1 = "a=1";
+        let key_2 = "a=2";
+
+        let messages = difference_messages([("x", key_1), ("y", key_2), ("z", key_1)]);
+
+        assert_eq!(
+            messages,
+            ["the secrets of y differ from those of x, z: the admin API key is 2, not 1"]
+        );
     }
 }

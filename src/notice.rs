@@ -910,15 +910,20 @@ mod tests {
         let begin = Instant::now();
         let at = |seconds| begin + Duration::from_secs(seconds);
         let mut history = History::default();
-        let mut add = |row, at, since| history.add(Event::new(row, (at, since), vec![], None, &[]));
 
-        // The first time is when the event was reported, and the second is when its condition began.
-        add(&QUORUM_LOST, at(12), at(10));
-        add(&QUORUM_RESTORED, at(20), at(20));
-        add(&QUORUM_LOST, at(31), at(30));
+        for (template, began, reported) in [
+            (&QUORUM_LOST, at(10), at(12)),
+            (&QUORUM_RESTORED, at(20), at(20)),
+            (&QUORUM_LOST, at(30), at(31)),
+        ] {
+            history.add(Event::new(template, (reported, began), vec![], None, &[]));
+        }
 
-        // An outage counts from its start, not from its report: 10 to 20, and 30 until now.
-        assert_eq!(history.quorum_away(at(33)), Duration::from_secs(13));
+        let time_without_quorum = history.quorum_away(at(33));
+
+        let ended_outage = at(20) - at(10);
+        let ongoing_outage = at(33) - at(30);
+        assert_eq!(time_without_quorum, ended_outage + ongoing_outage);
         assert_eq!(history.count(EventName::QuorumLost), 2);
         assert_eq!(history.count(EventName::Conflict), 0);
     }

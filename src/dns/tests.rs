@@ -57,18 +57,22 @@ fn tcp_and_loopback_carry_every_service_with_its_address() {
     }
 }
 
-/// A client accepts 512 bytes unless it states a size with EDNS. A remote client gets less than it accepts.
+/// A client accepts 512 bytes unless it states a size with EDNS. A remote client gets at most 1232 bytes.
 #[test]
 fn truncated_answer_has_the_records_that_fit() {
+    const HEADER_AND_QUESTION_BYTES: usize = 42;
+    const EDNS_BYTES: usize = 11;
+    const RECORD_BYTES: usize = 28;
     let zone = zone_with_members(200, ipv6);
-    // Each record takes 28 bytes. The limits in effect are 512, 4096 and 1232 bytes.
-    for (transport, accepted, count) in [
-        (LOOPBACK_UDP, None, 16),
-        (LOOPBACK_UDP, Some(4096), 144),
-        (REMOTE_UDP, Some(4096), 42),
+
+    for (transport, accepted, usable_bytes) in [
+        (LOOPBACK_UDP, NO_EDNS, 512),
+        (LOOPBACK_UDP, Some(4096), 4096 - EDNS_BYTES),
+        (REMOTE_UDP, Some(4096), 1232 - EDNS_BYTES),
     ] {
         let response = ask(&zone, &query("members.", AAAA, accepted), transport);
 
+        let count = (usable_bytes - HEADER_AND_QUESTION_BYTES) / RECORD_BYTES;
         let case = format!("{count} records in {accepted:?} bytes");
         assert!(response.metadata.truncation, "{case}");
         assert_eq!(response.answers.len(), count, "{case}");
@@ -95,20 +99,36 @@ fn no_response_exceeds_the_accepted_size() {
     }
 }
 
-/// Over many queries, the truncated answers cover all 200 addresses, but always the nine SRV records that fit.
 #[test]
-fn truncation_rotates_addresses_but_keeps_the_same_services() {
+fn truncated_address_answers_rotate_through_all_members() {
+    let members = 200;
+    let zone = zone_with_members(members, ipv4);
+    let mut request = query("members.", A, NO_EDNS);
+
+    let mut seen = BTreeSet::new();
+    for query_id in 0..members {
+        request.metadata.id = query_id;
+        let addresses = answers(&ask(&zone, &request, REMOTE_UDP));
+        assert!(addresses.len() < usize::from(members), "query {query_id}");
+        seen.extend(addresses);
+    }
+
+    assert_eq!(seen.len(), usize::from(members));
+}
+
+#[test]
+fn truncated_service_answers_always_have_the_same_records() {
     let zone = zone_with_members(200, ipv4);
-    for (name, kind, count) in [("members.", A, 200), ("_web._tcp.", SRV, 9)] {
-        let mut request = query(name, kind, NO_EDNS);
+    let mut request = query("_web._tcp.", SRV, NO_EDNS);
+    let first = answers(&ask(&zone, &request, REMOTE_UDP));
+    assert_eq!(first.len(), 9, "only nine records fit in 512 bytes");
 
-        let mut seen = BTreeSet::new();
-        for id in 0..200 {
-            request.metadata.id = id;
-            seen.extend(answers(&ask(&zone, &request, REMOTE_UDP)));
-        }
+    for query_id in 0..200 {
+        request.metadata.id = query_id;
 
-        assert_eq!(seen.len(), count, "{name}");
+        let services = answers(&ask(&zone, &request, REMOTE_UDP));
+
+        assert_eq!(services, first, "query {query_id}");
     }
 }
 
@@ -226,15 +246,17 @@ fn damaged_query_gets_a_well_formed_response_or_none() {
 }
 
 #[test]
-fn zone_is_reused_while_the_lists_are_unchanged() {
+fn zone_is_not_rebuilt_for_a_snapshot_with_the_same_members() {
     let (api, snapshots, _stop) = fixture::api();
-    let source = super::ZoneSource::new(ipv4(1), (*api.handle).clone());
+    let own_ip = ipv4(1);
+    let source = super::ZoneSource::new(own_ip, (*api.handle).clone());
     let first = source.zone();
 
-    // Publish a new snapshot with the same contents as the first.
-    snapshots.send_replace(fixture::snapshot(7).into());
+    let same_index = api.handle.snapshot().membership.index;
+    snapshots.send_replace(fixture::snapshot(same_index).into());
+    let second = source.zone();
 
-    assert!(std::sync::Arc::ptr_eq(&first, &source.zone()));
+    assert!(std::sync::Arc::ptr_eq(&first, &second));
 }
 
 fn view(count: u16, ip: fn(u16) -> IpAddr) -> View {

@@ -136,13 +136,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn reads_a_request_within_the_limits() {
-        // Three bytes follow the headers: the body `{}` and a stray `x`.
-        let read = async |headers: &str| {
-            read_request(format!("PUT /a?b HTTP/1.1\r\n{headers}\r\n\r\n{{}}x").as_bytes()).await
-        };
+    async fn reads_only_the_announced_length_of_a_body() {
+        let sent = "PUT /a?b HTTP/1.1\r\nContent-Length: 2\r\n\r\n{}x";
 
-        let request = read("Content-Length: 2").await.unwrap();
+        let request = read_request(sent.as_bytes()).await.unwrap();
         assert_eq!(
             format!("{} {}", request.method(), request.uri()),
             "PUT /a?b"
@@ -153,19 +150,28 @@ mod tests {
                 .unwrap(),
             "{}"
         );
+    }
 
-        // In order: a body shorter than announced, an invalid length, conflicting lengths, a body over 64 KiB, no
-        // length, a malformed header, and oversized headers.
-        for (headers, status) in [
-            ("Content-Length: 4", 400),
-            ("Content-Length: -1", 400),
-            ("Content-Length: 1\r\nContent-Length: 2", 400),
-            ("Content-Length: 65537", 413),
-            ("Transfer-Encoding: chunked", 411),
-            ("no colon", 400),
-            (&format!("Cookie: {}", "x".repeat(MAX_HEAD_BYTES)), 400),
+    #[tokio::test]
+    async fn rejects_a_malformed_or_oversized_request() {
+        let body = "abc";
+        let oversized_body = format!("Content-Length: {}", MAX_BODY_BYTES + 1);
+        let oversized_header = format!("Cookie: {}", "x".repeat(MAX_HEAD_BYTES));
+
+        for (case, headers, status) in [
+            ("body shorter than announced", "Content-Length: 4", 400),
+            ("invalid length", "Content-Length: -1", 400),
+            ("two lengths", "Content-Length: 1\r\nContent-Length: 2", 400),
+            ("body too large", oversized_body.as_str(), 413),
+            ("no length", "Transfer-Encoding: chunked", 411),
+            ("malformed header", "no colon", 400),
+            ("header too large", oversized_header.as_str(), 400),
         ] {
-            assert_eq!(read(headers).await.unwrap_err(), status, "{headers}");
+            let sent = format!("PUT /a?b HTTP/1.1\r\n{headers}\r\n\r\n{body}");
+
+            let rejection = read_request(sent.as_bytes()).await.unwrap_err();
+
+            assert_eq!(rejection, status, "{case}");
         }
     }
 }

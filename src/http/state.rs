@@ -125,6 +125,8 @@ impl Api {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::http::fixture;
 
@@ -171,21 +173,30 @@ mod tests {
         }
     }
 
-    /// The index stays at 7, so each poll returns the unchanged snapshot.
     #[tokio::test]
-    async fn long_poll_ends_on_timeout_and_on_shutdown() {
-        let (api, _snapshots, stop) = fixture::api();
+    async fn long_poll_returns_the_unchanged_snapshot_when_its_wait_ends() {
+        let (api, _snapshots, _stop) = fixture::api();
+        let current_index = api.handle.snapshot().membership.index;
+        let short_poll = query(&format!("index={current_index}&wait=1ms"));
 
-        let waited = api
-            .snapshot(&query("index=7&wait=1ms"), membership_index)
-            .await;
-        assert_eq!(waited.unwrap().membership.index, 7);
+        let snapshot = api.snapshot(&short_poll, membership_index).await.unwrap();
 
-        stop.send_replace(true);
-        let ended = api
-            .snapshot(&query("index=7&wait=10m"), membership_index)
-            .await;
-        assert_eq!(ended.unwrap().membership.index, 7);
+        assert_eq!(snapshot.membership.index, current_index);
+    }
+
+    #[tokio::test]
+    async fn long_poll_returns_early_on_shutdown() {
+        let (api, _snapshots, shutdown) = fixture::api();
+        let current_index = api.handle.snapshot().membership.index;
+        let ten_minute_poll = query(&format!("index={current_index}&wait=10m"));
+        let one_minute = Duration::from_secs(60);
+
+        shutdown.send_replace(true);
+        let poll = api.snapshot(&ten_minute_poll, membership_index);
+        let ended = tokio::time::timeout(one_minute, poll).await;
+
+        let snapshot = ended.expect("the poll must not wait").unwrap();
+        assert_eq!(snapshot.membership.index, current_index);
     }
 
     /// Each waiting poll holds one of 512 permits. Index 7 is the current one, so this poll needs a permit too.

@@ -378,11 +378,15 @@ mod tests {
     #[test]
     fn likely_shared_addresses_rank_last() {
         let chosen = |addrs: &[(&str, &str)]| {
-            choose(None, "0.0.0.0:1".parse().unwrap(), &host(addrs))
-                .unwrap()
-                .addr
-                .ip()
-                .to_string()
+            choose(
+                NO_ADVERTISE_FLAG,
+                "0.0.0.0:1".parse().unwrap(),
+                &host(addrs),
+            )
+            .unwrap()
+            .addr
+            .ip()
+            .to_string()
         };
 
         // The suffix `-down` marks the interface as down. Its private address loses even to a public one.
@@ -419,65 +423,43 @@ mod tests {
         ])
     }
 
-    #[track_caller]
-    fn assert_advertises(
-        asked: Option<Advertise>,
-        bound: &str,
-        interfaces: &[InterfaceAddr],
-        expected: (&str, &str),
-    ) {
-        let choice = choose(asked.as_ref(), bound.parse().unwrap(), interfaces);
-        let expected = Advertised {
-            addr: expected.0.parse().unwrap(),
-            because: expected.1.to_owned(),
-        };
-        assert_eq!(choice, Ok(expected));
-    }
+    const NO_ADVERTISE_FLAG: Option<&Advertise> = None;
 
-    /// Each case gives `--advertise`, the bound address and the interfaces, then the expected address and reason.
     #[test]
     fn advertise_flag_takes_precedence() {
+        // The host has 203.0.113.9 on eth1 and 172.17.0.1 on docker0, and would choose neither by itself.
+        let interfaces = typical_interfaces();
+        let bound = "0.0.0.0:7946".parse().unwrap();
         let ip = "198.51.100.7".parse().unwrap();
-        let because = "selected by --advertise";
+        let no_port = None;
 
-        // The usable addresses are 127.0.0.1 and ::1 (lo), 172.17.0.1 (docker0), 203.0.113.9 (eth1), and 10.1.2.3 and
-        // fd00::3 (eth0).
-        assert_advertises(
-            Some(Advertise::Addr(ip, None)),
-            "0.0.0.0:7946",
-            &typical_interfaces(),
-            ("198.51.100.7:7946", because),
-        );
-
-        assert_advertises(
-            Some(Advertise::Addr(ip, Some(9))),
-            "0.0.0.0:7946",
-            &typical_interfaces(),
-            ("198.51.100.7:9", because),
-        );
-
-        assert_advertises(
-            Some(Advertise::Interface("eth1".to_owned(), None)),
-            "0.0.0.0:7946",
-            &typical_interfaces(),
+        for (flag, expected_addr, expected_reason) in [
             (
+                Advertise::Addr(ip, no_port),
+                "198.51.100.7:7946",
+                "selected by --advertise",
+            ),
+            (
+                Advertise::Addr(ip, Some(9)),
+                "198.51.100.7:9",
+                "selected by --advertise",
+            ),
+            (
+                Advertise::Interface("eth1".to_owned(), no_port),
                 "203.0.113.9:7946",
                 "the address of eth1, selected by --advertise",
             ),
-        );
-
-        assert_advertises(
-            Some(Advertise::Network(
-                "172.16.0.0/12".parse().unwrap(),
-                Some(1),
-            )),
-            "0.0.0.0:7946",
-            &typical_interfaces(),
             (
+                Advertise::Network("172.16.0.0/12".parse().unwrap(), Some(1)),
                 "172.17.0.1:1",
                 "the address of docker0 in 172.16.0.0/12, selected by --advertise",
             ),
-        );
+        ] {
+            let choice = choose(Some(&flag), bound, &interfaces).unwrap();
+
+            assert_eq!(choice.addr.to_string(), expected_addr, "{flag}");
+            assert_eq!(choice.because, expected_reason, "{flag}");
+        }
     }
 
     #[test]
@@ -496,80 +478,79 @@ mod tests {
             "{error}"
         );
 
-        // A dual-stack socket supports the same address.
-        assert_advertises(
-            Some(asked),
-            "[::]:7946",
-            &typical_interfaces(),
-            ("198.51.100.7:7946", "selected by --advertise"),
-        );
+        let dual_stack = "[::]:7946".parse().unwrap();
+        let choice = choose(Some(&asked), dual_stack, &typical_interfaces()).unwrap();
+        assert_eq!(choice.addr.to_string(), "198.51.100.7:7946");
+        assert_eq!(choice.because, "selected by --advertise");
     }
 
     #[test]
     fn dual_stack_socket_advertises_ipv4_on_ipv4_only_host() {
         let interfaces = host(&[("lo", "127.0.0.1"), ("eth0", "10.1.2.3")]);
 
-        let choice = choose(None, "[::]:7946".parse().unwrap(), &interfaces).unwrap();
+        let choice = choose(NO_ADVERTISE_FLAG, "[::]:7946".parse().unwrap(), &interfaces).unwrap();
 
         assert_eq!(choice.addr, "10.1.2.3:7946".parse().unwrap());
     }
 
     #[test]
     fn advertises_specific_bind_address() {
-        // Without --advertise, the bound address is chosen, although the host has more reachable ones.
-        assert_advertises(
-            None,
-            "127.0.0.1:7946",
-            &typical_interfaces(),
-            ("127.0.0.1:7946", "the address that --bind names"),
+        let bound: SocketAddr = "127.0.0.1:7946".parse().unwrap();
+
+        let choice = choose(NO_ADVERTISE_FLAG, bound, &typical_interfaces()).unwrap();
+
+        assert_eq!(choice.addr, bound);
+        assert_eq!(choice.because, "the address that --bind names");
+    }
+
+    #[test]
+    fn defaults_to_private_address_of_bound_family() {
+        // eth0 has the private addresses 10.1.2.3 and fd00::3. The host also has a public address, a container bridge,
+        // 127.0.0.1 and ::1. A socket on `[::]` can use all six, and one on `0.0.0.0` the four of IPv4.
+        let interfaces = typical_interfaces();
+
+        for (bound, usable, expected) in [
+            ("0.0.0.0:7946", 4, "10.1.2.3:7946"),
+            ("[::]:7946", 6, "[fd00::3]:7946"),
+        ] {
+            let choice = choose(NO_ADVERTISE_FLAG, bound.parse().unwrap(), &interfaces).unwrap();
+
+            let others = usable - 1;
+            let reason = format!(
+                "the private address of eth0, preferred to {others} more; --advertise picks another"
+            );
+            assert_eq!(choice.addr.to_string(), expected, "{bound}");
+            assert_eq!(choice.because, reason, "{bound}");
+        }
+    }
+
+    #[test]
+    fn defaults_to_public_address_without_a_private_one() {
+        let interfaces = host(&[("lo", "127.0.0.1"), ("eth0", "203.0.113.9")]);
+        let bound = "0.0.0.0:1".parse().unwrap();
+
+        let choice = choose(NO_ADVERTISE_FLAG, bound, &interfaces).unwrap();
+
+        assert_eq!(choice.addr.to_string(), "203.0.113.9:1");
+        assert_eq!(
+            choice.because,
+            "the address of eth0, because this host has no private address, preferred to 1 more; \
+             --advertise picks another"
         );
     }
 
-    /// Without `--advertise`, the order of preference is: private, public, a container bridge such as docker0,
-    /// loopback. Each case gives the bound address and the interfaces, then the expected address and reason.
     #[test]
-    fn defaults_to_most_reachable_address_of_bound_family() {
-        // The usable addresses are 127.0.0.1 and ::1 (lo), 172.17.0.1 (docker0), 203.0.113.9 (eth1), and 10.1.2.3 and
-        // fd00::3 (eth0).
-        assert_advertises(
-            None,
-            "0.0.0.0:7946",
-            &typical_interfaces(),
-            (
-                "10.1.2.3:7946",
-                "the private address of eth0, preferred to 3 more; --advertise picks another",
-            ),
-        );
+    fn defaults_to_loopback_without_any_other_address() {
+        let interfaces = host(&[("lo", "127.0.0.1")]);
+        let bound = "0.0.0.0:1".parse().unwrap();
 
-        assert_advertises(
-            None,
-            "[::]:7946",
-            &typical_interfaces(),
-            (
-                "[fd00::3]:7946",
-                "the private address of eth0, preferred to 5 more; --advertise picks another",
-            ),
-        );
+        let choice = choose(NO_ADVERTISE_FLAG, bound, &interfaces).unwrap();
 
-        let public = host(&[("lo", "127.0.0.1"), ("eth0", "203.0.113.9")]);
-        assert_advertises(
-            None,
-            "0.0.0.0:1",
-            &public,
-            (
-                "203.0.113.9:1",
-                "the address of eth0, because this host has no private address, preferred to 1 more; --advertise picks another",
-            ),
-        );
-
-        assert_advertises(
-            None,
-            "0.0.0.0:1",
-            &host(&[("lo", "127.0.0.1")]),
-            (
-                "127.0.0.1:1",
-                "only this host can reach this address: no other address was found; name one with --advertise",
-            ),
+        assert_eq!(choice.addr.to_string(), "127.0.0.1:1");
+        assert_eq!(
+            choice.because,
+            "only this host can reach this address: no other address was found; \
+             name one with --advertise"
         );
     }
 
@@ -695,6 +676,9 @@ mod tests {
              172.17.0.1, ::1, 203.0.113.9, 10.1.2.3, fd00::3; specify one of these"
         );
 
-        assert_eq!(choose(None, bound, &[]), Err(AdvertiseError::Nothing));
+        assert_eq!(
+            choose(NO_ADVERTISE_FLAG, bound, &[]),
+            Err(AdvertiseError::Nothing)
+        );
     }
 }

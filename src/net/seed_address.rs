@@ -153,6 +153,16 @@ mod tests {
         }
     }
 
+    /// The test host's routing table.
+    fn local_ip_towards(ip: &str) -> &str {
+        match ip {
+            VIRTUAL_IP_WITHOUT_NETWORK | "127.0.0.1" => ip,
+            _ if ip.starts_with("192.168.56.") => SECOND_NETWORK_IP,
+            _ if ip.starts_with("100.70.") => VPN_IP,
+            _ => DEFAULT_ROUTE_IP,
+        }
+    }
+
     /// Returns the choice on a host with a default route from 10.0.2.15, a second network with two virtual IPs, and a VPN.
     fn advertised_instead_of(current: &str, seeds: &[Seed]) -> Option<String> {
         let interface = |name: &str, ip: &str, has_network| InterfaceAddr {
@@ -169,12 +179,7 @@ mod tests {
             interface("eth1", VIRTUAL_IP_WITHOUT_NETWORK, false),
             interface("tailscale0", VPN_IP, false),
         ];
-        let route_source = |to: SocketAddr| match to.ip().to_string() {
-            ip if ip == VIRTUAL_IP_WITHOUT_NETWORK || ip == "127.0.0.1" => Some(to.ip()),
-            ip if ip.starts_with("192.168.56.") => SECOND_NETWORK_IP.parse().ok(),
-            ip if ip.starts_with("100.70.") => VPN_IP.parse().ok(),
-            _ => DEFAULT_ROUTE_IP.parse().ok(),
-        };
+        let route_source = |to: SocketAddr| local_ip_towards(&to.ip().to_string()).parse().ok();
 
         let chosen = choose(
             SocketAddr::new(current.parse().unwrap(), 7946),
@@ -186,58 +191,68 @@ mod tests {
         Some(chosen.addr.ip().to_string())
     }
 
-    /// A provider lists addresses of this host as seeds. One looks virtual if it is secondary on its interface
-    /// (`VIRTUAL_IP`) or a /32 (`VIRTUAL_IP_WITHOUT_NETWORK`). With `None`, the host keeps advertising its current one.
+    /// Both addresses belong to this host. Its peers dial those that a provider lists as seeds.
     #[test]
-    fn prefers_a_listed_address_unless_it_may_be_virtual() {
-        let chosen = |seeds: &[Seed]| advertised_instead_of(DEFAULT_ROUTE_IP, seeds);
+    fn switches_to_a_listed_address_unless_the_current_one_is_listed_too() {
+        let current = DEFAULT_ROUTE_IP;
+        let other = SECOND_NETWORK_IP;
 
-        assert_eq!(
-            chosen(&[listed(SECOND_NETWORK_IP)]).as_deref(),
-            Some(SECOND_NETWORK_IP)
-        );
+        let only_other_listed = advertised_instead_of(current, &[listed(other)]);
+        let both_listed = advertised_instead_of(current, &[listed(other), listed(current)]);
 
-        // An address that looks virtual counts only if a cloud lists it as an instance.
-        assert_eq!(
-            chosen(&[cloud_instance(VIRTUAL_IP_WITHOUT_NETWORK)]).as_deref(),
-            Some(VIRTUAL_IP_WITHOUT_NETWORK)
-        );
-        for ip in [VIRTUAL_IP, VIRTUAL_IP_WITHOUT_NETWORK, "127.0.0.1"] {
-            assert_eq!(chosen(&[listed(ip)]), None, "{ip}");
+        assert_eq!(only_other_listed.as_deref(), Some(other));
+        assert_eq!(both_listed, None, "the advertised address stays");
+    }
+
+    /// A virtual IP may move to another host, and no other host can reach loopback.
+    #[test]
+    fn does_not_switch_to_its_virtual_or_loopback_address_although_it_is_a_seed() {
+        for own_ip in [VIRTUAL_IP, VIRTUAL_IP_WITHOUT_NETWORK, "127.0.0.1"] {
+            let chosen = advertised_instead_of(DEFAULT_ROUTE_IP, &[listed(own_ip)]);
+
+            assert_eq!(chosen, None, "{own_ip} must not be advertised");
         }
+    }
 
-        // The current address stays if it is listed too.
-        assert_eq!(
-            chosen(&[listed(SECOND_NETWORK_IP), listed(DEFAULT_ROUTE_IP)]),
-            None
-        );
+    #[test]
+    fn switches_to_an_address_that_looks_virtual_if_a_cloud_lists_it_as_an_instance() {
+        let own_ip = VIRTUAL_IP_WITHOUT_NETWORK;
+
+        let chosen = advertised_instead_of(DEFAULT_ROUTE_IP, &[cloud_instance(own_ip)]);
+
+        assert_eq!(chosen.as_deref(), Some(own_ip));
     }
 
     /// This host's `VPN_IP` is a /32, so it would be ignored as a virtual IP if no route to another host started there.
     #[test]
     fn listed_vpn_address_counts_if_it_leads_to_another_seed() {
-        // This host's route to the peer starts at `VPN_IP`.
-        let vpn_peer = listed("100.70.0.2");
+        let peer_ip = "100.70.0.2";
+        assert_eq!(local_ip_towards(peer_ip), VPN_IP);
 
-        let chosen = advertised_instead_of(DEFAULT_ROUTE_IP, &[listed(VPN_IP), vpn_peer]);
+        let alone = advertised_instead_of(DEFAULT_ROUTE_IP, &[listed(VPN_IP)]);
+        let with_peer = advertised_instead_of(DEFAULT_ROUTE_IP, &[listed(VPN_IP), listed(peer_ip)]);
 
-        assert_eq!(chosen.as_deref(), Some(VPN_IP));
+        assert_eq!(alone, None, "the advertised address stays");
+        assert_eq!(with_peer.as_deref(), Some(VPN_IP));
     }
 
     #[test]
     fn follows_the_route_to_a_balancer_on_a_second_network() {
-        // This host's route to the balancer starts at `SECOND_NETWORK_IP`.
-        let balancer = seed_leading_to_an_agent("192.168.56.200");
+        let balancer_ip = "192.168.56.200";
+        assert_eq!(local_ip_towards(balancer_ip), SECOND_NETWORK_IP);
+        let balancer = seed_leading_to_an_agent(balancer_ip);
 
         let chosen = advertised_instead_of(DEFAULT_ROUTE_IP, &[balancer]);
 
         assert_eq!(chosen.as_deref(), Some(SECOND_NETWORK_IP));
     }
 
+    /// The default route leads to any address, so it says nothing about the network that the agents share.
     #[test]
     fn ignores_a_balancer_beyond_the_default_route() {
-        // Only the default route leads to the balancer.
-        let balancer = seed_leading_to_an_agent("198.51.100.7");
+        let balancer_ip = "198.51.100.7";
+        assert_eq!(local_ip_towards(balancer_ip), DEFAULT_ROUTE_IP);
+        let balancer = seed_leading_to_an_agent(balancer_ip);
 
         let chosen = advertised_instead_of(SECOND_NETWORK_IP, &[balancer]);
 
@@ -260,22 +275,32 @@ mod tests {
     fn follows_the_routes_to_members_but_not_to_silent_seeds() {
         let chosen = |seeds: &[Seed]| advertised_instead_of(DEFAULT_ROUTE_IP, seeds);
         let on_second_network = "192.168.56.12";
-        let on_default_network = "10.0.2.16";
+        assert_eq!(local_ip_towards(on_second_network), SECOND_NETWORK_IP);
 
         assert_eq!(chosen(&[listed(on_second_network)]), None);
         assert_eq!(
             chosen(&[live_member(on_second_network)]).as_deref(),
             Some(SECOND_NETWORK_IP)
         );
+    }
 
-        // The current address stays if it also leads to a member, or if the route is over loopback.
+    #[test]
+    fn keeps_an_address_that_leads_to_one_of_the_members() {
+        let member_ips = ["192.168.56.12", "10.0.2.16"];
         assert_eq!(
-            chosen(&[
-                live_member(on_second_network),
-                live_member(on_default_network)
-            ]),
-            None
+            member_ips.map(local_ip_towards),
+            [SECOND_NETWORK_IP, DEFAULT_ROUTE_IP]
         );
-        assert_eq!(chosen(&[live_member("127.0.0.1")]), None);
+
+        let chosen = advertised_instead_of(DEFAULT_ROUTE_IP, &member_ips.map(live_member));
+
+        assert_eq!(chosen, None, "the advertised address stays");
+    }
+
+    #[test]
+    fn does_not_switch_to_loopback_to_reach_a_member() {
+        let chosen = advertised_instead_of(DEFAULT_ROUTE_IP, &[live_member("127.0.0.1")]);
+
+        assert_eq!(chosen, None, "the advertised address stays");
     }
 }

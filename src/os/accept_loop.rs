@@ -117,7 +117,10 @@ mod tests {
 
         queue.evict_oldest();
 
-        assert!(oldest.try_recv().is_ok(), "the oldest is told to close");
+        assert!(
+            oldest.try_recv().is_ok(),
+            "the oldest gets the close signal"
+        );
         assert!(next.try_recv().is_err(), "the next stays open");
         assert_eq!(queue.count(), 1);
     }
@@ -126,15 +129,20 @@ mod tests {
     fn failures_are_logged_once_a_minute_with_suppressed_count() {
         let begin = now();
         let mut failures = AcceptFailures::default();
+        let per_minute: u64 = 600;
 
-        // Accepting fails ten times a second for two minutes.
-        let mut suppressed_counts = Vec::new();
-        for tenth in 0..1_201 {
-            if let Some(suppressed) = failures.record(begin + tenth * ACCEPT_ERROR_DELAY) {
-                suppressed_counts.push(suppressed);
+        // `record` returns the number of suppressed failures if this one is to be logged.
+        let mut logged = Vec::new();
+        for failure in 0..=2 * per_minute {
+            let elapsed = Duration::from_millis(failure * 60_000 / per_minute);
+            if let Some(suppressed) = failures.record(begin + elapsed) {
+                logged.push((elapsed.as_secs(), suppressed));
             }
         }
 
-        assert_eq!(suppressed_counts, [0, 599, 599]);
+        assert_eq!(
+            logged,
+            [(0, 0), (60, per_minute - 1), (120, per_minute - 1)]
+        );
     }
 }

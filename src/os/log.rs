@@ -258,12 +258,14 @@ mod tests {
 
     #[test]
     fn blocked_sink_drops_and_counts_lines_without_blocking() {
+        const SENT: usize = 32;
+        const QUEUE_CAPACITY: usize = 8;
         let (sink, read) = sync_channel(0);
         let log = plain_log(BlockingSink(sink));
-        let long = "x".repeat(MAX_QUEUED_BYTES / 8 - LINE_OVERHEAD);
+        let long = "x".repeat(MAX_QUEUED_BYTES / QUEUE_CAPACITY - LINE_OVERHEAD);
 
-        // Nothing reads from the sink yet, and the queue has room for eight of these lines.
-        for _ in 0..32 {
+        // Nothing reads from the sink yet, so it blocks.
+        for _ in 0..SENT {
             log.enqueue(long.clone().into_bytes());
         }
         log.flush();
@@ -271,19 +273,19 @@ mod tests {
         // Each line either arrives whole, or is counted in a warning that begins with the number of lost lines.
         let mut whole = 0;
         let mut lost = 0;
-        while whole + lost < 32 {
+        while whole + lost < SENT {
             let text = read.recv_timeout(Duration::from_secs(10)).unwrap();
-            match text.split_once("\"message\":\"") {
-                Some((_, rest)) => {
-                    lost += rest.split(' ').next().unwrap().parse::<u64>().unwrap();
-                }
-                None => whole += u64::from(text == long),
+            if text == long {
+                whole += 1;
+            } else if let Some((_, warning)) = text.split_once(r#""message":""#) {
+                let (count, _) = warning.split_once(" log lines were lost").unwrap();
+                lost += count.parse::<usize>().unwrap();
             }
         }
 
         // The writer may have taken up to two lines off the queue before it blocked.
         assert!(
-            (8..=10).contains(&whole),
+            (QUEUE_CAPACITY..=QUEUE_CAPACITY + 2).contains(&whole),
             "{whole} went through, {lost} were lost"
         );
     }

@@ -213,29 +213,29 @@ mod tests {
     fn owner_must_be_current_user_or_root() {
         const ROOT: u32 = 0;
         const USER: u32 = 7;
-        const STRANGER: u32 = 8;
+        const OTHER_USER: u32 = 8;
 
         assert!(check_owner(USER, USER).is_ok());
         assert!(check_owner(ROOT, USER).is_ok());
 
-        let read_by_user = check_owner(STRANGER, USER);
+        let read_by_user = check_owner(OTHER_USER, USER);
         assert!(
             matches!(
                 read_by_user,
                 Err(PrivateFileError::WrongOwner {
-                    owner: STRANGER,
+                    owner: OTHER_USER,
                     user: USER
                 })
             ),
             "{read_by_user:?}"
         );
 
-        let read_by_root = check_owner(STRANGER, ROOT);
+        let read_by_root = check_owner(OTHER_USER, ROOT);
         assert!(
             matches!(
                 read_by_root,
                 Err(PrivateFileError::WrongOwner {
-                    owner: STRANGER,
+                    owner: OTHER_USER,
                     user: ROOT
                 })
             ),

@@ -57,8 +57,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(TURN.path(dir.path()), golden).unwrap();
 
-        save(dir.path(), load(dir.path())).unwrap();
+        let turn = load(dir.path());
+        let empty_dir = tempfile::tempdir().unwrap();
+        save(empty_dir.path(), turn).unwrap();
 
-        assert_eq!(fs::read_to_string(TURN.path(dir.path())).unwrap(), golden);
+        assert_eq!(
+            fs::read_to_string(TURN.path(empty_dir.path())).unwrap(),
+            golden
+        );
     }
 }

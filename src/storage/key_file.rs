@@ -187,14 +187,26 @@ mod tests {
     use super::*;
     use chronik_core::wire::Key;
 
-    /// On a read-only file system, the error becomes advice on where to change the keys instead. That place differs
-    /// inside Kubernetes, so only the common start is checked. Other errors, such as a full disk, get no advice.
     #[test]
     fn read_only_key_file_points_to_its_source() {
-        let explained = |errno: rustix::io::Errno| explain_read_only(errno.into()).to_string();
+        let advice = if crate::os::kubernetes::is_in_pod() {
+            "change the keys in the Kubernetes Secret"
+        } else {
+            "edit it on each host"
+        };
 
-        assert!(explained(rustix::io::Errno::ROFS).contains("the file is read-only"));
-        assert!(!explained(rustix::io::Errno::NOSPC).contains("the file is read-only"));
+        let message = explain_read_only(rustix::io::Errno::ROFS.into()).to_string();
+
+        assert!(message.starts_with("the file is read-only"), "{message}");
+        assert!(message.contains(advice), "{message}");
+    }
+
+    #[test]
+    fn full_disk_is_not_explained_as_a_read_only_file() {
+        let disk_full = io::Error::from(rustix::io::Errno::NOSPC);
+        let original = disk_full.to_string();
+
+        assert_eq!(explain_read_only(disk_full).to_string(), original);
     }
 
     #[test]

@@ -247,72 +247,56 @@ mod tests {
             statefulset: text("a"),
             ..fixture().home
         };
+        let record = LocationRecord::new(home.clone(), None);
         let other_addr = "10.9.9.9:7946".parse().unwrap();
+
+        let same_directory_at_other_address = Location {
+            addr: other_addr,
+            ..home.clone()
+        };
+        assert!(record.belongs_at(&same_directory_at_other_address));
+
+        let other_namespace = Location {
+            namespace: text("b"),
+            ..home.clone()
+        };
+        assert!(!record.belongs_at(&other_namespace));
+
+        let other_statefulset = Location {
+            statefulset: text("b"),
+            ..home.clone()
+        };
+        assert!(!record.belongs_at(&other_statefulset));
+
         // After a reboot, the directory cannot be recognised, so only the host counts.
         let rebooted = Location {
             directory: None,
-            ..home.clone()
+            ..home
         };
+        assert!(record.belongs_at(&rebooted));
 
-        for (here, belongs) in [
-            (rebooted.clone(), true),
-            (
-                Location {
-                    addr: other_addr,
-                    ..home.clone()
-                },
-                true,
-            ),
-            (
-                Location {
-                    // An unknown StatefulSet does not count as another one.
-                    statefulset: None,
-                    ..rebooted.clone()
-                },
-                true,
-            ),
-            (
-                Location {
-                    addr: other_addr,
-                    ..rebooted.clone()
-                },
-                false,
-            ),
-            (
-                Location {
-                    machine: text("b"),
-                    ..rebooted.clone()
-                },
-                false,
-            ),
-            (
-                Location {
-                    // The address is advertised, but is on none of this host's interfaces.
-                    has_addr: false,
-                    ..rebooted.clone()
-                },
-                false,
-            ),
-            (
-                Location {
-                    namespace: text("b"),
-                    ..home.clone()
-                },
-                false,
-            ),
-            (
-                Location {
-                    statefulset: text("b"),
-                    ..home.clone()
-                },
-                false,
-            ),
-        ] {
-            assert_eq!(
-                LocationRecord::new(home.clone(), None).belongs_at(&here),
-                belongs,
-                "{here:?}"
-            );
-        }
+        let unknown_statefulset = Location {
+            statefulset: None,
+            ..rebooted.clone()
+        };
+        assert!(record.belongs_at(&unknown_statefulset));
+
+        let other_address = Location {
+            addr: other_addr,
+            ..rebooted.clone()
+        };
+        assert!(!record.belongs_at(&other_address));
+
+        let other_machine = Location {
+            machine: text("b"),
+            ..rebooted.clone()
+        };
+        assert!(!record.belongs_at(&other_machine));
+
+        let address_on_no_local_interface = Location {
+            has_addr: false,
+            ..rebooted
+        };
+        assert!(!record.belongs_at(&address_on_no_local_interface));
     }
 }

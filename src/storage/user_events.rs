@@ -69,9 +69,13 @@ mod tests {
         fs::write(EVENTS.path(dir.path()), GOLDEN).unwrap();
 
         let record = UserEventRecord::load(dir.path(), NODE.parse().unwrap());
-        record.save(dir.path()).unwrap();
+        let empty_dir = tempfile::tempdir().unwrap();
+        record.save(empty_dir.path()).unwrap();
 
-        assert_eq!(fs::read_to_string(EVENTS.path(dir.path())).unwrap(), GOLDEN);
+        assert_eq!(
+            fs::read_to_string(EVENTS.path(empty_dir.path())).unwrap(),
+            GOLDEN
+        );
     }
 
     #[test]
@@ -81,9 +85,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(EVENTS.path(dir.path()), GOLDEN).unwrap();
 
-        // The agent starts with another id. The event has not expired at `sent_ms`, but is not announced.
-        let mut record = UserEventRecord::load(dir.path(), PEER.parse().unwrap());
+        let mut with_same_id = UserEventRecord::load(dir.path(), NODE.parse().unwrap());
+        let mut with_new_id = UserEventRecord::load(dir.path(), PEER.parse().unwrap());
 
-        assert!(record.outbox.announce(sent_ms).is_none());
+        assert!(with_same_id.outbox.announce(sent_ms).is_some());
+        assert!(with_new_id.outbox.announce(sent_ms).is_none());
     }
 }

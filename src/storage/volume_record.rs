@@ -54,20 +54,19 @@ mod tests {
 
     /// The record says that `/var/lib/etcd` was on a volume of its own, which is missing unless it is mounted.
     #[test]
-    fn record_of_version_1_opens() {
+    fn record_of_version_1_detects_an_unmounted_volume() {
         let fixture = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("tests/golden/state/auxiliary-files/volumes-1");
+        let record = read(&fixture, IS_SAFE_WITHOUT_RECORD).unwrap();
         let is_missing = |mount_table| {
             let location =
                 chronik_rules::launch::volume::locate_in(mount_table, Path::new("/var/lib/etcd"))
                     .unwrap();
             let dirs = [("/var/lib/etcd".to_owned(), location)].into();
-            read(&fixture, IS_SAFE_WITHOUT_RECORD)
-                .unwrap()
-                .find_missing(&dirs, &fixture)
-                .is_some()
+            record.find_missing(&dirs, &fixture).is_some()
         };
 
+        // As in /proc/self/mountinfo, a line has the id, parent, device, root and mount point.
         let only_root = "1 0 8:1 / /";
         assert!(is_missing(only_root));
 

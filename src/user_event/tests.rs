@@ -128,20 +128,22 @@ fn fresh_event_arrives_after_a_long_partition() {
     let mut receiver = Receiver::knowing(&mut sender);
 
     sender.send_at_second("v1", 900);
-    // The event first arrives while the sender has counted as failed for 900 seconds, so it looks expired. It must be
-    // skipped without being marked as read.
+
+    // The time since a sender failed is added to its events' age, so this event looks expired at first.
     let still_failed = Member {
         status: MemberStatus::Failed,
         since: receiver.start,
         ..sender.record_at_second(901)
     };
-    receiver.read_new_events_at_second([still_failed], 901);
+    let while_failed = receiver.read_new_events_at_second([still_failed], 901);
+    assert_eq!(while_failed, NOTHING);
 
-    // A second later, the sender counts as alive again.
-    assert_eq!(
-        receiver.read_new_events_at_second([sender.record_at_second(902)], 902),
-        ["v1"]
-    );
+    let alive_again = Member {
+        status: MemberStatus::Alive,
+        ..sender.record_at_second(902)
+    };
+    let once_alive = receiver.read_new_events_at_second([alive_again], 902);
+    assert_eq!(once_alive, ["v1"]);
 }
 
 #[test]
@@ -163,20 +165,23 @@ fn missed_events_of_two_senders_arrive_in_causal_order() {
 
 #[test]
 fn tag_keeps_its_format_and_expires() {
-    let clock_ms = 0;
-    let mut sender = Sender::new(SENDER, clock_ms);
+    let mut outbox = Outbox::default();
+    let seen_ltime = 0;
+    let sent_ms = 1000;
 
-    sender.send_at_second("a\nb", 1);
+    outbox
+        .add("deploy".to_owned(), "a\nb".to_owned(), seen_ltime, sent_ms)
+        .unwrap();
 
-    // The logical time is the clock's 1000 ms plus one. The event will be 5 s old when the tag is first renewed.
+    // The logical time is `sent_ms` plus one. `max_age_s` is the event's age when the tag is renewed, five seconds on.
     assert_eq!(
-        sender.outbox.announce(1000).unwrap().tag,
+        outbox.announce(sent_ms).unwrap().tag,
         r#"[{"name":"deploy","payload":"a\nb","ltime":1001,"max_age_s":5}]"#
     );
-    assert!(sender.outbox.announce(1000 + RETENTION_MS).is_none());
+    assert!(outbox.announce(sent_ms + RETENTION_MS).is_none());
 }
 
-/// The outbox limits both the number and the size of its events. The oldest, from second 0, expires at second 300.
+/// The outbox limits both the number and the size of its events. It has room when the oldest expires.
 #[test]
 fn full_outbox_says_when_it_has_room() {
     // It holds 32 events or 4096 bytes, which is enough for seven of the large events.
@@ -189,12 +194,14 @@ fn full_outbox_says_when_it_has_room() {
             add(second * 1000).unwrap();
         }
 
+        // The oldest event was added at time 0.
+        let oldest_expires_ms = RETENTION_MS;
         assert_eq!(
-            add(100_000),
+            add(oldest_expires_ms - 200_000),
             Err(OutboxFull { retry_after_s: 200 }),
             "capacity {capacity}"
         );
-        assert!(add(300_000).is_ok(), "capacity {capacity}");
+        assert!(add(oldest_expires_ms).is_ok(), "capacity {capacity}");
     }
 }
 

@@ -417,32 +417,40 @@ mod tests {
 
     #[tokio::test]
     async fn reconnecting_client_receives_missed_changes() {
-        // The sample's event id is 5-7-0-1: its epoch, then the indexes of the members, quorum and bootstrap.
+        // An event id holds the agent's epoch, then the indexes of the members, quorum and bootstrap.
         let (api, snapshots, _stop) = fixture::api();
+        let initial_id = "5-7-0-1";
+        let id_after_change = "5-8-0-1";
 
-        // A client that has missed nothing gets only the changes. They raise the members' index in the id to 8.
-        let mut body = subscribe(&api, Some(UP_TO_DATE)).await;
+        // A client that has missed nothing gets only the changes. The last of them carries the new id.
+        let mut body = subscribe(&api, Some(initial_id)).await;
         snapshots.send_replace(with_node_2_back_and_node_3_gone(&api.handle.snapshot()));
         assert_eq!(
             names_and_ids(&read_events(&mut body, 2).await),
-            [["member", ""], ["gone", "5-8-0-1"]]
+            [["member", ""], ["gone", id_after_change]]
         );
 
         // The same id is now behind, so the client gets the whole list of members.
-        let mut body = subscribe(&api, Some(UP_TO_DATE)).await;
+        let mut body = subscribe(&api, Some(initial_id)).await;
         assert_eq!(
             names_and_ids(&read_events(&mut body, 1).await),
-            [["members", "5-8-0-1"]]
+            [["members", id_after_change]]
         );
+    }
 
-        // An id from another epoch of the agent, or a malformed one, counts as none.
-        for foreign in ["4-8-0-1", "rubbish", "5"] {
-            let mut body = subscribe(&api, Some(foreign)).await;
-            assert_eq!(
-                read_events(&mut body, 3).await.len(),
-                3,
-                "{foreign}: expected the full state"
-            );
+    #[tokio::test]
+    async fn client_with_an_unusable_event_id_receives_the_full_state() {
+        // The current event id is 5-7-0-1, in which 5 is the agent's epoch.
+        let (api, _snapshots, _stop) = fixture::api();
+        let from_earlier_epoch = "4-7-0-1";
+        let full_state = ["members", "quorum", "bootstrap"];
+
+        for last_event_id in [from_earlier_epoch, "rubbish", "5"] {
+            let mut body = subscribe(&api, Some(last_event_id)).await;
+
+            let events = read_events(&mut body, full_state.len()).await;
+            let names: Vec<_> = events.iter().map(|event| event.name.as_str()).collect();
+            assert_eq!(names, full_state, "{last_event_id}");
         }
     }
 
@@ -452,7 +460,7 @@ mod tests {
         let (api, snapshots, _stop) = fixture::api();
         let mut body = subscribe(&api, Some(UP_TO_DATE)).await;
 
-        // Of three notices, the first is about the past and is not sent. A notice's number ends its event id.
+        // Notices are numbered from 1, and that number ends their event id. A notice about the past is not sent.
         let mut next = fixture::snapshot(7);
         let lost = notice::Event::new(
             &notice::VOTER_DATA_LOST,
@@ -461,12 +469,13 @@ mod tests {
             None,
             &[],
         );
-        for is_past in [true, false, false] {
-            Arc::make_mut(&mut next.notices).add(notice::Event {
-                is_past,
-                ..lost.clone()
-            });
-        }
+        let notices = Arc::make_mut(&mut next.notices);
+        notices.add(notice::Event {
+            is_past: true,
+            ..lost.clone()
+        });
+        notices.add(lost.clone());
+        notices.add(lost);
 
         // The operator's assessment of the cluster, its verdict, changes too. That event has no id.
         api.handle.operator.advance_verdict_index();
@@ -486,8 +495,8 @@ mod tests {
             "{events:?}"
         );
 
-        // A client that reconnects after notice 2 gets only notice 3.
-        let mut body = subscribe(&api, Some("5-7-0-1-2")).await;
+        let after_notice_2 = events[0].id.as_str();
+        let mut body = subscribe(&api, Some(after_notice_2)).await;
         assert_eq!(
             names_and_ids(&read_events(&mut body, 1).await),
             [["notice", "5-7-0-1-3"]]

@@ -283,8 +283,10 @@ mod tests {
 
     #[test]
     fn serialises_counters_by_name() {
-        // The sample's counters have the values 1 to 16.
-        let shown = serde_json::to_string(&fixture::counters()).unwrap();
+        // The sample numbers its counters from 1 to 16 in the order of their fields, so that a swap would show.
+        let numbered_counters = fixture::counters();
+
+        let shown = serde_json::to_string(&numbered_counters).unwrap();
 
         let expected = concat!(
             r#"{"datagrams_in":1,"datagrams_out":2,"bytes_in":3,"bytes_out":4,"exchanges_in":5,"exchanges_out":6,"#,

@@ -138,47 +138,77 @@ fn find<'a>(snapshot: &'a Snapshot, key: &str, text: &str) -> Result<&'a Member,
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use std::{sync::Arc, time::Duration};
 
     use super::*;
     use crate::http::fixture;
     use chronik_core::membership::Coordinate;
 
-    /// `basis` shows the source of the answer: a measurement if this agent has one, otherwise network coordinates.
+    fn member_mut(snapshot: &mut Snapshot, number: u8) -> &mut Member {
+        let members = &mut Arc::make_mut(&mut snapshot.membership).members;
+        members.get_mut(&fixture::id(number)).unwrap()
+    }
+
+    fn id_and_name(number: u8) -> serde_json::Value {
+        serde_json::json!({"id": fixture::id(number), "name": format!("node-{number}")})
+    }
+
     #[test]
     fn prefers_measured_rtt_to_estimate() {
+        // This agent is node-1. It has a measurement for node-2, and both have coordinates for an estimate.
         let mut snapshot = fixture::snapshot(7);
+        let coordinate = Coordinate::new([0.0; 3], 0.002, 0.4).unwrap();
+        member_mut(&mut snapshot, 1).coordinate = Some(coordinate);
+        member_mut(&mut snapshot, 2).coordinate = Some(coordinate);
+        member_mut(&mut snapshot, 2).rtt = Some(Duration::from_millis(1));
+        let from_this_agent = None;
+
+        let outward = rtt(&snapshot, from_this_agent, Some("node-2")).unwrap();
+        let inward = rtt(&snapshot, Some("node-2"), Some("node-1")).unwrap();
+
+        let expected = serde_json::json!({
+            "from": id_and_name(1), "to": id_and_name(2),
+            "rtt_s": 0.001, "basis": "measured", "relative_error": null,
+        });
+        assert_eq!(serde_json::to_value(outward).unwrap(), expected);
+        assert_eq!(serde_json::to_value(inward).unwrap()["basis"], "measured");
+    }
+
+    #[test]
+    fn rtt_between_two_peers_is_unknown_if_one_has_no_coordinate() {
+        // This agent is node-1, so it cannot measure this round trip.
+        let mut snapshot = fixture::snapshot(7);
+        member_mut(&mut snapshot, 3).coordinate = None;
         let node_3_id = fixture::id(3).to_string();
-        let query = |snapshot: &Snapshot, from, to| {
-            serde_json::to_value(rtt(snapshot, from, Some(to)).unwrap()).unwrap()
-        };
-        let node = |number| serde_json::json!({"id": fixture::id(number), "name": format!("node-{number}")});
 
-        // This agent, node-1, has measured its round trip to node-2. That serves both directions.
-        let measured = serde_json::json!({
-            "from": node(1), "to": node(2), "rtt_s": 0.001, "basis": "measured", "relative_error": null,
-        });
-        assert_eq!(query(&snapshot, None, "node-2"), measured);
-        assert_eq!(
-            query(&snapshot, Some("node-2"), "node-1")["basis"],
-            "measured"
-        );
+        let response = rtt(&snapshot, Some("node-2"), Some(&node_3_id)).unwrap();
 
-        // Between two other members, an estimate needs both coordinates, and node-3 has none yet.
-        let unknown = serde_json::json!({
-            "from": node(2), "to": node(3), "rtt_s": null, "basis": null, "relative_error": null,
+        let expected = serde_json::json!({
+            "from": id_and_name(2), "to": id_and_name(3),
+            "rtt_s": null, "basis": null, "relative_error": null,
         });
-        assert_eq!(query(&snapshot, Some("node-2"), &node_3_id), unknown);
+        assert_eq!(serde_json::to_value(response).unwrap(), expected);
+    }
 
-        let members = &mut Arc::make_mut(&mut snapshot.membership).members;
-        // Sample member 2 is 5 ms from the origin and has a height of 1 ms.
-        // Member 3 is put at the origin, with a height of 2 ms and an error of 0.4. The estimate is 5 + 1 + 2 ms.
-        members.get_mut(&fixture::id(3)).unwrap().coordinate =
-            Coordinate::new([0.0; 3], 0.002, 0.4).ok();
-        let estimated = serde_json::json!({
-            "from": node(2), "to": node(3), "rtt_s": 0.008, "basis": "estimated", "relative_error": 0.4,
+    #[test]
+    fn rtt_between_two_peers_is_estimated_from_their_coordinates() {
+        let mut snapshot = fixture::snapshot(7);
+        for (peer, position_s, height_s, error) in [
+            (2, [0.003, -0.004, 0.0], 0.001, 0.2),
+            (3, [0.0; 3], 0.002, 0.4),
+        ] {
+            let coordinate = Coordinate::new(position_s, height_s, error).unwrap();
+            member_mut(&mut snapshot, peer).coordinate = Some(coordinate);
+        }
+
+        let response = rtt(&snapshot, Some("node-2"), Some("node-3")).unwrap();
+
+        // The positions are 5 ms apart, and the heights add 1 ms and 2 ms. The larger error is shown.
+        let expected = serde_json::json!({
+            "from": id_and_name(2), "to": id_and_name(3),
+            "rtt_s": 0.008, "basis": "estimated", "relative_error": 0.4,
         });
-        assert_eq!(query(&snapshot, Some("node-2"), "node-3"), estimated);
+        assert_eq!(serde_json::to_value(response).unwrap(), expected);
     }
 
     #[test]

@@ -356,22 +356,28 @@ mod tests {
 
     #[test]
     fn filter_for_the_core_selects_the_modules_that_moved_to_the_rules() {
-        let filter = "info,chronik_core=debug";
+        let formerly_in_core = "chronik_rules::planner::comparison";
 
-        assert!(logs_debug(filter, "chronik_rules::planner::comparison"));
+        assert!(logs_debug("info,chronik_core=debug", formerly_in_core));
+        assert!(!logs_debug("info", formerly_in_core));
     }
 
-    /// All three modules were once below `host`, where the reconciler was `host::reporter`.
+    /// A log filter may name a module by its current path or by a former one.
     #[test]
     fn longest_prefix_applies() {
-        let filter = "chronik_agent::host=debug,chronik_agent::host::reporter=warn,chronik_agent::agent::event_loop=off";
+        let filter = [
+            "chronik_agent::host=debug",
+            "chronik_agent::host::reporter=warn",
+            "chronik_agent::agent::event_loop=off",
+        ]
+        .join(",");
+        let formerly_in_host = "chronik_agent::agent::persist";
+        let formerly_in_host_reporter = "chronik_agent::operator::repair::reconciler::apply";
+        let formerly_in_host_but_turned_off = "chronik_agent::agent::event_loop";
 
-        assert!(logs_debug(filter, "chronik_agent::agent::persist"));
-        assert!(!logs_debug(
-            filter,
-            "chronik_agent::operator::repair::reconciler::apply"
-        ));
-        assert!(!logs_debug(filter, "chronik_agent::agent::event_loop"));
+        assert!(logs_debug(&filter, formerly_in_host));
+        assert!(!logs_debug(&filter, formerly_in_host_reporter));
+        assert!(!logs_debug(&filter, formerly_in_host_but_turned_off));
     }
 
     #[test]

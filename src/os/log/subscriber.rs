@@ -148,34 +148,44 @@ where
 mod tests {
     use super::*;
 
-    /// The arguments describe standard error and its device, followed by `JOURNAL_STREAM`, `NO_COLOR` and `TERM`.
+    const TERMINAL: bool = true;
+    const NO_TERMINAL: bool = false;
+    const UNSET: &str = "";
+
+    /// Child processes inherit `JOURNAL_STREAM`, so its presence alone proves nothing.
     #[test]
-    fn detects_journal_by_device_and_colour_by_terminal() {
-        const TERMINAL: bool = true;
-        const NO_TERMINAL: bool = false;
+    fn logs_to_journal_only_if_journal_stream_names_the_device_of_stderr() {
+        let journal_stream = "9:71";
+        let no_color = UNSET;
 
-        assert_eq!(
-            LogDestination::from_environment(NO_TERMINAL, "9:71", ["9:71", "", ""]),
-            LogDestination::Journal
-        );
+        for (stderr_device, is_terminal, term, expected) in [
+            ("9:71", NO_TERMINAL, UNSET, LogDestination::Journal),
+            ("9:72", TERMINAL, "xterm", LogDestination::ColourTerminal),
+        ] {
+            let variables = [journal_stream, no_color, term];
 
-        // The variable is inherited, and names another device.
-        assert_eq!(
-            LogDestination::from_environment(TERMINAL, "9:72", ["9:71", "", "xterm"]),
-            LogDestination::ColourTerminal
-        );
+            let detected = LogDestination::from_environment(is_terminal, stderr_device, variables);
 
-        for [no_color, term] in [["1", "xterm"], ["", "dumb"]] {
-            assert_eq!(
-                LogDestination::from_environment(TERMINAL, "", ["", no_color, term]),
-                LogDestination::Plain,
-                "NO_COLOR={no_color} TERM={term}"
-            );
+            assert_eq!(detected, expected, "{stderr_device}");
         }
+    }
 
-        assert_eq!(
-            LogDestination::from_environment(NO_TERMINAL, "", ["", "", "xterm"]),
-            LogDestination::Plain
-        );
+    #[test]
+    fn colour_needs_a_capable_terminal_without_no_color() {
+        let journal_stream = UNSET;
+        let stderr_device = "";
+
+        for (is_terminal, no_color, term, expected) in [
+            (TERMINAL, UNSET, "xterm", LogDestination::ColourTerminal),
+            (TERMINAL, "1", "xterm", LogDestination::Plain),
+            (TERMINAL, UNSET, "dumb", LogDestination::Plain),
+            (NO_TERMINAL, UNSET, "xterm", LogDestination::Plain),
+        ] {
+            let variables = [journal_stream, no_color, term];
+
+            let detected = LogDestination::from_environment(is_terminal, stderr_device, variables);
+
+            assert_eq!(detected, expected, "terminal: {is_terminal}, {variables:?}");
+        }
     }
 }

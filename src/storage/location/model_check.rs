@@ -84,10 +84,8 @@ fn copy_that_starts(rule: Rule) -> Option<String> {
             has_own_seeds,
             is_other_workload,
         };
-        let (mut visited, mut pending) = (
-            BTreeSet::new(),
-            vec![(Findings::default(), is_other_workload)],
-        );
+        let mut visited = BTreeSet::new();
+        let mut pending = vec![(Findings::default(), is_other_workload)];
         while let Some((earlier, was_seen)) = pending.pop() {
             for (host, peers_run, provider_works) in situations(&[
                 Running,
@@ -132,7 +130,8 @@ fn move_that_waits(rule: Rule) -> Option<String> {
         &[JustStopped, Down][..],
         &[JustStopped, Down, SuccessorStarting, Successor],
     ] {
-        let (mut visited, mut pending) = (BTreeSet::new(), vec![Findings::default()]);
+        let mut visited = BTreeSet::new();
+        let mut pending = vec![Findings::default()];
         while let Some(earlier) = pending.pop() {
             for (host, peers_run, provider_works) in situations(hosts) {
                 let (findings, verdict) = rule(

@@ -84,11 +84,14 @@ mod tests {
         let request: RecoveryRequest = serde_json::from_value(request).unwrap();
         let at = |minutes: u64| SystemTime::UNIX_EPOCH + Duration::from_secs(60 * minutes);
 
-        store(&dir, Some(request), at(100)).unwrap();
-        store(&dir, Some(request), at(150)).unwrap();
+        let first = 100;
+        let repeated = first + 50;
+        store(&dir, Some(request), at(first)).unwrap();
+        store(&dir, Some(request), at(repeated)).unwrap();
 
-        // The request is valid within an hour of minute 100, in either direction, because the clock may be set back.
-        for (minutes, has_expired) in [(159, false), (161, true), (39, true)] {
+        // The request is valid within an hour of `first`, in either direction, because the clock may be set back.
+        for (minutes, has_expired) in [(first + 59, false), (first + 61, true), (first - 61, true)]
+        {
             assert_eq!(
                 load(&dir, at(minutes)),
                 Some((request, has_expired)),
@@ -96,8 +99,9 @@ mod tests {
             );
         }
 
-        store(&dir, None, at(150)).unwrap();
-        assert_eq!(load(&dir, at(150)), None);
+        // Storing no request clears it.
+        store(&dir, None, at(repeated)).unwrap();
+        assert_eq!(load(&dir, at(repeated)), None);
     }
 
     #[test]
