@@ -97,20 +97,22 @@ fn peer_cache_of_an_earlier_release_still_connects_agents_without_seeds() {
     });
 }
 
-/// The provider's last result still has the member's address when a stranger answers there. Trusting that result would
-/// join the stranger, and only a new poll shows that the address is no longer a seed.
+/// The provider's last result still has the member's address when an unrelated agent answers there. Only a new poll
+/// shows that the address is no longer a seed.
 #[cfg(feature = "file")]
 #[test]
-fn provider_is_polled_again_before_a_seed_introduces_the_next_holder_of_its_address() {
+fn new_agent_at_a_former_seed_address_is_joined_only_once_the_address_is_listed_again() {
     let (addrs, _) = addrs(2);
+    let watcher_addr = &addrs[0];
+    let reused_addr = &addrs[1];
     let dir = crate::support::process::TestDir::new();
     let path = dir.file("seeds", &addrs.join("\n"));
     let watcher = start(
         "watcher",
-        &addrs[0],
+        watcher_addr,
         &["--retry-join", &format!("provider=file path={path}")],
     );
-    let member = start("member", &addrs[1], &[]);
+    let member = start("member", reused_addr, &[]);
     poll_until(TIMEOUT, || {
         all_list_members(
             [&watcher, &member],
@@ -118,21 +120,21 @@ fn provider_is_polled_again_before_a_seed_introduces_the_next_holder_of_its_addr
         )
     });
 
-    // While the watcher is paused, a stranger takes the member's address, and the file stops listing it.
+    // While the watcher is paused, a newcomer takes the member's address, and the file stops listing it.
     watcher.signal("STOP");
     drop(member);
-    let stranger = start("stranger", &addrs[1], &[]);
-    fs::rename(dir.file("next", &addrs[0]), &path).unwrap();
+    let newcomer = start("newcomer", reused_addr, &[]);
+    fs::rename(dir.file("next", watcher_addr), &path).unwrap();
     watcher.signal("CONT");
 
-    // The watcher keeps dialling the address, but does not introduce itself, so the stranger stays alone.
-    wait_until_dialled_three_times(&stranger);
+    // The watcher keeps dialling the address, but does not introduce itself, so the newcomer stays alone.
+    wait_until_dialled_three_times(&newcomer);
     assert_eq!(
-        all_list_members([&stranger], &[("stranger", "alive")]),
+        all_list_members([&newcomer], &[("newcomer", "alive")]),
         Ok(())
     );
 
-    // Once the file lists the address again, the stranger is a legitimate seed.
+    // Once the file lists the address again, the newcomer is a legitimate seed.
     fs::rename(dir.file("next", &addrs.join("\n")), &path).unwrap();
 
     poll_until(TIMEOUT, || {
@@ -141,7 +143,7 @@ fn provider_is_polled_again_before_a_seed_introduces_the_next_holder_of_its_addr
             &[
                 ("watcher", "alive"),
                 ("member", "failed"),
-                ("stranger", "alive"),
+                ("newcomer", "alive"),
             ],
         )
     });

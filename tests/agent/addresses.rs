@@ -1,11 +1,17 @@
 //! Tests bind and advertise addresses: IPv6, dual stack, interfaces, networks and Unix sockets.
 
-use std::time::Duration;
+use std::{
+    fs::{self, File},
+    time::Duration,
+};
 
+use super::host_conditions::{
+    assert_serves_api_and_exits_cleanly_on_sigterm, start_on_unix_socket_logging_to,
+};
 use crate::support::{
     cluster::{all_list_members, loopback, start},
     limits,
-    process::{AgentProcess, request_over_unix},
+    process::{AgentProcess, TestDir, request_over_unix},
     wait::poll_until,
 };
 
@@ -40,38 +46,37 @@ fn cluster_forms_over_ipv6() {
 }
 
 #[test]
-fn dual_stack_socket_reaches_ipv4_and_ipv6_peers() {
-    let both = start("both", "[::]:0", &["--advertise", "[::1]"]);
-    let four = start("four", &loopback().to_string(), &[]);
-    let six = start("six", "[::1]:0", &["--join", &advertised_addr(&both)]);
+fn ipv6_peer_joins_a_dual_stack_agent() {
+    let dual = start("dual", "[::]:0", &["--advertise", "[::1]"]);
 
-    // The IPv6 peer joins the dual-stack agent. This `four` is a bystander without seeds: it has only IPv4, and could
-    // not reach the IPv6 address that `both` advertises.
+    let ipv6 = start("ipv6", "[::1]:0", &["--join", &advertised_addr(&dual)]);
+
     poll_until(limits::timeout(TIMEOUT), || {
-        all_list_members([&both, &six], &[("both", "alive"), ("six", "alive")])
+        all_list_members([&dual, &ipv6], &[("dual", "alive"), ("ipv6", "alive")])
     });
-    drop((four, six));
+}
 
-    // A dual-stack agent that advertises an IPv4 address can join an IPv4 peer.
-    let four = start("four", &loopback().to_string(), &[]);
-    let mapped = start(
-        "mapped",
+#[test]
+fn dual_stack_agent_that_advertises_ipv4_joins_an_ipv4_peer() {
+    let ipv4 = start("ipv4", &loopback().to_string(), &[]);
+    let dual = start(
+        "dual",
         "[::]:0",
         &[
             "--advertise",
             "127.0.0.1",
             "--join",
-            &advertised_addr(&four),
+            &advertised_addr(&ipv4),
         ],
     );
 
     poll_until(limits::timeout(TIMEOUT), || {
-        all_list_members([&four, &mapped], &[("four", "alive"), ("mapped", "alive")])
+        all_list_members([&ipv4, &dual], &[("ipv4", "alive"), ("dual", "alive")])
     });
     assert!(
-        advertised_addr(&mapped).starts_with("127.0.0.1:"),
+        advertised_addr(&dual).starts_with("127.0.0.1:"),
         "{}",
-        advertised_addr(&mapped)
+        advertised_addr(&dual)
     );
 }
 
@@ -152,21 +157,41 @@ fn own_address_in_seeds_does_not_count_as_join() {
     assert_eq!(agent.get("/v1/self").json()["joined"], false);
 }
 
-/// The request uses only the Unix socket. The launcher replaces `DIR` with the agent's directory, and adds a TCP
-/// listener for its own use.
+/// `--http unix:PATH` replaces the default TCP listener. The agent logs each listener that it serves.
 #[test]
 fn api_is_served_on_unix_socket_only() {
+    let dir = TestDir::new();
+    let log_path = dir.0.join("log");
+    let log_file = File::create(&log_path).unwrap();
+
+    let agent = start_on_unix_socket_logging_to(log_file.into(), &dir, "text");
+
+    assert_serves_api_and_exits_cleanly_on_sigterm(agent, &dir);
+    let log = fs::read_to_string(&log_path).unwrap();
+    let listeners: Vec<_> = log
+        .lines()
+        .filter(|line| line.contains("the API is listening"))
+        .collect();
+    assert_eq!(listeners.len(), 1, "{log}");
+    assert!(listeners[0].contains("at=unix:"), "{log}");
+}
+
+/// `start` replaces `DIR` with the agent's directory.
+#[test]
+fn api_is_served_on_tcp_and_unix_socket_together() {
     let agent = start(
         "a",
         &loopback().to_string(),
-        &["--http", "unix:DIR/api.sock"],
+        &["--http", "127.0.0.1:0", "--http", "unix:DIR/api.sock"],
     );
     let path = agent.dir.0.join("api.sock").display().to_string();
 
-    let members =
+    let over_tcp = agent.get("/v1/members").json();
+    let over_unix =
         request_over_unix(&path, "GET /v1/members HTTP/1.1\r\nHost: localhost\r\n").json();
 
-    assert_eq!(members["members"][0]["name"], "a");
+    assert_eq!(over_tcp["members"][0]["name"], "a");
+    assert_eq!(over_unix["members"][0]["name"], "a");
 }
 
 #[test]
@@ -190,7 +215,7 @@ fn clusters_with_shared_seeds_never_merge_and_log_why() {
         )
     };
 
-    // Each agent names the other's cluster, both in its log and when it is told to join.
+    // Each agent names the other's cluster, both in its log and in its response to a join request.
     for (agent, their_cluster, their_addr) in [(&a, "other", &addr_b), (&b, "one", &addr_a)] {
         poll_until(limits::timeout(TIMEOUT), || {
             agent

@@ -13,7 +13,7 @@ use chronik_agent::wire::{self, Kind};
 use crate::{
     agent::malicious_packets::assert_none_declared_failed,
     support::{
-        cluster::{addrs, all_list_members, loopback},
+        cluster::{addrs, all_list_members, ever_logged_status, loopback},
         process::{AgentProcess, TestDir, run},
         wait::poll_until,
     },
@@ -142,6 +142,8 @@ fn key_rotation_causes_no_failures() {
         "{remove_primary:?}"
     );
 
+    assert_none_declared_failed(&[&a, &b, &c]);
+
     // A member that is down is reported, and takes part in the rotation again once it is back.
     c.kill();
     let listed = run_keys(&["list"]);
@@ -158,6 +160,11 @@ fn key_rotation_causes_no_failures() {
     let remove_old = run_keys(&["remove", &old.id]);
     assert_eq!(remove_old.code, 0, "{remove_old:?}");
     all_have_keys(&b, &[&new.id]).unwrap();
+
+    // Only `c`, which was killed, may ever have been declared failed.
+    poll_until(TIMEOUT, || all_list_members([&a, &b, &c], &ALL_ALIVE));
+    assert!(!ever_logged_status(&a, "b", "failed"), "{}", a.log());
+    assert!(!ever_logged_status(&b, "a", "failed"), "{}", b.log());
 
     // Every key file holds only the new key, and neither key has leaked.
     for agent in [&a, &b, &c] {

@@ -91,7 +91,7 @@ fn forgotten_member_reappears_after_pause() {
         all_list_members([&a, &b], &[("a", "alive"), ("b", "alive"), ("c", "failed")])
     });
 
-    // Without a gossip key, each agent must be told separately.
+    // Without a gossip key, the command must be run on each agent.
     for agent in [&a, &b] {
         let forgotten = forget(agent, "c");
 

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{File, OpenOptions},
-    io::{PipeReader, PipeWriter, Read as _, pipe},
+    io::{PipeReader, PipeWriter, Read as _, Write as _, pipe},
     process::{Child, Stdio},
     time::Duration,
 };
@@ -17,7 +17,7 @@ use crate::support::{
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Starts an agent that logs to `log`, and waits until its API socket exists.
-fn start_logging_to(log: Stdio, dir: &TestDir, format: &str) -> Child {
+pub(super) fn start_on_unix_socket_logging_to(log: Stdio, dir: &TestDir, format: &str) -> Child {
     let addr = loopback().to_string();
     let socket = dir.0.join("api");
     let http = format!("unix:{}", socket.display());
@@ -48,7 +48,7 @@ fn start_logging_to(log: Stdio, dir: &TestDir, format: &str) -> Child {
 }
 
 /// Asserts that the agent responds, and exits normally on a signal.
-fn assert_serves_api_and_exits_cleanly_on_sigterm(mut agent: Child, dir: &TestDir) {
+pub(super) fn assert_serves_api_and_exits_cleanly_on_sigterm(mut agent: Child, dir: &TestDir) {
     let socket = dir.0.join("api").display().to_string();
     let answers = || {
         crate::support::process::request_over_unix(&socket, "GET /v1/self HTTP/1.1\r\nHost: x\r\n")
@@ -87,7 +87,7 @@ fn agent_survives_unwritable_log() {
         ] {
             println!("logging {format} to {case}");
             let dir = TestDir::new();
-            let agent = start_logging_to(log, &dir, format);
+            let agent = start_on_unix_socket_logging_to(log, &dir, format);
 
             assert_serves_api_and_exits_cleanly_on_sigterm(agent, &dir);
         }
@@ -98,17 +98,21 @@ fn agent_survives_unwritable_log() {
 #[test]
 fn agent_survives_full_log_pipe() {
     const PIPE_BYTES: usize = 4096;
-    let (mut reader, writer) = pipe().unwrap();
+    let (mut reader, mut writer) = pipe().unwrap();
     let dir = TestDir::new();
     rustix::pipe::fcntl_setpipe_size(&writer, PIPE_BYTES).unwrap();
 
+    let capacity = rustix::pipe::fcntl_getpipe_size(&writer).unwrap();
+    let filler = "x".repeat(capacity);
+    writer.write_all(filler.as_bytes()).unwrap();
+
     // Nothing reads the pipe while the agent runs.
-    let agent = start_logging_to(writer.into(), &dir, "text");
+    let agent = start_on_unix_socket_logging_to(writer.into(), &dir, "text");
 
     assert_serves_api_and_exits_cleanly_on_sigterm(agent, &dir);
     let mut log = String::new();
     reader.read_to_string(&mut log).unwrap();
-    assert!(log.len() <= PIPE_BYTES, "the pipe must cap the log");
+    assert_eq!(log, filler, "the pipe had no room for any log line");
 }
 
 /// A later second signal aborts the graceful leave, but one that follows at once must not.
@@ -142,14 +146,14 @@ fn duplicate_stop_signal_counts_as_one() {
     }
 }
 
-/// `mute` can send, but advertises an address where nothing listens, as behind a bridge or a one-way firewall. Its
+/// One member can send, but advertises an address where nothing listens, as behind a bridge or a one-way firewall. Its
 /// peers still hear from it, so each warns once and keeps it alive, instead of suspecting it again and again.
 #[test]
 fn unreachable_member_does_not_flap_and_is_logged_once() {
     let (addrs, seeds) = addrs(3);
     let nowhere = format!("{}:7946", loopback());
-    let mute = start(
-        "mute",
+    let unreachable = start(
+        "unreachable",
         &addrs[0],
         &["--join", &seeds, "--advertise", &nowhere],
     );
@@ -165,11 +169,11 @@ fn unreachable_member_does_not_flap_and_is_logged_once() {
             .filter(|line| line.contains("a member is sending messages") && line.contains(&nowhere))
             .count()
     };
-    // Each change of the member's status is logged with `name=mute`. A suspicion from before the warning may still be
+    // Each change of the member's status is logged with its name. A suspicion from before the warning may still be
     // open, so the last change must be to `alive`.
     let is_settled = |agent: &AgentProcess| {
         let log = agent.log();
-        let last = log.lines().rfind(|line| line.contains("name=mute "));
+        let last = log.lines().rfind(|line| line.contains("name=unreachable "));
         warnings(agent) == 1 && last.is_some_and(|line| line.contains("status=alive"))
     };
     let wait_until_warned_and_alive = || {
@@ -186,35 +190,38 @@ fn unreachable_member_does_not_flap_and_is_logged_once() {
             .as_u64()
             .unwrap()
     };
+    // Time is measured in datagrams, so that a busy machine does not shorten the observation.
+    let wait_until_peers_send = |datagrams: u64| {
+        let targets = others
+            .each_ref()
+            .map(|agent| datagrams_sent(agent) + datagrams);
+        for (agent, target) in others.iter().zip(targets) {
+            poll_until(30 * SECOND, || {
+                let sent = datagrams_sent(agent);
+                if sent >= target {
+                    Ok(())
+                } else {
+                    Err(format!("{sent} of {target} datagrams"))
+                }
+            });
+        }
+    };
 
     wait_until_warned_and_alive();
 
     // Until its own warning, each agent suspected the member, and the other may still have to hear of that.
-    for agent in &others {
-        // Thirty more datagrams give that news time to spread.
-        let enough = datagrams_sent(agent) + 30;
-        poll_until(30 * SECOND, || {
-            (datagrams_sent(agent) >= enough)
-                .then_some(())
-                .ok_or_else(|| agent.log())
-        });
-    }
+    wait_until_peers_send(60);
     wait_until_warned_and_alive();
 
-    let status_changes = |agent: &AgentProcess| agent.log().matches("name=mute ").count();
-    let before = others
-        .each_ref()
-        .map(|agent| (datagrams_sent(agent), status_changes(agent)));
+    let status_changes = |agent: &AgentProcess| agent.log().matches("name=unreachable ").count();
+    let before = others.each_ref().map(status_changes);
 
-    // Dozens of probes later nothing has changed.
-    for (agent, (sent_before, changes_before)) in others.iter().zip(before) {
-        poll_until(30 * SECOND, || match datagrams_sent(agent) - sent_before {
-            100.. => Ok(()),
-            few => Err(format!("{few} datagrams")),
-        });
+    wait_until_peers_send(100);
+
+    for (agent, changes_before) in others.iter().zip(before) {
         assert_eq!(status_changes(agent), changes_before, "{}", agent.log());
         assert_eq!(warnings(agent), 1, "{}", agent.log());
-        let wanted = [("mute", "alive"), ("b", "alive"), ("c", "alive")];
+        let wanted = [("unreachable", "alive"), ("b", "alive"), ("c", "alive")];
         poll_until(limits::timeout(SECOND), || {
             all_list_members([agent], &wanted)
         });
@@ -223,5 +230,5 @@ fn unreachable_member_does_not_flap_and_is_logged_once() {
     let status = others[0].get("/v1/status").json();
     assert_eq!(status["health"], "degraded");
     assert_eq!(status["problems"][0]["code"], "member_unreachable");
-    drop(mute);
+    drop(unreachable);
 }
