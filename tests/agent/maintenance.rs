@@ -87,7 +87,7 @@ fn maintenance_mode_outlives_the_agent_that_started_it() {
 
 /// The mode is stored in a reserved tag, which does not count towards the limit of 64 user tags.
 #[test]
-fn maintenance_mode_works_beside_64_tags_and_is_hidden_among_them() {
+fn maintenance_mode_tag_is_exempt_from_the_tag_limit_and_hidden_in_tables() {
     let tags: Vec<_> = (0..64).map(|number| format!("--tag=k{number}=v")).collect();
     let agent = AgentProcess::start(&tags.iter().map(String::as_str).collect::<Vec<_>>());
 

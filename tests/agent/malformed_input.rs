@@ -12,13 +12,13 @@ const EXIT_USAGE: i32 = 64;
 const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
 /// `--check` in `dir`, which is also the home directory. The variables are defaults that flags override.
-fn check_command(dir: &TestDir, words: &str) -> Command {
+fn check_command(dir: &TestDir, args: &str) -> Command {
     let mut command = agent_command();
     command
         .current_dir(&dir.0)
         .env("HOME", &dir.0)
         .arg("--check")
-        .args(words.split_whitespace());
+        .args(args.split_whitespace());
     command.envs([
         ("CHRONIK_AGENT_BIND", "127.0.0.1:0"),
         ("CHRONIK_AGENT_HTTP", "127.0.0.1:0"),
@@ -33,7 +33,7 @@ fn run_to_completion(command: &mut Command) -> CliOutput {
 
 /// Asserts that `--check` succeeds without a warning, and returns the plan that it prints.
 #[track_caller]
-fn plan(command: &mut Command) -> String {
+fn accepted_plan(command: &mut Command) -> String {
     let output = run_to_completion(command);
     assert_eq!(output.code, 0, "{command:?}: {output:?}");
     assert_eq!(output.stderr, "", "{command:?}");
@@ -41,23 +41,11 @@ fn plan(command: &mut Command) -> String {
 }
 
 #[track_caller]
-fn assert_rejected(command: &mut Command, cause: &str) {
+fn assert_usage_error(command: &mut Command, cause: &str) {
     let output = run_to_completion(command);
     assert_eq!(output.code, EXIT_USAGE, "{command:?}: {output:?}");
     assert!(output.stderr.contains(cause), "{command:?}: {output:?}");
     assert!(output.stderr.len() < 8192, "{command:?}: {output:?}");
-}
-
-/// The same text as other editors and systems save it.
-fn encodings_and_line_endings(text: &str) -> [Vec<u8>; 5] {
-    let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
-    [
-        windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-        windows.into(),
-        text.replace('\n', "\r").into(),
-        format!("\n  {}\n", text.replace('\n', " \n\t")).into(),
-        text.trim_end().into(),
-    ]
 }
 
 /// `--check` prints the same plan however an editor has saved the file.
@@ -66,7 +54,7 @@ fn files_accept_common_encodings_and_line_endings() {
     let dir = TestDir::new();
     let key = format!("# current\n{}", run(["keygen"]).stdout);
 
-    for (words, text) in [
+    for (args, text) in [
         ("--config input", "cluster = 'blue'\n[tag]\nzone = 'a'\n"),
         ("--encrypt-key-file input", &key),
         ("--http-token-file input", &format!("{TOKEN}\n")),
@@ -76,14 +64,29 @@ fn files_accept_common_encodings_and_line_endings() {
         ),
     ] {
         let path = dir.private_file("input", text);
-        let expected = plan(&mut check_command(&dir, words));
+        let expected = accepted_plan(&mut check_command(&dir, args));
 
-        for variant in encodings_and_line_endings(text) {
-            fs::write(&path, &variant).unwrap();
+        let bom_and_crlf = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+        let utf16: Vec<u8> = bom_and_crlf
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect();
+        let cr_only = text.replace('\n', "\r");
+        let padded = format!("\n  {}\n", text.replace('\n', " \n\t"));
+        let no_final_newline = text.trim_end();
+
+        for variant in [
+            utf16.as_slice(),
+            bom_and_crlf.as_bytes(),
+            cr_only.as_bytes(),
+            padded.as_bytes(),
+            no_final_newline.as_bytes(),
+        ] {
+            fs::write(&path, variant).unwrap();
             assert_eq!(
-                plan(&mut check_command(&dir, words)),
+                accepted_plan(&mut check_command(&dir, args)),
                 expected,
-                "{words}: {variant:?}"
+                "{args}: {variant:?}"
             );
         }
     }
@@ -133,24 +136,25 @@ fn check_opens_every_file() {
         .set_len(1 << 30)
         .unwrap();
 
-    let flags = FLAGS
+    let is_in_this_build = |flag: &str| {
+        let is_server_tls_file = flag.starts_with("server-") && flag != "server-secret-file";
+        let needs_tls = is_server_tls_file || flag == "tls-ca-file";
+        let needs_backup = flag == "backup-key-file";
+        (!needs_tls || cfg!(feature = "tls")) && (!needs_backup || cfg!(feature = "backup"))
+    };
+    let file_flags = FLAGS
         .iter()
         .map(|flag| flag.name)
-        .filter(|name| name.ends_with("-file"));
-    let flags = flags
-        .filter(|name| {
-            cfg!(feature = "tls") || !name.starts_with("server-") || name.contains("secret")
-        })
-        .filter(|name| cfg!(feature = "tls") || *name != "tls-ca-file")
-        .filter(|name| cfg!(feature = "backup") || *name != "backup-key-file");
+        .filter(|name| name.ends_with("-file") && is_in_this_build(name));
 
-    for flag in flags.chain(["config"]) {
+    for flag in file_flags.chain(["config"]) {
         for (file, cause) in [
             ("absent", "No such file"),
             ("mounted", "a directory"),
             ("huge", "larger than"),
         ] {
-            let words = match flag {
+            // Some flags are valid only together with another.
+            let args = match flag {
                 "server-cert-file" | "server-key-file" => {
                     format!("--server-cert-file ~/{file} --server-key-file ~/{file}")
                 }
@@ -158,15 +162,15 @@ fn check_opens_every_file() {
                 _ => format!("--{flag} ~/{file}"),
             };
 
-            let output = run_to_completion(&mut check_command(&dir, &words));
+            let output = run_to_completion(&mut check_command(&dir, &args));
 
             let named = format!("--{flag} {}/{file}", dir.0.display());
             let is_named = output
                 .stderr
                 .lines()
                 .any(|line| line.contains(&named) && line.contains(cause));
-            assert_eq!(output.code, EXIT_USAGE, "{words}: {output:?}");
-            assert!(is_named, "{words}: {output:?}");
+            assert_eq!(output.code, EXIT_USAGE, "{args}: {output:?}");
+            assert!(is_named, "{args}: {output:?}");
         }
     }
 }
@@ -180,7 +184,7 @@ fn check_rejects_unusable_files_and_oversized_values() {
     // A hook without permission to execute. `~` is the test's directory.
     dir.file("members", "#!/bin/sh\n");
 
-    for (words, cause) in [
+    for (args, cause) in [
         ("--config /dev/zero", "larger than the limit of 256 KiB"),
         ("--encrypt-key-file /dev/zero", "a device, not a file"),
         ("--server redis --server-secret-file public", "mode 0644"),
@@ -202,11 +206,11 @@ fn check_rejects_unusable_files_and_oversized_values() {
             "shorten the tags",
         ),
     ] {
-        assert_rejected(&mut check_command(&dir, words), cause);
+        assert_usage_error(&mut check_command(&dir, args), cause);
     }
 
     if cfg!(feature = "file") {
-        assert_rejected(
+        assert_usage_error(
             check_command(&dir, "--retry-join").arg("provider=file path=~/absent"),
             "No such file",
         );
@@ -217,10 +221,10 @@ fn check_rejects_unusable_files_and_oversized_values() {
 fn alternative_flag_and_variable_spellings_give_same_plan() {
     let dir = TestDir::new();
     let clean = "--join 10.0.0.1,10.0.0.2 --join-only --profile wan --tag a=1 --tag b=2";
-    let expected = plan(&mut check_command(&dir, clean));
+    let expected = accepted_plan(&mut check_command(&dir, clean));
 
     let one_dash = "-join=10.0.0.1,10.0.0.2, -join-only=YES -profile WAN -tag a=1 -tag=b=2";
-    assert_eq!(plan(&mut check_command(&dir, one_dash)), expected);
+    assert_eq!(accepted_plan(&mut check_command(&dir, one_dash)), expected);
 
     // Quotes, spaces and a carriage return are ignored. `check_command` has set the state directory to `state` above
     // too.
@@ -231,7 +235,10 @@ fn alternative_flag_and_variable_spellings_give_same_plan() {
         ("CHRONIK_AGENT_TAG", "\"a=1,b=2\""),
         ("CHRONIK_AGENT_STATE_DIR", "\"state\""),
     ];
-    assert_eq!(plan(check_command(&dir, "").envs(variables)), expected);
+    assert_eq!(
+        accepted_plan(check_command(&dir, "").envs(variables)),
+        expected
+    );
 }
 
 #[test]
@@ -247,7 +254,7 @@ fn consul_flag_is_rejected_with_equivalent() {
         ("operator raft list-peers", "'voters'"),
         ("members -detailed", "'members --format wide'"),
     ] {
-        assert_rejected(agent_command().args(consul_args.split(' ')), equivalent);
+        assert_usage_error(agent_command().args(consul_args.split(' ')), equivalent);
     }
 }
 
@@ -255,7 +262,7 @@ fn consul_flag_is_rejected_with_equivalent() {
 #[test]
 fn state_in_a_directory_literally_named_tilde_stays_in_use() {
     let dir = TestDir::new();
-    let current_plan = || plan(&mut check_command(&dir, "--state-dir=~/state"));
+    let current_plan = || accepted_plan(&mut check_command(&dir, "--state-dir=~/state"));
     assert!(current_plan().contains(&format!("state       {}/state\n", dir.0.display())));
 
     fs::create_dir_all(dir.0.join("~/state")).unwrap();
@@ -274,7 +281,7 @@ fn example_config_is_safe_to_append_to() {
         &format!("{example}encrypt-key-file = '{}'\n", dir.gossip_key_file()),
     );
 
-    let plan = plan(&mut check_command(&dir, "--config agent.toml"));
+    let plan = accepted_plan(&mut check_command(&dir, "--config agent.toml"));
 
     // The appended line has turned encryption on, and has not become a second tag.
     assert!(plan.contains("encryption  keys "), "{plan}");
@@ -292,22 +299,22 @@ fn check_fails_for_non_local_bind_address() {
     );
 }
 
-/// An empty configuration file may be deliberate, as may an unknown variable that resembles no safety-critical
-/// setting. `OTHER` is an unrelated variable.
+/// An empty configuration file may be deliberate, as may an unknown variable that resembles no safety-critical setting.
 #[test]
 fn check_only_warns_about_possibly_intended_settings() {
     let dir = TestDir::new();
 
-    for (words, variable, warning) in [
-        ("--config /dev/null", "OTHER", "the file is empty"),
+    let with_empty_file = run_to_completion(&mut check_command(&dir, "--config /dev/null"));
+    let with_unknown_variable =
+        run_to_completion(check_command(&dir, "").env("CHRONIK_AGENT_BIN", "x"));
+
+    for (output, warning) in [
+        (with_empty_file, "the file is empty"),
         (
-            "",
-            "CHRONIK_AGENT_BIN",
+            with_unknown_variable,
             "CHRONIK_AGENT_BIN (did you mean `CHRONIK_AGENT_BIND`?)",
         ),
     ] {
-        let output = run_to_completion(check_command(&dir, words).env(variable, "x"));
-
         assert_eq!(output.code, 0, "{warning}: {output:?}");
         assert!(
             output.stderr.starts_with("chronik-agent: warning: "),
@@ -326,7 +333,7 @@ fn check_commands_with_flag_variable_and_file(
     let variable = format!("CHRONIK_AGENT_{}", flag.replace('-', "_").to_uppercase());
     dir.file("agent.toml", &format!("{flag} = '{value}'\n"));
     let mut commands = [&format!("--{flag}={value}"), "", "--config agent.toml"]
-        .map(|words| check_command(dir, words));
+        .map(|args| check_command(dir, args));
     for command in &mut commands {
         command.arg("--skip-store").env_remove(&variable);
     }
@@ -334,49 +341,61 @@ fn check_commands_with_flag_variable_and_file(
     commands
 }
 
-/// In each row, every flag takes every value, on the command line, in a variable and in a file. The plan that `--check`
-/// prints must show the canonical form.
+/// Each spelling is given on the command line, in a variable and in a file. The plan that `--check` prints must show
+/// the canonical form. The test's directory is both the home and the working directory.
 #[test]
 #[cfg(all(feature = "dns", feature = "backup"))]
 fn addresses_and_paths_take_ordinary_spellings_from_every_source() {
     let dir = TestDir::new();
     let home = dir.0.display();
-    let loopback_spellings = "localhost:8601 LOCALHOST:8601 http://127.0.0.1:8601/ TCP://localhost:8601 \"127.0.0.1:8601\"";
-
-    for (flags, values, canonical) in [
-        (
-            "bind advertise join http metrics dns",
-            loopback_spellings,
-            "127.0.0.1:8601",
-        ),
-        ("bind metrics dns", ":8601 *:8601", "0.0.0.0:8601"),
-        ("http metrics dns", "8601", "127.0.0.1:8601"),
-        ("dns", "localhost 127.0.0.1", "127.0.0.1:8600"),
-        ("http", "~/api unix:~/api", &format!("unix:{home}/api")),
-        (
-            "server",
-            "etcd=localhost:1 etcd=:1 etcd=HTTP://127.0.0.1:1",
-            "at http://127.0.0.1:1",
-        ),
-        ("endpoint", "client=http://db:1/", "client=db:1"),
-        (
-            "backup",
-            "~/a/b $HOME/a/b ./a/b a/b",
-            &format!("{home}/a/b,"),
-        ),
-        ("backup", "S3://b/P \"s3://b/P\"", "s3://b/P,"),
-    ] {
-        for (flag, value) in flags
-            .split(' ')
-            .flat_map(|flag| values.split(' ').map(move |it| (flag, it)))
-        {
-            for mut command in check_commands_with_flag_variable_and_file(&dir, flag, value) {
+    let assert_read_as = |flag: &str, spellings: &[&str], canonical: &str| {
+        for spelling in spellings {
+            for mut command in check_commands_with_flag_variable_and_file(&dir, flag, spelling) {
                 // The plan is printed even if a port is in use.
                 let ended = run_to_completion(&mut command);
                 assert!(ended.stdout.contains(canonical), "{command:?}: {ended:?}");
             }
         }
+    };
+
+    let loopback = [
+        "localhost:8601",
+        "LOCALHOST:8601",
+        "http://127.0.0.1:8601/",
+        "TCP://localhost:8601",
+        "\"127.0.0.1:8601\"",
+    ];
+    for flag in ["bind", "advertise", "join", "http", "metrics", "dns"] {
+        assert_read_as(flag, &loopback, "127.0.0.1:8601");
     }
+    for flag in ["bind", "metrics", "dns"] {
+        assert_read_as(flag, &[":8601", "*:8601"], "0.0.0.0:8601");
+    }
+    for flag in ["http", "metrics", "dns"] {
+        assert_read_as(flag, &["8601"], "127.0.0.1:8601");
+    }
+
+    let with_default_dns_port = "127.0.0.1:8600";
+    assert_read_as("dns", &["localhost", "127.0.0.1"], with_default_dns_port);
+    assert_read_as(
+        "http",
+        &["~/api", "unix:~/api"],
+        &format!("unix:{home}/api"),
+    );
+    assert_read_as(
+        "server",
+        &["etcd=localhost:1", "etcd=:1", "etcd=HTTP://127.0.0.1:1"],
+        "at http://127.0.0.1:1",
+    );
+    assert_read_as("endpoint", &["client=http://db:1/"], "client=db:1");
+
+    // In the plan, a comma ends the store's address.
+    assert_read_as(
+        "backup",
+        &["~/a/b", "$HOME/a/b", "./a/b", "a/b"],
+        &format!("{home}/a/b,"),
+    );
+    assert_read_as("backup", &["S3://b/P", "\"s3://b/P\""], "s3://b/P,");
 }
 
 #[test]
@@ -384,16 +403,20 @@ fn addresses_and_paths_take_ordinary_spellings_from_every_source() {
 fn invalid_stores_and_listen_addresses_are_rejected() {
     let dir = TestDir::new();
 
-    for (words, cause) in [
+    for (args, cause) in [
         ("--backup s3:/b", "is not a store"),
         ("--backup none", "is not a store"),
         ("--backup $DIR/b", "is not expanded"),
+        // An empty host means every interface, where the API needs a token.
         ("--http :7947", "--http-token-file"),
-        ("--http https://localhost", "is neither"),
+        (
+            "--http https://localhost",
+            "is neither ADDR:PORT nor unix:PATH",
+        ),
         ("--bind :8601 --dns 8601", "use the same port"),
         ("--http 8601 --metrics :8601", "use the same port"),
     ] {
-        assert_rejected(&mut check_command(&dir, words), cause);
+        assert_usage_error(&mut check_command(&dir, args), cause);
     }
 }
 
@@ -410,12 +433,12 @@ fn backup_is_refused_for_a_server_without_snapshots() {
         "zookeeper",
         "api --endpoint peer=1",
     ] {
-        let words = format!("--server {server} --backup ./store");
-        assert_rejected(&mut check_command(&dir, &words), "cannot back up");
+        let args = format!("--server {server} --backup ./store");
+        assert_usage_error(&mut check_command(&dir, &args), "cannot back up");
 
-        let accepted = plan(&mut check_command(
+        let accepted = accepted_plan(&mut check_command(
             &dir,
-            &format!("{words} --backup-record-only"),
+            &format!("{args} --backup-record-only"),
         ));
         assert!(
             accepted.contains("no backups are taken"),
@@ -425,7 +448,7 @@ fn backup_is_refused_for_a_server_without_snapshots() {
     }
 
     // etcd has snapshots, so it may not settle for `--backup-record-only`.
-    assert_rejected(
+    assert_usage_error(
         &mut check_command(&dir, "--server etcd --backup ./store --backup-record-only"),
         "this one can",
     );
@@ -435,7 +458,7 @@ fn backup_is_refused_for_a_server_without_snapshots() {
     start
         .current_dir(&dir.0)
         .args(["--server=chronik", "--backup=./store", "--state-dir=state"]);
-    assert_rejected(
+    assert_usage_error(
         start.args(["--bind=127.0.0.1:0", "--http=127.0.0.1:0"]),
         "cannot back up",
     );
@@ -467,14 +490,18 @@ fn provider_spec_needs_no_quotes() {
     let dir = TestDir::new();
 
     for flag in ["--retry-join ", "-retry-join="] {
-        let words = format!("{flag}provider=static addrs=127.0.0.2 --tag a=b");
-        let printed = plan(&mut check_command(&dir, &words));
+        // The specification ends at the next flag, here `--tag`. The seeds are the plan's last line.
+        let args = format!("{flag}provider=static addrs=127.0.0.2 --tag a=b");
+        let printed = accepted_plan(&mut check_command(&dir, &args));
         assert!(
             printed.ends_with("provider=static addrs=127.0.0.2\n"),
-            "{words}: {printed}"
+            "{args}: {printed}"
         );
     }
+}
 
+#[test]
+fn discover_takes_a_provider_spec_in_several_arguments() {
     let found = run([
         "discover",
         "provider=static",
@@ -485,8 +512,11 @@ fn provider_spec_needs_no_quotes() {
         found.stdout,
         run(["discover", "127.0.0.2,127.0.0.3"]).stdout
     );
+}
 
-    // A `key=value` that follows no provider is refused, and not echoed because it may be a secret.
+/// The stray `key=value` may be a secret.
+#[test]
+fn key_value_argument_without_a_provider_is_refused_and_not_echoed() {
     let stray = run(["--check", "--retry-join", "host-1", "api_token=hush"]);
     assert_eq!(stray.code, EXIT_USAGE);
     assert!(stray.stderr.contains("quote a value"));

@@ -163,9 +163,9 @@ fn hundred_thousand_malicious_datagrams_have_no_effect() {
 
     let begin = now();
     for n in 0..DATAGRAMS {
-        socket
-            .send_to(&datagram(&mut rng, &captured), targets[n as usize % 3])
-            .unwrap();
+        let malicious = datagram(&mut rng, &captured);
+        let target = targets[n as usize % targets.len()];
+        socket.send_to(&malicious, target).unwrap();
         // The kernel drops datagrams that arrive faster than the agents read them, so an occasional request paces the
         // sender.
         if n % 300 == 0 {
@@ -178,15 +178,17 @@ fn hundred_thousand_malicious_datagrams_have_no_effect() {
         all_list_members([&a, &b, &c], &ALL_ALIVE)
     });
 
-    // `a` was sent a third of the datagrams, and must have refused more than half of those.
-    // The counters are published once a second.
-    let refused = poll_until(limits::timeout(Duration::from_secs(5)), || {
+    // The kernel may drop some datagrams, but `a` must have received and refused most of its share.
+    let sent_to_a = u64::from(DATAGRAMS) / 3;
+    let (refused, _) = poll_until(limits::timeout(Duration::from_secs(5)), || {
         let refused = refused_packet_count(&a) - refused_before;
-        (refused > u64::from(DATAGRAMS) / 6)
-            .then_some(refused)
-            .ok_or_else(|| format!("{refused} refused"))
+        if refused > sent_to_a / 2 {
+            Ok(refused)
+        } else {
+            Err(format!("{refused} refused"))
+        }
     });
-    println!("refused by the first: {refused:?} of {}", DATAGRAMS / 3);
+    println!("refused by the first: {refused} of {sent_to_a}");
 
     for agent in [&a, &b, &c] {
         println!("peak of resident memory: {} MB", rss_mb(agent));
@@ -200,16 +202,16 @@ fn api_responds_during_datagram_flood() {
     let [flooded, b, c] = start_trio(&[]);
     let to = gossip_addr(&flooded);
     let stop = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
-    // The most expensive kind of garbage: it is read completely before it is rejected.
-    let rubbish = wire::seal(&"chronik".parse().unwrap(), wire::Kind::Swim, &[0xC7; 1100]);
+    // Garbage in a valid envelope for this cluster is the most expensive kind: it is read completely before it is rejected.
+    let garbage = wire::seal(&"chronik".parse().unwrap(), wire::Kind::Swim, &[0xC7; 1100]);
     let flood = |_| {
         let stop = stop.clone();
-        let rubbish = rubbish.clone();
+        let garbage = garbage.clone();
         std::thread::spawn(move || {
             let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
             while !stop.load(std::sync::atomic::Ordering::Relaxed) {
                 // An error means that the kernel dropped it; the next follows at once.
-                socket.send_to(&rubbish, to).ok();
+                socket.send_to(&garbage, to).ok();
             }
         })
     };
@@ -220,14 +222,14 @@ fn api_responds_during_datagram_flood() {
             .as_u64()
             .unwrap()
     };
-    let flood_has_begun = || {
-        Some(datagrams_received())
-            .filter(|count| *count > 10_000)
-            .ok_or_else(|| "no flood".to_owned())
+    let flood_has_begun = || match datagrams_received() {
+        count if count > 10_000 => Ok(count),
+        count => Err(format!("only {count} datagrams have arrived")),
     };
     let (before, _) = poll_until(limits::timeout(Duration::from_secs(10)), flood_has_begun);
 
-    // A join needs the flooded event loop. Nothing listens at the address, so the answer should be immediate.
+    // Unlike a read, a join passes through the flooded event loop. Nothing listens at port 1, so it fails at once, and
+    // the API reports that with status 200.
     for attempt in 0..5 {
         let begin = now();
         let response = flooded.post("/v1/join", "{\"addrs\":[\"127.0.0.1:1\"]}");
@@ -242,10 +244,9 @@ fn api_responds_during_datagram_flood() {
 
     // The flood must still have been arriving during the joins.
     // The counters are published once a second.
-    let flood_continues = || {
-        Some(datagrams_received())
-            .filter(|count| *count > before)
-            .ok_or_else(|| "no flood".to_owned())
+    let flood_continues = || match datagrams_received() {
+        count if count > before => Ok(count),
+        count => Err(format!("only {count} datagrams have arrived")),
     };
     let (after, _) = poll_until(limits::timeout(Duration::from_secs(5)), flood_continues);
 
@@ -284,13 +285,11 @@ fn is_closed(stream: &mut TcpStream) -> bool {
 }
 
 #[test]
-fn untrusted_connections_are_closed_cheaply() {
-    const GREEDY_CONNECTIONS: usize = 300;
-    const ACCEPTED_PER_SOURCE: usize = 24;
+fn invalid_frame_closes_the_connection_and_is_counted() {
     let seed = 20_261_123;
     println!("seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed);
-    let [a, mut b, c] = start_trio(&["--log-level", "info,chronik_agent=debug"]);
+    let [a, _b, _c] = start_trio(&["--log-level", "info,chronik_agent=debug"]);
     let to = gossip_addr(&a);
     let refused_before = refused_packet_count(&a);
 
@@ -299,13 +298,15 @@ fn untrusted_connections_are_closed_cheaply() {
     rng.fill_bytes(&mut random);
     let mut framed_garbage = 100_u32.to_be_bytes().to_vec();
     framed_garbage.extend(&random[..100]);
+    let nine_mib_length = (9_u32 << 20).to_be_bytes();
+    let zero_length = 0_u32.to_be_bytes();
     let payloads: [&[u8]; 6] = [
         b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
         &u32::MAX.to_be_bytes(),
-        &(9_u32 << 20).to_be_bytes(),
+        &nine_mib_length,
         &random,
         &framed_garbage,
-        &[0, 0, 0, 0],
+        &zero_length,
     ];
 
     for payload in payloads {
@@ -330,19 +331,32 @@ fn untrusted_connections_are_closed_cheaply() {
     };
     poll_until(limits::timeout(Duration::from_secs(3)), counted);
 
-    // Slow connections announce a maximum-size frame, send a few bytes and stay open. Without a per-source limit, one
-    // host would use up all connection slots.
+    check_peak_memory(&a);
+}
+
+/// Slow connections announce a frame of the maximum size, send two bytes and stay open. Without a limit for each source,
+/// one host would use up all connection slots until `EXCHANGE_TIMEOUT` closes them.
+#[test]
+fn slow_connections_are_limited_per_source_and_time_out() {
+    const GREEDY_CONNECTIONS: usize = 300;
+    const OTHER_HOST_CONNECTIONS: usize = 64;
+    const ACCEPTED_PER_SOURCE: usize = 24;
+    const MAX_FRAME_BYTES: u32 = 8 << 20;
+
+    let [a, mut b, c] = start_trio(&["--log-level", "info,chronik_agent=debug"]);
+    let to = gossip_addr(&a);
     let open_slow = |host, count: usize| -> Vec<_> {
         (0..count)
             .map(|_| {
                 let mut stream = connect_from(host, to);
-                stream.write_all(&(8_u32 << 20).to_be_bytes()).unwrap();
+                stream.write_all(&MAX_FRAME_BYTES.to_be_bytes()).unwrap();
                 // A connection over the limit may already be closed.
                 stream.write_all(&[0xC7, 1]).ok();
                 stream
             })
             .collect()
     };
+
     let greedy_host = loopback();
     let other_host = loopback();
     let mut greedy = open_slow(greedy_host, GREEDY_CONNECTIONS);
@@ -363,7 +377,7 @@ fn untrusted_connections_are_closed_cheaply() {
     let opened = now();
     let slow: Vec<_> = greedy
         .into_iter()
-        .chain(open_slow(other_host, 64))
+        .chain(open_slow(other_host, OTHER_HOST_CONNECTIONS))
         .collect();
 
     // Meanwhile the cluster still detects a crash, and a rejoin, which needs a TCP connection.
@@ -401,18 +415,25 @@ fn untrusted_connections_are_closed_cheaply() {
 
 #[test]
 fn maximum_size_frames_do_not_exhaust_memory() {
+    const MAX_CONNECTIONS_PER_HOST: u64 = 24;
+    const SENT_MIB: u64 = 7;
+    // An agent that buffered everything would exceed the memory limit.
+    const { assert!(MAX_CONNECTIONS_PER_HOST * SENT_MIB > MAX_RSS_MB) };
+
     let [target, b, c] = start_trio(&[]);
     let to = gossip_addr(&target);
 
-    // As many connections as one host may open each announce an 8 MiB frame, send 7 MiB and stay open.
-    let senders: Vec<_> = (0..24)
+    // Each connection announces a frame of the maximum size, 8 MiB, sends most of it and stays open.
+    let senders: Vec<_> = (0..MAX_CONNECTIONS_PER_HOST)
         .map(|_| {
             std::thread::spawn(move || {
                 let mut stream = TcpStream::connect(to).unwrap();
                 stream.write_all(&(8_u32 << 20).to_be_bytes()).unwrap();
                 let mebibyte = vec![0xC7; 1 << 20];
-                // The last byte is never sent; the agent may close before.
-                (0..7).try_for_each(|_| stream.write_all(&mebibyte)).ok();
+                // The agent may close the connection first.
+                (0..SENT_MIB)
+                    .try_for_each(|_| stream.write_all(&mebibyte))
+                    .ok();
                 stream
             })
         })
@@ -422,12 +443,14 @@ fn maximum_size_frames_do_not_exhaust_memory() {
         .map(|sender| sender.join().unwrap())
         .collect();
 
+    let peak_mb = rss_mb(&target);
     println!(
-        "peak of resident memory with {} long frames: {} MB",
-        streams.len(),
-        rss_mb(&target)
+        "peak of resident memory with {} long frames: {peak_mb} MB",
+        streams.len()
     );
-    // The peak must stay below `MAX_RSS_MB`, although the senders offered 168 MiB.
-    check_peak_memory(&target);
+    limits::check(
+        peak_mb < MAX_RSS_MB,
+        &format!("{peak_mb} MB of resident memory"),
+    );
     assert_none_declared_failed(&[&target, &b, &c]);
 }

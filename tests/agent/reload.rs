@@ -131,29 +131,24 @@ fn sighup_applies_reloadable_settings_and_lists_those_needing_restart() {
             .unwrap()
             .iter()
             .find(|member| member["name"] == "box");
-        let is_new = |seen: &&Value| {
+        let is_updated = seen.is_some_and(|seen| {
             seen["tags"] == json!({"zone": "b"}) && seen["endpoints"]["raft"] == "127.0.0.1:5001"
-        };
-        seen.filter(is_new)
-            .map(|_| ())
-            .ok_or_else(|| members.to_string())
+        });
+        if is_updated {
+            Ok(())
+        } else {
+            Err(members.to_string())
+        }
     });
 
     assert_eq!(setting(&agent, "profile")["after_restart"], json!(["wan"]));
     assert_eq!(setting(&agent, "profile")["values"], json!(["lan"]));
 
-    // Each setting names its origin. The test's launcher sets `--bind` and the log level's variable.
-    let tag_origin = setting(&agent, "tag")["origin"]
-        .as_str()
-        .unwrap()
-        .to_owned();
-    assert!(tag_origin.ends_with("/agent.toml"), "{tag_origin}");
-    assert_eq!(setting(&agent, "bind")["origin"], "the command line");
-    assert_eq!(
-        setting(&agent, "log-level")["origin"],
-        "CHRONIK_AGENT_LOG_LEVEL"
+    let tag = setting(&agent, "tag");
+    assert!(
+        tag["origin"].as_str().unwrap().ends_with("/agent.toml"),
+        "{tag}"
     );
-    assert_eq!(setting(&agent, "role")["origin"], "default");
 
     // The new `join` setting has become the only provider.
     assert_eq!(
@@ -163,6 +158,28 @@ fn sighup_applies_reloadable_settings_and_lists_those_needing_restart() {
             .len(),
         1
     );
+}
+
+#[test]
+fn settings_name_their_origin_after_a_reload() {
+    let dir = TestDir::new();
+    let config = dir.file("agent.toml", "[tag]\nzone = 'a'\n");
+    let agent = AgentProcess::launch_wrapped(
+        &["env", "CHRONIK_AGENT_LOG_LEVEL=info"],
+        dir,
+        &["--bind", "127.0.0.1:0", "--config", &config],
+    );
+
+    agent.dir.file("agent.toml", "[tag]\nzone = 'b'\n");
+    assert_eq!(run(["config", "reload", &agent.http_flag()]).code, 0);
+
+    assert_eq!(setting(&agent, "tag")["origin"], config);
+    assert_eq!(setting(&agent, "bind")["origin"], "the command line");
+    assert_eq!(
+        setting(&agent, "log-level")["origin"],
+        "CHRONIK_AGENT_LOG_LEVEL"
+    );
+    assert_eq!(setting(&agent, "role")["origin"], "default");
 }
 
 /// Each invalid file also holds a valid change of `zone`, which must not be applied either.
@@ -260,7 +277,7 @@ fn secret_that_is_no_regular_file_would_fail_the_next_start() {
 }
 
 #[test]
-fn runtime_tags_and_log_level_override_config_file() {
+fn runtime_tags_override_config_file() {
     let (agent, dir) = start_with_config("profile = 'lan'\n[tag]\nzone = 'a'\nrack = '7'\n");
     // The file is edited but not reloaded. The commands below must not pick up its `wan` or `zone = 'c'`.
     dir.file(
@@ -282,8 +299,17 @@ fn runtime_tags_and_log_level_override_config_file() {
         setting(&agent, "tag")["origin"],
         "said to the running agent"
     );
+}
 
+#[test]
+fn log_level_can_be_changed_at_runtime_and_restored() {
+    let (agent, _dir) = start_with_config("");
+    assert_eq!(
+        setting(&agent, "log-level")["origin"],
+        "CHRONIK_AGENT_LOG_LEVEL"
+    );
     let set_level = |level: &str| run(["config", "set", "--log-level", level, &agent.http_flag()]);
+
     assert_eq!(set_level("info,chronik_agent::http=trace").code, 0);
     await_log_line(
         &agent,

@@ -54,11 +54,12 @@ pub(crate) fn assert_fails(ended: &CliOutput, cause: &str) {
 fn agent_and_exec_run_on_variables_alone_and_show_none() {
     let dir = TestDir::new();
     let key = run(["keygen"]).stdout;
-    let variables = [
-        ("KEY", key.trim()),
-        ("CHRONIK_AGENT_TOKEN", TOKEN),
-        ("ADMIN", ADMIN_KEY),
-    ];
+    let gossip_key = ("KEY", key.trim());
+    let api_token = ("CHRONIK_AGENT_TOKEN", TOKEN);
+    let admin_key = ("ADMIN", ADMIN_KEY);
+    let variables = [gossip_key, api_token, admin_key];
+
+    // The three references come from a variable, the configuration file and a flag.
     let assignments = variables.map(|(name, value)| format!("{name}={value}"));
     let wrapper = [
         &["env", "CHRONIK_AGENT_ENCRYPT_KEY_FILE='env:KEY'"][..],
@@ -95,10 +96,11 @@ fn agent_and_exec_run_on_variables_alone_and_show_none() {
     );
 
     // `exec` needs the token and the admin key in its own environment, and passes the admin key to the server.
-    agent
-        .dir
-        .file("server", "echo \"$CHRONIK_ADMIN_API_KEY $ADMIN\" \"$@\"");
-    let without_admin_key = &variables[..2];
+    agent.dir.file(
+        "server",
+        "echo \"passed=$CHRONIK_ADMIN_API_KEY inherited=$ADMIN\" \"$@\"",
+    );
+    let without_admin_key = &[gossip_key, api_token];
     let exec = format!("exec {client_flags} --timeout 30s --attest data -- sh server");
     assert_fails(
         &run_in(&agent.dir, &exec, &[]),
@@ -108,11 +110,12 @@ fn agent_and_exec_run_on_variables_alone_and_show_none() {
         &run_in(&agent.dir, &exec, without_admin_key),
         "env:ADMIN: the environment variable is not set",
     );
-    // The stand-in server prints the key as `exec` passes it, then the inherited `ADMIN`, then its arguments.
+
+    // For a Chronik server, `exec` also appends the path of the configuration that it has rendered.
     let started = run_in(&agent.dir, &exec, &variables);
     assert_eq!(
         started.stdout,
-        format!("{ADMIN_KEY} {ADMIN_KEY} --config data/cluster.toml\n"),
+        format!("passed={ADMIN_KEY} inherited={ADMIN_KEY} --config data/cluster.toml\n"),
         "{started:?}"
     );
 
@@ -253,66 +256,116 @@ fn existing_file_named_like_a_variable_stays_a_file() {
     );
 }
 
-/// `ALL` holds the bundle that `secrets create` writes, which includes a certificate authority and a backup key.
 #[cfg(all(feature = "tls", feature = "backup"))]
 #[test]
-fn certificates_and_backup_keys_come_from_variables() {
+fn server_certificates_come_from_variables() {
     let dir = TestDir::new();
-    let read = |name| fs::read_to_string(dir.0.join(name)).unwrap();
-    assert_eq!(run_in(&dir, "secrets create all", &[]).code, 0);
-    let all = read("all");
-    assert_eq!(
-        run_in(&dir, "tls issue app --ca-file env:ALL", &[("ALL", &all)]).code,
-        0
-    );
-    let [ca, cert, key] = ["ca.crt", "app.crt", "app.key"].map(read);
-    let variables = [("ALL", &*all), ("CA", &ca), ("CERT", &cert), ("KEY", &key)];
-
-    // `--check` reads the variables, and notices a key that does not match its certificate.
-    let flags_up_to_key = "--server etcd=https://127.0.0.1:1 --server-ca-file env:CA --server-cert-file env:CERT --server-key-file";
-    for words in [
-        &format!("{flags_up_to_key} env:KEY"),
-        "--server etcd --tls-ca-file env:ALL --backup-key-file env:ALL",
-    ] {
-        let ended = check(&dir, words, &variables);
-        assert_eq!(ended.code, 0, "{words}: {ended:?}");
-    }
-    assert_fails(
-        &check(&dir, &format!("{flags_up_to_key} env:ALL"), &variables),
-        "env:ALL: it is not a valid key for env:CERT",
-    );
-
-    // Commands can read a variable, but cannot write to one.
-    assert_eq!(
-        run_in(&dir, "secrets create second --ca-file env:ALL", &variables).code,
-        0
-    );
-    for words in [
-        "tls init --ca-file",
-        "tls rotate --ca-file",
-        "tls retire --ca-file",
-        "secrets create",
-    ] {
-        let ended = run_in(&dir, &format!("{words} env:ALL"), &variables);
-        assert_fails(&ended, "cannot write to the environment variable ALL");
-    }
-
-    // `setup` refuses a variable that its systemd units would have to read later.
-    let setup = run_in(
+    let bundle = create_bundle_with_ca_and_backup_key(&dir);
+    let issued = run_in(
         &dir,
-        "setup --dry-run --secrets env:ALL --server-secret-file env:CA",
+        "tls issue app --ca-file env:BUNDLE",
+        &[("BUNDLE", &bundle)],
+    );
+    assert_eq!(issued.code, 0, "{issued:?}");
+
+    let issued_files = ["ca.crt", "app.crt", "app.key"];
+    let [ca, cert, key] = issued_files.map(|name| fs::read_to_string(dir.0.join(name)).unwrap());
+    let variables = [
+        ("BUNDLE", &*bundle),
+        ("CA", &ca),
+        ("CERT", &cert),
+        ("KEY", &key),
+    ];
+    let flags =
+        "--server etcd=https://127.0.0.1:1 --server-ca-file env:CA --server-cert-file env:CERT";
+
+    let with_own_key = check(
+        &dir,
+        &format!("{flags} --server-key-file env:KEY"),
         &variables,
     );
+    let with_key_of_ca = check(
+        &dir,
+        &format!("{flags} --server-key-file env:BUNDLE"),
+        &variables,
+    );
+
+    assert_eq!(with_own_key.code, 0, "{with_own_key:?}");
+    assert_fails(
+        &with_key_of_ca,
+        "env:BUNDLE: it is not a valid key for env:CERT",
+    );
+}
+
+#[cfg(all(feature = "tls", feature = "backup"))]
+#[test]
+fn certificate_authority_and_backup_key_come_from_a_variable() {
+    let dir = TestDir::new();
+    let bundle = create_bundle_with_ca_and_backup_key(&dir);
+
+    let checked = check(
+        &dir,
+        "--server etcd --tls-ca-file env:BUNDLE --backup-key-file env:BUNDLE",
+        &[("BUNDLE", &bundle)],
+    );
+    assert_eq!(checked.code, 0, "{checked:?}");
+
+    // A running agent shows the variable's name in place of a path.
+    let flags = ["--bind", "127.0.0.1:0", "--backup-key-file", "env:BUNDLE"];
+    let agent = AgentProcess::launch_wrapped(&["env", &format!("BUNDLE={bundle}")], dir, &flags);
+    assert_eq!(
+        agent.get("/v1/info").json()["config"]["backup_key_file"],
+        "env:BUNDLE"
+    );
+}
+
+#[cfg(all(feature = "tls", feature = "backup"))]
+#[test]
+fn commands_read_a_variable_but_cannot_write_to_one() {
+    let dir = TestDir::new();
+    let bundle = create_bundle_with_ca_and_backup_key(&dir);
+    let variables = [("BUNDLE", bundle.as_str())];
+
+    let read = run_in(
+        &dir,
+        "secrets create second --ca-file env:BUNDLE",
+        &variables,
+    );
+    assert_eq!(read.code, 0, "{read:?}");
+
+    for writing_command in [
+        "tls init --ca-file env:BUNDLE",
+        "tls rotate --ca-file env:BUNDLE",
+        "tls retire --ca-file env:BUNDLE",
+        "secrets create env:BUNDLE",
+    ] {
+        let refused = run_in(&dir, writing_command, &variables);
+        assert_fails(&refused, "cannot write to the environment variable BUNDLE");
+    }
+}
+
+/// `setup` reads `--secrets` itself, but passes `--server-secret-file` on to the systemd units that it writes.
+#[cfg(all(feature = "tls", feature = "backup"))]
+#[test]
+fn setup_refuses_a_variable_that_its_units_would_have_to_read() {
+    let dir = TestDir::new();
+    let bundle = create_bundle_with_ca_and_backup_key(&dir);
+
+    let setup = run_in(
+        &dir,
+        "setup --dry-run --secrets env:BUNDLE --server-secret-file env:LOGIN",
+        &[("BUNDLE", &bundle), ("LOGIN", "root:password")],
+    );
+
     assert_fails(
         &setup,
         "--server-secret-file: the units do not get setup's environment",
     );
+}
 
-    // A running agent shows the variable's name in place of a path.
-    let flags = ["--bind", "127.0.0.1:0", "--backup-key-file", "env:ALL"];
-    let agent = AgentProcess::launch_wrapped(&["env", &format!("ALL={all}")], dir, &flags);
-    assert_eq!(
-        agent.get("/v1/info").json()["config"]["backup_key_file"],
-        "env:ALL"
-    );
+/// Runs `secrets create`, and returns the text of the file that it writes.
+#[cfg(all(feature = "tls", feature = "backup"))]
+fn create_bundle_with_ca_and_backup_key(dir: &TestDir) -> String {
+    assert_eq!(run_in(dir, "secrets create bundle", &[]).code, 0);
+    fs::read_to_string(dir.0.join("bundle")).unwrap()
 }

@@ -39,20 +39,23 @@ pub(crate) fn adopt(agent: &AgentProcess, index: u32, members: &[String]) {
     );
 }
 
+/// An agent follows a stub of etcd, which then sends invalid responses, hangs and recovers.
 #[test]
 fn invalid_server_responses_change_nothing_and_suggest_fix() {
-    const ADOPTED_INDEX: u32 = 1;
-    const SERVER_INDEX: u32 = 7;
-    const RECOVERED_INDEX: u32 = 9;
-    // The indexes above are versions of the member list. The stub is member 1 of etcd cluster 42 (hex 2a).
+    const ADOPTED_CONFIG_INDEX: u32 = 1;
+    const SERVER_CONFIG_INDEX: u32 = 7;
+    const RECOVERED_CONFIG_INDEX: u32 = 9;
+
     let place = &agent_slots(1)[0];
     let stub = EtcdStub::start();
     let peer_addr = peer(place);
-    stub.set_members(SERVER_INDEX, &[&peer_addr]);
+    stub.set_members(SERVER_CONFIG_INDEX, &[&peer_addr]);
     let agent = place.start(&["--server", &stub.flag()]);
-    let wait_for_trouble = |wanted: &str| {
+    let wait_for_trouble = |expected_error: &str| {
         wait_until(&agent, "/v1/self", |answer| {
-            answer["driver"]["troubles"].to_string().contains(wanted)
+            answer["driver"]["troubles"]
+                .to_string()
+                .contains(expected_error)
         })
     };
 
@@ -67,23 +70,29 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
     );
 
     // Once it is adopted, the agent follows the server's member list.
-    adopt(&agent, ADOPTED_INDEX, std::slice::from_ref(&peer_addr));
+    adopt(
+        &agent,
+        ADOPTED_CONFIG_INDEX,
+        std::slice::from_ref(&peer_addr),
+    );
     let before = wait_until(&agent, PEEK_DECISION_PATH, |answer| {
-        answer["config_index"] == SERVER_INDEX
+        answer["config_index"] == SERVER_CONFIG_INDEX
     });
     assert_eq!(before["decision"], "resume");
     assert_eq!(before["established"], true);
     let up = wait_until(&agent, "/v1/members", |answer| {
         answer["members"][0]["server"] == "up"
     });
+    // Without `--endpoint`, the agent advertises etcd's default ports.
+    let client_addr = peer_addr.replace("2380", "2379");
     assert_eq!(
         up["members"][0]["endpoints"],
-        json!({"client": peer_addr.replace("2380", "2379"), "peer": peer_addr})
+        json!({"client": client_addr, "peer": peer_addr})
     );
 
     // Each invalid response is reported with its cause.
     let huge = "x".repeat(300_000);
-    for (response, wanted) in [
+    for (response, expected_error) in [
         (
             "HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\n\r\n",
             "answered with status 500: look at",
@@ -96,6 +105,7 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
         (&ok(&huge), "answered with more than 262144 bytes"),
         ("what", "invalid HTTP version"),
         ("", "connection closed before message completed"),
+        // The stub's member list is that of cluster 42 (hex 2a), but this status is from cluster 43 (hex 2b).
         (
             &ok(
                 r#"{"header":{"cluster_id":"43","member_id":"1"},"version":"3.4.99","leader":"1"}"#,
@@ -104,15 +114,15 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
         ),
     ] {
         stub.set_status_response(response);
-        let report = wait_for_trouble(wanted);
+        let report = wait_for_trouble(expected_error);
         assert!(
             report["driver"]["troubles"][0]
                 .as_str()
                 .unwrap()
                 .starts_with(&format!("etcd at {}", stub.url)),
-            "{wanted}: {report}"
+            "{expected_error}: {report}"
         );
-        assert_eq!(report["driver"]["answers"], false, "{wanted}");
+        assert_eq!(report["driver"]["answers"], false, "{expected_error}");
     }
 
     // A timeout that follows errors leaves the server's state at `down`. The member list shows it as `silent`.
@@ -151,7 +161,7 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
     );
 
     // The server recovers.
-    stub.set_members(RECOVERED_INDEX, &[&peer_addr]);
+    stub.set_members(RECOVERED_CONFIG_INDEX, &[&peer_addr]);
     wait_until(&agent, "/v1/self", |answer| {
         answer["driver"]["troubles"] == json!([])
     });
@@ -202,8 +212,7 @@ fn existing_cluster_is_adopted_under_servers_cluster_id() {
     let peers = [peer(&places[0]), peer(&places[1])];
     let config_index = 7;
     stub.set_members(config_index, &[&peers[0], &peers[1]]);
-    let servers = [stub.flag(), "etcd=http://127.0.0.1:1".to_owned()];
-    let start = |(place, server): (&AgentSlot, &String)| {
+    let start = |place: &AgentSlot, server: &str| {
         place.start(&[
             "--join",
             &seed_list,
@@ -213,34 +222,36 @@ fn existing_cluster_is_adopted_under_servers_cluster_id() {
             server,
         ])
     };
-    let agents: Vec<AgentProcess> = places.iter().zip(&servers).map(start).collect();
+    let connected = start(&places[0], &stub.flag());
+    let disconnected = start(&places[1], "etcd=http://127.0.0.1:1");
 
     // The server's data blocks a new bootstrap.
     let is_blocked_by_data =
         |answer: &Value| answer["reasons"].to_string().contains("server_holds_data");
-    wait_until(&agents[0], PEEK_DECISION_PATH, is_blocked_by_data);
-    wait_until(&agents[0], "/v1/members", |answer| {
+    wait_until(&connected, PEEK_DECISION_PATH, is_blocked_by_data);
+    wait_until(&connected, "/v1/members", |answer| {
         answer["members"]
             .as_array()
             .is_some_and(|members| members.len() == 2)
     });
 
     assert_eq!(
-        run(["bootstrap", "adopt", &agents[0].http_flag(), "--yes"]).code,
+        run(["bootstrap", "adopt", &connected.http_flag(), "--yes"]).code,
         0
     );
 
-    // The driver keeps reporting: the member list has its own index.
-    let answer = wait_until(&agents[1], PEEK_DECISION_PATH, |answer| {
+    // The other agent receives etcd's member list, with etcd's index.
+    let answer = wait_until(&disconnected, PEEK_DECISION_PATH, |answer| {
         answer["config_index"] == config_index
     });
-    // The expected id is derived from the stub's own etcd cluster id.
-    assert_eq!(answer["cluster_id"], json!(adopted_cluster_id()));
+    let cluster_name = "chronik".parse().unwrap();
+    let derived_from_etcd = ClusterId::adopted_group(&cluster_name, "etcd", ETCD_CLUSTER_ID);
+    assert_eq!(answer["cluster_id"], derived_from_etcd.to_string());
     assert_eq!(answer["voters"].as_array().map(Vec::len), Some(2));
 }
 
 /// Starts an agent whose `members` hook runs `script`. Also returns the server's peer address.
-fn start_with_hook(script: &str) -> (AgentProcess, String) {
+fn start_alone_with_members_hook(script: &str) -> (AgentProcess, String) {
     let place = &agent_slots(1)[0];
     let own = peer(place);
     let hooks = place.dir.0.join("hooks");
@@ -269,21 +280,22 @@ fn write_hook(hooks: &Path, name: &str, script: &str) {
 /// that has not started. Once it lists the server as the only member and the leader, its agent (node-1) shows the same.
 #[test]
 fn hooks_can_report_any_server() {
-    let list = r#"{"member": "m1", "leader": "m1", "index": 9, "members": [{"member": "m1", "address": "OWN"}]}"#;
-    let (agent, peer_addr) = start_with_hook("exit 1");
+    let (agent, peer_addr) = start_alone_with_members_hook("exit 1");
     wait_until(&agent, PEEK_DECISION_PATH, |answer| {
         answer["decision"] == "bootstrap"
     });
 
+    let members = json!([{"member": "m1", "address": peer_addr}]);
+    let list = json!({"member": "m1", "leader": "m1", "index": 9, "members": members});
     // The hook answers only if its input contains the agent's advertised endpoint.
-    let script = format!("grep -q '\"raft\":\"OWN\"' && echo '{list}'").replace("OWN", &peer_addr);
+    let script = format!(r#"grep -q '"raft":"{peer_addr}"' && echo '{list}'"#);
     write_hook(&agent.dir.0.join("hooks"), "members", &script);
 
     let answer = wait_until(&agent, PEEK_DECISION_PATH, |answer| {
         answer["established"] == true
     });
     assert_eq!(answer["decision"], "resume");
-    assert_eq!(answer["config_index"], 9);
+    assert_eq!(answer["config_index"], list["index"]);
     assert_eq!(answer["voters"][0]["endpoints"], json!({"raft": peer_addr}));
 
     // The driver's status is published after its report.
@@ -296,7 +308,7 @@ fn hooks_can_report_any_server() {
 /// The `members` hook fails at first. Its first member list then makes the agent write `membership.json`.
 #[test]
 fn history_that_cannot_be_saved_is_reported() {
-    let (agent, peer_addr) = start_with_hook("exit 1");
+    let (agent, peer_addr) = start_alone_with_members_hook("exit 1");
     wait_until(&agent, PEEK_DECISION_PATH, |answer| {
         answer["decision"] == "bootstrap"
     });
@@ -407,7 +419,7 @@ fn follower_with_stale_member_list_is_reported() {
 const ORDINAL_HOOKS: [(&str, &str); 3] = [
     (
         "members",
-        r#"grep -q '"raft":"OWN"' && test -e $(dirname $0)/list || exit 1
+        r#"grep -q '"raft":"FOUNDER_ADDR"' && test -e $(dirname $0)/list || exit 1
 echo "{\"member\": \"1\", \"leader\": \"1\", \"members\": [$(paste -sd, $(dirname $0)/list)]}""#,
     ),
     (
@@ -422,19 +434,21 @@ echo "{\"member\": \"1\", \"leader\": \"1\", \"members\": [$(paste -sd, $(dirnam
 fn joining_server_gets_ordinal_on_admission() {
     const EXIT_TIMED_OUT: i32 = 3;
     let places = agent_slots(2);
-    let hooks = places[0].dir.0.join("hooks");
+    let founder_slot = &places[0];
+    let newcomer_slot = &places[1];
+    let hooks = founder_slot.dir.0.join("hooks");
     fs::create_dir(&hooks).unwrap();
-    let founder_addr = peer(&places[0]);
+    let founder_addr = peer(founder_slot);
     let founder_entry =
         format!("{{\"member\": \"1\", \"address\": \"{founder_addr}\", \"number\": 1}}\n");
     for (name, script) in ORDINAL_HOOKS {
-        write_hook(&hooks, name, &script.replace("OWN", &founder_addr));
+        write_hook(&hooks, name, &script.replace("FOUNDER_ADDR", &founder_addr));
     }
 
     // The founder bootstraps alone, as number 1.
     let server = format!("hooks={}", hooks.display());
     let flags = ["--endpoint", "raft=:2380", "--server", &server];
-    let founder = places[0].start(&[&flags[..], &["--bootstrap-expect", "1"]].concat());
+    let founder = founder_slot.start(&[&flags[..], &["--bootstrap-expect", "1"]].concat());
     wait_until(&founder, PEEK_DECISION_PATH, |answer| {
         answer["decision"] == "bootstrap"
     });
@@ -444,9 +458,9 @@ fn joining_server_gets_ordinal_on_admission() {
     });
 
     // The newcomer's server waits for admission, and then prints its ordinal.
-    let newcomer =
-        places[1].start(&[&flags[..], &["--join-only", "--join", &places[0].gossip]].concat());
-    let data = places[1].dir.0.join("data").display().to_string();
+    let newcomer = newcomer_slot
+        .start(&[&flags[..], &["--join-only", "--join", &founder_slot.gossip]].concat());
+    let data = newcomer_slot.dir.0.join("data").display().to_string();
     let http_flag = newcomer.http_flag();
     let server = thread::spawn(move || {
         run([
@@ -461,8 +475,7 @@ fn joining_server_gets_ordinal_on_admission() {
     });
 
     // A cluster of one voter grows only on `voters add`, which fails until the newcomer's server is waiting. The
-    // command then admits it, and times out because `echo` never runs as a voter. So the timeout is the sign of
-    // admission.
+    // command then admits it, and times out because `echo` never runs as a voter.
     poll_until(Duration::from_secs(20), || {
         let ended = run([
             "voters",
@@ -483,6 +496,12 @@ fn joining_server_gets_ordinal_on_admission() {
     let started = server.join().unwrap();
     assert_eq!(started.code, 0, "{started:?}");
     assert_eq!(started.stdout, "2\n", "{started:?}");
+
+    let member_list = fs::read_to_string(hooks.join("list")).unwrap();
+    assert!(
+        member_list.contains(&peer(newcomer_slot)),
+        "the newcomer was not admitted: {member_list}"
+    );
     let answer = wait_until(&founder, PEEK_DECISION_PATH, |answer| {
         answer["voters"].as_array().map(Vec::len) == Some(2)
     });
@@ -493,7 +512,7 @@ fn joining_server_gets_ordinal_on_admission() {
 #[test]
 fn hanging_flooding_or_failing_hook_is_harmless_and_killed() {
     // The agent runs this script as its `members` hook, with `--server-timeout=3s`.
-    let (agent, _) = start_with_hook("echo no such server >&2; exit 3");
+    let (agent, _) = start_alone_with_members_hook("echo no such server >&2; exit 3");
     let wait_for_trouble = |wanted: &str| {
         wait_until(&agent, "/v1/self", |answer| {
             answer["driver"]["troubles"].to_string().contains(wanted)

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt as _, time::Du
 use jiff::Timestamp;
 
 use crate::{
-    api::bootstrap::{AgentSlot, agent_slots, seeds},
+    api::bootstrap::{AgentSlot, PEEK_DECISION_PATH, agent_slots, seeds, wait_until},
     cli::remedies::wait_reasons::has_new_id,
     support::{
         cluster::{all_list_members, loopback, start, start_trio, statuses},
@@ -130,11 +130,10 @@ fn unwritable_state_directory_is_reported() {
     );
 }
 
-/// `node.json` holds the node's identity and its bootstrap vote. If it is damaged, the agent runs, and its log says
-/// that it "cannot take part in bootstrapping", which means that it does not vote.
+/// `node.json` holds the node's identity and its bootstrap vote. This agent needs only its own vote to bootstrap.
 #[test]
 fn corrupt_identity_is_reported_preserved_and_blocks_voting() {
-    let mut agent = start("a", &loopback().to_string(), &[]);
+    let mut agent = start("a", &loopback().to_string(), &["--bootstrap-expect", "1"]);
     agent.kill();
     let file = agent.dir.0.join("state/node.json");
     let whole = fs::read(&file).unwrap();
@@ -145,6 +144,7 @@ fn corrupt_identity_is_reported_preserved_and_blocks_voting() {
     ];
 
     for (case, damaged) in cases {
+        let earlier_log_length = agent.log().len();
         fs::write(&file, damaged).unwrap();
         agent.restart();
 
@@ -153,7 +153,13 @@ fn corrupt_identity_is_reported_preserved_and_blocks_voting() {
             200,
             "{case}: the agent must keep running"
         );
-        let log = agent.log();
+        let blocked = wait_until(&agent, PEEK_DECISION_PATH, |answer| {
+            answer["reasons"][0]["code"] == "fault"
+        });
+        assert_eq!(blocked["decision"], "wait", "{case}: {blocked}");
+        assert!(blocked["cluster_id"].is_null(), "{case}: {blocked}");
+
+        let log = agent.log().split_off(earlier_log_length);
         for message in [
             &format!("{} is unreadable (", file.display()),
             "this agent cannot take part in bootstrapping a cluster",
@@ -173,9 +179,13 @@ fn corrupt_identity_is_reported_preserved_and_blocks_voting() {
         );
     }
 
-    // The agent also starts once the file is restored.
+    // With the intact file, the same agent votes and bootstraps.
     fs::write(&file, whole).unwrap();
     agent.restart();
+
+    wait_until(&agent, PEEK_DECISION_PATH, |answer| {
+        answer["decision"] == "bootstrap"
+    });
 }
 
 #[test]

@@ -17,38 +17,45 @@ const SUCCESSORS: [&str; 3] = ["x", "y", "z"];
 /// The founders `a`, `b` and `c` have stopped, and handed their votes to the successors `x`, `y` and `z`.
 /// The routes and commands that read the voter list must all show that.
 #[test]
-fn every_reader_follows_a_handover() {
-    let ([mut founder, ..], [successor, _y, _z]) = replace_founders(&[]);
+fn routes_and_commands_show_the_voters_after_a_handover() {
+    let (founders, successors) = hand_votes_over_and_stop_founders(&[]);
+    let [mut founder_a, ..] = founders;
+    let [successor_x, _y, _z] = successors;
 
-    assert_eq!(names(&decision(&successor)["voters"]), SUCCESSORS);
-    assert_eq!(decision(&successor)["decision"], "join");
+    assert_eq!(names(&decision(&successor_x)["voters"]), SUCCESSORS);
     assert_eq!(
-        names(&successor.get("/v1/voters").json()["members"]),
+        decision(&successor_x)["decision"],
+        "join",
+        "a voter that is not a founder joins"
+    );
+    assert_eq!(
+        names(&successor_x.get("/v1/voters").json()["members"]),
         SUCCESSORS
     );
-    assert_eq!(successor.get("/readyz?for=vote").status(), 200);
+    assert_eq!(successor_x.get("/readyz?for=vote").status(), 200);
     for line in ["wait --for vote", "health --for vote", "voters"] {
-        assert_succeeds(&successor, line);
+        assert_succeeds(&successor_x, line);
     }
 
     // Founder `a` returns without a vote.
-    founder.restart();
-    assert_eq!(decision(&founder)["decision"], "join");
-    assert_eq!(command(&founder, "health --for vote").code, 1);
+    founder_a.restart();
+    assert_eq!(decision(&founder_a)["decision"], "join");
+    assert_eq!(command(&founder_a, "health --for vote").code, 1);
 
     // It gets one back when successor `x` leaves for good.
-    wait_for_voters(&founder, SUCCESSORS);
-    // All of `a`, `x`, `y` and `z` must first be tagged as ready to take a vote.
-    wait_for_ready_hosts(&successor, 4);
-    assert_succeeds(&successor, "leave --for-good");
-    wait_for_voters(&founder, ["a", "y", "z"]);
+    wait_for_voters(&founder_a, SUCCESSORS);
+    let ready_to_take_a_vote = ["a", "x", "y", "z"];
+    wait_for_ready_hosts(&successor_x, ready_to_take_a_vote.len());
+    assert_succeeds(&successor_x, "leave --for-good");
+    wait_for_voters(&founder_a, ["a", "y", "z"]);
 }
 
 /// The founders have stopped and handed their votes over. With a gossip key, one `forget` applies to every agent.
 #[test]
 fn cluster_continues_after_all_founders_are_forgotten() {
     let dir = TestDir::new();
-    let (_, successors) = replace_founders(&["--encrypt-key-file", &dir.gossip_key_file()]);
+    let (_, successors) =
+        hand_votes_over_and_stop_founders(&["--encrypt-key-file", &dir.gossip_key_file()]);
     let [successor, ..] = &successors;
     let cluster_id = decision(successor)["cluster_id"].clone();
 
@@ -65,7 +72,7 @@ fn cluster_continues_after_all_founders_are_forgotten() {
 /// bootstrap only after the override that `status` advises.
 #[test]
 fn servers_that_are_added_later_bootstrap_as_status_says() {
-    let (_, successors) = replace_founders(&[]);
+    let (_, successors) = hand_votes_over_and_stop_founders(&[]);
     let report_empty_servers = || {
         for (agent, name) in successors.iter().zip(SUCCESSORS) {
             let report = format!(r#"{{"server_id":"{name}","has_state":false}}"#);
@@ -81,16 +88,22 @@ fn servers_that_are_added_later_bootstrap_as_status_says() {
     );
 
     report_empty_servers();
-    run_advised_override_on_each(&successors);
+    let advised_override = override_command_in_status(&successors[0]);
+    for agent in &successors {
+        // The override stays pending until the last agent has accepted it.
+        command(agent, &format!("{advised_override} --yes"));
+    }
 
     for agent in &successors {
         // The reports are heartbeats, which a waiting server keeps sending.
         poll_until(TIMEOUT, || {
             report_empty_servers();
-            let told = decision(agent);
-            (told["decision"] == "bootstrap")
-                .then_some(())
-                .ok_or(told.to_string())
+            let answer = decision(agent);
+            if answer["decision"] == "bootstrap" {
+                Ok(())
+            } else {
+                Err(answer.to_string())
+            }
         });
         assert_eq!(
             names(&decision(agent)["founders"]),
@@ -104,17 +117,26 @@ fn servers_that_are_added_later_bootstrap_as_status_says() {
 /// All founders crash before they can hand their votes over. The cluster has no server, so the advice in `status` must
 /// not warn of data loss.
 #[test]
-fn silent_majority_needs_one_command_that_mentions_no_data() {
-    let founders = start_founders(&[]);
+fn crashed_founders_are_replaced_by_an_override_without_data_warnings() {
+    let mut founders = start_founders(&[]);
     let successors = SUCCESSORS.map(|name| join(name, &founders[0], &[]));
-    drop(founders);
+
+    founders.iter_mut().for_each(AgentProcess::kill);
 
     let status = wait_for_status(&successors[0], "bootstrap override");
-    for word in ["writes", "snapshot", "--i-will-lose-data", "systemctl"] {
-        assert!(!status.contains(word), "{word:?} is in {status}");
+    for server_advice in ["writes", "snapshot", "--i-will-lose-data", "systemctl"] {
+        assert!(
+            !status.contains(server_advice),
+            "{server_advice:?} is in {status}"
+        );
     }
 
-    run_advised_override_on_each(&successors);
+    let advised_override = override_command_in_status(&successors[0]);
+    for agent in &successors {
+        // The override stays pending until the last agent has accepted it.
+        command(agent, &format!("{advised_override} --yes"));
+    }
+
     wait_for_voters(&successors[0], SUCCESSORS);
 }
 
@@ -183,7 +205,7 @@ fn join(name: &str, seed: &AgentProcess, flags: &[&str]) -> AgentProcess {
 }
 
 /// Starts three successors, and stops all founders at once. Returns the founders and the successors.
-fn replace_founders(flags: &[&str]) -> ([AgentProcess; 3], [AgentProcess; 3]) {
+fn hand_votes_over_and_stop_founders(flags: &[&str]) -> ([AgentProcess; 3], [AgentProcess; 3]) {
     let mut founders = start_founders(flags);
     let successors = SUCCESSORS.map(|name| join(name, &founders[0], flags));
     for founder in &founders {
@@ -203,18 +225,15 @@ fn replace_founders(flags: &[&str]) -> ([AgentProcess; 3], [AgentProcess; 3]) {
     (founders, successors)
 }
 
-/// Runs on each agent the override that the first one's status advises.
-fn run_advised_override_on_each(agents: &[AgentProcess]) {
-    let status = wait_for_status(&agents[0], "bootstrap override");
+/// Waits until `status` advises an override, and returns that command's arguments.
+fn override_command_in_status(agent: &AgentProcess) -> String {
+    let status = wait_for_status(agent, "bootstrap override");
     let mut commands = status
         .split('`')
         .filter_map(|text| text.strip_prefix("chronik-agent "));
     let advised = commands.find(|line| line.contains("override")).unwrap();
 
-    for agent in agents {
-        // Until the last agent has accepted, the command reports that the override is pending.
-        command(agent, &format!("{advised} --yes"));
-    }
+    advised.to_owned()
 }
 
 fn command(agent: &AgentProcess, line: &str) -> CliOutput {

@@ -26,7 +26,8 @@
 //!    - foca_workarounds::newest_rumour_wins_over_delayed_duplicates
 //!    - foca_workarounds::idle_cluster_sends_no_rumours
 //! 10. Input is malicious: `agent::malicious_packets::hundred_thousand_malicious_datagrams_have_no_effect`
-//!    - agent::malicious_packets::untrusted_connections_are_closed_cheaply
+//!    - agent::malicious_packets::invalid_frame_closes_the_connection_and_is_counted
+//!    - agent::malicious_packets::slow_connections_are_limited_per_source_and_time_out
 //!    - convergence::clusters_with_shared_seeds_never_merge
 //!    - foca_workarounds::node_does_not_join_itself_via_own_seed
 //!    - foca_workarounds::timers_of_discarded_foca_instance_are_dropped
