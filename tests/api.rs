@@ -21,7 +21,7 @@ use crate::support::{
 };
 
 /// Starts the agent `box`, which expects three servers and stays alone.
-fn start_one_of_three() -> AgentProcess {
+fn start_lone_agent_expecting_three() -> AgentProcess {
     AgentProcess::start(&[
         "--endpoint",
         "raft=:5001",
@@ -44,7 +44,7 @@ fn keys(value: &Value) -> Vec<&str> {
 /// A lone agent, started with the tag `zone=a` and the endpoint `raft=:5001`, lists itself.
 #[test]
 fn members_response_has_all_fields() {
-    let agent = start_one_of_three();
+    let agent = start_lone_agent_expecting_three();
 
     let response = agent.get("/v1/members");
 
@@ -87,7 +87,7 @@ fn members_response_has_all_fields() {
 /// The only member is a live server with the tag `zone=a`.
 #[test]
 fn member_filters_select_matching_members() {
-    let agent = start_one_of_three();
+    let agent = start_lone_agent_expecting_three();
     let count = |query: &str| {
         let members = agent.get(&format!("/v1/members?{query}")).json();
         members["members"].as_array().unwrap().len()
@@ -102,7 +102,7 @@ fn member_filters_select_matching_members() {
 /// Reads the main routes besides `/v1/members` from the agent `box`, which is still waiting for two more servers.
 #[test]
 fn other_responses_have_expected_fields() {
-    let agent = start_one_of_three();
+    let agent = start_lone_agent_expecting_three();
 
     let quorum = agent.get("/v1/quorum").json();
     let expected = [
@@ -153,7 +153,7 @@ fn other_responses_have_expected_fields() {
 /// `/readyz` needs no token, so it must not reveal why this agent's server cannot vote yet.
 #[test]
 fn readyz_withholds_the_reasons_of_a_failed_check() {
-    let agent = start_one_of_three();
+    let agent = start_lone_agent_expecting_three();
 
     let with_reasons = agent.get("/v1/health?for=vote");
     let probe = agent.get("/readyz?for=vote");
@@ -171,7 +171,7 @@ fn readyz_withholds_the_reasons_of_a_failed_check() {
 /// header.
 #[test]
 fn metrics_default_to_prometheus_text_format() {
-    let response = start_one_of_three().get("/metrics");
+    let response = start_lone_agent_expecting_three().get("/metrics");
 
     assert_eq!(
         response.header("content-type"),
@@ -203,7 +203,7 @@ fn metrics_default_to_prometheus_text_format() {
 
 #[test]
 fn metrics_use_openmetrics_if_accepted() {
-    let agent = start_one_of_three();
+    let agent = start_lone_agent_expecting_three();
     let accept = "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.3";
 
     let response = agent.send(
@@ -228,7 +228,7 @@ fn metrics_use_openmetrics_if_accepted() {
 
 #[test]
 fn root_path_redirects_to_web_ui() {
-    let response = start_one_of_three().get("/");
+    let response = start_lone_agent_expecting_three().get("/");
 
     assert_eq!(response.status(), 307);
     assert_eq!(response.header("location"), "ui");
@@ -236,7 +236,7 @@ fn root_path_redirects_to_web_ui() {
 
 #[test]
 fn web_ui_loads_no_external_resources() {
-    let response = start_one_of_three().get("/ui");
+    let response = start_lone_agent_expecting_three().get("/ui");
 
     assert_eq!(response.header("content-type"), "text/html; charset=utf-8");
     assert!(
@@ -250,7 +250,7 @@ fn web_ui_loads_no_external_resources() {
 
 #[test]
 fn unchanged_response_is_not_resent() {
-    let agent = start_one_of_three();
+    let agent = start_lone_agent_expecting_three();
     for path in [
         "/v1/members",
         "/v1/quorum",
@@ -271,7 +271,7 @@ fn unchanged_response_is_not_resent() {
 
 #[test]
 fn long_poll_times_out_or_returns_at_once_for_unknown_index() {
-    let agent = start_one_of_three();
+    let agent = start_lone_agent_expecting_three();
     let index = agent
         .get("/v1/discovery")
         .header("x-chronik-index")
@@ -289,7 +289,7 @@ fn long_poll_times_out_or_returns_at_once_for_unknown_index() {
 
 #[test]
 fn errors_are_problem_documents_with_fix() {
-    let agent = start_one_of_three();
+    let agent = start_lone_agent_expecting_three();
 
     // Each case is a response with its expected status and detail.
     let cases: Vec<(RawHttpResponse, u16, String)> = vec![
@@ -344,7 +344,7 @@ fn errors_are_problem_documents_with_fix() {
 
 #[test]
 fn invalid_body_error_describes_expected_format() {
-    let agent = start_one_of_three();
+    let agent = start_lone_agent_expecting_three();
     let too_many_addrs = serde_json::to_string(&json!({"addrs": vec!["10.0.0.1"; 65]})).unwrap();
     let oversized_body = "x".repeat(70_000);
     let shape = r#"send {"addrs":["10.0.0.1:7946"]}"#;
@@ -416,7 +416,7 @@ fn unknown_host_header_is_rejected() {
 
 #[test]
 fn cross_origin_write_is_rejected() {
-    let agent = start_one_of_three();
+    let agent = start_lone_agent_expecting_three();
     let head = "POST /v1/leave HTTP/1.1\r\nHost: localhost\r\nOrigin: http://evil.example\r\n";
 
     let response = agent.send(head, "");
@@ -433,7 +433,7 @@ fn cross_origin_write_is_rejected() {
 
 #[test]
 fn join_reports_result_per_address() {
-    let agent = start_one_of_three();
+    let agent = start_lone_agent_expecting_three();
 
     // Nothing listens at port 1 of loopback.
     let response = agent.post("/v1/join", r#"{"addrs":["127.0.0.1:1"]}"#);
@@ -482,7 +482,8 @@ fn events(agent: &AgentProcess) -> impl Iterator<Item = ServerSentEvent> {
     iter::from_fn(next)
         .take_while(|event| !event.is_empty())
         .filter_map(move |event| {
-            let (name, data) = (field(&event, "event: ")?, field(&event, "data: ")?);
+            let name = field(&event, "event: ")?;
+            let data = field(&event, "data: ")?;
             Some(ServerSentEvent {
                 name,
                 data: serde_json::from_str(&data).unwrap(),
@@ -492,7 +493,7 @@ fn events(agent: &AgentProcess) -> impl Iterator<Item = ServerSentEvent> {
 
 #[test]
 fn event_stream_reports_members_failures_and_shutdown() {
-    let mut agent = start_one_of_three();
+    let mut agent = start_lone_agent_expecting_three();
     let addr = agent.get("/v1/members").json()["members"][0]["addr"]
         .as_str()
         .unwrap()
@@ -553,7 +554,7 @@ fn event_stream_reports_members_failures_and_shutdown() {
 
 #[test]
 fn leave_request_exits_agent_successfully() {
-    let mut agent = start_one_of_three();
+    let mut agent = start_lone_agent_expecting_three();
 
     let response = agent.post("/v1/leave", "");
 

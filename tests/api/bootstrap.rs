@@ -476,7 +476,7 @@ fn failed_first_start_is_retried_once_all_servers_are_empty() {
     }
 }
 
-/// A server that arrives after the cluster is established is told to join it, and is not a voter yet.
+/// A server that arrives after the cluster is established gets the decision `join`, and is not a voter yet.
 #[test]
 fn fourth_server_joins() {
     let slots = agent_slots(4);
@@ -530,9 +530,12 @@ fn cluster_restarts_after_permanent_founder_loss() {
 fn operator_can_override_and_reset() {
     const NODE_1: usize = 0;
     const NODE_2: usize = 1;
+    const LEFT_OUT: usize = 2;
 
     let slots = agent_slots(3);
     let (agents, before) = bootstrap_without_polling(&slots);
+    assert_eq!(before["established"], false);
+
     let ids: Vec<Value> = agents
         .iter()
         .map(|agent| agent.get("/v1/self").json()["id"].clone())
@@ -589,19 +592,16 @@ fn operator_can_override_and_reset() {
         .iter()
         .map(|agent| wait_until(agent, PEEK_DECISION_PATH, has_new_cluster))
         .collect();
-    let mut decisions: Vec<&str> = answers
-        .iter()
-        .map(|answer| answer["decision"].as_str().unwrap())
-        .collect();
-    decisions.sort_unstable();
-    assert_eq!(decisions, ["bootstrap", "bootstrap", "join"]);
+    assert_eq!(answers[NODE_1]["decision"], "bootstrap");
+    assert_eq!(answers[NODE_2]["decision"], "bootstrap");
+    assert_eq!(answers[LEFT_OUT]["decision"], "join");
 
-    // The new cluster forms.
+    // Once the new cluster has formed, both commands are refused without consent.
     assert_eq!(
         run(["bootstrap", "complete", &agents[NODE_1].http_flag()]).code,
         0
     );
-    let cluster = answers[0]["cluster_id"].as_str().unwrap();
+    let cluster = answers[NODE_1]["cluster_id"].as_str().unwrap();
 
     let refused = agents[NODE_1].post(
         "/v1/bootstrap/override",
@@ -643,11 +643,11 @@ fn operator_can_override_and_reset() {
 
     // The reset agent listens on the same address, where the old instance may still be finishing responses.
     let began = now();
-    let is_new = || {
+    let has_new_id = || {
         let shown = run(["self", &agents[NODE_1].http_flag(), "--format", "json"]);
         shown.code == 0 && serde_json::from_str::<Value>(&shown.stdout).unwrap()["id"] != old_id
     };
-    while !is_new() {
+    while !has_new_id() {
         assert!(
             began.elapsed() < TIMEOUT,
             "the agent has not restarted with a new id"
@@ -670,6 +670,10 @@ fn operator_voter_list_supersedes_reports_of_lost_servers() {
     let slots = agent_slots(3);
     let (agents, answer) = establish_cluster(&slots);
     let cluster = answer["cluster_id"].as_str().unwrap();
+    let voter_ids = |answer: &Value| -> Vec<Value> {
+        let voters = answer["voters"].as_array().into_iter().flatten();
+        voters.map(|voter| voter["id"].clone()).collect()
+    };
     let three_voters_at_index = |index: u32| {
         let voters: Vec<Value> = [1, 2, 3]
             .iter()
@@ -677,20 +681,20 @@ fn operator_voter_list_supersedes_reports_of_lost_servers() {
             .collect();
         json!({"cluster_id": cluster, "config_index": index, "voters": voters}).to_string()
     };
-    assert_eq!(
-        agents[LOST]
-            .put("/v1/bootstrap/established", &three_voters_at_index(90))
-            .status(),
-        200
+
+    // Every agent has a lost server's list before the operator steps in.
+    let earlier_index = 90;
+    let earlier_report = agents[LOST].put(
+        "/v1/bootstrap/established",
+        &three_voters_at_index(earlier_index),
     );
-    let wait_for_voter_count = |agent: &AgentProcess, count: usize| {
-        let met = |answer: &Value| {
-            answer["voters"]
-                .as_array()
-                .is_some_and(|voters| voters.len() == count)
-        };
-        wait_until(agent, PEEK_DECISION_PATH, met);
-    };
+    assert_eq!(earlier_report.status(), 200);
+    for agent in &agents {
+        let answer = wait_until(agent, PEEK_DECISION_PATH, |answer| {
+            answer["config_index"] == earlier_index
+        });
+        assert_eq!(voter_ids(&answer).len(), 3, "{answer}");
+    }
 
     let survivor_id = agents[SURVIVOR].get("/v1/self").json()["id"]
         .as_str()
@@ -718,20 +722,24 @@ fn operator_voter_list_supersedes_reports_of_lost_servers() {
             .contains("replacing the voter list that the agents have now"),
         "{adopted:?}"
     );
+    let only_survivor = [json!(survivor_id)];
     for agent in &agents {
-        wait_for_voter_count(agent, 1);
+        wait_until(agent, PEEK_DECISION_PATH, |answer| {
+            voter_ids(answer) == only_survivor
+        });
     }
 
     // A lost server's later report changes nothing, despite its higher index.
-    assert_eq!(
-        agents[ALSO_LOST]
-            .put("/v1/bootstrap/established", &three_voters_at_index(95))
-            .status(),
-        200
+    let later_report = agents[ALSO_LOST].put(
+        "/v1/bootstrap/established",
+        &three_voters_at_index(earlier_index + 5),
     );
 
+    assert_eq!(later_report.status(), 200);
+    assert_eq!(voter_ids(&later_report.json()), only_survivor);
     for agent in &agents {
-        wait_for_voter_count(agent, 1);
+        let answer = agent.get(PEEK_DECISION_PATH).json();
+        assert_eq!(voter_ids(&answer), only_survivor, "{answer}");
     }
     let quorum = wait_until(&agents[SURVIVOR], "/v1/quorum", |answer| {
         answer["has_quorum"] == true
@@ -739,33 +747,35 @@ fn operator_voter_list_supersedes_reports_of_lost_servers() {
     assert_eq!(quorum["voters"], 1);
 }
 
-/// A founder whose server has been started refuses the override, and the command reports that. The others wait until
-/// the override is cancelled.
+/// An override replaces the agreed cluster with a new one, and needs the consent of every founder that it names. A
+/// founder whose server has been started refuses. The others wait until the override is cancelled.
 #[test]
 fn refused_override_has_no_effect_and_can_be_cancelled() {
     const OPERATOR: usize = 0;
-    const STARTED: usize = 1;
+    const STARTED_NODE_2: usize = 1;
     const BYSTANDER: usize = 2;
 
+    // Three agents agree on a cluster. Their gossip key lets an override on one of them reach the others.
     let slots = agent_slots(3);
-    let (agents, before) = bootstrap_with_key(&slots);
+    let (agents, original) = bootstrap_with_key(&slots);
+
     // With `begun`, the server of node-2 announces that it starts on this response.
     let begun =
         json!({"server_id": "s", "has_state": false, "once": true, "begun": true}).to_string();
     assert_eq!(
-        agents[STARTED].put("/v1/server", &begun).json()["decision"],
+        agents[STARTED_NODE_2].put("/v1/server", &begun).json()["decision"],
         "bootstrap"
     );
 
-    let ids: Vec<&str> = (0..3)
-        .map(|at| before["founders"][at]["id"].as_str().unwrap())
+    let same_founders: Vec<&str> = (0..3)
+        .map(|at| original["founders"][at]["id"].as_str().unwrap())
         .collect();
     let refused = run([
         "bootstrap",
         "override",
         &agents[OPERATOR].http_flag(),
         "--founders",
-        &ids.join(","),
+        &same_founders.join(","),
         "--yes",
     ]);
 
@@ -782,18 +792,18 @@ fn refused_override_has_no_effect_and_can_be_cancelled() {
     let is_pending = |answer: &Value| answer["reasons"][0]["code"] == "override_pending";
     wait_until(&agents[BYSTANDER], PEEK_DECISION_PATH, is_pending);
     let answer = wait_until(&agents[OPERATOR], PEEK_DECISION_PATH, is_pending);
-    let offer = &answer["overrides"][0];
-    assert_eq!(offer["complete"], json!(false));
-    assert_eq!(offer["ends"], json!([before["cluster_id"]]));
-    assert_eq!(offer["missing"][0]["name"], "node-2");
+    let pending_override = &answer["overrides"][0];
+    assert_eq!(pending_override["complete"], json!(false));
+    assert_eq!(pending_override["ends"], json!([original["cluster_id"]]));
+    assert_eq!(pending_override["missing"][0]["name"], "node-2");
     assert_eq!(
-        wait_for_decision(&agents[STARTED], "bootstrap")["cluster_id"],
-        before["cluster_id"],
+        wait_for_decision(&agents[STARTED_NODE_2], "bootstrap")["cluster_id"],
+        original["cluster_id"],
         "the started founder must keep its cluster"
     );
 
     // Forgetting the override's cluster cancels the override.
-    let override_cluster = offer["cluster_id"].as_str().unwrap();
+    let override_cluster = pending_override["cluster_id"].as_str().unwrap();
     for agent in [&agents[OPERATOR], &agents[BYSTANDER]] {
         let reset = run([
             "bootstrap",
@@ -808,12 +818,12 @@ fn refused_override_has_no_effect_and_can_be_cancelled() {
         let answer = wait_until(agent, PEEK_DECISION_PATH, |answer| {
             answer["decision"] == "bootstrap"
         });
-        assert_eq!(answer["cluster_id"], before["cluster_id"], "{answer}");
+        assert_eq!(answer["cluster_id"], original["cluster_id"], "{answer}");
     }
 }
 
-/// In a split brain, a server that was told to bootstrap continues and sees the conflict. A server in neither cluster
-/// waits until an operator chooses one.
+/// In a split brain, a server that has received `bootstrap` keeps that decision and sees the conflict. A server in
+/// neither cluster waits until an operator chooses one.
 #[test]
 fn split_brain_blocks_only_servers_in_neither_cluster() {
     const OUR_SEED: usize = 0;
@@ -822,8 +832,8 @@ fn split_brain_blocks_only_servers_in_neither_cluster() {
 
     // Two separate clusters of three form. On all six agents, `bootstrap` is read as a server would read it.
     let slots = agent_slots(7);
-    let (mut agents, ours) = bootstrap_cluster(&slots[..3]);
-    let (others, theirs) = bootstrap_cluster(&slots[3..6]);
+    let (mut agents, ours) = bootstrap_cluster(&slots[OUR_SEED..THEIR_SEED]);
+    let (others, theirs) = bootstrap_cluster(&slots[THEIR_SEED..NEWCOMER]);
     agents.extend(others);
 
     // A newcomer contacts both clusters, and the clusters meet.
@@ -851,7 +861,7 @@ fn split_brain_blocks_only_servers_in_neither_cluster() {
                 .any(|reason| reason["code"] == "two_clusters")
         };
         let answer = wait_until(agent, PEEK_DECISION_PATH, sees_two_clusters);
-        let own = if at < 3 { &ours } else { &theirs };
+        let own = if at < THEIR_SEED { &ours } else { &theirs };
         assert_eq!(answer["decision"], json!("bootstrap"), "agent {at}");
         assert_eq!(answer["cluster_id"], own["cluster_id"], "agent {at}");
     }
@@ -866,13 +876,9 @@ fn split_brain_blocks_only_servers_in_neither_cluster() {
     assert_eq!(first_reason_code(&answer), "two_clusters");
     assert_eq!(answer.get("founders"), None);
     assert_eq!(answer.get("voters"), None);
-    assert!(
-        answer["reasons"][0]["message"]
-            .as_str()
-            .unwrap()
-            .contains("node-1, node-2, node-3"),
-        "{answer}"
-    );
+    let message = answer["reasons"][0]["message"].as_str().unwrap();
+    let our_founders = "node-1, node-2, node-3";
+    assert!(message.contains(our_founders), "{answer}");
 
     let waited = run(["wait", "--for", "bootstrap", &newcomer.http_flag()]);
     assert_eq!(waited.code, 1, "{waited:?}");
@@ -881,6 +887,7 @@ fn split_brain_blocks_only_servers_in_neither_cluster() {
         "{waited:?}"
     );
 
+    // The operator chooses our cluster.
     let kept = ours["cluster_id"].as_str().unwrap();
     let resolved = run([
         "bootstrap",
@@ -930,29 +937,38 @@ fn bootstrap_expect_mismatch_names_the_node() {
 
 #[test]
 fn join_only_and_cluster_id_never_bootstrap() {
+    const JOIN_ONLY: usize = 3;
+    const PINNED: usize = 4;
+    const PINNED_ELSEWHERE: usize = 5;
+
     let slots = agent_slots(6);
+    let founder_slots = &slots[..3];
+    let founder_addr = founder_slots[0].gossip.as_str();
 
     // The agent waits although it expects only itself, until it meets a cluster of others.
-    let join_only = slots[3].start(&["--join-only", "--bootstrap-expect", "1"]);
+    let join_only = slots[JOIN_ONLY].start(&["--join-only", "--bootstrap-expect", "1"]);
     assert_eq!(
         first_reason_code(&wait_for_decision(&join_only, "wait")),
         "join_only"
     );
 
-    let (agents, answer) = establish_cluster(&slots[..3]);
+    let (_founders, answer) = establish_cluster(founder_slots);
+    assert_eq!(run(["join", &join_only.http_flag(), founder_addr]).code, 0);
     assert_eq!(
-        run(["join", &join_only.http_flag(), &slots[0].gossip]).code,
-        0
+        wait_for_decision(&join_only, "join")["cluster_id"],
+        answer["cluster_id"]
     );
-    wait_for_decision(&join_only, "join");
 
     // With `--cluster-id`, an agent joins that cluster, or waits if it cannot find it.
     let cluster = answer["cluster_id"].as_str().unwrap();
-    let pinned = slots[4].start(&["--cluster-id", cluster, "--join", &slots[0].gossip]);
-    wait_for_decision(&pinned, "join");
+    let pinned = slots[PINNED].start(&["--cluster-id", cluster, "--join", founder_addr]);
+    assert_eq!(
+        wait_for_decision(&pinned, "join")["cluster_id"],
+        answer["cluster_id"]
+    );
 
     let unknown_cluster = "00000000-0000-0000-0000-000000000001";
-    let pinned_elsewhere = slots[5].start(&["--cluster-id", unknown_cluster]);
+    let pinned_elsewhere = slots[PINNED_ELSEWHERE].start(&["--cluster-id", unknown_cluster]);
     let alone = wait_for_decision(&pinned_elsewhere, "wait");
     assert!(
         alone["reasons"][0]["message"]
@@ -965,7 +981,6 @@ fn join_only_and_cluster_id_never_bootstrap() {
         pinned_elsewhere.get("/v1/info").json()["config"]["cluster_id"],
         unknown_cluster
     );
-    drop(agents);
 }
 
 #[test]
@@ -1146,7 +1161,8 @@ fn certificate_verifies_offline_and_detects_tampering() {
     }
 }
 
-/// A directive's author is the user who ran the command, or the `From` header of the HTTP request.
+/// `bootstrap resolve` is recorded with its time, its agent and its author. The author is the user who ran the
+/// command, or the `From` header of the HTTP request.
 #[test]
 fn directive_records_author_and_time() {
     let agent = AgentProcess::start(&["--bootstrap-expect", "1"]);
@@ -1176,11 +1192,13 @@ fn directive_records_author_and_time() {
     let agent_id = agent.get("/v1/self").json()["id"].clone();
     assert_eq!(directive["keep"], cluster);
     assert_eq!(directive["by"], json!("ada"));
-    assert_eq!(directive["said_at"], agent_id);
-    assert!(
-        directive["at"].as_str().unwrap().starts_with("20"),
-        "{directive}"
+    assert_eq!(
+        directive["said_at"], agent_id,
+        "the agent that received the command"
     );
+    let time = directive["at"].as_str().unwrap();
+    assert!(time.parse::<jiff::Timestamp>().is_ok(), "{directive}");
+    assert!(time.starts_with("20"), "not in this century: {directive}");
 
     // Over HTTP, an overlong author is rejected and a valid one is recorded.
     let head_from = |from: &str| {
@@ -1189,7 +1207,9 @@ fn directive_records_author_and_time() {
         )
     };
     let body = json!({ "keep": cluster }).to_string();
-    let (status, detail) = agent.send(&head_from(&"x".repeat(65)), &body).problem();
+    let max_author_length = 64;
+    let overlong_author = "x".repeat(max_author_length + 1);
+    let (status, detail) = agent.send(&head_from(&overlong_author), &body).problem();
     assert_eq!(status, 400, "{status} {detail}");
     assert!(detail.starts_with("header `From`: "), "{status} {detail}");
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::{
     api::bootstrap::{
         PEEK_DECISION_PATH, agent_slots, bootstrap_without_polling, establish_cluster, start_alone,
-        wait_for_decision, wait_until,
+        wait_until,
     },
     support::{
         etcd_stub::EtcdStub,
@@ -21,8 +21,8 @@ const EXIT_USAGE: i32 = 64;
 const HAS_DATA: bool = true;
 const NO_DATA: bool = false;
 
-/// A read of `/v1/bootstrap` without a server id, as by `wait_for_decision` or `wait`, may come from a monitor.
-/// An empty server that appears afterwards has not lost any data, so it still gets `bootstrap`.
+/// A read of `/v1/bootstrap` without a server id may come from a monitor, so it is not recorded as a server's start.
+/// An empty server that appears afterwards has not lost any data, and still gets `bootstrap`.
 #[test]
 fn anonymous_read_does_not_block_founder() {
     const WITH_HEARTBEATS: usize = 0;
@@ -31,11 +31,12 @@ fn anonymous_read_does_not_block_founder() {
 
     let (mut agents, _) = bootstrap_without_polling(&agent_slots(3));
     for agent in &agents {
-        wait_for_decision(agent, "bootstrap");
+        read_anonymously_until(agent, "bootstrap");
     }
 
+    // An empty server may start, whether it sends heartbeats itself or runs through `exec`.
     assert_eq!(
-        send_heartbeat(&agents[WITH_HEARTBEATS], "a", NO_DATA),
+        send_heartbeat(&agents[WITH_HEARTBEATS], "server-a", NO_DATA),
         "bootstrap"
     );
     assert_eq!(
@@ -43,12 +44,12 @@ fn anonymous_read_does_not_block_founder() {
         "bootstrap\n"
     );
 
-    // A restart drops the report of server `a`, so the next read is anonymous again. It must not block `a` either.
+    // A restarted agent has no server's report. A read at that time must not block the returning server either.
     agents[WITH_HEARTBEATS].kill();
     agents[WITH_HEARTBEATS].restart();
-    wait_for_decision(&agents[WITH_HEARTBEATS], "bootstrap");
-    send_heartbeat(&agents[WITH_HEARTBEATS], "a", NO_DATA);
-    wait_for_decision(&agents[WITH_HEARTBEATS], "bootstrap");
+    read_anonymously_until(&agents[WITH_HEARTBEATS], "bootstrap");
+    send_heartbeat(&agents[WITH_HEARTBEATS], "server-a", NO_DATA);
+    read_anonymously_until(&agents[WITH_HEARTBEATS], "bootstrap");
 
     // The same holds on a restarted agent whose anonymous reader is the `wait` command.
     agents[WITH_WAIT].kill();
@@ -63,8 +64,8 @@ fn anonymous_read_does_not_block_founder() {
     );
 }
 
-/// The cluster is established, but two founders' servers have never run: their decisions were only read
-/// anonymously. Each may start empty once. An empty server after that has lost its data.
+/// A cluster of three is established, but two founders' servers have never run. Reading their decisions without a
+/// server id is not a start, so each may start empty once. An empty server after that has lost its data.
 #[test]
 fn late_founder_starts_after_read_but_never_after_data_loss() {
     const WITH_HEARTBEATS: usize = 1;
@@ -72,36 +73,35 @@ fn late_founder_starts_after_read_but_never_after_data_loss() {
 
     let (mut agents, _) = establish_cluster(&agent_slots(3));
 
-    // A heartbeat returns the decision or the reason to wait. `first` and `second` are server ids.
+    for founder in [WITH_HEARTBEATS, WITH_EXEC] {
+        read_anonymously_until(&agents[founder], "resume");
+    }
+
+    // One late founder's server starts, and then returns empty under a new id.
     assert_eq!(
-        send_heartbeat(&agents[WITH_HEARTBEATS], "first", NO_DATA),
+        send_heartbeat(&agents[WITH_HEARTBEATS], "first-server", NO_DATA),
         "bootstrap"
     );
     assert_eq!(
-        send_heartbeat(&agents[WITH_HEARTBEATS], "second", NO_DATA),
+        send_heartbeat(&agents[WITH_HEARTBEATS], "second-server", NO_DATA),
         "server_state_lost",
-        "`first` may have started and written data, which `second` lacks"
+        "the first server may have written data, which the second lacks"
     );
 
     // The other late founder starts through `exec`, and writes data.
     let data = agents[WITH_EXEC].dir.0.join("data");
-    assert_eq!(
-        exec_with_data_dir(
-            &agents[WITH_EXEC],
-            "data",
-            &format!("touch {}/log", data.display())
-        )
-        .code,
-        0
-    );
+    let write_data = format!("touch {}/log", data.display());
+    let started = exec_with_data_dir(&agents[WITH_EXEC], "data", &write_data);
+    assert_eq!(started.code, 0, "{started:?}");
 
     // The server's data is lost, and its agent restarts.
     fs::remove_dir_all(data).unwrap();
     agents[WITH_EXEC].kill();
     agents[WITH_EXEC].restart();
+
     // The agent answers `resume` until the report of an empty server reveals the loss.
-    wait_for_decision(&agents[WITH_EXEC], "resume");
-    send_heartbeat(&agents[WITH_EXEC], "new", NO_DATA);
+    read_anonymously_until(&agents[WITH_EXEC], "resume");
+    send_heartbeat(&agents[WITH_EXEC], "wiped-server", NO_DATA);
     wait_until(&agents[WITH_EXEC], "/v1/bootstrap", |answer| {
         decision_or_reason(answer) == "server_state_lost"
     });
@@ -113,46 +113,45 @@ fn late_founder_starts_after_read_but_never_after_data_loss() {
 fn first_report_protects_server_started_on_anonymous_read() {
     let (agents, _) = bootstrap_without_polling(&agent_slots(3));
     let agent = &agents[0];
-    wait_for_decision(agent, "bootstrap");
+    read_anonymously_until(agent, "bootstrap");
 
-    send_heartbeat(agent, "a", HAS_DATA);
+    send_heartbeat(agent, "server-a", HAS_DATA);
 
-    assert_eq!(send_heartbeat(agent, "a", NO_DATA), "server_state_lost");
+    assert_eq!(
+        send_heartbeat(agent, "server-a", NO_DATA),
+        "server_state_lost"
+    );
 }
 
+/// If the read counted as the start of a server in `first-dir`, the empty `second-dir` would look like lost data.
 #[test]
 fn read_is_not_attributed_to_exec_that_started_nothing() {
-    const CURRENT_EXEC: usize = 0;
-    const FIRST_RELEASE_EXEC: usize = 1;
-
     let (agents, _) = bootstrap_without_polling(&agent_slots(3));
+    let founder = &agents[0];
+    let invalid_template = exec_with_data_dir(founder, "first-dir", "echo {{ undefined_name }}");
+    assert_eq!(invalid_template.code, 1, "{invalid_template:?}");
 
-    // `exec` fails on its template before it starts a server, and someone then reads the decision anonymously.
-    assert_eq!(
-        exec_with_data_dir(&agents[CURRENT_EXEC], "wrong", "echo {{ undefined_name }}").code,
-        1
-    );
-    wait_for_decision(&agents[CURRENT_EXEC], "bootstrap");
+    read_anonymously_until(founder, "bootstrap");
+    let retried = exec_with_data_dir(founder, "second-dir", "echo {{ decision }}");
 
-    // That read was not a start, so a server with another directory may still bootstrap.
-    assert_eq!(
-        exec_with_data_dir(&agents[CURRENT_EXEC], "right", "echo {{ decision }}").stdout,
-        "bootstrap\n"
-    );
+    assert_eq!(retried.stdout, "bootstrap\n", "{retried:?}");
+}
 
-    // By contrast, the first release's `exec` reports once and starts the server on an anonymous read. After such a
-    // report the read does count as a start, so a second empty server means that data was lost.
-    let report_once = |id: &str| {
-        let body = json!({"server_id": id, "has_state": false, "once": true});
-        decision_or_reason(
-            &agents[FIRST_RELEASE_EXEC]
-                .put("/v1/server", &body.to_string())
-                .json(),
-        )
+/// The first release's `exec` sends one report with `once`, reads the decision without a server id, and starts the
+/// server. That read must count as a start, so that a later empty server is known to have lost data.
+#[test]
+fn anonymous_read_after_one_off_report_counts_as_a_start() {
+    let (agents, _) = bootstrap_without_polling(&agent_slots(3));
+    let founder = &agents[1];
+    let report_empty_server = |server_id: &str| {
+        let report = json!({"server_id": server_id, "has_state": false, "once": true});
+        decision_or_reason(&founder.put("/v1/server", &report.to_string()).json())
     };
-    assert_eq!(report_once("first"), "bootstrap");
-    wait_for_decision(&agents[FIRST_RELEASE_EXEC], "bootstrap");
-    assert_eq!(report_once("second"), "server_state_lost");
+    assert_eq!(report_empty_server("first"), "bootstrap");
+
+    read_anonymously_until(founder, "bootstrap");
+
+    assert_eq!(report_empty_server("second"), "server_state_lost");
 }
 
 #[test]
@@ -170,28 +169,36 @@ fn first_heartbeat_marks_server_up() {
     // A report with `once` is not a heartbeat, so it does not say whether the server is up.
     agent.put(
         "/v1/server",
-        r#"{"server_id":"a","has_state":false,"once":true}"#,
+        r#"{"server_id":"server-a","has_state":false,"once":true}"#,
     );
 
     assert_eq!(up_in_api(), Value::Null);
     assert_eq!(up_in_metrics(), None);
 
-    send_heartbeat(&agent, "a", NO_DATA);
+    send_heartbeat(&agent, "server-a", NO_DATA);
 
     assert_eq!(up_in_api(), json!(true));
     assert_eq!(up_in_metrics(), Some("1".to_owned()));
+}
 
-    assert_ne!(
-        send_heartbeat(&agent, "b", NO_DATA),
-        "another_server",
-        "only a repeated heartbeat excludes another server"
-    );
+/// A server owns its agent only from its second heartbeat on. Only then must others wait with `another_server`.
+#[test]
+fn single_heartbeat_does_not_exclude_another_server() {
+    let agent = start_alone(&[]);
+    let one_off_report = json!({"server_id": "server-a", "has_state": false, "once": true});
+    agent.put("/v1/server", &one_off_report.to_string());
+    // The one-off report does not count, so this is the first heartbeat.
+    send_heartbeat(&agent, "server-a", NO_DATA);
+
+    let answer_to_b = send_heartbeat(&agent, "server-b", NO_DATA);
+
+    assert_ne!(answer_to_b, "another_server");
 }
 
 #[test]
 fn reset_reports_what_was_discarded() {
     let agent = start_alone(&[]);
-    let cluster = wait_until(&agent, PEEK_DECISION_PATH, |answer| {
+    let own_cluster = wait_until(&agent, PEEK_DECISION_PATH, |answer| {
         answer["decision"] == "bootstrap"
     })["cluster_id"]
         .clone();
@@ -200,26 +207,27 @@ fn reset_reports_what_was_discarded() {
     let partial_reset = agent
         .post(
             "/v1/bootstrap/reset",
-            &json!({"cluster_id": cluster}).to_string(),
+            &json!({"cluster_id": own_cluster}).to_string(),
         )
         .json();
 
-    // `rival` is the API's word for a single forgotten cluster.
+    // The API reports any single forgotten cluster as `rival`, even the agent's own.
     assert_eq!(partial_reset, json!({"forgotten": "rival", "new_id": null}));
 
     // A reset that names none forgets everything.
+    let old_id = agent.get("/v1/self").json()["id"].clone();
     let full_reset = agent.post("/v1/bootstrap/reset", "{}").json();
 
     assert_eq!(full_reset["forgotten"], "everything", "{full_reset}");
     assert!(full_reset["new_id"].is_string(), "{full_reset}");
+    assert_ne!(full_reset["new_id"], old_id);
 }
 
-/// Without `--attest DIR`, `exec` cannot see whether the server has data. It warns, or refuses if the agent has
-/// `--server`.
+/// Without `--attest DIR`, `exec` cannot see whether the server has data.
 #[test]
-fn exec_without_data_directory_warns_unless_server_is_known() {
+fn exec_without_data_directory_warns_and_records_the_start() {
     let agent = start_alone(&[]);
-    let exec_echo = |agent: &AgentProcess, condition| {
+    let exec_waiting_for = |condition: &str| {
         run([
             "exec",
             &agent.http_flag(),
@@ -232,7 +240,7 @@ fn exec_without_data_directory_warns_unless_server_is_known() {
         ])
     };
 
-    let first = exec_echo(&agent, "bootstrap");
+    let first = exec_waiting_for("bootstrap");
 
     assert_eq!(first.stdout, "bootstrap\n", "{first:?}");
     assert!(
@@ -244,22 +252,43 @@ fn exec_without_data_directory_warns_unless_server_is_known() {
     // server now counts as having lost data.
     assert_eq!(run(["bootstrap", "complete", &agent.http_flag()]).code, 0);
 
-    assert_eq!(exec_echo(&agent, "established").stdout, "resume\n");
+    assert_eq!(exec_waiting_for("established").stdout, "resume\n");
     assert_eq!(
-        send_heartbeat(&agent, "a", NO_DATA),
+        send_heartbeat(&agent, "server-a", NO_DATA),
         "server_state_lost",
         "the start was recorded"
     );
+}
 
-    // An agent with `--server` makes `exec` refuse.
+#[test]
+fn exec_without_data_directory_is_refused_if_the_agent_manages_a_server() {
     let etcd = EtcdStub::start();
-    let refused = exec_echo(&start_alone(&["--server", &etcd.flag()]), "bootstrap");
+    let agent = start_alone(&["--server", &etcd.flag()]);
+
+    let refused = run([
+        "exec",
+        &agent.http_flag(),
+        "--timeout=30s",
+        "--for",
+        "bootstrap",
+        "--",
+        "echo",
+        "{{ decision }}",
+    ]);
 
     assert_eq!(refused.code, EXIT_USAGE, "{refused:?}");
     assert!(
         refused.stderr.contains("name it with --attest DIR"),
         "{refused:?}"
     );
+}
+
+/// Reads the decision without a server id, until it is `decision`.
+#[track_caller]
+fn read_anonymously_until(agent: &AgentProcess, decision: &str) {
+    wait_until(agent, "/v1/bootstrap", |answer| {
+        answer["decision"] == decision
+    });
 }
 
 /// Sends a heartbeat, and returns the decision or the reason to wait.
@@ -276,12 +305,12 @@ fn send_heartbeat(agent: &AgentProcess, id: &str, has_state: bool) -> String {
 
 /// The decision, or the code of the first reason to wait.
 fn decision_or_reason(answer: &Value) -> String {
-    let word = if answer["decision"] == "wait" {
+    let outcome = if answer["decision"] == "wait" {
         &answer["reasons"][0]["code"]
     } else {
         &answer["decision"]
     };
-    word.as_str().unwrap().to_owned()
+    outcome.as_str().unwrap().to_owned()
 }
 
 fn exec_with_data_dir(agent: &AgentProcess, dir: &str, script: &str) -> CliOutput {

@@ -44,14 +44,6 @@ pub(crate) fn p99(agent: &AgentProcess, requests: usize) -> Duration {
     took[requests * 99 / 100 - 1]
 }
 
-#[track_caller]
-fn check_memory_growth_is_within_limit(before_kb: u64, during_kb: u64) {
-    limits::check(
-        during_kb < before_kb + MAX_GROWTH_KB,
-        &format!("RSS {before_kb} -> {during_kb} kB"),
-    );
-}
-
 fn connect(agent: &AgentProcess) -> TcpStream {
     let stream = TcpStream::connect(agent.http).unwrap();
     stream.set_read_timeout(Some(REQUEST_TIMEOUT)).unwrap();
@@ -59,7 +51,7 @@ fn connect(agent: &AgentProcess) -> TcpStream {
 }
 
 /// Reads until the agent closes the connection.
-fn read_rest(stream: &mut TcpStream) -> String {
+fn read_until_closed(stream: &mut TcpStream) -> String {
     let mut text = Vec::new();
     match stream.read_to_end(&mut text) {
         // If the agent closes the connection with unread data, the client sees a reset.
@@ -83,7 +75,7 @@ fn request_head_size_and_header_count_are_limited() {
             "GET /livez HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{more}\r\n"
         )
         .ok();
-        read_rest(&mut stream)
+        read_until_closed(&mut stream)
             .split(' ')
             .nth(1)
             .unwrap_or("closed")
@@ -106,15 +98,19 @@ fn request_head_size_and_header_count_are_limited() {
         status_with_headers(format!("x: {}\r\n", "y".repeat(20_000))),
         "431"
     );
-    assert_eq!(
-        agent.get(&format!("/livez?{}", "x".repeat(9_000))).status(),
-        200
-    );
+
+    // A long URL is accepted too, as long as the head stays within its limit.
+    let long_query = "x".repeat(9_000);
+    assert_eq!(agent.get(&format!("/livez?{long_query}")).status(), 200);
 }
 
-/// The agent holds at most 512 long polls, and rejects the other 488 with status 503.
+/// The agent holds long polls up to its limit, and rejects the others with status 503. Those that it holds would last
+/// ten minutes, so their responses show that the change woke them.
 #[test]
 fn thousand_long_polls_are_cheap_and_wake_promptly() {
+    const POLLS: usize = 1000;
+    const MAX_LONG_POLLS: usize = 512;
+
     let agent = start_with_max_open_files();
     let before_kb = resident_kb(agent.pid());
     let quiet_p99 = p99(&agent, LATENCY_SAMPLES);
@@ -131,7 +127,7 @@ fn thousand_long_polls_are_cheap_and_wake_promptly() {
         poll.write_all(head.as_bytes()).unwrap();
         poll
     };
-    let mut polls: Vec<_> = (0..1000).map(start_poll).collect();
+    let mut polls: Vec<_> = (0..POLLS).map(start_poll).collect();
     let busy_p99 = p99(&agent, LATENCY_SAMPLES);
     let during_kb = resident_kb(agent.pid());
 
@@ -142,7 +138,7 @@ fn thousand_long_polls_are_cheap_and_wake_promptly() {
         r#"{"server_id":"s1","has_state":false,"cluster_id":null}"#,
     );
     assert_eq!(put.status(), 200, "{}", put.body);
-    let answers: Vec<String> = polls.iter_mut().map(read_rest).collect();
+    let answers: Vec<String> = polls.iter_mut().map(read_until_closed).collect();
     let woken = begin.elapsed();
 
     let count = |status: &str| {
@@ -151,49 +147,64 @@ fn thousand_long_polls_are_cheap_and_wake_promptly() {
             .filter(|answer| answer.starts_with(&format!("HTTP/1.1 {status} ")))
             .count()
     };
-    assert_eq!(count("200"), 512);
-    assert_eq!(count("503"), 488);
+    assert_eq!(count("200"), MAX_LONG_POLLS);
+    assert_eq!(count("503"), POLLS - MAX_LONG_POLLS);
+
     eprintln!(
         "1,000 long polls: RSS {before_kb} -> {during_kb} kB, p99 {quiet_p99:?} -> {busy_p99:?}, 512 woken and read in {woken:?}"
     );
-    check_memory_growth_is_within_limit(before_kb, during_kb);
+    limits::check(
+        during_kb < before_kb + MAX_GROWTH_KB,
+        &format!("RSS {before_kb} -> {during_kb} kB"),
+    );
     limits::check(busy_p99 < MAX_LATENCY, &format!("p99 {busy_p99:?}"));
 }
 
+/// Three kinds of slow client open 900 + 40 + 20 connections, just below the agent's limit of 1,024.
 #[test]
 fn slow_clients_time_out_without_delaying_others() {
     let agent = start_with_max_open_files();
     let before_kb = resident_kb(agent.pid());
     let quiet_p99 = p99(&agent, LATENCY_SAMPLES);
 
-    // Send large request heads that never end. With the other slow clients, they use all but 64 connection slots.
     let connect_and_send = |head: &str| {
         let mut stream = connect(&agent);
         stream.write_all(head.as_bytes()).unwrap();
         stream
     };
-    let head = format!("GET / HTTP/1.1\r\nx: {}", "y".repeat(15_000));
-    let mut unfinished_heads: Vec<_> = (0..900).map(|_| connect_and_send(&head)).collect();
-    let head = "POST /v1/join HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 60000\r\n\r\n{";
-    let mut unfinished_bodies: Vec<_> = (0..40).map(|_| connect_and_send(head)).collect();
+
+    let head_without_end = format!("GET / HTTP/1.1\r\nx: {}", "y".repeat(15_000));
+    let mut unfinished_heads: Vec<_> = (0..900)
+        .map(|_| connect_and_send(&head_without_end))
+        .collect();
+
+    let one_byte_of_body = "POST /v1/join HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 60000\r\n\r\n{";
+    let mut unfinished_bodies: Vec<_> = (0..40)
+        .map(|_| connect_and_send(one_byte_of_body))
+        .collect();
+
     let mut never_reading: Vec<_> = (0..20).map(|_| connect(&agent)).collect();
     never_reading.iter_mut().for_each(fill_socket_buffers);
 
+    // Ordinary requests stay fast meanwhile.
     let busy_p99 = p99(&agent, LATENCY_SAMPLES);
     let during_kb = resident_kb(agent.pid());
     eprintln!(
         "960 slow clients: RSS {before_kb} -> {during_kb} kB, p99 {quiet_p99:?} -> {busy_p99:?}"
     );
-    check_memory_growth_is_within_limit(before_kb, during_kb);
+    limits::check(
+        during_kb < before_kb + MAX_GROWTH_KB,
+        &format!("RSS {before_kb} -> {during_kb} kB"),
+    );
     limits::check(busy_p99 < MAX_LATENCY, &format!("p99 {busy_p99:?}"));
 
     // Every slow client is eventually disconnected.
     for body in &mut unfinished_bodies {
-        let answer = read_rest(body);
+        let answer = read_until_closed(body);
         assert!(answer.starts_with("HTTP/1.1 408 "), "{answer}");
     }
     for head in &mut unfinished_heads {
-        let answer = read_rest(head);
+        let answer = read_until_closed(head);
         assert!(!answer.starts_with("HTTP/1.1 2"), "{answer}");
     }
     for stream in &mut never_reading {
@@ -225,23 +236,39 @@ fn fill_socket_buffers(stream: &mut TcpStream) {
     });
 }
 
-/// The agent serves 1,024 connections at a time.
+/// Idle connections fill every slot. The agent frees a slot by closing the oldest, but only after a grace period.
 #[test]
 fn connections_over_limit_wait_and_are_eventually_served() {
+    const MAX_CONNECTIONS: usize = 1024;
+    const IDLE_CONNECTIONS: usize = MAX_CONNECTIONS + 76;
+    const GRACE_PERIOD: Duration = Duration::from_secs(1);
+
     let agent = start_with_max_open_files();
     let before_kb = resident_kb(agent.pid());
 
-    let idle: Vec<_> = (0..1100).map(|_| connect(&agent)).collect();
+    let before_first_connection = now();
+    let mut idle: Vec<_> = (0..IDLE_CONNECTIONS).map(|_| connect(&agent)).collect();
     let during_kb = resident_kb(agent.pid());
 
-    let begin = now();
-    // This request is queued behind the idle connections until they time out.
-    assert_eq!(agent.get("/livez").status(), 200);
+    let over_limit = agent.get("/livez");
+    let served_after = before_first_connection.elapsed();
+
+    assert_eq!(over_limit.status(), 200);
+    assert!(
+        served_after >= GRACE_PERIOD,
+        "served after {served_after:?}, before a slot could be free"
+    );
+    assert_eq!(
+        read_until_closed(&mut idle[0]),
+        "",
+        "the oldest connection must close without a response"
+    );
 
     eprintln!(
-        "1,100 idle connections: RSS {before_kb} -> {during_kb} kB, the next was served after {:?}",
-        begin.elapsed()
+        "1,100 idle connections: RSS {before_kb} -> {during_kb} kB, the next was served after {served_after:?}"
     );
-    check_memory_growth_is_within_limit(before_kb, during_kb);
-    drop(idle);
+    limits::check(
+        during_kb < before_kb + MAX_GROWTH_KB,
+        &format!("RSS {before_kb} -> {during_kb} kB"),
+    );
 }

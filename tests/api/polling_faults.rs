@@ -20,29 +20,33 @@ const NODE_2: usize = 1;
 const NODE_3: usize = 2;
 const NEWCOMER: usize = 3;
 
+/// The index of the voter list with which a cluster is established.
+const INITIAL_CONFIG_INDEX: u64 = 1;
+
 /// How often each server has started, according to its current data.
 const CURRENT_START_COUNT: u64 = 5;
 
 /// A reinstalled host has a voter's endpoint but none of its data, so it must not start as that voter.
 #[test]
 fn reinstalled_host_waits_until_its_old_voter_is_removed() {
-    let mut cluster = Cluster::establish_three(&[]);
+    let mut cluster = Cluster::three_voters_with_data(&[]);
 
-    cluster.reinstall(NODE_3);
+    cluster.wipe_and_restart_agent(NODE_3);
+    let new_server = empty_server("new");
 
-    cluster.report_until_answer_is(NODE_3, &empty_server("new"), "endpoint_in_use");
-    cluster.await_problem("the server of node-3 is held back: it has no data");
+    cluster.report_until_answer_is(NODE_3, &new_server, "endpoint_in_use");
+    cluster.await_problem_on_all_agents("the server of node-3 is held back: it has no data");
     cluster.await_voters_alive(2);
 
     // A newer voter list that still has the endpoint changes nothing.
-    let config_index = 2;
+    let config_index = INITIAL_CONFIG_INDEX + 1;
     cluster.publish_voters(config_index, &[NODE_1, NODE_2, NODE_3]);
     cluster.await_config_index(NODE_3, config_index);
-    cluster.report_until_answer_is(NODE_3, &empty_server("new"), "endpoint_in_use");
+    cluster.report_until_answer_is(NODE_3, &new_server, "endpoint_in_use");
 
     // Once the old voter is removed, the empty server may join.
     cluster.publish_voters(config_index + 1, &[NODE_1, NODE_2]);
-    cluster.report_until_answer_is(NODE_3, &empty_server("new"), "join");
+    cluster.report_until_answer_is(NODE_3, &new_server, "join");
 
     // The leader adds the endpoint again before the server's first start. That entry means the new server, although
     // the old agent is still listed as failed, so the answer stays `join`.
@@ -50,15 +54,15 @@ fn reinstalled_host_waits_until_its_old_voter_is_removed() {
     wait_until(&cluster.agents[NODE_3], PEEK_DECISION_PATH, |answer| {
         answer["me"]["voter"] == true
     });
-    cluster.report_until_answer_is(NODE_3, &empty_server("new"), "join");
+    cluster.report_until_answer_is(NODE_3, &new_server, "join");
 }
 
 /// The voter list names a fourth endpoint before that host has an agent. Its server has never held data, so it may
 /// join empty. After a reinstallation, it may not.
 #[test]
 fn voter_added_before_its_agent_exists_starts_empty_only_once() {
-    let mut cluster = Cluster::establish_three(&[]);
-    let config_index = 2;
+    let mut cluster = Cluster::three_voters_with_data(&[]);
+    let config_index = INITIAL_CONFIG_INDEX + 1;
     cluster.publish_voters(config_index, &[NODE_1, NODE_2, NODE_3, NEWCOMER]);
 
     cluster
@@ -66,7 +70,12 @@ fn voter_added_before_its_agent_exists_starts_empty_only_once() {
         .push(start_agent(&cluster.slots, NEWCOMER, &[]));
     cluster.await_config_index(NEWCOMER, config_index);
 
-    cluster.report_until_answer_is(NEWCOMER, &empty_server("s3"), "join");
+    // Its server joins empty, and then reports data.
+    cluster.report_until_answer_is(
+        NEWCOMER,
+        &empty_server(&original_server_id(NEWCOMER)),
+        "join",
+    );
     cluster.report_until_answer_is(
         NEWCOMER,
         &server_with_data(NEWCOMER, CURRENT_START_COUNT),
@@ -76,38 +85,42 @@ fn voter_added_before_its_agent_exists_starts_empty_only_once() {
         wait_until(agent, "/v1/quorum", |quorum| quorum["voters_alive"] == 4);
     }
 
-    // The agent's report of the data, which is stored under its id, must have reached the voters that
-    // the next agent asks.
-    let id = cluster.agents[NEWCOMER].get("/v1/self").json()["id"].to_string();
-    for slot in &cluster.slots[..3] {
-        let state = slot.dir.0.join("state/node.json");
+    // After the reinstallation, only the founders can know of that data. Wait until each has saved the report, which
+    // is stored under the newcomer's node id.
+    let newcomer_id = cluster.agents[NEWCOMER].get("/v1/self").json()["id"].to_string();
+    for founder in [NODE_1, NODE_2, NODE_3] {
+        let state_file = cluster.slots[founder].dir.0.join("state/node.json");
         poll_until(TIMEOUT, || {
-            fs::read_to_string(&state)
-                .unwrap()
-                .contains(&id)
-                .then_some(())
-                .ok_or_else(String::new)
+            let saved = fs::read_to_string(&state_file).unwrap();
+            if saved.contains(&newcomer_id) {
+                Ok(())
+            } else {
+                Err(saved)
+            }
         });
     }
 
     // The voter has held data, so it may not start empty a second time.
-    cluster.reinstall(NEWCOMER);
+    cluster.wipe_and_restart_agent(NEWCOMER);
     cluster.report_until_answer_is(NEWCOMER, &empty_server("new"), "endpoint_in_use");
 }
 
 /// Two of three servers that held data now report none. The result is the same with and without `--server`.
 #[test]
 fn every_agent_reports_servers_that_lost_their_data() {
-    // The hook in `DIR/hooks` always fails, so in both cases the agents learn of the loss only from the reports.
-    for flags in [&[][..], &["--server", "hooks=DIR/hooks"]] {
-        let cluster = Cluster::establish_three(flags);
+    let unmanaged: &[&str] = &[];
+    // These hooks always fail, so in both cases the agents learn of the loss only from the servers' reports.
+    let managed_by_hooks: &[&str] = &["--server", "hooks=DIR/hooks"];
+
+    for flags in [unmanaged, managed_by_hooks] {
+        let cluster = Cluster::three_voters_with_data(flags);
 
         // Both servers keep reporting under their old ids, until every agent's status and notices show both losses.
         poll_until(TIMEOUT, || {
-            for at in [NODE_2, NODE_3] {
+            for host in [NODE_2, NODE_3] {
                 cluster.report_until_answer_is(
-                    at,
-                    &empty_server(&format!("s{at}")),
+                    host,
+                    &empty_server(&original_server_id(host)),
                     "server_state_lost",
                 );
             }
@@ -131,16 +144,18 @@ fn every_agent_reports_servers_that_lost_their_data() {
 /// `CURRENT_START_COUNT` that each server reported when the cluster was established.
 #[test]
 fn held_back_voter_counts_again_with_its_current_data() {
-    let cluster = Cluster::establish_three(&[]);
-    let foreign = json!({"server_id": "x", "has_state": true, "cluster_id": "11111111-2222-3333-4444-555555555555"});
+    let cluster = Cluster::three_voters_with_data(&[]);
+    let data_of_other_cluster = json!({"server_id": "x", "has_state": true, "cluster_id": "11111111-2222-3333-4444-555555555555"});
     let outdated_start_count = 1;
+    assert!(outdated_start_count < CURRENT_START_COUNT);
+    cluster.await_voters_alive(3);
 
     cluster.report_until_answer_is(
         NODE_3,
         &server_with_data(NODE_3, outdated_start_count),
         "server_state_old",
     );
-    cluster.await_problem("the server of node-3 is held back: it has outdated data");
+    cluster.await_problem_on_all_agents("the server of node-3 is held back: it has outdated data");
     cluster.await_voters_alive(2);
 
     cluster.report_until_answer_is(
@@ -150,8 +165,10 @@ fn held_back_voter_counts_again_with_its_current_data() {
     );
     cluster.await_voters_alive(3);
 
-    cluster.report_until_answer_is(NODE_3, &foreign, "server_disagrees");
-    cluster.await_problem("the server of node-3 is held back: it has the data of another cluster");
+    cluster.report_until_answer_is(NODE_3, &data_of_other_cluster, "server_disagrees");
+    cluster.await_problem_on_all_agents(
+        "the server of node-3 is held back: it has the data of another cluster",
+    );
     cluster.await_voters_alive(2);
 }
 
@@ -159,19 +176,21 @@ fn held_back_voter_counts_again_with_its_current_data() {
 /// closes, the same report means that the server has crashed and returned without its data.
 #[test]
 fn closed_port_shows_a_crash_before_the_heartbeats_time_out() {
-    let cluster = Cluster::establish_three(&[]);
-    let port = TcpListener::bind(endpoint(&cluster.slots[NODE_3])).unwrap();
-    let heartbeat = json!({"server_id": "s2", "has_state": true});
-    // Repeated heartbeats make `s2`, the server of node-3, the owner of its agent.
+    const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(30);
+
+    let cluster = Cluster::three_voters_with_data(&[]);
+    let server_port = TcpListener::bind(endpoint(&cluster.slots[NODE_3])).unwrap();
+    let heartbeat = json!({"server_id": original_server_id(NODE_3), "has_state": true});
+    // Repeated heartbeats make this server the owner of its agent.
     for _ in 0..3 {
         cluster.report_until_answer_is(NODE_3, &heartbeat, "resume");
     }
     cluster.report_until_answer_is(NODE_3, &empty_server("wiped"), "another_server");
 
-    drop(port);
+    drop(server_port);
 
-    // The heartbeats alone would take 30 s.
-    poll_until(Duration::from_secs(25), || {
+    let before_timeout = HEARTBEAT_TIMEOUT - Duration::from_secs(5);
+    poll_until(before_timeout, || {
         cluster.check_report_gets(NODE_3, &empty_server("wiped"), "server_state_lost")
     });
 }
@@ -183,7 +202,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn establish_three(flags: &[&str]) -> Self {
+    fn three_voters_with_data(flags: &[&str]) -> Self {
         let slots = agent_slots(4);
         let cluster = Self {
             agents: (0..3).map(|at| start_agent(&slots, at, flags)).collect(),
@@ -199,14 +218,14 @@ impl Cluster {
                 it["reasons"].to_string().contains("no server reports")
             });
         }
-        cluster.publish_voters(1, &[0, 1, 2]);
+        cluster.publish_voters(INITIAL_CONFIG_INDEX, &[NODE_1, NODE_2, NODE_3]);
         (0..3).for_each(|at| {
             cluster.report_until_answer_is(at, &server_with_data(at, CURRENT_START_COUNT), "resume")
         });
         cluster
     }
 
-    fn reinstall(&mut self, at: usize) {
+    fn wipe_and_restart_agent(&mut self, at: usize) {
         self.agents[at].kill();
         fs::remove_dir_all(self.slots[at].dir.0.join("state")).unwrap();
         self.agents[at].restart();
@@ -240,12 +259,12 @@ impl Cluster {
             expected != "endpoint_in_use" || answer["decision"] == "wait",
             "{answer}"
         );
-        let words = [
+        let outcomes = [
             &answer["decision"],
             &answer["reasons"][0]["code"],
             &answer["reasons"][0]["cause"],
         ];
-        if words.contains(&&json!(expected)) {
+        if outcomes.contains(&&json!(expected)) {
             Ok(())
         } else {
             Err(format!("not {expected}: {answer}"))
@@ -266,7 +285,7 @@ impl Cluster {
         bodies.find(|body| !body.contains(text)).map_or(Ok(()), Err)
     }
 
-    fn await_problem(&self, text: &str) {
+    fn await_problem_on_all_agents(&self, text: &str) {
         poll_until(TIMEOUT, || self.check_all_agents_show(text));
     }
 
@@ -294,11 +313,16 @@ fn endpoint(slot: &AgentSlot) -> String {
     slot.gossip.replace(":7946", ":5001")
 }
 
+/// Returns the id under which a host's server first reports its data.
+fn original_server_id(at: usize) -> String {
+    format!("s{at}")
+}
+
 fn empty_server(server_id: &str) -> Value {
     json!({"server_id": server_id, "has_state": false})
 }
 
 /// Returns a report that is not a heartbeat, so that it does not expire during a test.
 fn server_with_data(at: usize, starts: u64) -> Value {
-    json!({"server_id": format!("s{at}"), "has_state": true, "starts": starts, "once": true})
+    json!({"server_id": original_server_id(at), "has_state": true, "starts": starts, "once": true})
 }

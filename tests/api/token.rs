@@ -97,6 +97,7 @@ fn world_readable_token_file_is_rejected() {
     assert_eq!(refused.stderr, expected);
 }
 
+/// The agent listens on 127.0.0.1 and on 0.0.0.0. Every request to the latter, public port counts as remote.
 #[test]
 fn writes_and_remote_reads_require_token() {
     let (agent, public_port) = start_with_token(&[]);
@@ -104,22 +105,21 @@ fn writes_and_remote_reads_require_token() {
     let detail = "this request needs the token in the agent's --http-token-file: send `Authorization: Bearer TOKEN`, or run \
                   the command as a user who can read that file, with --http-token-file FILE";
 
-    // Each request has no token, or one that is wrong in its last character.
+    let truncated_token = &TOKEN[..TOKEN.len() - 1];
+    let mistyped_token = format!("{truncated_token}f");
     let refused = [
         send_request(loopback_port, "POST /v1/leave"),
         send_request(
             loopback_port,
-            &with_token("POST /v1/leave", "correct-horse-battery-stapl"),
+            &with_token("POST /v1/leave", truncated_token),
         ),
         send_request(loopback_port, "PUT /v1/nothing"),
         send_request(public_port, "GET /v1/members"),
         send_request(public_port, "GET /metrics"),
         send_request(public_port, "GET /ui"),
+        // Only the exact path of a probe is exempt.
         send_request(public_port, "GET //livez"),
-        send_request(
-            public_port,
-            &with_token("GET /v1/members", "correct-horse-battery-staplf"),
-        ),
+        send_request(public_port, &with_token("GET /v1/members", &mistyped_token)),
     ];
 
     for (case, response) in refused.iter().enumerate() {
@@ -140,17 +140,19 @@ fn writes_and_remote_reads_require_token() {
         assert_eq!(send_request(public_port, path).status(), 200, "{path}");
     }
     assert_eq!(send_request(loopback_port, "GET /v1/members").status(), 200);
+
+    // The right token allows a remote read.
     assert_eq!(
         send_request(public_port, &with_token("GET /v1/members", TOKEN)).status(),
         200
     );
 
-    // A cross-origin request is rejected before its token is checked.
-    let page = format!(
+    // A cross-origin request is rejected even with the right token.
+    let cross_origin = format!(
         "{}Origin: http://evil.example\r\n",
         with_token("GET /v1/members", TOKEN)
     );
-    assert_eq!(send_request(public_port, &page).status(), 403);
+    assert_eq!(send_request(public_port, &cross_origin).status(), 403);
 }
 
 /// Commands on the public listener take the token file from a flag or a variable. `health` needs none.
@@ -248,38 +250,41 @@ fn agent_output_never_contains_token() {
     }
 }
 
-/// `maintenance token` derives a password from the API token. As a bearer token or a Basic login, it opens only
-/// the two FleetLock routes.
+/// `maintenance token` derives a password from the API token, for clients that take turns to reboot. As a bearer token
+/// or a Basic login, it opens only the two routes of their FleetLock protocol: `pre-reboot` and `steady-state`.
 #[test]
 fn turn_password_allows_only_fleet_lock_requests() {
+    const ACCEPTED: bool = true;
+    const REFUSED: bool = false;
+    const UNAUTHORIZED: u16 = 401;
+
     let (_agent, port) = start_with_token(&[]);
     let dir = TestDir::new();
 
     // Users keep it in their clients' settings, so it must be the same in every release.
     let password = "6076d84e16fdd665869cb83606ea82dd427b78448de3d2c70cb62fe3c729bdb2";
-    let token_file = write_token(&dir, 0o600);
+    let token_file = dir.private_file("token", &format!("{TOKEN}\n"));
     let printed = run(["maintenance", "token", "--http-token-file", &token_file]);
     assert_eq!(printed.stdout.trim(), password);
 
+    let truncated_password = &password[1..];
     for (line, secret, is_accepted) in [
-        ("POST /v1/pre-reboot", password, true),
-        ("POST /v1/steady-state", password, true),
-        ("POST /v1/pre-reboot", TOKEN, true),
-        ("POST /v1/pre-reboot", &password[1..], false),
-        ("DELETE /v1/maintenance/turn?node=a", password, false),
-        ("POST /v1/leave", password, false),
-        ("GET /v1/members", password, false),
+        ("POST /v1/pre-reboot", password, ACCEPTED),
+        ("POST /v1/steady-state", password, ACCEPTED),
+        ("POST /v1/pre-reboot", TOKEN, ACCEPTED),
+        ("POST /v1/pre-reboot", truncated_password, REFUSED),
+        ("DELETE /v1/maintenance/turn?node=a", password, REFUSED),
+        ("POST /v1/leave", password, REFUSED),
+        ("GET /v1/members", password, REFUSED),
     ] {
         let login = data_encoding::BASE64.encode(format!("agent:{secret}").as_bytes());
         for head in [
             with_token(line, secret),
             format!("{line}\nAuthorization: Basic {login}\r\n"),
         ] {
-            assert_eq!(
-                send_request(port, &head).status() != 401,
-                is_accepted,
-                "{head}"
-            );
+            // The requests have no body, so even an accepted one may fail with another status.
+            let status = send_request(port, &head).status();
+            assert_eq!(status != UNAUTHORIZED, is_accepted, "{head}: {status}");
         }
     }
 }
