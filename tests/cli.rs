@@ -316,19 +316,30 @@ fn members_prints_lines_table_json_or_template() {
 
     // In a pipe, the default is one line of tab-separated cells for each member.
     let piped = members(&["--tag", "zone=a"]);
-    // The cells are name, address, status, role, since, endpoints, tags, id, version and remarks on services.
     let cells: Vec<&str> = piped.stdout.trim_end().split('\t').collect();
     assert_eq!(piped.code, 0, "{piped:?}");
-    assert_eq!(
-        cells[8..],
-        [env!("CARGO_PKG_VERSION"), "-"][..],
-        "{piped:?}"
-    );
-    let shown = [cells[0], cells[2], cells[3], cells[5], cells[6]];
-    assert_eq!(
-        shown,
-        ["box", "alive", "server", "raft=127.0.0.1:5001", "zone=a"]
-    );
+    let [
+        name,
+        _addr,
+        status,
+        role,
+        _since,
+        endpoints,
+        tags,
+        _id,
+        version,
+        service_remarks,
+    ] = cells[..]
+    else {
+        panic!("wrong number of cells: {piped:?}");
+    };
+    assert_eq!(name, "box");
+    assert_eq!(status, "alive");
+    assert_eq!(role, "server");
+    assert_eq!(endpoints, "raft=127.0.0.1:5001");
+    assert_eq!(tags, "zone=a");
+    assert_eq!(version, env!("CARGO_PKG_VERSION"));
+    assert_eq!(service_remarks, "-");
 
     let table = members(&["--format", "table"]).stdout;
     assert!(
@@ -449,18 +460,6 @@ fn quorum_exit_code_reflects_quorum() {
         "{healthy:?}"
     );
 
-    // `reachability` also exits with 0 on the healthy cluster, once the agents have probed each other.
-    let (reachability, _) = poll_until(TIMEOUT, || {
-        let ended = run(["reachability", &survivor.http_flag()]);
-        let all_reachable = "All 3 agents can reach each other over UDP and TCP.\n";
-        if ended.stdout.starts_with(all_reachable) {
-            Ok(ended)
-        } else {
-            Err(ended.stdout)
-        }
-    });
-    assert_eq!(reachability.code, 0);
-
     others.iter_mut().for_each(AgentProcess::kill);
 
     let lost = || match quorum("table") {
@@ -470,6 +469,23 @@ fn quorum_exit_code_reflects_quorum() {
     let (message, _) = poll_until(TIMEOUT, lost);
     assert!(message.starts_with("NO QUORUM"), "{message}");
     assert_eq!(quorum("json").code, 2);
+}
+
+#[test]
+fn reachability_succeeds_on_healthy_cluster() {
+    let (agents, _) = establish_cluster(&agent_slots(3));
+
+    // The agents must first have probed each other.
+    let (reachability, _) = poll_until(TIMEOUT, || {
+        let ended = run(["reachability", &agents[0].http_flag()]);
+        let all_reachable = "All 3 agents can reach each other over UDP and TCP.\n";
+        if ended.stdout.starts_with(all_reachable) {
+            Ok(ended)
+        } else {
+            Err(ended.stdout)
+        }
+    });
+    assert_eq!(reachability.code, 0);
 }
 
 /// Runs every subcommand on the troubleshooting page. Those that need `--server` may refuse, since these agents
@@ -582,8 +598,9 @@ fn prints_man_pages() {
     );
 }
 
+/// A bare list means the `static` provider. The default port is 7946.
 #[test]
-fn discover_queries_one_provider_once() {
+fn discover_prints_each_address_with_its_provider() {
     let found = run(["discover", "10.0.0.1,10.0.0.2:9"]);
 
     assert_eq!(found.code, 0);
@@ -594,7 +611,10 @@ fn discover_queries_one_provider_once() {
             .starts_with("2 addresses from provider=static addrs=10.0.0.1,10.0.0.2:9 in "),
         "{found:?}"
     );
+}
 
+#[test]
+fn discover_prints_json() {
     let found = run(["discover", "--format", "json", "10.0.0.1"]);
 
     let mut json: serde_json::Value = serde_json::from_str(&found.stdout).unwrap();
@@ -606,7 +626,10 @@ fn discover_queries_one_provider_once() {
     });
     assert_eq!(found.code, 0);
     assert_eq!(json, expected);
+}
 
+#[test]
+fn discover_rejects_unknown_provider() {
     let misspelt = run(["discover", "provider=sttic addrs=a"]);
     assert_eq!(misspelt.code, EXIT_USAGE);
     assert!(

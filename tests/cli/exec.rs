@@ -27,6 +27,7 @@ fn exec_runs_command_with_placeholders_expanded() {
     let agent = start_alone(&["--endpoint", "peer=:2380"]);
     let data = agent.dir.0.join("data").display().to_string();
 
+    let print_pid_variable_and_arguments = "echo $$; echo $ORDINAL; for arg; do echo $arg; done";
     let child = agent_command()
         .args([
             "exec",
@@ -42,7 +43,7 @@ fn exec_runs_command_with_placeholders_expanded() {
         .args([
             "sh",
             "-c",
-            "echo $$; echo $ORDINAL; for word; do echo $word; done",
+            print_pid_variable_and_arguments,
             "sh",
             "{{ cluster_id }}",
         ])
@@ -57,10 +58,11 @@ fn exec_runs_command_with_placeholders_expanded() {
         .as_str()
         .unwrap()
         .to_owned();
-    let expected = format!(
-        "{pid}\nnumber 1\n{cluster}\n--name=box\n--initial-advertise-peer-urls=http://127.0.0.1:2380\n\
+    let etcd_flags = format!(
+        "--name=box\n--initial-advertise-peer-urls=http://127.0.0.1:2380\n\
          --initial-cluster=box=http://127.0.0.1:2380\n--initial-cluster-token={cluster}\n--initial-cluster-state=new\n"
     );
+    let expected = format!("{pid}\nnumber 1\n{cluster}\n{etcd_flags}");
     assert_eq!(String::from_utf8(output.stdout).unwrap(), expected);
 
     // `exec` reported an empty directory, and sent no heartbeat.
@@ -69,11 +71,13 @@ fn exec_runs_command_with_placeholders_expanded() {
     assert_eq!(server["up"], Value::Null);
 }
 
+/// `exec` renders the built-in `chronik` template before it starts the server, here `cat`. The only founder gets the
+/// number 1, and is its own only peer.
 #[test]
 fn exec_writes_template_file() {
     let agent = start_alone(&["--endpoint", "kafka=:9092,wal=:9291,raft=:5001"]);
-    let file = agent.dir.0.join("chronik.toml").display().to_string();
-    let data = format!("data_dir={}", agent.dir.0.join("data").display());
+    let rendered_config = agent.dir.0.join("chronik.toml").display().to_string();
+    let data_dir_setting = format!("data_dir={}", agent.dir.0.join("data").display());
 
     let exec = [
         "exec",
@@ -81,12 +85,12 @@ fn exec_writes_template_file() {
         "--template",
         "chronik",
         "--output",
-        &file,
+        &rendered_config,
         "--set",
-        &data,
+        &data_dir_setting,
         "--",
         "cat",
-        &file,
+        &rendered_config,
     ];
     let printed = run(exec);
 
@@ -106,24 +110,24 @@ fn exec_writes_template_file() {
     }
 }
 
-/// A server was first started with the default `./data`. While its data is only there, a later `--attest DIR` causes
-/// a warning and does not change the rendered `data_dir`.
+/// `--attest DIR` names the server's data directory, and normally becomes `data_dir` in the rendered configuration.
+/// While the data is only in the default `./data`, `exec` warns and keeps that directory instead.
 #[test]
 fn chronik_template_keeps_default_data_directory() {
     let agent = start_alone(&["--endpoint", "kafka=:9092,wal=:9291,raft=:5001"]);
-    let exec = |more: &[&str]| {
+    let print_rendered_data_dir = |more: &[&str]| {
         let mut command = agent_command();
         command.current_dir(&agent.dir.0).args([
             "exec",
             &agent.http_flag(),
             "--timeout=30s",
             "--template=chronik",
-            "--output=out",
+            "--output=rendered.toml",
         ]);
         let ended = CliOutput::from(
             command
                 .args(more)
-                .args(["--", "sh", "-c", "grep ^data_dir out", "sh"])
+                .args(["--", "sh", "-c", "grep ^data_dir rendered.toml", "sh"])
                 .output()
                 .unwrap(),
         );
@@ -131,12 +135,15 @@ fn chronik_template_keeps_default_data_directory() {
         ended
     };
 
-    assert_eq!(exec(&[]).stdout, "data_dir = \"./data\"\n");
+    assert_eq!(
+        print_rendered_data_dir(&[]).stdout,
+        "data_dir = \"./data\"\n"
+    );
 
     // The server writes to `./data`. Rendering another `data_dir` now would start it without that data.
     agent.dir.file("data/log", "");
     for dir in ["other", "."] {
-        let kept = exec(&["--attest", dir]);
+        let kept = print_rendered_data_dir(&["--attest", dir]);
         assert_eq!(kept.stdout, "data_dir = \"./data\"\n", "{dir}: {kept:?}");
         assert!(
             kept.stderr.contains("pass --attest ./data"),
@@ -152,7 +159,7 @@ fn chronik_template_keeps_default_data_directory() {
     assert!(copy.unwrap().success());
 
     assert_eq!(
-        exec(&["--attest", "moved"]).stdout,
+        print_rendered_data_dir(&["--attest", "moved"]).stdout,
         "data_dir = \"moved\"\n"
     );
 }
@@ -248,51 +255,57 @@ fn exec_renders_files_only_until_server_has_data() {
         ];
         run([&ours[..], &files, more, &command].concat())
     };
-    let print_inputs = format!(
-        "echo $# $1 $ID; cat {} {}",
-        path("data/myid"),
-        path("server.cfg")
-    );
+    let read = |name: &str| fs::read_to_string(path(name)).unwrap();
+    let print_inputs = "echo argc=$# decision=$1 id=$ID";
 
-    // The server gets one argument, since the empty one is dropped, and `ID=1`. The files hold `1` and `box `.
-    let written = "1 bootstrap 1\n1box ";
-    assert_eq!(exec(&[], &print_inputs), CliOutput::succeeded(written));
+    // The `--join` argument renders as empty and is dropped. The only founder is `box`, with ordinal 1.
+    let first_start = exec(&[], print_inputs);
+
+    assert_eq!(
+        first_start,
+        CliOutput::succeeded("argc=1 decision=bootstrap id=1\n")
+    );
+    assert_eq!(read("data/myid"), "1");
+    assert_eq!(read("server.cfg"), "box ");
     assert_eq!(
         agent.get("/v1/self").json()["server"]["has_state"],
         false,
         "rendered files must not count as data"
     );
-    assert_eq!(
-        exec(&[], &print_inputs).stdout,
-        written,
-        "a server without data must bootstrap again"
-    );
 
-    // The server writes data and changes its configuration to `newer`. From then on, only `--rewrite` replaces it.
+    // Without data, the server bootstraps again.
+    assert_eq!(exec(&[], print_inputs).stdout, first_start.stdout);
+    assert_eq!(read("data/myid"), "1");
+    assert_eq!(read("server.cfg"), "box ");
+
+    // The server writes data and changes its configuration, which the next start keeps.
     let write_data_and_config = format!(
         "touch {}; printf newer >{}",
         path("data/log"),
         path("server.cfg")
     );
     assert_eq!(exec(&[], &write_data_and_config).code, 0);
+    let kept = exec(&[], print_inputs);
 
-    let kept = exec(&[], &print_inputs);
-    assert!(kept.stdout.ends_with("\n1newer"), "{kept:?}");
+    assert_eq!(kept.code, 0, "{kept:?}");
+    assert_eq!(read("data/myid"), "1");
+    assert_eq!(read("server.cfg"), "newer");
     let expected = format!(
         "{} was not overwritten because the server holds data: pass --rewrite to overwrite it\n",
         path("server.cfg")
     );
     assert_eq!(kept.stderr, expected);
 
-    assert!(
-        exec(&["--rewrite"], &print_inputs)
-            .stdout
-            .ends_with("\n1box ")
-    );
+    let rewritten = exec(&["--rewrite"], print_inputs);
+
+    assert_eq!(rewritten.code, 0, "{rewritten:?}");
+    assert_eq!(read("data/myid"), "1");
+    assert_eq!(read("server.cfg"), "box ");
 }
 
+/// The agent, `box`, has bootstrapped alone and advertises no endpoint.
 #[test]
-fn exec_reports_its_errors() {
+fn exec_explains_invalid_flags_templates_and_programs() {
     let agent = start_alone(&[]);
     let data = agent.dir.0.join("data").display().to_string();
     let exec = |more: &[&str]| {
@@ -363,7 +376,14 @@ fn exec_reports_its_errors() {
         EXIT_USAGE
     );
     assert_eq!(exec(&["--output", "/x", "--", "echo"]).code, EXIT_USAGE);
+}
 
+#[test]
+fn exec_timeout_says_what_it_was_waiting_for() {
+    let dir = TestDir::new();
+    let data = dir.0.join("data").display().to_string();
+
+    // A lone agent that may only join never has a cluster.
     let join_only = AgentProcess::start(&["--join-only"]);
     let no_cluster = run([
         "exec",
@@ -383,6 +403,7 @@ fn exec_reports_its_errors() {
         "{no_cluster:?}"
     );
 
+    // Nothing listens at port 1.
     let absent = [
         "exec",
         "--http",
@@ -418,7 +439,7 @@ fn node_name_cannot_inject_into_rendered_config() {
     ];
     let agent = AgentProcess::launch(TestDir::new(), &flags);
     let data = agent.dir.0.join("data").display().to_string();
-    let exec = |word: &str| {
+    let exec = |template: &str| {
         run([
             "exec",
             &agent.http_flag(),
@@ -428,7 +449,7 @@ fn node_name_cannot_inject_into_rendered_config() {
             &data,
             "--",
             "echo",
-            word,
+            template,
         ])
     };
 
@@ -446,6 +467,11 @@ fn node_name_cannot_inject_into_rendered_config() {
 /// the reason to systemd and extends the start timeout.
 #[test]
 fn exec_and_wait_survive_agent_restart() {
+    const EXTEND_BY_30_S: &str = "EXTEND_TIMEOUT_USEC=30000000\n";
+    const EXTEND_BY_90_S: &str = "EXTEND_TIMEOUT_USEC=90000000\n";
+    // A timestamp follows, of which only the century is fixed.
+    const WAITING_SINCE: &str = "waiting since 20";
+
     let slots = agent_slots(2);
     let seeds = seeds(&slots);
     let flags = ["--bootstrap-expect", "2", "--join", &seeds];
@@ -490,7 +516,7 @@ fn exec_and_wait_survive_agent_restart() {
 
     let message = await_notification("1 of 2 hosts");
     assert!(
-        message.starts_with("EXTEND_TIMEOUT_USEC=30000000\nSTATUS=waiting since 20"),
+        message.starts_with(&format!("{EXTEND_BY_30_S}STATUS={WAITING_SINCE}")),
         "{message}"
     );
     let wait = spawn(&["wait", &at, "--for", "bootstrap"]);
@@ -505,20 +531,17 @@ fn exec_and_wait_survive_agent_restart() {
     await_notification("cannot reach the agent");
     first.restart();
 
+    // The second server completes the bootstrap, which ends both commands.
     let _second = slots[1].start(&flags);
 
     let exec = CliOutput::from(exec.wait_with_output().unwrap());
     assert_eq!(exec.code, 0, "{}", exec.stderr);
     assert_eq!(exec.stdout, "bootstrap\n", "{}", exec.stderr);
-    assert!(
-        exec.stderr.starts_with("waiting since 20"),
-        "{}",
-        exec.stderr
-    );
-    assert!(
-        await_notification("STATUS=started: bootstrap")
-            .starts_with("EXTEND_TIMEOUT_USEC=90000000\n")
-    );
+    assert!(exec.stderr.starts_with(WAITING_SINCE), "{}", exec.stderr);
+
+    // However long the wait was, the server gets systemd's default start timeout.
+    let started = await_notification("STATUS=started: bootstrap");
+    assert!(started.starts_with(EXTEND_BY_90_S), "{started}");
 
     let wait = CliOutput::from(wait.wait_with_output().unwrap());
     assert_eq!(wait.code, 0, "{wait:?}");

@@ -30,7 +30,7 @@ enum AdviceCoverage {
     Request(&'static str, &'static str),
 }
 
-const NODE: &str = "0191b3a0-0000-7000-8000-000000000001";
+const OTHER_NODE_ID: &str = "0191b3a0-0000-7000-8000-000000000001";
 
 /// Returns a fragment of each message, as written in the source, with the way it is tested.
 #[expect(clippy::too_many_lines, reason = "one table")]
@@ -380,8 +380,8 @@ fn longest_literal_part(fragment: &str) -> &str {
     parts.max_by_key(|part| part.len()).unwrap()
 }
 
-/// Each `Flags` row of the advice table has part of an error message, flags that cause it, and the alternatives that
-/// it suggests. `--check` must reject the former with that message, and accept each alternative.
+/// Follows the advice in configuration errors. For example, `--check` rejects `--voters 4` with "is even and tolerates no
+/// more failures", and accepts the suggested `--voters 3` and `--voters 5`.
 #[test]
 fn suggested_flags_are_accepted() {
     let dir = TestDir::new();
@@ -396,34 +396,32 @@ fn suggested_flags_are_accepted() {
     let state = agent.dir.0.join("state").display().to_string();
     let check = |flags: &str| {
         let flags = flags
-            .replace("ID", NODE)
+            .replace("ID", OTHER_NODE_ID)
             .replace("DIR", dir.0.to_str().unwrap());
-        let own = ["--check", "--state-dir", &state, "--bind", "127.0.0.1"];
-        // Leave out the default `--bind` if the row has its own.
-        let own = if flags.contains("--bind") {
-            &own[..3]
-        } else {
-            &own
-        };
-        run(own.iter().copied().chain(flags.split_whitespace()))
+        let mut args = vec!["--check", "--state-dir", &state];
+        if !flags.contains("--bind") {
+            args.extend(["--bind", "127.0.0.1"]);
+        }
+        args.extend(flags.split_whitespace());
+        run(args)
     };
 
-    for (fragment, row) in advice_table() {
-        let AdviceCoverage::Flags(wrong, right) = row else {
+    for (error_format, row) in advice_table() {
+        let AdviceCoverage::Flags(invalid_flags, corrections) = row else {
             continue;
         };
 
-        let refused = check(wrong);
-        assert_eq!(refused.code, EXIT_USAGE, "{wrong}: {refused:?}");
+        let refused = check(invalid_flags);
+        assert_eq!(refused.code, EXIT_USAGE, "{invalid_flags}: {refused:?}");
         assert!(
-            refused.stderr.contains(longest_literal_part(fragment)),
-            "{wrong}: {refused:?}"
+            refused.stderr.contains(longest_literal_part(error_format)),
+            "{invalid_flags}: {refused:?}"
         );
 
-        for right in right {
-            let accepted = check(right);
-            assert_eq!(accepted.code, 0, "{right}");
-            assert_eq!(accepted.stderr, "", "{right}");
+        for corrected_flags in corrections {
+            let accepted = check(corrected_flags);
+            assert_eq!(accepted.code, 0, "{corrected_flags}");
+            assert_eq!(accepted.stderr, "", "{corrected_flags}");
         }
     }
 }
@@ -443,13 +441,13 @@ fn start_single_founder() -> (AgentProcess, impl Fn(&str) -> String) {
         text.replace("CLUSTER", &cluster)
             .replace("DIR", &dir)
             .replace("ME", &me)
-            .replace("\"ID\"", &format!("{NODE:?}"))
+            .replace("\"ID\"", &format!("{OTHER_NODE_ID:?}"))
     };
     (agent, fill)
 }
 
-/// Each `Request` row of the advice table has part of an error message, a request (`METHOD PATH BODY`) that causes
-/// it, and the request as corrected by its advice, which must succeed.
+/// Follows the advice in API errors. For example, `GET /v1/members?tag=a` fails with "write tag=zone=a", and
+/// `GET /v1/members?tag=zone=a` then succeeds. The table's requests have the form `METHOD PATH [BODY]`.
 #[test]
 fn suggested_requests_are_accepted() {
     let (agent, fill_placeholders) = start_single_founder();
@@ -470,45 +468,52 @@ fn suggested_requests_are_accepted() {
         )
     };
 
-    for (fragment, row) in advice_table() {
-        let AdviceCoverage::Request(wrong, right) = row else {
+    for (error_format, row) in advice_table() {
+        let AdviceCoverage::Request(invalid_request, corrected_request) = row else {
             continue;
         };
 
-        let (_, detail) = send(wrong).problem();
+        let (_, detail) = send(invalid_request).problem();
         assert!(
-            detail.contains(longest_literal_part(fragment)),
-            "{wrong}: {detail}"
+            detail.contains(longest_literal_part(error_format)),
+            "{invalid_request}: {detail}"
         );
 
-        let accepted = send(right);
-        assert_eq!(accepted.status(), 200, "{right}: {}", accepted.body);
+        let accepted = send(corrected_request);
+        assert_eq!(
+            accepted.status(),
+            200,
+            "{corrected_request}: {}",
+            accepted.body
+        );
     }
 }
 
-/// Each `Command` row of the advice table has part of an error message, a command that causes it, and the commands
-/// that it suggests, which must succeed.
+/// Follows the advice in command errors. For example, `maintenance on --for 25h` fails with "is not a duration between
+/// 1s and 24h", and `maintenance on --for 30m` then succeeds.
 #[test]
 fn suggested_commands_succeed() {
-    for (fragment, row) in advice_table() {
-        let AdviceCoverage::Command(wrong, right) = row else {
+    for (error_format, row) in advice_table() {
+        let AdviceCoverage::Command(invalid_command, corrections) = row else {
             continue;
         };
+
+        // Each row gets its own agent, whose node id and directory replace the row's `ME` and `DIR`.
         let (agent, fill_placeholders) = start_single_founder();
         let at = agent.http_flag();
         let run_on_agent =
             |command: &str| run(fill_placeholders(command).split(' ').chain([at.as_str()]));
 
-        let refused = run_on_agent(wrong);
-        assert_ne!(refused.code, 0, "{wrong}: {refused:?}");
+        let refused = run_on_agent(invalid_command);
+        assert_ne!(refused.code, 0, "{invalid_command}: {refused:?}");
         assert!(
-            refused.stderr.contains(longest_literal_part(fragment)),
-            "{wrong}: {refused:?}"
+            refused.stderr.contains(longest_literal_part(error_format)),
+            "{invalid_command}: {refused:?}"
         );
 
-        for right in right {
-            let accepted = run_on_agent(right);
-            assert_eq!(accepted.code, 0, "{right}: {accepted:?}");
+        for corrected_command in corrections {
+            let accepted = run_on_agent(corrected_command);
+            assert_eq!(accepted.code, 0, "{corrected_command}: {accepted:?}");
         }
     }
 }
@@ -588,15 +593,16 @@ fn keygen() -> String {
     run(["keygen"]).stdout
 }
 
-/// A duplicate key, more than eight keys, and two keys for `keys install` are each refused with advice that works.
 #[test]
 fn key_file_is_accepted_after_suggested_fixes() {
+    const MAX_KEYS: usize = 8;
+
     let dir = TestDir::new();
     let check = |keys: &[String]| {
         let file = dir.private_file("keys", &keys.concat());
         run(CHECK_FLAGS.into_iter().chain(["--encrypt-key-file", &file]))
     };
-    let keys: Vec<String> = (0..9).map(|_| keygen()).collect();
+    let keys: Vec<String> = (0..MAX_KEYS + 1).map(|_| keygen()).collect();
 
     let twice = check(&[keys[0].clone(), keys[0].clone()]);
     assert_eq!(twice.code, EXIT_USAGE, "{twice:?}");
@@ -613,9 +619,14 @@ fn key_file_is_accepted_after_suggested_fixes() {
         many.stderr.contains("more than 8 keys: remove those"),
         "{many:?}"
     );
-    assert_eq!(check(&keys[..8]).code, 0);
+    assert_eq!(check(&keys[..MAX_KEYS]).code, 0);
+}
 
-    let agent = AgentProcess::start(&["--encrypt-key-file", &dir.private_file("own", &keys[0])]);
+#[test]
+fn keys_install_takes_one_key_at_a_time() {
+    let dir = TestDir::new();
+    let agent = AgentProcess::start(&["--encrypt-key-file", &dir.gossip_key_file()]);
+    let new_keys = [keygen(), keygen()];
     let install = |keys: &[String]| {
         run([
             "keys",
@@ -625,7 +636,7 @@ fn key_file_is_accepted_after_suggested_fixes() {
         ])
     };
 
-    let several = install(&keys[1..3]);
+    let several = install(&new_keys);
     assert_eq!(several.code, 1, "{several:?}");
     assert!(
         several
@@ -633,7 +644,9 @@ fn key_file_is_accepted_after_suggested_fixes() {
             .contains("give a file with only the key to install"),
         "{several:?}"
     );
-    assert_eq!(install(&keys[1..2]).code, 0);
+
+    let single = install(&new_keys[..1]);
+    assert_eq!(single.code, 0, "{single:?}");
 }
 
 /// An agent with a key and one without cannot join in either direction, and the receiver says why.

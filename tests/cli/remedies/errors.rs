@@ -28,21 +28,23 @@ enum MessageCoverage {
 
 /// Returns a fragment of each message, as written in the source, with the way it is tested.
 #[expect(clippy::too_many_lines, reason = "one table")]
-fn rows() -> Vec<(&'static str, MessageCoverage)> {
+fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
     use MessageCoverage::{Informational, Test};
     let members = || Test("suggested_command_lists_valid_ids_and_names");
-    let keys = || Test("suggested_commands_generate_and_list_keys");
+    let keys = || Test("suggested_command_generates_a_valid_key");
+    let key_ids = || Test("suggested_command_lists_valid_key_ids");
     let added = || Test("test_keyless_cluster_admits_on_request");
     let recovered = || Test("test_recovery_from_lost_quorum_and_backups");
     let replaced = || Test("test_suggested_commands_repair_the_cluster");
     let judged = || Test("refusal_states_cause_and_fix");
-    let words = || Test("suggested_command_lists_known_clusters_and_agents");
+    let no_cluster = || Test("suggested_command_explains_why_no_cluster_is_known");
+    let known_ids = || Test("suggested_command_lists_known_clusters_and_agents");
     let succeeded = || Test("test_voters_replace_by_hand");
     vec![
         ("a cluster without a server keeps its", succeeded()),
         (
             "`chronik-agent bootstrap override --founders {ids}`{place}",
-            Test("silent_majority_needs_one_command_that_mentions_no_data"),
+            Test("crashed_founders_are_replaced_by_an_override_without_data_warnings"),
         ),
         (
             "`chronik-agent bootstrap override --founders {}`; without a gossip key",
@@ -180,8 +182,11 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
         ("unknown agent {unknown}", members()),
         ("no server {0} is known", members()),
         ("with a key as `chronik-agent keygen` prints it", keys()),
-        ("with an id as `chronik-agent keys list` shows it", keys()),
-        ("invalid key id: write eight", keys()),
+        (
+            "with an id as `chronik-agent keys list` shows it",
+            key_ids(),
+        ),
+        ("invalid key id: write eight", key_ids()),
         ("line {0} is not a valid key: write", keys()),
         ("there is no key in it", keys()),
         (
@@ -192,8 +197,14 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             "with `chronik-agent bootstrap complete`",
             Test("operator_can_override_and_reset"),
         ),
-        ("no cluster is known here: bootstrap one first", words()),
-        ("a UUID as `chronik-agent bootstrap` prints it", words()),
+        (
+            "no cluster is known here: bootstrap one first",
+            no_cluster(),
+        ),
+        (
+            "a UUID as `chronik-agent bootstrap` prints it",
+            no_cluster(),
+        ),
         (
             "unknown command `{0}`",
             Test("unknown_command_error_points_to_command_list"),
@@ -206,8 +217,8 @@ fn rows() -> Vec<(&'static str, MessageCoverage)> {
             "if that peer is gone or unrelated",
             Test("seed_with_newer_protocol_blocks_bootstrap_until_declared_gone"),
         ),
-        ("is not an active cluster on this agent", words()),
-        ("{0} is not a server or seed address that", words()),
+        ("is not an active cluster on this agent", known_ids()),
+        ("{0} is not a server or seed address that", known_ids()),
         (
             "still counts towards the bootstrap quorum",
             Test("suggested_commands_forget_member"),
@@ -487,7 +498,8 @@ fn sources(folder: &Path, extension: &str, found: &mut Vec<(String, String)>) {
 
 /// Returns the names of all Rust and conformance tests.
 pub(crate) fn all_test_names() -> BTreeSet<String> {
-    let (root, mut files) = (Path::new(env!("CARGO_MANIFEST_DIR")), Vec::new());
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut files = Vec::new();
     ["src", "tests"]
         .iter()
         .for_each(|folder| sources(&root.join(folder), "rs", &mut files));
@@ -519,75 +531,56 @@ fn lines(text: &str) -> Vec<String> {
     lines.map(str::to_owned).collect()
 }
 
-/// Returns true if a source line names a `chronik-agent` command.
-fn names_a_command(line: &str) -> bool {
-    line.contains("`chronik-agent ")
-}
-
 /// Returns every source line that may hold a user-facing message, with its file's path. Skips `reason.rs`, whose
 /// messages have their own table.
-fn message_lines() -> Vec<(String, String)> {
+fn product_source_lines() -> Vec<(String, String)> {
     let mut files = Vec::new();
     sources(
         &Path::new(env!("CARGO_MANIFEST_DIR")).join("src"),
         "rs",
         &mut files,
     );
-    let is_told = |path: &String| {
+    let is_searched = |path: &String| {
         !["/reason.rs", "/tests.rs"]
             .iter()
             .any(|end| path.ends_with(end))
     };
-    files.retain(|(path, _)| is_told(path));
+    files.retain(|(path, _)| is_searched(path));
     let each = files
         .iter()
         .flat_map(|(path, text)| lines(text).into_iter().map(|line| (path.clone(), line)));
     each.collect()
 }
 
-/// Checks that every source line that names a command contains the fragment of some row, that every row matches such
-/// a line, and that every test named by a row exists.
-#[track_caller]
-fn assert_rows_match_messages_and_tests_exist(rows: &[(&str, Option<&str>)]) {
-    let (mut used, mut missing) = (vec![false; rows.len()], Vec::new());
-    for (path, line) in message_lines()
-        .iter()
-        .filter(|(_, line)| names_a_command(line))
-    {
-        let found: Vec<usize> = (0..rows.len())
-            .filter(|at| line.contains(rows[*at].0))
-            .collect();
-        found.iter().for_each(|at| used[*at] = true);
-        if found.is_empty() {
-            missing.push(format!("{path}: {line}"));
-        }
-    }
-    assert!(missing.is_empty(), "no row for:\n{}", missing.join("\n"));
-    let tests = all_test_names();
-    for ((piece, test), used) in rows.iter().zip(used) {
-        assert!(used, "no message contains this fragment: {piece}");
-        assert!(
-            test.is_none_or(|name| tests.contains(name)),
-            "{piece}: no test {test:?}"
-        );
-    }
-}
-
-/// Every message in the source that names a `chronik-agent` command needs a row in `rows`. Each row must match a
-/// message, and name an existing test unless it is only informational.
+/// Keeps advice tested. Each row of the coverage table pairs a fragment of a message in `src` with the test that runs
+/// the command which the message suggests.
 #[test]
 fn every_message_naming_a_command_has_table_row_and_test() {
-    let fragment_and_test = |(fragment, row)| match row {
-        MessageCoverage::Test(name) => (fragment, Some(name)),
-        MessageCoverage::Informational => (fragment, None),
-    };
+    let table = coverage_table();
+    let mut messages = product_source_lines();
+    messages.retain(|(_path, line)| line.contains("`chronik-agent "));
 
-    assert_rows_match_messages_and_tests_exist(
-        &rows()
-            .into_iter()
-            .map(fragment_and_test)
-            .collect::<Vec<_>>(),
+    let mut without_row = Vec::new();
+    for (path, line) in &messages {
+        if !table.iter().any(|(fragment, _)| line.contains(*fragment)) {
+            without_row.push(format!("{path}: {line}"));
+        }
+    }
+    assert!(
+        without_row.is_empty(),
+        "no row for:\n{}",
+        without_row.join("\n")
     );
+
+    let existing_tests = all_test_names();
+    for (fragment, coverage) in table {
+        let has_message = messages.iter().any(|(_path, line)| line.contains(fragment));
+        assert!(has_message, "no message contains this fragment: {fragment}");
+
+        if let MessageCoverage::Test(name) = coverage {
+            assert!(existing_tests.contains(name), "{fragment}: no test {name}");
+        }
+    }
 }
 
 /// Returns the arguments of the first command that a message names, without the program name.
@@ -643,7 +636,7 @@ fn unknown_command_error_points_to_command_list() {
     assert_eq!(run(["man", "forget"]).code, 0);
 }
 
-const UNKNOWN_NODE_ID: &str = "00000000-0000-0000-0000-000000000009";
+const UNKNOWN_ID: &str = "00000000-0000-0000-0000-000000000009";
 
 /// Each request names a node wrongly or not at all. Its error suggests a command, whose output has the valid id.
 #[test]
@@ -653,49 +646,52 @@ fn suggested_command_lists_valid_ids_and_names() {
         .as_str()
         .unwrap()
         .to_owned();
-    let assert_suggestion_lists_id = |message: &str| {
+    let valid_name = "box";
+    let assert_suggestion_lists_agent = |message: &str| {
         let listed =
             assert_suggested_command_succeeds(&agent, message, &["--format", "json"]).stdout;
         assert!(listed.contains(&valid_id), "{listed}");
+        assert!(listed.contains(valid_name), "{listed}");
     };
 
-    let (status, detail) = delete(&agent, "/v1/members/box");
+    // This route takes an id, not a name.
+    let (status, detail) = delete(&agent, &format!("/v1/members/{valid_name}"));
     assert_eq!(status, 400);
-    assert_suggestion_lists_id(&detail);
+    assert_suggestion_lists_agent(&detail);
 
-    let (status, detail) = delete(&agent, &format!("/v1/members/{UNKNOWN_NODE_ID}"));
+    let (status, detail) = delete(&agent, &format!("/v1/members/{UNKNOWN_ID}"));
     assert_eq!(status, 404);
-    assert_suggestion_lists_id(&detail);
+    assert_suggestion_lists_agent(&detail);
 
     let (status, detail) = agent.post("/v1/bootstrap/override", "{}").problem();
     assert_eq!(status, 400);
-    assert_suggestion_lists_id(&detail);
+    assert_suggestion_lists_agent(&detail);
 
     let ended = run(["forget", "nobody", "--yes", &agent.http_flag()]);
     assert_eq!(ended.code, 1);
-    assert_suggestion_lists_id(&ended.stderr);
+    assert_suggestion_lists_agent(&ended.stderr);
 
     let ended = run([
         "bootstrap",
         "adopt",
         "--voter",
-        UNKNOWN_NODE_ID,
+        UNKNOWN_ID,
         "--yes",
         &agent.http_flag(),
     ]);
     assert_eq!(ended.code, 1);
-    assert_suggestion_lists_id(&ended.stderr);
+    assert_suggestion_lists_agent(&ended.stderr);
 
     let ended = run([
         "bootstrap",
         "override",
         "--founders",
-        UNKNOWN_NODE_ID,
+        UNKNOWN_ID,
         "--yes",
         &agent.http_flag(),
     ]);
     assert_eq!(ended.code, 1);
-    assert_suggestion_lists_id(&ended.stderr);
+    assert_suggestion_lists_agent(&ended.stderr);
 
     // The listed id is accepted.
     assert_eq!(
@@ -712,15 +708,16 @@ fn suggested_command_lists_valid_ids_and_names() {
     );
 }
 
-/// Each error about a missing or invalid key names a command, whose output is then accepted in its place.
+/// Each error about a missing or invalid key suggests `keygen`, whose output is then accepted.
 #[test]
-fn suggested_commands_generate_and_list_keys() {
+fn suggested_command_generates_a_valid_key() {
     let dir = TestDir::new();
     let check = |flags: &[&str]| run([&CHECK_FLAGS, flags].concat());
 
     let no_key = check(&["--require-encryption"]);
     assert_eq!(no_key.code, EXIT_USAGE, "{no_key:?}");
-    let generated = run(suggested_command(&no_key.stderr));
+    assert_eq!(suggested_command(&no_key.stderr), ["keygen"]);
+    let generated = run(["keygen"]);
     assert_eq!(generated.code, 0);
 
     for (text, problem) in [
@@ -739,6 +736,7 @@ fn suggested_commands_generate_and_list_keys() {
         );
     }
 
+    // The API gives the same advice for a request without a key.
     let agent = AgentProcess::start(&[
         "--encrypt-key-file",
         &dir.private_file("key", &generated.stdout),
@@ -753,15 +751,33 @@ fn suggested_commands_generate_and_list_keys() {
             .status(),
         200
     );
+}
 
-    // For a missing or invalid key id, the suggested command lists the ids, which have eight hexadecimal digits.
-    for body in ["{}", r#"{"id":"x"}"#] {
+/// The error about a missing or invalid key id suggests a command, which prints an id that is then accepted.
+#[test]
+fn suggested_command_lists_valid_key_ids() {
+    const KEY_ID_HEX_DIGITS: usize = 8;
+
+    let dir = TestDir::new();
+    let agent = AgentProcess::start(&["--encrypt-key-file", &dir.gossip_key_file()]);
+    // `keys/use` chooses among the installed keys, so give it two.
+    let second_key = json!({"key": run(["keygen"]).stdout.trim()});
+    assert_eq!(
+        agent
+            .post("/v1/keys/install", &second_key.to_string())
+            .status(),
+        200
+    );
+
+    for (body, suggestion) in [("{}", "keys list"), (r#"{"id":"x"}"#, "info")] {
         let (status, detail) = agent.post("/v1/keys/use", body).problem();
         assert_eq!(status, 400, "{body}");
+        assert_eq!(suggested_command(&detail).join(" "), suggestion, "{body}");
 
         let listed = assert_suggested_command_succeeds(&agent, &detail, &[]).stdout;
-        let is_id =
-            |word: &&str| word.len() == 8 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let is_id = |word: &&str| {
+            word.len() == KEY_ID_HEX_DIGITS && word.bytes().all(|byte| byte.is_ascii_hexdigit())
+        };
         let words = listed.split(|byte: char| !byte.is_ascii_alphanumeric());
         let id = words
             .map(str::trim)
@@ -777,43 +793,68 @@ fn suggested_commands_generate_and_list_keys() {
     }
 }
 
-/// The agent knows no cluster, so each `bootstrap` command fails. The command that its error suggests must
-/// succeed.
+/// Each command names a cluster or an agent that does not exist. Its error suggests a command that shows the valid id.
 #[test]
 fn suggested_command_lists_known_clusters_and_agents() {
-    let agent = AgentProcess::start(&["--join-only"]);
+    let agent = AgentProcess::start(&["--bootstrap-expect", "1"]);
+    let decision = wait_until(&agent, PEEK_DECISION_PATH, |answer| {
+        answer["decision"] == "bootstrap"
+    });
+    let cluster_id = decision["cluster_id"].as_str().unwrap();
+    let agent_id = decision["founders"][0]["id"].as_str().unwrap();
 
-    let ended = run(["bootstrap", "complete", &agent.http_flag()]);
-    assert_eq!(ended.code, 1);
-    assert!(
-        assert_suggested_command_succeeds(&agent, &ended.stderr, &[])
-            .stdout
-            .contains("join_only"),
-        "the output must explain why no cluster is known"
-    );
-
-    let ended = run([
-        "bootstrap",
-        "resolve",
-        "--keep",
-        "x",
-        "--yes",
-        &agent.http_flag(),
-    ]);
-    assert_ne!(ended.code, 0);
-    assert_suggested_command_succeeds(&agent, &ended.stderr, &[]);
-
-    // Unlike `x`, this id is well-formed, but no cluster or node has it.
-    for words in [
-        ["resolve", "--keep", UNKNOWN_NODE_ID],
-        ["vouch", "--gone", UNKNOWN_NODE_ID],
+    for (command, flag, valid_id) in [
+        ("resolve", "--keep", cluster_id),
+        ("vouch", "--gone", agent_id),
     ] {
-        let ended = run([&["bootstrap"][..], &words, &["--yes", &agent.http_flag()]].concat());
-        assert_eq!(ended.code, 1, "{words:?}");
-        assert_suggested_command_succeeds(&agent, &ended.stderr, &[]);
+        let refused = run([
+            "bootstrap",
+            command,
+            flag,
+            UNKNOWN_ID,
+            "--yes",
+            &agent.http_flag(),
+        ]);
+        assert_eq!(refused.code, 1, "{command}: {refused:?}");
+
+        let listed = assert_suggested_command_succeeds(&agent, &refused.stderr, &[]).stdout;
+        assert!(listed.contains(valid_id), "{command}: {listed}");
     }
 }
 
+/// A lone `--join-only` agent has no cluster, so these commands fail. Each suggests `bootstrap`, which gives that reason.
+#[test]
+fn suggested_command_explains_why_no_cluster_is_known() {
+    let agent = AgentProcess::start(&["--join-only"]);
+    let malformed_id = "x";
+
+    for (command, exit_code) in [
+        ("bootstrap complete".to_owned(), 1),
+        (
+            format!("bootstrap resolve --keep {malformed_id} --yes"),
+            EXIT_USAGE,
+        ),
+        (format!("bootstrap resolve --keep {UNKNOWN_ID} --yes"), 1),
+        (format!("bootstrap vouch --gone {UNKNOWN_ID} --yes"), 1),
+    ] {
+        let refused = run(command.split(' ').chain([agent.http_flag().as_str()]));
+        assert_eq!(refused.code, exit_code, "{command}: {refused:?}");
+        assert_eq!(
+            suggested_command(&refused.stderr),
+            ["bootstrap"],
+            "{command}"
+        );
+
+        let explained = run(["bootstrap", &agent.http_flag()]);
+        assert_eq!(explained.code, 0, "{command}: {explained:?}");
+        assert!(
+            explained.stdout.contains("join_only"),
+            "{command}: {explained:?}"
+        );
+    }
+}
+
+/// Two of three expected servers are running, so the bootstrap is still open.
 #[test]
 fn suggested_commands_forget_member() {
     let (addrs, seeds) = addrs(2);
@@ -831,18 +872,16 @@ fn suggested_commands_forget_member() {
         all_list_members([&a, &b], &[("a", "alive"), ("b", "alive")])
     });
 
-    // A live member cannot be forgotten. Both agents suggest the same command, which makes it leave.
+    // A live member cannot be forgotten. It must leave first.
     let on_itself = run(["forget", "b", "--yes", &b.http_flag()]);
     assert_eq!(on_itself.code, 1, "{on_itself:?}");
     assert!(on_itself.stderr.contains("is this agent"), "{on_itself:?}");
     let refused = run(["forget", "b", "--yes", &a.http_flag()]);
     assert_eq!(refused.code, 1);
-    assert_eq!(
-        suggested_command(&on_itself.stderr),
-        suggested_command(&refused.stderr)
-    );
+    assert_eq!(suggested_command(&on_itself.stderr), ["leave"]);
+    assert_eq!(suggested_command(&refused.stderr), ["leave"]);
 
-    assert_suggested_command_succeeds(&b, &refused.stderr, &[]);
+    assert_eq!(run(["leave", &b.http_flag()]).code, 0);
     assert_eq!(b.wait_for_exit(), 0);
     poll_until(Duration::from_secs(10), || {
         all_list_members([&a], &[("a", "alive"), ("b", "left")])
@@ -866,11 +905,17 @@ fn suggested_commands_forget_member() {
         forgotten.stderr.contains("The node may have voted"),
         "{forgotten:?}"
     );
+    assert!(
+        forgotten
+            .stderr
+            .contains("`chronik-agent bootstrap vouch --gone "),
+        "{forgotten:?}"
+    );
     assert_suggested_command_succeeds(&a, &forgotten.stderr, &["--yes"]);
 }
 
-/// The server cannot be initialised without the endpoint, and the initial configuration keeps the endpoints agreed at
-/// bootstrap, so adding one needs an override.
+/// The etcd template needs the endpoint `etcd-peer`, but the agent has bootstrapped without it. The initial
+/// configuration keeps the endpoints agreed at bootstrap, so adding one takes a restart and an override.
 #[test]
 fn command_suggested_by_exec_adds_missing_endpoint() {
     let dir = std::rc::Rc::new(TestDir::new());
@@ -905,6 +950,15 @@ fn command_suggested_by_exec_adds_missing_endpoint() {
 
     let failed = exec(&agent);
     assert_eq!(failed.code, 1);
+    assert!(
+        failed.stderr.contains("has no endpoint `etcd-peer`"),
+        "{failed:?}"
+    );
+    let (_, advice) = failed
+        .stderr
+        .rsplit_once("repeat the bootstrap with")
+        .unwrap();
+    assert!(advice.contains("bootstrap override --founders"), "{advice}");
 
     // Restart the agent with the endpoint, and run the override from the error.
     drop(agent);
@@ -915,15 +969,7 @@ fn command_suggested_by_exec_adds_missing_endpoint() {
     wait_until(&agent, PEEK_DECISION_PATH, |answer| {
         !answer["cluster_id"].is_null()
     });
-    assert_suggested_command_succeeds(
-        &agent,
-        failed
-            .stderr
-            .rsplit("repeat the bootstrap with")
-            .next()
-            .unwrap(),
-        &["--yes"],
-    );
+    assert_suggested_command_succeeds(&agent, advice, &["--yes"]);
 
     let started = exec(&agent);
     assert_eq!(started.code, 0, "{started:?}");
