@@ -41,7 +41,10 @@ impl Deployments {
             staging,
             seed,
         };
-        both.assert_separate_and_converged_after(20 * SECOND);
+        both.world.run_for(20 * SECOND);
+
+        both.assert_each_lists_its_own_hosts_as_alive();
+        both.assert_neither_knows_a_host_of_the_other();
         for host in 0..6 {
             both.world.save_peers(host);
         }
@@ -49,8 +52,8 @@ impl Deployments {
     }
 
     /// Terminates a production host, and gives its address to a new staging host, which does not run yet.
-    fn terminate_production_host_and_reuse_address_in_staging(&mut self) -> HostIndex {
-        let terminated = self.production.pop().unwrap();
+    fn terminate_and_give_address_to_staging(&mut self, terminated: HostIndex) -> HostIndex {
+        self.production.retain(|host| *host != terminated);
         self.world.crash(terminated);
         self.world
             .list_in_provider(&self.production, addrs(&self.world, &self.production));
@@ -64,27 +67,29 @@ impl Deployments {
         newcomer
     }
 
+    /// Asserts that no host has learnt of a host of the other deployment.
     #[track_caller]
-    fn assert_separate_and_converged_after(&mut self, time: Duration) {
-        self.world.run_for(time);
-        for (own, other) in [
-            (&self.production, &self.staging),
-            (&self.staging, &self.production),
-        ] {
-            for (observer, subject) in own
-                .iter()
-                .flat_map(|one| other.iter().map(move |two| (*one, *two)))
-            {
-                let known = self.world.gossip(observer).metadata(self.world.id(subject));
-                assert!(
-                    known.is_none(),
-                    "seed {}: n{observer} has learnt of n{subject}",
-                    self.seed
-                );
+    fn assert_neither_knows_a_host_of_the_other(&self) {
+        for &production in &self.production {
+            for &staging in &self.staging {
+                for (observer, subject) in [(production, staging), (staging, production)] {
+                    let known = self.world.gossip(observer).metadata(self.world.id(subject));
+                    assert!(
+                        known.is_none(),
+                        "seed {}: n{observer} has learnt of n{subject}",
+                        self.seed
+                    );
+                }
             }
+        }
+    }
+
+    #[track_caller]
+    fn assert_each_lists_its_own_hosts_as_alive(&self) {
+        for hosts in [&self.production, &self.staging] {
             assert!(
-                self.world.all_agree(own),
-                "seed {}: {own:?} have not converged",
+                self.world.all_agree(hosts),
+                "seed {}: {hosts:?} have not converged",
                 self.seed
             );
         }
@@ -95,7 +100,7 @@ fn addrs(world: &Simulation, hosts: &[HostIndex]) -> Vec<SocketAddr> {
     hosts.iter().map(|host| world.current_addr(*host)).collect()
 }
 
-fn with_production_and_staging(scenario: impl Fn(&mut Deployments)) {
+fn with_running_production_and_staging(scenario: impl Fn(&mut Deployments)) {
     for seed in 0..seed_count::scaled(32) {
         scenario(&mut Deployments::start(seed));
     }
@@ -105,27 +110,31 @@ fn with_production_and_staging(scenario: impl Fn(&mut Deployments)) {
 /// gets the address of a terminated production host, which production's last poll still has.
 #[test]
 fn address_of_failed_member_does_not_merge_deployments() {
-    with_production_and_staging(|both| {
-        let newcomer = both.terminate_production_host_and_reuse_address_in_staging();
+    with_running_production_and_staging(|both| {
+        let terminated = both.production[2];
+        let new_staging_host = both.terminate_and_give_address_to_staging(terminated);
         both.world.run_for(5 * SECOND);
 
-        both.world.start(newcomer);
+        both.world.start(new_staging_host);
+        both.world.run_for(2 * MINUTE);
 
-        // Neither deployment learns of any host of the other.
-        both.assert_separate_and_converged_after(2 * MINUTE);
+        both.assert_each_lists_its_own_hosts_as_alive();
+        both.assert_neither_knows_a_host_of_the_other();
     });
 }
 
 /// Production and staging share a cluster name, so only their seed lists keep them apart. Production's list keeps an
-/// address that now belongs to a staging host, and thereby vouches for that host.
+/// address that now belongs to a staging host. Agents trust a listed address, so the two merge: a known limit.
 #[test]
 fn stale_static_list_merges_deployments() {
-    with_production_and_staging(|both| {
-        let stale = addrs(&both.world, &both.production);
-        let newcomer = both.terminate_production_host_and_reuse_address_in_staging();
-        both.world.list_in_provider(&both.production, stale);
+    with_running_production_and_staging(|both| {
+        let outdated_seeds = addrs(&both.world, &both.production);
+        let terminated = both.production[2];
+        let new_staging_host = both.terminate_and_give_address_to_staging(terminated);
+        both.world
+            .list_in_provider(&both.production, outdated_seeds);
 
-        both.world.start(newcomer);
+        both.world.start(new_staging_host);
 
         let all = [&both.production[..], &both.staging].concat();
         // They have merged once every host lists the hosts of both deployments as alive.
@@ -138,20 +147,23 @@ fn stale_static_list_merges_deployments() {
 /// paused, so they still list the member as alive when they next probe it and sync with it.
 #[test]
 fn address_of_member_that_is_still_listed_alive_does_not_merge_deployments() {
-    with_production_and_staging(|both| {
+    with_running_production_and_staging(|both| {
         for host in &both.production {
             both.world.pause(*host);
         }
-        let newcomer = both.terminate_production_host_and_reuse_address_in_staging();
-        both.world.start(newcomer);
-        // The newcomer joins staging while production is still paused.
+        let terminated = both.production[2];
+        let new_staging_host = both.terminate_and_give_address_to_staging(terminated);
+        both.world.start(new_staging_host);
+        // The new host joins staging while production is still paused.
         both.world.run_for(MINUTE);
 
         for host in &both.production {
             both.world.resume(*host);
         }
+        both.world.run_for(MINUTE);
 
-        both.assert_separate_and_converged_after(MINUTE);
+        both.assert_each_lists_its_own_hosts_as_alive();
+        both.assert_neither_knows_a_host_of_the_other();
     });
 }
 
@@ -159,15 +171,18 @@ fn address_of_member_that_is_still_listed_alive_does_not_merge_deployments() {
 /// refresh its seeds, one of which now leads to a staging host.
 #[test]
 fn outdated_seed_introduces_nobody_while_the_provider_is_down() {
-    with_production_and_staging(|both| {
+    with_running_production_and_staging(|both| {
         for host in &both.production {
             both.world.set_provider_down(*host, true);
         }
 
-        let newcomer = both.terminate_production_host_and_reuse_address_in_staging();
-        both.world.start(newcomer);
+        let terminated = both.production[2];
+        let new_staging_host = both.terminate_and_give_address_to_staging(terminated);
+        both.world.start(new_staging_host);
+        both.world.run_for(2 * MINUTE);
 
-        both.assert_separate_and_converged_after(2 * MINUTE);
+        both.assert_each_lists_its_own_hosts_as_alive();
+        both.assert_neither_knows_a_host_of_the_other();
     });
 }
 
@@ -175,12 +190,13 @@ fn outdated_seed_introduces_nobody_while_the_provider_is_down() {
 /// from its peer caches, in which one address now belongs to a staging host.
 #[test]
 fn full_restart_without_a_provider_finds_only_the_remembered_members() {
-    with_production_and_staging(|both| {
+    with_running_production_and_staging(|both| {
         for host in &both.production {
             both.world.crash(*host);
         }
-        let newcomer = both.terminate_production_host_and_reuse_address_in_staging();
-        both.world.start(newcomer);
+        let terminated = both.production[2];
+        let new_staging_host = both.terminate_and_give_address_to_staging(terminated);
+        both.world.start(new_staging_host);
 
         // The survivors start one at a time, so the first finds only the staging host at its cached addresses.
         for host in &both.production {
@@ -188,16 +204,18 @@ fn full_restart_without_a_provider_finds_only_the_remembered_members() {
             both.world.start(*host);
             both.world.run_for(15 * SECOND);
         }
+        both.world.run_for(MINUTE);
 
-        both.assert_separate_and_converged_after(MINUTE);
+        both.assert_each_lists_its_own_hosts_as_alive();
+        both.assert_neither_knows_a_host_of_the_other();
     });
 }
 
 /// Production and staging share a cluster name, and each has a provider that lists its own hosts. A host joins
 /// production through a manual `join`. That command does not admit the next holder of its address.
 #[test]
-fn operator_vouches_only_for_the_first_agent_at_an_address() {
-    with_production_and_staging(|both| {
+fn manual_join_does_not_admit_the_next_host_at_that_address() {
+    with_running_production_and_staging(|both| {
         let joined = both.world.add_host("chronik", vec![]);
         both.world.start(joined);
 
@@ -205,20 +223,25 @@ fn operator_vouches_only_for_the_first_agent_at_an_address() {
             gossip.join([Simulation::addr_of(joined)], now)
         });
         both.production.push(joined);
-        both.assert_separate_and_converged_after(10 * SECOND);
+        both.world.run_for(10 * SECOND);
 
-        // This terminates `joined`, the newest production host.
-        let newcomer = both.terminate_production_host_and_reuse_address_in_staging();
-        both.world.start(newcomer);
-        // Production does not learn of the staging host that now has the joined address.
-        both.assert_separate_and_converged_after(MINUTE);
+        both.assert_each_lists_its_own_hosts_as_alive();
+        both.assert_neither_knows_a_host_of_the_other();
+
+        let new_staging_host = both.terminate_and_give_address_to_staging(joined);
+        both.world.start(new_staging_host);
+        both.world.run_for(MINUTE);
+
+        both.assert_each_lists_its_own_hosts_as_alive();
+        both.assert_neither_knows_a_host_of_the_other();
     });
 }
 
-/// The provider is down, and each cached address leads to another member than before.
+/// The three production hosts restart while their seed provider is down, so they have only the addresses in their peer
+/// caches. Each of those now leads to another member. Staging shares the network, and must stay separate.
 #[test]
 fn members_that_swap_addresses_in_a_full_restart_find_each_other() {
-    with_production_and_staging(|both| {
+    with_running_production_and_staging(|both| {
         for host in &both.production {
             both.world.crash(*host);
             both.world.set_provider_down(*host, true);
@@ -227,16 +250,18 @@ fn members_that_swap_addresses_in_a_full_restart_find_each_other() {
         }
 
         both.world.start_all(&both.production);
+        both.world.run_for(20 * SECOND);
 
-        // Converged means that the three production hosts list each other as alive. Staging is only a bystander.
-        both.assert_separate_and_converged_after(20 * SECOND);
+        both.assert_each_lists_its_own_hosts_as_alive();
+        both.assert_neither_knows_a_host_of_the_other();
     });
 }
 
-/// The replacement has no seeds, so the others must confirm its address with their provider.
+/// A production host is replaced by one without seeds, which contacts nobody. The others meet an unknown id at the old
+/// address, and admit it once their seed provider confirms that address. Staging only shares the network.
 #[test]
 fn replacement_at_the_same_address_is_found_by_the_others() {
-    with_production_and_staging(|both| {
+    with_running_production_and_staging(|both| {
         let survivor = both.production[0];
         let replaced = both.production[2];
         let old_id = both.world.id(replaced);
@@ -244,12 +269,16 @@ fn replacement_at_the_same_address_is_found_by_the_others() {
         // Wiping the disk makes the host a new member, with a new id, at the same address.
         both.world.crash(replaced);
         both.world.wipe(replaced);
-        both.world.list_in_provider(&[replaced], vec![]);
+        let no_seeds = vec![];
+        both.world.list_in_provider(&[replaced], no_seeds);
         both.world.start(replaced);
+        assert_ne!(both.world.id(replaced), old_id);
 
-        // The provider allows one poll in 15 seconds. After that, all production hosts must list the replacement as
-        // alive.
-        both.assert_separate_and_converged_after(20 * SECOND);
+        // An agent polls its provider at most once in 15 seconds.
+        both.world.run_for(20 * SECOND);
+
+        both.assert_each_lists_its_own_hosts_as_alive();
+        both.assert_neither_knows_a_host_of_the_other();
         assert_eq!(
             both.world.gossip(survivor).status(old_id),
             Some(MemberStatus::Failed)
@@ -257,9 +286,10 @@ fn replacement_at_the_same_address_is_found_by_the_others() {
     });
 }
 
+/// Production hosts that already know each other need no seed provider to reconnect. Staging only shares the network.
 #[test]
 fn partition_heals_while_the_provider_is_down() {
-    with_production_and_staging(|both| {
+    with_running_production_and_staging(|both| {
         let [first, second, isolated] = both.production[..] else {
             unreachable!()
         };
@@ -275,7 +305,9 @@ fn partition_heals_while_the_provider_is_down() {
         );
 
         both.world.heal();
-        // Converged means that the three production hosts list each other as alive again. Staging is only a bystander.
-        both.assert_separate_and_converged_after(10 * SECOND);
+        both.world.run_for(10 * SECOND);
+
+        both.assert_each_lists_its_own_hosts_as_alive();
+        both.assert_neither_knows_a_host_of_the_other();
     });
 }

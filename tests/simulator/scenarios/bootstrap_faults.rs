@@ -102,7 +102,7 @@ impl BootstrapFaultRun {
     }
 
     fn note(&mut self, what: &str) {
-        let words: Vec<_> = self
+        let decisions: Vec<_> = self
             .nodes
             .iter()
             .map(|node| self.world.decision_name(*node))
@@ -111,7 +111,7 @@ impl BootstrapFaultRun {
             self.log,
             "{:?} {what}: {}",
             self.world.elapsed(),
-            words.join(" ")
+            decisions.join(" ")
         )
         .unwrap();
     }
@@ -289,31 +289,39 @@ impl BootstrapFaultRun {
     }
 }
 
-/// Runs one seed. On failure, returns the run's history followed by the violation.
+/// Runs one seed. On failure, returns the violation.
 fn run_seed(seed: u64, disk: SimDiskFaults) -> Result<(), String> {
     let mut campaign = BootstrapFaultRun::new(seed, disk);
-    let ran = campaign
-        .run_with_faults()
-        .and_then(|()| campaign.run_without_faults());
-    ran.map_err(|problem| format!("seed {seed}: {}{problem}", campaign.log))
+    campaign.run_with_faults()?;
+    campaign.run_without_faults()
 }
 
-/// Each seed starts servers among random network, process and disk faults. `run_seed` fails if two clusters form, if a
-/// decision or write is undone, or if a server still waits without cause after the faults have ended.
+/// Each seed starts servers among random network, process and disk faults, and then ends the faults.
 #[test]
 fn random_faults_bootstrap_once_lose_nothing_and_reach_decision() {
-    let failed: Vec<_> = seeds()
-        .filter_map(|seed| run_seed(seed, SimDiskFaults::failing()).err())
-        .collect();
+    let mut failed_seeds = Vec::new();
+    let mut reports = Vec::new();
 
-    let names: Vec<_> = failed
-        .iter()
-        .filter_map(|report| report.split(':').next())
-        .collect();
+    for seed in seeds() {
+        let mut run = BootstrapFaultRun::new(seed, SimDiskFaults::failing());
+
+        // Both phases fail if a second cluster forms, or if a decision or a write is undone.
+        let mut outcome = run.run_with_faults();
+        if outcome.is_ok() {
+            // This one also fails if a server still waits without cause after 30 s.
+            outcome = run.run_without_faults();
+        }
+
+        if let Err(problem) = outcome {
+            failed_seeds.push(seed);
+            reports.push(format!("seed {seed}: {}{problem}", run.log));
+        }
+    }
+
     assert!(
-        failed.is_empty(),
-        "failed: {names:?}; the first:\n{}",
-        failed[0]
+        failed_seeds.is_empty(),
+        "failed: {failed_seeds:?}; the first:\n{}",
+        reports[0]
     );
 }
 
@@ -324,26 +332,35 @@ fn count_failing_seeds(seeds: u64, disk: impl Fn() -> SimDiskFaults) -> usize {
         .count()
 }
 
-/// Checks the simulation itself: a host that forgets its votes but keeps its id must fail a fair share of the runs.
+/// Checks that the random fault simulation can find bugs. With an injected bug, a wiped host forgets its votes but
+/// keeps its id, so it can vote twice. A run fails if it breaks an invariant, such as that only one cluster forms.
 #[test]
 fn simulation_catches_wiped_disk_that_keeps_id() {
-    let caught = count_failing_seeds(100, || SimDiskFaults {
+    let runs = 100;
+    let min_failed_runs = 15;
+
+    let failed_runs = count_failing_seeds(runs, || SimDiskFaults {
         keeps_id: true,
         ..SimDiskFaults::failing()
     });
 
-    assert!(caught >= 15, "{caught} of 100");
+    assert!(failed_runs >= min_failed_runs, "{failed_runs} of {runs}");
 }
 
-/// Checks the simulation itself: an agent that sends its vote before it is durable must fail some of the runs.
+/// Checks that the random fault simulation can find bugs. An agent with an injected bug sends its vote before storing
+/// it. That does harm only if it crashes in between, so few runs can expose it. A run fails if it breaks an invariant,
+/// such as that only one cluster forms.
 #[test]
 fn simulation_catches_send_before_persist() {
-    let caught = count_failing_seeds(300, || SimDiskFaults {
+    let runs = 300;
+    let min_failed_runs = 4;
+
+    let failed_runs = count_failing_seeds(runs, || SimDiskFaults {
         sends_before_persist: true,
         // Of a thousand writes, this many crash the agent before they are durable, and as many just after.
         crashes: 200,
         ..SimDiskFaults::default()
     });
 
-    assert!(caught >= 4, "{caught} of 300");
+    assert!(failed_runs >= min_failed_runs, "{failed_runs} of {runs}");
 }

@@ -49,7 +49,7 @@ fn start_servers(world: &mut Simulation, expects: &[u16]) -> Vec<HostIndex> {
 }
 
 /// Cuts the links between the two sides, and everything that a mute server sends. All other links work.
-fn partition(world: &mut Simulation, side: &[bool], mute: &[bool]) {
+fn set_partition(world: &mut Simulation, side: &[bool], mute: &[bool]) {
     world.heal();
     for (from, is_mute) in mute.iter().enumerate() {
         let unreachable =
@@ -72,7 +72,7 @@ fn assert_one_cluster_and_nobody_waits(world: &Simulation, nodes: &[HostIndex]) 
     assert!(!decisions(world, nodes).contains("wait"));
 }
 
-/// Three servers expect three, so each is a founder and is told `bootstrap`.
+/// Three servers expect three, so each is a founder and gets the decision `bootstrap`.
 #[test]
 fn three_servers_bootstrap_one_cluster() {
     run_on_lossy_network(SEEDS, |world, _| {
@@ -106,16 +106,18 @@ fn surplus_servers_join_single_bootstrapped_cluster() {
     });
 }
 
+/// Between N and 2N − 1 servers run with `--bootstrap-expect N`, which is too few for two clusters.
 #[test]
 fn one_cluster_bootstraps_within_30_seconds_after_faults() {
     run_on_lossy_network(SEEDS, |world, rng| {
-        let expect = rng.random_range(2..=3);
-        let count = usize::from(rng.random_range(expect..=2 * expect - 1));
+        let expect: u16 = rng.random_range(2..=3);
+        let max_ids = 2 * expect - 1;
+        let count = usize::from(rng.random_range(expect..=max_ids));
         let nodes = start_servers(world, &vec![expect; count]);
         // A wiped server gets a new id, and one cluster is guaranteed only among 2N − 1 ids.
-        let mut spare_ids = usize::from(2 * expect - 1) - count;
-        let mut side = vec![false; count];
-        let mut mute = vec![false; count];
+        let mut spare_ids = usize::from(max_ids) - count;
+        let mut is_on_far_side = vec![false; count];
+        let mut cannot_send = vec![false; count];
 
         // Servers crash, lose their disks, are unable to send, and change sides in a partition.
         world.network.bootstrap_loss = Some(0.3);
@@ -131,15 +133,16 @@ fn one_cluster_bootstraps_within_30_seconds_after_faults() {
                     world.wipe(server);
                     world.start(server);
                 }
-                2 => mute[server] ^= true,
-                3 | 4 => side[server] ^= true,
+                2 => cannot_send[server] = !cannot_send[server],
+                3 | 4 => is_on_far_side[server] = !is_on_far_side[server],
                 _ => world.start(server),
             }
-            partition(world, &side, &mute);
+            set_partition(world, &is_on_far_side, &cannot_send);
             let pause = rng.random_range(50..3_000);
             world.run_for(Duration::from_millis(pause));
         }
 
+        // The faults end, except for the usual 10 % loss of bootstrap messages.
         world.heal();
         world.network.bootstrap_loss = Some(0.1);
         world.disk.crashes = 0;
@@ -154,10 +157,10 @@ fn one_cluster_bootstraps_within_30_seconds_after_faults() {
     });
 }
 
-/// Four servers expect three, so enough remain whichever one crashes. Across the seeds, the random victim is usually
-/// one of the three founders. It stays down, and only the running servers must reach a decision.
+/// Four servers expect three, so enough remain whichever one crashes. It stays down, and only the running servers must
+/// reach a decision.
 #[test]
-fn founder_crash_during_bootstrap_does_not_block_others() {
+fn crash_of_any_server_around_the_ballot_does_not_block_others() {
     run_on_lossy_network(SEEDS, |world, rng| {
         let nodes = start_servers(world, &[BOOTSTRAP_EXPECT; 4]);
 
@@ -166,6 +169,32 @@ fn founder_crash_during_bootstrap_does_not_block_others() {
         world.run_for(Duration::from_millis(moment));
         let victim = rng.random_range(0..4);
         world.crash(victim);
+        world.run_for(seconds(30));
+
+        assert_one_cluster_and_nobody_waits(world, &nodes);
+    });
+}
+
+/// Four servers expect three. One of the three proposed founders crashes as soon as any server has accepted the
+/// proposal. It stays down, and only the running servers must reach a decision.
+#[test]
+fn founder_crash_during_bootstrap_does_not_block_others() {
+    run_on_lossy_network(SEEDS / 20, |world, _| {
+        let nodes = start_servers(world, &[BOOTSTRAP_EXPECT; 4]);
+        let proposal = loop {
+            assert!(world.elapsed() < seconds(30), "no proposal was accepted");
+            world.run_for(Duration::from_millis(1));
+            let accepted = nodes
+                .iter()
+                .find_map(|node| world.record(*node).founding.accepted.clone());
+            if let Some(proposal) = accepted {
+                break proposal;
+            }
+        };
+        let founder_id = proposal.founding.founders()[0].id;
+        let founder = nodes.iter().find(|node| world.id(**node) == founder_id);
+
+        world.crash(*founder.unwrap());
         world.run_for(seconds(30));
 
         assert_one_cluster_and_nobody_waits(world, &nodes);
@@ -195,20 +224,21 @@ fn many_servers_that_know_each_other_bootstrap_one_cluster_despite_faults() {
         world.run_for(Duration::from_millis(900));
 
         // Servers become unable to send, and change sides in a partition.
-        let mut side = vec![false; count];
-        let mut mute = vec![false; count];
+        let mut is_on_far_side = vec![false; count];
+        let mut cannot_send = vec![false; count];
         world.network.bootstrap_loss = Some(0.3);
         for _ in 0..rng.random_range(5..40) {
             let server = rng.random_range(0..count);
             match rng.random_range(0..3) {
-                0 => mute[server] ^= true,
-                _ => side[server] ^= true,
+                0 => cannot_send[server] = !cannot_send[server],
+                _ => is_on_far_side[server] = !is_on_far_side[server],
             }
-            partition(world, &side, &mute);
+            set_partition(world, &is_on_far_side, &cannot_send);
             let pause = rng.random_range(10..1_000);
             world.run_for(Duration::from_millis(pause));
         }
 
+        // The faults end, except for the usual 10 % loss of bootstrap messages.
         world.heal();
         world.network.bootstrap_loss = Some(0.1);
         world.run_for(seconds(60));
@@ -243,9 +273,10 @@ fn differing_bootstrap_expect_waits_until_fixed() {
     });
 }
 
+/// Two groups of three servers each expect three, and do not know of each other. `--bootstrap-expect` cannot prevent
+/// two clusters then, but every agent must report the conflict once the groups meet.
 #[test]
 fn isolated_halves_bootstrap_twice_and_report_split_brain() {
-    // A count cannot prevent this; a provider that lists all six can, and so can named founders.
     run_on_lossy_network(SEEDS / 10, |world, _| {
         // Each half has only its own hosts as seeds.
         let one_half = start_servers(world, &[BOOTSTRAP_EXPECT; 3]);
@@ -253,11 +284,11 @@ fn isolated_halves_bootstrap_twice_and_report_split_brain() {
         let nodes = [one_half, other_half].concat();
 
         world.run_for(seconds(20));
-        let clusters: Vec<_> = world.invariants.founders.values().collect();
-        assert_eq!(clusters.len(), 2);
-        let share_a_founder = clusters[0]
+        let founder_lists: Vec<_> = world.invariants.founders.values().collect();
+        assert_eq!(founder_lists.len(), 2);
+        let share_a_founder = founder_lists[0]
             .iter()
-            .any(|founder| clusters[1].contains(founder));
+            .any(|founder| founder_lists[1].contains(founder));
         assert!(!share_a_founder);
 
         // The halves discover each other.
@@ -267,6 +298,7 @@ fn isolated_halves_bootstrap_twice_and_report_split_brain() {
         world.run_for(seconds(10));
 
         assert_eq!(decisions(world, &nodes), ["conflict"].into());
+        // The simulator checks its safety invariants throughout. No other one may be broken.
         for violation in &world.invariants.violations {
             assert!(violation.starts_with("split brain"), "{violation}");
         }

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use chronik_core::membership::MemberStatus::{Alive, Failed, Left};
+use chronik_core::membership::{
+    MemberStatus::{Alive, Failed, Left},
+    Reach,
+};
 
 use crate::{
     support::seed_count,
@@ -70,15 +73,13 @@ fn thirty_sequential_joins_converge_in_three_gossip_rounds() {
         let mut world = Simulation::new(seed);
         let nodes = world.add_hosts(30, "chronik");
 
-        for node in &nodes {
-            world.start_all(&[*node]);
-            let is_seed_host = *node == nodes[0];
-            let gap = if is_seed_host {
-                SECOND / 10
-            } else {
-                SECOND / 200
-            };
-            world.run_for(gap);
+        let (&seed_host, joiners) = nodes.split_first().unwrap();
+        world.start_all(&[seed_host]);
+        world.run_for(Duration::from_millis(100));
+
+        for &joiner in joiners {
+            world.start_all(&[joiner]);
+            world.run_for(Duration::from_millis(5));
         }
 
         let known = world.run_until(timeout, |world| world.all_know_each_other(&nodes));
@@ -89,6 +90,7 @@ fn thirty_sequential_joins_converge_in_three_gossip_rounds() {
     }
 }
 
+/// The network numbers all packets from 1, and drops `lost_count` consecutive ones.
 #[test]
 fn cluster_forms_if_any_early_packet_is_lost() {
     for first_lost in 1..=40 {
@@ -99,8 +101,11 @@ fn cluster_forms_if_any_early_packet_is_lost() {
 
             world.start_all(&nodes);
 
-            // Each lost packet may cost a 3 s connection timeout and up to 8 s of backoff.
-            let limit = (5 + 11 * u32::try_from(lost_count).unwrap()) * SECOND;
+            // Each lost packet may cost one failed attempt to join.
+            let connection_timeout = 3 * SECOND;
+            let max_backoff = 8 * SECOND;
+            let failed_attempts = u32::try_from(lost_count).unwrap();
+            let limit = 5 * SECOND + failed_attempts * (connection_timeout + max_backoff);
             let formed = world.run_until(limit, |world| world.all_agree(&nodes));
             assert!(
                 formed.is_some(),
@@ -281,6 +286,20 @@ fn indirect_probes_bypass_one_way_loss() {
 
     assert_eq!(world.history.failures().next(), None);
     assert!(world.all_agree(&nodes));
+
+    // With TCP cut as well, only a probe that other members relay can succeed.
+    world.cut_one_way(sender, receiver);
+    let mut probe_paths = Vec::new();
+    for _ in 0..30 {
+        world.run_for(SECOND);
+        probe_paths.push(world.member(sender, receiver).unwrap().reach);
+    }
+
+    assert!(
+        probe_paths.contains(&Some(Reach::Others)),
+        "{probe_paths:?}"
+    );
+    assert_eq!(world.history.failures().next(), None);
 }
 
 #[test]
@@ -327,13 +346,15 @@ fn clusters_with_shared_seeds_never_merge() {
         "the clusters never exchanged a packet"
     );
 
-    // Two hosts are down, and the others go on dialling them: the members stay listed.
+    // Attempts to reach a failed member do not merge them either. That member stays listed in its own cluster.
     world.crash(a[2]);
     world.crash(b[2]);
     world.run_for(60 * SECOND);
-    for survivor in [a[0], a[1], b[0], b[1]] {
-        let listed = world.gossip(survivor).membership().members.len();
-        assert_eq!(listed, 3, "n{survivor}");
+    for own_cluster in [&a, &b] {
+        for &survivor in &own_cluster[..2] {
+            let listed = world.gossip(survivor).membership().members.len();
+            assert_eq!(listed, own_cluster.len(), "n{survivor}");
+        }
     }
 }
 

@@ -76,16 +76,22 @@ fn rtt_estimates_converge_within_one_minute() {
 /// stay below 20 %.
 #[test]
 fn false_coordinates_do_not_distort_other_nodes() {
-    let far = Coordinate::new([1.9, 1.9, -1.9], 0.6, 0.0)
-        .unwrap()
-        .to_bytes();
-    let elsewhere = Coordinate::new([-1.9, 0.0, 1.9], 0.0, 0.0)
-        .unwrap()
-        .to_bytes();
-    // A coordinate outside the space, which is refused.
-    let nowhere = [0x7f; 12];
+    let encode = |position, height| {
+        let claimed_error = 0.0;
+        Coordinate::new(position, height, claimed_error)
+            .unwrap()
+            .to_bytes()
+    };
+    // Positions are in seconds. These are valid, but the true round trips are at most 80 ms.
+    let far = encode([1.9, 1.9, -1.9], 0.6);
+    let elsewhere = encode([-1.9, 0.0, 1.9], 0.0);
+    let out_of_range = [0x7f; 12];
 
-    for lies in [vec![far], vec![far, elsewhere], vec![nowhere]] {
+    for (lies, is_valid) in [
+        (vec![far], true),
+        (vec![far, elsewhere], true),
+        (vec![out_of_range], false),
+    ] {
         for seed in 0..3 {
             let (mut world, nodes) = cluster_on_plane(seed);
             let (&liar, honest) = nodes.split_last().unwrap();
@@ -98,8 +104,8 @@ fn false_coordinates_do_not_distort_other_nodes() {
 
             let received = world.member(honest[0], liar).unwrap().coordinate;
             assert_eq!(
-                received.is_none(),
-                lies == [nowhere],
+                received.is_some(),
+                is_valid,
                 "seed {seed}: only invalid coordinates are rejected"
             );
             assert!(
@@ -133,7 +139,8 @@ fn coordinates_add_little_idle_traffic() {
     world.run_for(60 * SECOND);
 
     let count = u32::try_from(world.traffic.coordinates.unwrap()).unwrap();
-    let bytes_per_second = f64::from(count) * COORDINATE_BYTES / 60.0 / 10.0;
+    let bytes_per_node = f64::from(count) * COORDINATE_BYTES / nodes.len() as f64;
+    let bytes_per_second = bytes_per_node / 60.0;
     println!("{bytes_per_second:.1} B/s");
     assert!(count > 0);
     assert!(bytes_per_second < 15.0, "{bytes_per_second} B/s per node");

@@ -96,7 +96,8 @@ fn median(mut times: Vec<Duration>) -> Duration {
 /// Returns the share of the bytes that cross between datacenters while the cluster is idle for `time`.
 #[expect(clippy::cast_precision_loss, reason = "the counts are far below 2^52")]
 fn cross_site_share(world: &mut Simulation, time: Duration) -> f64 {
-    let (all, crossing) = (world.traffic.bytes, world.network.cross_site_bytes);
+    let all = world.traffic.bytes;
+    let crossing = world.network.cross_site_bytes;
     world.run_for(time);
     (world.network.cross_site_bytes - crossing) as f64 / (world.traffic.bytes - all) as f64
 }
@@ -105,11 +106,15 @@ fn cross_site_share(world: &mut Simulation, time: Duration) -> f64 {
 /// is silent, whereas one that is up refuses connections.
 #[test]
 fn failure_is_known_locally_at_lan_speed_and_everywhere_within_two_seconds() {
+    const MEMBERS: usize = 9;
+    const ONE_DATACENTER: usize = 1;
+    const THREE_DATACENTERS: usize = 3;
+
     for is_host_down in [false, true] {
-        let measure = |datacenters, size, seed| {
-            let (mut world, sites) = settled_datacenters(datacenters, size, seed);
+        let time_detection = |datacenters: usize, seed: u64| {
+            let (mut world, sites) = settled_datacenters(datacenters, MEMBERS / datacenters, seed);
             // Each seed crashes another member, at another phase of the probes.
-            let victim = 1 + usize::try_from(seed).unwrap() % 8;
+            let victim = 1 + usize::try_from(seed).unwrap() % (MEMBERS - 1);
             world.run_for(SECOND / 50 * u32::try_from(seed).unwrap());
 
             world.crash(victim);
@@ -119,12 +124,21 @@ fn failure_is_known_locally_at_lan_speed_and_everywhere_within_two_seconds() {
             local_and_global_detection_times(&mut world, &sites, victim)
         };
 
-        let (_, lan): (Vec<_>, Vec<_>) = (0..15).map(|seed| measure(1, 9, seed).into()).unzip();
-        let (local, all): (Vec<_>, Vec<_>) = (0..15).map(|seed| measure(3, 3, seed).into()).unzip();
+        let mut lan_times = Vec::new();
+        let mut local_times = Vec::new();
+        let mut global_times = Vec::new();
+        for seed in 0..15 {
+            let [_, in_whole_lan] = time_detection(ONE_DATACENTER, seed);
+            lan_times.push(in_whole_lan);
 
-        let lan = median(lan);
-        let local = median(local);
-        let all = median(all);
+            let [in_own_datacenter, everywhere] = time_detection(THREE_DATACENTERS, seed);
+            local_times.push(in_own_datacenter);
+            global_times.push(everywhere);
+        }
+
+        let lan = median(lan_times);
+        let local = median(local_times);
+        let all = median(global_times);
         eprintln!("host down: {is_host_down}; LAN {lan:?}, locally {local:?}, everywhere {all:?}");
         assert!(local <= lan * 3 / 2, "host down: {is_host_down}");
         assert!(all <= 2 * SECOND, "host down: {is_host_down}");
@@ -154,7 +168,9 @@ fn crash_of_a_datacenters_only_member_is_known_within_two_seconds() {
 fn lossy_links_cause_no_false_failure_in_half_an_hour() {
     for size in [1, 3, 8] {
         for seed in 0..2 {
-            let (mut world, _) = settled_datacenters(3, size, seed);
+            let datacenters = 3;
+            let (mut world, _) = settled_datacenters(datacenters, size, seed);
+            assert_eq!(world.network.link_loss, 0.01);
 
             world.run_for(1_800 * SECOND);
 

@@ -20,78 +20,108 @@ const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 /// Number of short-lived members that run at the same time.
 const WAVE: usize = 4;
-/// A hundred departed members, those that ran beside them, and the live ones.
-const MAX_LISTED: usize = 120;
+/// A hundred departed members, those that ran at the same time, and the live ones.
+const MAX_LISTED_MEMBERS: usize = 120;
 
-/// Storage, idle traffic and the cost of a join are at most twice what they were after 100 members had come and gone.
+/// Short-lived members join a cluster and depart. An agent keeps only about a hundred departed members, so no cost may
+/// more than double between the first 100 and all 400.
 #[test]
 fn cost_is_level_after_400_members() {
     let no_keyring = None;
-    let (mut world, seed) = three_servers_with_seed(no_keyring);
-    come_and_go(&mut world, seed, 100, Departure::Mixed);
-    let after_100 = Cost::measure(&mut world, seed);
+    let (mut world, seed_host) = three_servers_with_seed(no_keyring);
+    run_short_lived_members(&mut world, seed_host, 100, Departure::LeaveOrCrash);
+    let after_100 = Cost::measure(&mut world, seed_host);
 
-    come_and_go(&mut world, seed, 400 - 100, Departure::Mixed);
-    let after_all = Cost::measure(&mut world, seed);
+    run_short_lived_members(&mut world, seed_host, 400 - 100, Departure::LeaveOrCrash);
+    let after_all = Cost::measure(&mut world, seed_host);
 
-    assert_cost_at_most_doubled(&after_100, &after_all);
+    assert!(after_all.listed_members <= MAX_LISTED_MEMBERS);
+    assert!(after_all.stored_entries <= 2 * after_100.stored_entries);
+    assert!(after_all.idle_bytes <= 2 * after_100.idle_bytes);
+    assert!(after_all.join_bytes <= 2 * after_100.join_bytes);
+    assert!(after_all.join_verifications <= 2 * after_100.join_verifications);
 }
 
-/// With encryption too, storage and traffic are at most twice what they were after 100 members had come and gone.
+/// Short-lived members join an encrypted cluster and depart. An agent keeps only about a hundred departed members, so
+/// no cost may more than double between the first 100 and all 400.
 #[test]
 fn cost_is_level_after_400_members_with_a_key() {
-    let (mut world, seed) = three_servers_with_seed(Some(keyring()));
-    come_and_go(&mut world, seed, 100, Departure::Mixed);
-    let after_100 = Cost::measure(&mut world, seed);
+    let (mut world, seed_host) = three_servers_with_seed(Some(keyring()));
+    run_short_lived_members(&mut world, seed_host, 100, Departure::LeaveOrCrash);
+    let after_100 = Cost::measure(&mut world, seed_host);
 
-    come_and_go(&mut world, seed, 400 - 100, Departure::Mixed);
-    let after_all = Cost::measure(&mut world, seed);
+    run_short_lived_members(&mut world, seed_host, 400 - 100, Departure::LeaveOrCrash);
+    let after_all = Cost::measure(&mut world, seed_host);
 
-    assert_cost_at_most_doubled(&after_100, &after_all);
+    assert!(after_all.listed_members <= MAX_LISTED_MEMBERS);
+    assert!(after_all.stored_entries <= 2 * after_100.stored_entries);
+    assert!(after_all.idle_bytes <= 2 * after_100.idle_bytes);
+    assert!(after_all.join_bytes <= 2 * after_100.join_bytes);
+    assert!(after_all.join_verifications <= 2 * after_100.join_verifications);
 }
 
-/// Storage, idle traffic and the cost of a join are at most twice what they were after 100 members had come and gone.
+/// Short-lived members join a cluster and depart. An agent keeps only about a hundred departed members, so no cost may
+/// more than double between the first 100 and all 20,000.
 #[test]
 #[ignore = "takes minutes: tests/run --nightly scale"]
 fn cost_is_level_after_20000_members() {
     let no_keyring = None;
-    let (mut world, seed) = three_servers_with_seed(no_keyring);
-    come_and_go(&mut world, seed, 100, Departure::Mixed);
-    let after_100 = Cost::measure(&mut world, seed);
+    let (mut world, seed_host) = three_servers_with_seed(no_keyring);
+    run_short_lived_members(&mut world, seed_host, 100, Departure::LeaveOrCrash);
+    let after_100 = Cost::measure(&mut world, seed_host);
 
-    come_and_go(&mut world, seed, 20_000 - 100, Departure::Mixed);
-    let after_all = Cost::measure(&mut world, seed);
+    run_short_lived_members(&mut world, seed_host, 20_000 - 100, Departure::LeaveOrCrash);
+    let after_all = Cost::measure(&mut world, seed_host);
 
-    assert_cost_at_most_doubled(&after_100, &after_all);
+    assert!(after_all.listed_members <= MAX_LISTED_MEMBERS);
+    assert!(after_all.stored_entries <= 2 * after_100.stored_entries);
+    assert!(after_all.idle_bytes <= 2 * after_100.idle_bytes);
+    assert!(after_all.join_bytes <= 2 * after_100.join_bytes);
+    assert!(after_all.join_verifications <= 2 * after_100.join_verifications);
 }
 
-/// With encryption too, storage and traffic are at most twice what they were after 100 members had come and gone.
+/// Short-lived members join an encrypted cluster and depart. An agent keeps only about a hundred departed members, so
+/// no cost may more than double between the first 100 and all 20,000.
 #[test]
 #[ignore = "takes minutes: tests/run --nightly scale"]
 fn cost_is_level_after_20000_members_with_a_key() {
-    let (mut world, seed) = three_servers_with_seed(Some(keyring()));
-    come_and_go(&mut world, seed, 100, Departure::Mixed);
-    let after_100 = Cost::measure(&mut world, seed);
+    let (mut world, seed_host) = three_servers_with_seed(Some(keyring()));
+    run_short_lived_members(&mut world, seed_host, 100, Departure::LeaveOrCrash);
+    let after_100 = Cost::measure(&mut world, seed_host);
 
-    come_and_go(&mut world, seed, 20_000 - 100, Departure::Mixed);
-    let after_all = Cost::measure(&mut world, seed);
+    run_short_lived_members(&mut world, seed_host, 20_000 - 100, Departure::LeaveOrCrash);
+    let after_all = Cost::measure(&mut world, seed_host);
 
-    assert_cost_at_most_doubled(&after_100, &after_all);
+    assert!(after_all.listed_members <= MAX_LISTED_MEMBERS);
+    assert!(after_all.stored_entries <= 2 * after_100.stored_entries);
+    assert!(after_all.idle_bytes <= 2 * after_100.idle_bytes);
+    assert!(after_all.join_bytes <= 2 * after_100.join_bytes);
+    assert!(after_all.join_verifications <= 2 * after_100.join_verifications);
 }
 
-/// 96 members leave gracefully before the newcomer joins. It never saw them go, but must list them as `Left`, not
-/// `Failed`. All of them fit into the hundred or so departed members that an agent lists.
+/// A host that joins later never saw the members depart, so it must learn from its peers how each one did.
 #[test]
 fn new_host_tells_left_members_from_failed_ones() {
-    let (mut world, hosts) = cluster(0, 2);
-    let departed = come_and_go(&mut world, hosts[0], 96, Departure::Leave);
+    let seed = 0;
+    let (mut world, hosts) = cluster(seed, 2);
+    let seed_host = hosts[0];
+    // An agent lists about a hundred departed members, so none of these is dropped.
+    let leavers = run_short_lived_members(&mut world, seed_host, 96, Departure::Leave);
 
-    let newcomer = join(&mut world, hosts[0]);
+    let newcomer = join(&mut world, seed_host);
     world.run_for(5 * SECOND);
 
-    for member in departed {
-        assert_eq!(world.status(newcomer, member), Some(Left), "n{member}");
+    for leaver in leavers {
+        assert_eq!(world.status(newcomer, leaver), Some(Left), "n{leaver}");
     }
+
+    let crashed = hosts[1];
+    world.crash(crashed);
+    world.run_for(10 * SECOND);
+    let later_newcomer = join(&mut world, seed_host);
+    world.run_for(5 * SECOND);
+
+    assert_eq!(world.status(later_newcomer, crashed), Some(Failed));
 }
 
 /// An agent lists about a hundred departed members. It drops the oldest beyond that, but never a voter.
@@ -107,7 +137,7 @@ fn failed_voter_outlasts_later_departures() {
     world.crash(first_lost);
     world.crash(second_lost);
 
-    let departed = come_and_go(&mut world, survivor, 140, Departure::Leave);
+    let departed = run_short_lived_members(&mut world, survivor, 140, Departure::Leave);
     let newcomer = start_observer(&mut world, survivor);
     world.run_for(MINUTE);
 
@@ -135,7 +165,7 @@ fn possible_voter_of_an_unfinished_bootstrap_outlasts_later_departures() {
     world.run_for(5 * SECOND);
     world.crash(lost);
 
-    come_and_go(&mut world, survivor, 140, Departure::Leave);
+    run_short_lived_members(&mut world, survivor, 140, Departure::Leave);
 
     assert_eq!(world.status(survivor, lost), Some(Failed));
     assert_eq!(world.status(observer, lost), Some(Failed));
@@ -144,7 +174,8 @@ fn possible_voter_of_an_unfinished_bootstrap_outlasts_later_departures() {
 /// The small side loses more members at once than the hundred departed ones that an agent normally lists.
 #[test]
 fn large_partition_is_listed_whole_and_heals_without_seeds() {
-    let (mut world, hosts) = cluster(0, 130);
+    let seed = 0;
+    let (mut world, hosts) = cluster(seed, 130);
     for host in &hosts {
         world.drive_gossip(*host, |gossip, now| gossip.set_seeds([], now));
     }
@@ -165,14 +196,27 @@ fn large_partition_is_listed_whole_and_heals_without_seeds() {
 /// During a partition, so many members come and go on the busy side that they push the quiet side off its lists.
 #[test]
 fn side_that_has_dropped_the_other_meets_it_again() {
-    let (mut world, hosts) = cluster(0, 4);
+    let seed = 0;
+    let (mut world, hosts) = cluster(seed, 4);
     let (busy, quiet) = hosts.split_at(2);
-    let future_hosts: Vec<_> = (4..144).collect();
+    // An agent lists about a hundred departed members. Hosts are numbered in the order of their creation.
+    let short_lived_count = 140;
+    let future_hosts: Vec<_> = (hosts.len()..hosts.len() + short_lived_count).collect();
     world.cut(busy, quiet);
     world.cut(&future_hosts, quiet);
     world.run_for(MINUTE);
-    come_and_go(&mut world, busy[0], future_hosts.len(), Departure::Mixed);
-    assert_eq!(world.status(busy[0], quiet[0]), None);
+
+    run_short_lived_members(
+        &mut world,
+        busy[0],
+        short_lived_count,
+        Departure::LeaveOrCrash,
+    );
+    assert_eq!(
+        world.status(busy[0], quiet[0]),
+        None,
+        "the quiet side must have been dropped"
+    );
 
     world.heal();
 
@@ -183,25 +227,30 @@ fn side_that_has_dropped_the_other_meets_it_again() {
 /// An agent of an older release keeps all 240 departed members, whereas current ones keep about a hundred.
 #[test]
 fn older_agent_neither_brings_members_back_nor_syncs_without_end() {
-    let (mut world, hosts) = cluster(0, 2);
+    let seed = 0;
+    let (mut world, hosts) = cluster(seed, 2);
     let current = hosts[0];
     let older = world.add_host("chronik", vec![Simulation::addr_of(current)]);
     world.use_older_gossip(older);
     world.start(older);
-    come_and_go(&mut world, current, 240, Departure::Leave);
+    let departed_members = 240;
+    run_short_lived_members(&mut world, current, departed_members, Departure::Leave);
     let newcomer = join(&mut world, older);
     world.run_for(MINUTE);
 
     // A member that came back would advance the index of the member list.
     let index_before = world.gossip(current).index();
-    let bytes = world.traffic.bytes;
+    let bytes_before = world.traffic.bytes;
     world.run_for(5 * MINUTE);
-    let bytes_per_second = (world.traffic.bytes - bytes) / 300;
+    let bytes_per_second = (world.traffic.bytes - bytes_before) / (5 * MINUTE.as_secs());
 
-    let live_members = 4;
-    assert_eq!(listed(&world, older), 240 + live_members);
-    assert!(listed(&world, current) <= MAX_LISTED);
-    assert!(listed(&world, newcomer) <= MAX_LISTED);
+    let live_members = [hosts[0], hosts[1], older, newcomer].len();
+    assert_eq!(
+        count_listed_members(&world, older),
+        departed_members + live_members
+    );
+    assert!(count_listed_members(&world, current) <= MAX_LISTED_MEMBERS);
+    assert!(count_listed_members(&world, newcomer) <= MAX_LISTED_MEMBERS);
     assert_eq!(world.gossip(current).index(), index_before);
     // Endless syncs over the differing member lists would show as high traffic.
     assert!(bytes_per_second < 20_000, "{bytes_per_second} B/s");
@@ -211,16 +260,19 @@ fn older_agent_neither_brings_members_back_nor_syncs_without_end() {
 /// terminated. If they kept syncing to settle that difference, their idle traffic would grow.
 #[test]
 fn member_that_only_one_agent_has_forgotten_causes_no_endless_syncs() {
-    let (mut world, hosts) = cluster(0, 3);
-    let [informed, _, terminated] = hosts[..] else {
+    let seed = 0;
+    let (mut world, hosts) = cluster(seed, 3);
+    let [forgetting, _, terminated] = hosts[..] else {
         unreachable!()
     };
-    let peer = *world.gossip(terminated).me();
+    let terminated_peer = *world.gossip(terminated).me();
     world.leave(terminated);
     world.run_for(MINUTE);
     let before = bytes_in_a_minute(&mut world);
 
-    world.drive_gossip(informed, |gossip, now| gossip.forget(peer, now));
+    world.drive_gossip(forgetting, |gossip, now| {
+        gossip.forget(terminated_peer, now)
+    });
     world.run_for(2 * MINUTE);
 
     let after = bytes_in_a_minute(&mut world);
@@ -231,18 +283,23 @@ fn member_that_only_one_agent_has_forgotten_causes_no_endless_syncs() {
 #[test]
 fn departed_members_make_room_for_the_tags_of_live_ones() {
     let mut world = Simulation::new(0);
+    // Recording every status change would only slow the test down.
     world.history.is_paused = true;
     let server = world.add_server(SimBootstrapSettings::expect(3), Vec::new());
     world.start(server);
 
-    // Each member leaves 15 KB of tags behind, so 440 of them exceed that limit.
-    for _ in 0..440 {
+    let metadata_limit = 6 * 1024 * 1024;
+    let large_tags_bytes = 15_000;
+    let leavers = 440;
+    assert!(leavers * large_tags_bytes > metadata_limit);
+    for _ in 0..leavers {
         let member = world.add_host("chronik", Vec::new());
         world.start(member);
         set_large_tags(&mut world, member);
         world.drive_gossip(member, |gossip, now| {
             gossip.set_seeds([Simulation::addr_of(server)], now);
         });
+        // The member joins, which gives the server its tags.
         world.run_for(SECOND / 100);
         world.leave(member);
         world.run_for(SECOND / 2);
@@ -267,19 +324,10 @@ fn three_servers_with_seed(keyring: Option<Keyring>) -> (Simulation, HostIndex) 
     (world, voters[0])
 }
 
-fn assert_cost_at_most_doubled(first: &Cost, last: &Cost) {
-    eprintln!("first: {first:?}\nlast: {last:?}");
-    assert!(last.listed <= MAX_LISTED);
-    assert!(last.stored_entries <= 2 * first.stored_entries);
-    assert!(last.idle_bytes <= 2 * first.idle_bytes);
-    assert!(last.join_bytes <= 2 * first.join_bytes);
-    assert!(last.join_verifications <= 2 * first.join_verifications);
-}
-
 #[derive(Debug)]
 struct Cost {
     /// The members that an input may have to scan.
-    listed: usize,
+    listed_members: usize,
     stored_entries: usize,
     idle_bytes: u64,
     join_bytes: u64,
@@ -296,12 +344,13 @@ impl Cost {
         world.run_for(5 * SECOND);
 
         let cost = Self {
-            listed: listed(world, seed),
+            listed_members: count_listed_members(world, seed),
             stored_entries: world.gossip(seed).stored_entries(),
             idle_bytes,
             join_bytes: world.traffic.bytes - bytes_before_join,
             join_verifications: record_cache::reads() - reads_before_join,
         };
+        eprintln!("{cost:?}");
         world.leave(newcomer);
         cost
     }
@@ -311,11 +360,11 @@ impl Cost {
 enum Departure {
     Leave,
     /// One member of each wave crashes, and the others leave.
-    Mixed,
+    LeaveOrCrash,
 }
 
 /// Runs `count` members for a second each, and returns them.
-fn come_and_go(
+fn run_short_lived_members(
     world: &mut Simulation,
     seed: HostIndex,
     count: usize,
@@ -327,7 +376,7 @@ fn come_and_go(
         world.run_for(SECOND);
 
         for member in &wave {
-            if departure == Departure::Mixed && *member == wave[0] {
+            if departure == Departure::LeaveOrCrash && *member == wave[0] {
                 world.crash(*member);
             } else {
                 world.leave(*member);
@@ -376,7 +425,7 @@ fn bytes_in_a_minute(world: &mut Simulation) -> u64 {
     world.traffic.bytes - before
 }
 
-fn listed(world: &Simulation, host: HostIndex) -> usize {
+fn count_listed_members(world: &Simulation, host: HostIndex) -> usize {
     world.gossip(host).statuses().count()
 }
 

@@ -40,6 +40,15 @@ fn encrypted_cluster(seed: u64, count: usize) -> (Simulation, Vec<HostIndex>) {
     (world, nodes)
 }
 
+/// Returns why `node` last rejected a peer's packet.
+fn last_rejection_reason(world: &Simulation, node: HostIndex) -> String {
+    let rejected = world.gossip(node).stranger();
+    rejected
+        .expect("a rejected peer is recorded")
+        .why
+        .to_string()
+}
+
 #[test]
 fn encrypted_clusters_form_despite_loss() {
     for (count, seeds) in [(2, 5), (3, 5), (10, 3), (30, 1)] {
@@ -69,8 +78,8 @@ fn encrypted_clusters_form_despite_loss() {
     }
 }
 
-/// To rule out replays, an encrypted peer must first prove that its packets are fresh. All twenty members start without
-/// such proofs, so forming the cluster is enough to test that waiting for one fails nobody.
+/// To rule out replays, a member challenges an unknown peer to prove that its packets are fresh. That delays the first
+/// contacts in a new cluster, but must not get anyone declared failed.
 #[test]
 fn missing_proof_causes_no_failure_in_healthy_cluster() {
     let seed = 7;
@@ -78,6 +87,11 @@ fn missing_proof_causes_no_failure_in_healthy_cluster() {
 
     world.run_for(60 * SECOND);
 
+    let challenges: u64 = nodes
+        .iter()
+        .map(|node| world.gossip(*node).counters().challenged)
+        .sum();
+    assert!(challenges > 0, "no member lacked a proof");
     assert!(world.all_agree(&nodes));
     assert_eq!(world.history.failures().next(), None);
 }
@@ -142,12 +156,7 @@ fn node_with_wrong_or_no_key_is_excluded_and_reported() {
             "{case}"
         );
 
-        let reason = world
-            .gossip(contacted)
-            .stranger()
-            .expect("a rejected peer is recorded")
-            .why
-            .to_string();
+        let reason = last_rejection_reason(&world, contacted);
         match outsiders_keys {
             Some(keys) => assert!(
                 reason.contains(&keys.sending().id().to_string()),
@@ -168,11 +177,9 @@ fn member_down_during_rotation_can_rejoin() {
         let (&absent, others) = nodes.split_last().unwrap();
         world.crash(absent);
 
-        // The others install the second key, and then send with it.
-        for step in [
-            keyring(FIRST_KEY, &[SECOND_KEY]),
-            keyring(SECOND_KEY, &[FIRST_KEY]),
-        ] {
+        let new_key_installed = keyring(FIRST_KEY, &[SECOND_KEY]);
+        let new_key_in_use = keyring(SECOND_KEY, &[FIRST_KEY]);
+        for step in [new_key_installed, new_key_in_use] {
             for &node in others {
                 world.set_keyring(node, &step);
                 // Members rotate one after the other, not in one moment.
@@ -191,11 +198,11 @@ fn member_down_during_rotation_can_rejoin() {
         let back = world.run_until(10 * SECOND, |world| world.all_agree(&nodes));
         assert!(back.is_some(), "seed {seed}: the member did not rejoin");
 
-        let changes = world.history.changes.len();
+        let changes_until_rejoin = world.history.changes.len();
         world.run_for(60 * SECOND);
         assert!(world.all_agree(&nodes), "seed {seed}");
         assert!(
-            !world.history.changes[changes..]
+            !world.history.changes[changes_until_rejoin..]
                 .iter()
                 .any(|change| change.status == Failed),
             "seed {seed}: a member was declared failed"
@@ -203,27 +210,22 @@ fn member_down_during_rotation_can_rejoin() {
         let keys = world.gossip(absent).keyring().unwrap().ids().count();
         assert_eq!(keys, 1, "a member with the old key has learnt the new one");
 
+        let only_new_key = keyring(SECOND_KEY, &[]);
         for &node in others {
-            // This removes the old key.
-            world.set_keyring(node, &keyring(SECOND_KEY, &[]));
+            world.set_keyring(node, &only_new_key);
         }
         let excluded = world.run_until(30 * SECOND, |world| {
             world.status(others[0], absent) == Some(Failed)
         });
         assert!(excluded.is_some(), "seed {seed}");
         for (node, rejected_key) in [(others[0], FIRST_KEY), (absent, SECOND_KEY)] {
-            let reason = world
-                .gossip(node)
-                .stranger()
-                .expect("a rejected peer is recorded")
-                .why
-                .to_string();
+            let reason = last_rejection_reason(&world, node);
             let key_id = key(rejected_key).id();
             let expected = format!("wrong key: it is encrypted under key {key_id}");
             assert!(reason.starts_with(&expected), "seed {seed}: {reason}");
         }
 
-        world.set_keyring(absent, &keyring(SECOND_KEY, &[]));
+        world.set_keyring(absent, &only_new_key);
         let back = world.run_until(60 * SECOND, |world| world.all_agree(&nodes));
         assert!(
             back.is_some(),
@@ -235,6 +237,8 @@ fn member_down_during_rotation_can_rejoin() {
 /// Records a minute of traffic and sends it again, also to members that have restarted since.
 #[test]
 fn replayed_datagrams_have_no_effect() {
+    // Enough traffic to make the test meaningful.
+    let min_packets: u8 = 100;
     let seed = 8;
     for restarted in [false, true] {
         let (mut world, nodes) = encrypted_cluster(seed, 4);
@@ -244,8 +248,12 @@ fn replayed_datagrams_have_no_effect() {
         // The recording also includes this node's leave message and shutdown.
         world.leave(leaver);
         world.run_for(40 * SECOND);
-        let tape = world.traffic.recording.take().unwrap();
-        assert!(tape.len() > 100, "{} packets", tape.len());
+        let recorded = world.traffic.recording.take().unwrap();
+        assert!(
+            recorded.len() > usize::from(min_packets),
+            "{} packets",
+            recorded.len()
+        );
 
         if restarted {
             for node in &others[..2] {
@@ -260,9 +268,9 @@ fn replayed_datagrams_have_no_effect() {
             .iter()
             .map(|node| world.gossip(*node).membership().index)
             .collect();
-        let answered = world.replay(&tape);
+        let requests_served = world.replay(&recorded);
 
-        assert_eq!(answered, 0, "restarted: {restarted}");
+        assert_eq!(requests_served, 0, "restarted: {restarted}");
         let list_versions_after: Vec<_> = others
             .iter()
             .map(|node| world.gossip(*node).membership().index)
@@ -271,11 +279,14 @@ fn replayed_datagrams_have_no_effect() {
             list_versions_before, list_versions_after,
             "restarted: {restarted}"
         );
-        let replayed: u64 = others
+        let dropped_as_replays: u64 = others
             .iter()
             .map(|node| world.gossip(*node).counters().replayed)
             .sum();
-        assert!(replayed > 100, "only {replayed} were recognised");
+        assert!(
+            dropped_as_replays > u64::from(min_packets),
+            "only {dropped_as_replays} were recognised"
+        );
     }
 }
 

@@ -120,7 +120,13 @@ fn unreachable_host_is_detected_within_target_time() {
 fn detection_time_recovers_soon_after_overload() {
     let count = 10;
     let seeds = 10;
-    let took = detection_times(count, seeds, |world, others, gone| {
+    let mut took = Vec::new();
+    for seed in 0..seeds {
+        let (mut world, nodes) = settled_cluster(seed, count);
+        let (&gone, others) = nodes.split_last().unwrap();
+        // Each seed starts at another phase of the probes.
+        world.run_for(Duration::from_millis(seed * 37));
+
         // Moving the hosts apart slows their round trips, as an overload does.
         for distance_ms in [40.0, 80.0] {
             world.network.positions = (0..=gone)
@@ -129,14 +135,17 @@ fn detection_time_recovers_soon_after_overload() {
             world.run_for(15 * SECOND);
         }
 
+        // The overload ends.
         world.network.positions.clear();
         world.run_for(45 * SECOND);
-        assert_eq!(failures(world), []);
+        assert_eq!(failures(&world), []);
 
-        // 45 s after the overload, a host becomes unreachable. The time until all list it as failed is measured from
-        // here.
         world.cut(others, &[gone]);
-    });
+        let detected = world.run_until(20 * SECOND, |world| {
+            world.all_report_status(others, gone, Failed)
+        });
+        took.push(detected.unwrap_or_else(|| panic!("seed {seed}: not detected after 20 s")));
+    }
 
     let measured = summarize("an unreachable host after an overload", took);
     // In seconds. Without an overload, the limits are almost the same: 1.0 and 1.6.
@@ -162,17 +171,20 @@ fn short_outage_is_tolerated_and_longer_under_packet_loss() {
             // Each seed stops at another phase of the probes.
             world.run_for(Duration::from_millis(seed * 37));
 
-            outage(&mut world, &nodes, SECOND / 2);
+            let short_outage = Duration::from_millis(500);
+            outage(&mut world, &nodes, short_outage);
             assert_eq!(failures(&world), [], "{count} members, seed {seed}");
 
-            // Each member loses its datagrams to the next one.
-            world
-                .network
-                .udp_cuts
-                .extend(nodes.iter().map(|node| (*node, (node + 1) % count)));
+            // Every member sees packet loss for five seconds.
+            for &node in &nodes {
+                let next = (node + 1) % count;
+                world.network.udp_cuts.insert((node, next));
+            }
             world.run_for(5 * SECOND);
             world.heal();
-            outage(&mut world, &nodes, SECOND * 8 / 10);
+
+            let longer_outage = Duration::from_millis(800);
+            outage(&mut world, &nodes, longer_outage);
             assert_eq!(
                 failures(&world),
                 [],
@@ -299,14 +311,11 @@ fn pause_fails_no_peer_and_short_pause_is_tolerated() {
             world.resume(paused);
             world.run_for(10 * SECOND);
 
-            let failed = failures(&world);
-            let wrong =
-                |failure: &&ObservedStatusChange| failure.subject != paused || pause_ms <= 1_000;
-            assert_eq!(
-                failed.iter().find(wrong),
-                None,
-                "{pause_ms} ms, seed {seed}"
-            );
+            let mut unexpected = failures(&world);
+            if pause_ms > 1_000 {
+                unexpected.retain(|failure| failure.subject != paused);
+            }
+            assert_eq!(unexpected, [], "{pause_ms} ms, seed {seed}");
             assert!(
                 world.all_agree(&nodes),
                 "{pause_ms} ms, seed {seed}: did not converge again"
@@ -376,12 +385,12 @@ fn repeatedly_stalling_member_is_degraded_without_flapping() {
 fn extended_suspicion_timeout_expires_after_one_minute() {
     for seed in 0..8 {
         let (mut world, nodes) = settled_cluster(seed, 5);
-        let (gone, others) = nodes.split_last().unwrap();
+        let (flapping, others) = nodes.split_last().unwrap();
         let failures_in_pause = |world: &mut Simulation, lasts: Duration| {
             let before = failures(world).len();
-            world.pause(*gone);
+            world.pause(*flapping);
             world.run_for(lasts);
-            world.resume(*gone);
+            world.resume(*flapping);
             world.run_for(5 * SECOND);
             failures(world).len() - before
         };
@@ -403,23 +412,15 @@ fn extended_suspicion_timeout_expires_after_one_minute() {
         world.network.loss = 0.2;
         world.run_for(60 * SECOND);
         world.network.loss = 0.0;
-        // This is only for the printed diagnostics.
-        let suspected = world
-            .history
-            .changes
-            .iter()
-            .rev()
-            .find(|change| change.subject == *gone && change.status != Alive);
-        let was_suspected =
-            suspected.is_some_and(|change| world.elapsed() - change.at < 50 * SECOND);
+        // Open suspicions are refuted.
         world.run_for(2 * SECOND);
 
         // The extended timeout outlasted a pause of 15 s, so detection within 3 s shows that it has expired.
-        world.cut(others, &[*gone]);
+        world.cut(others, &[*flapping]);
         let known = world.run_until(30 * SECOND, |world| {
-            world.all_report_status(others, *gone, Failed)
+            world.all_report_status(others, *flapping, Failed)
         });
-        eprintln!("seed {seed}: known after {known:?}, suspected meanwhile: {was_suspected}");
+        eprintln!("seed {seed}: known after {known:?}");
         assert!(
             known.is_some_and(|after| after <= 3 * SECOND),
             "seed {seed}: {known:?}"
@@ -454,7 +455,7 @@ fn single_faulty_prober_causes_no_failures() {
 fn tcp_probes_keep_members_alive_if_udp_is_blocked() {
     let seed = 1;
     let (mut world, nodes) = settled_cluster(seed, 3);
-    let [prober, blocked, unaffected] = nodes[..] else {
+    let [prober, blocked, third] = nodes[..] else {
         unreachable!()
     };
 
@@ -469,8 +470,17 @@ fn tcp_probes_keep_members_alive_if_udp_is_blocked() {
         matches!(reach, Some(Reach::Stream | Reach::Others)),
         "{reach:?}"
     );
-    let reach = world.member(prober, unaffected).unwrap().reach;
+    let reach = world.member(prober, third).unwrap().reach;
     assert_eq!(reach, Some(Reach::Datagram));
+
+    // Once the third member cannot relay probes either, only TCP is left.
+    world.network.udp_cuts.insert((third, blocked));
+    world.network.udp_cuts.insert((blocked, third));
+    world.run_for(60 * SECOND);
+
+    assert_eq!(failures(&world), [], "TCP probes must succeed");
+    let reach = world.member(prober, blocked).unwrap().reach;
+    assert_eq!(reach, Some(Reach::Stream));
 }
 
 /// There is no third member for indirect probes.
@@ -550,8 +560,8 @@ fn uniform_loss_rarely_marks_members_degraded() {
     }
 }
 
-/// A node sends its own probe when it is probed, and gets the reply shortly after. Wake-ups are half of an idle agent's
-/// cost.
+/// A node sends its own probe when a peer's probe wakes it, and wakes again for the reply. A separate timer would make
+/// three wake-ups per period. They matter because they are half of an idle agent's cost.
 #[test]
 fn idle_node_wakes_about_twice_per_probe_period() {
     for (count, clocks_differ_ms) in [(3, 0), (10, 0), (60, 0), (10, 100)] {

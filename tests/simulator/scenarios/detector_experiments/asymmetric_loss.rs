@@ -18,12 +18,12 @@ use crate::{
 struct FailureDeclarations {
     failed: BTreeSet<HostIndex>,
     /// Highest number of repeated declarations by one healthy member about one faulty member.
-    flips: usize,
+    max_repeats_by_one_member: usize,
 }
 
 /// One run, with its faulty members.
 struct AsymmetricLossRun {
-    declarations: FailureDeclarations,
+    declared_by_healthy: FailureDeclarations,
     faulty: Vec<HostIndex>,
 }
 
@@ -44,9 +44,9 @@ fn collect_declarations(
     let of_faulty = times
         .iter()
         .filter(|((subject, _), _)| faulty.contains(subject));
-    let flips = of_faulty.map(|(_, times)| times - 1).max().unwrap_or(0);
+    let max_repeats_by_one_member = of_faulty.map(|(_, times)| times - 1).max().unwrap_or(0);
     FailureDeclarations {
-        flips,
+        max_repeats_by_one_member,
         failed: times.keys().map(|(subject, _)| *subject).collect(),
     }
 }
@@ -75,7 +75,7 @@ fn run_ingress_loss(seed: u64, count: usize, faulty: usize, rounds: u32) -> Asym
             .all(|node| world.gossip(*node).membership().members.len() == count)
     );
     AsymmetricLossRun {
-        declarations: collect_declarations(&world, faulty, from),
+        declared_by_healthy: collect_declarations(&world, faulty, from),
         faulty: faulty.to_vec(),
     }
 }
@@ -89,25 +89,9 @@ fn run_egress_loss(seed: u64, count: usize, faulty: usize, seconds: u32) -> Asym
     world.network.egress_loss = faulty.iter().map(|node| (*node, 0.8)).collect();
     world.run_for(seconds * SECOND);
     AsymmetricLossRun {
-        declarations: collect_declarations(&world, faulty, from),
+        declared_by_healthy: collect_declarations(&world, faulty, from),
         faulty: faulty.to_vec(),
     }
-}
-
-fn assert_only_faulty_failed(what: &str, seed: u64, run: &AsymmetricLossRun, flips: usize) {
-    let AsymmetricLossRun {
-        declarations,
-        faulty,
-    } = run;
-    eprintln!("{what}, seed {seed}: {declarations:?}");
-    assert!(
-        declarations.failed.iter().all(|node| faulty.contains(node)),
-        "{what}, seed {seed}: {declarations:?}"
-    );
-    assert!(
-        declarations.flips <= flips,
-        "{what}, seed {seed}: {declarations:?}"
-    );
 }
 
 /// In each round, the faulty member receives nothing for 20 s, and then works for 20 s.
@@ -122,26 +106,40 @@ fn only_members_with_ingress_loss_are_declared_failed() {
         let run = run_ingress_loss(seed, count, faulty_members, rounds);
 
         assert!(
-            !run.declarations.failed.is_empty(),
+            !run.declared_by_healthy.failed.is_empty(),
             "seed {seed}: no member noticed"
         );
-        // No healthy member is declared failed, and no healthy member declares the faulty one failed more than twice.
-        assert_only_faulty_failed("ingress loss", seed, &run, max_repeated_failures);
+        let declared = &run.declared_by_healthy;
+        for member in &declared.failed {
+            assert!(run.faulty.contains(member), "seed {seed}: {declared:?}");
+        }
+        assert!(
+            declared.max_repeats_by_one_member <= max_repeated_failures,
+            "seed {seed}: {declared:?}"
+        );
     }
 }
 
-/// The faulty member loses 80 % of its outgoing packets.
+/// One of `count` members loses 80 % of its outgoing packets. Some still arrive, so it need not be declared failed, but
+/// no other member may be.
 #[test]
 fn only_members_with_egress_loss_are_declared_failed() {
     let faulty_members = 1;
     let seconds = 60;
+    // It may be declared failed a second time before its suspicion timeout is long enough.
     let max_repeated_failures = 1;
 
     for &(seed, count) in seed_count::scaled_prefix(&[(0, 32), (1, 32), (2, 100)]) {
         let run = run_egress_loss(seed, count, faulty_members, seconds);
 
-        // No healthy member is declared failed, and no healthy member declares the faulty one failed more than twice.
-        assert_only_faulty_failed("egress loss", seed, &run, max_repeated_failures);
+        let declared = &run.declared_by_healthy;
+        for member in &declared.failed {
+            assert!(run.faulty.contains(member), "seed {seed}: {declared:?}");
+        }
+        assert!(
+            declared.max_repeats_by_one_member <= max_repeated_failures,
+            "seed {seed}: {declared:?}"
+        );
     }
 }
 
@@ -149,12 +147,12 @@ fn only_members_with_egress_loss_are_declared_failed() {
 #[derive(Debug)]
 struct DegradedFlagTiming {
     /// Seconds until all have marked it degraded.
-    after_s: f64,
+    time_to_mark_s: f64,
     /// Seconds, after all have marked it degraded, in which at least one member considers it healthy.
-    lapses_s: f64,
+    unmarked_s: f64,
 }
 
-fn measure_degraded_flag(count: usize, seed: u64) -> DegradedFlagTiming {
+fn time_degraded_flag_under_egress_loss(count: usize, seed: u64) -> DegradedFlagTiming {
     let (mut world, nodes) = cluster(seed, count);
     world.run_for(30 * SECOND);
     let (mute, healthy) = nodes.split_last().unwrap();
@@ -194,16 +192,16 @@ fn measure_degraded_flag(count: usize, seed: u64) -> DegradedFlagTiming {
     );
     let after = all.unwrap_or_else(|| panic!("{count} members, seed {seed}: not marked by all"));
     DegradedFlagTiming {
-        after_s: after.as_secs_f64(),
-        lapses_s: lapses.into(),
+        time_to_mark_s: after.as_secs_f64(),
+        unmarked_s: lapses.into(),
     }
 }
 
-/// One of `count` members loses 80 % of its outgoing packets for 120 s. All others must mark it as degraded (or failed)
-/// within `max_after_s` seconds. From then on, the mark may be missing somewhere for at most 6 s in total.
+/// One of `count` members loses 80 % of its outgoing packets for 120 s. All others must soon mark it as degraded (or
+/// failed). From then on, the mark may be missing somewhere for at most 6 s in total.
 #[test]
 fn members_with_egress_loss_stay_marked_degraded() {
-    for &(seed, count, max_after_s) in seed_count::scaled_prefix(&[
+    for &(seed, count, max_time_to_mark_s) in seed_count::scaled_prefix(&[
         (0, 3, 10),
         (1, 3, 10),
         (2, 10, 10),
@@ -211,15 +209,18 @@ fn members_with_egress_loss_stay_marked_degraded() {
         (4, 32, 20),
         (5, 64, 40),
     ]) {
-        let DegradedFlagTiming { after_s, lapses_s } = measure_degraded_flag(count, seed);
+        let DegradedFlagTiming {
+            time_to_mark_s,
+            unmarked_s,
+        } = time_degraded_flag_under_egress_loss(count, seed);
 
         assert!(
-            after_s <= f64::from(max_after_s),
-            "{count} members, seed {seed}: {after_s} s until all mark it"
+            time_to_mark_s <= f64::from(max_time_to_mark_s),
+            "{count} members, seed {seed}: {time_to_mark_s} s until all mark it"
         );
         assert!(
-            lapses_s <= 6.0,
-            "{count} members, seed {seed}: {lapses_s} s in which a member considers it healthy"
+            unmarked_s <= 6.0,
+            "{count} members, seed {seed}: {unmarked_s} s in which a member considers it healthy"
         );
     }
 }
@@ -228,56 +229,48 @@ fn members_with_egress_loss_stay_marked_degraded() {
 /// Checks means over several seeds, because a single lucky seed could hide a regression.
 #[test]
 fn degraded_flag_is_prompt_and_stable_in_the_mean() {
-    for (count, seeds, max_after_s, max_lapses_s) in [
+    for (count, seeds, max_time_to_mark_s, max_unmarked_s) in [
         (3, 8, 4.5, 0.5),
         (10, 40, 7.0, 0.5),
         (32, 8, 9.0, 0.5),
         (64, 4, 11.0, 0.5),
     ] {
         let runs: Vec<_> = (0..seeds)
-            .map(|seed| measure_degraded_flag(count, seed))
+            .map(|seed| time_degraded_flag_under_egress_loss(count, seed))
             .collect();
 
-        let mean = |value: fn(&DegradedFlagTiming) -> f64| {
-            runs.iter().map(value).sum::<f64>() / runs.len() as f64
-        };
-        for (mean, max, what) in [
-            (
-                mean(|marks| marks.after_s),
-                max_after_s,
-                "until all mark it",
-            ),
-            (
-                mean(|marks| marks.lapses_s),
-                max_lapses_s,
-                "in which a member considers it healthy",
-            ),
-        ] {
-            eprintln!("{count} members: {mean:.1} s {what}, on average");
-            assert!(
-                mean <= max,
-                "{count} members: {mean} of 120 s {what}: {runs:?}"
-            );
-        }
+        let total_time_to_mark_s: f64 = runs.iter().map(|run| run.time_to_mark_s).sum();
+        let mean_time_to_mark_s = total_time_to_mark_s / runs.len() as f64;
+        assert!(
+            mean_time_to_mark_s <= max_time_to_mark_s,
+            "{count} members: {mean_time_to_mark_s} s until all mark it: {runs:?}"
+        );
+
+        let total_unmarked_s: f64 = runs.iter().map(|run| run.unmarked_s).sum();
+        let mean_unmarked_s = total_unmarked_s / runs.len() as f64;
+        assert!(
+            mean_unmarked_s <= max_unmarked_s,
+            "{count} members: a member considers it healthy again for {mean_unmarked_s} s: {runs:?}"
+        );
     }
 }
 
 fn print_benchmark_result(
     what: &str,
     AsymmetricLossRun {
-        declarations,
+        declared_by_healthy,
         faulty,
     }: &AsymmetricLossRun,
 ) {
-    let wrong = declarations
+    let wrong = declared_by_healthy
         .failed
         .iter()
         .filter(|node| !faulty.contains(node))
         .count();
     print_result(&json!({
         "suite": "campaign", "scenario": what, "n": 1_000, "seed": 0, "agent": "chronik",
-        "faulty": faulty.len(), "faulty_called_failed": declarations.failed.len() - wrong,
-        "healthy_called_failed": wrong, "flips": declarations.flips,
+        "faulty": faulty.len(), "faulty_called_failed": declared_by_healthy.failed.len() - wrong,
+        "healthy_called_failed": wrong, "flips": declared_by_healthy.max_repeats_by_one_member,
     }));
 }
 

@@ -118,7 +118,7 @@ fn converged_cluster(
 }
 
 /// Stalls the first members and crashes the last one, and returns the outcome.
-fn run(
+fn run_stalls_and_crash(
     variant: DetectorVariant,
     seed: u64,
     count: usize,
@@ -143,9 +143,12 @@ fn run(
         for node in &anomalous {
             world.unblock(*node);
         }
-        let Some(between) = anomaly.between.filter(|_| world.elapsed() - begin < lasts) else {
+        let Some(between) = anomaly.between else {
             break;
         };
+        if world.elapsed() - begin >= lasts {
+            break;
+        }
         world.run_for(between);
     }
     // All consequences show within half a minute.
@@ -167,6 +170,11 @@ fn run(
             Some((known.find(|change| change.status == Failed)?.at - begin).as_secs_f64())
         })
         .collect();
+    let all_s = if known.len() == healthy.len() {
+        known.iter().copied().reduce(f64::max)
+    } else {
+        None
+    };
     LifeguardResult {
         false_failed: wrong().count(),
         false_failed_by_healthy: wrong()
@@ -174,24 +182,20 @@ fn run(
             .count(),
         anomalous_failed: failed().count() - wrong().count(),
         first_s: known.iter().copied().reduce(f64::min),
-        all_s: known
-            .iter()
-            .copied()
-            .reduce(f64::max)
-            .filter(|_| known.len() == healthy.len()),
+        all_s,
         datagrams: world.traffic.datagrams - datagrams,
         bytes: world.traffic.bytes - bytes,
     }
 }
 
-fn measure(
+fn run_and_print_result(
     scenario: &str,
     variant: DetectorVariant,
     seed: u64,
     count: usize,
     anomaly: StallAnomaly,
 ) -> LifeguardResult {
-    let outcome = run(variant, seed, count, anomaly, 120 * SECOND);
+    let outcome = run_stalls_and_crash(variant, seed, count, anomaly, 120 * SECOND);
     let rounded =
         |seconds: Option<f64>| seconds.map(|seconds| (seconds * 1_000.0).round() / 1_000.0);
     print_result(&json!({
@@ -207,24 +211,14 @@ fn measure(
     outcome
 }
 
-/// Asserts at most 1.5 % of the false failures of SWIM with the same constants; Lifeguard's published share is 1.53 %.
-fn assert_false_failure_ratio(shipped: usize, swim: usize, what: &str) {
-    assert!(
-        swim >= 67,
-        "{what}: too few false failures in plain SWIM to compare: {swim}"
-    );
-    assert!(
-        shipped * 1_000 <= swim * 15,
-        "{what}: {shipped} of SWIM's {swim}"
-    );
-}
-
 /// Some of 32 members stall, once or repeatedly, and another one crashes. The agent must detect the crash, and declare
 /// healthy members failed at most 1.5 % as often as plain SWIM does.
 #[test]
 fn stalled_members_cause_few_false_failures() {
-    let mut shipped = LifeguardResult::default();
-    let mut swim = LifeguardResult::default();
+    let cluster_size = 32;
+    let repeat_stalls_for = 10 * SECOND;
+    let mut agent_false_failures = 0_usize;
+    let mut swim_false_failures = 0_usize;
     // The number of stalling members, the length of a stall, and the time between stalls if they repeat.
     let anomalies = [(8, 4_096, None), (8, 8_192, None), (4, 2_048, Some(64))];
 
@@ -236,27 +230,38 @@ fn stalled_members_cause_few_false_failures() {
         };
 
         for (variant, sum) in [
-            (DetectorVariant::Shipped, &mut shipped),
-            (DetectorVariant::Swim, &mut swim),
+            (DetectorVariant::Shipped, &mut agent_false_failures),
+            (DetectorVariant::Swim, &mut swim_false_failures),
         ] {
-            let outcome = run(variant, seed, 32, anomaly, 10 * SECOND);
+            let outcome =
+                run_stalls_and_crash(variant, seed, cluster_size, anomaly, repeat_stalls_for);
             eprintln!("{variant:?} {anomaly:?}: {outcome:?}");
-            sum.false_failed += outcome.false_failed;
-            sum.false_failed_by_healthy += outcome.false_failed_by_healthy;
+            *sum += outcome.false_failed;
+            let crash_detection_time = outcome.all_s;
             assert!(
-                outcome.all_s.is_some(),
+                crash_detection_time.is_some(),
                 "{variant:?}: the crash was not detected"
             );
         }
     }
 
-    assert_false_failure_ratio(shipped.false_failed, swim.false_failed, "by any member");
+    // Lifeguard's published share is 1.53 %.
+    let allowed = swim_false_failures * 15 / 1_000;
+    assert!(
+        allowed >= 1,
+        "too few false failures in plain SWIM to compare: {swim_false_failures}"
+    );
+    assert!(
+        agent_false_failures <= allowed,
+        "{agent_false_failures} of SWIM's {swim_false_failures}"
+    );
 }
 
 /// Some of 128 members stall once. Prints each detector's false failures and its time to detect a real crash.
 #[test]
 #[ignore = "benchmark; takes an hour"]
 fn benchmark_lifeguard_threshold_experiment() {
+    let cluster_size = 128;
     for stall_ms in [128, 512, 2_048, 8_192, 16_384, 32_768] {
         for members in [1, 4, 8, 12, 16, 20, 24, 28, 32] {
             let anomaly = StallAnomaly {
@@ -267,7 +272,7 @@ fn benchmark_lifeguard_threshold_experiment() {
             let seed = stall_ms + members as u64;
 
             for variant in DetectorVariant::measured() {
-                measure("threshold", variant, seed, 128, anomaly);
+                run_and_print_result("threshold", variant, seed, cluster_size, anomaly);
             }
         }
     }
@@ -277,6 +282,7 @@ fn benchmark_lifeguard_threshold_experiment() {
 #[test]
 #[ignore = "benchmark; takes an hour"]
 fn benchmark_lifeguard_interval_experiment() {
+    let cluster_size = 128;
     for stall_ms in [128, 512, 2_048, 8_192, 16_384, 32_768] {
         for between_ms in [1, 4, 16, 64, 256, 1_024, 4_096, 16_384] {
             for members in [4, 16] {
@@ -289,7 +295,7 @@ fn benchmark_lifeguard_interval_experiment() {
                 let seed = stall_ms + between_ms;
 
                 for variant in DetectorVariant::measured() {
-                    measure("interval", variant, seed, 128, anomaly);
+                    run_and_print_result("interval", variant, seed, cluster_size, anomaly);
                 }
             }
         }

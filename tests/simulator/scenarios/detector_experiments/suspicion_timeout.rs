@@ -104,7 +104,7 @@ fn false_failures(timing: Timing, loss: f64) -> usize {
 }
 
 /// Measures and prints one point.
-fn print_point(suspicion: f64, period: f64) {
+fn measure_and_print(suspicion: f64, period: f64) {
     let lan = Timing::LAN;
     let timing = Timing {
         suspicion: lan.suspicion.mul_f64(suspicion),
@@ -132,11 +132,13 @@ fn print_point(suspicion: f64, period: f64) {
 #[test]
 #[ignore = "benchmark; takes minutes"]
 fn benchmark_suspicion_timeout_and_probe_period() {
+    let unscaled = 1.0;
+
     for suspicion_factor in [0.25, 0.5, 1.0, 2.0, 4.0] {
-        print_point(suspicion_factor, 1.0);
+        measure_and_print(suspicion_factor, unscaled);
     }
 
     for period_factor in [0.5, 2.0, 4.0] {
-        print_point(1.0, period_factor);
+        measure_and_print(unscaled, period_factor);
     }
 }
