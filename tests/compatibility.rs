@@ -81,10 +81,9 @@ fn record_release() {
             .into_string()
             .unwrap()
     };
-    let (release, program) = (
-        variable("RELEASE"),
-        ReleaseBinary::at(&variable("RELEASE_BINARY")),
-    );
+    let release = variable("RELEASE");
+    let program = ReleaseBinary::at(&variable("RELEASE_BINARY"));
+
     interface::record(&program, &release);
     state::record(&program, &release);
 }

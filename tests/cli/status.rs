@@ -73,7 +73,7 @@ fn status_follows_a_cluster_from_healthy_to_unavailable() {
     );
 }
 
-/// An agent that expects three servers but has no seeds is told to set some.
+/// An agent that expects three servers but has no seeds advises setting some.
 #[test]
 fn status_shows_what_a_bootstrap_waits_for() {
     let slots = agent_slots(3);
@@ -169,9 +169,8 @@ fn status_without_servers_reports_failed_members() {
     });
 }
 
-/// Asserts that neither the agent's log nor any command speaks of a server.
-#[track_caller]
-fn assert_speaks_only_of_agents(agent: &AgentProcess) {
+/// Returns the agent's log, and the output of the commands that describe its state.
+fn log_and_command_output(agent: &AgentProcess) -> String {
     let at = agent.http_flag();
     let mut text = agent.log();
     for command in [
@@ -186,54 +185,68 @@ fn assert_speaks_only_of_agents(agent: &AgentProcess) {
         text += &ended.stderr;
     }
 
-    // Codes such as `too_few_servers` are identifiers.
-    let lower_case = text.to_lowercase();
-    let mut words = lower_case.split(|letter: char| !letter.is_alphabetic() && letter != '_');
-    let found = words.find(|word| ["server", "servers", "writes", "data"].contains(word));
-    assert_eq!(found, None, "{text}");
+    text
 }
 
 /// Agents that are used only for discovery must not mention servers, writes or data in their log or their
 /// commands, whether the cluster is forming, healthy, degraded or without quorum.
 #[test]
 fn agents_without_a_server_never_speak_of_one() {
+    let assert_no_server_terms = |text: String| {
+        // An underscore does not split, because codes such as `too_few_servers` are allowed.
+        let is_separator = |letter: char| !letter.is_alphabetic() && letter != '_';
+        for term in text.to_lowercase().split(is_separator) {
+            assert!(
+                !["server", "servers", "writes", "data"].contains(&term),
+                "{term}: {text}"
+            );
+        }
+    };
     let (addrs, seeds) = addrs(3);
     let flags = ["--join", &seeds, "--bootstrap-expect", "3"];
 
     let first = start("a", &addrs[0], &flags);
-    assert_speaks_only_of_agents(&first);
+    assert_no_server_terms(log_and_command_output(&first));
 
     let mut second = start("b", &addrs[1], &flags);
     let mut third = start("c", &addrs[2], &flags);
-    assert!(
-        !await_health_and_problems(&first, "healthy", &[])
-            .stdout
-            .contains("partial")
-    );
-    assert_speaks_only_of_agents(&first);
+    let healthy = await_health_and_problems(&first, "healthy", &[]);
+    // "This view is partial" would refer to servers that the agent cannot query.
+    assert!(!healthy.stdout.contains("partial"), "{healthy:?}");
+    assert_no_server_terms(log_and_command_output(&first));
 
     third.kill();
     await_health_and_problems(&first, "degraded", &["voter_failed"]);
-    assert_speaks_only_of_agents(&first);
+    assert_no_server_terms(log_and_command_output(&first));
 
     second.kill();
     wait_until(&first, "/v1/notices", |notices| {
         notices.to_string().contains("quorum-lost")
     });
-    assert_speaks_only_of_agents(&first);
+    assert_no_server_terms(log_and_command_output(&first));
 }
 
-/// An agent refuses an override once its server has started, so a successful override shows that none has.
+/// An agent refuses an override once its server has started. `wait --for vote` only reads the bootstrap decision, so it
+/// must not count as such a start.
 #[test]
-fn waiting_for_a_vote_does_not_count_as_the_start_of_a_server() {
+fn override_is_still_allowed_after_waiting_for_a_vote() {
     let agent = AgentProcess::start(&["--bootstrap-expect", "1"]);
-    let at = agent.http_flag();
+    let http_flag = agent.http_flag();
     let myself = agent.get("/v1/self").json();
     let id = myself["id"].as_str().unwrap();
+    // The agent bootstraps alone. No server runs.
     await_health_and_problems(&agent, "healthy", &[]);
 
-    run(["wait", "--for", "vote", "--timeout", "1s", &at]);
-    let ended = run(["bootstrap", "override", "--yes", "--founders", id, &at]);
+    // Only the requests of this command matter, not its result.
+    run(["wait", "--for", "vote", "--timeout", "1s", &http_flag]);
+    let ended = run([
+        "bootstrap",
+        "override",
+        "--yes",
+        "--founders",
+        id,
+        &http_flag,
+    ]);
 
     assert_eq!(ended.code, 0, "{ended:?}");
 }
@@ -318,8 +331,8 @@ fn status_names_both_clusters_of_a_split_brain() {
     wait_until(&agents[0], "/v1/status", |status| !is_split(status));
 }
 
-/// No agent has `--server`. The server of node-3 reports data and then none, and every agent gives the same
-/// advice.
+/// No agent has a driver (`--server`) with which to query a server. The server of node-3 reports data to its own agent,
+/// and then none. Every agent must show the loss and give the same advice.
 #[test]
 fn an_agent_without_a_driver_learns_of_data_loss_from_the_voter() {
     const WATCHER: usize = 0;
@@ -342,15 +355,14 @@ fn an_agent_without_a_driver_learns_of_data_loss_from_the_voter() {
     report_data();
     report_no_data();
 
-    let fixes = agents.iter().map(|agent| {
+    for agent in &agents {
         let status = wait_until(agent, "/v1/status", |status| {
-            // The server keeps waiting for its decision.
+            // The loss shows only while the server waits to start, so it repeats its report, as `exec` does.
             report_no_data();
             status["voters"][NODE_3]["server"] == "data_lost"
         });
-        status["problems"][0]["fix"].as_str().unwrap().to_owned()
-    });
-    for fix in fixes {
+
+        let fix = status["problems"][0]["fix"].as_str().unwrap();
         let (safest, last_resort) = fix.split_once("; otherwise ").unwrap();
         assert_eq!(
             safest,
@@ -359,6 +371,7 @@ fn an_agent_without_a_driver_learns_of_data_loss_from_the_voter() {
         assert_eq!(last_resort, "replace the member with the server's own tool");
     }
 
+    // The data is mounted again.
     report_data();
     await_health_and_problems(&agents[WATCHER], "healthy", &[]);
 }

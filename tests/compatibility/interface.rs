@@ -12,7 +12,7 @@ use super::{
 };
 use crate::support::{cluster::addrs, process::TestDir, wait::poll_until};
 
-/// Labels whose values are fixed words that queries select on. The others hold ids, names and versions.
+/// Labels whose values are fixed strings that queries select on. The others hold ids, names and versions.
 const ENUMERATED_LABELS: [&str; 7] = [
     "budget", "decision", "event", "level", "provider", "quantile", "status",
 ];
@@ -136,7 +136,8 @@ fn read_help(command: &str, help: &str, facts: &mut InterfaceFacts) -> Vec<Strin
         .filter(|word| word.starts_with("--") && word.len() > 2);
     facts.extend(required.map(|flag| format_requirement(command, &format!("requires {flag}"))));
 
-    let (mut subcommands, mut position) = (Vec::new(), 0);
+    let mut subcommands = Vec::new();
+    let mut position = 0;
     let help = help.split("\nSpecs:").next().unwrap();
     let help = help
         .split_once("\nGet started:")

@@ -52,11 +52,11 @@ fn former_id(case: &str, node: &str) -> String {
 fn legacy_state_dir(case: &str, node: &str) -> TestDir {
     let dir = TestDir::new();
     fs::create_dir(dir.0.join("state")).unwrap();
-    for file in fs::read_dir(fixture(case, node))
-        .into_iter()
-        .flatten()
-        .filter(|_| !case.is_empty())
-    {
+    if case == NEW_HOST {
+        return dir;
+    }
+
+    for file in fs::read_dir(fixture(case, node)).into_iter().flatten() {
         let file = file.unwrap();
         fs::copy(file.path(), dir.0.join("state").join(file.file_name())).unwrap();
     }
@@ -79,10 +79,8 @@ impl LegacyHosts {
 
     fn start_in(&self, dir: TestDir, node: &str, flags: &[&str]) -> AgentProcess {
         let index = "abcdef".find(node).unwrap();
-        let (endpoint, seeds) = (
-            format!("peer=10.0.0.{}:2380", index + 1),
-            self.addrs[..3].join(","),
-        );
+        let endpoint = format!("peer=10.0.0.{}:2380", index + 1);
+        let seeds = self.addrs[..3].join(",");
         let own = [
             "--profile=local",
             "--node-name",
@@ -148,23 +146,27 @@ fn column(list: &Value, field: &str) -> Vec<Value> {
 /// Each case is a state directory in the legacy format, named after the stage that its node had reached.
 #[test]
 fn every_legacy_record_keeps_votes_cluster_and_decision() {
-    // In "established", the voters are `a`, `b` and `d`, so the former voter `c` and the observer `e` get `join`.
     for (case, node, decision) in [
+        // The ballot has no outcome yet, and the agent runs alone.
         ("blank", "a", "wait"),
         ("promised", "a", "wait"),
         ("accepted", "a", "wait"),
+        // The founders are chosen, but their cluster does not run yet.
         ("decided", "b", "bootstrap"),
         ("launched", "c", "bootstrap"),
+        // The voters are `a`, `b` and `d`. `c` was removed, and `e` is an observer.
         ("established", "a", "resume"),
         ("established", "c", "join"),
         ("established", "d", "resume"),
         ("established", "e", "join"),
+        // An operator named the founder, or adopted a running cluster.
         ("override", "a", "bootstrap"),
         ("adopted", "a", "resume"),
+        // The server reported another cluster than the decided one.
         ("conflict", "a", "conflict"),
     ] {
         let label = format!("{case}/{node}");
-        let before = legacy_state(case, node);
+        let legacy = legacy_state(case, node);
         let is_observer = node == "e";
         let flags = if is_observer { OBSERVER } else { EXPECT_THREE };
 
@@ -175,7 +177,7 @@ fn every_legacy_record_keeps_votes_cluster_and_decision() {
         agent.restart();
         let myself = agent.get("/v1/self").json();
         assert_eq!(myself["id"], new_id, "{label}");
-        assert_eq!(myself["former_id"], before["node_id"], "{label}");
+        assert_eq!(myself["former_id"], legacy["node_id"], "{label}");
 
         // The old record is backed up, and the new one has its votes.
         let backup = fs::read(agent.dir.0.join(BACKUP)).unwrap();
@@ -184,16 +186,17 @@ fn every_legacy_record_keeps_votes_cluster_and_decision() {
             fs::read(fixture(case, node).join("node.json")).unwrap(),
             "{label}"
         );
-        let after = state_in(&agent.dir.0.join("state/node.json"));
-        assert_eq!(after["promised"], before["promised"], "{label}");
-        assert_eq!(after["accepted"], before["accepted"], "{label}");
+        let migrated = state_in(&agent.dir.0.join("state/node.json"));
+        assert_eq!(migrated["promised"], legacy["promised"], "{label}");
+        assert_eq!(migrated["accepted"], legacy["accepted"], "{label}");
 
+        // The decision names the same clusters as the old record. A `wait` names none.
         let response = await_decision(&agent, decision);
-        let cluster = &before["cluster"];
+        let cluster = &legacy["cluster"];
         if decision == "conflict" {
             assert_eq!(
                 response["clusters"],
-                json!([cluster["id"], before["rival"]]),
+                json!([cluster["id"], legacy["rival"]]),
                 "{label}"
             );
         } else if decision != "wait" {
@@ -211,7 +214,7 @@ fn every_legacy_record_keeps_votes_cluster_and_decision() {
 
             // In the voter list, only this node's own id has changed.
             let rename = |id: Value| {
-                if id == before["node_id"] {
+                if id == legacy["node_id"] {
                     new_id.clone()
                 } else {
                     id
@@ -316,32 +319,24 @@ fn interrupted_migration_is_retried() {
 fn migrated_server_starts_only_with_its_data() {
     const HAS_DATA: bool = true;
     const EMPTY: bool = false;
+    const DATA_LOST: &str = "wait server_state_lost";
+
     let launched_id = legacy_state("launched", "a")["claim"]["server_id"].take();
     let launched_id = launched_id.as_str().unwrap();
 
-    // Each case names the stage of a legacy record. In "decided" and "override", `exec` had launched no server yet, so
-    // an empty one may still bootstrap.
+    // Each case names the stage at which a node's legacy record was saved.
     for (case, node, server_id, has_state, expected) in [
+        // No server has been launched, so an empty one has lost nothing. The second record knows its server as "s1".
         ("decided", "a", "new", EMPTY, "bootstrap"),
         ("override", "a", "s1", EMPTY, "bootstrap"),
+        // The server was launched, but the bootstrap is not complete.
         ("launched", "a", launched_id, HAS_DATA, "bootstrap"),
-        (
-            "launched",
-            "a",
-            launched_id,
-            EMPTY,
-            "wait server_state_lost",
-        ),
+        ("launched", "a", launched_id, EMPTY, DATA_LOST),
+        // The cluster runs. `a` founded it, and `d` became a voter later.
         ("established", "a", launched_id, HAS_DATA, "resume"),
-        (
-            "established",
-            "a",
-            launched_id,
-            EMPTY,
-            "wait server_state_lost",
-        ),
+        ("established", "a", launched_id, EMPTY, DATA_LOST),
         ("established", "d", "d", HAS_DATA, "resume"),
-        ("established", "d", "d", EMPTY, "wait server_state_lost"),
+        ("established", "d", "d", EMPTY, DATA_LOST),
     ] {
         let agent = LegacyHosts::new().start(case, node, EXPECT_THREE);
 
@@ -417,16 +412,23 @@ fn launched_founders_restart_once_all_are_empty() {
     let hosts = LegacyHosts::new();
     let agents = ["a", "b", "c"].map(|node| hosts.start("launched", node, EXPECT_THREE));
 
-    // Each agent is told that its server is empty. A single `bootstrap` shows that they no longer wait for lost data.
+    // The other two servers have not reported yet, and may still have data.
+    let alone = decision_after_server_report(&agents[0], "emptied", EMPTY);
+    assert!(alone.starts_with("wait"), "{alone}");
+
+    // A server counts as empty only while it repeats its report, as `exec` does.
+    let mut got_bootstrap = [false; 3];
     poll_until(TIMEOUT, || {
-        let decisions = agents
-            .each_ref()
-            .map(|agent| decision_after_server_report(agent, "emptied", EMPTY));
-        decisions
-            .iter()
-            .any(|it| it == "bootstrap")
-            .then_some(())
-            .ok_or(format!("{decisions:?}"))
+        for (host, agent) in agents.iter().enumerate() {
+            if decision_after_server_report(agent, "emptied", EMPTY) == "bootstrap" {
+                got_bootstrap[host] = true;
+            }
+        }
+        if got_bootstrap == [true; 3] {
+            Ok(())
+        } else {
+            Err(format!("got `bootstrap`: {got_bootstrap:?}"))
+        }
     });
 }
 
@@ -437,10 +439,8 @@ fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
     let keys = TestDir::new();
     let key = keys.gossip_key_file();
 
-    for flags in [
-        EXPECT_THREE.to_vec(),
-        [EXPECT_THREE, &["--encrypt-key-file", &key]].concat(),
-    ] {
+    for key_flags in [vec![], vec!["--encrypt-key-file", key.as_str()]] {
+        let flags = [EXPECT_THREE, key_flags.as_slice()].concat();
         let hosts = LegacyHosts::new();
         let [former_a, former_b, former_d, former_e] =
             ["a", "b", "d", "e"].map(|it| former_id("established", it));
@@ -448,7 +448,7 @@ fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
         let observer = hosts.start(
             "established",
             "e",
-            &[OBSERVER, &flags[EXPECT_THREE.len()..]].concat(),
+            &[OBSERVER, key_flags.as_slice()].concat(),
         );
         let joiner = hosts.start(NEW_HOST, "f", &flags);
 
@@ -472,27 +472,28 @@ fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
         });
 
         // `bootstrap complete` takes a voter's ordinal, endpoint or former id.
-        let complete = |agent: &AgentProcess, index: &str, voters: &[&str]| {
-            let mut words = vec![
+        let report_voters_at_index = |agent: &AgentProcess, index: &str, voters: &[&str]| {
+            let mut arguments = vec![
                 "bootstrap".to_owned(),
                 "complete".to_owned(),
                 agent.http_flag(),
             ];
-            words.push(format!("--config-index={index}"));
-            words.extend(voters.iter().map(|voter| format!("--voter={voter}")));
-            let ended = run(words);
+            arguments.push(format!("--config-index={index}"));
+            arguments.extend(voters.iter().map(|voter| format!("--voter={voter}")));
+            let ended = run(arguments);
             assert_eq!(ended.code, 0, "{}", ended.stderr);
         };
-        // These name `a`, `b` and `d`. Any other list at index 7 would add the reason `voters_differ`.
-        complete(&a, "7", &["1", "peer=10.0.0.2:2380", &former_d]);
+        let ordinal_of_a = "1";
+        let endpoint_of_b = "peer=10.0.0.2:2380";
+        report_voters_at_index(&a, "7", &[ordinal_of_a, endpoint_of_b, &former_d]);
         assert_eq!(
             a.get(PEEK_DECISION_PATH).json()["reasons"],
             json!([]),
-            "the same list with the same index"
+            "any other voters at index 7 would cause `voters_differ`"
         );
 
         // The joiner replaces `b` at the next index.
-        complete(
+        report_voters_at_index(
             &d,
             "8",
             &[&former_a, &former_d, id(&joiner).as_str().unwrap()],
@@ -505,15 +506,12 @@ fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
 
         // A member can be forgotten by its former id, unless it is alive.
         assert_eq!(run(["forget", &a.http_flag(), "--yes", &former_b]).code, 0);
-        let alive = a.send(
+        let refused = a.send(
             &format!("DELETE /v1/members/{former_d} HTTP/1.1\r\nHost: localhost\r\n"),
             "",
         );
-        assert!(
-            alive.problem().1.starts_with("d is alive"),
-            "{}",
-            alive.body
-        );
+        let (_, detail) = refused.problem();
+        assert!(detail.starts_with("d is alive"), "{detail}");
 
         // `bootstrap adopt` takes former ids too.
         let adopted = run([
@@ -552,11 +550,14 @@ fn empty_report_keeps_migrated_voters() {
 
 #[test]
 fn restored_backup_is_migrated_again_and_rejoins() {
+    // The place of `b` in the voter list of the legacy records.
+    const RESTORED: usize = 1;
+
     let hosts = LegacyHosts::new();
     let [peer, mut restored] =
         ["a", "b"].map(|node| hosts.start("established", node, EXPECT_THREE));
     wait_for_response(&peer, PEEK_DECISION_PATH, |response| {
-        response["voters"][1]["id"] == id(&restored)
+        response["voters"][RESTORED]["id"] == id(&restored)
     });
     let first_id = id(&restored);
 
@@ -573,7 +574,7 @@ fn restored_backup_is_migrated_again_and_rejoins() {
     assert_ne!(id(&restored), first_id);
     for agent in [&peer, &restored] {
         wait_for_response(agent, PEEK_DECISION_PATH, |response| {
-            response["voters"][1]["id"] == id(&restored) && response["decision"] == "resume"
+            response["voters"][RESTORED]["id"] == id(&restored) && response["decision"] == "resume"
         });
         wait_for_response(agent, "/v1/quorum", |quorum| quorum["status"] == "quorate");
     }

@@ -22,10 +22,8 @@ pub(super) fn print(document: &Value) -> String {
             entries(object).map(|(key, value)| format!("{}:{}", json!(key), without_prose(value)));
         lines.collect::<Vec<_>>().join(",\n")
     };
-    let (paths, schemas) = (
-        lines(&document["paths"]),
-        lines(&document["components"]["schemas"]),
-    );
+    let paths = lines(&document["paths"]);
+    let schemas = lines(&document["components"]["schemas"]);
     format!("{{\"paths\":{{\n{paths}\n}},\"components\":{{\"schemas\":{{\n{schemas}\n}}}}}}\n")
 }
 

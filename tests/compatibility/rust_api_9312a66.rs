@@ -65,6 +65,11 @@ fn moved_items_keep_their_old_paths() {
         transport::Sockets = sockets::Sockets,
         wire::Stamp = wire::PacketId,
     );
+}
+
+/// Callers of release 9312a66 use these paths.
+#[test]
+fn moved_constants_and_functions_keep_their_old_paths() {
     assert_eq!(http::INDEX_HEADER, "x-chronik-index");
     assert_eq!(flags::variable("retry-join"), "CHRONIK_AGENT_RETRY_JOIN");
     assert!(flags::FLAGS.iter().any(|flag| flag.name == "retry-join"));
@@ -117,7 +122,11 @@ fn a_configuration_is_built_from_flags_and_a_file_and_can_be_changed() {
     // With no `--advertise` and no interfaces to choose from, the bound address is advertised.
     let plan = config.plan(&advertise::choose(None, config.bind, &[]));
     assert!(plan.contains("127.0.0.1:1234"), "{plan}");
+}
 
+/// Callers of release 9312a66 use these types in their own command lines.
+#[test]
+fn profile_and_log_format_are_parsed_through_clap() {
     let ignore_case = false;
     assert_eq!(
         <Profile as ValueEnum>::from_str("local", ignore_case),
@@ -136,48 +145,60 @@ fn not_done_needs_no_type_argument_and_no_third_match_arm() {
     async fn decide(handle: Handle) -> Result<Decision, NotDone> {
         handle.decision().await
     }
+    // This function only has to compile.
+    let _ = decide;
+
     let describe = |error: NotDone| match error {
         NotDone::Stopped(_) => "stopped",
         NotDone::Unwritten(_) => "unwritten",
     };
 
-    assert_eq!(
-        [Stopped.into(), Unwritten(String::new()).into()].map(describe),
-        ["stopped", "unwritten"]
-    );
-    let _ = decide;
+    assert_eq!(describe(Stopped.into()), "stopped");
+    assert_eq!(describe(Unwritten(String::new()).into()), "unwritten");
 }
 
-/// Each paragraph uses an item that is kept only for callers of release 9312a66. The expected results are written out,
-/// instead of being taken from the current API.
+/// Each paragraph calls a deprecated function of release 9312a66, and then what replaces it.
 #[test]
 fn former_functions_return_what_their_successors_do() {
-    let unix_ms = 0x0102_0304_0506;
-    let random_bytes = [0xff; 10];
-    let id = NodeId::generate(unix_ms, random_bytes);
-    assert_eq!(id.to_string(), "01020304-0506-7fff-bfff-ffffffffffff");
-
     let key = || Key::new([7; 32].into());
-    assert_eq!(Keyring::of(key()).ids().collect::<Vec<_>>(), [key().id()]);
+    let former: Vec<_> = Keyring::of(key()).ids().collect();
+    let successor: Vec<_> = Keyring::single(key()).ids().collect();
+    assert_eq!(former, successor);
+    assert_eq!(former, [key().id()]);
 
     let ignored_cluster_size = 3;
-    assert_eq!(
-        gossip::Timing::WAN.suspicion(ignored_cluster_size),
-        Duration::from_secs(8)
-    );
+    let former = gossip::Timing::WAN.suspicion(ignored_cluster_size);
+    assert_eq!(former, gossip::Timing::WAN.suspicion);
+    assert_eq!(former, Duration::from_secs(8), "the released value");
 
-    let reason = bootstrap::Reason::KeyWasCopied;
     let conflict = bootstrap::Conflict {
         clusters: Vec::new(),
         duplicate: None,
-        reasons: vec![reason.clone()],
+        reasons: vec![bootstrap::Reason::KeyWasCopied],
     };
-    assert_eq!(conflict.reasons(), [("key_was_copied", reason.to_string())]);
+    let former = conflict.reasons();
+    let successor = &conflict.reasons[0];
+    assert_eq!(former, [(successor.code(), successor.to_string())]);
+    assert_eq!(successor.code(), "key_was_copied");
+}
 
-    assert_eq!(
-        serde_json::to_string(&api::founding::Forgotten::Everything).unwrap(),
-        r#""everything""#
-    );
+/// Such a UUID has the time, and then the random bits, except for its version (`7`) and its variant (in `b`).
+#[test]
+fn generated_node_id_is_a_version_7_uuid() {
+    let unix_ms = 0x0102_0304_0506;
+    let random_bytes = [0xff; 10];
+
+    let id = NodeId::generate(unix_ms, random_bytes);
+
+    assert_eq!(id.to_string(), "01020304-0506-7fff-bfff-ffffffffffff");
+}
+
+/// `Forgotten` is the released name of the type that says what a reset has discarded.
+#[test]
+fn reset_result_keeps_its_released_json() {
+    let json = serde_json::to_string(&api::founding::Forgotten::Everything).unwrap();
+
+    assert_eq!(json, r#""everything""#);
 }
 
 // The remaining items only have to compile with their released signatures.

@@ -41,6 +41,7 @@ type StateDirFiles = BTreeMap<String, String>;
 /// They share one test, because they all use the same addresses.
 #[test]
 fn released_state_loads_and_is_written_back_unchanged() {
+    let current_binary = ReleaseBinary::default();
     for fixture in directories(&golden(FIXTURES))
         .iter()
         .flat_map(|release| directories(release))
@@ -50,14 +51,15 @@ fn released_state_loads_and_is_written_back_unchanged() {
             serde_json::from_str(&files.remove("expected.json").unwrap()).unwrap();
         let cluster = expected["self"]["cluster"].as_str().unwrap();
 
-        let (responses, written) = run_agent_on(&ReleaseBinary::default(), &files, cluster);
+        let (responses, written) = run_agent_on(&current_binary, &files, cluster);
 
         // The current agent still returns every value that the release did.
-        let mut expected_facts = InterfaceFacts::new();
-        let mut actual_facts = InterfaceFacts::new();
-        leaves("", &expected, &mut expected_facts);
-        leaves("", &responses, &mut actual_facts);
-        let lost: Vec<_> = expected_facts.difference(&actual_facts).collect();
+        let root_path = "";
+        let mut released_values = InterfaceFacts::new();
+        let mut current_values = InterfaceFacts::new();
+        leaves(root_path, &expected, &mut released_values);
+        leaves(root_path, &responses, &mut current_values);
+        let lost: Vec<_> = released_values.difference(&current_values).collect();
         assert!(
             lost.is_empty(),
             "{}: {lost:#?} is missing in {responses:#}",
@@ -87,30 +89,30 @@ fn released_state_loads_and_is_written_back_unchanged() {
     }
 }
 
-/// That release refuses unknown fields, so the current agent may write only the fields, types and enum values (the
-/// layout) that the release's own fixtures have.
+/// The release to which users may roll back refuses unknown fields. The current agent may therefore write only the
+/// fields, types and enum values (the layout) that occur in the recorded state files of that release.
 #[test]
 fn new_state_is_readable_by_rollback_release() {
-    let released = directories(&golden(FIXTURES).join(ROLLBACK_RELEASE));
-    let released: Vec<_> = released.iter().map(|fixture| read_files(fixture)).collect();
+    let fixtures = directories(&golden(FIXTURES).join(ROLLBACK_RELEASE));
+    let released_files: Vec<_> = fixtures.iter().map(|fixture| read_files(fixture)).collect();
+    let released = layout(&released_files);
 
-    // Collect the files that a current agent writes at each stage of a cluster's life.
-    let stages = life_cycle(&ReleaseBinary::default(), &addrs(4).0);
-    let released = layout(&released);
-    let current = layout(stages.values());
+    // Current agents take a cluster through its life, and their files are collected at each stage.
+    let current_binary = ReleaseBinary::default();
+    let (agent_addrs, _) = addrs(4);
+    let files_by_stage = life_cycle(&current_binary, &agent_addrs);
+    let current = layout(files_by_stage.values());
     // This field appears only after a server has started, which shows that the stages got that far.
     assert!(
         current.contains("node.json.founding.notes.last_start.number is a number"),
         "{current:#?}"
     );
 
-    // The release also reads these values, although no fixture has them.
-    let is_known =
-        |fact: &&String| fact.ends_with(".told = nobody") || fact.ends_with(".told = anybody");
-    let unknown: Vec<_> = current
-        .difference(&released)
-        .filter(|fact| !is_known(fact))
-        .collect();
+    let mut unknown: Vec<_> = current.difference(&released).collect();
+    // The field `told` records which server got the decision `bootstrap`. The release also reads these two values,
+    // although no fixture has them.
+    unknown.retain(|fact| !fact.ends_with(".told = nobody"));
+    unknown.retain(|fact| !fact.ends_with(".told = anybody"));
     assert!(
         unknown.is_empty(),
         "{ROLLBACK_RELEASE} would refuse {unknown:#?}"
@@ -191,7 +193,8 @@ fn run_agent_on(
         });
         assert_success(&agent.put("/v1/server", &heartbeat.to_string()));
     }
-    let (myself, mut bootstrap) = (agent.get("/v1/self").json(), status(&agent));
+    let myself = agent.get("/v1/self").json();
+    let mut bootstrap = status(&agent);
     bootstrap
         .as_object_mut()
         .unwrap()

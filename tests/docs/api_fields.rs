@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::support::process::AgentProcess;
 
-/// The words that the row of each field or parameter must contain, by its name.
+/// The terms that the row of each field or parameter must contain, by its name.
 type Rows = BTreeMap<String, BTreeSet<String>>;
 
 /// Each parameter and field in the OpenAPI document has a table row, which names its values and says if it can be null.
@@ -16,11 +16,13 @@ fn members_and_quorum_page_describes_every_field_and_parameter() {
     let page = include_str!("../../docs/reference/members-and-quorum.md");
 
     for route in ["/v1/members", "/v1/quorum"] {
-        let expected = required_words_by_row(&api, route);
+        // Maps each name to the terms that its row needs: its enum values, and "Null" if it is nullable.
+        let expected = values_and_nullability_by_field(&api, route);
         let section = page
             .split("\n## ")
             .find(|it| it.starts_with(&format!("`GET {route}`")))
             .unwrap();
+        // A row has the form "| `NAME` | DESCRIPTION |".
         let rows: BTreeMap<_, _> = section
             .lines()
             .filter_map(|line| line.strip_prefix("| `")?.split_once("` |"))
@@ -31,12 +33,12 @@ fn members_and_quorum_page_describes_every_field_and_parameter() {
             Vec::from_iter(expected.keys()),
             "{route}"
         );
-        for (name, words) in expected {
+        for (name, terms) in expected {
             let row = rows[name.as_str()];
-            for word in &words {
-                assert!(row.contains(word), "the row of {name} must have {word}");
+            for term in &terms {
+                assert!(row.contains(term), "the row of {name} must have {term}");
             }
-            if !words.contains("Null") {
+            if !terms.contains("Null") {
                 assert!(!row.contains("Null"), "{name} is never null");
             }
         }
@@ -70,7 +72,7 @@ fn api_page_names_every_route_that_blocks() {
 }
 
 /// Returns the rows that the query parameters and the response of `GET route` need.
-fn required_words_by_row(api: &Value, route: &str) -> Rows {
+fn values_and_nullability_by_field(api: &Value, route: &str) -> Rows {
     let operation = &api["paths"][route]["get"];
     let mut rows = Rows::new();
     for parameter in items(&operation["parameters"]) {
@@ -92,16 +94,16 @@ fn items(array: &Value) -> impl Iterator<Item = &Value> {
 
 /// Adds the field at `path` and those below it, each with its enumerated values and whether it can lack a value.
 fn collect(api: &Value, schema: &Value, path: &str, rows: &mut Rows) {
-    let words = rows.entry(path.to_owned()).or_default();
+    let terms = rows.entry(path.to_owned()).or_default();
     let values = items(&schema["enum"])
         .chain([&schema["const"]])
         .filter_map(Value::as_str);
-    words.extend(values.map(|value| format!("`{value}`")));
+    terms.extend(values.map(|value| format!("`{value}`")));
     let is_nullable = items(&schema["type"])
         .chain([&schema["type"]])
         .any(|it| it == "null");
     // An optional field of a missing voter is left out instead.
-    words.extend(is_nullable.then(|| {
+    terms.extend(is_nullable.then(|| {
         if path.starts_with("missing") {
             "Absent"
         } else {

@@ -96,9 +96,8 @@ fn samples_join_a_member_and_forget_it_after_it_leaves() {
     let staying = start("staying", &loopback().to_string(), &[]);
     let leaving = start("leaving", &loopback().to_string(), &[]);
     let identity = leaving.get("/v1/self").json();
-    // `fill_in` replaces a placeholder in the documented requests.
-    samples.fill_in("ADDR", &identity["addr"]);
-    samples.fill_in("NODE_ID", &identity["id"]);
+    samples.replace_placeholder("ADDR", &identity["addr"]);
+    samples.replace_placeholder("NODE_ID", &identity["id"]);
 
     samples.send_and_compare("POST /v1/join", &staying);
     poll_until(TIMEOUT, || {
@@ -139,8 +138,7 @@ fn samples_stream_send_and_list_events() {
 fn samples_establish_a_cluster_and_withdraw_it() {
     let mut samples = Samples::read(&["api/bootstrap.md"]);
     let (founder, cluster_id) = start_sole_founder();
-    // `fill_in` replaces a placeholder in the documented requests.
-    samples.fill_in("CLUSTER_ID", &cluster_id);
+    samples.replace_placeholder("CLUSTER_ID", &cluster_id);
 
     samples.send_and_compare("PUT /v1/server", &founder);
     samples.send_and_compare("GET /v1/bootstrap", &founder);
@@ -162,10 +160,9 @@ fn samples_force_a_stalled_bootstrap_and_reset_a_founder() {
     let dead_seed = format!("{}:7946", loopback());
     let stalled = AgentProcess::start(&["--bootstrap-expect=3", "--join", &dead_seed]);
     let (founder, cluster_id) = start_sole_founder();
-    // `fill_in` replaces a placeholder in the documented requests.
-    samples.fill_in("ADDR", &Value::from(dead_seed));
-    samples.fill_in("NODE_ID", &stalled.get("/v1/self").json()["id"]);
-    samples.fill_in("CLUSTER_ID", &cluster_id);
+    samples.replace_placeholder("ADDR", &Value::from(dead_seed));
+    samples.replace_placeholder("NODE_ID", &stalled.get("/v1/self").json()["id"]);
+    samples.replace_placeholder("CLUSTER_ID", &cluster_id);
 
     // These requests force the stalled bootstrap.
     samples.send_and_compare("POST /v1/bootstrap/vouch", &stalled);
@@ -184,8 +181,7 @@ fn samples_rotate_the_gossip_key() {
     let mut samples = Samples::read(&["api/keys.md"]);
     let dir = TestDir::new();
     let agent = AgentProcess::start(&["--encrypt-key-file", &dir.gossip_key_file()]);
-    // `fill_in` replaces a placeholder in the documented requests.
-    samples.fill_in("NEW_KEY", &Value::from(run(["keygen"]).stdout.trim()));
+    samples.replace_placeholder("NEW_KEY", &Value::from(run(["keygen"]).stdout.trim()));
 
     samples.send_and_compare("GET /v1/keys", &agent);
     let installed = samples
@@ -194,8 +190,8 @@ fn samples_rotate_the_gossip_key() {
 
     // The key in use is listed first.
     let key_ids = &installed["members"][0]["keys"];
-    samples.fill_in("OLD_ID", &key_ids[0]);
-    samples.fill_in("NEW_ID", &key_ids[1]);
+    samples.replace_placeholder("OLD_ID", &key_ids[0]);
+    samples.replace_placeholder("NEW_ID", &key_ids[1]);
 
     samples.send_and_compare("POST /v1/keys/use", &agent);
     samples.send_and_compare("POST /v1/keys/remove", &agent);
@@ -237,7 +233,7 @@ impl Samples {
     }
 
     /// Replaces a placeholder in the requests with a JSON string's text.
-    fn fill_in(&mut self, placeholder: &str, value: &Value) {
+    fn replace_placeholder(&mut self, placeholder: &str, value: &Value) {
         let text = value.as_str().unwrap();
         for sample in self.unchecked.values_mut() {
             sample.target = sample.target.replace(placeholder, text);

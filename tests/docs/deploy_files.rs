@@ -67,8 +67,8 @@ fn compose_environment_is_accepted() {
     );
 }
 
-/// A cluster that records no version of Chronik has data of 2.10.4, which newer versions cannot use, so that default
-/// must never change. The conformance suite runs these files, but most of them only nightly.
+/// A deployment that sets no version of Chronik runs 2.10.4. Newer versions cannot use its data, so that default must
+/// never change. The tag of the agent, however, follows each release.
 #[test]
 fn chronik_recipes_name_the_current_agent_and_keep_their_default_server() {
     let read = |file| std::fs::read_to_string(deploy_path(file)).unwrap();
@@ -80,30 +80,34 @@ fn chronik_recipes_name_the_current_agent_and_keep_their_default_server() {
     );
 
     let current_agent = env!("CARGO_PKG_VERSION");
-    for file in [
-        "chronik/compose.yaml",
-        "aws/chronik-host.yaml",
-        "aws/ecs-task.json",
+    for (file, agent_image) in [
+        // In Compose files, the image's name ends a `${VARIABLE:-NAME}`.
+        ("chronik/compose.yaml", "/chronik-agent}:"),
+        ("aws/chronik-host.yaml", "/chronik-agent}:"),
+        ("aws/ecs-task.json", "/chronik-agent:"),
     ] {
         let text = read(file);
-        // A tag is either literal, or the default in `${VARIABLE:-TAG}`.
-        let tags = |image: &str| -> BTreeSet<_> {
-            let lines = text
-                .lines()
-                .filter(|line| line.trim_start_matches([' ', '"']).starts_with("image"));
-            let tags = lines.filter_map(|line| line.split_once(image)?.1.rsplit(":-").next());
-            tags.map(|tag| tag.trim_end_matches(['}', '"', ',']))
-                .collect()
-        };
-        let agent_image = if file.ends_with(".json") {
-            "/chronik-agent:"
-        } else {
-            "/chronik-agent}:"
-        };
 
-        assert_eq!(tags(agent_image), [current_agent].into(), "{file}");
-        assert_eq!(tags("/chronik-stream:"), [default_chronik].into(), "{file}");
+        assert_eq!(
+            image_tags(&text, agent_image),
+            [current_agent].into(),
+            "{file}"
+        );
+        assert_eq!(
+            image_tags(&text, "/chronik-stream:"),
+            [default_chronik].into(),
+            "{file}"
+        );
     }
+}
+
+/// Returns the tags that follow `image` in a file. A tag is either literal, or the default in `${VARIABLE:-TAG}`.
+fn image_tags<'a>(text: &'a str, image: &str) -> BTreeSet<&'a str> {
+    text.lines()
+        .filter(|line| line.trim_start_matches([' ', '"']).starts_with("image"))
+        .filter_map(|line| line.split_once(image)?.1.rsplit(":-").next())
+        .map(|tag| tag.trim_end_matches(['}', '"', ',']))
+        .collect()
 }
 
 fn repository_file(path: &str) -> String {
@@ -206,7 +210,7 @@ fn ecs_task_keeps_its_data_and_outlives_its_agent() {
 #[track_caller]
 fn assert_check_prints<S: AsRef<OsStr>>(settings: impl Iterator<Item = (S, S)>, lines: &[&str]) {
     let mut agent = agent_command();
-    let words = [
+    let arguments = [
         "--check",
         "--bind",
         "127.0.0.1:0",
@@ -215,7 +219,7 @@ fn assert_check_prints<S: AsRef<OsStr>>(settings: impl Iterator<Item = (S, S)>, 
         "--node-name",
         "etcd-1",
     ];
-    let output = agent.args(words).envs(settings).output().unwrap();
+    let output = agent.args(arguments).envs(settings).output().unwrap();
     let plan = String::from_utf8(output.stdout).unwrap();
     for line in lines {
         assert!(

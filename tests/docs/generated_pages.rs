@@ -99,7 +99,8 @@ fn code_sections() -> [(
     ]
 }
 
-/// Renders the page from the catalogue, in which every code that the agent uses must have exactly one entry.
+/// Renders the page of codes from the catalogue, section by section, and compares it with the committed one. Every code
+/// that the agent emits needs exactly one entry; later sections only refer to it.
 #[test]
 fn codes_page_explains_every_code_once() {
     let mut page = "# Codes\n\nIn scripts, match on these codes, not on messages. The tables give the usual fix; prefer the one \
@@ -108,9 +109,10 @@ fn codes_page_explains_every_code_once() {
         .to_owned();
 
     let mut explained = BTreeSet::new();
-    for (introduction, entries, used) in code_sections() {
-        let explained_above = Vec::from_iter(
-            used.intersection(&explained)
+    for (introduction, catalogue_entries, emitted_codes) in code_sections() {
+        let in_earlier_sections = Vec::from_iter(
+            emitted_codes
+                .intersection(&explained)
                 .map(|code| format!("`{code}`")),
         );
         writeln!(
@@ -119,24 +121,24 @@ fn codes_page_explains_every_code_once() {
         )
         .unwrap();
 
-        for (code, meaning, fix) in entries {
-            assert!(used.contains(code), "{code} is unused");
+        for (code, meaning, fix) in catalogue_entries {
+            assert!(emitted_codes.contains(code), "{code} is unused");
             let is_first_entry = explained.insert(*code);
             assert!(is_first_entry, "{code} has two entries");
             writeln!(page, "| `{code}` | {meaning} | {fix} |").unwrap();
         }
 
-        let missing = Vec::from_iter(used.difference(&explained));
+        let missing = Vec::from_iter(emitted_codes.difference(&explained));
         assert!(
             missing.is_empty(),
             "add {missing:?} to src/core/problem_code/catalogue.rs"
         );
 
-        if !explained_above.is_empty() {
+        if !in_earlier_sections.is_empty() {
             writeln!(
                 page,
                 "\nCodes from above that also occur here: {}.",
-                explained_above.join(", ")
+                in_earlier_sections.join(", ")
             )
             .unwrap();
         }

@@ -68,7 +68,8 @@ fn fill_disk(agent: &AgentProcess) -> PathBuf {
 
 /// Runs a script in the agent's mount namespace; `$0` is the state directory.
 fn run_in_namespace(agent: &AgentProcess, script: &str) {
-    let (pid, dir) = (agent.pid().to_string(), agent.dir.0.join("state"));
+    let pid = agent.pid().to_string();
+    let dir = agent.dir.0.join("state");
     let mut command = Command::new("nsenter");
     command
         .args(["--mount", "--target", &pid, "sh", "-c", script])
@@ -202,8 +203,8 @@ fn full_disk_is_reported_and_blocks_voting_until_freed() {
     // The first of three expected agents starts alone, and the disk of its state directory fills up.
     let (faulty, addrs, seeds) = start_faulty_host(&SMALL_DISK);
     let filler = fill_disk(&faulty);
-    let record = || fs::read(state(&faulty).join("node.json")).unwrap();
-    let before = record();
+    let read_state_file = || fs::read(state(&faulty).join("node.json")).unwrap();
+    let before = read_state_file();
 
     // When its peers arrive, the agent cannot store its vote. It reports that, and keeps running.
     let [a, b] = start_healthy_hosts(&addrs, &seeds);
@@ -224,13 +225,17 @@ fn full_disk_is_reported_and_blocks_voting_until_freed() {
     );
 
     // Nobody bootstraps meanwhile.
-    let attested = faulty.put(
+    let server_report = faulty.put(
         "/v1/server",
         r#"{"server_id":"s3","has_state":false,"cluster_id":null}"#,
     );
-    assert_eq!(attested.status(), 200);
-    assert_eq!(attested.json()["decision"], "wait");
-    assert_eq!(record(), before, "the old state file must stay intact");
+    assert_eq!(server_report.status(), 200);
+    assert_eq!(server_report.json()["decision"], "wait");
+    assert_eq!(
+        read_state_file(),
+        before,
+        "the old state file must stay intact"
+    );
     for agent in [&a, &b] {
         assert_eq!(
             get_decision(agent)["decision"],
@@ -244,7 +249,7 @@ fn full_disk_is_reported_and_blocks_voting_until_freed() {
     let (cluster, took) = poll_until(RECOVERY_TIMEOUT, || agreed_cluster_id(&[&a, &b, &faulty]));
     eprintln!("bootstrapped {took:.2?} after disk space was freed");
     poll_until(TIMEOUT, || no_fault(&faulty));
-    assert_ne!(record(), before);
+    assert_ne!(read_state_file(), before);
     let recovered = "the state file was written: this agent can take part in bootstrap again";
     assert!(faulty.log().contains(recovered), "{}", faulty.log());
     assert_eq!(
@@ -255,13 +260,13 @@ fn full_disk_is_reported_and_blocks_voting_until_freed() {
 
     // After bootstrap, a report that is not on disk is not acknowledged.
     let filler = fill_disk(&faulty);
-    let before = record();
+    let before = read_state_file();
     let reported_index = 1;
     let (status, detail) = report_established(faulty.http, &cluster, reported_index);
     assert_eq!(status, 503, "{detail}");
     assert!(detail.starts_with("not on disk yet: "), "{detail}");
     assert!(detail.contains("free some disk space"), "{detail}");
-    assert_eq!(record(), before);
+    assert_eq!(read_state_file(), before);
     assert_eq!(get_decision(&faulty)["established"], false);
 
     // The pending report is written once there is space.
@@ -274,22 +279,29 @@ fn full_disk_is_reported_and_blocks_voting_until_freed() {
         }
     });
     assert_eq!(get_decision(&faulty)["decision"], "resume");
-
-    // On a full disk, a reset fails with 503 and changes nothing. With space, it stores the new node id.
-    assert_resets_only_if_written(&faulty);
 }
 
-/// Asserts that a reset that cannot be written changes nothing and says so, and that an acknowledged reset is on disk.
-fn assert_resets_only_if_written(agent: &AgentProcess) {
+/// A reset gives a member of an established cluster a new node id. On a full disk, it must fail and change nothing.
+#[test]
+#[ignore = "needs root and strace: tests/run --all"]
+fn reset_takes_effect_only_if_it_is_written() {
+    require_disk_fault_tools();
+    let (faulty, addrs, seeds) = start_faulty_host(&SMALL_DISK);
+    let [a, b] = start_healthy_hosts(&addrs, &seeds);
+    let (cluster, _) = poll_until(TIMEOUT, || agreed_cluster_id(&[&a, &b, &faulty]));
+    let first_index = 1;
+    let (status, detail) = report_established(faulty.http, &cluster, first_index);
+    assert_eq!(status, 200, "{detail}");
+
     let id = || {
-        agent.get("/v1/self").json()["id"]
+        faulty.get("/v1/self").json()["id"]
             .as_str()
             .unwrap()
             .to_owned()
     };
-    let reset = || agent.post("/v1/bootstrap/reset", r#"{"i_will_lose_data":true}"#);
+    let reset = || faulty.post("/v1/bootstrap/reset", r#"{"i_will_lose_data":true}"#);
 
-    let filler = fill_disk(agent);
+    let filler = fill_disk(&faulty);
     let before = id();
     let (status, detail) = reset().problem();
     assert_eq!(status, 503, "{detail}");
@@ -301,13 +313,13 @@ fn assert_resets_only_if_written(agent: &AgentProcess) {
 
     fs::remove_file(filler).unwrap();
     assert_eq!(id(), before);
-    assert_eq!(get_decision(agent)["decision"], "resume");
+    assert_eq!(get_decision(&faulty)["decision"], "resume");
 
     let done = reset();
     assert_eq!(done.status(), 200);
     let new_id = done.json()["new_id"].as_str().unwrap().to_owned();
-    let record = fs::read_to_string(state(agent).join("node.json")).unwrap();
-    let (_, json) = record.split_once('\n').unwrap();
+    let record = fs::read_to_string(state(&faulty).join("node.json")).unwrap();
+    let (_checksum_line, json) = record.split_once('\n').unwrap();
     let record: NodeRecord = serde_json::from_str(json).unwrap();
     assert_eq!(record.founding.node_id().to_string(), new_id);
 }
@@ -317,13 +329,19 @@ fn assert_resets_only_if_written(agent: &AgentProcess) {
 #[test]
 #[ignore = "needs root and strace: tests/run --all"]
 fn read_only_broken_or_slow_disk_loses_no_acknowledged_write() {
+    const INDEX_WHILE_HEALTHY: u32 = 1;
+    const INDEX_WHILE_READ_ONLY: u32 = 2;
+    const INDEX_BEFORE_CRASH: u32 = 3;
+    const INDEX_WHILE_BROKEN: u32 = 4;
+    const INDEX_WHILE_SLOW: u32 = 5;
+
     require_disk_fault_tools();
     let (mut faulty, addrs, seeds) = start_faulty_host(&MOUNT_NAMESPACE);
     let [a, b] = start_healthy_hosts(&addrs, &seeds);
     let (cluster, _) = poll_until(TIMEOUT, || agreed_cluster_id(&[&a, &b, &faulty]));
     let id = faulty.get("/v1/self").json()["id"].clone();
     assert_eq!(
-        report_established(faulty.http, &cluster, 1),
+        report_established(faulty.http, &cluster, INDEX_WHILE_HEALTHY),
         (200, String::new())
     );
 
@@ -336,7 +354,7 @@ fn read_only_broken_or_slow_disk_loses_no_acknowledged_write() {
     assert_report_refused(
         &faulty,
         &cluster,
-        2,
+        INDEX_WHILE_READ_ONLY,
         "Read-only file system (os error 30); find out why the file system is mounted read-only",
     );
     assert_eq!(
@@ -349,7 +367,7 @@ fn read_only_broken_or_slow_disk_loses_no_acknowledged_write() {
     poll_until(RECOVERY_TIMEOUT, || no_fault(&faulty));
     assert_eq!(
         config_index(&faulty),
-        2,
+        u64::from(INDEX_WHILE_READ_ONLY),
         "the pending report must be written after recovery"
     );
 
@@ -358,7 +376,7 @@ fn read_only_broken_or_slow_disk_loses_no_acknowledged_write() {
     assert_report_refused(
         &faulty,
         &cluster,
-        3,
+        INDEX_BEFORE_CRASH,
         "Input/output error (os error 5); check the disk",
     );
     poll_until(TIMEOUT, || all_list_members([&a, &b, &faulty], &ALL_ALIVE));
@@ -367,15 +385,18 @@ fn read_only_broken_or_slow_disk_loses_no_acknowledged_write() {
     drop(broken);
     faulty.restart();
     assert_eq!(faulty.get("/v1/self").json()["id"], id);
-    assert!(config_index(&faulty) >= 2, "an acknowledged report is lost");
+    assert!(
+        config_index(&faulty) >= u64::from(INDEX_WHILE_READ_ONLY),
+        "an acknowledged report is lost"
+    );
     assert_eq!(agreed_cluster_id(&[&faulty]), Ok(cluster.clone()));
 
     // The disk breaks again, and recovers while the agent runs.
     let broken = FsyncFaultInjector::new(&faulty, "error=EIO");
-    assert_report_refused(&faulty, &cluster, 4, "Input/output error");
+    assert_report_refused(&faulty, &cluster, INDEX_WHILE_BROKEN, "Input/output error");
     drop(broken);
     poll_until(RECOVERY_TIMEOUT, || no_fault(&faulty));
-    assert_eq!(config_index(&faulty), 4);
+    assert_eq!(config_index(&faulty), u64::from(INDEX_WHILE_BROKEN));
 
     // The disk is slow: the file and its directory are synced, 2 s each, and only the caller waits for that.
     let slow = FsyncFaultInjector::new(&faulty, "delay_exit=2s");
@@ -383,7 +404,12 @@ fn read_only_broken_or_slow_disk_loses_no_acknowledged_write() {
     let cluster = cluster.as_str();
     let (response, took) = std::thread::scope(|scope| {
         let begin = now();
-        let report = scope.spawn(move || (report_established(at, cluster, 5), begin.elapsed()));
+        let report = scope.spawn(move || {
+            (
+                report_established(at, cluster, INDEX_WHILE_SLOW),
+                begin.elapsed(),
+            )
+        });
         let mut worst = Duration::ZERO;
         while !report.is_finished() {
             let begin = now();
@@ -408,7 +434,7 @@ fn read_only_broken_or_slow_disk_loses_no_acknowledged_write() {
     );
 
     drop(slow);
-    assert_eq!(config_index(&faulty), 5);
+    assert_eq!(config_index(&faulty), u64::from(INDEX_WHILE_SLOW));
     for agent in [&a, &b, &faulty] {
         assert_eq!(no_fault(agent), Ok(()), "{}", agent.http);
         poll_until(TIMEOUT, || all_list_members([agent], &ALL_ALIVE));

@@ -40,10 +40,9 @@ fn metric_names(text: &str) -> BTreeSet<&str> {
 
 #[test]
 #[ignore = "needs Prometheus: tests/run --all"]
-fn alert_rules_and_metrics_pass_promtool() {
+fn alert_rules_pass_their_promtool_tests() {
     require_commands(&REQUIRED_COMMANDS);
 
-    // The alert rules pass their unit tests.
     let tested = Command::new("promtool")
         .args(["test", "rules", &deploy_path("prometheus/alerts_test.yaml")])
         .output()
@@ -53,6 +52,12 @@ fn alert_rules_and_metrics_pass_promtool() {
         "{}",
         String::from_utf8_lossy(&tested.stderr)
     );
+}
+
+#[test]
+#[ignore = "needs Prometheus: tests/run --all"]
+fn live_metrics_pass_promtool_and_cover_the_alerts_and_dashboard() {
+    require_commands(&REQUIRED_COMMANDS);
 
     // A live agent serves its metrics in both text formats.
     let (addrs, seeds) = addrs(2);
@@ -111,7 +116,8 @@ struct Prometheus {
 
 impl Prometheus {
     fn watch(agents: &[&AgentProcess]) -> Self {
-        let (dir, at) = (TestDir::new(), format!("{}:9090", loopback()));
+        let dir = TestDir::new();
+        let at = format!("{}:9090", loopback());
         let rules = fs::read_to_string(deploy_path("prometheus/alerts.yaml")).unwrap();
         let at_once = |line: &str| {
             if line.trim().starts_with("for: ") {

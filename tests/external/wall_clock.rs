@@ -69,8 +69,8 @@ fn assert_api_shows_real_time(agent: &AgentProcess) {
         "/v1/quorum",
     ] {
         let body = agent.get(path).body;
-        for word in body.split('"') {
-            if let Ok(time) = word.parse::<Timestamp>() {
+        for text in body.split('"') {
+            if let Ok(time) = text.parse::<Timestamp>() {
                 assert_eq!(hours_off(time), 0, "{path}: {body}");
             }
         }
@@ -96,9 +96,11 @@ fn epoch(agent: &AgentProcess) -> u64 {
     agent.get("/v1/self").json()["epoch"].as_u64().unwrap()
 }
 
+/// The wall clock of agent `c` jumps a day back, and later a year ahead. A running agent derives its times from the
+/// monotonic clock, so only its log shows the jump. Offsets are rounded to whole hours, and may be off by one.
 #[test]
 #[ignore = "needs faketime: tests/run --all"]
-fn wall_clock_jumps_have_no_effect() {
+fn wall_clock_jumps_change_neither_membership_nor_decision() {
     let (addrs, seeds) = addrs(3);
     let flags = ["--join", &seeds, "--bootstrap-expect", "3"];
     let steady = start("a", &addrs[0], &flags);
@@ -138,8 +140,8 @@ fn wall_clock_jumps_have_no_effect() {
             "the start time must not change: {shift}"
         );
 
-        // A restarted agent trusts the wall clock, but its epoch still increases.
-        let earlier = epoch(&shifted);
+        // A restarted agent trusts the wall clock, but its epoch, which orders its starts, still increases.
+        let epoch_before_restart = epoch(&shifted);
         shifted.kill();
         shifted.restart();
         assert!(
@@ -151,7 +153,10 @@ fn wall_clock_jumps_have_no_effect() {
             (start_time_hours_off(&shifted) - hours).abs() <= 1,
             "{shift}"
         );
-        assert!(epoch(&shifted) > earlier, "the epoch went back: {shift}");
+        assert!(
+            epoch(&shifted) > epoch_before_restart,
+            "the epoch went back: {shift}"
+        );
         assert_eq!(shifted.get("/v1/self").json()["id"], id, "{shift}");
         assert_eq!(
             decided_cluster_id(&shifted),
@@ -175,6 +180,7 @@ fn wall_clock_jumps_have_no_effect() {
     // The peers kept the decision, and nobody ever declared one of them failed.
     for (name, peer) in [("a", &steady), ("b", &leaver)] {
         assert_eq!(decided_cluster_id(peer), Ok(cluster.clone()), "{name}");
+        // Status changes are logged at all, so the absence of failures below is meaningful.
         assert!(peer.log().contains("name=c "), "{name} never logged c");
     }
     for agent in [&steady, &leaver, &shifted] {

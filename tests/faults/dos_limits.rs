@@ -10,7 +10,7 @@ use crate::{
 const ATTACK_SECONDS: u64 = 6;
 
 /// Prints all measurements, and returns those that exceed a limit that does not depend on machine load.
-fn over_limit(rows: &[LimitMeasurement]) -> Vec<&LimitMeasurement> {
+fn measurements_over_their_limit(rows: &[LimitMeasurement]) -> Vec<&LimitMeasurement> {
     rows.iter().for_each(|row| eprintln!("{row}"));
 
     // Only the benchmark checks latency. A debug build uses more memory.
@@ -22,8 +22,8 @@ fn over_limit(rows: &[LimitMeasurement]) -> Vec<&LimitMeasurement> {
     rows.iter().filter(|row| !holds(row)).collect()
 }
 
-/// Five agents without encryption face floods, oversized frames and stalled connections at once. They must stay
-/// responsive, declare no member failed, and keep within their limits on memory, descriptors and connections.
+/// Five agents without encryption face floods, oversized frames and stalled connections at once. They must keep
+/// answering, declare no member failed, and keep within their limits on memory, descriptors and connections.
 #[test]
 fn limits_hold_without_gossip_key() {
     let gossip_key = AttackKeyMode::None;
@@ -31,12 +31,13 @@ fn limits_hold_without_gossip_key() {
     // Starts and attacks the agents. Each measurement, such as peak memory or false failures, comes with its limit.
     let measurements = run_attacks(ATTACK_SECONDS, gossip_key);
 
-    let exceeded = over_limit(&measurements);
+    // Latency is left to the benchmark, because it depends on the load of the machine.
+    let exceeded = measurements_over_their_limit(&measurements);
     assert!(exceeded.is_empty(), "{exceeded:?}");
 }
 
 /// Five agents face floods, oversized frames and stalled connections from senders that lack the gossip key. They must
-/// stay responsive, declare no member failed, and keep within their limits on memory, descriptors and connections.
+/// keep answering, declare no member failed, and keep within their limits on memory, descriptors and connections.
 #[test]
 fn limits_hold_with_gossip_key() {
     let gossip_key = AttackKeyMode::Set;
@@ -44,12 +45,13 @@ fn limits_hold_with_gossip_key() {
     // Starts and attacks the agents. Each measurement, such as peak memory or false failures, comes with its limit.
     let measurements = run_attacks(ATTACK_SECONDS, gossip_key);
 
-    let exceeded = over_limit(&measurements);
+    // Latency is left to the benchmark, because it depends on the load of the machine.
+    let exceeded = measurements_over_their_limit(&measurements);
     assert!(exceeded.is_empty(), "{exceeded:?}");
 }
 
 /// Five agents face floods, oversized frames and stalled connections from senders that know the gossip key. They must
-/// stay responsive, declare no member failed, and keep within their limits on memory, descriptors and connections.
+/// keep answering, declare no member failed, and keep within their limits on memory, descriptors and connections.
 #[test]
 #[ignore = "a debug build takes seconds to decrypt a 7 MiB frame, so the watchdog stops the agent"]
 fn limits_hold_with_stolen_gossip_key() {
@@ -58,6 +60,7 @@ fn limits_hold_with_stolen_gossip_key() {
     // Starts and attacks the agents. Each measurement, such as peak memory or false failures, comes with its limit.
     let measurements = run_attacks(ATTACK_SECONDS, gossip_key);
 
-    let exceeded = over_limit(&measurements);
+    // Latency is left to the benchmark, because it depends on the load of the machine.
+    let exceeded = measurements_over_their_limit(&measurements);
     assert!(exceeded.is_empty(), "{exceeded:?}");
 }

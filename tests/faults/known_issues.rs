@@ -32,7 +32,7 @@ fn gossip_port(addr: &str) -> SocketAddr {
 ///
 /// The agent therefore limits its TCP segments to a size that fits every path.
 #[test]
-fn tcp_works_where_large_packets_are_dropped() {
+fn tcp_segments_are_small_enough_for_tunnels() {
     let agent_addr = loopback().to_string();
     let seed = TcpListener::bind((loopback(), 7946)).unwrap();
     let agent = start(

@@ -81,7 +81,7 @@ fn forge_certificate(
 
 /// Starts an agent whose state file holds the given false statements.
 fn start_attacker(
-    place: &AgentSlot,
+    slot: &AgentSlot,
     seeds: &str,
     certificates: BTreeMap<ClusterId, Certificate>,
     report: &Report,
@@ -98,14 +98,14 @@ fn start_attacker(
         knowledge: state,
         ..blank
     };
-    let dir = StateDir::open(&place.dir.0.join("state")).unwrap();
+    let dir = StateDir::open(&slot.dir.0.join("state")).unwrap();
     dir.keep_node(&NodeRecord {
         epoch: Epoch(1),
         founding: record,
     })
     .unwrap();
     drop(dir);
-    place.start(&["--join-only", "--join", seeds])
+    slot.start(&["--join-only", "--join", seeds])
 }
 
 fn founder_entry(agent: &AgentProcess) -> Founder {
@@ -116,31 +116,26 @@ fn founder_entry(agent: &AgentProcess) -> Founder {
     .unwrap()
 }
 
-/// Three servers wait for a fourth, and each is told that it has bootstrapped a cluster alone. Believing that would
-/// create three clusters.
+/// Three servers wait for a fourth. An attacker forges a bootstrap certificate for each, which names it as the only
+/// founder. Believing those would create three clusters.
 #[test]
 fn malicious_agent_cannot_make_waiting_servers_bootstrap() {
-    let places = agent_slots(4);
-    let seed_list = seeds(&places);
-    let start = |place: &AgentSlot| place.start(&["--bootstrap-expect", "4", "--join", &seed_list]);
-    let agents: Vec<AgentProcess> = places[..3].iter().map(start).collect();
+    let slots = agent_slots(4);
+    let seed_list = seeds(&slots);
+    let start = |slot: &AgentSlot| slot.start(&["--bootstrap-expect", "4", "--join", &seed_list]);
+    let agents: Vec<AgentProcess> = slots[..3].iter().map(start).collect();
 
-    // Each certificate names one server as the only founder, with no operator override (`None`).
+    let no_override: Option<Override> = None;
     let forged: BTreeMap<_, _> = agents
         .iter()
-        .map(|agent| forge_certificate(vec![founder_entry(agent)], None))
+        .map(|agent| forge_certificate(vec![founder_entry(agent)], no_override.clone()))
         .collect();
     let forged_ids: Vec<String> = forged.keys().map(ToString::to_string).collect();
-    // The attacker gossips the certificates. Its own report, its first, claims nothing.
-    let mut attacker = start_attacker(
-        &places[3],
-        &seed_list,
-        forged,
-        &Report {
-            number: 1,
-            ..Report::default()
-        },
-    );
+    let empty_report = Report {
+        number: 1,
+        ..Report::default()
+    };
+    let mut attacker = start_attacker(&slots[3], &seed_list, forged, &empty_report);
 
     // Each server sees several rival clusters, so it reports a conflict instead of bootstrapping its own.
     for agent in &agents {
@@ -178,43 +173,47 @@ fn malicious_agent_cannot_make_waiting_servers_bootstrap() {
 /// voter's server), and a claim that this server's data is stale.
 #[test]
 fn malicious_agent_cannot_block_server_restart() {
-    let places = agent_slots(4);
-    let (mut agents, answer) = establish_cluster(&places[..3]);
+    let slots = agent_slots(4);
+    let (mut agents, answer) = establish_cluster(&slots[..3]);
     let real_cluster: ClusterId = serde_json::from_value(answer["cluster_id"].clone()).unwrap();
     // Reports a server with intact data and three starts, and returns the agent's decision. `resume` lets it restart.
-    let attest = |agent: &AgentProcess, host: usize| {
+    let report_intact_server = |agent: &AgentProcess, host: usize| {
         let server = json!({"server_id": format!("s{host}"), "has_state": true, "cluster_id": real_cluster, "starts": 3});
         agent.put("/v1/server", &server.to_string()).json()
     };
     for (host, agent) in agents.iter().enumerate() {
-        assert_eq!(attest(agent, host)["decision"], "resume", "server {host}");
+        assert_eq!(
+            report_intact_server(agent, host)["decision"],
+            "resume",
+            "server {host}"
+        );
     }
 
     // One forged override per voter makes that voter the only founder.
     let entries: Vec<Founder> = agents.iter().map(founder_entry).collect();
-    let operator = || Override {
+    let forced_override = || Override {
         overrides: [real_cluster].into(),
         forced: true,
         by: Author::default(),
     };
     let forged: BTreeMap<_, _> = entries
         .iter()
-        .map(|founder| forge_certificate(vec![founder.clone()], Some(operator())))
+        .map(|founder| forge_certificate(vec![founder.clone()], Some(forced_override())))
         .collect();
-    let replies = forged
+    let attacker_accepts_all = forged
         .keys()
         .map(|id| (*id, OverrideReply::Accepted))
         .collect();
 
     // A far higher start count would make the data of server `s1` look rolled back.
-    let holds = ServerDataClaim {
+    let stale_data_claim = ServerDataClaim {
         server_id: "s1".to_owned().try_into().unwrap(),
         cluster_id: real_cluster,
         starts: Some(1 << 40),
     };
 
     // The newest possible voter list names only the attacker.
-    let group = GroupReport {
+    let forged_voter_list = GroupReport {
         cluster_id: real_cluster,
         index: ListIndex {
             is_given: true,
@@ -231,22 +230,22 @@ fn malicious_agent_cannot_block_server_restart() {
 
     let report = Report {
         number: 1,
-        holds: Some(holds),
-        group: Some(group),
-        consents: replies,
+        holds: Some(stale_data_claim),
+        group: Some(forged_voter_list),
+        consents: attacker_accepts_all,
     };
-    let _attacker = start_attacker(&places[3], &seeds(&places[..3]), forged, &report);
+    let _attacker = start_attacker(&slots[3], &seeds(&slots[..3]), forged, &report);
     for agent in &agents {
         wait_until(agent, PEEK_DECISION_PATH, |answer| {
             answer["overrides"]
                 .as_array()
-                .is_some_and(|all| all.len() == 3)
+                .is_some_and(|all| all.len() == entries.len())
         });
     }
 
     // The forgeries have arrived, but every server may still resume with all three voters.
     for (host, agent) in agents.iter().enumerate() {
-        let answer = attest(agent, host);
+        let answer = report_intact_server(agent, host);
         assert_eq!(answer["decision"], "resume", "server {host}: {answer}");
         let voters = answer["voters"].as_array().unwrap();
         assert_eq!(voters.len(), 3, "server {host}: {answer}");
@@ -257,8 +256,8 @@ fn malicious_agent_cannot_block_server_restart() {
     agents.iter_mut().for_each(AgentProcess::restart);
 
     for (host, agent) in agents.iter().enumerate() {
-        attest(agent, host);
-        // The rollback guard first needs answers from the other voters' agents.
+        report_intact_server(agent, host);
+        // A restarted agent waits until the other voters confirm that its server's data is not from a backup.
         let answer = wait_until(agent, PEEK_DECISION_PATH, |answer| {
             answer["decision"] != "wait"
         });

@@ -126,15 +126,8 @@ fn record(agent: &AgentProcess) -> Value {
     serde_json::from_str(text.split_once('\n').unwrap().1).unwrap()
 }
 
-/// Bootstraps one cluster while killing agents, and returns the number of kills.
-fn assert_cluster_survives_random_kills(addrs: &[String], seeds: &str, rng: &mut StdRng) -> u32 {
-    let names = ["a", "b", "c"];
-    let mut victims: Vec<_> = names
-        .iter()
-        .zip(addrs)
-        .map(|(name, addr)| KillTarget::start(name, addr, seeds))
-        .collect();
-
+/// Kills and restarts random agents for one round, with voter reports in between. Returns the number of kills.
+fn kill_at_random_and_assert_no_state_lost(victims: &mut [KillTarget], rng: &mut StdRng) -> u32 {
     let begin = now();
     let mut kills = 0;
     let mut index = 0;
@@ -142,7 +135,7 @@ fn assert_cluster_survives_random_kills(addrs: &[String], seeds: &str, rng: &mut
         let turn = now();
         let pause = Duration::from_millis(rng.random_range(0..400));
         while turn.elapsed() < pause {
-            for victim in &mut victims {
+            for victim in victims.iter_mut() {
                 victim.check();
             }
             index += 1;
@@ -154,7 +147,10 @@ fn assert_cluster_survives_random_kills(addrs: &[String], seeds: &str, rng: &mut
         kills += 1;
     }
 
-    // All agents end up in the same cluster.
+    kills
+}
+
+fn await_one_common_cluster(victims: &mut [KillTarget]) {
     poll_until(RECOVERY_TIMEOUT, || {
         let clusters: Vec<_> = victims.iter_mut().map(KillTarget::check).collect();
         match &clusters[..] {
@@ -166,8 +162,9 @@ fn assert_cluster_survives_random_kills(addrs: &[String], seeds: &str, rng: &mut
             _ => Err(format!("not bootstrapped: {clusters:?}")),
         }
     });
+}
 
-    // The highest acknowledged report reaches every agent.
+fn await_latest_acknowledged_report_everywhere(victims: &[KillTarget]) {
     let max = victims
         .iter()
         .map(|victim| victim.acknowledged)
@@ -183,18 +180,10 @@ fn assert_cluster_survives_random_kills(addrs: &[String], seeds: &str, rng: &mut
             }
         })
     });
-
-    for victim in &victims {
-        let log = victim.agent.log();
-        for symptom in ["panicked", "bug in the agent", "report this bug"] {
-            assert!(!log.contains(symptom), "{symptom:?} is in {log}");
-        }
-    }
-    kills
 }
 
-/// In each round, three new agents bootstrap while they are killed and restarted at random. The round asserts that they
-/// form one cluster, and that none loses its id, its promise or a report that it has acknowledged.
+/// In each round, three new agents bootstrap while they are killed and restarted at random. After each restart, an
+/// agent must still have its id, its Paxos promise and every voter report that it has acknowledged.
 #[test]
 fn random_sigkill_loses_no_state() {
     let seconds = environment::number("KILLING_SECONDS", SECONDS);
@@ -207,8 +196,22 @@ fn random_sigkill_loses_no_state() {
     let mut kills = 0;
     let mut rounds = 0;
     while begin.elapsed() < Duration::from_secs(seconds) {
-        kills += assert_cluster_survives_random_kills(&addrs, &seeds, &mut rng);
+        let mut victims = Vec::new();
+        for (name, addr) in ["a", "b", "c"].into_iter().zip(&addrs) {
+            victims.push(KillTarget::start(name, addr, &seeds));
+        }
+
+        kills += kill_at_random_and_assert_no_state_lost(&mut victims, &mut rng);
         rounds += 1;
+
+        await_one_common_cluster(&mut victims);
+        await_latest_acknowledged_report_everywhere(&victims);
+        for victim in &victims {
+            let log = victim.agent.log();
+            for symptom in ["panicked", "bug in the agent", "report this bug"] {
+                assert!(!log.contains(symptom), "{symptom:?} is in {log}");
+            }
+        }
     }
 
     eprintln!(

@@ -126,18 +126,23 @@ fn wrong_commands_are_answered_with_the_right_ones() {
     }
 }
 
-/// The agent answers the unknown flag `--name` by suggesting `--node-name`. `members` has no such flag.
+/// The agent has the flag `--node-name`, but `members` does not.
 #[test]
 fn subcommand_error_does_not_suggest_a_flag_of_the_agent() {
-    let refused = run(["members", "--name", "a"]);
+    let agent = run(CHECK_FLAGS.into_iter().chain(["--name", "a"]));
+    assert!(agent.stderr.contains("--node-name"), "{agent:?}");
 
-    assert!(!refused.stderr.contains("--node-name"), "{refused:?}");
+    let members = run(["members", "--name", "a"]);
+    assert_eq!(members.code, EXIT_USAGE, "{members:?}");
+    assert!(!members.stderr.contains("--node-name"), "{members:?}");
 }
 
+/// The provider spec lacks the `--retry-join` before it.
 #[test]
 fn error_for_a_misplaced_spec_does_not_repeat_its_secret() {
     let refused = run(["provider=aws secret_access_key=hunter2"]);
 
+    assert_eq!(refused.code, EXIT_USAGE, "{refused:?}");
     assert!(!refused.stderr.contains("hunter2"), "{refused:?}");
 }
 
@@ -160,16 +165,24 @@ fn doubtful_arguments_cause_a_warning() {
         EXIT_SUCCESS,
         "repeat --tag for each tag",
     );
+}
 
-    // `check` binds port 0, so this agent is not on the default gossip port.
-    assert_eq!(
-        check("--retry-join|a:9092").stderr,
-        "",
-        "agents on other ports can have any port"
-    );
+/// An agent that is not on the default gossip port assumes nothing about the ports of its seeds.
+#[test]
+fn seed_on_the_kafka_port_causes_no_warning_if_the_agent_has_a_custom_port() {
+    assert!(CHECK_FLAGS.join(" ").contains("--bind 127.0.0.1:0"));
 
-    // An agent on the default gossip port warns about seeds with the port of another service.
-    let check_without_addresses = &CHECK_FLAGS[..3];
+    let output = run(CHECK_FLAGS.into_iter().chain(["--retry-join", "a:9092"]));
+
+    assert_eq!(output.stderr, "");
+}
+
+/// `--bind` names no port here, so the agent and presumably its seeds use the default gossip port.
+#[test]
+fn seed_on_the_port_of_another_service_causes_a_warning() {
+    let dir = TestDir::new();
+    let state_dir = dir.0.join("state").display().to_string();
+
     for (flag, seeds, warning) in [
         (
             "--retry-join",
@@ -183,10 +196,15 @@ fn doubtful_arguments_cause_a_warning() {
         ),
     ] {
         // The exit code depends on whether the default port is free.
-        let output =
-            run(check_without_addresses
-                .iter()
-                .chain(&["--bind", "127.0.0.1", flag, seeds]));
+        let output = run([
+            "--check",
+            "--state-dir",
+            &state_dir,
+            "--bind",
+            "127.0.0.1",
+            flag,
+            seeds,
+        ]);
         assert!(output.stderr.contains(warning), "{flag}: {output:?}");
     }
 }
@@ -243,7 +261,7 @@ fn wrong_file_keys_are_answered_with_the_right_ones() {
 }
 
 #[track_caller]
-fn await_status_text(agent: &AgentProcess, text: &str) {
+fn wait_until_status_contains(agent: &AgentProcess, text: &str) {
     poll_until(Duration::from_secs(30), || {
         let status = agent.get("/v1/status").body;
         status.contains(text).then_some(()).ok_or(status)
@@ -263,7 +281,7 @@ fn status_names_the_running_agents_that_cannot_bootstrap() {
     let expect = ["--bootstrap-expect", "3"];
 
     let first = start(NODE_1, &expect);
-    await_status_text(
+    wait_until_status_contains(
         &first,
         "\"start the others with the same --bootstrap-expect, or check the network\"",
     );
@@ -271,7 +289,7 @@ fn status_names_the_running_agents_that_cannot_bootstrap() {
     let second = start(NODE_2, &[]);
     let third = start(NODE_3, &["--role", "observer"]);
 
-    await_status_text(
+    wait_until_status_contains(
         &first,
         "\"restart the agent with --bootstrap-expect 3 on node-2; then start the others, or check the network; \
          --role observer excludes node-3\"",
@@ -280,7 +298,7 @@ fn status_names_the_running_agents_that_cannot_bootstrap() {
     drop(third);
     let third = start(NODE_3, &["--bootstrap-expect", "5"]);
 
-    await_status_text(
+    wait_until_status_contains(
         &first,
         "\"restart the agent with --bootstrap-expect 3 on node-2, node-3\"",
     );
@@ -288,7 +306,7 @@ fn status_names_the_running_agents_that_cannot_bootstrap() {
     drop((second, third));
     let _others = [start(NODE_2, &expect), start(NODE_3, &expect)];
 
-    await_status_text(&first, "\"healthy\"");
+    wait_until_status_contains(&first, "\"healthy\"");
 }
 
 /// Two servers are expected, but the second has `--join-only`. Both explain the wait, which ends without that
@@ -300,11 +318,11 @@ fn status_names_the_agents_that_may_only_join() {
     let first = slots[0].start(&flags);
     let second = slots[1].start(&[&flags[..], &["--join-only"]].concat());
 
-    await_status_text(
+    wait_until_status_contains(
         &first,
         "check the status on node-2; with --join-only or --cluster-id, an agent does not vote",
     );
-    await_status_text(
+    wait_until_status_contains(
         &second,
         "only if no cluster has ever existed, leave out --join-only",
     );
@@ -312,5 +330,5 @@ fn status_names_the_agents_that_may_only_join() {
     drop(second);
     let _second = slots[1].start(&flags);
 
-    await_status_text(&first, "\"healthy\"");
+    wait_until_status_contains(&first, "\"healthy\"");
 }

@@ -57,6 +57,19 @@ fn hosts_in_fix(line: &str) -> Vec<&str> {
     named.unwrap().split(", ").collect()
 }
 
+/// Waits until a file has a complete line, and returns that line.
+#[track_caller]
+fn await_first_line(file: &str) -> String {
+    let (line, _) = poll_until(TIMEOUT, || {
+        let text = fs::read_to_string(file).unwrap();
+        match text.split_once('\n') {
+            Some((line, _)) => Ok(line.to_owned()),
+            None => Err(format!("{file} has no complete line")),
+        }
+    });
+    line
+}
+
 /// node-1 watches the two other voters fail. `await_single_log_line` asserts that its log has the event exactly once.
 #[test]
 fn quorum_loss_is_logged_once_and_suggested_fix_works() {
@@ -98,7 +111,8 @@ fn quorum_loss_is_logged_once_and_suggested_fix_works() {
         message.iter().any(|message| lost.contains(message)),
         "{lost}"
     );
-    assert!(lost.contains(" since=\"20"), "{lost}");
+    let start_of_timestamp = " since=\"20";
+    assert!(lost.contains(start_of_timestamp), "{lost}");
     assert!(lost.contains(" voters=3 voters_alive=1"), "{lost}");
     assert!(
         log_lines(watcher, "member-failed").len() <= 1,
@@ -106,10 +120,13 @@ fn quorum_loss_is_logged_once_and_suggested_fix_works() {
         watcher.log()
     );
 
-    // Restart the hosts that the message names. `others` begins with node-2.
-    for host in hosts_in_fix(&lost) {
-        let number: usize = host.strip_prefix("node-").unwrap().parse().unwrap();
-        others[number - 2].restart();
+    let hosts_to_restart = hosts_in_fix(&lost);
+    for host in hosts_to_restart {
+        match host {
+            "node-2" => others[0].restart(),
+            "node-3" => others[1].restart(),
+            _ => panic!("{host} has not failed: {lost}"),
+        }
     }
 
     assert!(await_single_log_line(watcher, "quorum-back").contains("quorum is back after "));
@@ -141,78 +158,104 @@ fn json_log_has_stable_field_names_and_numeric_values() {
     }
 }
 
-/// Three hooks run on the bootstrap decision: one records the event, one hangs and one fails, which is logged. The
-/// `quorum-lost` hook only has to be accepted.
+/// A sole server bootstraps at once, which is a `decision` event. A hook reads its events on standard input.
 #[test]
 fn event_hooks_receive_matching_events_and_exit_with_agent() {
     let dir = TestDir::new();
-    let [events, pid] = ["events", "pid"].map(|name| dir.0.join(name));
-    let records = format!("decision=cat >> {}", events.display());
-    let hangs = format!("decision=echo $$ > {}; sleep 1000", pid.display());
-    let mut agent = AgentProcess::start(
-        &[
-            ["--bootstrap-expect", "1", "--on", &records, "--on", &hangs],
-            [
-                "--on",
-                "decision=echo no such pager >&2; exit 3",
-                "--on",
-                "quorum-lost=false",
-                "--profile",
-                "local",
-            ],
-        ]
-        .concat(),
-    );
+    let decisions_file = dir.file("decisions", "");
+    let quorum_losses_file = dir.file("quorum-losses", "");
+    let pid_file = dir.file("pid", "");
 
-    let (event, _) = poll_until(TIMEOUT, || {
-        let text = fs::read_to_string(&events).unwrap_or_default();
-        let first = text.lines().next().ok_or("no event")?;
-        serde_json::from_str::<Value>(first).map_err(|error| error.to_string())
-    });
+    let mut agent = AgentProcess::start(&[
+        "--bootstrap-expect",
+        "1",
+        "--profile",
+        "local",
+        "--on",
+        &format!("decision=echo $$ > {pid_file}; sleep 1000"),
+        "--on",
+        &format!("quorum-lost=cat >> {quorum_losses_file}"),
+        "--on",
+        &format!("decision=cat >> {decisions_file}"),
+    ]);
+
+    let event: Value = serde_json::from_str(&await_first_line(&decisions_file)).unwrap();
     assert_eq!(event["event"], "decision", "{event}");
     assert_eq!(event["level"], "info", "{event}");
+    let text = event["text"].as_str().unwrap();
     assert!(
-        event["text"]
-            .as_str()
-            .unwrap()
-            .starts_with("the bootstrap decision for this host is `bootstrap`"),
+        text.starts_with("the bootstrap decision for this host is `bootstrap`"),
         "{event}"
     );
+    let quorum_losses = fs::read_to_string(&quorum_losses_file).unwrap();
+    assert_eq!(quorum_losses, "", "this hook does not match");
+    let sleeping_hook = Path::new("/proc").join(await_first_line(&pid_file));
+    assert!(sleeping_hook.exists());
 
-    let failed = "the command of --on decision=echo … failed: exit status: 3: no such pager";
-    poll_until(TIMEOUT, || {
-        if agent.log().contains(failed) {
-            Ok(())
-        } else {
-            Err(agent.log())
-        }
-    });
-
-    // `monitor` prints the same event that the hook received, as one line of JSON.
-    let mut monitor = agent_command();
-    monitor
-        .args(["monitor", "--since", "1h", &agent.http_flag()])
-        .stdout(Stdio::piped());
-    let mut monitor = monitor.spawn().unwrap();
-    let mut line = String::new();
-    BufReader::new(monitor.stdout.take().unwrap())
-        .read_line(&mut line)
-        .unwrap();
-    monitor.kill().unwrap();
-    monitor.wait().unwrap();
-    assert_eq!(serde_json::from_str::<Value>(&line).unwrap(), event);
-
-    // The hanging hook ends with the agent.
-    let pid = fs::read_to_string(&pid).unwrap();
     agent.signal("TERM");
     assert_eq!(agent.wait_for_exit(), 0);
 
-    let hook_process = Path::new("/proc").join(pid.trim());
     poll_until(TIMEOUT, || {
-        if hook_process.exists() {
+        if sleeping_hook.exists() {
             Err("the hook is still running".to_owned())
         } else {
             Ok(())
         }
     });
+}
+
+/// A sole server bootstraps at once, which runs the `decision` hook. The log omits the arguments of its command.
+#[test]
+fn failed_hook_is_logged_with_its_exit_status_and_error_output() {
+    let hook = "decision=echo no such pager >&2; exit 3";
+
+    let agent = AgentProcess::start(&[
+        "--bootstrap-expect",
+        "1",
+        "--profile",
+        "local",
+        "--on",
+        hook,
+    ]);
+
+    let expected = "the command of --on decision=echo … failed: exit status: 3: no such pager";
+    poll_until(TIMEOUT, || {
+        let log = agent.log();
+        if log.contains(expected) {
+            Ok(())
+        } else {
+            Err(log)
+        }
+    });
+}
+
+/// A sole server bootstraps at once, so its first event is a `decision`.
+#[test]
+fn monitor_prints_the_same_event_that_a_hook_receives() {
+    let dir = TestDir::new();
+    let hook_input = dir.file("events", "");
+    let hook = format!("decision=cat >> {hook_input}");
+    let agent = AgentProcess::start(&[
+        "--bootstrap-expect",
+        "1",
+        "--profile",
+        "local",
+        "--on",
+        &hook,
+    ]);
+    let received: Value = serde_json::from_str(&await_first_line(&hook_input)).unwrap();
+
+    let mut monitor = agent_command()
+        .args(["monitor", "--since", "1h", &agent.http_flag()])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut printed = String::new();
+    BufReader::new(monitor.stdout.take().unwrap())
+        .read_line(&mut printed)
+        .unwrap();
+    monitor.kill().unwrap();
+    monitor.wait().unwrap();
+
+    assert_eq!(serde_json::from_str::<Value>(&printed).unwrap(), received);
 }

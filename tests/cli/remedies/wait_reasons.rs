@@ -26,109 +26,112 @@ const EXIT_TIMED_OUT: i32 = 3;
 /// How a wait reason is resolved, and which test shows it.
 enum ReasonResolution {
     /// Resolved by its suggested fix; tested in this file by the test whose name starts with the reason code.
-    Remedy,
+    FixTestedHere,
     /// Resolved by its suggested fix; tested by the named test.
-    Elsewhere(&'static str),
+    FixTestedBy(&'static str),
     /// Resolves automatically: the message says that there is nothing to do.
     Automatic,
     /// Resolved by starting, connecting or configuring what the message names, as every bootstrap test does.
     Start,
 }
 
-fn rows() -> Vec<(&'static str, ReasonResolution)> {
-    use ReasonResolution::{Automatic, Elsewhere, Remedy, Start};
+fn resolution_by_reason_code() -> Vec<(&'static str, ReasonResolution)> {
+    use ReasonResolution::{Automatic, FixTestedBy, FixTestedHere, Start};
     vec![
         ("expect_not_set", Start),
         ("observer", Start),
         (
             "join_only",
-            Elsewhere("joins_only_pinned_cluster_and_wrong_pin_can_be_corrected"),
+            FixTestedBy("joins_only_pinned_cluster_and_wrong_pin_can_be_corrected"),
         ),
         ("not_named", Start),
         ("too_few_servers", Start),
         (
             "expect_mismatch",
-            Elsewhere("differing_bootstrap_expect_waits_and_names_the_node"),
+            FixTestedBy("differing_bootstrap_expect_waits_and_names_the_node"),
         ),
-        ("too_many_servers", Remedy),
-        ("unheard_seeds", Remedy),
+        ("too_many_servers", FixTestedHere),
+        ("unheard_seeds", FixTestedHere),
         ("settling", Automatic),
         ("agreeing", Automatic),
         ("learning", Automatic),
         ("alone", Start),
         ("no_seeds", Start),
-        ("fault", Remedy),
-        ("old_record", Remedy),
+        ("fault", FixTestedHere),
+        ("old_record", FixTestedHere),
         (
             "server_state_lost",
-            Elsewhere("failed_first_start_is_retried_once_all_servers_are_empty"),
+            FixTestedBy("failed_first_start_is_retried_once_all_servers_are_empty"),
         ),
-        ("founder_moved", Remedy),
-        ("server_unknown", Remedy),
-        ("server_holds_data", Remedy),
-        ("claim_unconfirmed", Remedy),
-        ("server_disagrees", Remedy),
-        ("removed_voter", Remedy),
+        ("founder_moved", FixTestedHere),
+        ("server_unknown", FixTestedHere),
+        ("server_holds_data", FixTestedHere),
+        ("claim_unconfirmed", FixTestedHere),
+        ("server_disagrees", FixTestedHere),
+        ("removed_voter", FixTestedHere),
         (
             "voter_to_replace",
-            Elsewhere("test_cluster_repairs_itself_and_grows"),
+            FixTestedBy("test_cluster_repairs_itself_and_grows"),
         ),
         (
             "voter_down",
-            Elsewhere("test_suggested_commands_repair_the_cluster"),
+            FixTestedBy("test_suggested_commands_repair_the_cluster"),
         ),
         ("enough_voters", Automatic),
         (
             "not_admitted",
-            Elsewhere("test_keyless_cluster_admits_on_request"),
+            FixTestedBy("test_keyless_cluster_admits_on_request"),
         ),
         (
             "another_server",
-            Elsewhere("second_server_on_same_agent_must_wait"),
+            FixTestedBy("second_server_on_same_agent_must_wait"),
         ),
         (
             "server_id_taken",
-            Elsewhere("new_agent_with_data_of_voter_replaces_its_dead_agent"),
+            FixTestedBy("new_agent_with_data_of_voter_replaces_its_dead_agent"),
         ),
-        ("voters_differ", Remedy),
-        ("members_differ", Remedy),
+        ("voters_differ", FixTestedHere),
+        ("members_differ", FixTestedHere),
         (
             "operators_disagree",
-            Elsewhere("concurrent_directives_conflict_until_later_one_supersedes_both"),
+            FixTestedBy("concurrent_directives_conflict_until_later_one_supersedes_both"),
         ),
-        ("cluster_given_up", Remedy),
-        ("override_pending", Remedy),
-        ("server_state_old", Remedy),
+        ("cluster_given_up", FixTestedHere),
+        ("override_pending", FixTestedHere),
+        ("server_state_old", FixTestedHere),
         ("saving", Automatic),
-        ("key_was_copied", Remedy),
-        ("record_rolled_back", Remedy),
+        ("key_was_copied", FixTestedHere),
+        ("record_rolled_back", FixTestedHere),
         (
             "duplicate_id",
-            Elsewhere("remaining_duplicate_continues_after_other_stops"),
+            FixTestedBy("remaining_duplicate_continues_after_other_stops"),
         ),
-        ("two_clusters", Remedy),
+        ("two_clusters", FixTestedHere),
     ]
 }
 
-/// `rows` must say for each of the agent's reasons to wait how it is resolved. A reason with a fix needs a test,
+/// This file's table must say how each of the agent's reasons to wait is resolved. A reason with a fix needs a test,
 /// either named in its row or called `CODE_ends_…`. One that resolves automatically must advise doing nothing.
 #[test]
 fn every_reason_has_table_row_and_test() {
     let known: BTreeSet<&str> = Reason::TABLE.iter().map(|entry| entry.code).collect();
-    let rows = rows();
+    let resolutions = resolution_by_reason_code();
 
     assert_eq!(
-        rows.iter().map(|(code, _)| *code).collect::<BTreeSet<_>>(),
+        resolutions
+            .iter()
+            .map(|(code, _)| *code)
+            .collect::<BTreeSet<_>>(),
         known
     );
 
     let tests = all_test_names();
-    for (code, resolution) in rows {
+    for (code, resolution) in resolutions {
         match resolution {
-            ReasonResolution::Elsewhere(test) => {
+            ReasonResolution::FixTestedBy(test) => {
                 assert!(tests.contains(test), "{code}: no test {test}")
             }
-            ReasonResolution::Remedy => {
+            ReasonResolution::FixTestedHere => {
                 let name = format!("{code}_ends_");
                 assert!(
                     tests.iter().any(|test| test.starts_with(&name)),
@@ -136,9 +139,9 @@ fn every_reason_has_table_row_and_test() {
                 );
             }
             ReasonResolution::Automatic => {
-                let mut rows = Reason::TABLE.iter().filter(|entry| entry.code == code);
+                let mut entries = Reason::TABLE.iter().filter(|entry| entry.code == code);
                 assert!(
-                    rows.any(|entry| entry.remedy.starts_with("nothing to do")) || code == "saving",
+                    entries.any(|entry| entry.remedy.starts_with("nothing to do")),
                     "{code}"
                 );
             }
@@ -210,16 +213,20 @@ fn run_named_command(agent: &AgentProcess, name: &str, message: &str, given: Opt
         .unwrap_or_else(|| panic!("no command {name} in {message}"));
     let (command, _) = command.split_once('`').unwrap();
     let command = format!("{name}{command}");
-    let mut words: Vec<&str> = command.split(' ').collect();
+    let mut arguments: Vec<&str> = command.split(' ').collect();
     if let Some((placeholder, value)) = given {
-        words
+        arguments
             .iter_mut()
-            .filter(|word| **word == placeholder)
-            .for_each(|word| *word = value);
+            .filter(|argument| **argument == placeholder)
+            .for_each(|argument| *argument = value);
     }
     let at = agent.http_flag();
-    let ended = run([words.as_slice(), &[&at, "--yes"]].concat());
-    assert_eq!(ended.code, 0, "{words:?}: {}{}", ended.stdout, ended.stderr);
+    let ended = run([arguments.as_slice(), &[&at, "--yes"]].concat());
+    assert_eq!(
+        ended.code, 0,
+        "{arguments:?}: {}{}",
+        ended.stdout, ended.stderr
+    );
 }
 
 fn report_empty_server(agent: &AgentProcess, id: &str) -> Value {
@@ -314,25 +321,18 @@ fn unheard_seeds_ends_once_the_dead_are_vouched_for() {
         let placeholder = "ADDR";
         run_suggested_subcommand_with(agent, "bootstrap vouch", &message, (placeholder, dead));
 
+        // The agent lists the declaration, with the agent at which it was made.
         let agent_id = agent.get("/v1/self").json()["id"].clone();
-        let shown = agent.get(PEEK_DECISION_PATH).json()["vouched"].clone();
-        let directive = &shown.as_array().unwrap()[0];
-        assert_eq!(
-            directive["gone"],
-            json!(dead),
-            "the directive must be listed while it applies"
-        );
-        assert_eq!(
-            directive["said_at"], agent_id,
-            "the directive must be listed while it applies"
-        );
+        let answer = agent.get(PEEK_DECISION_PATH).json();
+        assert_eq!(answer["vouched"][0]["gone"], dead, "{answer}");
+        assert_eq!(answer["vouched"][0]["said_at"], agent_id, "{answer}");
     }
 
     for agent in &agents {
         await_decision(agent, "bootstrap");
     }
 
-    // The directive ends if the host returns after all.
+    // The declaration is dropped if the host returns after all.
     let _back = slots[3].start(&["--join-only", "--join", &all_seeds]);
     wait_until(&agents[0], PEEK_DECISION_PATH, |answer| {
         answer["vouched"].is_null()
@@ -545,14 +545,14 @@ fn founder_moved_ends_by_an_override() {
         ])
     };
     let agents: Vec<AgentProcess> = slots.iter().map(|slot| start(slot, "5001")).collect();
-    let before = agents
-        .iter()
-        .map(|agent| await_decision(agent, "bootstrap"))
-        .next_back()
-        .unwrap();
+    for agent in &agents {
+        await_decision(agent, "bootstrap");
+    }
+    let before = await_decision(&agents[2], "bootstrap");
 
     drop(agents);
     let agents: Vec<AgentProcess> = slots.iter().map(|slot| start(slot, "5002")).collect();
+    // An agent checks for a moved founder only when its empty server asks to start.
     for (at, agent) in agents.iter().enumerate() {
         report_empty_server(agent, &format!("s{at}"));
     }
@@ -745,7 +745,7 @@ fn server_state_old_ends_where_the_count_is_deleted() {
     let text = await_reason(&agent, "server_state_old");
     let file = text
         .split(' ')
-        .find(|word| word.starts_with(".chronik-"))
+        .find(|token| token.starts_with(".chronik-"))
         .unwrap();
     fs::remove_file(data.join(file)).unwrap();
 
@@ -789,25 +789,23 @@ fn server_holds_data_ends_by_adopting_its_cluster() {
         answer["members"].as_array().unwrap().len() == 3
     });
 
-    run_suggested_command(&agents[0], &await_reason(&agents[0], "server_holds_data"));
+    let message = await_reason(&agents[0], "server_holds_data");
+    run_suggested_command(&agents[0], &message);
 
     for agent in &agents {
         await_decision(agent, "resume");
     }
 }
 
-/// One agent claims that a cluster exists, so three new servers are told to join it. That agent dies before
+/// One agent claims that a cluster exists, so three new servers decide to join it. That agent dies before
 /// anyone confirms the claim. After the suggested reset, the three bootstrap.
 #[test]
 fn claim_unconfirmed_ends_by_giving_the_cluster_up() {
     let slots = agent_slots(4);
     let all_seeds = seeds(&slots[..3]);
     let mut reporter = slots[3].start(&["--join-only", "--join", &all_seeds]);
-    report_server_with_data(
-        &reporter,
-        "s",
-        &json!("11111111-2222-3333-4444-555555555555"),
-    );
+    let claimed_cluster = json!("11111111-2222-3333-4444-555555555555");
+    report_server_with_data(&reporter, "server-4", &claimed_cluster);
     let agents: Vec<AgentProcess> = slots[..3]
         .iter()
         .map(|slot| slot.start_server(&all_seeds))
@@ -830,7 +828,7 @@ fn claim_unconfirmed_ends_by_giving_the_cluster_up() {
     }
 }
 
-/// node-4 claims that a cluster exists, so three new servers are told to join it. It dies before anyone confirms the
+/// node-4 claims that a cluster exists, so three new servers decide to join it. It dies before anyone confirms the
 /// claim. Once it is forgotten, the three bootstrap. With a gossip key, one `forget` applies to all of them.
 #[test]
 fn claim_unconfirmed_ends_by_forgetting_who_made_it() {
@@ -840,11 +838,9 @@ fn claim_unconfirmed_ends_by_forgetting_who_made_it() {
     let flags = ["--encrypt-key-file", key.as_str()];
     let mut reporter =
         slots[3].start(&[&["--join-only", "--join", &all_seeds][..], &flags].concat());
-    report_server_with_data(
-        &reporter,
-        "s",
-        &json!("11111111-2222-3333-4444-555555555555"),
-    );
+    let claimed_cluster = json!("11111111-2222-3333-4444-555555555555");
+    report_server_with_data(&reporter, "server-4", &claimed_cluster);
+    let reporter_id = reporter.get("/v1/self").json()["id"].take();
     let start = |slot: &AgentSlot| {
         slot.start(
             &[
@@ -862,8 +858,8 @@ fn claim_unconfirmed_ends_by_forgetting_who_made_it() {
     reporter.kill();
     let text = await_reason(&agents[0], "claim_unconfirmed");
     let named = text.split(' ').next().unwrap().to_owned();
-    // The message begins with the reporter's name, or its 36-character id if it failed before its metadata arrived.
-    assert!(named == "node-4" || named.len() == 36, "{text}");
+    // The message begins with the reporter's name, or its id if it failed before its metadata arrived.
+    assert!(named == "node-4" || reporter_id == named, "{text}");
 
     let placeholder = "NODE";
     run_suggested_subcommand_with(&agents[0], "forget", &text, (placeholder, &named));
@@ -938,13 +934,13 @@ fn members_differ_ends_with_the_wrong_report() {
     let stub = EtcdStub::start();
     let peers = [peer(&slots[0]), peer(&slots[1])];
     stub.set_members(ETCD_INDEX, &[&peers[0], &peers[1]]);
-    let beside_etcd = slots[0].start(&["--join", &all_seeds, "--server", &stub.flag()]);
+    let etcd_agent = slots[0].start(&["--join", &all_seeds, "--server", &stub.flag()]);
     let publisher = slots[1].start(&["--join", &all_seeds, "--endpoint", "peer=:2380"]);
 
     let higher_index = 1000;
     adopt(&publisher, higher_index, &peers[1..]);
 
-    let message = await_reason(&beside_etcd, "members_differ");
+    let message = await_reason(&etcd_agent, "members_differ");
     assert!(
         message.contains("only in the server's list: node-1; only in the agent's list: none"),
         "{message}"
@@ -959,7 +955,7 @@ fn members_differ_ends_with_the_wrong_report() {
         0
     );
 
-    let answer = wait_until(&beside_etcd, PEEK_DECISION_PATH, |answer| {
+    let answer = wait_until(&etcd_agent, PEEK_DECISION_PATH, |answer| {
         answer["reasons"] == json!([])
     });
     assert_eq!(answer["config_index"], json!(ETCD_INDEX));
@@ -993,8 +989,8 @@ fn removed_voter_ends_with_an_empty_directory() {
     await_decision(removed, "join");
 }
 
-/// Two servers report different voters, by ordinal, at the same index, which is the condition `voters_differ`. It
-/// shows as a loss of quorum on every agent, although all are alive, until the reports agree.
+/// Two servers report different voters, by ordinal, at the same index. Until they agree, every agent gives the reason
+/// `voters_differ` and reports no quorum, because it cannot tell whose majority counts.
 #[test]
 fn voters_differ_ends_with_the_next_report() {
     let slots = agent_slots(3);
@@ -1003,22 +999,23 @@ fn voters_differ_ends_with_the_next_report() {
     let config_index = 4;
     let reporter = &agents[0];
     let dissenter = &agents[2];
-    let await_has_quorum = |expected: bool| {
-        for agent in &agents {
-            wait_until(agent, "/v1/quorum", |answer| {
-                answer["has_quorum"] == expected
-            });
-        }
-    };
 
     report_voters(reporter, cluster, config_index, &[1, 2]);
     report_voters(dissenter, cluster, config_index, &[2, 3]);
 
-    await_has_quorum(false);
+    for agent in &agents {
+        await_reason(agent, "voters_differ");
+        wait_until(agent, "/v1/quorum", |quorum| quorum["has_quorum"] == false);
+    }
 
     report_voters(dissenter, cluster, config_index, &[1, 2]);
 
-    await_has_quorum(true);
+    for agent in &agents {
+        wait_until(agent, PEEK_DECISION_PATH, |answer| {
+            !answer["reasons"].to_string().contains("voters_differ")
+        });
+        wait_until(agent, "/v1/quorum", |quorum| quorum["has_quorum"] == true);
+    }
 }
 
 /// Starts two three-node clusters, and one agent that belongs to neither. With a gossip key, an operator command on one
