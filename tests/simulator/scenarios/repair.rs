@@ -62,27 +62,42 @@ enum Outcome {
     WritesLostOff,
 }
 
-/// Runs each random case with repair on and off, on `REPAIR_JOBS` threads. A seed fails if a property is violated, or
-/// if only the run with repair loses a write or has an outage that no new fault explains. The counts are only printed.
+/// Runs random faults twice, with repair on and off. A seed fails if either run violates a safety property, or if only
+/// the run with repair loses a write or has an outage that no new fault explains.
 #[test]
 fn random_faults_are_repaired_without_harm() {
     let seeds = environment::range("REPAIR_SEEDS", 0..seed_count::scaled(SEEDS));
-    let jobs = environment::number("REPAIR_JOBS", 1);
     let logs = if seeds.clone().count() == 1 {
         Logs::Always
     } else {
         Logs::OnFailure
     };
 
+    let results = run_in_parallel(seeds, |seed| {
+        let setup_and_faults = random_case(seed);
+        run_with_and_without_repair(seed, setup_and_faults, logs).map_err(|_| seed)
+    });
+    print_statistics(&results);
+
+    let failed: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+    assert!(failed.is_empty(), "failed seeds: {failed:?}");
+}
+
+/// The outcomes of a seed and its longest detection delay, or the seed if it has failed.
+type SeedResult = Result<(Vec<Outcome>, Duration), u64>;
+
+/// Shares the seeds among `REPAIR_JOBS` threads.
+fn run_in_parallel(
+    seeds: Range<u64>,
+    run_seed: impl Fn(u64) -> SeedResult + Sync,
+) -> Vec<SeedResult> {
+    let jobs = environment::number("REPAIR_JOBS", 1);
     let run_share = |job| {
         let share = seeds.clone().filter(|seed| seed % jobs == job);
-        share
-            .map(|seed| {
-                run_with_and_without_repair(seed, random_case(seed), logs).map_err(|_| seed)
-            })
-            .collect::<Vec<_>>()
+        share.map(&run_seed).collect::<Vec<_>>()
     };
-    let results: Vec<_> = std::thread::scope(|scope| {
+
+    std::thread::scope(|scope| {
         let threads: Vec<_> = (0..jobs)
             .map(|job| scope.spawn(move || run_share(job)))
             .collect();
@@ -90,8 +105,10 @@ fn random_faults_are_repaired_without_harm() {
             .into_iter()
             .flat_map(|thread| thread.join().unwrap())
             .collect()
-    });
+    })
+}
 
+fn print_statistics(results: &[SeedResult]) {
     let mut counts = BTreeMap::<_, u32>::new();
     for outcome in results.iter().flatten().flat_map(|(outcomes, _)| outcomes) {
         *counts.entry(outcome).or_default() += 1;
@@ -106,20 +123,20 @@ fn random_faults_are_repaired_without_harm() {
         "{} seeds: {counts:?}, longest detection delay {delay:?}",
         results.len()
     );
-
-    let failed: Vec<_> = results.into_iter().filter_map(Result::err).collect();
-    assert!(failed.is_empty(), "failed seeds: {failed:?}");
 }
 
-/// A voter is not current merely because it has been observed, or has acknowledged the leader, for the first time.
-/// In each case, repair must violate no property, and must lose no write that a run without repair keeps.
+/// In each schedule, a planner sees a voter for the first time, which does not prove that the voter's data is up to
+/// date. Relying on it would be unsafe. The comparison returns an error if the run with repair makes an unsafe change,
+/// or loses a write that the run without repair keeps.
 #[test]
 fn first_observation_or_acknowledgement_does_not_make_a_voter_current() {
-    let fault = |kind, host, at_millis, lasts_secs| Fault {
+    let ms = Duration::from_millis;
+    let secs = Duration::from_secs;
+    let fault = |kind, host, at, lasts| Fault {
         kind,
         host,
-        at: Duration::from_millis(at_millis),
-        lasts: Duration::from_secs(lasts_secs),
+        at,
+        lasts,
     };
     let without_learners = |spares| Setup {
         kind: ServerKind::WithoutLearners,
@@ -138,9 +155,9 @@ fn first_observation_or_acknowledgement_does_not_make_a_voter_current() {
                 ..Setup::etcd(3, 1)
             },
             vec![
-                fault(FaultKind::PowerCut, FOLLOWER, 1_750, 71),
-                fault(FaultKind::FullDisk, OTHER_FOLLOWER, 49_500, 30),
-                fault(FaultKind::HungDisk, LEADER, 52_000, 67),
+                fault(FaultKind::PowerCut, FOLLOWER, ms(1_750), secs(71)),
+                fault(FaultKind::FullDisk, OTHER_FOLLOWER, ms(49_500), secs(30)),
+                fault(FaultKind::HungDisk, LEADER, ms(52_000), secs(67)),
             ],
         ),
         (
@@ -152,12 +169,12 @@ fn first_observation_or_acknowledgement_does_not_make_a_voter_current() {
                 ..without_learners(0)
             },
             vec![
-                fault(FaultKind::Reimage, LEADER, 750, 99),
+                fault(FaultKind::Reimage, LEADER, ms(750), secs(99)),
                 fault(
                     FaultKind::Request(ChangeOperation::Replace),
                     FOLLOWER,
-                    84_250,
-                    116,
+                    ms(84_250),
+                    secs(116),
                 ),
             ],
         ),
@@ -169,8 +186,8 @@ fn first_observation_or_acknowledgement_does_not_make_a_voter_current() {
                 ..without_learners(1)
             },
             vec![
-                fault(FaultKind::Termination, LEADER, 500, 41),
-                fault(FaultKind::GossipBlocked, SPARE, 29_750, 55),
+                fault(FaultKind::Termination, LEADER, ms(500), secs(41)),
+                fault(FaultKind::GossipBlocked, SPARE, ms(29_750), secs(55)),
             ],
         ),
         (
@@ -183,10 +200,10 @@ fn first_observation_or_acknowledgement_does_not_make_a_voter_current() {
                 ..without_learners(0)
             },
             vec![
-                fault(FaultKind::BrokenServer, NEWCOMER, 0, 300),
-                fault(FaultKind::GossipBlocked, FOLLOWER, 0, 13),
-                fault(FaultKind::ServerStop, FOLLOWER, 6_500, 97),
-                fault(FaultKind::Reimage, OTHER_FOLLOWER, 46_500, 134),
+                fault(FaultKind::BrokenServer, NEWCOMER, ms(0), secs(300)),
+                fault(FaultKind::GossipBlocked, FOLLOWER, ms(0), secs(13)),
+                fault(FaultKind::ServerStop, FOLLOWER, ms(6_500), secs(97)),
+                fault(FaultKind::Reimage, OTHER_FOLLOWER, ms(46_500), secs(134)),
             ],
         ),
     ] {

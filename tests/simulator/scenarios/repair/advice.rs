@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use chronik_rules::status::Advice;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
 use super::{
@@ -33,21 +34,21 @@ const CURABLE: [FaultKind; 4] = [
 ];
 
 /// A fault that lasts until the operator ends it.
-struct Strike {
+struct LastingFault {
     fault: FaultKind,
     hosts: Vec<HostIndex>,
     /// The time until the next fault.
     pause: Duration,
 }
 
-impl Strike {
+impl LastingFault {
     fn then_wait(self, pause: Duration) -> Self {
         Self { pause, ..self }
     }
 }
 
-fn strike(fault: FaultKind, hosts: &[HostIndex]) -> Strike {
-    Strike {
+fn lasting_fault(fault: FaultKind, hosts: &[HostIndex]) -> LastingFault {
+    LastingFault {
         fault,
         hosts: hosts.to_vec(),
         pause: SECOND,
@@ -58,9 +59,9 @@ fn strike(fault: FaultKind, hosts: &[HostIndex]) -> Strike {
 #[test]
 fn same_fault_on_every_host_is_cured_without_a_recovery() {
     for fault in CURABLE {
-        let strikes = [strike(fault, &FOUNDERS)];
+        let faults = [lasting_fault(fault, &FOUNDERS)];
 
-        let run = follow_advice(SEED, &Setup::etcd(3, 0), &strikes, NO_MUTANT);
+        let run = inject_and_follow_advice(SEED, &Setup::etcd(3, 0), &faults, NO_MUTANT);
 
         assert_eq!(run.expect_no_violation(), Ok(()), "{fault:?}\n{}", run.log);
         let kinds_of_steps = Vec::from_iter(run.operator.steps.keys().copied());
@@ -71,13 +72,16 @@ fn same_fault_on_every_host_is_cured_without_a_recovery() {
 /// A status that hides full disks leads nowhere, and one that calls them damage gives unsafe advice.
 #[test]
 fn simulation_catches_a_status_that_misreports_full_disks() {
-    let strikes = [strike(FaultKind::FullDisk, &[FOLLOWER, OTHER_FOLLOWER])];
+    let faults = [lasting_fault(
+        FaultKind::FullDisk,
+        &[FOLLOWER, OTHER_FOLLOWER],
+    )];
 
     for (mutant, violated) in [
         (Mutant::HiddenObstacles, Property::Convergence),
         (Mutant::ObstaclesAsDamage, Property::SafeAdvice),
     ] {
-        let run = follow_advice(SEED, &Setup::etcd(3, 0), &strikes, Some(mutant));
+        let run = inject_and_follow_advice(SEED, &Setup::etcd(3, 0), &faults, Some(mutant));
 
         assert!(
             run.oracle.violations.contains_key(&violated),
@@ -94,19 +98,19 @@ fn most_advanced_survivor_is_advised() {
     let majority = [0, 3, 4];
     let setup = Setup::etcd(5, 1);
     // The survivor that loses power later has more writes, but its data volume is not mounted at first.
-    let strikes = [
-        strike(FaultKind::PowerCut, &[lagging]).then_wait(5 * SECOND),
-        strike(FaultKind::PowerCut, &[most_advanced]).then_wait(Duration::ZERO),
-        strike(FaultKind::HostLoss, &majority),
-        strike(FaultKind::LateVolume, &[most_advanced]),
+    let faults = [
+        lasting_fault(FaultKind::PowerCut, &[lagging]).then_wait(5 * SECOND),
+        lasting_fault(FaultKind::PowerCut, &[most_advanced]).then_wait(Duration::ZERO),
+        lasting_fault(FaultKind::HostLoss, &majority),
+        lasting_fault(FaultKind::LateVolume, &[most_advanced]),
     ];
 
-    let run = follow_advice(SEED, &setup, &strikes, NO_MUTANT);
+    let run = inject_and_follow_advice(SEED, &setup, &faults, NO_MUTANT);
     assert_eq!(run.expect_no_violation(), Ok(()), "{}", run.log);
     assert_eq!(run.operator.steps["recover"], 1, "{}", run.log);
 
     // If the survivors report the same position, the wrong one is recovered.
-    let run = follow_advice(SEED, &setup, &strikes, Some(Mutant::EqualPositions));
+    let run = inject_and_follow_advice(SEED, &setup, &faults, Some(Mutant::EqualPositions));
     assert!(
         run.oracle.violations.contains_key(&Property::BestCopy),
         "{}",
@@ -114,11 +118,36 @@ fn most_advanced_survivor_is_advised() {
     );
 }
 
+/// A simulated operator does what the status advises. That must not be a recovery from an outdated disk while a store
+/// with a newer backup can be repaired.
 #[test]
-fn newer_backup_is_waited_for_and_does_not_outrank_the_writes_after_it_was_given_up() {
-    // The seed selects the operator's means. Without the restore tool, a recovery keeps the cluster id.
-    const STORE_IS_LOST: u64 = 1;
+fn recovery_from_an_older_disk_is_not_advised_if_the_store_can_be_repaired() {
+    // With an even seed, the operator is able to end an outage of the store.
     const STORE_CAN_BE_REPAIRED: u64 = 2;
+
+    // The only surviving disk is older than the latest backup, which is out of reach.
+    let setup = Setup {
+        recovery: Recovery::Automatic,
+        ..Setup::etcd(3, 0)
+    };
+    let faults = [
+        lasting_fault(FaultKind::PowerCut, &[OTHER_FOLLOWER]).then_wait(400 * SECOND),
+        lasting_fault(FaultKind::StoreOutage, &FOUNDERS),
+        lasting_fault(FaultKind::DiskLoss, &[LEADER, FOLLOWER]),
+    ];
+
+    let run = inject_and_follow_advice(STORE_CAN_BE_REPAIRED, &setup, &faults, NO_MUTANT);
+
+    assert_eq!(run.expect_no_violation(), Ok(()), "{}", run.log);
+    assert!(!run.operator.steps.contains_key("recover"), "{}", run.log);
+}
+
+/// The store cannot be repaired, so a simulated operator abandons its backup and recovers from an older disk. That
+/// backup must never replace the writes that follow. `NoBranches` is an injected bug that serves as the control.
+#[test]
+fn abandoned_backup_does_not_outrank_later_writes() {
+    // The seed selects what the operator lacks. Without the restore tool, a recovery keeps the cluster id.
+    const STORE_IS_LOST: u64 = 1;
     const STORE_AND_TOOL_ARE_LOST: u64 = 3;
 
     // The only surviving disk is older than the latest backup, which is out of reach.
@@ -126,24 +155,20 @@ fn newer_backup_is_waited_for_and_does_not_outrank_the_writes_after_it_was_given
         recovery: Recovery::Automatic,
         ..Setup::etcd(3, 0)
     };
-    let strikes = [
-        strike(FaultKind::PowerCut, &[OTHER_FOLLOWER]).then_wait(400 * SECOND),
-        strike(FaultKind::StoreOutage, &FOUNDERS),
-        strike(FaultKind::DiskLoss, &[LEADER, FOLLOWER]),
+    let faults = [
+        lasting_fault(FaultKind::PowerCut, &[OTHER_FOLLOWER]).then_wait(400 * SECOND),
+        lasting_fault(FaultKind::StoreOutage, &FOUNDERS),
+        lasting_fault(FaultKind::DiskLoss, &[LEADER, FOLLOWER]),
     ];
-
-    // If the store can be repaired, the operator is never told to recover from the older disk.
-    let run = follow_advice(STORE_CAN_BE_REPAIRED, &setup, &strikes, NO_MUTANT);
-    assert_eq!(run.expect_no_violation(), Ok(()), "{}", run.log);
-    assert!(!run.operator.steps.contains_key("recover"), "{}", run.log);
 
     for (seed, mutant) in [
         (STORE_IS_LOST, None),
         (STORE_AND_TOOL_ARE_LOST, None),
         (STORE_AND_TOOL_ARE_LOST, Some(Mutant::NoBranches)),
     ] {
-        // The operator gives up the backup. The store returns during a second disaster.
-        let mut run = follow_advice(seed, &setup, &strikes, mutant);
+        let mut run = inject_and_follow_advice(seed, &setup, &faults, mutant);
+
+        // The store returns during a second disaster, which the agents recover from by themselves.
         run.inject_all(FaultKind::DiskLoss, [LEADER, FOLLOWER], SECOND);
         run.run_for(30 * SECOND);
         run.repair_store();
@@ -163,7 +188,7 @@ fn newer_backup_is_waited_for_and_does_not_outrank_the_writes_after_it_was_given
 /// Faults follow each other within seconds, so the status rests on outdated reports. A simulated operator follows it.
 /// Advice to recover while a majority still has its data counts as a violation, and so does advice that is refused.
 #[test]
-fn outdated_report_of_a_crash_loop_or_a_live_host_leads_to_no_recovery() {
+fn outdated_reports_lead_to_no_needless_recovery_or_refused_advice() {
     let manual = Setup {
         repairs: false,
         recovery: Recovery::WithoutStore,
@@ -175,16 +200,17 @@ fn outdated_report_of_a_crash_loop_or_a_live_host_leads_to_no_recovery() {
     };
     let with_spare = Setup::etcd(3, 1);
 
-    // The seed decides the operator's means, and when and where the status is read.
-    for (case, seed, setup, strikes) in [
+    // The seed decides whether the store and the restore tool are usable, and when and where the status is read.
+    for (case, seed, setup, faults) in [
         (
-            "a crash loop beside a lost host",
+            "a crash loop and a lost host",
             527,
             &manual,
             vec![
-                strike(FaultKind::HostLoss, &[LEADER]).then_wait(5 * SECOND),
-                strike(FaultKind::BrokenServer, &[LEADER, OTHER_FOLLOWER]).then_wait(5 * SECOND),
-                strike(FaultKind::ServerStop, &[FOLLOWER, LEADER]).then_wait(10 * SECOND),
+                lasting_fault(FaultKind::HostLoss, &[LEADER]).then_wait(5 * SECOND),
+                lasting_fault(FaultKind::BrokenServer, &[LEADER, OTHER_FOLLOWER])
+                    .then_wait(5 * SECOND),
+                lasting_fault(FaultKind::ServerStop, &[FOLLOWER, LEADER]).then_wait(10 * SECOND),
             ],
         ),
         (
@@ -192,9 +218,9 @@ fn outdated_report_of_a_crash_loop_or_a_live_host_leads_to_no_recovery() {
             669,
             &automatic,
             vec![
-                strike(FaultKind::PowerCut, &[OTHER_FOLLOWER, LEADER]).then_wait(6 * SECOND),
-                strike(FaultKind::HostLoss, &[FOLLOWER]).then_wait(3 * SECOND),
-                strike(FaultKind::FullDisk, &[LEADER, FOLLOWER]).then_wait(9 * SECOND),
+                lasting_fault(FaultKind::PowerCut, &[OTHER_FOLLOWER, LEADER]).then_wait(6 * SECOND),
+                lasting_fault(FaultKind::HostLoss, &[FOLLOWER]).then_wait(3 * SECOND),
+                lasting_fault(FaultKind::FullDisk, &[LEADER, FOLLOWER]).then_wait(9 * SECOND),
             ],
         ),
         (
@@ -202,13 +228,13 @@ fn outdated_report_of_a_crash_loop_or_a_live_host_leads_to_no_recovery() {
             714,
             &with_spare,
             vec![
-                strike(
+                lasting_fault(
                     FaultKind::BrokenServer,
                     &[FOLLOWER, OTHER_FOLLOWER, SPARE, LEADER],
                 )
                 .then_wait(4 * SECOND),
-                strike(FaultKind::PowerCut, &[OTHER_FOLLOWER]).then_wait(4 * SECOND),
-                strike(FaultKind::Corruption, &[LEADER]).then_wait(8 * SECOND),
+                lasting_fault(FaultKind::PowerCut, &[OTHER_FOLLOWER]).then_wait(4 * SECOND),
+                lasting_fault(FaultKind::Corruption, &[LEADER]).then_wait(8 * SECOND),
             ],
         ),
         (
@@ -216,35 +242,45 @@ fn outdated_report_of_a_crash_loop_or_a_live_host_leads_to_no_recovery() {
             1206,
             &automatic,
             vec![
-                strike(FaultKind::ServerStop, &[OTHER_FOLLOWER, FOLLOWER]).then_wait(7 * SECOND),
-                strike(FaultKind::HostLoss, &[LEADER, FOLLOWER]).then_wait(10 * SECOND),
+                lasting_fault(FaultKind::ServerStop, &[OTHER_FOLLOWER, FOLLOWER])
+                    .then_wait(7 * SECOND),
+                lasting_fault(FaultKind::HostLoss, &[LEADER, FOLLOWER]).then_wait(10 * SECOND),
             ],
         ),
     ] {
-        let run = follow_advice(seed, setup, &strikes, NO_MUTANT);
+        let run = inject_and_follow_advice(seed, setup, &faults, NO_MUTANT);
 
         assert_eq!(run.expect_no_violation(), Ok(()), "{case}\n{}", run.log);
     }
 }
 
-/// A simulated operator follows the status. If it advised replacing the lost follower while the spare's disk is full,
-/// the command would be refused, which counts as a violation.
+/// All disks fill up, and a follower is lost. A simulated operator does what the status advises, which frees space only
+/// on the voters. The status must then ask for a new host instead of waiting for the spare.
 #[test]
 fn spare_with_a_full_disk_is_not_named_as_the_successor() {
     // The seed decides when and where the operator reads the status.
     let seed = 92;
-    let strikes = [
-        strike(
+    let faults = [
+        lasting_fault(
             FaultKind::FullDisk,
             &[FOLLOWER, OTHER_FOLLOWER, LEADER, SPARE],
         )
         .then_wait(6 * SECOND),
-        strike(FaultKind::FullDisk, &[LEADER, FOLLOWER]).then_wait(10 * SECOND),
-        strike(FaultKind::HostLoss, &[FOLLOWER]).then_wait(2 * SECOND),
+        lasting_fault(FaultKind::FullDisk, &[LEADER, FOLLOWER]).then_wait(10 * SECOND),
+        lasting_fault(FaultKind::HostLoss, &[FOLLOWER]).then_wait(2 * SECOND),
     ];
 
-    let run = follow_advice(seed, &Setup::etcd(3, 1), &strikes, NO_MUTANT);
+    let run = inject_and_follow_advice(seed, &Setup::etcd(3, 1), &faults, NO_MUTANT);
 
+    // The log has all advice that the operator has read.
+    let is_named_as_successor = |host: HostIndex| {
+        let advice = Advice::AwaitSuccessor(format!("n{host}"));
+        run.log.contains(&format!("{advice:?}"))
+    };
+    let new_host = SPARE + 1;
+    assert!(!is_named_as_successor(SPARE), "{}", run.log);
+    assert!(is_named_as_successor(new_host), "{}", run.log);
+    assert_eq!(run.voters(), [LEADER, OTHER_FOLLOWER, new_host]);
     assert_eq!(run.expect_no_violation(), Ok(()), "{}", run.log);
 }
 
@@ -257,8 +293,8 @@ fn obedient_operator_loses_nothing_and_is_never_refused() {
     let mut steps = BTreeMap::<_, u32>::new();
 
     for seed in seeds.clone() {
-        let (setup, strikes) = random_case(seed);
-        let mut run = follow_advice(seed, &setup, &strikes, NO_MUTANT);
+        let (setup, faults) = random_case(seed);
+        let mut run = inject_and_follow_advice(seed, &setup, &faults, NO_MUTANT);
 
         for (step, count) in &run.operator.steps {
             *steps.entry(*step).or_default() += count;
@@ -277,10 +313,10 @@ fn obedient_operator_loses_nothing_and_is_never_refused() {
 }
 
 /// Injects the faults, and lets the operator follow the status until the cluster is healthy.
-fn follow_advice(
+fn inject_and_follow_advice(
     seed: u64,
     setup: &Setup,
-    strikes: &[Strike],
+    faults: &[LastingFault],
     mutant: Option<Mutant>,
 ) -> Deployment {
     let mut run = Deployment::new(seed, setup);
@@ -289,9 +325,9 @@ fn follow_advice(
     run.operator.is_store_lost = seed % 2 == 1;
     run.operator.lacks_restore_tool = seed % 4 == 3;
 
-    for strike in strikes {
-        run.inject_all(strike.fault, strike.hosts.iter().copied(), FOREVER);
-        run.run_for(strike.pause);
+    for lasting in faults {
+        run.inject_all(lasting.fault, lasting.hosts.iter().copied(), FOREVER);
+        run.run_for(lasting.pause);
     }
     let is_intact = run.has_majority_of_data() && !run.has_lost_writes();
     let has_survivor = run.has_intact_voter();
@@ -320,7 +356,7 @@ fn follow_advice(
     run
 }
 
-fn random_case(seed: u64) -> (Setup, Vec<Strike>) {
+fn random_case(seed: u64) -> (Setup, Vec<LastingFault>) {
     let rng = &mut StdRng::seed_from_u64(seed);
     let has_store = rng.random_bool(0.25);
     let setup = Setup {
@@ -345,8 +381,9 @@ fn random_case(seed: u64) -> (Setup, Vec<Strike>) {
         FaultKind::DiskLoss,
         FaultKind::Corruption,
     ];
-    let outage = (has_store && rng.random_bool(0.3)).then(|| strike(FaultKind::StoreOutage, &all));
-    let strikes = (0..rng.random_range(1..=3)).map(|_| {
+    let outage =
+        (has_store && rng.random_bool(0.3)).then(|| lasting_fault(FaultKind::StoreOutage, &all));
+    let faults = (0..rng.random_range(1..=3)).map(|_| {
         let fault = *[&CURABLE[..], &others].concat().choose(rng).unwrap();
         let most = if fault == FaultKind::HostLoss {
             2
@@ -354,12 +391,12 @@ fn random_case(seed: u64) -> (Setup, Vec<Strike>) {
             all.len()
         };
         let count = *[1, 1, 2, most].choose(rng).unwrap();
-        Strike {
+        LastingFault {
             fault,
             hosts: all.sample(rng, count).copied().collect(),
             pause: SECOND * rng.random_range(1..12),
         }
     });
-    let strikes = outage.into_iter().chain(strikes).collect();
-    (setup, strikes)
+    let faults = outage.into_iter().chain(faults).collect();
+    (setup, faults)
 }

@@ -9,7 +9,7 @@ use chronik_rules::{
 };
 
 use super::{
-    expectations::{Checked, ensure},
+    expectations::{Checked, ensure, ensure_eq},
     roles::{FOLLOWER, FOUNDERS, LEADER, NEWCOMER, OTHER_FOLLOWER, SPARE},
 };
 use crate::world::deployment::{
@@ -145,8 +145,6 @@ fn isolated_voter_says_that_its_view_is_partial() {
     });
 }
 
-/// The former leader must not be reported as healthy once the quorum is back. The simulator compares the agents' status
-/// with the true state throughout the run, and `check` fails if a status is too good.
 #[test]
 fn voter_that_failed_during_an_outage_is_not_healthy_after_it() {
     check(&Setup::etcd(3, 0), |run| {
@@ -154,7 +152,18 @@ fn voter_that_failed_during_an_outage_is_not_healthy_after_it() {
         run.inject(FaultKind::HungDisk, OTHER_FOLLOWER, 40 * SECOND);
         run.inject(FaultKind::PeerPortBlocked, LEADER, FOREVER);
 
-        run.expect_voters_unchanged_for(60 * SECOND)
+        run.expect_voters_unchanged_for(60 * SECOND)?;
+
+        ensure_eq(
+            run.working_voters(),
+            [FOLLOWER, OTHER_FOLLOWER],
+            "the working voters",
+        )?;
+        let health = run.assess(FOLLOWER).health;
+        ensure(
+            health != status::Health::Healthy,
+            "the status does not call the cluster healthy",
+        )
     });
 }
 
@@ -163,7 +172,7 @@ fn voter_that_failed_during_an_outage_is_not_healthy_after_it() {
 #[test]
 fn paused_agent_does_not_remove_a_voter_that_has_returned() {
     check(&Setup::etcd(3, 1), |run| {
-        // The probe's timeout makes the pause fall within a round.
+        // Blocked probes keep the leader's agent waiting, so it is paused between observing and acting.
         run.inject(FaultKind::ProbesBlocked, FOLLOWER, 55 * SECOND);
         run.inject(FaultKind::ServerStop, FOLLOWER, 55 * SECOND);
         run.run_for(50 * SECOND);
@@ -201,20 +210,31 @@ fn replacement_finishes_although_the_agent_restarts_at_each_step() {
     }
 }
 
+/// This kind of server does not report how far a member has replicated.
 #[test]
-fn spare_of_unknown_progress_replaces_a_voter_only_after_the_long_timeout() {
+fn spare_of_unknown_progress_is_not_promoted_in_a_short_outage() {
     let setup = Setup {
         kind: ServerKind::WithoutProgress,
         ..Setup::etcd(3, 1)
     };
 
     // Nothing shows that the spare is stuck, so a short outage must not promote it.
-    check_needs(Safeguard::ProvenSpare, &setup, |run| {
+    assert_passes_only_with(Safeguard::ProvenSpare, &setup, |run| {
         run.inject(FaultKind::HungDisk, SPARE, FOREVER);
         run.inject(FaultKind::PowerCut, FOLLOWER, 40 * SECOND);
 
         run.expect_voters_unchanged_for(60 * SECOND)
     });
+}
+
+/// This kind of server does not report how far a member has replicated. The spare is promoted all the same once the
+/// repair timeout (`LONG_TIMEOUT`) has passed.
+#[test]
+fn spare_of_unknown_progress_replaces_a_voter_that_stays_down() {
+    let setup = Setup {
+        kind: ServerKind::WithoutProgress,
+        ..Setup::etcd(3, 1)
+    };
 
     for fault in [FaultKind::HostLoss, FaultKind::PeerPortBlocked] {
         check(&setup, |run| {
@@ -227,7 +247,7 @@ fn spare_of_unknown_progress_replaces_a_voter_only_after_the_long_timeout() {
 
 #[test]
 fn spare_with_hung_disk_replaces_no_voter() {
-    check_needs(Safeguard::Progress, &Setup::etcd(3, 1), |run| {
+    assert_passes_only_with(Safeguard::Progress, &Setup::etcd(3, 1), |run| {
         run.inject(FaultKind::HungDisk, SPARE, FOREVER);
         run.inject(FaultKind::PowerCut, FOLLOWER, 40 * SECOND);
 
@@ -235,8 +255,7 @@ fn spare_with_hung_disk_replaces_no_voter() {
     });
 }
 
-/// No writes reveal the hung disk. The simulator compares the agents' status with the true state, and fails the run if
-/// one still hides the fault after `DETECTION_DELAY`. The last step runs well past that point.
+/// No client writes reveal the hung disk, so the agents must check each member's progress themselves.
 #[test]
 fn status_notices_hung_disk_in_idle_cluster() {
     let setup = Setup {
@@ -244,10 +263,13 @@ fn status_notices_hung_disk_in_idle_cluster() {
         ..Setup::etcd(3, 0)
     };
 
-    check_needs(Safeguard::Progress, &setup, |run| {
-        run.inject(FaultKind::HungDisk, FOLLOWER, FOREVER);
+    assert_passes_only_with(Safeguard::Progress, &setup, |run| {
+        run.expect_health(LEADER, Health::Healthy)?;
 
-        run.expect_voters_unchanged_for(2 * DETECTION_DELAY)
+        run.inject(FaultKind::HungDisk, FOLLOWER, FOREVER);
+        run.expect_voters_unchanged_for(2 * DETECTION_DELAY)?;
+
+        run.expect_health(LEADER, Health::Degraded)
     });
 }
 
@@ -283,7 +305,7 @@ fn request_to_replace_a_waiting_host_adds_no_voter() {
 /// The removal would leave the leader with the only current copy.
 #[test]
 fn running_voter_stays_while_another_lags() {
-    check_needs(Safeguard::CurrentCopies, &Setup::etcd(3, 0), |run| {
+    assert_passes_only_with(Safeguard::CurrentCopies, &Setup::etcd(3, 0), |run| {
         // Each of the follower's writes takes 7 s.
         run.inject(FaultKind::SlowDisk(7), FOLLOWER, FOREVER);
         run.run_for(20 * SECOND);
@@ -301,7 +323,7 @@ fn running_voter_stays_while_another_lags() {
 /// The hung voter still looks current, but the quorum would depend on it after the removal.
 #[test]
 fn running_voter_stays_if_another_disk_has_only_just_hung() {
-    check_needs(Safeguard::CurrentCopies, &Setup::etcd(3, 1), |run| {
+    assert_passes_only_with(Safeguard::CurrentCopies, &Setup::etcd(3, 1), |run| {
         run.inject(FaultKind::HungDisk, FOLLOWER, FOREVER);
         run.inject(
             FaultKind::Request(ChangeOperation::Replace),
@@ -332,7 +354,7 @@ fn interrupted_replacement_of_the_leader_is_finished() {
 
 /// The follower cannot reach the leader, but must still learn the leader's verdict that the cluster is degraded.
 #[test]
-fn voter_cut_off_from_the_leader_gets_its_verdict_and_is_replaced() {
+fn voter_cut_off_from_the_leader_reports_degraded_and_is_replaced() {
     check(&Setup::etcd(3, 1), |run| {
         run.inject(FaultKind::CutLink(LEADER), FOLLOWER, FOREVER);
 
@@ -342,7 +364,8 @@ fn voter_cut_off_from_the_leader_gets_its_verdict_and_is_replaced() {
     });
 }
 
-/// Each voter has its own zone, and the spare shares the leader's.
+/// Each voter has its own zone, and the spare shares the leader's. Promoting it puts a majority into one zone, so that
+/// waits for the full repair timeout (`LONG_TIMEOUT`).
 #[test]
 fn repair_that_crowds_a_zone_waits_and_is_undone() {
     let setup = Setup {
@@ -350,7 +373,7 @@ fn repair_that_crowds_a_zone_waits_and_is_undone() {
         ..Setup::etcd(3, 1)
     };
 
-    check_needs(Safeguard::Spread, &setup, |run| {
+    assert_passes_only_with(Safeguard::Spread, &setup, |run| {
         run.inject(FaultKind::PowerCut, FOLLOWER, LONG_TIMEOUT + 30 * SECOND);
 
         run.expect_voters_unchanged_for(LONG_TIMEOUT)?;
@@ -363,7 +386,7 @@ fn repair_that_crowds_a_zone_waits_and_is_undone() {
 
 #[test]
 fn no_voter_is_removed_for_a_newcomer_without_disk_space() {
-    check_needs(Safeguard::WorkingSuccessor, &Setup::etcd(3, 0), |run| {
+    assert_passes_only_with(Safeguard::WorkingSuccessor, &Setup::etcd(3, 0), |run| {
         run.inject(FaultKind::FullDisk, NEWCOMER, FOREVER);
         run.inject(FaultKind::PowerCut, FOLLOWER, FOREVER);
         run.add_host();
@@ -387,12 +410,12 @@ fn broken_newcomer_gives_way_to_a_healthy_one() {
     });
 }
 
-/// One voter is shut down, and another is told that it will be terminated in 70 s. The usual wait before the first is
-/// replaced would outlast that notice, and two of the three voters would be gone.
+/// One voter is shut down, and another gets notice that it will be terminated in 70 s. The usual wait before the first
+/// is replaced would outlast that notice, and two of the three voters would be gone.
 #[test]
 fn spot_notice_shortens_the_wait_for_a_stopped_voter() {
     let second_spare = SPARE + 1;
-    check_needs(Safeguard::Deadline, &Setup::etcd(3, 2), |run| {
+    assert_passes_only_with(Safeguard::Deadline, &Setup::etcd(3, 2), |run| {
         run.inject(FaultKind::Shutdown, FOLLOWER, FOREVER);
         run.run_for(5 * SECOND);
 
@@ -413,7 +436,7 @@ fn repair_continues_without_the_leaders_agent() {
         let hosts = 0..setup.voters + setup.spares;
         let survivors: Vec<_> = hosts.filter(|host| *host != FOLLOWER).collect();
 
-        check_needs(Safeguard::Takeover, &setup, |run| {
+        assert_passes_only_with(Safeguard::Takeover, &setup, |run| {
             run.inject(FaultKind::AgentCrash, LEADER, FOREVER);
             run.inject(FaultKind::HostLoss, FOLLOWER, FOREVER);
 
@@ -422,7 +445,7 @@ fn repair_continues_without_the_leaders_agent() {
     }
 }
 
-/// Beside three voters and a spare, all agents are bystanders. The spare must have a lost follower's vote within 25 s.
+/// Only three voters and a spare run a server. The spare must have a lost follower's vote within 25 s.
 #[test]
 fn dead_voter_is_replaced_among_70_agents() {
     let voters = 3;
@@ -443,7 +466,7 @@ fn dead_voter_is_replaced_among_70_agents() {
     });
 }
 
-/// Beside three voters and a spare, all agents are bystanders. The spare must have a lost follower's vote within 25 s.
+/// Only three voters and a spare run a server. The spare must have a lost follower's vote within 25 s.
 #[test]
 #[ignore = "too slow for CI; run by `tests/run --nightly repair`"]
 fn dead_voter_is_replaced_among_1000_agents() {
@@ -476,7 +499,7 @@ pub(super) fn check(setup: &Setup, scenario: impl Fn(&mut Deployment) -> Checked
 
 /// Checks that a scenario passes, and that it fails without `safeguard`.
 #[track_caller]
-pub(super) fn check_needs(
+pub(super) fn assert_passes_only_with(
     safeguard: Safeguard,
     setup: &Setup,
     scenario: impl Fn(&mut Deployment) -> Checked,
@@ -517,7 +540,7 @@ fn slow_commits_are_no_outage_but_a_hang_or_an_alarm_is() {
 
     for fault in [FaultKind::HungDisk, FaultKind::NoSpaceAlarm] {
         check(&Setup::etcd(3, 0), |run| {
-            // Each of the followers' writes takes 3 s.
+            // Each of the followers' writes takes 3 s, whereas the agents' test write times out after 2 s.
             run.inject_all(FaultKind::SlowDisk(3), [FOLLOWER, OTHER_FOLLOWER], FOREVER);
 
             run.expect_never(40 * SECOND, "an agent reports an outage", |run| {
@@ -525,7 +548,7 @@ fn slow_commits_are_no_outage_but_a_hang_or_an_alarm_is() {
             })?;
             ensure(
                 run.assess(LEADER).is_writable.is_none(),
-                "the write checks time out",
+                "the status leaves open whether the cluster is writable",
             )?;
 
             run.inject_all(fault, [FOLLOWER, OTHER_FOLLOWER], FOREVER);

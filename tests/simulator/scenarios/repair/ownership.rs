@@ -19,7 +19,7 @@ use crate::{
         faults::FaultKind,
         operator::Mutant,
         oracle::Property,
-        store::{Site, StoreMutant},
+        store::{Site, Store, StoreMutant},
     },
 };
 
@@ -27,7 +27,7 @@ use crate::{
 const SEED: u64 = 1;
 
 /// Long enough for a recovery with its objection period.
-const A_WHILE: Duration = Duration::from_secs(50);
+const RECOVERY_TIME: Duration = Duration::from_secs(50);
 
 /// The deployments in which all voters work. In any other, none does.
 enum Serving {
@@ -45,7 +45,7 @@ struct Pair {
 
 impl Pair {
     /// Starts production and three blank hosts. `site` gets production's site, and the default for the other.
-    fn new(seed: u64, site: impl Fn(&Site, Site) -> Site) -> Self {
+    fn production_and_blank_other(seed: u64, site: impl Fn(&Site, Site) -> Site) -> Self {
         let production = Deployment::new(2 * seed, &auto_recovering(3, 0));
         let site = site(
             &production.site,
@@ -87,14 +87,14 @@ impl Pair {
 
     /// Lets the other deployment take production's place while that is shut down. Returns production's writes.
     fn replace_production(&mut self) -> usize {
-        self.inject_on_production(FaultKind::Shutdown, A_WHILE);
+        self.inject_on_production(FaultKind::Shutdown, RECOVERY_TIME);
         let writes = (0..3)
             .map(|host| self.production.contents_on(host).writes)
             .max();
 
         self.restore_other(self.request_to_replace_production())
             .unwrap();
-        self.run_for(A_WHILE);
+        self.run_for(RECOVERY_TIME);
         assert_eq!(
             self.production.backup_state(LEADER).hold,
             Some(Hold::Replaced)
@@ -135,7 +135,7 @@ impl Pair {
 
     fn restore_other(&mut self, request: Request) -> Result<(), String> {
         let result = self.other.restore(LEADER, request).map(drop);
-        self.run_for(A_WHILE);
+        self.run_for(RECOVERY_TIME);
         result
     }
 
@@ -147,16 +147,21 @@ impl Pair {
         }
     }
 
-    /// Returns true if neither deployment has stopped the other, written to its store or taken its data.
-    fn is_each_unaffected(&self) -> bool {
+    /// Returns true if either deployment has stopped the other, written to its store or taken its data.
+    fn has_one_taken_over_or_stopped_the_other(&self) -> bool {
         [&self.production, &self.other]
             .iter()
-            .all(|it| !it.oracle.violations.contains_key(&Property::Isolation))
+            .any(|it| it.oracle.violations.contains_key(&Property::Isolation))
+    }
+
+    /// Afterwards, the other deployment's cloud lists none of production's hosts.
+    fn move_other_to_separate_cloud(&mut self) {
+        self.other.site.cloud = Site::new(1).cloud;
     }
 
     /// Checks that production runs, and that it gets its own data back after the loss of all hosts.
-    fn assert_production_unharmed(&mut self) {
-        self.run_for(A_WHILE);
+    fn assert_production_runs_and_can_recover_its_data(&mut self) {
+        self.run_for(RECOVERY_TIME);
         let result = self.expect_unharmed();
 
         assert_eq!(
@@ -176,14 +181,14 @@ impl Pair {
         for host in self.production.voters() {
             self.production.inject(FaultKind::Termination, host, SECOND);
         }
-        self.run_for(A_WHILE);
+        self.run_for(RECOVERY_TIME);
         self.production.converge();
 
         let working = self.production.working_voters().len();
         ensure_eq(working, 3, "working voters after the recovery")?;
         self.production.expect_no_violation()?;
         ensure(
-            self.is_each_unaffected(),
+            !self.has_one_taken_over_or_stopped_the_other(),
             "neither deployment affects the other",
         )
     }
@@ -194,6 +199,15 @@ fn same_store(production: &Site, other: Site) -> Site {
         store: production.store.clone(),
         ..other
     }
+}
+
+/// Returns a second store that belongs to production's site.
+fn empty_store_with_another_name() -> Store {
+    Site::new(0).store.named_like(&Site::new(1).store)
+}
+
+fn separate_store(_production: &Site, other: Site) -> Site {
+    other
 }
 
 fn copied_store(production: &Site, other: Site) -> Site {
@@ -214,7 +228,7 @@ fn same_store_and_identity(production: &Site, other: Site) -> Site {
 fn cluster_that_is_scaled_to_zero_is_not_replaced_unless_it_is_named() {
     for (shares_seeds, shares_key) in [(false, true), (true, false), (true, true)] {
         let case = format!("shares seeds: {shares_seeds}, shares key: {shares_key}");
-        let mut pair = Pair::new(SEED, |production, mut other| {
+        let mut pair = Pair::production_and_blank_other(SEED, |production, mut other| {
             let identity = &production.identity;
             if shares_seeds {
                 other.identity.seeds.extend(identity.seeds.iter().cloned());
@@ -224,137 +238,164 @@ fn cluster_that_is_scaled_to_zero_is_not_replaced_unless_it_is_named() {
             }
             same_store(production, other)
         });
-        pair.inject_on_production(FaultKind::Shutdown, A_WHILE);
+        pair.inject_on_production(FaultKind::Shutdown, RECOVERY_TIME);
 
         let refusal = pair.restore_other(Request::default()).expect_err(&case);
         assert!(refusal.contains("--replace"), "{case}: {refusal}");
 
         // Production starts again, and finds nothing in the store that stops it.
-        pair.run_for(A_WHILE);
-        assert!(pair.is_each_unaffected(), "{case}");
+        pair.run_for(RECOVERY_TIME);
+        assert!(!pair.has_one_taken_over_or_stopped_the_other(), "{case}");
         assert_eq!(pair.production.working_voters().len(), 3, "{case}");
     }
 }
 
-/// A twin is a second deployment with production's store and identity. Production cannot object to its restore, and the
-/// twin's cloud does not list production. The restore must still be refused unless it names production.
+/// A twin is a second deployment with production's backup store, seeds and gossip key. Neither the store nor the twin's
+/// cloud shows that production runs. A restore that does not name production with `--replace` must still be refused.
 #[test]
 fn twin_must_name_a_cluster_that_cannot_reach_its_store() {
-    for is_named in [false, true] {
-        let mut pair = Pair::new(SEED, same_store_and_identity);
-        // A cloud of its own lists none of production's hosts.
-        pair.other.site.cloud = Site::new(1).cloud;
-        pair.inject_on_production(FaultKind::StoreOutage, A_WHILE);
+    let mut pair = Pair::production_and_blank_other(SEED, same_store_and_identity);
+    pair.move_other_to_separate_cloud();
+    pair.inject_on_production(FaultKind::StoreOutage, RECOVERY_TIME);
 
-        let request = if is_named {
-            pair.request_to_replace_production()
-        } else {
-            Request::default()
-        };
-        let result = pair.restore_other(request);
-        pair.run_for(A_WHILE);
+    let result = pair.restore_other(Request::default());
+    pair.run_for(RECOVERY_TIME);
 
-        // An accepted restore affects production, because it replaces that cluster in the store.
-        assert_eq!(result.is_ok(), is_named, "named: {is_named}");
-        assert_eq!(pair.is_each_unaffected(), !is_named, "named: {is_named}");
-    }
+    assert!(result.is_err());
+    assert!(pair.other.working_voters().is_empty());
+    assert!(!pair.has_one_taken_over_or_stopped_the_other());
 }
 
-/// Sharing the store is not enough to get production's data. Hosts that also share its identity count as its
-/// successors.
+/// A twin is a second deployment with production's backup store, seeds and gossip key. Neither the store nor the twin's
+/// cloud shows that production runs. A restore that names production with `--replace` is therefore accepted.
+#[test]
+fn twin_that_names_the_cluster_takes_over_its_store() {
+    let mut pair = Pair::production_and_blank_other(SEED, same_store_and_identity);
+    pair.move_other_to_separate_cloud();
+    pair.inject_on_production(FaultKind::StoreOutage, RECOVERY_TIME);
+
+    let result = pair.restore_other(pair.request_to_replace_production());
+    pair.run_for(RECOVERY_TIME);
+
+    assert_eq!(result, Ok(()));
+    assert!(pair.has_one_taken_over_or_stopped_the_other());
+}
+
+/// The other deployment has three blank hosts with automatic recovery. It shares production's backup store, but not its
+/// seeds or gossip key, so it must not start a cluster from production's backups.
 #[test]
 fn destroyed_cluster_is_not_recovered_by_another_deployment() {
-    for (site, is_separate) in [
-        (same_store as fn(&Site, Site) -> Site, true),
-        (same_store_and_identity, false),
-    ] {
-        let mut pair = Pair::new(SEED, site);
+    let mut pair = Pair::production_and_blank_other(SEED, same_store);
 
-        pair.inject_on_production(FaultKind::Termination, FOREVER);
-        pair.run_for(A_WHILE);
+    pair.inject_on_production(FaultKind::Termination, FOREVER);
+    pair.run_for(RECOVERY_TIME);
 
-        // The other deployment's blank hosts recover automatically if they may. Taking production's data in that way
-        // makes `is_each_unaffected` false.
-        assert_eq!(
-            pair.is_each_unaffected(),
-            is_separate,
-            "separate identity: {is_separate}\n{}",
-            pair.other.describe()
-        );
-    }
+    assert!(pair.other.working_voters().is_empty());
+    assert!(!pair.has_one_taken_over_or_stopped_the_other());
 }
 
-/// Production cannot reach the store, so it is protected only if the other deployment's cloud lists its running hosts.
+/// The other deployment has three blank hosts with automatic recovery. They share production's backup store, seeds and
+/// gossip key, so they count as its successors and begin a recovery in that store.
+#[test]
+fn hosts_with_the_same_identity_take_over_the_store_of_a_destroyed_cluster() {
+    let mut pair = Pair::production_and_blank_other(SEED, same_store_and_identity);
+
+    pair.inject_on_production(FaultKind::Termination, FOREVER);
+    pair.run_for(RECOVERY_TIME);
+
+    assert!(
+        pair.has_one_taken_over_or_stopped_the_other(),
+        "{}",
+        pair.other.describe()
+    );
+}
+
+/// Another deployment asks to replace production through their shared backup store, which production cannot reach to
+/// object. Their common cloud lists production's hosts as running, so the request is refused.
 #[test]
 fn running_majority_is_not_replaced_while_it_cannot_object() {
-    for is_listed in [true, false] {
-        let mut pair = Pair::new(SEED, same_store);
-        if !is_listed {
-            // A cloud of its own lists none of production's hosts.
-            pair.other.site.cloud = Site::new(1).cloud;
-        }
-        pair.inject_on_production(FaultKind::StoreOutage, FOREVER);
+    let mut pair = Pair::production_and_blank_other(SEED, same_store);
+    pair.inject_on_production(FaultKind::StoreOutage, FOREVER);
 
-        let result = pair.restore_other(Request {
-            force: false,
-            ..pair.request_to_replace_production()
-        });
+    let result = pair.restore_other(Request {
+        force: false,
+        ..pair.request_to_replace_production()
+    });
 
-        // If production is listed, the restore is refused for lack of `--force`. Otherwise it replaces production.
-        let needs_force = result.is_err_and(|why| why.contains("--force"));
-        assert_eq!(needs_force, is_listed, "listed: {is_listed}");
-        assert_eq!(pair.is_each_unaffected(), is_listed, "listed: {is_listed}");
-    }
+    let refusal = result.unwrap_err();
+    assert!(refusal.contains("--force"), "{refusal}");
+    assert!(pair.other.working_voters().is_empty());
+    assert!(!pair.has_one_taken_over_or_stopped_the_other());
+}
+
+/// Another deployment asks to replace production through their shared backup store, which production cannot reach to
+/// object. Nothing shows that production runs, so the other deployment takes over its store.
+#[test]
+fn replacement_needs_no_force_if_the_cloud_lists_no_running_host() {
+    let mut pair = Pair::production_and_blank_other(SEED, same_store);
+    pair.move_other_to_separate_cloud();
+    pair.inject_on_production(FaultKind::StoreOutage, FOREVER);
+
+    let result = pair.restore_other(Request {
+        force: false,
+        ..pair.request_to_replace_production()
+    });
+
+    assert_eq!(result, Ok(()));
+    assert!(pair.has_one_taken_over_or_stopped_the_other());
 }
 
 /// Another deployment rehearses a restore on a copy of production's store, which marks production as replaced there.
 /// That copy is then written over the original. Production must ignore the mark, because it was made in another store.
 #[test]
 fn rehearsal_on_a_copy_that_is_synced_back_changes_nothing() {
-    let rehearse = |mut pair: Pair, is_by_earlier_release| {
+    for is_by_earlier_release in [false, true] {
+        println!("by an earlier release: {is_by_earlier_release}");
+        let mut pair = Pair::production_and_blank_other(SEED, copied_store);
         pair.restore_other(pair.request_to_replace_production())
             .unwrap();
         if is_by_earlier_release {
-            // Release 0.3.0 names no store or deployment in its records. Site 1 is the other deployment.
-            pair.other.site.store.strip_ownership(1);
+            // Release 0.3.0 names no store or deployment in its records.
+            let other_deployment = 1;
+            pair.other.site.store.strip_ownership(other_deployment);
         }
-        pair.production
-            .site
-            .store
-            .sync_from(&pair.other.site.store, true);
-        pair
-    };
 
-    for is_by_earlier_release in [false, true] {
-        println!("by an earlier release: {is_by_earlier_release}");
-        rehearse(Pair::new(SEED, copied_store), is_by_earlier_release).assert_production_unharmed();
+        let overwrites = true;
+        let copy = &pair.other.site.store;
+        pair.production.site.store.sync_from(copy, overwrites);
+
+        pair.assert_production_runs_and_can_recover_its_data();
     }
+}
 
-    // The store's name is what protects production: a copy with the same name does affect it.
-    let copy_with_same_name = |it: &Site, other: Site| {
-        copied_store(
-            it,
-            Site {
-                store: other.store.named_like(&it.store),
-                ..other
-            },
-        )
-    };
-    let is_by_earlier_release = false;
-    let mut mutant = rehearse(Pair::new(SEED, copy_with_same_name), is_by_earlier_release);
-    mutant.run_for(A_WHILE);
-    assert!(!mutant.is_each_unaffected());
+/// A restore on a copy of production's store marks production as replaced there. Only the store's name shows that the
+/// mark was made elsewhere, so production obeys one from a copy with the same name.
+#[test]
+fn rehearsal_that_is_synced_back_affects_production_if_the_stores_share_a_name() {
+    let mut pair = Pair::production_and_blank_other(SEED, |production, mut other| {
+        other.store = other.store.named_like(&production.store);
+        copied_store(production, other)
+    });
+    pair.restore_other(pair.request_to_replace_production())
+        .unwrap();
+
+    let overwrites = true;
+    let copy = &pair.other.site.store;
+    pair.production.site.store.sync_from(copy, overwrites);
+    pair.run_for(RECOVERY_TIME);
+
+    assert!(pair.has_one_taken_over_or_stopped_the_other());
 }
 
 /// A second running cluster is given production's store and record, as a clone of its hosts would have them.
 #[test]
 fn clone_neither_writes_to_its_originals_store_nor_restores_through_it() {
-    let mut pair = Pair::new(SEED, |_, other| other);
+    let mut pair = Pair::production_and_blank_other(SEED, separate_store);
     let original = pair.production.record();
 
     pair.other
         .use_store(&pair.production.site.store, Some(&original));
-    pair.run_for(A_WHILE);
+    pair.run_for(RECOVERY_TIME);
 
     // A conflict means that the clone sees the store as another cluster's.
     assert_eq!(
@@ -368,20 +409,21 @@ fn clone_neither_writes_to_its_originals_store_nor_restores_through_it() {
     assert!(refusal.contains("another cluster"), "{refusal}");
 
     // This also fails if the clone has written to production's store.
-    pair.assert_production_unharmed();
+    pair.assert_production_runs_and_can_recover_its_data();
     assert_eq!(pair.other.working_voters().len(), 3);
 }
 
 /// A deployment that starts from production's backup gets its data, but does not record production as an ancestor.
 #[test]
 fn import_gives_an_unrelated_cluster() {
-    let mut pair = Pair::new(SEED, |production, other| Site {
+    let importing_from_production = |production: &Site, other: Site| Site {
         source: Some(production.store.clone()),
         ..other
-    });
+    };
+    let mut pair = Pair::production_and_blank_other(SEED, importing_from_production);
     let original = pair.production.record().cluster_id;
 
-    pair.assert_production_unharmed();
+    pair.assert_production_runs_and_can_recover_its_data();
     assert_eq!(
         pair.other.working_voters().len(),
         3,
@@ -397,14 +439,14 @@ fn import_gives_an_unrelated_cluster() {
 /// Of three blank hosts, those with the right store find production's record in it. One such host is enough to hold
 /// back the others, so they bootstrap only if all three have the wrong store.
 #[test]
-fn blank_hosts_with_a_mistyped_store_do_not_bootstrap_beside_one_that_knows_the_cluster() {
+fn blank_hosts_with_a_mistyped_store_do_not_bootstrap_if_a_peer_knows_the_cluster() {
     for mistyped_hosts in 1..=3 {
-        let pair = &mut Pair::new(SEED, |production, other| Site {
+        let pair = &mut Pair::production_and_blank_other(SEED, |production, other| Site {
             mistyped: (0..mistyped_hosts).collect(),
             ..same_store(production, other)
         });
 
-        pair.run_for(A_WHILE);
+        pair.run_for(RECOVERY_TIME);
 
         let has_bootstrapped = (0..3).any(|host| pair.other.knows_cluster(host));
         assert_eq!(
@@ -420,13 +462,15 @@ fn blank_hosts_with_a_mistyped_store_do_not_bootstrap_beside_one_that_knows_the_
 fn store_can_be_moved_with_or_without_its_objects() {
     for is_copied in [true, false] {
         let run = &mut Deployment::new(SEED, &auto_recovering(3, 0));
-        // An empty store with another name than the current one.
-        let new_store = Site::new(0).store.named_like(&Site::new(1).store);
+        let new_store = empty_store_with_another_name();
         if is_copied {
-            new_store.sync_from(&run.site.store, false);
+            let overwrites = false;
+            new_store.sync_from(&run.site.store, overwrites);
         }
+
+        // The agents restart with the new store, and get time to take a backup.
         run.use_store(&new_store, None);
-        run.run_for(A_WHILE);
+        run.run_for(RECOVERY_TIME);
 
         // Only the new store can bring the cluster back.
         run.inject_all(FaultKind::Termination, FOUNDERS, SECOND);
@@ -441,7 +485,7 @@ fn store_can_be_moved_with_or_without_its_objects() {
 #[test]
 fn cluster_that_was_replaced_by_mistake_is_reinstated_from_its_disks() {
     for is_other_in_seeds in [false, true] {
-        let mut pair = Pair::new(SEED, same_store);
+        let mut pair = Pair::production_and_blank_other(SEED, same_store);
         if is_other_in_seeds {
             pair.hosts_that_see_other = FOUNDERS.to_vec();
         }
@@ -452,7 +496,7 @@ fn cluster_that_was_replaced_by_mistake_is_reinstated_from_its_disks() {
         let names_server = plan.warnings.concat().contains("other-0:2380");
         assert_eq!(names_server, is_other_in_seeds);
 
-        pair.run_for(2 * A_WHILE);
+        pair.run_for(2 * RECOVERY_TIME);
         pair.assert_serving(Serving::Production);
         assert_eq!(pair.production.restored_writes(), writes);
     }
@@ -463,7 +507,7 @@ fn cluster_that_was_replaced_by_mistake_is_reinstated_from_its_disks() {
 fn reinstatement_is_cancelled_if_the_other_cluster_does_not_stop() {
     for fault in [FaultKind::BrokenAgent, FaultKind::StoreOutage] {
         let reinstate = |mutant| {
-            let mut pair = Pair::new(SEED, same_store);
+            let mut pair = Pair::production_and_blank_other(SEED, same_store);
             pair.hosts_that_see_other = FOUNDERS.to_vec();
             pair.production.operator.mutant = mutant;
             pair.replace_production();
@@ -472,7 +516,7 @@ fn reinstatement_is_cancelled_if_the_other_cluster_does_not_stop() {
             }
 
             pair.reinstate_production().unwrap();
-            pair.run_for(4 * A_WHILE);
+            pair.run_for(4 * RECOVERY_TIME);
             pair
         };
 
@@ -497,7 +541,7 @@ fn reinstatement_is_cancelled_if_the_other_cluster_does_not_stop() {
 #[test]
 fn reinstatement_waits_for_a_server_that_only_one_host_sees() {
     let reinstate = |witness, mutant| {
-        let mut pair = Pair::new(SEED, same_store);
+        let mut pair = Pair::production_and_blank_other(SEED, same_store);
         pair.hosts_that_see_other = vec![witness];
         pair.production.site.mutant = mutant;
         pair.replace_production();
@@ -506,31 +550,34 @@ fn reinstatement_waits_for_a_server_that_only_one_host_sees() {
         }
 
         pair.reinstate_production().unwrap();
-        pair.run_for(A_WHILE);
+        pair.run_for(RECOVERY_TIME);
         pair.production
             .inject(FaultKind::AgentCrash, witness, SECOND);
-        pair.run_for(A_WHILE);
+        pair.run_for(RECOVERY_TIME);
         pair
     };
 
-    // The mutant's witness does not tell the other hosts, so production starts unless the witness itself restores the
-    // data. At least one of these two hosts does not.
-    let mut is_mutant_caught = false;
     for witness in [LEADER, FOLLOWER] {
         reinstate(witness, None).assert_serving(Serving::Other);
-
-        let mutant = reinstate(witness, Some(StoreMutant::HiddenSeedCheck));
-        is_mutant_caught |= !mutant.production.working_voters().is_empty();
     }
-    assert!(is_mutant_caught);
+
+    // Control: if the witness does not tell the other hosts, production starts, unless the witness itself is the host
+    // that restores the data. At most one of these two is.
+    let starts_with_silent_witness = [LEADER, FOLLOWER].map(|witness| {
+        let pair = reinstate(witness, Some(StoreMutant::HiddenSeedCheck));
+        !pair.production.working_voters().is_empty()
+    });
+    assert!(starts_with_silent_witness.contains(&true));
 }
 
-/// Only the witness's provider lists the other cluster, which still runs. Its failure must not count as an empty list.
+/// Another cluster has replaced production, and runs on without agents. Production must not be brought back while it
+/// does. Only the discovery provider of one production host, the witness, lists it. The mutant takes a failure of that
+/// provider for an empty list, and so starts production.
 #[test]
 fn reinstatement_waits_for_a_provider_that_fails() {
-    let witness = 1;
+    let witness = FOLLOWER;
     for mutant in [None, Some(Mutant::IgnoredProviderFailure)] {
-        let mut pair = Pair::new(SEED, same_store);
+        let mut pair = Pair::production_and_blank_other(SEED, same_store);
         pair.hosts_that_see_other = vec![witness];
         pair.production.operator.mutant = mutant;
         pair.replace_production();
@@ -544,7 +591,7 @@ fn reinstatement_waits_for_a_provider_that_fails() {
             .inject(FaultKind::ProviderOutage, witness, FOREVER);
         pair.production
             .inject(FaultKind::AgentCrash, witness, SECOND);
-        pair.run_for(2 * A_WHILE);
+        pair.run_for(2 * RECOVERY_TIME);
 
         let is_reinstated = !pair.production.working_voters().is_empty();
         assert_eq!(
@@ -556,11 +603,12 @@ fn reinstatement_waits_for_a_provider_that_fails() {
     }
 }
 
-/// An open port that does not identify itself might belong to the cluster that replaced production.
+/// Another deployment has replaced production, and an operator asks to bring production back. An open port on a seed
+/// that does not identify itself might belong to that other cluster, so only a forced request takes effect.
 #[test]
-fn reinstatement_beside_a_proxy_on_a_seed_needs_force() {
+fn reinstatement_needs_force_if_a_proxy_answers_on_a_seed() {
     for force in [false, true] {
-        let mut pair = Pair::new(SEED, same_store);
+        let mut pair = Pair::production_and_blank_other(SEED, same_store);
         pair.replace_production();
         let proxy = BTreeMap::from([("proxy:2380".to_owned(), Reply::Open)]);
         pair.production.site.foreign_servers.insert(FOLLOWER, proxy);
@@ -571,7 +619,7 @@ fn reinstatement_beside_a_proxy_on_a_seed_needs_force() {
             ..pair.request_to_replace_production()
         };
         pair.production.restore(LEADER, request).unwrap();
-        pair.run_for(2 * A_WHILE);
+        pair.run_for(2 * RECOVERY_TIME);
 
         let is_reinstated = !pair.production.working_voters().is_empty();
         assert_eq!(
@@ -586,7 +634,7 @@ fn reinstatement_beside_a_proxy_on_a_seed_needs_force() {
 /// Another deployment has replaced production, and runs on hosts among its seeds. A restore would make two clusters.
 #[test]
 fn restore_is_refused_while_a_server_answers_on_a_seed() {
-    let mut pair = Pair::new(SEED, same_store);
+    let mut pair = Pair::production_and_blank_other(SEED, same_store);
     pair.hosts_that_see_other = FOUNDERS.to_vec();
     pair.replace_production();
 
@@ -622,18 +670,16 @@ fn random_mistakes_never_harm_production() {
 
     for seed in environment::range("RECOVERY_SEEDS", 0..seed_count::scaled(6)) {
         let rng = &mut StdRng::seed_from_u64(seed);
-        let sites = [
-            same_store,
-            copied_store,
-            |_: &Site, own| own,
-            same_store_and_identity,
-        ];
-        let mut pair = Pair::new(seed, sites[seed as usize % 4]);
-        // The first and the last of `sites` use production's store itself.
-        let is_shared = [0, 3].contains(&(seed % 4));
-        let is_twin = seed % 4 == 3;
-        let original = pair.production.site.store.clone();
-        let own = pair.other.site.store.clone();
+        let mut pair = match seed % 4 {
+            0 => Pair::production_and_blank_other(seed, same_store),
+            1 => Pair::production_and_blank_other(seed, copied_store),
+            2 => Pair::production_and_blank_other(seed, separate_store),
+            _ => Pair::production_and_blank_other(seed, same_store_and_identity),
+        };
+        let shares_identity = seed % 4 == 3;
+        let shares_store = matches!(seed % 4, 0 | 3);
+        let production_store = pair.production.site.store.clone();
+        let other_store = pair.other.site.store.clone();
 
         let mut steps = vec![Step::RestoreOther];
         for _ in 0..5 {
@@ -644,9 +690,15 @@ fn random_mistakes_never_harm_production() {
         for step in steps {
             println!("seed {seed}: {step:?}");
             match step {
-                Step::SyncToProduction if !is_shared => original.sync_from(&own, rng.random()),
-                Step::SyncFromProduction if !is_shared => own.sync_from(&original, rng.random()),
-                Step::UseProductionStore => pair.other.use_store(&original, None),
+                Step::SyncToProduction if !shares_store => {
+                    let overwrites = rng.random();
+                    production_store.sync_from(&other_store, overwrites);
+                }
+                Step::SyncFromProduction if !shares_store => {
+                    let overwrites = rng.random();
+                    other_store.sync_from(&production_store, overwrites);
+                }
+                Step::UseProductionStore => pair.other.use_store(&production_store, None),
                 Step::ShutDownProduction => {
                     pair.inject_on_production(FaultKind::Shutdown, SECOND * rng.random_range(5..30))
                 }
@@ -666,11 +718,11 @@ fn random_mistakes_never_harm_production() {
             pair.run_for(SECOND * rng.random_range(3..30));
         }
 
-        if is_twin {
-            // The final check terminates all of production's hosts. A twin whose cloud confirmed that would rightly
-            // take over as their successor, so it gets a cloud of its own.
-            pair.other.site.cloud = Site::new(1).cloud;
+        if shares_identity {
+            // The final check terminates all of production's hosts. If its cloud confirmed that, the other
+            // deployment would rightly take over as their successor.
+            pair.move_other_to_separate_cloud();
         }
-        pair.assert_production_unharmed();
+        pair.assert_production_runs_and_can_recover_its_data();
     }
 }

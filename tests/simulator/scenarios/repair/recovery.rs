@@ -28,7 +28,7 @@ const SEEDS: u64 = 8;
 /// The time from a proven loss until the cluster must be writable.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
 /// The time within which a recovery that makes no progress must be cancelled.
-const LAPSE_LIMIT: Duration = Duration::from_secs(160);
+const STALLED_RECOVERY_LIMIT: Duration = Duration::from_secs(160);
 
 #[test]
 fn backup_is_restored_each_time_that_all_hosts_are_terminated() {
@@ -198,7 +198,10 @@ fn learner_that_has_copied_nothing_from_a_lost_restorer_is_not_restored() {
 
     check(&slow_copies, |run| {
         run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], SECOND);
-        run.run_until(RECOVERY_LIMIT, |run| run.record().last_recovery.is_some());
+        run.expect_within(RECOVERY_LIMIT, "the first recovery is committed", |run| {
+            run.record().last_recovery.is_some()
+        })?;
+
         // The restorer can store no backup of the recovered cluster.
         run.inject(FaultKind::StoreOutage, restorer, FOREVER);
         run.expect_within(RECOVERY_LIMIT, "a new host begins to copy", |run| {
@@ -212,10 +215,13 @@ fn learner_that_has_copied_nothing_from_a_lost_restorer_is_not_restored() {
 }
 
 /// Checks that a scenario passes, and that it fails with an `exec` that can neither prepare nor export.
-fn check_needs_prepare_and_export(scenario: impl Fn(&mut Deployment) -> Checked) {
-    check(&auto_recovering(3, 0), &scenario);
+fn assert_passes_only_if_launchers_stage_and_export(
+    setup: &Setup,
+    scenario: impl Fn(&mut Deployment) -> Checked,
+) {
+    check(setup, &scenario);
 
-    let mutant = &mut Deployment::new(1, &auto_recovering(3, 0));
+    let mutant = &mut Deployment::new(1, setup);
     mutant.site.can_prepare = false;
     mutant.run_for(3 * SECOND);
     assert!(scenario(mutant).is_err(), "{}", mutant.log);
@@ -232,7 +238,7 @@ fn orderly_shutdown_loses_nothing() {
         (leader_first, 5 * SECOND),
         (leader_last, SECOND),
     ] {
-        check_needs_prepare_and_export(|run| {
+        assert_passes_only_if_launchers_stage_and_export(&auto_recovering(3, 0), |run| {
             for host in order {
                 run.inject(FaultKind::OrderlyStop, host, FOREVER);
                 run.run_for(pause);
@@ -250,7 +256,7 @@ fn orderly_shutdown_loses_nothing() {
 
 /// A launcher may take a final backup when its server stops. That is needless while the other two voters carry on.
 #[test]
-fn restart_beside_a_serving_majority_takes_no_backup() {
+fn restart_takes_no_backup_while_a_majority_serves() {
     check(&auto_recovering(3, 0), |run| {
         run.inject(FaultKind::OrderlyStop, OTHER_FOLLOWER, 5 * SECOND);
         run.run_for(10 * SECOND);
@@ -265,7 +271,7 @@ fn restart_beside_a_serving_majority_takes_no_backup() {
 #[test]
 fn oldest_server_restores_the_data_of_an_upgraded_survivor() {
     let upgraded = OTHER_FOLLOWER;
-    check_needs_prepare_and_export(|run| {
+    assert_passes_only_if_launchers_stage_and_export(&auto_recovering(3, 0), |run| {
         run.inject(FaultKind::NewerServer, upgraded, FOREVER);
         run.inject_all(FaultKind::DiskLoss, [LEADER, FOLLOWER], SECOND);
 
@@ -288,7 +294,7 @@ fn request_for_first_backup(run: &Deployment) -> Request {
 /// The restore tool unpacks (stages) a backup while the servers still run, so its failure must cause no outage.
 #[test]
 fn restore_that_cannot_be_staged_stops_no_server() {
-    check_needs_prepare_and_export(|run| {
+    assert_passes_only_if_launchers_stage_and_export(&auto_recovering(3, 0), |run| {
         run.inject_all(FaultKind::BrokenRestoreTool, FOUNDERS, FOREVER);
 
         let response = run.restore(FOLLOWER, request_for_first_backup(run));
@@ -374,7 +380,7 @@ fn restore_is_finished_only_if_every_copy_is_accounted_for() {
             // This launches `NEWCOMER`, a blank host, in the middle of the restore.
             run.add_host();
 
-            expect_ending(run, ending, LAPSE_LIMIT)?;
+            expect_ending(run, ending, STALLED_RECOVERY_LIMIT)?;
             run.expect_within(RECOVERY_LIMIT, "a majority works", |run| {
                 run.working_voters().len() >= 2
             })
@@ -390,15 +396,19 @@ fn slow_recovery_is_not_cancelled_by_a_host_that_reaches_only_the_store() {
         ..auto_recovering(3, 0)
     };
 
-    check_catches(StoreMutant::NoRenewals, &on_request, |run| {
-        run.site.copy_time = LAPSE_LIMIT;
+    assert_passes_only_without_bug(StoreMutant::NoRenewals, &on_request, |run| {
+        run.site.copy_time = STALLED_RECOVERY_LIMIT;
         run.inject(FaultKind::Isolation, LEADER, FOREVER);
         run.inject(FaultKind::Termination, FOLLOWER, FOREVER);
         run.run_for(40 * SECOND);
 
         run.restore(OTHER_FOLLOWER, Request::default()).unwrap();
 
-        expect_ending(run, Ending::Committed, LAPSE_LIMIT + RECOVERY_LIMIT)
+        expect_ending(
+            run,
+            Ending::Committed,
+            STALLED_RECOVERY_LIMIT + RECOVERY_LIMIT,
+        )
     });
 }
 
@@ -406,26 +416,30 @@ fn slow_recovery_is_not_cancelled_by_a_host_that_reaches_only_the_store() {
 fn automatic_recovery_that_cannot_be_staged_pauses_and_is_repeated() {
     let survivor = OTHER_FOLLOWER;
     check(&auto_recovering(3, 0), |run| {
-        run.inject(FaultKind::BrokenRestoreTool, survivor, LAPSE_LIMIT);
+        run.inject(
+            FaultKind::BrokenRestoreTool,
+            survivor,
+            STALLED_RECOVERY_LIMIT,
+        );
         run.inject_all(FaultKind::Termination, [LEADER, FOLLOWER], FOREVER);
 
         // The first attempt is ordered in the store, and fails because of the broken tool.
         run.run_until(RECOVERY_LIMIT, |run| run.record().order.is_some());
 
-        expect_ending(run, Ending::Cancelled, LAPSE_LIMIT)?;
+        expect_ending(run, Ending::Cancelled, STALLED_RECOVERY_LIMIT)?;
         run.expect_never(20 * SECOND, "the next attempt begins", |run| {
             run.record().order.is_some()
         })?;
 
         // The tool's fault ends during this wait, so a later attempt succeeds.
-        run.expect_within(LAPSE_LIMIT, "the survivor serves", |run| {
+        run.expect_within(STALLED_RECOVERY_LIMIT, "the survivor serves", |run| {
             run.working_voters() == [survivor]
         })
     });
 }
 
 /// Checks that a scenario passes, and that it fails with `mutant`.
-fn check_catches(
+fn assert_passes_only_without_bug(
     mutant: StoreMutant,
     setup: &Setup,
     scenario: impl Fn(&mut Deployment) -> Checked,
@@ -440,7 +454,7 @@ fn check_catches(
 #[test]
 fn copy_that_differed_from_the_majority_is_restored_only_on_request() {
     let diverged = OTHER_FOLLOWER;
-    check_catches(
+    assert_passes_only_without_bug(
         StoreMutant::HiddenDifference,
         &auto_recovering(3, 0),
         |run| {
@@ -486,7 +500,10 @@ fn recovery_ends_the_turn_of_a_lost_host() {
 }
 
 /// Gives each host its keys, and returns the keys of the backups that follow; "-" for none.
-fn set_keys_and_list_used(run: &mut Deployment, files: [&str; 3], time: Duration) -> Vec<String> {
+fn set_key_files_and_list_keys_of_new_backups(
+    run: &mut Deployment,
+    files: [&str; 3],
+) -> Vec<String> {
     let files = files
         .into_iter()
         .map(|file| Vec::from_iter(file.chars().map(String::from)));
@@ -496,7 +513,8 @@ fn set_keys_and_list_used(run: &mut Deployment, files: [&str; 3], time: Duration
         .collect();
     run.run_for(10 * SECOND);
     let before = run.site.store.list().len();
-    run.run_for(time);
+    // A backup is due every minute.
+    run.run_for(70 * SECOND);
     let backups = run.site.store.list().split_off(before);
     let mut keys: Vec<_> = backups
         .iter()
@@ -509,13 +527,19 @@ fn set_keys_and_list_used(run: &mut Deployment, files: [&str; 3], time: Duration
 #[test]
 fn recovery_waits_for_the_key_of_the_latest_backup() {
     let key_holder = NEWCOMER + 1;
-    check_catches(
+    assert_passes_only_without_bug(
         StoreMutant::SkipsUnreadableBackups,
         &auto_recovering(3, 0),
         |run| {
             // The three hosts first take backups without a key (listed as "-"), and then with the key "a".
-            assert_eq!(set_keys_and_list_used(run, [""; 3], 70 * SECOND), ["-"]);
-            assert_eq!(set_keys_and_list_used(run, ["a"; 3], 70 * SECOND), ["a"]);
+            assert_eq!(
+                set_key_files_and_list_keys_of_new_backups(run, [""; 3]),
+                ["-"]
+            );
+            assert_eq!(
+                set_key_files_and_list_keys_of_new_backups(run, ["a"; 3]),
+                ["a"]
+            );
 
             // The hosts that replace the founders have no key. They must not fall back to an older, unencrypted backup.
             run.inject_all(FaultKind::Termination, FOUNDERS, SECOND);
@@ -531,37 +555,46 @@ fn recovery_waits_for_the_key_of_the_latest_backup() {
     );
 }
 
+/// Each of the three hosts has a file of backup encryption keys. A letter stands for a key, and the first is preferred.
 #[test]
 fn key_changes_only_once_all_hosts_have_the_new_one() {
-    check_catches(
+    assert_passes_only_without_bug(
         StoreMutant::IgnoresRecordedKey,
         &auto_recovering(3, 0),
         |run| {
-            // Each step has the three hosts' key files, and the keys of the backups that follow. A letter is a key, and
-            // the first in a file is preferred. Hosts that lack the current key take no backup.
             let steps: [(_, &[&str]); 6] = [
+                // The first backup makes "a" the current key.
                 (["a", "a", "a"], &["a"]),
+                // Hosts that lack the current key take no backup.
                 (["", "", ""], &[]),
                 (["x", "x", "x"], &[]),
+                // One host lacks the new key, so "a" stays in use.
                 (["ba", "ba", "a"], &["a"]),
                 (["a", "ca", "ca"], &["a"]),
+                // All hosts have the new key.
                 (["da", "da", "da"], &["d"]),
             ];
 
-            for (files, expected) in steps {
-                let used = set_keys_and_list_used(run, files, 70 * SECOND);
-                ensure_eq(used, expected, &format!("the keys used with {files:?}"))?;
+            for (files, expected_keys) in steps {
+                let used = set_key_files_and_list_keys_of_new_backups(run, files);
+                ensure_eq(
+                    used,
+                    expected_keys,
+                    &format!("the keys used with {files:?}"),
+                )?;
             }
             Ok(())
         },
     );
 }
 
+/// Hosts poll the backup store so that they can object to a restore order that would replace their running cluster. A
+/// host without data leaves that to the others for as long as they reach the store.
 #[test]
 fn host_without_data_polls_only_while_no_voter_can() {
     let host_without_data = SPARE + 1;
     let isolated = host_without_data + 1;
-    check_catches(StoreMutant::AlwaysWatching, &auto_recovering(3, 1), |run| {
+    assert_passes_only_without_bug(StoreMutant::AlwaysWatching, &auto_recovering(3, 1), |run| {
         run.add_host();
         run.run_for(30 * SECOND);
         // Once the new host has settled, only the hosts with data poll the store.
@@ -576,7 +609,7 @@ fn host_without_data_polls_only_while_no_voter_can() {
         );
 
         // An isolated host orders a restore while the hosts with data cannot reach the store. Only the host without
-        // data can see the order and object, so the cancellation proves that it polls now.
+        // data can see the order and object.
         run.inject(FaultKind::Isolation, isolated, FOREVER);
         run.add_host();
         run.run_for(20 * SECOND);
@@ -591,11 +624,16 @@ fn host_without_data_polls_only_while_no_voter_can() {
         run.expect_within(RECOVERY_LIMIT, "the order is cancelled", |run| {
             run.record().order.is_none()
         })?;
+        ensure(
+            run.site.polls.contains_key(&host_without_data),
+            "the host without data has polled",
+        )?;
         ensure(run.record().last_recovery.is_none(), "nothing is restored")
     });
 }
 
-/// Every other seed also destroys the data of a majority of the founders.
+/// Random faults strike a cluster with automatic recovery. A majority must end up with data, and the simulator must
+/// find no violation, such as a needless recovery, a second cluster or the restore of an outdated copy.
 #[test]
 fn recovery_is_safe_among_random_faults() {
     let fails = |seed: &u64| {
@@ -606,15 +644,19 @@ fn recovery_is_safe_among_random_faults() {
             FaultKind::DiskLoss,
             FaultKind::Reimage,
         ];
-        let start = faults[1].at;
-        for host in (0..=setup.voters / 2).filter(|_| seed % 2 == 1) {
-            let at = start + SECOND * rng.random_range(0..20);
-            faults.push(Fault {
-                kind: *losses.choose(rng).unwrap(),
-                host,
-                at,
-                lasts: SECOND,
-            });
+        let destroys_majority = seed % 2 == 1;
+        if destroys_majority {
+            let start = faults[1].at;
+            let majority = 0..=setup.voters / 2;
+            for host in majority {
+                let at = start + SECOND * rng.random_range(0..20);
+                faults.push(Fault {
+                    kind: *losses.choose(rng).unwrap(),
+                    host,
+                    at,
+                    lasts: SECOND,
+                });
+            }
         }
 
         let setup = Setup {
@@ -650,9 +692,28 @@ fn recovery_is_safe_among_random_faults() {
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
 }
 
-/// Begins a recovery of any kind, and overlaps it with two to four faults and operations. Some faults never end.
+/// Begins a recovery of any kind, and overlaps it with two to four faults and operations. It must be committed or
+/// cancelled in time, even though some of the faults are permanent.
 #[test]
 fn every_recovery_ends() {
+    let scenario = |run: &mut Deployment, setup: &Setup, rng: &mut StdRng| -> Checked {
+        let longest_temporary_fault = begin_recovery_among_random_faults(run, setup, rng);
+        run.run_for(longest_temporary_fault);
+
+        // The data is copied to export it and to unpack it, and each step can be repeated once on another host.
+        let limit = longest_temporary_fault + STALLED_RECOVERY_LIMIT + 4 * run.site.copy_time;
+        await_ending(run, limit).ok_or("the recovery has not ended")?;
+
+        // Two more recoveries may follow: one that the faults have held back, and one after a lost restorer.
+        run.end_lasting_faults();
+        for _ in 0..2 {
+            run.run_for(30 * SECOND);
+            await_ending(run, limit).ok_or("the next recovery has not ended")?;
+        }
+        run.converge();
+        run.expect_no_violation()
+    };
+
     let fails = |seed: &u64| {
         let rng = &mut StdRng::seed_from_u64(!seed);
         let recovery = if rng.random() {
@@ -668,8 +729,7 @@ fn every_recovery_ends() {
         let run = &mut Deployment::new(*seed, &setup);
         run.site.copy_time = SECOND * *[0, 3, 10, 30, 150].choose(rng).unwrap();
 
-        // This fails if a recovery is neither committed nor cancelled in time.
-        let result = overlap_recovery(run, &setup, rng).and_then(|()| run.expect_no_violation());
+        let result = scenario(run, &setup, rng);
         if let Err(problem) = &result {
             eprintln!(
                 "seed {seed} fails: {problem}\n{setup:?}\n{}",
@@ -688,7 +748,12 @@ fn every_recovery_ends() {
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
 }
 
-fn overlap_recovery(run: &mut Deployment, setup: &Setup, rng: &mut StdRng) -> Result<(), String> {
+/// Returns the time after which all temporary faults have ended.
+fn begin_recovery_among_random_faults(
+    run: &mut Deployment,
+    setup: &Setup,
+    rng: &mut StdRng,
+) -> Duration {
     let hosts = setup.voters + setup.spares;
     let mut is_majority_lost = rng.random_bool(0.4);
     let mut calm_in = Duration::ZERO;
@@ -710,7 +775,11 @@ fn overlap_recovery(run: &mut Deployment, setup: &Setup, rng: &mut StdRng) -> Re
             .is_none();
     }
     if let (Some(host), None) = (run.hosts_with_agent().choose(rng), run.record().order) {
-        let backup = run.site.store.list().pop().filter(|_| !is_majority_lost);
+        let backup = if is_majority_lost {
+            None
+        } else {
+            run.site.store.list().pop()
+        };
         let wanted = backup.map_or(Wanted::MostAdvanced, |it| Wanted::Backup(it.id));
         run.request_restore(
             *host,
@@ -729,18 +798,7 @@ fn overlap_recovery(run: &mut Deployment, setup: &Setup, rng: &mut StdRng) -> Re
         calm_in = calm_in.max(disturb(run, hosts, rng));
         run.run_for(TICK * rng.random_range(0..24));
     }
-    // An export and a staging can each be repeated once on another host.
-    let limit = calm_in + LAPSE_LIMIT + 4 * run.site.copy_time;
-    run.run_for(calm_in);
-    await_ending(run, limit).ok_or("the recovery has not ended")?;
-    run.end_lasting_faults();
-    // A request may have been waiting for that, and a second recovery follows a lost restorer.
-    for _ in 0..2 {
-        run.run_for(30 * SECOND);
-        await_ending(run, limit).ok_or("the next recovery has not ended")?;
-    }
-    run.converge();
-    Ok(())
+    calm_in
 }
 
 /// Begins a fault or an operation. Returns its duration, or zero if the recovery must end in spite of it.
@@ -757,9 +815,13 @@ fn disturb(run: &mut Deployment, hosts: usize, rng: &mut StdRng) -> Duration {
     ];
     match (rng.random_range(0..20), asked, backup) {
         (0, Some(asked), backup) => {
-            let wanted = backup
-                .filter(|_| rng.random())
-                .map_or(Wanted::MostAdvanced, Wanted::Backup);
+            let wanted = if let Some(backup) = backup
+                && rng.random::<bool>()
+            {
+                Wanted::Backup(backup)
+            } else {
+                Wanted::MostAdvanced
+            };
             run.request_restore(
                 asked,
                 Request {

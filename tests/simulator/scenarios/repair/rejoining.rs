@@ -4,7 +4,7 @@ use chronik_core::membership_rpc::ChangeOperation;
 use chronik_rules::planner::Safeguard;
 
 use super::{
-    directed::{FOREVER, SECOND, check, check_needs},
+    directed::{FOREVER, SECOND, assert_passes_only_with, check},
     expectations::{Checked, ensure},
     roles::{FOLLOWER, FOUNDERS, LEADER, OTHER_FOLLOWER, SPARE},
 };
@@ -15,7 +15,7 @@ use crate::world::deployment::{
 /// The removal of a healthy server is deliberate, so not even a reboot undoes it.
 #[test]
 fn running_server_that_is_removed_with_its_own_tool_stays_out_with_its_data() {
-    check_needs(Safeguard::RemovalIntent, &Setup::etcd(3, 0), |run| {
+    assert_passes_only_with(Safeguard::RemovalIntent, &Setup::etcd(3, 0), |run| {
         run.remove_with_server_tool(OTHER_FOLLOWER);
         // The agent gets time to record the removal before the reboot.
         run.run_for(15 * SECOND);
@@ -46,7 +46,7 @@ fn failed_server_that_is_removed_with_its_own_tool_rejoins() {
 /// A replaced voter has returned as the spare. It must not mistake the silence of the voters' agents for a removal.
 #[test]
 fn former_voter_that_is_the_spare_records_no_removal_while_the_agents_are_down() {
-    check_needs(Safeguard::ConfirmedRemoval, &Setup::etcd(3, 1), |run| {
+    assert_passes_only_with(Safeguard::ConfirmedRemoval, &Setup::etcd(3, 1), |run| {
         let spare = turn_voter_into_spare(run);
         for voter in run.voters() {
             run.inject(FaultKind::AgentCrash, voter, 30 * SECOND);
@@ -78,7 +78,7 @@ fn isolated_server_that_would_erase_its_data_does_not_restart_after_its_removal(
         ..Setup::etcd(3, 1)
     };
 
-    check_needs(Safeguard::ResumeGuard, &setup, |run| {
+    assert_passes_only_with(Safeguard::ResumeGuard, &setup, |run| {
         run.inject(FaultKind::Isolation, OTHER_FOLLOWER, FOREVER);
         run.expect_voters(&[LEADER, FOLLOWER, SPARE], 2 * LONG_TIMEOUT)?;
 
@@ -112,8 +112,8 @@ fn guarded_server_restarts_in_contact_with_a_majority() {
     });
 }
 
-/// Without learners, a second voter suspends the quorum until it runs. The scenario raises the target to three voters,
-/// and expects no change until it requests the second. The third must then follow by itself.
+/// Without learners, a second voter suspends the quorum until it runs, so raising the target to three voters changes
+/// nothing until an operator requests the second. The third must then follow by itself.
 #[test]
 fn single_voter_without_learners_grows_even_if_its_agent_restarts() {
     for restarts_at_each_step in [false, true] {
@@ -123,15 +123,26 @@ fn single_voter_without_learners_grows_even_if_its_agent_restarts() {
             ..Setup::etcd(1, 2)
         };
 
-        check_needs(
-            Safeguard::SecondVoter,
-            &setup,
-            request_second_voter_and_expect_three,
-        );
+        assert_passes_only_with(Safeguard::SecondVoter, &setup, |run| {
+            // The single voter and the two waiting hosts settle first.
+            run.run_for(30 * SECOND);
+            run.set_voters(3);
+            run.expect_voters_unchanged_for(20 * SECOND)?;
+            run.expect_no_violation()?;
+
+            request_second_voter_with_one_retry(run)?;
+
+            // The simulator flags the suspended quorum, which the request has accepted.
+            let unsafe_change = run.oracle.violations.remove(&Property::SafeChange);
+            ensure(unsafe_change.is_some(), "the addition counts as unsafe")?;
+            run.expect_voters(&[LEADER, FOLLOWER, OTHER_FOLLOWER], LONG_TIMEOUT)
+        });
     }
 }
 
-/// The members have no ordinals. The cluster shrinks to one voter, and then grows again on the same hosts.
+/// A cluster whose members have no numeric ids shrinks to one voter, and grows again on the same hosts. Without
+/// learners, a second voter suspends the quorum until it runs, so raising the target to three voters changes nothing
+/// until an operator requests the second. The third must then follow by itself.
 #[test]
 fn former_voter_without_a_number_becomes_the_second_voter() {
     let setup = Setup {
@@ -140,11 +151,22 @@ fn former_voter_without_a_number_becomes_the_second_voter() {
         ..Setup::etcd(3, 0)
     };
 
-    check_needs(Safeguard::SecondVoter, &setup, |run| {
+    assert_passes_only_with(Safeguard::SecondVoter, &setup, |run| {
         run.set_voters(1);
         run.expect_voters(&[LEADER], 5 * LONG_TIMEOUT)?;
 
-        request_second_voter_and_expect_three(run)
+        // The single voter and the two waiting hosts settle first.
+        run.run_for(30 * SECOND);
+        run.set_voters(3);
+        run.expect_voters_unchanged_for(20 * SECOND)?;
+        run.expect_no_violation()?;
+
+        request_second_voter_with_one_retry(run)?;
+
+        // The simulator flags the suspended quorum, which the request has accepted.
+        let unsafe_change = run.oracle.violations.remove(&Property::SafeChange);
+        ensure(unsafe_change.is_some(), "the addition counts as unsafe")?;
+        run.expect_voters(&[LEADER, FOLLOWER, OTHER_FOLLOWER], LONG_TIMEOUT)
     });
 }
 
@@ -159,26 +181,17 @@ fn turn_voter_into_spare(run: &mut Deployment) -> usize {
     host
 }
 
-/// The second voter suspends the quorum, so it is added only on request. That must be the only unsafe change.
-fn request_second_voter_and_expect_three(run: &mut Deployment) -> Checked {
-    run.run_for(30 * SECOND);
-    run.set_voters(3);
-    run.expect_voters_unchanged_for(20 * SECOND)?;
-    run.expect_no_violation()?;
-
-    // An agent that has just restarted may refuse the first request, because it has yet to hear from the host.
-    if request_second_voter(run).is_err() {
-        request_second_voter(run)?;
-    }
-
-    let unsafe_change = run.oracle.violations.remove(&Property::SafeChange);
-    ensure(unsafe_change.is_some(), "the addition counts as unsafe")?;
-    run.expect_voters(&FOUNDERS, LONG_TIMEOUT)
-}
-
 fn request_second_voter(run: &mut Deployment) -> Checked {
     run.inject(FaultKind::Request(ChangeOperation::Add), FOLLOWER, SECOND);
     run.expect_within(20 * SECOND, "the second voter is added", |run| {
         run.is_member(FOLLOWER)
     })
+}
+
+/// An agent that has just restarted may refuse the first request, because it has yet to hear from the host.
+fn request_second_voter_with_one_retry(run: &mut Deployment) -> Checked {
+    if request_second_voter(run).is_err() {
+        request_second_voter(run)?;
+    }
+    Ok(())
 }

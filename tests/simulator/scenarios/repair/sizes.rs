@@ -36,6 +36,15 @@ fn copying_for(snapshot_time: Duration) -> Setup {
     }
 }
 
+/// Counts the removals of `host` that the server has accepted.
+fn count_removals(run: &Deployment, host: usize) -> usize {
+    let removal = format!(": remove n{host}");
+    run.log
+        .lines()
+        .filter(|line| line.contains(&removal) && line.contains(": Ok("))
+        .count()
+}
+
 /// A new host needs 30 minutes to copy the data, and cannot be probed for the first five. Its copy makes progress, so
 /// it must not be removed in favour of the second new host.
 #[test]
@@ -71,22 +80,32 @@ fn newcomer_that_stops_copying_gives_way() {
     });
 }
 
-/// Two new hosts compete for a lost follower's place. A copy takes 11 minutes, which is longer than a host may go
-/// without visible progress. If they kept displacing each other, neither would ever become a voter.
+/// Two new hosts compete for a lost follower's place. A copy takes 11 minutes, but a learner without visible progress
+/// is removed after 10. Its second attempt must get more time, or neither would ever become a voter.
 #[test]
 #[ignore = "too slow for CI; run by `tests/run --nightly repair`"]
 fn newcomers_whose_progress_is_invisible_displace_each_other_only_once() {
     check(&copying_for(11 * MINUTE), |run| {
         run.site.can_measure = false;
-        let (first, _) = lose_follower_and_launch_two_hosts(run);
+        let (first, second) = lose_follower_and_launch_two_hosts(run);
 
-        // Each times out once, and then the first is given the time to finish.
-        run.expect_voters(&[LEADER, OTHER_FOLLOWER, first], 33 * MINUTE)
+        let two_timeouts_and_a_copy = (10 + 10 + 11) * MINUTE;
+        let margin = 2 * MINUTE;
+        run.expect_voters(
+            &[LEADER, OTHER_FOLLOWER, first],
+            two_timeouts_and_a_copy + margin,
+        )?;
+
+        ensure_eq(count_removals(run, first), 1, "removals of the first")?;
+        ensure_eq(count_removals(run, second), 1, "removals of the second")
     });
 }
 
 /// Runs for `time`, and returns the number of new backups. Fails if two overlap.
-fn count_serial_backups(run: &mut Deployment, time: Duration) -> Result<usize, String> {
+fn run_and_count_backups_without_overlap(
+    run: &mut Deployment,
+    time: Duration,
+) -> Result<usize, String> {
     let before = run.site.store.list().len();
     run.expect_never(time, "two backups overlap", |run| {
         run.backing_up().len() > 1
@@ -100,14 +119,13 @@ fn long_backups_do_not_overlap() {
     let scenario = |run: &mut Deployment| -> Checked {
         run.inject_all(FaultKind::SlowBackups(420), FOUNDERS, FOREVER);
 
-        // This counts the backups that finish in the given time, and fails if two ever run at once.
-        let scheduled = count_serial_backups(run, 10 * MINUTE)?;
+        let scheduled = run_and_count_backups_without_overlap(run, 10 * MINUTE)?;
         ensure_eq(scheduled, 1, "scheduled backups")?;
 
         run.request_backup(FOLLOWER);
         run.request_backup(OTHER_FOLLOWER);
 
-        let requested = count_serial_backups(run, 14 * MINUTE)?;
+        let requested = run_and_count_backups_without_overlap(run, 14 * MINUTE)?;
         ensure_eq(requested, 2, "requested backups")?;
         for host in [FOLLOWER, OTHER_FOLLOWER] {
             let event = format!("n{host} begins a long backup");
@@ -133,7 +151,7 @@ fn backups_that_keep_hanging_are_taken_over() {
                 run.inject(FaultKind::StoreOutage, host, FOREVER);
             }
 
-            let backups = count_serial_backups(run, 15 * MINUTE)?;
+            let backups = run_and_count_backups_without_overlap(run, 15 * MINUTE)?;
             ensure(backups > 0, "the healthy host takes a backup")
         });
     }
@@ -151,7 +169,7 @@ fn backup_of_a_paused_agent_is_taken_over() {
 
         run.inject(FaultKind::AgentPause, LEADER, FOREVER);
 
-        let backups = count_serial_backups(run, 6 * MINUTE)?;
+        let backups = run_and_count_backups_without_overlap(run, 6 * MINUTE)?;
         ensure(backups > 0, "another host takes a backup")
     });
 }

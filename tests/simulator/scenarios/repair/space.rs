@@ -4,7 +4,7 @@ use chronik_rules::{defrag, planner::Safeguard, status::Code};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
 use super::{
-    directed::{FOREVER, SECOND, check, check_needs},
+    directed::{FOREVER, SECOND, assert_passes_only_with, check},
     expectations::{Checked, ensure, ensure_eq},
     roles::{FOLLOWER, FOUNDERS, LEADER, OTHER_FOLLOWER, SPARE},
 };
@@ -22,7 +22,7 @@ fn ten_quotas_are_written_and_compacted_without_an_alarm() {
     let bytes_kept_by_compaction = QUOTA / 20;
 
     // The scenario must pass, and must fail without the safeguard that makes members defragment in turns.
-    check_needs(Safeguard::DefragTurn, &three_voters_and_a_spare, |run| {
+    assert_passes_only_with(Safeguard::DefragTurn, &three_voters_and_a_spare, |run| {
         let voter_changes_before = run.oracle.changes.len();
 
         // Twelve writes add up to ten quotas. An alarm would refuse one of them.
@@ -72,17 +72,19 @@ fn small_or_frequent_gains_are_not_worth_a_pause() {
     });
 }
 
-/// A full database raises an alarm that refuses writes. The spare lacks the disk space to defragment, and the simulator
-/// reports a violation if the alarm is cleared before the spare has done so.
+/// A full database raises an alarm that refuses writes. It must stay until every member has defragmented its file, for
+/// which the spare lacks the disk space at first.
 #[test]
 fn alarm_is_cleared_once_the_spare_has_room_too() {
-    check_needs(Safeguard::SpareRoom, &Setup::etcd(3, 1), |run| {
+    assert_passes_only_with(Safeguard::SpareRoom, &Setup::etcd(3, 1), |run| {
         run.store_data(QUOTA);
         run.space(SPARE).is_disk_short = true;
         run.compact(QUOTA / 20);
         run.run_for(90 * SECOND);
 
         expect_problem(run, &Code::DefragBlocked, SPARE)?;
+        let is_write_accepted = run.store_data(1);
+        ensure(!is_write_accepted, "the alarm still refuses writes")?;
 
         run.space(SPARE).is_disk_short = false;
 
@@ -90,12 +92,12 @@ fn alarm_is_cleared_once_the_spare_has_room_too() {
     });
 }
 
-/// The simulator reports a violation if a member is defragmented during a snapshot or without disk space. Failed
-/// attempts may be repeated, but only after a pause.
+/// No defragmentation may begin during a snapshot or without disk space. A failed one is retried after 30 s, 60 s and
+/// 120 s, so at most three attempts fit into 150 s.
 #[test]
 fn defragmentation_waits_for_a_snapshot_for_disk_space_and_after_a_failure() {
-    for obstacle in ["snapshot", "short disk", "failure"] {
-        check_needs(Safeguard::DefragConditions, &Setup::etcd(3, 1), |run| {
+    for (obstacle, max_attempts) in [("snapshot", 0), ("short disk", 0), ("failure", 3)] {
+        assert_passes_only_with(Safeguard::DefragConditions, &Setup::etcd(3, 1), |run| {
             let set_obstacle = |run: &mut Deployment, is_on| match obstacle {
                 "snapshot" => run.space(FOLLOWER).database.has_snapshot = is_on,
                 "short disk" => run.space(FOLLOWER).is_disk_short = is_on,
@@ -109,7 +111,10 @@ fn defragmentation_waits_for_a_snapshot_for_disk_space_and_after_a_failure() {
             run.run_for(150 * SECOND);
 
             let attempts = run.space(FOLLOWER).attempts;
-            ensure(attempts <= 3, &format!("a {obstacle} limits the attempts"))?;
+            ensure(
+                attempts <= max_attempts,
+                &format!("a {obstacle} limits the attempts"),
+            )?;
 
             set_obstacle(run, false);
 
@@ -120,7 +125,7 @@ fn defragmentation_waits_for_a_snapshot_for_disk_space_and_after_a_failure() {
 
 #[test]
 fn defragmentation_is_called_off_if_another_voter_stops_after_the_grant() {
-    check_needs(Safeguard::TurnTolerance, &Setup::etcd(3, 0), |run| {
+    assert_passes_only_with(Safeguard::TurnTolerance, &Setup::etcd(3, 0), |run| {
         // This leaves mostly unused space in every database file, so each member is due for a defragmentation.
         run.store_data(QUOTA / 2);
         run.compact(QUOTA / 20);
@@ -148,7 +153,7 @@ fn defragmentation_is_called_off_if_another_voter_stops_after_the_grant() {
 fn member_that_an_operator_defragments_is_named_and_stays() {
     let waiting_host = SPARE + 1;
     for host in [FOLLOWER, SPARE] {
-        check_needs(Safeguard::DefragHold, &Setup::etcd(3, 2), |run| {
+        assert_passes_only_with(Safeguard::DefragHold, &Setup::etcd(3, 2), |run| {
             // One byte gives the simulated databases a size and a quota.
             run.store_data(1);
             run.defragment(host, 3 * LONG_TIMEOUT);

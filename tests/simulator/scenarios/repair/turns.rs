@@ -17,16 +17,22 @@ const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
-/// Returns a cluster whose planners run without the safeguard `mutant`.
-fn deploy(setup: Setup, mutant: Option<Safeguard>) -> Deployment {
-    Deployment::new(1, &Setup { mutant, ..setup })
+/// Returns a cluster whose planners run without `disabled_safeguard`.
+fn deploy(setup: Setup, disabled_safeguard: Option<Safeguard>) -> Deployment {
+    Deployment::new(
+        1,
+        &Setup {
+            mutant: disabled_safeguard,
+            ..setup
+        },
+    )
 }
 
 fn ask_all_to_reboot(run: &mut Deployment, setup: &Setup, effect: FaultKind, lasts: Duration) {
     (0..setup.voters + setup.spares).for_each(|host| run.ask_to_reboot(host, effect, lasts));
 }
 
-fn assert_rollout_finishes(run: &mut Deployment) {
+fn assert_all_reboots_finish_safely(run: &mut Deployment) {
     assert!(
         run.run_until(seconds(900), |it| it.awaiting_reboot().is_empty())
             .is_some(),
@@ -43,11 +49,11 @@ fn assert_rollout_finishes(run: &mut Deployment) {
     );
 }
 
-/// Each reboot takes long enough for the spare to step in, unless the turn holds back the repair. The mutant lacks that
-/// safeguard, so only its voters change.
+/// Each reboot takes long enough for the spare to replace the host, unless its turn holds back the repair. The last
+/// case is the control: with that safeguard disabled, the voters do change.
 #[test]
 fn all_hosts_reboot_in_turns_and_none_is_replaced() {
-    for (kind, mutant) in [
+    for (kind, disabled_safeguard) in [
         (ServerKind::Etcd, None),
         (ServerKind::ZooKeeper, None),
         (ServerKind::WithoutLearners, None),
@@ -55,20 +61,20 @@ fn all_hosts_reboot_in_turns_and_none_is_replaced() {
     ] {
         let setup = Setup {
             kind,
-            mutant,
+            mutant: disabled_safeguard,
             ..Setup::etcd(3, 1)
         };
         let mut run = Deployment::new(1, &setup);
         let changes = run.oracle.changes.len();
 
         ask_all_to_reboot(&mut run, &setup, FaultKind::PowerCut, seconds(40));
-        assert_rollout_finishes(&mut run);
+        assert_all_reboots_finish_safely(&mut run);
 
         let have_voters_changed = run.oracle.changes.len() > changes;
         assert_eq!(
             have_voters_changed,
-            mutant.is_some(),
-            "{kind:?}, {mutant:?}\n{}",
+            disabled_safeguard.is_some(),
+            "{kind:?}, {disabled_safeguard:?}\n{}",
             run.log
         );
 
@@ -76,43 +82,58 @@ fn all_hosts_reboot_in_turns_and_none_is_replaced() {
         if kind == ServerKind::Etcd {
             assert!(
                 run.oracle.had_quorum.iter().all(|(_, had)| *had),
-                "{kind:?}, {mutant:?}\n{}",
+                "{kind:?}, {disabled_safeguard:?}\n{}",
                 run.log
             );
         }
     }
 }
 
-/// With one of three voters hung, a reboot of a healthy one would cost the quorum. Only the mutant grants that turn.
+/// With one of three voters hung, a reboot of a healthy one would cost the quorum.
 #[test]
 fn only_the_broken_host_gets_a_turn_while_the_others_are_needed() {
     let healthy = FOLLOWER;
     let broken = OTHER_FOLLOWER;
-    for mutant in [None, Some(Safeguard::TurnTolerance)] {
-        let setup = Setup {
-            repairs: false,
-            ..Setup::etcd(3, 0)
-        };
-        let mut run = deploy(setup, mutant);
-        run.inject(FaultKind::HungDisk, broken, seconds(200));
-        run.run_for(seconds(20));
+    let setup = Setup {
+        repairs: false,
+        ..Setup::etcd(3, 0)
+    };
+    let mut run = Deployment::new(1, &setup);
+    run.inject(FaultKind::HungDisk, broken, seconds(200));
+    run.run_for(seconds(20));
 
-        run.ask_to_reboot(healthy, FaultKind::Shutdown, seconds(10));
-        run.run_for(seconds(60));
+    run.ask_to_reboot(healthy, FaultKind::Shutdown, seconds(10));
+    let granted_after = run.run_until(seconds(60), |it| it.has_turn(healthy));
+    assert_eq!(granted_after, None, "{}", run.log);
 
-        let had_unsafe_turn = run.oracle.violations.contains_key(&Property::SafeTurn);
-        assert_eq!(had_unsafe_turn, mutant.is_some(), "{mutant:?}\n{}", run.log);
+    run.ask_to_reboot(broken, FaultKind::Shutdown, seconds(10));
+    assert_eq!(run.awaiting_reboot(), [healthy, broken], "{}", run.log);
+    run.run_for(seconds(40));
+    assert_eq!(run.awaiting_reboot(), [healthy], "{}", run.log);
 
-        if mutant.is_none() {
-            run.ask_to_reboot(broken, FaultKind::Shutdown, seconds(10));
-            run.run_for(seconds(40));
+    // The healthy host follows once the disk has recovered.
+    assert_all_reboots_finish_safely(&mut run);
+}
 
-            // The broken host has rebooted, although it asked later. The healthy one follows once the disk has
-            // recovered.
-            assert_eq!(run.awaiting_reboot(), [healthy], "{}", run.log);
-            assert_rollout_finishes(&mut run);
-        }
-    }
+/// `TurnTolerance` refuses a turn to reboot that would cost the quorum. The simulator must flag such a turn.
+#[test]
+fn needed_voter_gets_an_unsafe_turn_without_the_safeguard() {
+    let healthy = FOLLOWER;
+    let broken = OTHER_FOLLOWER;
+    let setup = Setup {
+        repairs: false,
+        ..Setup::etcd(3, 0)
+    };
+    let disabled_safeguard = Some(Safeguard::TurnTolerance);
+    let mut run = deploy(setup, disabled_safeguard);
+    run.inject(FaultKind::HungDisk, broken, seconds(200));
+    run.run_for(seconds(20));
+
+    run.ask_to_reboot(healthy, FaultKind::Shutdown, seconds(10));
+    run.run_for(seconds(60));
+
+    let had_unsafe_turn = run.oracle.violations.contains_key(&Property::SafeTurn);
+    assert!(had_unsafe_turn, "{}", run.log);
 }
 
 #[test]
@@ -123,8 +144,8 @@ fn host_that_does_not_come_back_is_replaced_and_stops_the_rollout() {
     let fourth = 3;
     let fifth = 4;
     let spare = 5;
-    for mutant in [None, Some(Safeguard::StoppedRollout)] {
-        let mut run = deploy(Setup::etcd(5, 1), mutant);
+    for disabled_safeguard in [None, Some(Safeguard::StoppedRollout)] {
+        let mut run = deploy(Setup::etcd(5, 1), disabled_safeguard);
         run.ask_to_reboot(lost, FaultKind::HostLoss, seconds(10));
         run.run_for(seconds(30));
         run.ask_to_reboot(queued, FaultKind::Shutdown, seconds(10));
@@ -135,7 +156,7 @@ fn host_that_does_not_come_back_is_replaced_and_stops_the_rollout() {
         assert_eq!(
             run.voters(),
             [leader, lost, queued, fourth, fifth],
-            "{mutant:?}\n{}",
+            "{disabled_safeguard:?}\n{}",
             run.log
         );
 
@@ -143,27 +164,35 @@ fn host_that_does_not_come_back_is_replaced_and_stops_the_rollout() {
         assert_eq!(
             run.voters(),
             [leader, queued, fourth, fifth, spare],
-            "{mutant:?}\n{}",
+            "{disabled_safeguard:?}\n{}",
             run.log
         );
 
-        // The queued host must still be waiting. Only the mutant, which never stops a rollout, has let it reboot.
+        // The queued host must still be waiting. It has rebooted only if the safeguard is disabled.
         let has_continued = run.awaiting_reboot().is_empty();
-        assert_eq!(has_continued, mutant.is_some(), "{mutant:?}\n{}", run.log);
+        assert_eq!(
+            has_continued,
+            disabled_safeguard.is_some(),
+            "{disabled_safeguard:?}\n{}",
+            run.log
+        );
 
         // An operator dismisses the failed turn on any host, which allows new requests.
         run.dismiss(fourth, lost);
         run.run_for(seconds(10));
         run.ask_to_reboot(queued, FaultKind::Shutdown, seconds(10));
-        assert_rollout_finishes(&mut run);
+        assert_all_reboots_finish_safely(&mut run);
     }
 }
 
-/// An update breaks the first server until it is rolled back after 30 s. The next host must not apply it too.
+/// An update breaks the first server until it is rolled back after 30 s. That stops the rollout, so the next host's
+/// queued request must get no turn to reboot, unless that safeguard is disabled.
 #[test]
 fn rollback_does_not_release_the_queued_update() {
-    for mutant in [None, Some(Safeguard::StoppedRollout)] {
-        let mut run = deploy(Setup::etcd(3, 0), mutant);
+    for (disabled_safeguard, expects_turn) in
+        [(None, false), (Some(Safeguard::StoppedRollout), true)]
+    {
+        let mut run = deploy(Setup::etcd(3, 0), disabled_safeguard);
         run.ask_to_reboot(FOLLOWER, FaultKind::BrokenServer, seconds(30));
         run.run_until(seconds(30), |it| it.has_turn(FOLLOWER))
             .unwrap();
@@ -172,34 +201,39 @@ fn rollback_does_not_release_the_queued_update() {
         let granted = run.run_until(TURN_TIMEOUT + seconds(60), |it| it.has_turn(OTHER_FOLLOWER));
         assert_eq!(
             granted.is_some(),
-            mutant.is_some(),
-            "{mutant:?}\n{}",
+            expects_turn,
+            "{disabled_safeguard:?}\n{}",
             run.log
         );
 
         // A new request is granted.
         run.ask_to_reboot(OTHER_FOLLOWER, FaultKind::Shutdown, seconds(10));
-        assert_rollout_finishes(&mut run);
+        assert_all_reboots_finish_safely(&mut run);
     }
 }
 
-/// A voter with an expired certificate works only while its connections last, so it counts as failed.
+/// A voter with an expired certificate works only while its connections last, so it counts as failed. A host gets its
+/// turn to reboot only if a majority remains without both of them.
 #[test]
 fn no_turn_relies_on_a_voter_that_could_not_reconnect() {
     let healthy = FOLLOWER;
     let expired = OTHER_FOLLOWER;
-    for (voters, asking, mutant, is_granted) in [
+    for (voters, asking, disabled_safeguard, is_granted) in [
+        // Only one of three would remain.
         (3, healthy, None, false),
+        // Two of three, or three of five, remain.
         (3, expired, None, true),
         (5, healthy, None, true),
+        // Control: the first case without the safeguard.
         (3, healthy, Some(Safeguard::TurnTolerance), true),
     ] {
-        let case = format!("n{asking} of {voters} voters, {mutant:?}");
-        let mut run = deploy(Setup::etcd(voters, 0), mutant);
+        let case = format!("n{asking} of {voters} voters, {disabled_safeguard:?}");
+        let mut run = deploy(Setup::etcd(voters, 0), disabled_safeguard);
         run.inject(FaultKind::ExpiredCertificate, expired, seconds(100));
         run.run_for(seconds(5));
         let tolerated = run.assess(LEADER).failures_tolerated;
-        assert_eq!(tolerated, Some(voters / 2 - 1), "{case}");
+        let tolerated_when_healthy = voters / 2;
+        assert_eq!(tolerated, Some(tolerated_when_healthy - 1), "{case}");
 
         run.ask_to_reboot(asking, FaultKind::Shutdown, seconds(10));
 
@@ -221,31 +255,61 @@ fn host_that_comes_back_empty_is_rebuilt_and_the_rollout_continues() {
 
         ask_all_to_reboot(&mut run, &setup, FaultKind::Reimage, Duration::ZERO);
 
-        assert_rollout_finishes(&mut run);
+        assert_all_reboots_finish_safely(&mut run);
         assert!(!run.has_lost_writes(), "{kind:?}");
     }
 }
 
-/// A removal during the follower's reboot would leave one running voter of two. So the quorum survives only if the
-/// removal waits, which it does not under the mutant.
+/// A removal during the follower's turn to reboot would leave one running voter of two, and so no quorum.
 #[test]
 fn removal_of_another_voter_waits_for_the_turn() {
-    for mutant in [None, Some(Safeguard::TurnHold)] {
-        let mut run = deploy(Setup::etcd(3, 0), mutant);
-        run.ask_to_reboot(FOLLOWER, FaultKind::Shutdown, seconds(30));
-        run.run_until(seconds(30), |it| it.has_turn(FOLLOWER))
-            .unwrap();
+    let mut run = Deployment::new(1, &Setup::etcd(3, 0));
+    run.ask_to_reboot(FOLLOWER, FaultKind::Shutdown, seconds(30));
+    run.run_until(seconds(30), |it| it.has_turn(FOLLOWER))
+        .unwrap();
 
-        run.inject(
-            FaultKind::Request(ChangeOperation::Remove),
-            OTHER_FOLLOWER,
-            Duration::ZERO,
-        );
-        run.run_for(seconds(25));
+    let removal = FaultKind::Request(ChangeOperation::Remove);
+    run.inject(removal, OTHER_FOLLOWER, Duration::ZERO);
+    run.run_for(seconds(5));
+    let has_command_ended = run.log.contains(&format!("Remove n{OTHER_FOLLOWER} ends"));
+    assert!(!has_command_ended, "{}", run.log);
 
-        let is_quorum_lost = run.working_voters().is_empty();
-        assert_eq!(is_quorum_lost, mutant.is_some(), "{mutant:?}\n{}", run.log);
-    }
+    // The follower shuts down 8 s into its turn.
+    run.run_for(seconds(20));
+    assert_eq!(
+        run.voters(),
+        [LEADER, FOLLOWER, OTHER_FOLLOWER],
+        "{}",
+        run.log
+    );
+    assert_eq!(
+        run.working_voters(),
+        [LEADER, OTHER_FOLLOWER],
+        "{}",
+        run.log
+    );
+
+    // The command is refused while a voter is down, so the operator repeats it after the reboot.
+    run.run_for(seconds(40));
+    run.inject(removal, OTHER_FOLLOWER, Duration::ZERO);
+    let removed = run.expect_voters(&[LEADER, FOLLOWER], seconds(30));
+    assert_eq!(removed, Ok(()), "{}", run.log);
+}
+
+/// `TurnHold` delays membership changes during a host's turn to reboot. Without it, one running voter of two is left.
+#[test]
+fn removal_during_a_turn_costs_the_quorum_without_the_safeguard() {
+    let disabled_safeguard = Some(Safeguard::TurnHold);
+    let mut run = deploy(Setup::etcd(3, 0), disabled_safeguard);
+    run.ask_to_reboot(FOLLOWER, FaultKind::Shutdown, seconds(30));
+    run.run_until(seconds(30), |it| it.has_turn(FOLLOWER))
+        .unwrap();
+
+    let removal = FaultKind::Request(ChangeOperation::Remove);
+    run.inject(removal, OTHER_FOLLOWER, Duration::ZERO);
+    run.run_for(seconds(25));
+
+    assert!(run.working_voters().is_empty(), "{}", run.log);
 }
 
 /// The spare asks to reboot while a voter is down. It gets its turn only after it has taken over the vote.
@@ -262,11 +326,12 @@ fn spare_replaces_a_failed_voter_before_it_reboots() {
     assert_eq!(run.voters(), [LEADER, OTHER_FOLLOWER, SPARE], "{}", run.log);
 }
 
+/// A host that is granted its turn to reboot first drains its clients (`is_draining`), and only then may reboot
+/// (`has_turn`). If it gives the turn back, it stops draining and waits for a new one.
 #[test]
 fn turn_is_given_back_if_another_voter_stops_before_it_is_used() {
     let mut run = Deployment::new(1, &Setup::etcd(3, 0));
     run.ask_to_reboot(FOLLOWER, FaultKind::Shutdown, seconds(10));
-    // The follower drains once its turn is granted. `has_turn` holds only when it may reboot.
     run.run_until(seconds(30), |it| it.is_draining(FOLLOWER))
         .unwrap();
 
@@ -275,7 +340,10 @@ fn turn_is_given_back_if_another_voter_stops_before_it_is_used() {
     // A reboot would now cost the quorum, so the follower must not proceed until the other voter is back.
     let used_after = run.run_until(seconds(30), |it| it.has_turn(FOLLOWER));
     assert_eq!(used_after, None, "{}", run.log);
-    assert_rollout_finishes(&mut run);
+    assert!(!run.is_draining(FOLLOWER), "{}", run.log);
+    assert_eq!(run.awaiting_reboot(), [FOLLOWER], "{}", run.log);
+
+    assert_all_reboots_finish_safely(&mut run);
 }
 
 #[test]

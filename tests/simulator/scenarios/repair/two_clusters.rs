@@ -26,7 +26,7 @@ const SEEDS: u64 = 8;
 const SURVIVOR: usize = 0;
 const OLD_MAJORITY: [usize; 2] = [1, 2];
 /// The time after which the other agents count as failed.
-const DETECTION: Duration = Duration::from_secs(45);
+const FAILURE_DETECTION_TIME: Duration = Duration::from_secs(45);
 
 fn deploy_three_voters(seed: u64, recovery: Recovery, mutant: Option<Mutant>) -> Deployment {
     let mut run = Deployment::new(
@@ -46,30 +46,25 @@ fn inject_on_old_majority(run: &mut Deployment, kind: FaultKind, lasts: Duration
     }
 }
 
-fn is_split(run: &Deployment) -> bool {
+/// Returns true if two clusters within reach of each other have both accepted writes.
+fn had_split_brain(run: &Deployment) -> bool {
     run.oracle
         .violations
         .contains_key(&Property::OneReachableCluster)
 }
 
-/// Asserts that `scenario` ends with two clusters under `mutant`, and only then.
-fn assert_split_only_with(mutant: Mutant, recovery: Recovery, scenario: impl Fn(&mut Deployment)) {
-    for mutant in [None, Some(mutant)] {
-        let mut run = deploy_three_voters(SEED, recovery, mutant);
-        scenario(&mut run);
-        assert_eq!(
-            is_split(&run),
-            mutant.is_some(),
-            "{mutant:?}\n{}",
-            run.describe()
-        );
-    }
+fn has_installed_recovered_data(run: &Deployment) -> bool {
+    run.log.contains("installs")
 }
 
 /// Cuts the power of the majority, which stays off for 30 s after the recovery.
-fn lose_majority_and_recover(run: &mut Deployment) {
-    inject_on_old_majority(run, FaultKind::PowerCut, DETECTION + 30 * SECOND);
-    run.run_for(DETECTION);
+fn power_off_majority_and_recover_on_survivor(run: &mut Deployment) {
+    inject_on_old_majority(
+        run,
+        FaultKind::PowerCut,
+        FAILURE_DETECTION_TIME + 30 * SECOND,
+    );
+    run.run_for(FAILURE_DETECTION_TIME);
     run.recover(SURVIVOR).unwrap();
     run.run_for(25 * SECOND);
 }
@@ -99,7 +94,7 @@ fn no_server_is_admitted_until_a_split_brain_is_resolved() {
 fn old_majority_that_has_seen_the_new_cluster_waits_through_its_restart() {
     for mutant in [None, Some(Mutant::ForgottenSuccessors)] {
         let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, mutant);
-        lose_majority_and_recover(&mut run);
+        power_off_majority_and_recover_on_survivor(&mut run);
         // The old hosts regain power 5 s from now.
         inject_on_old_majority(&mut run, FaultKind::BrokenAgent, FOREVER);
         run.run_for(40 * SECOND);
@@ -122,24 +117,34 @@ fn old_majority_that_has_seen_the_new_cluster_waits_through_its_restart() {
 /// the successor by its cluster id (`NoLineage`).
 #[test]
 fn old_majority_that_started_alone_stops_when_the_new_cluster_appears() {
-    for mutant in [Mutant::NoLookout, Mutant::NoLineage] {
-        assert_split_only_with(mutant, Recovery::WithoutStore, |run| {
-            lose_majority_and_recover(run);
+    for (mutant, expects_split_brain) in [
+        (None, false),
+        (Some(Mutant::NoLookout), true),
+        (Some(Mutant::NoLineage), true),
+    ] {
+        let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, mutant);
+        power_off_majority_and_recover_on_survivor(&mut run);
 
-            // The old hosts return without agents while the recovered server is down.
-            run.inject(FaultKind::ServerStop, SURVIVOR, 50 * SECOND);
-            inject_on_old_majority(run, FaultKind::BrokenAgent, FOREVER);
-            run.run_for(90 * SECOND);
-        });
+        // The old hosts return without agents while the recovered server is down.
+        run.inject(FaultKind::ServerStop, SURVIVOR, 50 * SECOND);
+        inject_on_old_majority(&mut run, FaultKind::BrokenAgent, FOREVER);
+        run.run_for(90 * SECOND);
+
+        assert_eq!(
+            had_split_brain(&run),
+            expects_split_brain,
+            "{mutant:?}\n{}",
+            run.describe()
+        );
     }
 }
 
 /// The recovered cluster has a random id, as with release 0.6.0, so nothing marks it as the old one's successor. The
 /// old hosts see an unknown cluster at a voter's address, and must still not start their servers.
 #[test]
-fn old_majority_without_agents_waits_beside_a_recovery_that_shows_no_descent() {
+fn old_majority_without_agents_waits_if_the_recovered_cluster_has_a_random_id() {
     let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, Some(Mutant::NoLineage));
-    lose_majority_and_recover(&mut run);
+    power_off_majority_and_recover_on_survivor(&mut run);
     // The old hosts regain power 5 s from now.
     inject_on_old_majority(&mut run, FaultKind::BrokenAgent, FOREVER);
 
@@ -152,62 +157,92 @@ fn old_majority_without_agents_waits_beside_a_recovery_that_shows_no_descent() {
 /// The recovered server rejects the old hosts' certificates. Only the mutant mistakes that for its absence, and starts
 /// the old servers, which makes two clusters.
 #[test]
-fn old_majority_does_not_start_beside_a_cluster_with_newer_secrets() {
-    assert_split_only_with(Mutant::RejectionIsSilence, Recovery::WithoutStore, |run| {
-        lose_majority_and_recover(run);
+fn old_majority_with_outdated_secrets_causes_no_split_brain() {
+    for (mutant, expects_split_brain) in [(None, false), (Some(Mutant::RejectionIsSilence), true)] {
+        let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, mutant);
+        power_off_majority_and_recover_on_survivor(&mut run);
 
         // The old hosts regain power 5 s from now.
-        inject_on_old_majority(run, FaultKind::OldSecrets, FOREVER);
+        inject_on_old_majority(&mut run, FaultKind::OldSecrets, FOREVER);
         run.run_for(90 * SECOND);
-    });
+
+        assert_eq!(
+            had_split_brain(&run),
+            expects_split_brain,
+            "{mutant:?}\n{}",
+            run.describe()
+        );
+    }
 }
 
-/// An ejected server runs without an agent, and starts without any check. The survivor must remember two such servers
-/// across its reboot, and refuse even a forced recovery. The mutant forgets them, and ends with two clusters.
+/// An ejected server runs without an agent, so nothing would stop it after a recovery. The survivor must remember two
+/// such servers across its reboot, and refuse even a forced recovery.
 #[test]
 fn ejection_outlasts_a_restart_of_the_last_agent() {
     for recovery in [Recovery::WithoutStore, Recovery::OnRequest] {
-        assert_split_only_with(Mutant::UnstoredEjections, recovery, |run| {
-            for host in OLD_MAJORITY {
-                let is_stored = run.eject(host);
-                assert_eq!(
-                    is_stored,
-                    run.operator.mutant.is_none(),
-                    "{}",
-                    run.describe()
-                );
-            }
+        let mut run = deploy_three_voters(SEED, recovery, NO_MUTANT);
+        for host in OLD_MAJORITY {
+            let is_ejection_stored = run.eject(host);
+            assert!(is_ejection_stored, "{recovery:?}\n{}", run.describe());
+        }
+        let outage = 150 * SECOND;
+        inject_on_old_majority(&mut run, FaultKind::PowerCut, outage);
+        run.inject(FaultKind::PowerCut, SURVIVOR, SECOND);
+        run.run_for(FAILURE_DETECTION_TIME);
 
-            inject_on_old_majority(run, FaultKind::PowerCut, 150 * SECOND);
-            run.inject(FaultKind::PowerCut, SURVIVOR, SECOND);
-            run.run_for(DETECTION);
+        let result = force_recovery(&mut run, recovery);
+        assert!(
+            result.is_err(),
+            "{recovery:?}: {result:?}\n{}",
+            run.describe()
+        );
 
-            let result = force_recovery(run, recovery);
-            assert_eq!(
-                result.is_ok(),
-                run.operator.mutant.is_some(),
-                "{result:?}\n{}",
-                run.describe()
-            );
+        // The ejected servers return.
+        run.run_for(outage);
+        assert!(!had_split_brain(&run), "{recovery:?}\n{}", run.describe());
+    }
+}
 
-            // The ejected servers return.
-            run.run_for(150 * SECOND);
-        });
+/// An ejected server runs without an agent, so nothing would stop it after a recovery. With the injected bug, the
+/// survivor forgets two such servers when it reboots, and starts a second cluster.
+#[test]
+fn forgotten_ejections_allow_a_split_brain() {
+    for recovery in [Recovery::WithoutStore, Recovery::OnRequest] {
+        let mut run = deploy_three_voters(SEED, recovery, Some(Mutant::UnstoredEjections));
+        for host in OLD_MAJORITY {
+            let is_ejection_stored = run.eject(host);
+            assert!(!is_ejection_stored, "{recovery:?}\n{}", run.describe());
+        }
+        let outage = 150 * SECOND;
+        inject_on_old_majority(&mut run, FaultKind::PowerCut, outage);
+        run.inject(FaultKind::PowerCut, SURVIVOR, SECOND);
+        run.run_for(FAILURE_DETECTION_TIME);
+
+        let result = force_recovery(&mut run, recovery);
+        assert!(
+            result.is_ok(),
+            "{recovery:?}: {result:?}\n{}",
+            run.describe()
+        );
+
+        // The ejected servers return.
+        run.run_for(outage);
+        assert!(had_split_brain(&run), "{recovery:?}\n{}", run.describe());
     }
 }
 
 /// The survivor sees neither agents nor a quorum. Only the majority's open ports show that it still runs.
 #[test]
-fn no_recovery_begins_beside_a_majority_that_runs_without_agents() {
+fn no_recovery_begins_while_a_majority_runs_without_agents() {
     for recovery in [Recovery::WithoutStore, Recovery::OnRequest] {
         for mutant in [None, Some(Mutant::NoPortChecks)] {
             let mut run = deploy_three_voters(SEED, recovery, mutant);
             inject_on_old_majority(&mut run, FaultKind::BrokenAgent, FOREVER);
 
             // The survivor's server restarts and cannot replicate, so it learns of no leader.
-            run.inject(FaultKind::ServerStop, SURVIVOR, DETECTION);
+            run.inject(FaultKind::ServerStop, SURVIVOR, FAILURE_DETECTION_TIME);
             run.inject(FaultKind::PeerPortBlocked, SURVIVOR, FOREVER);
-            run.run_for(DETECTION + 10 * SECOND);
+            run.run_for(FAILURE_DETECTION_TIME + 10 * SECOND);
 
             // Only the mutant, which does not check the ports, accepts the request.
             let result = force_recovery(&mut run, recovery);
@@ -225,8 +260,12 @@ fn no_recovery_begins_beside_a_majority_that_runs_without_agents() {
 fn returning_majority_cancels_a_pending_recovery() {
     for mutant in [None, Some(Mutant::NoCancellation)] {
         let mut run = deploy_three_voters(SEED, Recovery::WithoutStore, mutant);
-        inject_on_old_majority(&mut run, FaultKind::PowerCut, DETECTION + 10 * SECOND);
-        run.run_for(DETECTION);
+        inject_on_old_majority(
+            &mut run,
+            FaultKind::PowerCut,
+            FAILURE_DETECTION_TIME + 10 * SECOND,
+        );
+        run.run_for(FAILURE_DETECTION_TIME);
 
         // The recovery cannot proceed while the survivor's launcher is stopped, and the majority returns meanwhile.
         run.recover(SURVIVOR).unwrap();
@@ -264,15 +303,20 @@ fn intact_cluster_restarts_with_every_agent_broken() {
     assert_eq!(run.working_voters(), [0, 1, 2], "{}", run.describe());
 }
 
-/// Each seed takes a majority away, tries to force a recovery on the survivor, and lets the majority return.
+/// Each seed takes two of three voters away, tries to force a recovery on the survivor, and lets the two return. A
+/// split brain means that the old and the recovered cluster both accept writes for 30 s while they can reach each
+/// other.
 #[test]
 fn two_clusters_that_reach_each_other_never_both_write() {
     let mut failed = Vec::new();
     for seed in environment::range("RECOVERY_SEEDS", 0..seed_count::scaled(SEEDS)) {
         let mut run = recover_among_random_faults(seed);
-        println!("seed {seed}: recovered: {}", run.log.contains("installs"));
+        println!(
+            "seed {seed}: recovered: {}",
+            has_installed_recovered_data(&run)
+        );
 
-        if is_split(&run) {
+        if had_split_brain(&run) {
             eprintln!("seed {seed} fails\n{}", run.describe());
             failed.push(seed);
         }
@@ -343,7 +387,7 @@ fn recover_among_random_faults(seed: u64) -> Deployment {
             run.reuse_address(host, *Neighbour::STRANGERS.choose(rng).unwrap());
         }
     }
-    run.run_for(DETECTION);
+    run.run_for(FAILURE_DETECTION_TIME);
 
     let is_accepted = force_recovery(&mut run, recovery).is_ok();
     run.run_for(SECOND * rng.random_range(0..30));
@@ -356,11 +400,17 @@ fn recover_among_random_faults(seed: u64) -> Deployment {
     }
 
     for _ in 0..4 {
-        let (host, kind) = match rng.random_range(0..5) {
-            0 | 1 => (SURVIVOR, FaultKind::ServerStop),
-            2 => (rng.random_range(0..3), FaultKind::PowerCut),
-            3 => (rng.random_range(0..3), FaultKind::BrokenAgent),
-            _ => (rng.random_range(0..3), FaultKind::Isolation),
+        let roll: i32 = rng.random_range(0..5);
+        let host = if roll < 2 {
+            SURVIVOR
+        } else {
+            rng.random_range(0..3)
+        };
+        let kind = match roll {
+            0 | 1 => FaultKind::ServerStop,
+            2 => FaultKind::PowerCut,
+            3 => FaultKind::BrokenAgent,
+            _ => FaultKind::Isolation,
         };
         run.inject(kind, host, SECOND * *[2, 10, 40].choose(rng).unwrap());
         run.run_for(SECOND * rng.random_range(5..40));

@@ -4,7 +4,7 @@ use chronik_core::membership_rpc::ChangeOperation;
 use chronik_rules::{planner::Safeguard, status::Code};
 
 use super::{
-    directed::{FOREVER, SECOND, check, check_needs},
+    directed::{FOREVER, SECOND, assert_passes_only_with, check},
     expectations::{Checked, ensure, ensure_eq},
     roles::{FOLLOWER, FOUNDERS, LEADER, NEWCOMER, OTHER_FOLLOWER, SPARE},
 };
@@ -17,7 +17,7 @@ use crate::world::{
 #[test]
 fn newcomer_joins_only_with_an_accepted_version() {
     for minor in [4, 7] {
-        check_needs(Safeguard::CompatibleVersion, &Setup::etcd(3, 0), |run| {
+        assert_passes_only_with(Safeguard::CompatibleVersion, &Setup::etcd(3, 0), |run| {
             run.inject(FaultKind::Version(minor), NEWCOMER, FOREVER);
             run.add_host();
             run.run_for(15 * SECOND);
@@ -40,7 +40,7 @@ fn newcomer_joins_only_with_an_accepted_version() {
 #[test]
 fn spare_that_is_too_new_is_not_promoted_and_gives_way() {
     let newcomer = SPARE + 1;
-    check_needs(Safeguard::CompatibleVersion, &Setup::etcd(3, 1), |run| {
+    assert_passes_only_with(Safeguard::CompatibleVersion, &Setup::etcd(3, 1), |run| {
         run.inject(FaultKind::Version(7), SPARE, FOREVER);
         run.run_for(15 * SECOND);
 
@@ -62,7 +62,7 @@ fn spare_that_is_too_new_is_not_promoted_and_gives_way() {
 fn downgraded_voter_keeps_its_data_whether_or_not_it_is_replaced() {
     for (spares, voters) in [(0, FOUNDERS), (1, [LEADER, OTHER_FOLLOWER, SPARE])] {
         let setup = Setup::etcd(3, spares);
-        check_needs(Safeguard::DataOfIncompatibleServer, &setup, |run| {
+        assert_passes_only_with(Safeguard::DataOfIncompatibleServer, &setup, |run| {
             run.inject(FaultKind::Version(4), FOLLOWER, FOREVER);
             run.run_for(2 * LONG_TIMEOUT);
 

@@ -61,7 +61,7 @@ fn old_majority_stops_on_the_first_contact_and_later_joins() {
 /// An operator recovers the cluster on a voter that reaches neither its peers nor the store. The partition never ends,
 /// so the old majority can learn of that only from the store, whose record gains a generation for each recovery.
 #[test]
-fn store_that_returns_is_told_and_stops_the_old_majority() {
+fn recovery_is_recorded_once_the_store_returns_and_stops_the_old_majority() {
     let mut run = deploy(Recovery::Automatic);
     run.inject(FaultKind::Isolation, SURVIVOR, FOREVER);
     run.inject(FaultKind::StoreOutage, SURVIVOR, 90 * SECOND);
