@@ -154,7 +154,11 @@ fn restart_with_older_clock_joins_immediately() {
     let rejoined = world.run_until(SECOND, |world| world.all_agree(&nodes));
     assert!(rejoined.is_some());
     let sent = world.traffic.datagrams - before;
-    assert!(sent < 80, "{sent} datagrams: a storm");
+    let generous_limit_for_one_join = 80;
+    assert!(
+        sent < generous_limit_for_one_join,
+        "{sent} datagrams: a storm"
+    );
 }
 
 /// Restores an old volume, whose epoch is an hour behind the one that the cluster knows. Unless the node advances its
@@ -183,10 +187,17 @@ fn node_with_rolled_back_disk_skips_past_later_epoch() {
     let rejoined = world.run_until(2 * SECOND, |world| world.all_agree(&nodes));
     assert!(rejoined.is_some());
     let sent = world.traffic.datagrams - sent_before;
-    assert!(sent < 150, "{sent} datagrams: a storm");
-    assert!(world.gossip(restored).counters().renewals <= 3);
+    let generous_limit_for_one_join = 150;
     assert!(
-        world.epoch_on_disk(restored) > Epoch(old_epoch.0 + 3_500_000),
+        sent < generous_limit_for_one_join,
+        "{sent} datagrams: a storm"
+    );
+    let identity_renewals = world.gossip(restored).counters().renewals;
+    assert!(identity_renewals <= 3, "{identity_renewals} renewals");
+
+    let almost_an_hour_ms = 3_500_000;
+    assert!(
+        world.epoch_on_disk(restored) > Epoch(old_epoch.0 + almost_an_hour_ms),
         "the new epoch must be saved"
     );
 }
@@ -255,10 +266,12 @@ fn idle_cluster_sends_no_rumours() {
         let before = world.traffic.datagrams;
         world.run_for(60 * SECOND);
 
-        // One probe and its answer each period: 5 nodes × 200 periods × 2, and nothing else.
+        // An idle node sends one probe every 300 ms, which gets one ack.
+        let probes_per_node = 60_000 / 300 + 1;
+        let probes_and_acks = 5 * probes_per_node * 2;
         let sent = world.traffic.datagrams - before;
         assert!(
-            sent <= 2_010,
+            sent <= probes_and_acks,
             "{length} bytes of metadata: {sent} datagrams in an idle minute"
         );
     }
@@ -345,10 +358,12 @@ fn newest_rumour_wins_over_delayed_duplicates() {
         world.run_for(20 * SECOND);
         let before = world.traffic.datagrams;
         world.run_for(60 * SECOND);
-        // Only probes and acks, as in an idle cluster: 6 nodes × 201 periods × 2.
+        // An idle node sends one probe every 300 ms, which gets one ack.
+        let probes_per_node = 60_000 / 300 + 1;
+        let probes_and_acks = 6 * probes_per_node * 2;
         let sent = world.traffic.datagrams - before;
         assert!(
-            sent <= 2_412,
+            sent <= probes_and_acks,
             "seed {seed}: stale rumours keep circulating, {sent} datagrams in a minute"
         );
     }
@@ -385,8 +400,18 @@ fn node_does_not_join_itself_via_own_seed() {
         world.history.events
     );
     assert_eq!(world.traffic.datagrams, 0, "it probes itself");
+}
 
-    // Real peers can still join it.
+#[test]
+fn peers_join_a_node_that_has_long_dialled_only_itself() {
+    let mut world = Simulation::new(1);
+    let own_addr = Simulation::addr_of(0);
+    let alias = ([192, 0, 2, 7], 7946).into();
+    let alone = world.add_host("chronik", vec![own_addr, alias]);
+    world.add_alias(alone, alias);
+    world.start(alone);
+    world.run_for(610 * SECOND);
+
     let addrs: Vec<_> = (0..3).map(Simulation::addr_of).collect();
     let others = [
         world.add_host("chronik", addrs.clone()),
@@ -439,10 +464,12 @@ fn timers_of_discarded_foca_instance_are_dropped() {
         let refused_before = refused(&world);
         world.run_for(60 * SECOND);
 
-        // One probe and its answer each period: 5 nodes × 201 periods × 2.
+        // An idle node sends one probe every 300 ms, which gets one ack.
+        let probes_per_node = 60_000 / 300 + 1;
+        let probes_and_acks = 5 * probes_per_node * 2;
         let sent = world.traffic.datagrams - sent_before;
         assert!(
-            sent <= 2_010,
+            sent <= probes_and_acks,
             "seed {seed}: {sent} datagrams in an idle minute"
         );
         assert_eq!(

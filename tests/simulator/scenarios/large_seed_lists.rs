@@ -10,6 +10,7 @@ fn unresponsive_addr(number: u16) -> SocketAddr {
     ([192, 0, high, low], 7946).into()
 }
 
+/// The agent dials 56 seeds at a time, and each dial times out after 1.5 s. One pass over 4,000 seeds thus takes 107 s.
 #[test]
 fn thousands_of_unresponsive_seeds_are_all_dialled_and_retried() {
     let seeds: Vec<_> = (0..4_000).map(unresponsive_addr).collect();
@@ -18,17 +19,18 @@ fn thousands_of_unresponsive_seeds_are_all_dialled_and_retried() {
     world.traffic.recording = Some(Vec::new());
     world.start(alone);
 
-    // Each round takes 4,000 / 56 * 1.5 s = 107 s, and some for its beginning; an address
-    // that is still being dialled when the next one begins is left to the one after that.
-    for round in 0..3 {
-        world.run_for(Duration::from_secs(if round == 0 { 160 } else { 320 }));
+    let pass_with_margin = Duration::from_secs(160);
+    // A pass skips a seed that is still being dialled, so a retry may take two passes.
+    for (round, time) in [
+        ("first dial", pass_with_margin),
+        ("first retry", 2 * pass_with_margin),
+        ("second retry", 2 * pass_with_margin),
+    ] {
+        world.run_for(time);
 
         let dialled: BTreeSet<_> = world.dialled().collect();
         let missed = seeds.iter().filter(|seed| !dialled.contains(seed)).count();
-        assert_eq!(
-            missed, 0,
-            "seeds not dialled in round {round}, out of 4,000"
-        );
+        assert_eq!(missed, 0, "seeds without a {round}");
         world.traffic.recording = Some(Vec::new());
     }
 }
@@ -57,7 +59,8 @@ fn new_live_seed_is_found_promptly_among_unresponsive_ones() {
     assert!(joined.is_some());
 }
 
-/// Each change of the seeds starts a sequence of join rounds. These sequences must not pile up.
+/// Each change of the seeds starts a retry loop that dials every 1.5 s. At most four such loops may remain after 200
+/// changes, or else there would be thousands of dials a minute.
 #[test]
 fn dial_rate_stays_bounded_as_seeds_are_added() {
     let mut world = Simulation::new(3);
@@ -76,8 +79,14 @@ fn dial_rate_stays_bounded_as_seeds_are_added() {
     world.traffic.recording = Some(Vec::new());
     world.run_for(Duration::from_secs(60));
 
-    // Only four sequences may go on, each with a dial every 1.5 s, and once a second a missing address is dialled. That
-    // makes about 220 dials, whereas 200 sequences would make thousands.
+    let dials_by_four_loops = 4 * 60_000 / 1_500;
+    // Apart from the loops, the agent dials one missing address a second.
+    let background_dials = 60;
+    let margin = 100;
     let dials = world.dialled().count();
-    assert!((20..=320).contains(&dials), "{dials} in a minute");
+    assert!(
+        dials <= dials_by_four_loops + background_dials + margin,
+        "{dials} in a minute"
+    );
+    assert!(dials >= 20, "the agent must keep trying: {dials}");
 }

@@ -223,7 +223,8 @@ impl SoakRun {
 
     /// Checks that all members agree within the time limit, stay in agreement, and report quorum.
     fn check_converged(&mut self) -> Result<(), String> {
-        let (world, nodes) = (&mut self.world, &self.nodes);
+        let world = &mut self.world;
+        let nodes = &self.nodes;
         if world
             .run_until(self.convergence_timeout, |world| world.all_agree(nodes))
             .is_none()
@@ -445,8 +446,12 @@ fn run_seed(seed: u64, workload: SoakWorkload, time: Duration) -> Result<SoakSta
         .map_err(|problem| format!("seed {seed}: {problem}"))
 }
 
-/// Runs the clusters for all the given random seeds, with one thread per core.
-fn run_seeds(seeds: Range<u64>, workload: SoakWorkload, time: Duration) -> SoakStats {
+/// Runs the clusters for all the given random seeds, with one thread per core. Fails if any violates an invariant.
+fn check_invariants_for_seeds(
+    seeds: Range<u64>,
+    workload: SoakWorkload,
+    time: Duration,
+) -> Result<SoakStats, String> {
     let next = AtomicU64::new(seeds.start);
     let end = seeds.end;
     let cores = thread::available_parallelism().map_or(1, usize::from);
@@ -482,14 +487,15 @@ fn run_seeds(seeds: Range<u64>, workload: SoakWorkload, time: Duration) -> SoakS
     let ends = failed
         .iter()
         .map(|problem| (problem.lines().next(), problem.lines().last()));
-    assert!(
-        failed.is_empty(),
-        "{} seeds fail, the first:\n{}\n{:#?}",
-        failed.len(),
-        failed[0],
-        ends.collect::<Vec<_>>()
-    );
-    sum
+    if !failed.is_empty() {
+        return Err(format!(
+            "{} seeds fail, the first:\n{}\n{:#?}",
+            failed.len(),
+            failed[0],
+            ends.collect::<Vec<_>>()
+        ));
+    }
+    Ok(sum)
 }
 
 /// Returns the first random seeds whose one-hour runs add up to a node-year.
@@ -502,28 +508,40 @@ fn node_year_seeds() -> Range<u64> {
     0..enough.unwrap() + 1
 }
 
-/// Each seed runs a cluster through random faults, one at a time. `run_seeds` panics if a member is declared failed
-/// without cause, if the majority loses its quorum, or if the members do not agree again after a fault.
+/// Each seed runs a cluster through random faults, one at a time. The invariants are that no member is declared failed
+/// without cause, that the majority keeps its quorum, and that all members agree again after each fault.
 #[test]
 fn sample_of_node_year_holds_invariants() {
     let seeds = 0..seed_count::scaled(48);
+    let time_per_seed = 5 * 60 * SECOND;
 
-    let tally = run_seeds(seeds.clone(), SoakRun::run_with_faults, HOUR / 12);
+    let result = check_invariants_for_seeds(seeds.clone(), SoakRun::run_with_faults, time_per_seed);
+
+    let tally = result.unwrap_or_else(|violations| panic!("{violations}"));
     eprintln!("{tally:?}");
 
     // The run proves something only if the members noticed the faults.
-    let least = 3 * usize::try_from(seeds.end).unwrap();
-    assert!(tally.suspicions > least, "nothing happened: {tally:?}");
-    assert!(tally.failures > least, "nothing happened: {tally:?}");
+    let three_per_seed = 3 * usize::try_from(seeds.end).unwrap();
+    assert!(
+        tally.suspicions > three_per_seed,
+        "nothing happened: {tally:?}"
+    );
+    assert!(
+        tally.failures > three_per_seed,
+        "nothing happened: {tally:?}"
+    );
 }
 
-/// Each seed runs a cluster through storms of overlapping faults. `run_seeds` panics if the members do not agree again
-/// after a storm.
+/// Each seed runs a cluster through storms of overlapping faults. The invariant is that all members agree again after
+/// each storm.
 #[test]
 fn cluster_converges_after_fault_storms() {
     let seeds = environment::range("NODE_YEAR_SEEDS", 0..seed_count::scaled(100));
+    let time_per_seed = 5 * 60 * SECOND;
 
-    let tally = run_seeds(seeds.clone(), SoakRun::run_with_storms, HOUR / 12);
+    let result = check_invariants_for_seeds(seeds.clone(), SoakRun::run_with_storms, time_per_seed);
+
+    let tally = result.unwrap_or_else(|violations| panic!("{violations}"));
     tally.print("storms", &seeds);
 
     // The run proves something only if the members noticed the faults.
@@ -533,13 +551,17 @@ fn cluster_converges_after_fault_storms() {
     );
 }
 
-/// Each seed runs a cluster through an hour of random faults. `run_seeds` panics if a member is declared failed without
-/// cause, if the majority loses its quorum, or if the members do not agree again after a fault.
+/// Each seed runs a cluster through an hour of random faults, and the hours of all nodes add up to a year. The
+/// invariants are that no member is declared failed without cause, that the majority keeps its quorum, and that all
+/// members agree again after each fault.
 #[test]
 #[ignore = "takes minutes: `tests/run --nightly node-year`"]
 fn full_node_year_holds_invariants() {
     let seeds = environment::range("NODE_YEAR_SEEDS", node_year_seeds());
+    let time_per_seed = HOUR;
 
-    let tally = run_seeds(seeds.clone(), SoakRun::run_with_faults, HOUR);
+    let result = check_invariants_for_seeds(seeds.clone(), SoakRun::run_with_faults, time_per_seed);
+
+    let tally = result.unwrap_or_else(|violations| panic!("{violations}"));
     tally.print("node-year", &seeds);
 }

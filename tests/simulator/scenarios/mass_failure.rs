@@ -1,6 +1,6 @@
 //! Simulates the loss of much of a fleet. The quorum must be right within 5 s, and the member lists soon after.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use chronik_core::membership::MemberStatus::Failed;
 
@@ -38,8 +38,10 @@ impl Fault {
 
 /// Starts the hosts. With odd seeds, their clocks are up to 20 s apart.
 fn settle(world: &mut Simulation, nodes: &[HostIndex], seed: u64) {
-    for (number, node) in (0..).zip(nodes).filter(|_| seed % 2 == 1) {
-        world.set_skew(*node, number * 7_919 % 20_000);
+    if seed % 2 == 1 {
+        for (number, node) in (0..).zip(nodes) {
+            world.set_skew(*node, number * 7_919 % 20_000);
+        }
     }
     world.start_all(nodes);
     world
@@ -69,7 +71,11 @@ struct MemberLoss<'a> {
 }
 
 /// Returns the whole seconds until all survivors but the older ones list exactly the others as failed; `None` if over 30.
-fn seconds_to_know(loss: MemberLoss<'_>, fault: Fault, seed: u64) -> Option<u32> {
+fn seconds_until_lost_members_are_failed(
+    loss: MemberLoss<'_>,
+    fault: Fault,
+    seed: u64,
+) -> Option<u32> {
     let MemberLoss {
         members: count,
         survivors: left,
@@ -109,22 +115,9 @@ fn seconds_to_know(loss: MemberLoss<'_>, fault: Fault, seed: u64) -> Option<u32>
     took
 }
 
-fn assert_crash_and_silence_known_within(limit: Duration, loss: MemberLoss<'_>, seeds: u64) {
-    for seed in 0..seed_count::scaled(seeds) {
-        for fault in [Fault::Crash, Fault::Silence] {
-            let seconds = seconds_to_know(loss, fault, seed);
-            assert!(
-                seconds.is_some_and(|seconds| seconds * SECOND <= limit),
-                "{loss:?}, {fault:?}, seed {seed}"
-            );
-        }
-    }
-}
-
 /// All other members crash or fall silent at once. The survivors must list every one of them as failed in time.
 #[test]
 fn survivors_of_60_know_within_10_seconds() {
-    let seeds = 4;
     for survivors in [2, 3, 30] {
         let loss = MemberLoss {
             members: 60,
@@ -132,50 +125,84 @@ fn survivors_of_60_know_within_10_seconds() {
             older_hosts: &[],
         };
 
-        assert_crash_and_silence_known_within(10 * SECOND, loss, seeds);
+        for seed in 0..seed_count::scaled(4) {
+            for fault in [Fault::Crash, Fault::Silence] {
+                let seconds = seconds_until_lost_members_are_failed(loss, fault, seed);
+
+                assert!(
+                    seconds.is_some_and(|seconds| seconds <= 10),
+                    "{loss:?}, {fault:?}, seed {seed}: {seconds:?}"
+                );
+            }
+        }
     }
 }
 
 /// Two of the four survivors run an older release. Only the other two have to list all lost members as failed in time.
 #[test]
 fn older_survivors_do_not_delay_the_others() {
-    let seeds = 4;
     let loss = MemberLoss {
         members: 60,
         survivors: 4,
         older_hosts: &[2, 3],
     };
 
-    assert_crash_and_silence_known_within(10 * SECOND, loss, seeds);
+    for seed in 0..seed_count::scaled(4) {
+        for fault in [Fault::Crash, Fault::Silence] {
+            let seconds = seconds_until_lost_members_are_failed(loss, fault, seed);
+
+            assert!(
+                seconds.is_some_and(|seconds| seconds <= 10),
+                "{loss:?}, {fault:?}, seed {seed}: {seconds:?}"
+            );
+        }
+    }
 }
 
 /// All other members crash or fall silent at once. The survivors must list every one of them as failed in time.
 #[test]
 #[ignore = "benchmark; takes minutes"]
 fn survivors_of_1000_know_within_30_seconds() {
-    let seeds = 2;
     let loss = MemberLoss {
         members: 1_000,
         survivors: 100,
         older_hosts: &[],
     };
 
-    assert_crash_and_silence_known_within(30 * SECOND, loss, seeds);
+    for seed in 0..seed_count::scaled(2) {
+        for fault in [Fault::Crash, Fault::Silence] {
+            let seconds = seconds_until_lost_members_are_failed(loss, fault, seed);
+
+            assert!(
+                seconds.is_some_and(|seconds| seconds <= 30),
+                "{loss:?}, {fault:?}, seed {seed}: {seconds:?}"
+            );
+        }
+    }
 }
 
-/// An older release does not sweep its member list after a mass failure. It must miss the limits that the current one
-/// meets, or else those limits prove nothing.
+/// This is the control for the 10 s limit on detecting a mass failure: survivors that run an older release must miss
+/// it.
 #[test]
-fn mutant_without_sweeps_is_caught() {
+fn older_release_needs_over_30_seconds_to_detect_a_mass_failure() {
     let seed = 0;
+    let all_survivors = [0, 1, 2];
     let loss = MemberLoss {
         members: 60,
         survivors: 3,
-        older_hosts: &[0, 1, 2],
+        older_hosts: &all_survivors,
     };
-    let seconds = seconds_to_know(loss, Fault::Silence, seed);
-    assert_eq!(seconds, None, "the survivors must need over 30 s");
 
+    let seconds = seconds_until_lost_members_are_failed(loss, Fault::Silence, seed);
+
+    // The measurement gives up after 30 s.
+    assert_eq!(seconds, None, "the survivors must need over 30 s");
+}
+
+/// This is the control for the 5 s limit on counting lost voters towards the quorum: a fleet that runs an older release
+/// must miss it with at least one seed.
+#[test]
+fn older_release_can_count_lost_voters_for_5_seconds_or_more() {
     let all_hosts = Vec::from_iter(0..60);
     let loss = VoterLoss {
         members: 60,
@@ -183,9 +210,11 @@ fn mutant_without_sweeps_is_caught() {
         observers_left: 2,
         older_hosts: &all_hosts,
     };
-    let is_always_in_time =
-        (0..4).all(|seed| is_quorum_right_in_5_seconds(loss, Fault::Silence, seed));
-    assert!(!is_always_in_time);
+
+    let misses_limit = (0..4)
+        .any(|seed| time_until_lost_voters_stop_counting(loss, Fault::Silence, seed) >= 5 * SECOND);
+
+    assert!(misses_limit);
 }
 
 /// An agent that hears from nobody marks its own view as stale, instead of declaring the whole fleet failed.
@@ -228,9 +257,9 @@ struct VoterLoss<'a> {
     older_hosts: &'a [HostIndex],
 }
 
-/// Leaves some of the three voters and of the observers. Returns true if from 5 s on, those agents count no other voter.
-/// A side with a majority must report its quorum throughout.
-fn is_quorum_right_in_5_seconds(loss: VoterLoss<'_>, fault: Fault, seed: u64) -> bool {
+/// Leaves some of the three voters and of the observers. Returns the last time, up to 8 s, at which one of those agents
+/// counts a lost voter. A side with a majority must report its quorum throughout.
+fn time_until_lost_voters_stop_counting(loss: VoterLoss<'_>, fault: Fault, seed: u64) -> Duration {
     let VoterLoss {
         members: count,
         voters_left: voters,
@@ -279,7 +308,7 @@ fn is_quorum_right_in_5_seconds(loss: VoterLoss<'_>, fault: Fault, seed: u64) ->
         assert!(world.all_agree(&nodes));
         assert!(nodes.iter().all(|node| world.quorum(*node).has_quorum()));
     }
-    last_wrong < 50
+    SECOND / 10 * last_wrong
 }
 
 /// A fleet of three voters and 57 observers loses members. The survivors must count only the voters that are left.
@@ -294,22 +323,32 @@ fn lost_voters_stop_counting_within_5_seconds() {
         };
 
         for (seed, fault) in (0..).zip([Fault::Silence, Fault::Partition, Fault::Crash]) {
+            let counted_for = time_until_lost_voters_stop_counting(loss, fault, seed);
+
             assert!(
-                is_quorum_right_in_5_seconds(loss, fault, seed),
-                "{loss:?}, {fault:?}"
+                counted_for < 5 * SECOND,
+                "{loss:?}, {fault:?}: {counted_for:?}"
             );
         }
     }
+}
 
-    // Two of the surviving observers run an older release, which must not delay the others.
+/// One of three voters and four observers are cut off from the fleet. Those of them that run the current release must
+/// stop counting the other two voters within 5 s.
+#[test]
+fn older_observers_do_not_keep_lost_voters_counted() {
+    let two_surviving_observers = [3, 4];
     let seed = 3;
     let loss = VoterLoss {
         members: 60,
         voters_left: 1,
         observers_left: 4,
-        older_hosts: &[3, 4],
+        older_hosts: &two_surviving_observers,
     };
-    assert!(is_quorum_right_in_5_seconds(loss, Fault::Partition, seed));
+
+    let counted_for = time_until_lost_voters_stop_counting(loss, Fault::Partition, seed);
+
+    assert!(counted_for < 5 * SECOND, "{counted_for:?}");
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -318,8 +357,9 @@ enum Release {
     Older,
 }
 
-/// Returns true if a voter that is cut off three times in a row stops counting within 5 s each time.
-fn is_flapping_voter_discounted(release: Release, seed: u64) -> bool {
+/// Cuts one of three voters off three times. Returns, for each time, the numbers of live voters that the hosts of the
+/// majority count after 5 s. Stops after the first wrong count.
+fn live_voter_counts_5_seconds_after_each_cut(release: Release, seed: u64) -> Vec<BTreeSet<usize>> {
     let (mut world, nodes) = observers::cluster(22, seed);
     world.history.is_paused = true;
     if release == Release::Older {
@@ -331,12 +371,14 @@ fn is_flapping_voter_discounted(release: Release, seed: u64) -> bool {
     let (minority, majority): (Vec<_>, Vec<_>) =
         nodes.iter().partition(|node| (2..5).contains(*node));
 
+    let mut counts = Vec::new();
     for _ in 0..3 {
         world.cut(&minority, &majority);
         world.run_for(5 * SECOND);
-        let is_right = majority
-            .iter()
-            .all(|node| world.quorum(*node).voters_alive == 2);
+        let voters_alive = majority.iter().map(|node| world.quorum(*node).voters_alive);
+        let voters_alive = BTreeSet::from_iter(voters_alive);
+        let is_right = voters_alive == BTreeSet::from([2]);
+        counts.push(voters_alive);
 
         world.run_for(4 * SECOND);
         world.heal();
@@ -348,27 +390,29 @@ fn is_flapping_voter_discounted(release: Release, seed: u64) -> bool {
             "seed {seed}"
         );
         if !is_right {
-            return false;
+            break;
         }
     }
-    true
+    counts
 }
 
-/// A voter that is cut off three times in a row gets a longer suspicion timeout. It must still stop counting towards
-/// the quorum within 5 s each time, which an older release does not achieve.
+/// One of three voters is cut off three times in a row, which lengthens its suspicion timeout. Each time, every host of
+/// the majority must still count only two live voters after 5 s.
 #[test]
 fn longer_timeout_of_a_flapping_voter_does_not_delay_the_quorum() {
+    let two_after_each_cut = vec![BTreeSet::from([2]); 3];
+
     for seed in 0..seed_count::scaled(4) {
-        assert!(
-            is_flapping_voter_discounted(Release::Current, seed),
-            "seed {seed}"
-        );
+        let counts = live_voter_counts_5_seconds_after_each_cut(Release::Current, seed);
+
+        assert_eq!(counts, two_after_each_cut, "seed {seed}");
     }
 
-    assert!(
-        (0..4).any(|seed| !is_flapping_voter_discounted(Release::Older, seed)),
-        "the mutant is caught"
-    );
+    // Control: an older release is too slow with at least one seed.
+    let is_older_release_late = (0..4).any(|seed| {
+        live_voter_counts_5_seconds_after_each_cut(Release::Older, seed) != two_after_each_cut
+    });
+    assert!(is_older_release_late);
 }
 
 /// A fleet of three voters and 297 observers loses members. The survivors must count only the voters that are left.
@@ -383,9 +427,8 @@ fn lost_voters_stop_counting_within_5_seconds_among_300() {
             older_hosts: &[],
         };
 
-        assert!(
-            is_quorum_right_in_5_seconds(loss, Fault::Silence, seed),
-            "{loss:?}"
-        );
+        let counted_for = time_until_lost_voters_stop_counting(loss, Fault::Silence, seed);
+
+        assert!(counted_for < 5 * SECOND, "{loss:?}: {counted_for:?}");
     }
 }

@@ -15,7 +15,7 @@ use crate::{
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns the number of identity renewals of each of `nodes`.
-fn renewals(world: &Simulation, nodes: &[HostIndex]) -> Vec<u64> {
+fn identity_renewals(world: &Simulation, nodes: &[HostIndex]) -> Vec<u64> {
     nodes
         .iter()
         .map(|node| world.gossip(*node).counters().renewals)
@@ -24,7 +24,12 @@ fn renewals(world: &Simulation, nodes: &[HostIndex]) -> Vec<u64> {
 
 /// Partitions `count` nodes into the first `cut_off` and the rest for `time`, and returns how long they took to agree
 /// again.
-fn measure_heal_time(seed: u64, count: usize, cut_off: usize, time: Duration) -> Duration {
+fn time_heal_and_assert_no_disruption(
+    seed: u64,
+    count: usize,
+    cut_off: usize,
+    time: Duration,
+) -> Duration {
     let (mut world, nodes) = cluster(seed, count);
     world.run_for(10 * SECOND);
 
@@ -32,11 +37,9 @@ fn measure_heal_time(seed: u64, count: usize, cut_off: usize, time: Duration) ->
     world.cut(one, other);
     world.run_for(time);
     // A member that has lost all peers first assumes that it is the one cut off, and may still list them as alive.
-    let (larger, smaller) = if cut_off * 2 > count {
-        (one, other)
-    } else {
-        (other, one)
-    };
+    let is_first_side_larger = cut_off * 2 > count;
+    let larger = if is_first_side_larger { one } else { other };
+    let smaller = if is_first_side_larger { other } else { one };
     assert!(
         smaller
             .iter()
@@ -44,7 +47,7 @@ fn measure_heal_time(seed: u64, count: usize, cut_off: usize, time: Duration) ->
         "seed {seed}: the partition was not detected"
     );
 
-    let before = renewals(&world, larger);
+    let before = identity_renewals(&world, larger);
     world.heal();
     let healed = world.run_until(60 * SECOND, |world| world.all_agree(&nodes));
     let healed =
@@ -67,7 +70,7 @@ fn measure_heal_time(seed: u64, count: usize, cut_off: usize, time: Duration) ->
     );
     if cut_off * 2 != count {
         assert_eq!(
-            renewals(&world, larger),
+            identity_renewals(&world, larger),
             before,
             "seed {seed}: the larger side has renewed itself"
         );
@@ -75,8 +78,9 @@ fn measure_heal_time(seed: u64, count: usize, cut_off: usize, time: Duration) ->
     healed
 }
 
-/// `measure_heal_time` also asserts that no side declares one of its own failed, and that the larger side keeps its
-/// identities.
+/// The first `cut_off` of `count` members are partitioned from the rest. The heal time runs from the end of the
+/// partition until all agree again. A disruption is a member that its own side declares failed, or one of the larger
+/// side that has to rejoin.
 #[test]
 fn partition_heals_within_three_seconds_without_disruption() {
     for (count, cut_off, seeds) in [
@@ -91,7 +95,9 @@ fn partition_heals_within_three_seconds_without_disruption() {
         let partition_seconds: &[u32] = if count < 50 { &[30, 90] } else { &[30] };
         for time in partition_seconds {
             let mut took: Vec<_> = (0..seed_count::scaled(seeds))
-                .map(|seed| measure_heal_time(seed, count, cut_off, *time * SECOND))
+                .map(|seed| {
+                    time_heal_and_assert_no_disruption(seed, count, cut_off, *time * SECOND)
+                })
                 .collect();
 
             took.sort_unstable();
@@ -115,7 +121,7 @@ fn two_partitioned_nodes_reconnect() {
     let partition_time = 90 * SECOND;
 
     for seed in 0..20 {
-        let took = measure_heal_time(seed, members, cut_off, partition_time);
+        let took = time_heal_and_assert_no_disruption(seed, members, cut_off, partition_time);
 
         assert!(took <= 4 * SECOND, "seed {seed}: {took:?}");
     }
@@ -138,21 +144,18 @@ fn bootstrapped_cluster(seed: u64, timing: Timing, count: usize) -> (Simulation,
     (world, nodes)
 }
 
-/// Asserts that all nodes agree within `limit`, and that none of `these` has declared another of them failed since
-/// `history_start`.
-fn assert_converges_without_failures_among(
+#[track_caller]
+fn assert_all_agree_within(
     world: &mut Simulation,
     limit: Duration,
     nodes: &[HostIndex],
-    these: &[HostIndex],
-    history_start: usize,
     case: &str,
 ) {
     let agreed = world.run_until(limit, |world| world.all_agree(nodes));
-    let recent = world.history.changes[history_start..].to_vec();
     assert!(
         agreed.is_some(),
-        "{case}: did not converge again, {recent:?}"
+        "{case}: did not converge again, {:?}",
+        world.history.changes
     );
 
     world.run_for(30 * SECOND);
@@ -160,14 +163,18 @@ fn assert_converges_without_failures_among(
         world.all_agree(nodes),
         "{case}: the cluster did not stay converged"
     );
-    let wrong = world.history.changes[history_start..]
-        .iter()
-        .find(|change| {
-            change.status == Failed
-                && these.contains(&change.observer)
-                && these.contains(&change.subject)
-        });
-    assert_eq!(wrong, None, "{case}: {recent:?}");
+}
+
+/// Returns the first change in which one of `nodes` lists another of them as failed.
+fn first_failure_among(
+    nodes: &[HostIndex],
+    changes: &[ObservedStatusChange],
+) -> Option<ObservedStatusChange> {
+    changes.iter().copied().find(|change| {
+        change.status == Failed
+            && nodes.contains(&change.observer)
+            && nodes.contains(&change.subject)
+    })
 }
 
 /// Drops a member's outgoing packets. It learns that it was declared failed, renews its identity, and after half a
@@ -181,7 +188,7 @@ fn member_recovering_from_egress_loss_fails_no_peers() {
             let (mut world, nodes) = bootstrapped_cluster(seed, timing, count);
             let (mute, others) = nodes.split_first().unwrap();
             let history_start = world.history.changes.len();
-            let before = renewals(&world, others);
+            let before = identity_renewals(&world, others);
 
             for other in others {
                 world.cut_one_way(*mute, *other);
@@ -190,16 +197,15 @@ fn member_recovering_from_egress_loss_fails_no_peers() {
             world.heal();
 
             let case = format!("{:?}, seed {seed}", timing.probe_period);
-            assert_converges_without_failures_among(
-                &mut world,
-                20 * SECOND,
-                &nodes,
-                others,
-                history_start,
-                &case,
+            assert_all_agree_within(&mut world, 20 * SECOND, &nodes, &case);
+            let changes = &world.history.changes[history_start..];
+            assert_eq!(
+                first_failure_among(others, changes),
+                None,
+                "{case}: {changes:?}"
             );
             assert_eq!(
-                renewals(&world, others),
+                identity_renewals(&world, others),
                 before,
                 "{case}: others renew themselves"
             );
@@ -216,7 +222,7 @@ fn healing_during_failure_declarations_causes_no_same_side_failures() {
         let (mut world, nodes) = bootstrapped_cluster(seed, Timing::WAN, count);
         let (smaller, larger) = nodes.split_at((nodes.len() - 1) / 2);
         let history_start = world.history.changes.len();
-        let before = renewals(&world, larger);
+        let before = identity_renewals(&world, larger);
 
         world.cut(smaller, larger);
         world.run_for(9 * SECOND + SECOND / 2 * u32::try_from(seed).unwrap());
@@ -226,18 +232,17 @@ fn healing_during_failure_declarations_causes_no_same_side_failures() {
         world.heal();
 
         let case = format!("{} of {}, seed {seed}", smaller.len(), nodes.len());
-        assert_converges_without_failures_among(
-            &mut world,
-            90 * SECOND,
-            &nodes,
-            larger,
-            history_start,
-            &case,
+        assert_all_agree_within(&mut world, 90 * SECOND, &nodes, &case);
+        let changes = &world.history.changes[history_start..];
+        assert_eq!(
+            first_failure_among(larger, changes),
+            None,
+            "{case}: {changes:?}"
         );
         // After an earlier heal, a member may have to renew because the smaller side declared it failed first.
         if all_declared {
             assert_eq!(
-                renewals(&world, larger),
+                identity_renewals(&world, larger),
                 before,
                 "{case}: the larger side renews itself"
             );
@@ -245,8 +250,9 @@ fn healing_during_failure_declarations_causes_no_same_side_failures() {
     }
 }
 
-/// Drops a member's outgoing packets, so it suspects its peers and they never learn of the suspicion. Unless it tells
-/// them afterwards, the suspicion lasts for the whole suspicion timeout.
+/// A member's outgoing packets are dropped for 5 to 7 s, so it suspects peers that never learn of the suspicion. It
+/// must notify them afterwards so that they refute it. Otherwise it would list them as suspect for the whole suspicion
+/// timeout.
 #[test]
 fn unnotified_suspect_is_notified_on_next_contact() {
     for seed in 0..40 {
@@ -260,13 +266,13 @@ fn unnotified_suspect_is_notified_on_next_contact() {
         world.run_for(5 * SECOND + SECOND / 20 * u32::try_from(seed).unwrap());
         world.heal();
 
-        assert_converges_without_failures_among(
-            &mut world,
-            15 * SECOND,
-            &nodes,
-            others,
-            history_start,
-            &format!("seed {seed}"),
+        let case = format!("seed {seed}");
+        assert_all_agree_within(&mut world, 15 * SECOND, &nodes, &case);
+        let changes = &world.history.changes[history_start..];
+        assert_eq!(
+            first_failure_among(others, changes),
+            None,
+            "{case}: {changes:?}"
         );
     }
 }

@@ -72,7 +72,7 @@ impl Fleet {
         self.world.list_in_provider(&self.all(), self.listed());
     }
 
-    fn set_outage(&mut self, is_down: bool) {
+    fn set_provider_outage(&mut self, is_down: bool) {
         for host in self.all() {
             self.world
                 .set_provider_down(host, is_down || self.locked_out.contains(&host));
@@ -86,7 +86,7 @@ impl Fleet {
             .is_some()
     }
 
-    fn wait_up_to(&mut self, seconds: u64) {
+    fn wait_random_seconds_up_to(&mut self, seconds: u64) {
         self.world.run_for(Duration::from_millis(
             self.rng.random_range(0..seconds * 1_000),
         ));
@@ -103,7 +103,7 @@ impl Fleet {
             }
         }
         self.world.run_for(5 * SECOND);
-        self.wait_up_to(90);
+        self.wait_random_seconds_up_to(90);
 
         let reuses_addresses = self.rng.random_bool(0.3);
         for old_addr in &stale {
@@ -117,24 +117,6 @@ impl Fleet {
         }
         self.world.start_all(&self.servers);
     }
-
-    /// Runs a random history, and returns true if all agents meet in time once the provider is right again.
-    fn recovers_from_random_faults(&mut self) -> bool {
-        self.wait_up_to(120);
-        if self.locked_out.len() < self.observers.len() / 2 {
-            self.locked_out
-                .push(*self.observers.choose(&mut self.rng).unwrap());
-        }
-
-        let has_outage = self.rng.random();
-        self.set_outage(has_outage);
-        self.replace_servers(has_outage);
-        self.wait_up_to(if has_outage { 200 } else { 40 });
-
-        self.set_outage(false);
-        self.list_servers_in_provider();
-        self.all_meet_within_a_minute()
-    }
 }
 
 /// In each round, all servers are replaced while the provider is down or still lists the old ones. Once it is right
@@ -147,16 +129,33 @@ fn agents_meet_within_a_minute_after_replacements_outages_and_stale_results() {
         let mut fleet = Fleet::start(seed, observers, no_mutant);
 
         for round in 0..3 {
-            let has_recovered = fleet.recovers_from_random_faults();
-            assert!(has_recovered, "seed {seed}, round {round}");
+            fleet.wait_random_seconds_up_to(120);
+            if fleet.locked_out.len() < observers / 2 {
+                // This observer loses its credentials for the provider for good.
+                let observer = *fleet.observers.choose(&mut fleet.rng).unwrap();
+                fleet.locked_out.push(observer);
+            }
+            let has_outage = fleet.rng.random();
+            fleet.set_provider_outage(has_outage);
+            fleet.replace_servers(has_outage);
+            fleet.wait_random_seconds_up_to(if has_outage { 200 } else { 40 });
+
+            fleet.set_provider_outage(false);
+            fleet.list_servers_in_provider();
+
+            assert!(
+                fleet.all_meet_within_a_minute(),
+                "seed {seed}, round {round}"
+            );
         }
     }
 }
 
-/// The agents with the lowest ids poll the provider for the fleet. If nobody takes over from them, or they hide that
-/// their polls fail, then the observers do not find a new server within the promised minute.
+/// The three agents with the lowest ids poll the provider for the fleet. Each mutant is an injected bug: nobody takes
+/// over from pollers that are gone, or they hide that their polls fail. The observers must find a new server only once
+/// the bug is removed.
 #[test]
-fn each_mutant_breaks_the_promise() {
+fn new_server_is_found_only_if_failed_pollers_are_replaced() {
     let seed = 1;
     let observers = 8;
     for mutant in [PollMutant::NoTakeover, PollMutant::HidesFailures] {
@@ -188,6 +187,7 @@ fn each_mutant_breaks_the_promise() {
     }
 }
 
+/// Of three servers and 27 observers, only three agents may keep polling the provider, each every 20 to 30 s.
 #[test]
 fn three_agents_poll_for_a_settled_fleet() {
     let seed = 1;
@@ -200,9 +200,11 @@ fn three_agents_poll_for_a_settled_fleet() {
     fleet.world.run_for(300 * SECOND);
     let calls = fleet.world.provider_calls - before;
 
-    // An agent that polls makes about 10 to 15 calls in 300 s, so this range fits three. If all 27 observers and the
-    // servers polled, there would be ten times as many.
-    assert!((30..=47).contains(&calls), "{calls}");
+    let pollers = 3;
+    let fewest = pollers * 300 / 30;
+    let margin = 2;
+    let most = pollers * 300 / 20 + margin;
+    assert!((fewest..=most).contains(&calls), "{calls}");
 }
 
 /// Only one agent of the larger group knows the other group's address, where no agent runs at first.

@@ -12,103 +12,176 @@ use chronik_core::{
 use crate::world::{HostIndex, Simulation, servers::SimBootstrapSettings};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// The number of replacements after which the costs are measured for the first time.
-const BASELINE: u64 = 100;
 /// The number of joins over which their bytes are averaged.
 const MEASURED_JOINS: u64 = 5;
-const SHORT_RUN: Turnover = Turnover {
-    replacements: 250,
-    visitors_per_replacement: 0,
-};
-const TEN_YEARS: Turnover = Turnover {
-    replacements: 2_000,
-    visitors_per_replacement: 10,
-};
 
-/// The server reports each new voter list. Storage and traffic at most double from the 100th replaced voter to the 250th.
+/// The three voters are replaced one at a time, and the clustered server reports each new voter list to its agent.
+/// Departed hosts must not pile up in storage or traffic, so no cost may more than double.
 #[test]
 fn costs_stay_level_with_a_server_and_a_key() {
-    let fleet = Fleet::start(Server::Reporting, Gossip::Encrypted);
+    let mut fleet = Fleet::start(Server::Reporting, Gossip::Encrypted);
+    let short_lived_members_per_replacement = 0;
 
-    replace_voters_and_assert_level_costs(fleet, SHORT_RUN);
+    let early = fleet.replace_voters_and_measure_costs(Turnover {
+        total_replacements: 100,
+        short_lived_members_per_replacement,
+    });
+    let late = fleet.replace_voters_and_measure_costs(Turnover {
+        total_replacements: 250,
+        short_lived_members_per_replacement,
+    });
+
+    assert!(late.stored_bytes <= 2 * early.stored_bytes);
+    assert!(late.state_entries <= 2 * early.state_entries);
+    assert!(late.bytes_sent_per_join <= 2 * early.bytes_sent_per_join);
+    assert!(late.bytes_sent_while_idle <= 2 * early.bytes_sent_while_idle);
 }
 
-/// The server reports each new voter list. Storage and traffic at most double from the 100th replaced voter to the 250th.
+/// The three voters are replaced one at a time, and the clustered server reports each new voter list to its agent.
+/// Departed hosts must not pile up in storage or traffic, so no cost may more than double.
 #[test]
 fn costs_stay_level_with_a_server_and_no_key() {
-    let fleet = Fleet::start(Server::Reporting, Gossip::Plain);
+    let mut fleet = Fleet::start(Server::Reporting, Gossip::Plain);
+    let short_lived_members_per_replacement = 0;
 
-    replace_voters_and_assert_level_costs(fleet, SHORT_RUN);
+    let early = fleet.replace_voters_and_measure_costs(Turnover {
+        total_replacements: 100,
+        short_lived_members_per_replacement,
+    });
+    let late = fleet.replace_voters_and_measure_costs(Turnover {
+        total_replacements: 250,
+        short_lived_members_per_replacement,
+    });
+
+    assert!(late.stored_bytes <= 2 * early.stored_bytes);
+    assert!(late.state_entries <= 2 * early.state_entries);
+    assert!(late.bytes_sent_per_join <= 2 * early.bytes_sent_per_join);
+    assert!(late.bytes_sent_while_idle <= 2 * early.bytes_sent_while_idle);
 }
 
-/// The agents replace voters themselves. Storage and traffic at most double from the 100th replaced voter to the 250th.
+/// The three voters are replaced one at a time. There is no clustered server, so the agents pass the votes on
+/// themselves. Departed hosts must not pile up in storage or traffic, so no cost may more than double.
 #[test]
 fn costs_stay_level_without_a_server() {
-    let fleet = Fleet::start(Server::Absent, Gossip::Encrypted);
+    let mut fleet = Fleet::start(Server::Absent, Gossip::Encrypted);
+    let short_lived_members_per_replacement = 0;
 
-    replace_voters_and_assert_level_costs(fleet, SHORT_RUN);
+    let early = fleet.replace_voters_and_measure_costs(Turnover {
+        total_replacements: 100,
+        short_lived_members_per_replacement,
+    });
+    let late = fleet.replace_voters_and_measure_costs(Turnover {
+        total_replacements: 250,
+        short_lived_members_per_replacement,
+    });
+
+    assert!(late.stored_bytes <= 2 * early.stored_bytes);
+    assert!(late.state_entries <= 2 * early.state_entries);
+    assert!(late.bytes_sent_per_join <= 2 * early.bytes_sent_per_join);
+    assert!(late.bytes_sent_while_idle <= 2 * early.bytes_sent_while_idle);
 }
 
-/// The server reports each new voter list. Storage and traffic at most double from the 100th replaced voter to the
-/// 2,000th, while 20,000 short-lived members come and go.
+/// The three voters are replaced one at a time, and the clustered server reports each new voter list to its agent.
+/// Departed hosts must not pile up in storage or traffic, so no cost may more than double. 2,000 replacements stand for
+/// ten years.
 #[test]
 #[ignore = "takes a quarter of an hour; tests/run --nightly runs it"]
 fn ten_years_with_a_server_and_a_key() {
-    let fleet = Fleet::start(Server::Reporting, Gossip::Encrypted);
+    let mut fleet = Fleet::start(Server::Reporting, Gossip::Encrypted);
+    let short_lived_members_per_replacement = 10;
 
-    replace_voters_and_assert_level_costs(fleet, TEN_YEARS);
+    let early = fleet.replace_voters_and_measure_costs(Turnover {
+        total_replacements: 100,
+        short_lived_members_per_replacement,
+    });
+    let late = fleet.replace_voters_and_measure_costs(Turnover {
+        total_replacements: 2_000,
+        short_lived_members_per_replacement,
+    });
+
+    assert!(late.stored_bytes <= 2 * early.stored_bytes);
+    assert!(late.state_entries <= 2 * early.state_entries);
+    assert!(late.bytes_sent_per_join <= 2 * early.bytes_sent_per_join);
+    assert!(late.bytes_sent_while_idle <= 2 * early.bytes_sent_while_idle);
 }
 
-/// The server reports each new voter list. Storage and traffic at most double from the 100th replaced voter to the
-/// 2,000th, while 20,000 short-lived members come and go.
+/// The three voters are replaced one at a time, and the clustered server reports each new voter list to its agent.
+/// Departed hosts must not pile up in storage or traffic, so no cost may more than double. 2,000 replacements stand for
+/// ten years.
 #[test]
 #[ignore = "takes a quarter of an hour; tests/run --nightly runs it"]
 fn ten_years_with_a_server_and_no_key() {
-    let fleet = Fleet::start(Server::Reporting, Gossip::Plain);
+    let mut fleet = Fleet::start(Server::Reporting, Gossip::Plain);
+    let short_lived_members_per_replacement = 10;
 
-    replace_voters_and_assert_level_costs(fleet, TEN_YEARS);
+    let early = fleet.replace_voters_and_measure_costs(Turnover {
+        total_replacements: 100,
+        short_lived_members_per_replacement,
+    });
+    let late = fleet.replace_voters_and_measure_costs(Turnover {
+        total_replacements: 2_000,
+        short_lived_members_per_replacement,
+    });
+
+    assert!(late.stored_bytes <= 2 * early.stored_bytes);
+    assert!(late.state_entries <= 2 * early.state_entries);
+    assert!(late.bytes_sent_per_join <= 2 * early.bytes_sent_per_join);
+    assert!(late.bytes_sent_while_idle <= 2 * early.bytes_sent_while_idle);
 }
 
-/// The agents replace voters themselves. Storage and traffic at most double from the 100th replaced voter to the
-/// 2,000th, while 20,000 short-lived members come and go.
+/// The three voters are replaced one at a time. There is no clustered server, so the agents pass the votes on
+/// themselves. Departed hosts must not pile up in storage or traffic, so no cost may more than double. 2,000
+/// replacements stand for ten years.
 #[test]
 #[ignore = "takes a quarter of an hour; tests/run --nightly runs it"]
 fn ten_years_with_a_key_and_no_server() {
-    let fleet = Fleet::start(Server::Absent, Gossip::Encrypted);
+    let mut fleet = Fleet::start(Server::Absent, Gossip::Encrypted);
+    let short_lived_members_per_replacement = 10;
 
-    replace_voters_and_assert_level_costs(fleet, TEN_YEARS);
+    let early = fleet.replace_voters_and_measure_costs(Turnover {
+        total_replacements: 100,
+        short_lived_members_per_replacement,
+    });
+    let late = fleet.replace_voters_and_measure_costs(Turnover {
+        total_replacements: 2_000,
+        short_lived_members_per_replacement,
+    });
+
+    assert!(late.stored_bytes <= 2 * early.stored_bytes);
+    assert!(late.state_entries <= 2 * early.state_entries);
+    assert!(late.bytes_sent_per_join <= 2 * early.bytes_sent_per_join);
+    assert!(late.bytes_sent_while_idle <= 2 * early.bytes_sent_while_idle);
 }
 
-/// The agents replace voters themselves. Storage and traffic at most double from the 100th replaced voter to the
-/// 2,000th, while 20,000 short-lived members come and go.
+/// The three voters are replaced one at a time. There is no clustered server, so the agents pass the votes on
+/// themselves. Departed hosts must not pile up in storage or traffic, so no cost may more than double. 2,000
+/// replacements stand for ten years.
 #[test]
 #[ignore = "takes a quarter of an hour; tests/run --nightly runs it"]
 fn ten_years_without_a_server_or_a_key() {
-    let fleet = Fleet::start(Server::Absent, Gossip::Plain);
+    let mut fleet = Fleet::start(Server::Absent, Gossip::Plain);
+    let short_lived_members_per_replacement = 10;
 
-    replace_voters_and_assert_level_costs(fleet, TEN_YEARS);
+    let early = fleet.replace_voters_and_measure_costs(Turnover {
+        total_replacements: 100,
+        short_lived_members_per_replacement,
+    });
+    let late = fleet.replace_voters_and_measure_costs(Turnover {
+        total_replacements: 2_000,
+        short_lived_members_per_replacement,
+    });
+
+    assert!(late.stored_bytes <= 2 * early.stored_bytes);
+    assert!(late.state_entries <= 2 * early.state_entries);
+    assert!(late.bytes_sent_per_join <= 2 * early.bytes_sent_per_join);
+    assert!(late.bytes_sent_while_idle <= 2 * early.bytes_sent_while_idle);
 }
 
 #[derive(Clone, Copy)]
 struct Turnover {
-    replacements: u64,
-    /// The number of short-lived members for each replaced server.
-    visitors_per_replacement: usize,
-}
-
-#[expect(clippy::print_stdout, reason = "the nightly log keeps the costs")]
-fn replace_voters_and_assert_level_costs(mut fleet: Fleet, turnover: Turnover) {
-    let replacements = turnover.replacements;
-    let visitors = turnover.visitors_per_replacement;
-    let early = fleet.costs_after(BASELINE, visitors);
-    let late = fleet.costs_after(replacements, visitors);
-
-    let Fleet { server, gossip, .. } = fleet;
-    println!("{server:?}, {gossip:?}: {early:?} after {BASELINE}, {late:?} after {replacements}");
-    assert!(late.stored_bytes <= 2 * early.stored_bytes);
-    assert!(late.entries_per_input <= 2 * early.entries_per_input);
-    assert!(late.join_bytes <= 2 * early.join_bytes);
-    assert!(late.idle_bytes <= 2 * early.idle_bytes);
+    /// The number of voters replaced since the bootstrap.
+    total_replacements: u64,
+    short_lived_members_per_replacement: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -130,11 +203,11 @@ struct Costs {
     /// The size of the largest state file.
     stored_bytes: usize,
     /// The replicated entries and the members from which an agent recomputes its decision after an input.
-    entries_per_input: usize,
+    state_entries: usize,
     /// The traffic of all hosts while a new server joins.
-    join_bytes: u64,
+    bytes_sent_per_join: u64,
     /// The traffic of all hosts in ten quiet minutes, which include many of the periodic syncs.
-    idle_bytes: u64,
+    bytes_sent_while_idle: u64,
 }
 
 /// Three voters, and an observer that outlives them all.
@@ -193,11 +266,12 @@ impl Fleet {
         host
     }
 
-    /// Replaces voters until `total` have been replaced, and measures the costs.
-    fn costs_after(&mut self, total: u64, visitors: usize) -> Costs {
+    #[expect(clippy::print_stdout, reason = "the nightly log keeps the costs")]
+    fn replace_voters_and_measure_costs(&mut self, turnover: Turnover) -> Costs {
+        let total = turnover.total_replacements;
         let mut join_bytes = 0;
         while self.replaced < total {
-            self.receive_visitors(visitors);
+            self.receive_visitors(turnover.short_lived_members_per_replacement);
 
             let sent_before = self.world.traffic.bytes;
             let newcomer = self.start_newcomer();
@@ -215,12 +289,17 @@ impl Fleet {
 
         let stored_bytes = self.hosts().map(|host| self.stored_bytes(host)).max();
         let entries = self.hosts().map(|host| self.entries(host)).max();
-        Costs {
+        let costs = Costs {
             stored_bytes: stored_bytes.unwrap(),
-            entries_per_input: entries.unwrap(),
-            join_bytes: join_bytes / MEASURED_JOINS,
-            idle_bytes: self.world.traffic.bytes - sent_before,
-        }
+            state_entries: entries.unwrap(),
+            bytes_sent_per_join: join_bytes / MEASURED_JOINS,
+            bytes_sent_while_idle: self.world.traffic.bytes - sent_before,
+        };
+        println!(
+            "{:?}, {:?}: {costs:?} after {total}",
+            self.server, self.gossip
+        );
+        costs
     }
 
     /// Starts members that only gossip, and stops each once it has joined.

@@ -51,7 +51,10 @@ pub(super) fn cpu_time() -> Duration {
 }
 
 /// Starts `count` nodes within 50 ms, which know one seed; returns how long it takes until each lists all.
-fn mass_join(count: usize, seed: u64) -> (Simulation, Vec<HostIndex>, Duration) {
+fn start_together_until_all_joined(
+    count: usize,
+    seed: u64,
+) -> (Simulation, Vec<HostIndex>, Duration) {
     let mut world = Simulation::new(seed);
     world.history.only_failures = true;
     let nodes = world.add_hosts(count, "chronik");
@@ -89,7 +92,11 @@ fn mass_join(count: usize, seed: u64) -> (Simulation, Vec<HostIndex>, Duration) 
 }
 
 /// Crashes the last node; returns how long it takes until all others know.
-fn crash(world: &mut Simulation, nodes: &[HostIndex], seed: u64) -> Duration {
+fn crash_last_node_and_time_detection(
+    world: &mut Simulation,
+    nodes: &[HostIndex],
+    seed: u64,
+) -> Duration {
     let (gone, others) = nodes.split_last().unwrap();
     world.crash(*gone);
     let known = world.run_until(60 * SECOND, |world| {
@@ -155,33 +162,24 @@ fn measure_idle_traffic(
     }));
 }
 
-/// Members that start together, of which one later crashes.
-#[derive(Clone, Copy)]
-struct JoinAndCrash {
-    members: usize,
-    random_seeds: u64,
-    all_join_within: Duration,
-    all_know_of_crash_within: Duration,
+#[derive(Debug)]
+struct JoinAndCrashTimes {
+    until_all_joined: Duration,
+    until_all_know_of_crash: Duration,
 }
 
-/// Joins and crashes clusters for many seeds, and waits until the rumours about both have ended.
-fn assert_mass_join_then_one_crash(run: JoinAndCrash) {
-    let count = run.members;
-    for seed in 0..seed_count::scaled(run.random_seeds) {
-        let (mut world, nodes, joined) = mass_join(count, seed);
-        assert!(
-            joined <= run.all_join_within,
-            "seed {seed}: {count} joined after {joined:?}"
-        );
-        assert_gossip_settles_after_join(&mut world, &nodes, seed);
+/// Also asserts that the rumours about both events end, and that no other member is declared failed.
+fn time_mass_join_then_one_crash(members: usize, seed: u64) -> JoinAndCrashTimes {
+    let (mut world, nodes, until_all_joined) = start_together_until_all_joined(members, seed);
+    assert_gossip_settles_after_join(&mut world, &nodes, seed);
 
-        let known = crash(&mut world, &nodes, seed);
-        assert!(
-            known <= run.all_know_of_crash_within,
-            "seed {seed}: a crash among {count} known after {known:?}"
-        );
-        assert_gossip_settles_after_crash(&mut world, &nodes, seed);
-        assert_no_survivor_declared_failed(&world, &nodes, seed);
+    let until_all_know_of_crash = crash_last_node_and_time_detection(&mut world, &nodes, seed);
+    assert_gossip_settles_after_crash(&mut world, &nodes, seed);
+    assert_no_survivor_declared_failed(&world, &nodes, seed);
+
+    JoinAndCrashTimes {
+        until_all_joined,
+        until_all_know_of_crash,
     }
 }
 
@@ -222,12 +220,12 @@ fn join_and_crash_100_members() {
     let limit = 5 * SECOND;
 
     for seed in 0..seed_count::scaled(2) {
-        let (mut world, nodes, time_to_join) = mass_join(members, seed);
+        let (mut world, nodes, time_to_join) = start_together_until_all_joined(members, seed);
 
         assert!(time_to_join <= limit, "seed {seed}: {time_to_join:?}");
         assert_gossip_settles_after_join(&mut world, &nodes, seed);
 
-        let time_to_detect = crash(&mut world, &nodes, seed);
+        let time_to_detect = crash_last_node_and_time_detection(&mut world, &nodes, seed);
 
         assert!(time_to_detect <= limit, "seed {seed}: {time_to_detect:?}");
         assert_gossip_settles_after_crash(&mut world, &nodes, seed);
@@ -241,7 +239,7 @@ fn join_and_crash_100_members() {
 #[test]
 fn suspicion_confirmations_are_forwarded_up_to_limit() {
     let seed = 0;
-    let (mut world, nodes, _) = mass_join(100, seed);
+    let (mut world, nodes, _) = start_together_until_all_joined(100, seed);
     world.run_for(10 * SECOND);
     let (others, silent) = nodes.split_at(90);
 
@@ -280,7 +278,7 @@ fn suspicion_confirmations_are_forwarded_up_to_limit() {
 #[test]
 fn metadata_received_over_tcp_is_not_gossiped_again() {
     let seed = 4;
-    let (mut world, nodes, _) = mass_join(300, seed);
+    let (mut world, nodes, _) = start_together_until_all_joined(300, seed);
 
     world.run_for(5 * SECOND);
 
@@ -299,12 +297,12 @@ fn join_and_crash_25_members_in_40_clusters() {
     let limit = 3 * SECOND;
 
     for seed in 0..seed_count::scaled(40) {
-        let (mut world, nodes, time_to_join) = mass_join(members, seed);
+        let (mut world, nodes, time_to_join) = start_together_until_all_joined(members, seed);
 
         assert!(time_to_join <= limit, "seed {seed}: {time_to_join:?}");
         assert_gossip_settles_after_join(&mut world, &nodes, seed);
 
-        let time_to_detect = crash(&mut world, &nodes, seed);
+        let time_to_detect = crash_last_node_and_time_detection(&mut world, &nodes, seed);
 
         assert!(time_to_detect <= limit, "seed {seed}: {time_to_detect:?}");
         assert_gossip_settles_after_crash(&mut world, &nodes, seed);
@@ -317,12 +315,22 @@ fn join_and_crash_25_members_in_40_clusters() {
 #[test]
 #[ignore = "benchmark"]
 fn join_and_crash_10_members_in_20_clusters() {
-    assert_mass_join_then_one_crash(JoinAndCrash {
-        members: 10,
-        random_seeds: 20,
-        all_join_within: 3 * SECOND,
-        all_know_of_crash_within: 3 * SECOND,
-    });
+    let members = 10;
+    let join_limit = 3 * SECOND;
+    let detection_limit = 3 * SECOND;
+
+    for seed in 0..seed_count::scaled(20) {
+        let times = time_mass_join_then_one_crash(members, seed);
+
+        assert!(
+            times.until_all_joined <= join_limit,
+            "seed {seed}: {times:?}"
+        );
+        assert!(
+            times.until_all_know_of_crash <= detection_limit,
+            "seed {seed}: {times:?}"
+        );
+    }
 }
 
 /// For each random seed, all members start at once, and must list each other in time. One then crashes, and all others
@@ -330,12 +338,22 @@ fn join_and_crash_10_members_in_20_clusters() {
 #[test]
 #[ignore = "benchmark; takes a minute"]
 fn join_and_crash_100_members_in_200_clusters() {
-    assert_mass_join_then_one_crash(JoinAndCrash {
-        members: 100,
-        random_seeds: 200,
-        all_join_within: 5 * SECOND,
-        all_know_of_crash_within: 5 * SECOND,
-    });
+    let members = 100;
+    let join_limit = 5 * SECOND;
+    let detection_limit = 5 * SECOND;
+
+    for seed in 0..seed_count::scaled(200) {
+        let times = time_mass_join_then_one_crash(members, seed);
+
+        assert!(
+            times.until_all_joined <= join_limit,
+            "seed {seed}: {times:?}"
+        );
+        assert!(
+            times.until_all_know_of_crash <= detection_limit,
+            "seed {seed}: {times:?}"
+        );
+    }
 }
 
 /// For each random seed, all members start at once, and must list each other in time. One then crashes, and all others
@@ -343,12 +361,22 @@ fn join_and_crash_100_members_in_200_clusters() {
 #[test]
 #[ignore = "benchmark; takes minutes"]
 fn join_and_crash_300_members() {
-    assert_mass_join_then_one_crash(JoinAndCrash {
-        members: 300,
-        random_seeds: 8,
-        all_join_within: 5 * SECOND,
-        all_know_of_crash_within: 5 * SECOND,
-    });
+    let members = 300;
+    let join_limit = 5 * SECOND;
+    let detection_limit = 5 * SECOND;
+
+    for seed in 0..seed_count::scaled(8) {
+        let times = time_mass_join_then_one_crash(members, seed);
+
+        assert!(
+            times.until_all_joined <= join_limit,
+            "seed {seed}: {times:?}"
+        );
+        assert!(
+            times.until_all_know_of_crash <= detection_limit,
+            "seed {seed}: {times:?}"
+        );
+    }
 }
 
 /// For each random seed, all members start at once, and must list each other in time. One then crashes, and all others
@@ -356,12 +384,22 @@ fn join_and_crash_300_members() {
 #[test]
 #[ignore = "benchmark; takes minutes"]
 fn join_and_crash_1000_members() {
-    assert_mass_join_then_one_crash(JoinAndCrash {
-        members: 1_000,
-        random_seeds: 1,
-        all_join_within: 5 * SECOND,
-        all_know_of_crash_within: 5 * SECOND,
-    });
+    let members = 1_000;
+    let join_limit = 5 * SECOND;
+    let detection_limit = 5 * SECOND;
+
+    for seed in 0..seed_count::scaled(1) {
+        let times = time_mass_join_then_one_crash(members, seed);
+
+        assert!(
+            times.until_all_joined <= join_limit,
+            "seed {seed}: {times:?}"
+        );
+        assert!(
+            times.until_all_know_of_crash <= detection_limit,
+            "seed {seed}: {times:?}"
+        );
+    }
 }
 
 /// For each random seed, all members start at once, and must list each other in time. One then crashes, and all others
@@ -369,12 +407,22 @@ fn join_and_crash_1000_members() {
 #[test]
 #[ignore = "benchmark; takes many minutes"]
 fn join_and_crash_2000_members() {
-    assert_mass_join_then_one_crash(JoinAndCrash {
-        members: 2_000,
-        random_seeds: 1,
-        all_join_within: 5 * SECOND,
-        all_know_of_crash_within: 5 * SECOND,
-    });
+    let members = 2_000;
+    let join_limit = 5 * SECOND;
+    let detection_limit = 5 * SECOND;
+
+    for seed in 0..seed_count::scaled(1) {
+        let times = time_mass_join_then_one_crash(members, seed);
+
+        assert!(
+            times.until_all_joined <= join_limit,
+            "seed {seed}: {times:?}"
+        );
+        assert!(
+            times.until_all_know_of_crash <= detection_limit,
+            "seed {seed}: {times:?}"
+        );
+    }
 }
 
 /// For each random seed, all members start at once, and must list each other in time. One then crashes, and all others
@@ -382,17 +430,27 @@ fn join_and_crash_2000_members() {
 #[test]
 #[ignore = "benchmark; takes an hour and 18 GB"]
 fn join_and_crash_10000_members() {
-    assert_mass_join_then_one_crash(JoinAndCrash {
-        members: 10_000,
-        random_seeds: 1,
-        all_join_within: Duration::from_millis(2_720),
-        all_know_of_crash_within: Duration::from_millis(1_350),
-    });
+    let members = 10_000;
+    let join_limit = Duration::from_millis(2_720);
+    let detection_limit = Duration::from_millis(1_350);
+
+    for seed in 0..seed_count::scaled(1) {
+        let times = time_mass_join_then_one_crash(members, seed);
+
+        assert!(
+            times.until_all_joined <= join_limit,
+            "seed {seed}: {times:?}"
+        );
+        assert!(
+            times.until_all_know_of_crash <= detection_limit,
+            "seed {seed}: {times:?}"
+        );
+    }
 }
 
 #[derive(Debug)]
 struct JoinCost {
-    slowest: Duration,
+    longest_time_to_reach_all: Duration,
     /// The bytes that one join costs a member.
     bytes: u64,
 }
@@ -412,18 +470,18 @@ fn join_one_by_one(seed: u64, loss: f64, is_older: impl Fn(HostIndex) -> bool) -
     world.run_for(30 * SECOND);
 
     let sent = world.traffic.bytes;
-    let mut slowest = Duration::ZERO;
+    let mut longest_time_to_reach_all = Duration::ZERO;
     for node in 50..60 {
         world.start(node);
         let took = world
             .run_until(60 * SECOND, come_to_know_each_other(&nodes[..=node]))
             .unwrap();
         world.run_for((SECOND / 2).saturating_sub(took));
-        slowest = slowest.max(took);
+        longest_time_to_reach_all = longest_time_to_reach_all.max(took);
     }
 
     let result = JoinCost {
-        slowest,
+        longest_time_to_reach_all,
         bytes: (world.traffic.bytes - sent) / 10 / 55,
     };
     eprintln!("seed {seed}, {loss} lost: {result:?}");
@@ -442,13 +500,16 @@ fn relayed_joins_reach_everyone_at_less_than_half_the_cost() {
     for seed in 0..seed_count::scaled(4) {
         let relayed = join_one_by_one(seed, no_loss, none_older);
         let gossiped = join_one_by_one(seed, no_loss, all_older);
-        assert!(relayed.slowest < SECOND / 2, "seed {seed}");
+        assert!(
+            relayed.longest_time_to_reach_all < SECOND / 2,
+            "seed {seed}"
+        );
         assert!(relayed.bytes * 2 < gossiped.bytes, "seed {seed}");
 
         let mixed = join_one_by_one(seed, no_loss, every_third_older);
-        assert!(mixed.slowest < SECOND, "seed {seed}");
+        assert!(mixed.longest_time_to_reach_all < SECOND, "seed {seed}");
 
         let lossy = join_one_by_one(seed, light_loss, none_older);
-        assert!(lossy.slowest < 2 * SECOND, "seed {seed}");
+        assert!(lossy.longest_time_to_reach_all < 2 * SECOND, "seed {seed}");
     }
 }

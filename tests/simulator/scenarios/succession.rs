@@ -130,7 +130,7 @@ fn quorum_outlives_all_initial_hosts_despite_loss_and_restarts() {
 
 /// A new host takes a failed voter's place only with `Participation::Successor`.
 #[test]
-fn voters_stay_without_the_setting() {
+fn failed_voter_is_not_replaced_if_succession_is_off() {
     let [survivor, _, crashed] = FOUNDERS;
     let mut cluster = Cluster::start(0, Participation::Voter);
     let founders = cluster.voters_of(survivor);

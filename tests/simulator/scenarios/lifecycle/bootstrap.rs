@@ -142,10 +142,10 @@ fn more_servers_than_expected_start_at_once() {
 
         world.start_all(&nodes);
 
-        let count_deciding = |world: &Simulation, word| {
+        let count_deciding = |world: &Simulation, decision| {
             nodes
                 .iter()
-                .filter(|node| world.decision_name(**node) == word)
+                .filter(|node| world.decision_name(**node) == decision)
                 .count()
         };
         let decided = world.run_until(5 * SECOND, |world| {
@@ -354,10 +354,10 @@ fn provider_zone_is_default_zone_tag() {
     let mut world = Simulation::new(1);
     let bootstrap_expect = 3;
     let nodes = world.add_servers(3, bootstrap_expect);
-    // Only the first host keeps the zone "a" from its settings.
     let configured = nodes[0];
     let from_provider = nodes[1];
     let without_zone = nodes[2];
+    world.change_settings(configured, |plan| plan.zone = Some("a"));
     for node in [from_provider, without_zone] {
         world.change_settings(node, |plan| plan.zone = None);
     }
@@ -369,23 +369,16 @@ fn provider_zone_is_default_zone_tag() {
     world.set_provider_zone(configured, "b");
     world.set_provider_zone(from_provider, "b");
 
-    let zones = |world: &Simulation| {
+    // The zone is the only tag that these hosts have.
+    let gossiped_zone = |world: &Simulation, node: HostIndex| {
         let members = &world.machine(without_zone).membership().members;
-        let zone = |node: &HostIndex| {
-            members
-                .get(&world.id(*node))?
-                .metadata
-                .tags
-                .values()
-                .next()
-                .cloned()
-        };
-        nodes.iter().map(zone).collect::<Vec<_>>()
+        let tags = &members.get(&world.id(node))?.metadata.tags;
+        tags.values().next().cloned()
     };
-    let matching = world.run_until(3 * SECOND, |world| {
-        zones(world) == [Some("a".to_owned()), Some("b".to_owned()), None]
-    });
-    assert!(matching.is_some(), "{:?}", zones(&world));
+    world.run_for(3 * SECOND);
+    assert_eq!(gossiped_zone(&world, configured).as_deref(), Some("a"));
+    assert_eq!(gossiped_zone(&world, from_provider).as_deref(), Some("b"));
+    assert_eq!(gossiped_zone(&world, without_zone), None);
 }
 
 /// Counts the ballots that three servers need over forty random seeds, if every link has a round-trip time of

@@ -18,7 +18,7 @@ use crate::{
     world::{HostIndex, Simulation, servers::SimBootstrapSettings},
 };
 
-/// The founder whose state directory [`cluster_with_duplicate`] copies.
+/// The founder whose state directory [`three_founders_and_running_copy_of_one`] copies.
 const ORIGINAL: HostIndex = 2;
 const OTHER_FOUNDERS: [HostIndex; 2] = [0, 1];
 
@@ -35,7 +35,7 @@ fn assert_quorate_with_two_of_three(world: &Simulation, nodes: &[HostIndex]) {
 /// An attached server reports to its agent that the cluster exists, whereas a silent one never reports.
 #[test]
 fn cluster_restarts_months_after_permanent_founder_loss() {
-    for (servers, word) in [
+    for (servers, decision) in [
         (ServerBehaviour::Attached, "resume"),
         (ServerBehaviour::Silent, "bootstrap"),
     ] {
@@ -46,14 +46,14 @@ fn cluster_restarts_months_after_permanent_founder_loss() {
 
         let up = world.run_until(2 * SECOND, |world| {
             // Agents whose servers never report get the same initial configuration again.
-            all_decided(world, survivors, word)
+            all_decided(world, survivors, decision)
                 && survivors
                     .iter()
                     .all(|node| world.quorum(*node).voters_alive == 2)
         });
         assert!(
             up.is_some(),
-            "the survivors do not {word} without the lost founder\n{}",
+            "the survivors do not {decision} without the lost founder\n{}",
             world.describe()
         );
         assert_quorate_with_two_of_three(&world, survivors);
@@ -237,48 +237,65 @@ fn replacement_completes_bootstrap_after_founder_dies() {
     }
 }
 
-/// The wiped founder does not get its vote back. It waits if it is known to be empty, and otherwise joins as a
-/// non-voter.
+/// An attached server reports to its agent that it is empty. It must not start at an endpoint that the voter list still
+/// assigns to its old id.
 #[test]
-fn server_returns_with_wiped_disk() {
-    for (seed, servers) in [(1, ServerBehaviour::Attached), (2, ServerBehaviour::Silent)] {
-        let (mut world, nodes) = three_founders(seed, servers);
-        world.run_for(5 * SECOND);
-        let wiped = nodes[1];
-        let before = world.id(wiped);
+fn wiped_founder_that_reports_no_data_waits_without_a_vote() {
+    let (mut world, nodes) = three_founders(1, ServerBehaviour::Attached);
+    world.run_for(5 * SECOND);
+    let wiped = nodes[1];
+    let old_id = world.id(wiped);
 
-        world.crash(wiped);
-        world.wipe(wiped);
-        world.run_for(5 * SECOND);
-        world.start(wiped);
-        assert_ne!(world.id(wiped), before, "a wiped server must get a new id");
+    world.crash(wiped);
+    world.wipe(wiped);
+    world.run_for(5 * SECOND);
+    world.start(wiped);
+    assert_ne!(world.id(wiped), old_id);
 
-        // Only a server that reports itself is known to be empty.
-        let is_decided = |world: &Simulation| match world.reasons(wiped) {
-            [] => servers == ServerBehaviour::Silent && world.decision_name(wiped) == "join",
-            [reason, ..] => {
-                servers == ServerBehaviour::Attached && reason.cause() == "endpoint_in_use"
-            }
-        };
-        let decided = world.run_until(SECOND, is_decided);
-        assert!(decided.is_some(), "seed {seed}\n{}", world.describe());
+    let waits_for_endpoint = |world: &Simulation| {
+        let first_reason = world.reasons(wiped).first();
+        first_reason.is_some_and(|reason| reason.cause() == "endpoint_in_use")
+    };
+    let decided = world.run_until(SECOND, waits_for_endpoint);
+    assert!(decided.is_some(), "{}", world.describe());
 
-        world.run_for(60 * SECOND);
-        assert!(is_decided(&world), "seed {seed}\n{}", world.describe());
-        if servers == ServerBehaviour::Silent {
-            let me = &group(&world, wiped).me;
-            assert_eq!(me.ordinal, None);
-            assert!(!me.voter);
-        }
-        for intact in [nodes[0], nodes[2]] {
-            assert_eq!(
-                world.quorum(intact).voters_alive,
-                2,
-                "seed {seed}, host {intact}"
-            );
-        }
-        assert_no_split_brain_or_reversed_decision(&world);
+    world.run_for(60 * SECOND);
+    assert!(waits_for_endpoint(&world), "{}", world.describe());
+    for intact in [nodes[0], nodes[2]] {
+        assert_eq!(world.quorum(intact).voters_alive, 2, "host {intact}");
     }
+    assert_no_split_brain_or_reversed_decision(&world);
+}
+
+/// A silent server never reports its state, so its agent treats the wiped host like any new one.
+#[test]
+fn wiped_founder_that_reports_nothing_joins_without_a_vote() {
+    let (mut world, nodes) = three_founders(2, ServerBehaviour::Silent);
+    world.run_for(5 * SECOND);
+    let wiped = nodes[1];
+    let old_id = world.id(wiped);
+
+    world.crash(wiped);
+    world.wipe(wiped);
+    world.run_for(5 * SECOND);
+    world.start(wiped);
+    assert_ne!(world.id(wiped), old_id);
+
+    let joins = |world: &Simulation| {
+        world.reasons(wiped).is_empty() && world.decision_name(wiped) == "join"
+    };
+    let decided = world.run_until(SECOND, joins);
+    assert!(decided.is_some(), "{}", world.describe());
+
+    world.run_for(60 * SECOND);
+    assert!(joins(&world), "{}", world.describe());
+    let own_entry = &group(&world, wiped).me;
+    assert_eq!(own_entry.ordinal, None);
+    assert!(!own_entry.voter);
+    for intact in [nodes[0], nodes[2]] {
+        assert_eq!(world.quorum(intact).voters_alive, 2, "host {intact}");
+    }
+    assert_no_split_brain_or_reversed_decision(&world);
 }
 
 #[test]
@@ -386,7 +403,7 @@ fn all_servers_restart_at_new_addresses() {
 
 /// Starts three servers and a copy of the third, until both report the duplicate id. Returns the simulation and the
 /// copy's host.
-fn cluster_with_duplicate(seed: u64) -> (Simulation, HostIndex) {
+fn three_founders_and_running_copy_of_one(seed: u64) -> (Simulation, HostIndex) {
     let (mut world, _) = three_founders(seed, ServerBehaviour::Silent);
     let copy = world.add_server(
         SimBootstrapSettings::expect(3),
@@ -410,12 +427,25 @@ fn cluster_with_duplicate(seed: u64) -> (Simulation, HostIndex) {
 
 /// A new host starts with a copy of a running founder's state directory, and so with its id.
 #[test]
-fn copied_state_directory_blocks_further_decisions() {
-    let (world, copy) = cluster_with_duplicate(1);
+fn copied_state_directory_puts_only_its_two_holders_in_conflict() {
+    let (mut world, founders) = three_founders(1, ServerBehaviour::Silent);
+    let unrelated = founders[0];
+    let original = founders[2];
+    assert_decided(&world, &founders, "bootstrap");
+    let copy = world.add_server(
+        SimBootstrapSettings::expect(3),
+        vec![Simulation::addr_of(unrelated)],
+    );
+    world.clone_disk(original, copy);
+    world.run_for(SECOND);
 
-    assert_decided(&world, &[ORIGINAL, copy], "conflict");
-    // A founder with an id of its own keeps its original decision.
-    assert_eq!(world.decision_name(OTHER_FOUNDERS[0]), "bootstrap");
+    world.start(copy);
+
+    let reported = world.run_until(30 * SECOND, |world| {
+        all_decided(world, &[original, copy], "conflict")
+    });
+    assert!(reported.is_some(), "{}", world.describe());
+    assert_eq!(world.decision_name(unrelated), "bootstrap");
 }
 
 /// If either of two nodes with the same id stops, the other continues without a restart.
@@ -424,12 +454,9 @@ fn remaining_duplicate_continues_after_other_stops() {
     for (copy_goes, seed) in
         (0..seed_count::scaled(20)).flat_map(|seed| [(true, seed), (false, seed)])
     {
-        let (mut world, copy) = cluster_with_duplicate(seed);
-        let (gone, stays) = if copy_goes {
-            (copy, ORIGINAL)
-        } else {
-            (ORIGINAL, copy)
-        };
+        let (mut world, copy) = three_founders_and_running_copy_of_one(seed);
+        let gone = if copy_goes { copy } else { ORIGINAL };
+        let stays = if copy_goes { ORIGINAL } else { copy };
 
         // By now the peers know the latest generation of each.
         world.run_for(3 * SECOND);
@@ -460,7 +487,7 @@ fn remaining_duplicate_continues_after_other_stops() {
 #[test]
 fn remaining_duplicate_is_reachable_at_its_own_address() {
     for seed in 0..seed_count::scaled(20) {
-        let (mut world, copy) = cluster_with_duplicate(seed);
+        let (mut world, copy) = three_founders_and_running_copy_of_one(seed);
         world.run_for(3 * SECOND);
         let has_stopped = |node: HostIndex| world.machine(node).gossip().is_duplicate();
         assert!(!has_stopped(ORIGINAL), "seed {seed}");

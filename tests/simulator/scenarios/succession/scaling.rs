@@ -6,6 +6,7 @@ use std::{
 };
 
 use chronik_core::{
+    bootstrap::ClusterId,
     membership::ReservedTag,
     node::Role,
     succession::{HANDOVER_TIMEOUT, Inventory, Participation},
@@ -34,7 +35,7 @@ fn instance(host: HostIndex) -> String {
 }
 
 impl Group {
-    fn start(seed: u64) -> Self {
+    fn with_three_voters(seed: u64) -> Self {
         let mut group = Self {
             cluster: Cluster::start(seed, Participation::Successor),
             existing: FOUNDERS.into(),
@@ -42,13 +43,13 @@ impl Group {
             handover_deadlines: BTreeMap::new(),
         };
         for host in FOUNDERS {
-            group.announce(host, "here");
+            group.announce_scope(host, "here");
         }
         group.run_for(2 * SECOND);
         group
     }
 
-    fn announce(&mut self, host: HostIndex, scope: &str) {
+    fn announce_scope(&mut self, host: HostIndex, scope: &str) {
         let instance = instance(host);
         let tags = [
             (ReservedTag::Instance, Some(instance.as_str())),
@@ -66,7 +67,7 @@ impl Group {
         let hosts: Vec<_> = (0..count).map(|_| self.cluster.add_host()).collect();
         for host in &hosts {
             self.existing.insert(*host);
-            self.announce(*host, "here");
+            self.announce_scope(*host, "here");
         }
         self.run_for(3 * SECOND);
         hosts
@@ -123,7 +124,7 @@ impl Group {
     fn power_on(&mut self, host: HostIndex) {
         self.cluster.world.start(host);
         self.cluster.hosts.push(host);
-        self.announce(host, "here");
+        self.announce_scope(host, "here");
     }
 
     fn set_maintenance(&mut self, is_on: bool) {
@@ -180,6 +181,11 @@ impl Group {
         self.cluster.world.quorum(host).has_quorum()
     }
 
+    fn cluster_id_on(&self, host: HostIndex) -> Option<ClusterId> {
+        let cluster = self.cluster.world.machine(host).founding().cluster.as_ref();
+        cluster.map(|cluster| cluster.id)
+    }
+
     #[track_caller]
     fn assert_reaches_full_quorum(&mut self) {
         self.run_for(5 * SECOND);
@@ -210,7 +216,7 @@ fn seeds() -> std::ops::Range<u64> {
 #[test]
 fn all_voters_hand_over_at_once() {
     for seed in seeds() {
-        let mut group = Group::start(seed);
+        let mut group = Group::with_three_voters(seed);
         for _ in 0..3 {
             let old_voters = group.cluster.hosts.clone();
             group.launch(3);
@@ -227,7 +233,7 @@ fn all_voters_hand_over_at_once() {
 #[test]
 fn votes_end_up_with_the_hosts_that_stay() {
     for seed in seeds() {
-        let mut group = Group::start(seed);
+        let mut group = Group::with_three_voters(seed);
         group.launch(7);
 
         let oldest = group.cluster.hosts[..7].to_vec();
@@ -241,7 +247,7 @@ fn votes_end_up_with_the_hosts_that_stay() {
 /// Three founders hand over to only two hosts. The list keeps three voters, so one host alone is no majority.
 #[test]
 fn two_remaining_hosts_have_a_quorum_and_one_has_none() {
-    let mut group = Group::start(0);
+    let mut group = Group::with_three_voters(0);
     let [first, last] = group.launch(2).try_into().unwrap();
 
     group.stop_gracefully(&FOUNDERS);
@@ -260,7 +266,7 @@ fn two_remaining_hosts_have_a_quorum_and_one_has_none() {
 fn handover_survives_a_voter_that_has_just_crashed() {
     for seed in seeds() {
         let [crashed, stopping, _] = FOUNDERS;
-        let mut group = Group::start(seed);
+        let mut group = Group::with_three_voters(seed);
         group.launch(2);
 
         group.power_off(&[crashed]);
@@ -271,12 +277,17 @@ fn handover_survives_a_voter_that_has_just_crashed() {
     }
 }
 
-/// The group has only its three voters, so one that stops has no handover to wait for.
+/// A stopping voter delays its exit only while `can_hand_over` holds.
 #[test]
 fn voter_without_a_successor_does_not_wait() {
-    let group = Group::start(0);
+    let voter = FOUNDERS[0];
+    let mut group = Group::with_three_voters(0);
+    assert_eq!(group.cluster.hosts, FOUNDERS, "every host already votes");
+    assert!(!group.cluster.world.machine(voter).can_hand_over());
 
-    assert!(!group.cluster.world.machine(FOUNDERS[0]).can_hand_over());
+    // Control: a fourth host could take the vote.
+    group.launch(1);
+    assert!(group.cluster.world.machine(voter).can_hand_over());
 }
 
 /// Two of three voters are terminated without a handover. The platform proves that they are gone, so the survivor and
@@ -284,7 +295,7 @@ fn voter_without_a_successor_does_not_wait() {
 #[test]
 fn terminated_majority_is_replaced_in_every_generation() {
     for seed in 0..2 {
-        let mut group = Group::start(seed);
+        let mut group = Group::with_three_voters(seed);
         for _ in 0..seed_count::scaled(100) {
             let oldest = group.cluster.hosts[..2].to_vec();
             group.terminate(&oldest);
@@ -300,7 +311,7 @@ fn terminated_majority_is_replaced_in_every_generation() {
 #[test]
 fn hosts_that_never_met_the_voters_start_a_new_list() {
     for seed in seeds() {
-        let mut group = Group::start(seed);
+        let mut group = Group::with_three_voters(seed);
 
         // The founders hand their votes to these three successors.
         let successors = group.launch(3);
@@ -327,7 +338,7 @@ fn hosts_that_never_met_the_voters_start_a_new_list() {
 /// voter list has lost its majority for good, so a quorum can come only from a new list.
 #[test]
 fn containers_that_restart_without_state_start_a_new_list() {
-    let mut group = Group::start(0);
+    let mut group = Group::with_three_voters(0);
 
     for host in &FOUNDERS[..2] {
         group.power_off(&[*host]);
@@ -342,7 +353,7 @@ fn containers_that_restart_without_state_start_a_new_list() {
 #[test]
 fn voters_that_may_return_are_not_replaced() {
     let majority = &FOUNDERS[..2];
-    let mut group = Group::start(0);
+    let mut group = Group::with_three_voters(0);
     group.launch(2);
 
     group.power_off(majority);
@@ -361,9 +372,9 @@ fn voters_that_may_return_are_not_replaced() {
 #[test]
 fn absence_proves_nothing_about_voters_in_another_place() {
     let majority = &FOUNDERS[..2];
-    let mut group = Group::start(0);
+    let mut group = Group::with_three_voters(0);
     for host in majority {
-        group.announce(*host, "elsewhere");
+        group.announce_scope(*host, "elsewhere");
     }
     group.launch(2);
 
@@ -376,7 +387,7 @@ fn absence_proves_nothing_about_voters_in_another_place() {
 /// reach.
 #[test]
 fn hosts_that_missed_a_handover_start_no_second_list() {
-    let mut group = Group::start(0);
+    let mut group = Group::with_three_voters(0);
     let cut_off = group.launch(3);
     let successors = group.launch(3);
     group.cluster.world.cut(&cut_off, &FOUNDERS);
@@ -399,7 +410,7 @@ fn hosts_that_missed_a_handover_start_no_second_list() {
 #[test]
 fn maintenance_mode_suspends_every_replacement() {
     let [stopped, terminated, survivor] = FOUNDERS;
-    let mut group = Group::start(0);
+    let mut group = Group::with_three_voters(0);
     let founders = group.cluster.voters_of(survivor);
     group.launch(2);
     group.set_maintenance(true);
@@ -418,7 +429,7 @@ fn maintenance_mode_suspends_every_replacement() {
 
 #[test]
 fn host_that_the_platform_does_not_list_is_pointed_out() {
-    let mut group = Group::start(1);
+    let mut group = Group::with_three_voters(1);
 
     // This host joins by gossip, but announces no instance of the platform.
     let mistagged = group.cluster.add_host();
@@ -437,16 +448,23 @@ fn host_that_the_platform_does_not_list_is_pointed_out() {
 #[test]
 fn observer_passes_the_cluster_on_to_the_first_host_of_the_morning() {
     for seed in seeds() {
-        let mut group = Group::start(seed);
+        let mut group = Group::with_three_voters(seed);
         let observer = group.add_observer();
 
         for _ in 0..2 {
             group.terminate(&group.cluster.hosts.clone());
             group.run_for(60 * SECOND);
-            group.launch(1);
+            let existing_cluster = group.cluster_id_on(observer).unwrap();
+            let first_host = group.launch(1)[0];
+            assert_eq!(group.cluster_id_on(first_host), None, "seed {seed}");
 
-            // The observer finds the single new host, and tells it of the existing cluster.
+            // The poll gives the observer the new host's address.
             group.poll_provider(observer);
+            assert_eq!(
+                group.cluster_id_on(first_host),
+                Some(existing_cluster),
+                "seed {seed}"
+            );
 
             // The three new hosts become the voters, and the observer has a quorum only if it counts them as such.
             group.launch(2);
@@ -461,7 +479,7 @@ fn observer_passes_the_cluster_on_to_the_first_host_of_the_morning() {
 #[test]
 fn observer_follows_a_group_that_has_bootstrapped_again() {
     for seed in seeds() {
-        let mut group = Group::start(seed);
+        let mut group = Group::with_three_voters(seed);
         let observer = group.add_observer();
 
         for _ in 0..3 {
@@ -487,13 +505,18 @@ fn observer_follows_a_group_that_has_bootstrapped_again() {
 #[test]
 fn voter_of_an_earlier_cluster_still_causes_a_conflict() {
     let [returning, ..] = FOUNDERS;
-    let mut group = Group::start(0);
+    let mut group = Group::with_three_voters(0);
     let observer = group.add_observer();
+    let first_cluster = group.cluster_id_on(returning);
     group.power_off(&FOUNDERS);
 
     let [newcomer, _, _] = group.launch(3).try_into().unwrap();
     group.assert_reaches_full_quorum();
+    assert_ne!(group.cluster_id_on(newcomer), first_cluster);
+
+    // A poll of the provider brings a host into contact with the new ones.
     group.poll_provider(observer);
+    assert_ne!(group.cluster.world.decision_name(newcomer), "conflict");
 
     group.power_on(returning);
     group.poll_provider(returning);
