@@ -38,8 +38,6 @@ const PEER_D: usize = 3;
 const PEER_E: usize = 4;
 const PEER_F: usize = 5;
 const PEER_G: usize = 6;
-/// A server that the host has never heard of.
-const STRANGER: usize = 9;
 /// The identity that the host takes when it gives up its node id.
 const NEW_IDENTITY: usize = 9;
 
