@@ -220,7 +220,7 @@ pub(crate) struct LoopChannels {
     pub(crate) endpoint_checks: watch::Sender<crate::endpoint_check::CheckResults>,
     /// True while this host is drained, which the event loop announces.
     pub(crate) is_draining: watch::Sender<bool>,
-    /// This host's tags from `copy_tags`, which the event loop announces.
+    /// This host's zone, region and tags from `copy_tags`, which the event loop announces.
     pub(crate) cloud_tags: watch::Sender<chronik_core::node::Tags>,
     /// Makes the event loop announce a change now, instead of with its next snapshot.
     pub(crate) refresh: tokio::sync::Notify,

@@ -20,7 +20,6 @@ use chronik_core::{
     bootstrap::{EstablishedReport, NodeRecord, Reason, ServerReport},
     gossip::{Event, ExchangeId},
     machine::Machine,
-    membership::{ReservedTag, datacenter},
     signing::NodeKey,
     succession::HANDOVER_TIMEOUT,
     wire::{KeyChange, Keyring, MAX_DATAGRAM},
@@ -29,7 +28,6 @@ use chronik_rules::disaster_recovery::RECOVERY_AUTHOR;
 use tokio::{net::TcpStream, sync::mpsc, task::JoinSet};
 
 use super::{
-    cloud_region,
     crash_watch::CrashWatch,
     event_hooks::dispatch::Dispatcher,
     membership_rpc::MembershipRpcRouter,
@@ -603,17 +601,8 @@ impl EventLoop {
 
     /// Passes the providers' current seeds, zone and region to the state machine.
     fn apply_provider_results(&mut self, now: Instant) {
-        // A provider's zone, and the region derived from it, apply only if the node has no zone or datacenter yet.
-        if let Some((provider, zone)) = self.publisher.own_zone() {
-            self.machine.note_zone(&zone, now);
+        self.publisher.announce_location(&mut self.machine, now);
 
-            let has_datacenter =
-                datacenter::of(&self.machine.gossip().own_metadata().tags).is_some();
-            if !has_datacenter && let Some(region) = cloud_region::of(provider, &zone) {
-                self.machine
-                    .set_tag(ReservedTag::Datacenter, Some(&region), now);
-            }
-        }
         // A gossip tag names the providers whose polling the agents share. The machine also learns whether the seeds
         // may be incomplete: a provider has never answered, is in its first poll, or has returned a partial list.
         self.publisher.announce_providers(&mut self.machine, now);

@@ -17,6 +17,7 @@ use chronik_rules::planner::SharedState;
 use tokio::sync::watch;
 
 use super::{
+    cloud_tags::Location,
     event_hooks::dispatch::Dispatcher,
     seed_listings::SeedListingTracker,
     snapshot_diff::SnapshotDiffer,
@@ -55,6 +56,7 @@ pub(super) struct Publisher {
     about: Arc<AgentStartupInfo>,
     discovery: Arc<Discovery>,
     seed_listings: SeedListingTracker,
+    location: Location,
     pub(super) channels: Arc<LoopChannels>,
     /// The observed state of the local server, if a driver polls it.
     server: Option<Arc<PolledServerStatus>>,
@@ -101,6 +103,7 @@ impl Publisher {
             about,
             discovery,
             seed_listings: SeedListingTracker::default(),
+            location: Location::default(),
             channels,
             server: None,
             operator,
@@ -247,8 +250,21 @@ impl Publisher {
         self.discovery.is_partial()
     }
 
+    /// Gossips the zone and the region that the providers report for this host, and keeps them for the next start.
+    pub(super) fn announce_location(&mut self, machine: &mut Machine, now: Instant) {
+        if let Some((provider, zone)) = self.own_zone() {
+            machine.note_zone(&zone, now);
+            self.location.record(provider, &zone);
+        }
+
+        let is_waiting = self.has_pending_provider() || self.has_partial_provider();
+        let tags = &self.channels.cloud_tags;
+        tags.send_if_modified(|tags| self.location.write(tags, is_waiting));
+        machine.set_cloud_tags(&tags.borrow(), now);
+    }
+
     /// Returns the zone that a provider reports for this host, and that provider's name.
-    pub(super) fn own_zone(&self) -> Option<(&'static str, String)> {
+    fn own_zone(&self) -> Option<(&'static str, String)> {
         self.discovery.providers.iter().find_map(|report| {
             let instance = own_instance::find(&report.instances, self.about.advertised)?;
             Some((report.provider, instance.zone.clone()?))

@@ -24,6 +24,8 @@ use std::{
 use bytes::Bytes;
 use rand::{SeedableRng as _, rngs::StdRng};
 
+#[doc(hidden)]
+pub use self::own_tags::LAST_ZONE_TAG;
 use self::{
     observer_summary::ObserverSummary,
     own_tags::OwnTags,

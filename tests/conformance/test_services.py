@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from aws_double import SPEC, Group, serve_aws
+from aws_double import REGION, SPEC, Group, serve_aws
 from cluster import documented
 from hosts import consistently, eventually
 from test_discovery_guide import replay
@@ -153,6 +153,48 @@ def test_cloud_tags_are_copied_and_outlast_an_outage(cluster):
 
         eventually(lambda: web.api("/v1/self"))
         consistently(lambda: tags() == {}, 2)
+
+
+def test_zone_and_region_outlast_an_outage_until_a_provider_corrects_them(cluster):
+    on_aws = f"--retry-join '{SPEC}'"
+    real = (f"{REGION}a", REGION)
+
+    with serve_aws() as aws:
+        web = Group(aws, cluster).launch(zone=f"{REGION}a")
+
+        def restart(flags):
+            web.stop()
+            web.commands = {"agent": f"chronik-agent {flags}"}
+            web.start()
+
+        def location():
+            tags = member(web, web)["tags"]
+            assert "chronik.last_zone" not in tags
+            return tags.get("zone"), tags.get("chronik.datacenter")
+
+        restart(on_aws)
+        eventually(lambda: location() == real)
+
+        aws.throttled["DescribeInstances"] = 1000
+        restart(on_aws)
+        eventually(lambda: location() == real)
+
+        restart(f"{on_aws} --tag zone=rack-1 --datacenter basement")
+        eventually(lambda: location() == ("rack-1", "basement"))
+
+        # The state directory comes from another region.
+        web.check(f"sed -i s/{REGION}/sa-east-1/ /var/lib/chronik-agent/cloud-tags.json")
+        restart(on_aws)
+        eventually(lambda: location() == ("sa-east-1a", "sa-east-1"))
+
+        aws.throttled["DescribeInstances"] = 0
+        web.check("chronik-agent config reload")
+        eventually(lambda: location() == real)
+
+        for without_cloud in ("", f"--retry-join {web.ip}"):
+            restart(without_cloud)
+            eventually(lambda: location() == (None, None))
+            consistently(lambda: location() == (None, None), 1)
 
 
 def test_invalid_copy_tags_are_refused(cluster):

@@ -7,13 +7,16 @@ use crate::{
     node::{MAX_TAGS, NodeId, Tags},
 };
 
+/// The cloud tag with the zone that a provider last reported. It is published as `zone` until one reports again.
+pub const LAST_ZONE_TAG: &str = "chronik.last_zone";
+
 /// The sources of this node's tags.
 #[derive(Debug)]
 pub(super) struct OwnTags {
     pub(super) configured: Tags,
     /// The zone that a provider reports. A configured one takes precedence.
     pub(super) zone: Option<String>,
-    /// The tags copied from the host's cloud instance. Configured ones take precedence.
+    /// The tags copied from the host's cloud instance, its datacenter and [`LAST_ZONE_TAG`]. Configured ones take precedence.
     pub(super) cloud: Tags,
     /// These take precedence over configured tags of the same name, even if they are unset.
     pub(super) reserved: BTreeMap<ReservedTag, Option<String>>,
@@ -33,11 +36,17 @@ impl OwnTags {
     /// Returns the tags to publish. Each source overwrites those before it.
     pub(super) fn merged(&self) -> Tags {
         let mut tags = Tags::new();
-        if let Some(zone) = &self.zone
+        let last_zone = self
+            .cloud
+            .iter()
+            .find(|(key, _)| key.as_str() == LAST_ZONE_TAG)
+            .map(|(_, zone)| zone);
+        if let Some(zone) = self.zone.as_ref().or(last_zone)
             && let Ok(key) = "zone".parse()
         {
             tags.insert(key, zone.clone());
         }
+        ReservedTag::Datacenter.write(&mut tags, ReservedTag::Datacenter.of(&self.cloud));
 
         // Peers reject a record with too many tags.
         let room = MAX_TAGS.saturating_sub(self.configured.len());
@@ -45,6 +54,7 @@ impl OwnTags {
             .cloud
             .clone()
             .into_iter()
+            .filter(|(key, _)| !ReservedTag::has_prefix(key))
             .filter(|(key, _)| !self.configured.contains_key(key));
         tags.extend(copied.take(room));
 
