@@ -67,6 +67,11 @@ def test_guide_in_order(new_cluster):
         for line in loop_output.splitlines():
             eventually(lambda line=line: line in second.log("loop"))
             third.kill()
+
+        second.stop("agent")
+        printed = second.log("loop")
+        second.start("agent")
+        eventually(lambda: second.log("loop") != printed)
         second.kill("loop")
 
         for host in hosts:
