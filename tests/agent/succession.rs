@@ -114,6 +114,39 @@ fn servers_that_are_added_later_bootstrap_as_status_says() {
     }
 }
 
+/// Three voters run without a spare, so the quorum survives one departure, but not two.
+#[test]
+fn leave_for_good_warns_only_if_it_ends_the_quorum() {
+    let [_remaining, second, mut first] = start_founders(&[]);
+
+    let harmless = command(&first, "leave --for-good");
+    assert_eq!(harmless.stderr, "");
+    assert_eq!(first.wait_for_exit(), 0);
+    wait_for_status(&second, "2 of 3 voters");
+
+    let harmful = command(&second, "leave --for-good");
+    assert_eq!(
+        harmful.stderr,
+        "warning: a quorum needs 2 hosts, and this leaves 1: start another host\n"
+    );
+    assert_eq!(harmful.code, 0);
+}
+
+/// An agent that hears from nobody goes on listing the voters for a while, because it may be cut off itself. It is the
+/// only live host, so an override with three founders would have to name silent voters.
+#[test]
+fn status_does_not_advise_an_override_that_names_silent_voters() {
+    let founders = start_founders(&[]);
+    let spare = join("x", &founders[0], &[]);
+
+    for founder in &founders {
+        founder.signal("STOP");
+    }
+
+    let status = wait_for_status(&spare, "most voters are out of reach");
+    assert!(!status.contains("bootstrap override"), "{status}");
+}
+
 /// All founders crash before they can hand their votes over. The cluster has no server, so the advice in `status` must
 /// not warn of data loss.
 #[test]

@@ -42,7 +42,7 @@ pub(crate) async fn run(args: ForgetArgs, output: &mut Output<'_>) -> Result<Out
     for (_, name) in &found {
         writeln!(
             output.err,
-            "This removes {name} from every agent's member list until it is seen alive again, \
+            "This removes {name} from the member list until it is seen alive again, \
              and discards the server status and voter list that it published."
         )?;
     }

@@ -63,7 +63,7 @@ pub struct LeaveArgs {
     /// Remove the local server from the server cluster before stopping
     ///
     /// The agent stops only once the server has been removed. Use this to decommission a host, never for a rolling
-    /// restart.
+    /// restart. Without a server, this is a plain leave: a voter counts as missing until another host takes its vote.
     #[arg(long)]
     for_good: bool,
     /// Remove the local server only if its StatefulSet is being scaled down, and keep the agent running
@@ -114,6 +114,10 @@ pub(crate) async fn leave(
     // Without a server there is nothing to remove, and any leave hands the vote over.
     let hands_over =
         args.for_good && myself.driver.is_none() && client.peek_bootstrap().await?.serverless;
+    if hands_over {
+        warn_of_quorum_loss(&client, myself.id, output).await?;
+    }
+
     let removes_server = (args.for_good && !hands_over) || args.if_scaled_down;
     if removes_server {
         // The driver is the part of the agent that polls the server and changes its membership. It is absent without
@@ -158,6 +162,32 @@ pub(crate) async fn leave(
     client.post_bytes("/v1/leave", Bytes::new()).await?;
     writeln!(output.out, "the agent has left and is stopping")?;
     Ok(Outcome::Done)
+}
+
+/// Warns if too few hosts remain for the quorum of a cluster without a server, whose list of voters never shrinks.
+async fn warn_of_quorum_loss(
+    client: &Client,
+    leaver: NodeId,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    let quorum: api::Quorum = client.get_json("/v1/quorum").await?;
+    let hosts: api::Members = client
+        .get_json("/v1/members?status=alive&role=server")
+        .await?;
+    let remaining = hosts
+        .members
+        .iter()
+        .filter(|host| host.id != leaver)
+        .count();
+
+    if remaining < quorum.required {
+        writeln!(
+            output.err,
+            "warning: a quorum needs {} hosts, and this leaves {remaining}: start another host",
+            quorum.required
+        )?;
+    }
+    Ok(())
 }
 
 /// Waits for a server that only its agent can tell to stop, and that might otherwise join again.

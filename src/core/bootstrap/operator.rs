@@ -90,7 +90,7 @@ pub enum VouchRefused {
     /// The node or address does not count towards the limit on servers that may vote in a bootstrap.
     #[error(
         "{0} is not a server or seed address that this agent counts towards the bootstrap quorum: \
-        `chronik-agent bootstrap` lists those that count"
+        `chronik-agent bootstrap` names any that block it"
     )]
     NotCounted(GoneTarget),
 }

@@ -97,6 +97,11 @@ pub(super) fn override_advice(situation: &Situation<'_>, cluster: &Cluster) -> O
     let facts = situation.facts;
     let mut hosts: Vec<_> = facts.membership.active_servers().collect();
 
+    // Gossip still lists a voter that has only just stopped answering.
+    for voter in situation.voters.iter().filter(|voter| !voter.is_in_contact) {
+        hosts.retain(|host| Some(host.id) != voter.id);
+    }
+
     // An initial member refuses an override if a program has read its decision. That protects a server which never
     // reports, so such a member comes first, unless `--replace-voters` rules out a server.
     hosts.sort_by_key(|host| cluster.has_founder(host.id));
