@@ -290,14 +290,16 @@ mod tests {
             "spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "state"}}]},
         });
         let stateless = json!({"metadata": {"uid": "survivor"}});
-        let uids_in_namespace = BTreeSet::from(["survivor".to_owned()]);
 
         for (survivor, expected) in [(stateful, Presence::Exists), (stateless, Presence::Gone)] {
             let pods = BTreeMap::from([("pod".to_owned(), parse_pod(survivor.clone()))]);
 
-            let deleted_pod = presence("deleted-uid", &pods, &uids_in_namespace);
+            // The namespace no longer has the deleted pod, and may have just lost the survivor too.
+            for uids_in_namespace in [BTreeSet::from(["survivor".to_owned()]), BTreeSet::new()] {
+                let deleted_pod = presence("deleted-uid", &pods, &uids_in_namespace);
 
-            assert_eq!(deleted_pod, expected, "{survivor}");
+                assert_eq!(deleted_pod, expected, "{survivor}, {uids_in_namespace:?}");
+            }
         }
     }
 

@@ -87,6 +87,7 @@ mod tests {
         ProviderUpdates::new(queue)
     }
 
+    /// Providers' results are held back only after a rescan that takes over 10 ms.
     #[test]
     fn short_rescan_of_the_seeds_does_not_delay_the_next_result() {
         let mut updates = queue_with_one_result();
@@ -95,7 +96,8 @@ mod tests {
 
         updates.record_rescan(rescan_time, rescan_end);
 
-        assert!(updates.try_recv(rescan_end).is_some());
+        let result_without_waiting = updates.try_recv(rescan_end);
+        assert!(result_without_waiting.is_some());
     }
 
     /// After a slow rescan of the seeds, providers' results are held back so that the event loop can do other work.
@@ -116,11 +118,11 @@ mod tests {
         }
     }
 
-    /// After a slow rescan of the seeds, providers' results are held back for four times as long as it took.
+    /// If a rescan of the seeds takes over 10 ms, providers' results are held back for four times as long.
     #[tokio::test]
     async fn waiting_result_arrives_after_the_pause() {
         let mut updates = queue_with_one_result();
-        let rescan_time = NEGLIGIBLE_RESCAN + Duration::from_millis(1);
+        let rescan_time = Duration::from_millis(11);
         let rescan_end = now();
         updates.record_rescan(rescan_time, rescan_end);
 

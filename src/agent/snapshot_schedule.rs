@@ -67,6 +67,19 @@ mod tests {
         }
     }
 
+    /// A fleet is idle after `SETTLE_TIME` without activity. Snapshots of many members are costly, and so spaced out.
+    #[test]
+    fn large_idle_fleet_waits_more_than_a_second_between_snapshots() {
+        let members = 200;
+        let last_activity = now();
+        let schedule = SnapshotSchedule::new(last_activity);
+        let last_snapshot = last_activity + SETTLE_TIME;
+
+        let one_second_later = last_snapshot + Duration::from_secs(1);
+
+        assert!(!schedule.is_due(last_snapshot, members, one_second_later));
+    }
+
     /// After `SETTLE_TIME` without activity, a fleet is idle and its snapshots are spaced out.
     #[test]
     fn activity_in_an_idle_fleet_makes_a_snapshot_due_at_once() {

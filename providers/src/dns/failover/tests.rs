@@ -88,10 +88,10 @@ async fn ask_hickory(behaviours: &[Behaviour], parallel: usize) -> Result<Lookup
     builder.build()?.lookup(name(), RecordType::A).await
 }
 
-/// Returns true if our failover finds the records with these servers.
-async fn our_client_resolves(behaviours: &[Behaviour]) -> bool {
+/// Returns the result of one query through our failover.
+async fn ask_our_client(behaviours: &[Behaviour]) -> Result<ConclusiveDnsAnswer, String> {
     let (answer, _) = query_servers(behaviours).await;
-    matches!(answer, Ok(ConclusiveDnsAnswer::Records(_)))
+    answer
 }
 
 /// Checks that the name resolves in each of these server combinations, in which the C library would also resolve it,
@@ -357,12 +357,15 @@ async fn hickory_alone_stops_at_the_first_bad_server() {
     let cases = [[Code(ServFail), Good], [Code(Refused), Good], [Lame, Good]];
 
     let checks = cases.map(async |name_servers| {
-        let (ours_resolves, hickory) = tokio::join!(
-            our_client_resolves(&name_servers),
+        let (ours, hickory) = tokio::join!(
+            ask_our_client(&name_servers),
             ask_hickory(&name_servers, ONE_AT_A_TIME)
         );
 
-        assert!(ours_resolves, "{name_servers:?}");
+        assert!(
+            matches!(ours, Ok(ConclusiveDnsAnswer::Records(_))),
+            "{name_servers:?}: {ours:?}"
+        );
         assert!(hickory.is_err(), "{name_servers:?}: {hickory:?}");
     });
     join_all(checks).await;
@@ -383,12 +386,15 @@ async fn hickory_alone_needs_a_prompt_first_server() {
     ];
 
     let checks = cases.map(async |(name_servers, parallelism)| {
-        let (ours_resolves, hickory) = tokio::join!(
-            our_client_resolves(&name_servers),
+        let (ours, hickory) = tokio::join!(
+            ask_our_client(&name_servers),
             ask_hickory(&name_servers, parallelism)
         );
 
-        assert!(ours_resolves, "{name_servers:?}");
+        assert!(
+            matches!(ours, Ok(ConclusiveDnsAnswer::Records(_))),
+            "{name_servers:?}: {ours:?}"
+        );
         assert!(hickory.is_err(), "{name_servers:?}: {hickory:?}");
     });
     join_all(checks).await;
@@ -403,12 +409,15 @@ async fn hickory_alone_misses_answers_of_a_single_server() {
     let cases = [[EdnsCode(ResponseCode::FormErr)], [EdnsSilent], [Oversized]];
 
     let checks = cases.map(async |name_servers| {
-        let (ours_resolves, hickory) = tokio::join!(
-            our_client_resolves(&name_servers),
+        let (ours, hickory) = tokio::join!(
+            ask_our_client(&name_servers),
             ask_hickory(&name_servers, ONE_AT_A_TIME)
         );
 
-        assert!(ours_resolves, "{name_servers:?}");
+        assert!(
+            matches!(ours, Ok(ConclusiveDnsAnswer::Records(_))),
+            "{name_servers:?}: {ours:?}"
+        );
         assert!(hickory.is_err(), "{name_servers:?}: {hickory:?}");
     });
     join_all(checks).await;
