@@ -372,13 +372,14 @@ mod tests {
         }
     }
 
-    const ID: &str = "0191b3a0-0000-7000-8000-000000000001";
+    const UUID: &str = "0191b3a0-0000-7000-8000-000000000001";
 
+    /// `--founders` lists the ids of the servers that bootstrap a cluster, so it implies `--bootstrap-expect`.
     #[test]
     fn founders_set_the_expected_count_and_allow_a_bootstrap() {
-        let only_founder = ID;
+        let only_founder = UUID;
 
-        let config = resolve([("founders", only_founder), ("seed-gate", "strict")]).unwrap();
+        let config = config_from_flags([("founders", only_founder)]).unwrap();
 
         let expected_server_count = config.terms().unwrap().expect();
         assert_eq!(expected_server_count, 1);
@@ -387,16 +388,19 @@ mod tests {
             BootstrapPolicy::Found,
             "the agent may found a new cluster"
         );
-        assert_eq!(
-            config.seed_gate,
-            SeedGate::Strict,
-            "--founders does not override --seed-gate"
-        );
+    }
+
+    #[test]
+    fn founders_can_be_combined_with_a_strict_seed_gate() {
+        let config = config_from_flags([("founders", UUID), ("seed-gate", "strict")]).unwrap();
+
+        assert_eq!(config.seed_gate, SeedGate::Strict);
     }
 
     #[test]
     fn join_only_and_cluster_id_restrict_the_bootstrap_policy() {
-        let policy = |flags: &[(&str, &str)]| resolve(flags.iter().copied()).unwrap().admission;
+        let policy =
+            |flags: &[(&str, &str)]| config_from_flags(flags.iter().copied()).unwrap().admission;
 
         let may_found_a_cluster = BootstrapPolicy::Found;
         assert_eq!(policy(&[("join-only", "false")]), may_found_a_cluster);
@@ -412,9 +416,10 @@ mod tests {
             BootstrapPolicy::JoinOnly
         );
 
-        let joins_only_that_cluster = BootstrapPolicy::Only(ID.parse().unwrap());
+        // --cluster-id narrows --join-only to one cluster.
+        let joins_only_that_cluster = BootstrapPolicy::Only(UUID.parse().unwrap());
         assert_eq!(
-            policy(&[("cluster-id", ID), join_only]),
+            policy(&[("cluster-id", UUID), join_only]),
             joins_only_that_cluster
         );
     }
@@ -422,23 +427,28 @@ mod tests {
     #[test]
     fn rejects_invalid_join_only_and_cluster_id() {
         assert_eq!(
-            resolve([("join-only", "maybe")]).unwrap_err(),
+            config_from_flags([("join-only", "maybe")]).unwrap_err(),
             "--join-only \"maybe\" is neither true nor false"
         );
 
         let expected = "--cluster-id \"x\" is not a valid cluster id: write a UUID as `chronik-agent bootstrap` prints it";
-        assert_eq!(resolve([("cluster-id", "x")]).unwrap_err(), expected);
+        assert_eq!(
+            config_from_flags([("cluster-id", "x")]).unwrap_err(),
+            expected
+        );
     }
 
-    fn resolve<'a>(flags: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Config, String> {
+    fn config_from_flags<'a>(
+        flags: impl IntoIterator<Item = (&'a str, &'a str)>,
+    ) -> Result<Config, String> {
         Config::resolve(&Options::from_flags(flags), &host()).map_err(|error| error.to_string())
     }
 
     #[test]
     fn non_loopback_api_requires_token_file() {
         let valid_with_token =
-            |http: &str| resolve([("http", http), ("http-token-file", "/t")]).is_ok();
-        let valid_without_token = |http: &str| resolve([("http", http)]).is_ok();
+            |http: &str| config_from_flags([("http", http), ("http-token-file", "/t")]).is_ok();
+        let valid_without_token = |http: &str| config_from_flags([("http", http)]).is_ok();
 
         for http in [
             "127.0.0.1:1",
@@ -457,7 +467,7 @@ mod tests {
         }
 
         // One exposed address is enough to require the token.
-        assert!(resolve([("http", "127.0.0.1:1"), ("http", "10.0.0.1:1")]).is_err());
+        assert!(config_from_flags([("http", "127.0.0.1:1"), ("http", "10.0.0.1:1")]).is_err());
     }
 
     #[test]
@@ -466,7 +476,7 @@ mod tests {
             "provider=aws tag_key=a tag_value=b access_key_id=AKIA secret_access_key=hush-hush";
 
         // A build without the AWS provider rejects the spec, and its error must not leak the secret either.
-        let config_or_error = resolve([("retry-join", spec), ("http-token-file", "/t")]);
+        let config_or_error = config_from_flags([("retry-join", spec), ("http-token-file", "/t")]);
 
         let printed = format!("{config_or_error:?}");
         let shows_retry_join = printed.contains("retry_join") || printed.contains("retry-join");
@@ -477,7 +487,7 @@ mod tests {
     #[test]
     fn defaults_form_a_valid_configuration() {
         // No flag is given. The host is named `box`, and the user is not root and has the home /home/me.
-        let config = resolve([]).unwrap();
+        let config = config_from_flags([]).unwrap();
 
         assert_eq!(config.cluster.as_str(), "chronik");
         assert_eq!(config.node_name.as_str(), "box");
@@ -496,7 +506,7 @@ mod tests {
 
     #[test]
     fn builder_has_the_defaults_of_the_command_line() {
-        let from_flags = resolve([]).unwrap();
+        let from_flags = config_from_flags([]).unwrap();
         let from_builder = Config::new(ConfigBuilder::default(), &host()).unwrap();
 
         assert_eq!(format!("{from_builder:?}"), format!("{from_flags:?}"));
@@ -610,7 +620,8 @@ mod tests {
     fn rejects_too_many_join_addresses() {
         let addrs: Vec<_> = (1..=257).map(|port| format!("10.0.0.1:{port}")).collect();
 
-        let error = resolve(addrs.iter().map(|addr| ("join", addr.as_str()))).unwrap_err();
+        let error =
+            config_from_flags(addrs.iter().map(|addr| ("join", addr.as_str()))).unwrap_err();
 
         let expected =
             "--join: provider=static: addrs lists 257 addresses: 256 at most, and a few are enough";
@@ -620,7 +631,7 @@ mod tests {
     #[test]
     fn server_kind_supplies_default_endpoints() {
         let endpoints = |flags: &[(&str, &str)]| {
-            let config = resolve(flags.iter().copied()).unwrap();
+            let config = config_from_flags(flags.iter().copied()).unwrap();
             config
                 .endpoints
                 .iter()
@@ -641,19 +652,19 @@ mod tests {
 
     #[test]
     fn rejects_invalid_server_settings() {
-        let error = resolve([("server", "ectd")]).unwrap_err();
+        let error = config_from_flags([("server", "ectd")]).unwrap_err();
         assert_eq!(
             error,
             "--server \"ectd\" is not a known kind of server: did you mean `etcd`?"
         );
 
-        let error = resolve([("server", "etcd"), ("role", "observer")]).unwrap_err();
+        let error = config_from_flags([("server", "etcd"), ("role", "observer")]).unwrap_err();
         assert!(
             error.starts_with("--server etcd=http://127.0.0.1:2379 sets a local server"),
             "{error}"
         );
 
-        let error = resolve([("server", "etcd=https://127.0.0.1:1")]).unwrap_err();
+        let error = config_from_flags([("server", "etcd=https://127.0.0.1:1")]).unwrap_err();
         let needs = if cfg!(feature = "tls") {
             "needs --server-ca-file FILE"
         } else {
@@ -661,7 +672,7 @@ mod tests {
         };
         assert!(error.contains(needs), "{error}");
 
-        let error = resolve([("server-key-file", "/k")]).unwrap_err();
+        let error = config_from_flags([("server-key-file", "/k")]).unwrap_err();
         assert!(
             error.starts_with("--server-cert-file and --server-key-file go together"),
             "{error}"
@@ -676,7 +687,7 @@ mod tests {
             ("join", "10.0.0.2:9"),
         ];
 
-        let specs = resolve(flags).unwrap().seed_specs();
+        let specs = config_from_flags(flags).unwrap().seed_specs();
 
         assert_eq!(
             specs,
@@ -689,7 +700,7 @@ mod tests {
 
     #[test]
     fn invalid_spec_is_identified_by_position() {
-        let error = resolve([
+        let error = config_from_flags([
             ("retry-join", "10.0.0.9"),
             ("retry-join", "provider=sttic addrs=a"),
         ])
@@ -737,7 +748,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                resolve([(flag, value)]).unwrap_err(),
+                config_from_flags([(flag, value)]).unwrap_err(),
                 expected,
                 "--{flag} {value}"
             );
@@ -760,23 +771,23 @@ mod tests {
                 "--bootstrap-expect is for servers, but",
             ),
             (
-                vec![("founders", ID), ("role", "observer")],
+                vec![("founders", UUID), ("role", "observer")],
                 "--founders is for servers, but this agent is an observer",
             ),
             (
-                vec![("founders", ID), ("bootstrap-expect", "3")],
+                vec![("founders", UUID), ("bootstrap-expect", "3")],
                 "--founders names 1 servers, but --bootstrap-expect is 3",
             ),
             (
-                vec![("founders", ID), ("founders", ID)],
+                vec![("founders", UUID), ("founders", UUID)],
                 "--founders 0191b3a0-0000-7000-8000-000000000001 is given",
             ),
             (
-                vec![("founders", ID), ("join-only", "true")],
+                vec![("founders", UUID), ("join-only", "true")],
                 "--founders bootstraps a new cluster, but --join-only disables bootstrapping: leave out --join-only",
             ),
             (
-                vec![("founders", ID), ("cluster-id", ID)],
+                vec![("founders", UUID), ("cluster-id", UUID)],
                 "--founders bootstraps a new cluster, but --cluster-id 0191b3a0-0000-7000-8000-000000000001 joins",
             ),
             (
@@ -792,7 +803,7 @@ mod tests {
                 "--endpoint raft=h:2: `raft` is given twice",
             ),
         ] {
-            let error = resolve(flags).unwrap_err();
+            let error = config_from_flags(flags).unwrap_err();
 
             assert!(error.starts_with(expected), "{error}");
         }

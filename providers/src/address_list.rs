@@ -313,7 +313,7 @@ mod tests {
     use super::*;
 
     /// Returns the addresses, each as `HOST` or `HOST PORT`, and the warnings.
-    fn read(document: &str) -> Result<(Vec<String>, Vec<String>), String> {
+    fn parse_addrs_and_warnings(document: &str) -> Result<(Vec<String>, Vec<String>), String> {
         let listed = ParsedAddressList::read(document.as_bytes(), &str::to_owned)?;
         let shown = |addr: &Address| match addr.port {
             Some(port) => format!("{} {port}", addr.host),
@@ -324,8 +324,7 @@ mod tests {
 
     #[test]
     fn parses_every_supported_list_format() {
-        // `read` shows each parsed address as `HOST PORT`, or as `HOST` if it has no port.
-        let expected = ["10.0.0.1 7946", "node-2.example.com", "fd00::1 1"];
+        let expected = ["10.0.0.1:7946", "node-2.example.com", "[fd00::1]:1"];
 
         for document in [
             "10.0.0.1:7946\nnode-2.example.com\n[fd00::1]:1\n",
@@ -341,7 +340,7 @@ mod tests {
             "[\n  {\"targets\": [\"10.0.0.1:7946\", \"node-2.example.com\"], \"labels\": {\"env\": \"prod\"}},\n  \
              {\"targets\": [\"[fd00::1]:1\"]}\n]\n",
         ] {
-            let (addrs, warnings) = read(document).expect(document);
+            let (addrs, warnings) = parse_addrs_and_warnings(document).expect(document);
 
             assert_eq!(addrs, expected, "{document}");
             assert!(warnings.is_empty(), "{document}: {warnings:?}");
@@ -350,33 +349,35 @@ mod tests {
 
     #[test]
     fn leading_bracket_of_an_ipv6_address_does_not_start_json() {
-        let (addrs, warnings) = read("[fd00::1]:1").unwrap();
+        let (addrs, warnings) = parse_addrs_and_warnings("[fd00::1]:1").unwrap();
 
-        // `read` shows each parsed address as `HOST PORT`, or as `HOST` if it has no port.
-        assert_eq!(addrs, ["fd00::1 1"]);
+        assert_eq!(addrs, ["[fd00::1]:1"]);
         assert!(warnings.is_empty(), "{warnings:?}");
     }
 
     #[test]
     fn empty_json_list_gives_neither_addresses_nor_warnings() {
         for empty in ["[]", " [ ]\n", r#"[{"targets": []}]"#] {
-            assert_eq!(read(empty), Ok((vec![], vec![])), "{empty}");
+            assert_eq!(
+                parse_addrs_and_warnings(empty),
+                Ok((vec![], vec![])),
+                "{empty}"
+            );
         }
     }
 
     /// The lines are the output of `dig` and `host`.
     #[test]
     fn extracts_target_from_dns_records() {
-        // `read` shows each parsed address as `HOST PORT`, or as `HOST` if it has no port.
         for (line, addr) in [
-            ("0 5 8301 node-2.test.", "node-2.test. 8301"),
+            ("0 5 8301 node-2.test.", "node-2.test.:8301"),
             (
                 "_a._udp.test.\t30\tIN\tSRV\t0 5 8301 node-2.test.",
-                "node-2.test. 8301",
+                "node-2.test.:8301",
             ),
             (
                 "_a._udp.test has SRV record 0 5 8301 node-2.test.",
-                "node-2.test. 8301",
+                "node-2.test.:8301",
             ),
             (
                 "a.test. 30 IN CNAME b.test.\nb.test. 30 IN A 10.0.0.1",
@@ -384,7 +385,7 @@ mod tests {
             ),
             ("a.test has IPv6 address fd00::1", "fd00::1"),
         ] {
-            let (addrs, warnings) = read(line).expect(line);
+            let (addrs, warnings) = parse_addrs_and_warnings(line).expect(line);
 
             assert_eq!(addrs, [addr], "{line}");
             assert!(warnings.is_empty(), "{line}: {warnings:?}");
@@ -395,11 +396,10 @@ mod tests {
     fn truncates_long_list_with_warning() {
         let document: String = (1..=20_000).map(|port| format!("a:{port} ")).collect();
 
-        // `read` shows each parsed address as `HOST PORT`, or as `HOST` if it has no port.
-        let (addrs, warnings) = read(&document).unwrap();
+        let (addrs, warnings) = parse_addrs_and_warnings(&document).unwrap();
 
         assert_eq!(addrs.len(), MAX_ADDRS);
-        assert_eq!(addrs.last().unwrap().as_str(), "a 16384");
+        assert_eq!(addrs.last().unwrap().as_str(), "a:16384");
         assert_eq!(
             warnings,
             ["more than 16384 addresses: only the first 16384 are used"]
@@ -410,7 +410,7 @@ mod tests {
     fn reports_the_first_eight_invalid_entries_and_counts_the_rest() {
         let host_and_100_numbers = format!("a{}", " 8301".repeat(100));
 
-        let (_, warnings) = read(&host_and_100_numbers).unwrap();
+        let (_, warnings) = parse_addrs_and_warnings(&host_and_100_numbers).unwrap();
 
         // Each number is invalid. The first `MAX_REPORTED` (8) get a warning each, and a last one counts the other 92.
         assert_eq!(
@@ -428,7 +428,7 @@ mod tests {
         let json = format!("[{}\"a\"]", "\"a\",".repeat(MAX_JSON_VALUES));
 
         assert_eq!(
-            read(&json).unwrap_err(),
+            parse_addrs_and_warnings(&json).unwrap_err(),
             "has more than the limit of 131072 JSON values"
         );
     }
@@ -437,12 +437,13 @@ mod tests {
     fn skips_invalid_entry_with_warning() {
         let bad_port = "has a bad port: a port is a number from 1 to 65535";
 
-        let (addrs, warnings) = read("10.0.0.1\n\n10.0.0.2:x 10.0.0.3\n").unwrap();
+        let (addrs, warnings) =
+            parse_addrs_and_warnings("10.0.0.1\n\n10.0.0.2:x 10.0.0.3\n").unwrap();
         assert_eq!(addrs, ["10.0.0.1", "10.0.0.3"]);
         assert_eq!(warnings, [format!("line 3: `10.0.0.2:x` {bad_port}")]);
 
         // A JSON entry has no line number.
-        let (_, warnings) = read(r#"["a", "b:0"]"#).unwrap();
+        let (_, warnings) = parse_addrs_and_warnings(r#"["a", "b:0"]"#).unwrap();
         assert_eq!(warnings, [format!("`b:0` {bad_port}")]);
     }
 
@@ -464,11 +465,15 @@ mod tests {
                 "is JSON, but not a list of addresses: write [\"10.0.0.1:7946\"], or Prometheus' [{\"targets\": […]}]",
             ),
         ] {
-            assert_eq!(read(document), Err(fault.to_owned()), "{document}");
+            assert_eq!(
+                parse_addrs_and_warnings(document),
+                Err(fault.to_owned()),
+                "{document}"
+            );
         }
 
         for document in ["[1]", "[[]]", r#"[{"a": 1}]"#] {
-            assert!(read(document).is_err(), "{document}");
+            assert!(parse_addrs_and_warnings(document).is_err(), "{document}");
         }
     }
 

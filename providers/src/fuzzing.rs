@@ -94,8 +94,8 @@ mod tests {
     fn fuzz_targets_pass_on_corpus_and_mutations() {
         // Each target runs on the inputs in `fuzz/corpus/NAME` and on seeded mutations of them. The replay fails if the
         // target panics or is too slow on any input.
-        for (name, target) in TARGETS {
-            replay::replay(name, *target);
+        for (corpus_name, fuzz_target) in TARGETS {
+            replay::replay(corpus_name, *fuzz_target);
         }
     }
 }

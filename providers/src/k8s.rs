@@ -222,16 +222,16 @@ mod tests {
         let mut pods = BTreeMap::new();
         for (name, status) in [
             (
-                "pod-0",
+                "initializing",
                 json!({"phase": "Pending", "podIP": "10.1.0.1", "hostIP": "10.0.0.1"}),
             ),
             (
-                "pod-1",
+                "running",
                 json!({"phase": "Running", "podIP": "fd00::2", "hostIP": "10.0.0.1"}),
             ),
-            ("pod-2", json!({"phase": "Pending"})),
+            ("unscheduled", json!({"phase": "Pending"})),
             (
-                "pod-3",
+                "ended",
                 json!({"phase": "Failed", "podIP": "10.1.0.4", "hostIP": "10.0.0.4"}),
             ),
         ] {
@@ -245,14 +245,14 @@ mod tests {
         assert_eq!(addr_strings(&found), ["10.1.0.1:7946", "[fd00::2]:7946"]);
         assert_eq!(found.instances[&found.addrs[0]].zone.as_deref(), Some("a"));
 
-        // On the host's network, pod-0 and pod-1 share the address of their node.
+        // On the host's network, the initializing and the running pod share the address of their node.
         let host_network = true;
         let port = 1;
         let found = seeds(&pods, host_network, port);
         assert_eq!(addr_strings(&found), ["10.0.0.1:1"]);
 
         let warnings = pending(&pods);
-        assert_eq!(warnings, ["the pod pod-2 has no address yet"]);
+        assert_eq!(warnings, ["the pod unscheduled has no address yet"]);
     }
 
     fn addr_strings(seeds: &Seeds) -> Vec<String> {

@@ -194,7 +194,10 @@ mod tests {
     }
 
     /// Simulates a poll whose lookups take these numbers of milliseconds, and returns those that finish in time.
-    async fn poll_with_lookups_taking(resolver: &HostNameResolver, took: &[u64]) -> Vec<u64> {
+    async fn lookups_that_finish_in_one_poll(
+        resolver: &HostNameResolver,
+        took: &[u64],
+    ) -> Vec<u64> {
         let lookups = stream::iter(took.iter().enumerate()).map(async |(index, took)| {
             timeout(Duration::from_millis(*took), std::future::pending::<()>())
                 .await
@@ -222,21 +225,22 @@ mod tests {
         let slow_ms = 200;
         let hanging_ms = 60_000;
 
-        let finished = poll_with_lookups_taking(&resolver, &[instant_ms, slow_ms]).await;
+        let finished = lookups_that_finish_in_one_poll(&resolver, &[instant_ms, slow_ms]).await;
         assert_eq!(finished, [instant_ms], "the first poll skips slow lookups");
 
-        let finished = poll_with_lookups_taking(&resolver, &[instant_ms, slow_ms]).await;
+        let finished = lookups_that_finish_in_one_poll(&resolver, &[instant_ms, slow_ms]).await;
         assert_eq!(
             finished,
             [instant_ms, slow_ms],
             "the next poll waits for all"
         );
 
-        // After a fast poll, the resolver no longer waits for all.
-        let finished = poll_with_lookups_taking(&resolver, &[instant_ms, instant_ms]).await;
+        // A poll that ends within the soft timeout restores the initial behaviour for the poll after it.
+        let finished = lookups_that_finish_in_one_poll(&resolver, &[instant_ms, instant_ms]).await;
         assert_eq!(finished, [instant_ms, instant_ms]);
 
-        let finished = poll_with_lookups_taking(&resolver, &[slow_ms, hanging_ms]).await;
+        // With no address at the soft timeout, that poll continues until it has one.
+        let finished = lookups_that_finish_in_one_poll(&resolver, &[slow_ms, hanging_ms]).await;
         assert_eq!(finished, [slow_ms], "it waits only for the first address");
 
         // The last poll was slow, so the next one waits even for the hanging lookup.
@@ -244,7 +248,7 @@ mod tests {
             hard_timeout: Duration::from_millis(100),
             ..resolver
         };
-        let finished = poll_with_lookups_taking(&resolver, &[instant_ms, hanging_ms]).await;
+        let finished = lookups_that_finish_in_one_poll(&resolver, &[instant_ms, hanging_ms]).await;
         assert_eq!(finished, [instant_ms], "the hard timeout ends the wait");
     }
 }

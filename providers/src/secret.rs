@@ -137,7 +137,7 @@ mod tests {
     fn inline_secret_is_read_and_redacted_in_debug() {
         let given = parse("hunter2");
 
-        assert_eq!(given.read("k").unwrap().expose(), "hunter2");
+        assert_eq!(given.read("secret_access_key").unwrap().expose(), "hunter2");
         assert_eq!(format!("{given:?}"), "Given(<redacted>)");
     }
 
@@ -149,7 +149,7 @@ mod tests {
 
         for secret in ["one", "two"] {
             std::fs::write(&path, format!("{secret}\n")).unwrap();
-            assert_eq!(source.read("k").unwrap().expose(), secret);
+            assert_eq!(source.read("secret_access_key").unwrap().expose(), secret);
         }
 
         std::fs::write(&path, " \n").unwrap();
@@ -163,7 +163,9 @@ mod tests {
     #[test]
     fn reads_secret_from_environment_variable() {
         // Cargo sets this variable to the crate's directory.
-        let manifest = parse("env:CARGO_MANIFEST_DIR").read("k").unwrap();
+        let manifest = parse("env:CARGO_MANIFEST_DIR")
+            .read("secret_access_key")
+            .unwrap();
 
         assert!(manifest.expose().ends_with("providers"));
     }
@@ -183,7 +185,10 @@ mod tests {
     #[test]
     fn rejects_empty_reference_and_redacted_placeholder() {
         for value in ["env:", "file:", "<redacted>"] {
-            assert!(SecretSource::parse("k", value).is_err(), "{value}");
+            assert!(
+                SecretSource::parse("secret_access_key", value).is_err(),
+                "{value}"
+            );
         }
     }
 }

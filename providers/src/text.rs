@@ -366,10 +366,12 @@ mod tests {
 
     #[test]
     fn text_over_the_limit_loses_its_middle() {
-        // The limit is in bytes, half for each end. A two-byte `ü` does not fit with `a` or `b`, and is not split.
-        let limit = 4;
+        let limit_bytes = 4;
 
-        assert_eq!(abridged("abcd", limit), "abcd");
-        assert_eq!(abridged("aüüüb", limit), "a…b");
+        assert_eq!(abridged("abcd", limit_bytes), "abcd");
+        assert_eq!(abridged("abcdefgh", limit_bytes), "ab…gh");
+
+        // `aü` and `üb` have three bytes each, and a character is never split.
+        assert_eq!(abridged("aüüüb", limit_bytes), "a…b");
     }
 }

@@ -418,37 +418,37 @@ mod tests {
 
     #[test]
     fn limits_addresses_and_warnings() {
-        let one_too_many = (0..=MAX_ADDRS).map(|n| {
-            let [high, low] = u16::try_from(n).unwrap().to_be_bytes();
-            SocketAddr::from(([10, 0, high, low], 1))
-        });
-        let provider_warnings = 100;
-        let warnings = (0..provider_warnings)
-            .map(|n| format!("{n} {}\n", "long ".repeat(1_000)))
-            .collect();
+        let mut polled = Seeds::default();
+        let one_too_many = u16::try_from(MAX_ADDRS + 1).unwrap();
+        for host in 0..one_too_many {
+            let [high, low] = host.to_be_bytes();
+            polled.addrs.push(SocketAddr::from(([10, 0, high, low], 1)));
+        }
+        let provider_warnings: usize = 100;
+        let overlong_text = "long ".repeat(1_000);
+        for number in 0..provider_warnings {
+            polled.warnings.push(format!("{number} {overlong_text}\n"));
+        }
 
-        let answer = check(
-            Seeds {
-                addrs: one_too_many.collect(),
-                warnings,
-                ..Seeds::default()
-            },
-            Reach::All,
-        )
-        .unwrap();
+        let limited = check(polled, Reach::All).unwrap();
 
-        assert_eq!(answer.addrs.len(), MAX_ADDRS);
+        assert_eq!(limited.addrs.len(), MAX_ADDRS);
 
-        // The dropped address adds a warning. The first 16 are kept, and a last line counts the rest.
-        let omitted = provider_warnings + 1 - 16;
+        // The dropped address adds a warning. A last line counts the warnings over the limit.
+        let all_warnings = provider_warnings + 1;
+        let warning_limit: usize = 16;
+        let omitted = all_warnings - warning_limit;
         assert_eq!(
-            answer.warnings[MAX_WARNINGS..],
+            limited.warnings[warning_limit..],
             [format!("{omitted} more warnings")]
         );
 
-        // The extra character is the ellipsis.
-        for warning in &answer.warnings {
-            assert!(warning.chars().count() <= MAX_CHARS + 1, "{warning}");
+        let max_chars_with_ellipsis = MAX_CHARS + 1;
+        for warning in &limited.warnings {
+            assert!(
+                warning.chars().count() <= max_chars_with_ellipsis,
+                "{warning}"
+            );
         }
     }
 

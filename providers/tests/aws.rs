@@ -59,9 +59,9 @@ fn single_error_line(output: &Output, code: i32) -> &str {
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn filters_and_paginates_270_instances() {
     let fleet = Fleet::start();
-    let tag = |instance: &Value, key: &str, value: &str| instance["tags"][key] == value;
-    let server =
-        |instance: &Value| tag(instance, "chronik", "server") && instance["state"] == "running";
+    let has_tag = |instance: &Value, key: &str, value: &str| instance["tags"][key] == value;
+    let is_running_server =
+        |instance: &Value| has_tag(instance, "chronik", "server") && instance["state"] == "running";
 
     // The first page has only 100 instances, so finding 270 proves that all pages are read.
     assert_eq!(fleet.first_page_len, 100);
@@ -70,23 +70,28 @@ fn filters_and_paginates_270_instances() {
         warnings: vec![],
     };
     assert_eq!(
-        fleet.assert_finds("tag_key=chronik tag_value=server", "private_v4", &server),
+        fleet.assert_finds(
+            "tag_key=chronik tag_value=server",
+            "private_v4",
+            &is_running_server
+        ),
         all
     );
     fleet.assert_finds(
         "tag_key=chronik tag_value=server page_size=5",
         "private_v4",
-        &server,
+        &is_running_server,
     );
 
     // A value may have wildcards.
-    fleet.assert_finds("tag.chronik=serv*", "private_v4", &server);
-    let any_case = |instance: &Value| server(instance) || tag(instance, "chronik", "Server");
+    fleet.assert_finds("tag.chronik=serv*", "private_v4", &is_running_server);
+    let any_case =
+        |instance: &Value| is_running_server(instance) || has_tag(instance, "chronik", "Server");
     let found = fleet.assert_finds("tag.chronik=?erver", "private_v4", &any_case);
     assert_eq!(found.addrs, 270 + 5);
 
     // An instance must have all of the tags.
-    let prod = |instance: &Value| server(instance) && tag(instance, "env", "prod");
+    let prod = |instance: &Value| is_running_server(instance) && has_tag(instance, "env", "prod");
     let found = fleet.assert_finds(
         "tag_key=chronik tag_value=server tag.env=prod",
         "private_v4",
@@ -94,16 +99,17 @@ fn filters_and_paginates_270_instances() {
     );
     assert_eq!(found.addrs, 5);
 
-    let owned = |instance: &Value| prod(instance) && tag(instance, "Owner Name", "a=b");
+    let is_owned_by_a_b =
+        |instance: &Value| prod(instance) && has_tag(instance, "Owner Name", "a=b");
     let found = fleet.assert_finds(
         "tag.chronik=server \"tag.Owner Name\"='a=b'",
         "private_v4",
-        &owned,
+        &is_owned_by_a_b,
     );
     assert_eq!(found.addrs, 2);
 
     let running_or_stopped = |instance: &Value| {
-        tag(instance, "chronik", "server")
+        has_tag(instance, "chronik", "server")
             && (instance["state"] == "stopped" || instance["state"] == "running")
     };
     let found = fleet.assert_finds(
@@ -118,7 +124,7 @@ fn filters_and_paginates_270_instances() {
     let public = fleet.assert_finds(
         "tag.chronik=server addr_type=public_v4",
         "public_v4",
-        &server,
+        &is_running_server,
     );
     assert_eq!(
         public,
@@ -224,24 +230,31 @@ fn filters_ecs_tasks_by_family_cluster_and_tag() {
             ONE_POLL,
             &[],
         );
-        assert_eq!(output.stderr_lines, [""; 0], "{output:?}");
+        assert!(output.stderr_lines.is_empty(), "{output:?}");
         output
             .addrs
             .into_iter()
             .collect::<std::collections::BTreeSet<_>>()
     };
 
-    let [chronik_a, chronik_b, other_a] = ["chronik a", "chronik b", "other a"].map(addr);
+    let [chronik_tagged_a, chronik_tagged_b, other_tagged_a] =
+        ["chronik a", "chronik b", "other a"].map(addr);
     assert_eq!(
         poll("ecs_family=chronik"),
-        [chronik_a.clone(), chronik_b].into()
+        [chronik_tagged_a.clone(), chronik_tagged_b].into()
     );
     assert_eq!(
         poll("tag.chronik=a"),
-        [chronik_a.clone(), other_a.clone()].into()
+        [chronik_tagged_a.clone(), other_tagged_a.clone()].into()
     );
-    assert_eq!(poll("tag.chronik=a ecs_cluster=two"), [other_a].into());
-    assert_eq!(poll("tag.chronik=a ecs_family=chronik"), [chronik_a].into());
+    assert_eq!(
+        poll("tag.chronik=a ecs_cluster=two"),
+        [other_tagged_a].into()
+    );
+    assert_eq!(
+        poll("tag.chronik=a ecs_family=chronik"),
+        [chronik_tagged_a].into()
+    );
     assert_eq!(poll("ecs_family=nobody"), [].into());
 
     let unknown_cluster = discover(
@@ -258,14 +271,18 @@ fn filters_ecs_tasks_by_family_cluster_and_tag() {
     );
 }
 
+/// The spec has neither a region nor credentials. Both are fetched once, and sign the requests of all three polls.
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn reads_region_and_role_from_instance_metadata() {
     let ec2 = HttpDouble::start(|request, _| {
-        let signed = request.header("authorization").unwrap_or_default();
+        let authorization = request.header("authorization").unwrap_or_default();
         let token = request.header("x-amz-security-token").unwrap_or_default();
-        assert!(signed.contains("Credential=ASIAROLE/"), "{signed}");
-        assert!(signed.contains("/us-east-1/ec2/"), "{signed}");
+        assert!(
+            authorization.contains("Credential=ASIAROLE/"),
+            "{authorization}"
+        );
+        assert!(authorization.contains("/us-east-1/ec2/"), "{authorization}");
         assert_eq!(token, "session");
         let default_page_size = "MaxResults=1000";
         assert!(request.body.contains(default_page_size), "{}", request.body);
@@ -334,6 +351,8 @@ fn reports_that_no_source_has_a_region() {
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn finds_region_and_role_that_appear_after_startup() {
     let ec2 = HttpDouble::start(|_, _| Reply::Response(200, "", ONE_INSTANCE.to_owned()));
+
+    // This metadata service answers the first request for the region with 404, and likewise that for the role.
     let imds = imds::start_late().url();
     let spec = format!("provider=aws tag.a=b endpoint={}", ec2.url());
     let polls = 3;
@@ -347,13 +366,16 @@ fn finds_region_and_role_that_appear_after_startup() {
     // The first poll lacks the region, the second lacks the role, and the third succeeds.
     assert_eq!(output.code, 0);
     assert_eq!(output.addrs, ["10.0.0.1:7946"]);
-    let [region, role] = output.stderr_lines.as_slice() else {
+    let [first_error, second_error] = output.stderr_lines.as_slice() else {
         panic!("{:?}", output.stderr_lines)
     };
-    assert!(region.starts_with(NO_REGION_ERROR_PREFIX), "{region}");
     assert!(
-        role.starts_with("error: aws: no credentials in the spec,"),
-        "{role}"
+        first_error.starts_with(NO_REGION_ERROR_PREFIX),
+        "{first_error}"
+    );
+    assert!(
+        second_error.starts_with("error: aws: no credentials in the spec,"),
+        "{second_error}"
     );
 }
 

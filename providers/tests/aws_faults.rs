@@ -334,14 +334,13 @@ async fn repeated_page_token_gives_a_partial_list() {
 /// Only the first 16 warnings are reported, and the one that marks the list as partial must be among them.
 #[tokio::test]
 async fn cycle_of_page_tokens_is_partial_despite_many_warnings() {
-    // Each page has 20 invalid addresses and a valid one. The tokens are t0, t1 and t0, so the third page is the last.
+    // Each page has 10.0.0.1, and 20 invalid addresses that cause warnings.
     let invalid = "<item><privateIpAddress>junk</privateIpAddress></item>".repeat(20);
+    let tokens_until_first_repeat = ["t0", "t1", "t0"];
     let ec2 = HttpDouble::start(move |_, earlier_requests| {
         let instances = format!("<instancesSet>{invalid}");
-        let end = format!(
-            "<nextToken>t{}</nextToken></DescribeInstancesResponse>",
-            earlier_requests % 2
-        );
+        let token = tokens_until_first_repeat[earlier_requests];
+        let end = format!("<nextToken>{token}</nextToken></DescribeInstancesResponse>");
         let body = ONE_INSTANCE
             .replace("<instancesSet>", &instances)
             .replace("</DescribeInstancesResponse>", &end);
@@ -352,5 +351,5 @@ async fn cycle_of_page_tokens_is_partial_despite_many_warnings() {
 
     assert_eq!(seeds.addrs, ["10.0.0.1:7946".parse().unwrap()]);
     assert!(seeds.warnings[0].starts_with(Seeds::PARTIAL), "{seeds:?}");
-    assert_eq!(ec2.requests(), 3);
+    assert_eq!(ec2.requests(), tokens_until_first_repeat.len());
 }

@@ -137,7 +137,7 @@ async fn empty_account_does_not_prove_that_an_instance_is_gone() {
 /// `remains` asks EC2 whether an instance or its recorded volume still exists. If one is not found but the reply about
 /// the other is a refusal or empty, it must fail instead of reporting both as gone.
 #[tokio::test]
-async fn failed_request_is_no_proof() {
+async fn refused_or_empty_reply_does_not_prove_that_instance_and_volume_are_gone() {
     let recorded = ["111/us-east-1/i-1", "111/us-east-1/vol-1"].map(str::to_owned);
     let denied = || Reply::Response(403, "", error_document("UnauthorizedOperation"));
 

@@ -79,7 +79,7 @@ async fn resolves_srv_records() {
 
 #[tokio::test]
 #[ignore = "needs name servers: tests/run --all"]
-async fn resolves_srv_records_with_aliased_target_no_target_or_zero_ttl() {
+async fn resolves_srv_target_that_is_an_alias() {
     let knot = Knot::start();
 
     // The target of `_target` is a CNAME for n1, which has these two addresses.
@@ -89,6 +89,12 @@ async fn resolves_srv_records_with_aliased_target_no_target_or_zero_ttl() {
         Ok(target),
         "an alias for the target"
     );
+}
+
+#[tokio::test]
+#[ignore = "needs name servers: tests/run --all"]
+async fn service_that_is_not_offered_gives_an_empty_list() {
+    let knot = Knot::start();
 
     // The only target of `_none` is `.`, which means that the service is not offered.
     assert_eq!(
@@ -96,8 +102,14 @@ async fn resolves_srv_records_with_aliased_target_no_target_or_zero_ttl() {
         Ok(seeds(&[], ZONE_TTL, NO_WARNINGS)),
         "not offered"
     );
+}
 
-    // The SRV record of `_zero` has a TTL of zero, and points to n2.
+#[tokio::test]
+#[ignore = "needs name servers: tests/run --all"]
+async fn srv_record_with_zero_ttl_is_resolved() {
+    let knot = Knot::start();
+
+    // The SRV record of `_zero` has a TTL of zero, and points to port 7001 of the host 10.0.0.2.
     let zero_ttl = 0;
     assert_eq!(
         discover_once(&knot.spec("_zero._udp.svc.test")).await,
@@ -157,11 +169,13 @@ async fn resolves_srv_response_that_is_too_large_for_a_datagram() {
 async fn failed_srv_query_fails_the_poll() {
     let knot = Knot::start();
 
-    // The name is missing, its zone is broken, or the server does not have the zone.
+    // The name server has the zone `svc.test`, which lacks this name.
     assert_eq!(
         discover_once(&knot.spec("_x._udp.svc.test")).await,
         failure("_x._udp.svc.test. does not exist (NXDOMAIN)")
     );
+
+    // Its zone `servfail.test` is broken.
     assert_eq!(
         discover_once(&knot.spec("_x._udp.servfail.test")).await,
         failure(&format!(
@@ -169,6 +183,8 @@ async fn failed_srv_query_fails_the_poll() {
             knot.addr()
         ))
     );
+
+    // It does not serve `foreign.test`.
     assert_eq!(
         discover_once(&knot.spec("_x._udp.foreign.test")).await,
         failure(&format!(
@@ -177,7 +193,7 @@ async fn failed_srv_query_fails_the_poll() {
         ))
     );
 
-    // Two aliases point at each other.
+    // `_loop` is one of two CNAMEs that point at each other.
     assert!(
         discover_once(&knot.spec("_loop._udp.svc.test"))
             .await

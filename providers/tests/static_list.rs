@@ -48,8 +48,10 @@ fn spec_from_socket_addresses_equals_parsed_spec() {
         Spec::of_addrs(&addrs),
         Spec::parse("10.0.0.2:7946,[fd00::1]:2")
     );
+}
 
-    // The limits of a parsed spec apply too.
+#[test]
+fn spec_from_socket_addresses_rejects_port_0_and_too_many_addresses() {
     let error = |addrs: &[SocketAddr]| Spec::of_addrs(addrs).unwrap_err().to_string();
     let no_port = "10.0.0.2:0".parse().unwrap();
     let expected =
@@ -57,7 +59,8 @@ fn spec_from_socket_addresses_equals_parsed_spec() {
     assert_eq!(error(&[no_port]), expected);
 
     let expected = "provider=static: addrs lists 257 addresses: 256 at most, and a few are enough";
-    assert_eq!(error(&[addrs[0]; 257]), expected);
+    let valid: SocketAddr = "10.0.0.2:7946".parse().unwrap();
+    assert_eq!(error(&[valid; 257]), expected);
 }
 
 #[tokio::test]

@@ -973,7 +973,7 @@ mod tests {
 
     /// An agent whose address changes leaves the cluster. It then restarts if `is_moving` is set, and exits otherwise.
     #[test]
-    fn second_address_change_during_the_leave_still_ends_in_a_restart() {
+    fn second_restart_request_during_the_leave_does_not_cancel_the_first() {
         // The first change requests a restart, and the deadline marks its leave as begun.
         let mut leaving = LeaveProgress::default();
         leaving.request_restart();
@@ -986,9 +986,9 @@ mod tests {
         assert!(leaving.is_moving, "the leave still ends in a restart");
     }
 
-    /// An address change requests a restart. The agent restarts after leaving the cluster only if `is_moving` is set.
+    /// `deadline` is set once the agent begins to leave the cluster. It then restarts if `is_moving` is set, or exits.
     #[test]
-    fn address_change_restarts_a_running_agent_but_not_one_that_is_stopping() {
+    fn restart_request_is_ignored_once_the_agent_is_stopping() {
         let mut running = LeaveProgress::default();
         let mut stopping = LeaveProgress {
             deadline: Some(now()),
@@ -998,7 +998,7 @@ mod tests {
         running.request_restart();
         stopping.request_restart();
 
-        assert!(running.is_moving);
-        assert!(!stopping.is_moving);
+        assert!(running.is_moving, "the running agent will restart");
+        assert!(!stopping.is_moving, "the stopping agent will still exit");
     }
 }

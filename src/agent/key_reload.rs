@@ -154,9 +154,13 @@ mod tests {
         fs::write(&path, "old").unwrap();
         fs::write(&replacement, "new").unwrap();
 
-        // `with_version` returns the version to record. Its closure normally reads the file, but here replaces it.
-        let (loaded, ()) = with_version(&path, || fs::rename(&replacement, &path).unwrap());
+        let old_version = key_file::version(&path);
 
-        assert_ne!(loaded, key_file::version(&path));
+        let replace_during_read = || fs::rename(&replacement, &path).unwrap();
+        let (recorded_version, ()) = with_version(&path, replace_during_read);
+
+        let current_version = key_file::version(&path);
+        assert_eq!(recorded_version, old_version);
+        assert_ne!(recorded_version, current_version);
     }
 }

@@ -194,8 +194,8 @@ mod tests {
 
         assert!(!limiter.allow(greedy, start));
         assert!(limiter.allow(other, start));
-        let [cpu_metrics, _] = limiter.usage(start);
-        assert_eq!(cpu_metrics.refused, 1);
+        let [cpu_metrics, _iteration_metrics] = limiter.usage(start);
+        assert_eq!(cpu_metrics.refused, 1, "the one refusal of `greedy`");
 
         // Recorded usage drains over time, so it is below the allowance a moment later.
         assert!(limiter.allow(greedy, start + Duration::from_millis(1)));
@@ -232,10 +232,11 @@ mod tests {
         );
 
         // Far more sources arrive than fit. Each is charged this test's own CPU time, far less than `heaviest` used.
-        let since_thread_start = CpuStopwatch(Duration::ZERO);
-        for number in 0..10_000_u32 {
+        let cpu_time_of_this_test = CpuStopwatch(Duration::ZERO);
+        let light_sources: u32 = 10_000;
+        for number in 0..light_sources {
             let light_source = IpAddr::from(number.to_be_bytes());
-            limiter.charge(light_source, since_thread_start, begin);
+            limiter.charge(light_source, cpu_time_of_this_test, begin);
         }
 
         assert_eq!(limiter.sources.len(), MAX_SOURCES);

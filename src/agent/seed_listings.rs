@@ -125,23 +125,28 @@ mod tests {
         assert_eq!(listed, [(kept, second_poll_at)].into());
     }
 
-    /// A cloud lists every host, whereas a handwritten `static` list may name only some. A provider that has yet to
-    /// answer may still list any host, so it counts like a cloud.
+    /// A cloud lists every host, whereas a handwritten `static` list may name only some.
     #[test]
-    fn only_a_manual_list_that_has_been_read_may_omit_hosts() {
-        for (provider, addrs, answered_at, finds_all_hosts) in [
-            ("aws", vec![addr(1)], Some(now()), true),
-            ("static", vec![], None, true),
-            ("static", vec![addr(1)], Some(now()), false),
-        ] {
-            let mut tracker = SeedListingTracker::default();
+    fn cloud_provider_finds_all_hosts_but_a_static_list_may_not() {
+        let answered_at = Some(now());
+        let cloud_report = report("aws", &[addr(1)], answered_at);
+        let static_report = report("static", &[addr(1)], answered_at);
 
-            let listings = tracker.update(&[report(provider, &addrs, answered_at)]);
+        let from_cloud = SeedListingTracker::default().update(&[cloud_report]);
+        let from_static_list = SeedListingTracker::default().update(&[static_report]);
 
-            assert_eq!(
-                listings.finds_all_hosts, finds_all_hosts,
-                "{provider} with {addrs:?}"
-            );
-        }
+        assert!(from_cloud.finds_all_hosts);
+        assert!(!from_static_list.finds_all_hosts);
+    }
+
+    /// Until a provider has answered, any host may still appear in its list.
+    #[test]
+    fn static_list_is_assumed_to_find_all_hosts_until_it_has_been_read() {
+        let answered_at = None;
+        let unread_list = report("static", &[], answered_at);
+
+        let listings = SeedListingTracker::default().update(&[unread_list]);
+
+        assert!(listings.finds_all_hosts);
     }
 }

@@ -95,12 +95,15 @@ mod tests {
     #[tokio::test]
     async fn wakes_at_most_recently_set_deadline() {
         const MS: Duration = Duration::from_millis(1);
-        let fallback = DeadlineTimer {
+        let without_timerfd = DeadlineTimer {
             timer: None,
             armed_for: None,
         };
 
-        for (kind, mut timer) in [("timerfd", DeadlineTimer::new()), ("fallback", fallback)] {
+        for (kind, mut timer) in [
+            ("timerfd", DeadlineTimer::new()),
+            ("fallback", without_timerfd),
+        ] {
             let deadline = now() + 20 * MS;
             timer.wait(deadline, now()).await;
             assert!(now() >= deadline, "{kind}: fired early");
@@ -118,6 +121,7 @@ mod tests {
             assert!(now() >= sooner, "{kind}: fired early");
             assert!(now() < well_before_distant, "{kind}: fired late");
 
+            // A deadline in the past does not block.
             let already_past = start + 10 * MS;
             timer.wait(already_past, now()).await;
             assert!(now() < well_before_distant, "{kind}: fired late");

@@ -263,22 +263,28 @@ mod tests {
     use super::*;
     use crate::cli::commands::program;
 
-    /// `-for` and `-timeout` gain a dash. The program's name, `-h`, values and everything after `--` do not.
+    /// A long flag may be written with one dash, and gets its second before parsing.
     #[test]
     fn rewrites_only_long_flags_before_exec_command() {
-        let words = "-agent exec -h -for=quorum -timeout 1s --rewrite - -15 -- etcd -name a";
-        let expected = "-agent exec -h --for=quorum --timeout 1s --rewrite - -15 -- etcd -name a";
-
-        assert_eq!(
-            with_double_dashes(words.split(' ').map(OsString::from)).join(" ".as_ref()),
-            expected
+        let program_name = "-agent";
+        let values = "- -15";
+        let child_command = "etcd -name a";
+        let typed = format!(
+            "{program_name} exec -h -for=quorum -timeout 1s --rewrite {values} -- {child_command}"
         );
+
+        let rewritten = with_double_dashes(typed.split(' ').map(OsString::from));
+
+        let expected = format!(
+            "{program_name} exec -h --for=quorum --timeout 1s --rewrite {values} -- {child_command}"
+        );
+        assert_eq!(rewritten.join(" ".as_ref()), expected.as_str());
     }
 
     /// A spec's parser would end a bare key at the space, so the key is put in double quotes like the value. Its own
     /// double quotes and backslashes are escaped, so that they survive parsing.
     #[test]
-    fn key_with_a_space_keeps_its_quotes_and_backslashes() {
+    fn key_with_a_space_is_quoted_and_escaped() {
         for (pair, expected) in [
             ("tag.owner's team=x", r#""tag.owner's team"="x""#),
             (r#"tag.a "b" \c=x"#, r#""tag.a \"b\" \\c"="x""#),

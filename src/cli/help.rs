@@ -391,8 +391,8 @@ mod tests {
 
     #[test]
     fn every_example_parses_as_its_command() {
-        for (name, example, _) in EXAMPLES {
-            // A quoted argument is always the last one.
+        for (subcommand, example, _explanation) in EXAMPLES {
+            // Split the example as a shell would. Only its last argument may be quoted.
             let (plain, quoted) = example.split_once('\'').unwrap_or((example, ""));
             let quoted = quoted.strip_suffix('\'');
             let words = ["chronik-agent"]
@@ -403,9 +403,10 @@ mod tests {
             let parsed = commands::program().try_get_matches_from(words);
             let parsed = parsed.unwrap_or_else(|error| panic!("{example}: {error}"));
 
+            // An example for the agent itself has an empty subcommand.
             assert_eq!(
                 parsed.subcommand_name().unwrap_or_default(),
-                *name,
+                *subcommand,
                 "{example}"
             );
         }

@@ -485,8 +485,8 @@ mod tests {
     }
 
     #[test]
-    fn deduplicates_private_v4_and_warns_of_missing_public_v4() {
-        // EC2 lists i-1 twice, with no public IPv4 address. The IPv6 addresses matter only for the hint in the warning.
+    fn instance_that_is_listed_twice_gives_one_private_v4_address() {
+        // IPv6 addresses are not selected, so even an invalid one causes no warning.
         let private_v4 = "10.0.0.1";
         let instances = [
             instance_with_ips("i-1", private_v4, &["2001:db8::1", "fd00::1", "fd00::1"]),
@@ -496,8 +496,18 @@ mod tests {
         let (addrs, warnings) = addrs_and_warnings(&instances, AddrType::PrivateV4);
         assert_eq!(addrs, ["10.0.0.1:7946"]);
         assert!(warnings.is_empty(), "{warnings:?}");
+    }
 
-        let (addrs, warnings) = addrs_and_warnings(&instances, AddrType::PublicV4);
+    #[test]
+    fn warning_about_missing_public_v4_addresses_suggests_ipv6() {
+        let private_v4 = "10.0.0.1";
+        let without_public_v4 = [
+            instance_with_ips("i-1", private_v4, &["2001:db8::1", "fd00::1", "fd00::1"]),
+            instance_with_ips("i-2", private_v4, &["2001:db8::2", "junk"]),
+        ];
+
+        let (addrs, warnings) = addrs_and_warnings(&without_public_v4, AddrType::PublicV4);
+
         let missing = "2 of 2 instances have no public_v4 address; 2 of them have an IPv6 address: \
             addr_type=public_v6 selects those";
         assert!(addrs.is_empty(), "{addrs:?}");

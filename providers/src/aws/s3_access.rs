@@ -135,7 +135,12 @@ mod tests {
             let endpoint = partition_endpoint(&Region::new(name), is_dual_stack);
 
             assert_eq!(endpoint.as_deref(), expected, "{name}");
-            assert!(expected.is_none_or(region::is_aws_endpoint), "{name}");
+            if let Some(url) = &endpoint {
+                assert!(
+                    region::is_aws_endpoint(url),
+                    "{url} must not count as a third-party S3 service"
+                );
+            }
         }
     }
 }

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
     use crate::dns::single_query::Transport;
 
-    fn conf(search: &[&str], ndots: u8) -> ResolvConf {
+    fn resolv_conf_with_search_list(search: &[&str], ndots: u8) -> ResolvConf {
         let name = |text: &&str| Name::from_ascii(text).unwrap();
         let servers: Vec<SocketAddr> = vec![];
         ResolvConf {
@@ -101,7 +101,8 @@ mod tests {
     }
 
     fn candidate_strings(name: &str, search_mode: DnsSearchMode, conf: &ResolvConf) -> Vec<String> {
-        let name = Name::from_ascii(name).unwrap();
+        let mut name = Name::from_ascii(name).unwrap();
+        name.set_fqdn(true);
         candidate_names(&name, search_mode, conf)
             .iter()
             .map(ToString::to_string)
@@ -110,29 +111,34 @@ mod tests {
 
     #[test]
     fn candidate_order_matches_libc() {
-        // The final dot of an input is only notation: the mode decides whether the two search domains apply.
         let ndots = 2;
-        let conf = conf(&["ns.svc.", "svc."], ndots);
+        let conf = resolv_conf_with_search_list(&["ns.svc.", "svc."], ndots);
 
         // A name with fewer than `ndots` dots between its labels is tried as written last.
         assert_eq!(
-            candidate_strings("a.", DnsSearchMode::Search, &conf),
+            candidate_strings("a", DnsSearchMode::Search, &conf),
             ["a.ns.svc.", "a.svc.", "a."]
         );
         assert_eq!(
-            candidate_strings("a.b.", DnsSearchMode::Search, &conf),
+            candidate_strings("a.b", DnsSearchMode::Search, &conf),
             ["a.b.ns.svc.", "a.b.svc.", "a.b."]
         );
 
         // With enough dots, it is tried first.
         assert_eq!(
-            candidate_strings("a.b.c.", DnsSearchMode::Search, &conf),
+            candidate_strings("a.b.c", DnsSearchMode::Search, &conf),
             ["a.b.c.", "a.b.c.ns.svc.", "a.b.c.svc."]
         );
+    }
+
+    #[test]
+    fn name_is_tried_only_as_written_unless_search_is_enabled() {
+        let ndots = 2;
+        let conf = resolv_conf_with_search_list(&["ns.svc.", "svc."], ndots);
 
         for search_mode in [DnsSearchMode::FullyQualified, DnsSearchMode::NoSearch] {
             assert_eq!(
-                candidate_strings("a.", search_mode, &conf),
+                candidate_strings("a", search_mode, &conf),
                 ["a."],
                 "{search_mode:?}"
             );
@@ -144,7 +150,7 @@ mod tests {
         // Four labels of 60 letters fit the limit of 253 characters for a name, but not with the search domain.
         let long = format!("{}.", ["a".repeat(60).as_str(); 4].join("."));
         let ndots = 1;
-        let conf = conf(&["example.com."], ndots);
+        let conf = resolv_conf_with_search_list(&["example.com."], ndots);
 
         let candidates = candidate_strings(&long, DnsSearchMode::Search, &conf);
 
@@ -157,11 +163,11 @@ mod tests {
     fn error_for_short_name_suggests_search_list() {
         use DnsSearchMode::{FullyQualified, NoSearch};
         let ndots = 5;
-        let with_domains = conf(&["ns.svc."], ndots);
-        let without_domains = conf(&[], ndots);
+        let with_domains = resolv_conf_with_search_list(&["ns.svc."], ndots);
+        let without_domains = resolv_conf_with_search_list(&[], ndots);
 
         for (case, name, mode, resolv_conf, expects_hint) in [
-            ("short name", "a.b.svc.", NoSearch, &with_domains, true),
+            ("short name", "a.b.svc", NoSearch, &with_domains, true),
             (
                 "final dot",
                 "a.b.svc.",
@@ -169,12 +175,13 @@ mod tests {
                 &with_domains,
                 false,
             ),
-            ("long name", "a.b.c.d.e.f.", NoSearch, &with_domains, false),
-            ("no search list", "a.", NoSearch, &without_domains, false),
+            ("long name", "a.b.c.d.e.f", NoSearch, &with_domains, false),
+            ("no search list", "a", NoSearch, &without_domains, false),
         ] {
-            let name = Name::from_ascii(name).unwrap();
+            let mut name = Name::from_ascii(name).unwrap();
+            name.set_fqdn(true);
 
-            let error = add_search_hint(String::new(), &name, mode, resolv_conf);
+            let error = add_search_hint("not found".to_owned(), &name, mode, resolv_conf);
 
             assert_eq!(error.contains("search=yes"), expects_hint, "{case}");
         }

@@ -136,27 +136,29 @@ mod tests {
 
     use super::*;
 
+    /// A rolling update replaces the pods of another revision whose ordinal is at least its partition.
     #[test]
     fn only_a_pod_that_the_rollout_would_replace_is_outdated() {
-        let pod =
-            from_value(json!({"metadata": {"labels": {"controller-revision-hash": "a"}}})).unwrap();
-        let rolling = |partition: u32| json!({"rollingUpdate": {"partition": partition}});
+        let pod = from_value(json!({"metadata": {"labels": {"controller-revision-hash": "old"}}}))
+            .unwrap();
+        let from_ordinal = |partition: u32| json!({"rollingUpdate": {"partition": partition}});
         let pod_ordinal = 1;
+        let generation = 2;
 
         for (strategy, observed_generation, update_revision, expected) in [
-            // The rollout of revision `b` has reached the pod.
-            (rolling(1), 2, "b", Some(true)),
+            // The rollout of the new revision has reached the pod.
+            (from_ordinal(1), generation, "new", Some(true)),
             // The pod's ordinal is below the partition.
-            (rolling(2), 2, "b", Some(false)),
+            (from_ordinal(2), generation, "new", Some(false)),
             // The pod already has the revision.
-            (rolling(0), 2, "a", Some(false)),
-            // The controller has not seen generation 2 yet.
-            (rolling(0), 1, "b", Some(false)),
+            (from_ordinal(0), generation, "old", Some(false)),
+            // The controller has not seen the latest spec yet.
+            (from_ordinal(0), generation - 1, "new", Some(false)),
             // Without a rolling update, there is no answer.
-            (json!({"type": "OnDelete"}), 2, "b", None),
+            (json!({"type": "OnDelete"}), generation, "new", None),
         ] {
             let status = json!({"observedGeneration": observed_generation, "updateRevision": update_revision});
-            let set = json!({"metadata": {"generation": 2}, "spec": {"updateStrategy": strategy}, "status": status});
+            let set = json!({"metadata": {"generation": generation}, "spec": {"updateStrategy": strategy}, "status": status});
 
             assert_eq!(
                 is_outdated(&from_value(set.clone()).unwrap(), &pod, pod_ordinal),

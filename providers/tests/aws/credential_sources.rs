@@ -590,13 +590,14 @@ fn no_proxy_exempts_the_endpoint() {
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn metadata_requests_bypass_the_proxy() {
     let setup = environment_with_profiles("proxy-bypass");
-    let requests_without_role = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&requests_without_role);
+    let proxied_metadata_requests = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&proxied_metadata_requests);
 
     // The proxy refuses everything. Requests to EC2 are signed with the role's key, which starts with ASIA. Metadata
     // requests are unsigned, so they would be counted.
     let proxy = HttpDouble::start(move |request, _| {
-        if !signer(request).starts_with("ASIA") {
+        let is_for_ec2 = signer(request).starts_with("ASIA");
+        if !is_for_ec2 {
             counted.fetch_add(1, Ordering::SeqCst);
         }
         Reply::Response(403, "", String::new())
@@ -604,7 +605,7 @@ fn metadata_requests_bypass_the_proxy() {
     let proxy_url = proxy.url();
 
     let proxy = ("HTTP_PROXY", proxy_url.as_str());
-    let no_proxy = ("NO_PROXY", "");
+    let no_exemptions = ("NO_PROXY", "");
     let no_config = ("AWS_CONFIG_FILE", "/no/such");
     let no_credentials = ("AWS_SHARED_CREDENTIALS_FILE", "/no/such");
     let region = ("AWS_DEFAULT_REGION", "us-east-1");
@@ -615,14 +616,14 @@ fn metadata_requests_bypass_the_proxy() {
     // The credentials come from the double of instance metadata, and then from that of the container's service. Each
     // poll gets as far as the request to EC2, and reports the proxy's refusal of it.
     for source in [&[metadata][..], &[region, container, token]] {
-        let variables = [&[proxy, no_proxy, no_config, no_credentials], source].concat();
+        let variables = [&[proxy, no_exemptions, no_config, no_credentials], source].concat();
         let error = error_of(&setup.poll(NO_SPEC_KEYS, &variables));
         assert!(error.contains("the answer is not from EC2"), "{error}");
         assert!(error.contains("a proxy in between"), "{error}");
     }
 
     assert_eq!(
-        requests_without_role.load(Ordering::SeqCst),
+        proxied_metadata_requests.load(Ordering::SeqCst),
         0,
         "only role-signed requests use the proxy"
     );
@@ -642,11 +643,11 @@ fn custom_ca_bundle_applies_to_ec2_and_sts() {
         }
         Reply::Response(200, "", ONE_INSTANCE.to_owned())
     });
-    let sts = HttpDouble::start_tls(&identity, |request, _| sts(request));
+    let sts_server = HttpDouble::start_tls(&identity, |request, _| sts(request));
 
     // A poll exchanges the web identity at STS for the key ASIASTS, and then calls EC2 with that key.
     let poll = |environment: &[(&str, &str)]| {
-        let url = sts.url();
+        let url = sts_server.url();
         let variables = [
             ("AWS_WEB_IDENTITY_TOKEN_FILE", "$HOME/token"),
             ("AWS_ROLE_ARN", "arn:aws:iam::1:role/r"),
@@ -664,9 +665,11 @@ fn custom_ca_bundle_applies_to_ec2_and_sts() {
     let error = single_error_line(&untrusted, EXIT_POLL_FAILED);
     assert!(error.contains("invalid peer certificate"), "{error}");
 
-    // With a bundle from the environment or the profile, both services are reached.
+    // With a bundle from the environment, both services are reached.
     let bundle = [("AWS_CA_BUNDLE", identity.certificate.as_str())];
     assert_eq!(poll(&bundle).addrs, ["10.0.0.1:7946"]);
+
+    // An empty variable counts as unset, so the bundle of the profile applies.
     setup.write_aws_file(
         "config",
         &format!("[default]\nca_bundle = {}\n", identity.certificate),

@@ -94,6 +94,7 @@ mod tests {
         let handlers = Handler::all(&[hook_for_all_events]);
         let mut dispatcher = Dispatcher::new(handlers.clone());
 
+        // Of the three members, only node-2 is still failed.
         let snapshot = fixture::snapshot(0);
         let members = &snapshot.membership.members;
         let status_of_node = |number| members[&fixture::id(number)].status;
@@ -111,11 +112,15 @@ mod tests {
             &snapshot.membership,
             is_view_complete,
         );
-        assert!(handlers[0].queue.borrow().is_empty());
+        assert!(
+            handlers[0].queue.borrow().is_empty(),
+            "the event is withheld"
+        );
 
         // No new event arrives, so the handler receives the withheld one, reduced to the member that is still failed.
         let is_view_complete = true;
         dispatcher.dispatch(vec![], &snapshot.membership, is_view_complete);
-        assert_eq!(handlers[0].next_batch().await[0].sentence, "node-2 failed");
+        let delivered = handlers[0].next_batch().await;
+        assert_eq!(delivered[0].sentence, "node-2 failed");
     }
 }

@@ -114,9 +114,10 @@ fn isolated_agent_keeps_members_without_endpoints_while_it_loses_and_regains_the
         assert_eq!(agent.view_members(), everyone, "lost {peer}");
     }
 
-    // Having no live peer is enough to stay cut off, for up to 300 s.
+    // Gossip is no longer stale, but having no live peer keeps the agent cut off for up to 300 s.
     agent.set_gossip_stale(false);
-    agent.advance_seconds(120);
+    let well_within_that_limit = 120;
+    agent.advance_seconds(well_within_that_limit);
     assert_eq!(agent.view_completeness(), CutOff);
 
     // Each peer returns just before the agent would stop waiting for the next.
@@ -207,6 +208,7 @@ fn sole_survivor_drops_an_unreachable_peer_and_assumes_a_partition_until_a_timeo
     let mut agent = TestAgent::with_live_peers([only_peer]);
     agent.service_probe_result = Unreachable;
 
+    // The agent cannot tell a crash of its only peer from a failure of its own network.
     agent.set_peer_status(only_peer, Failed);
     assert_eq!(agent.view_completeness(), CutOff);
     assert_eq!(agent.view_members(), [THIS_AGENT]);
@@ -304,20 +306,22 @@ fn restarted_agent_does_not_revive_a_dropped_member_whose_address_answers() {
 #[test]
 fn search_for_an_absent_seed_times_out_only_with_a_static_list() {
     let timeout_seconds = 300;
-    let margin_seconds = 10;
+    let just_before_timeout = timeout_seconds - 10;
+    let just_after_timeout = timeout_seconds + 10;
     let absent_seed = "10.0.0.2:7946".parse().unwrap();
 
     for (provider, after_timeout) in [("static", Complete), ("aws", Joining)] {
-        let mut agent = TestAgent::restarted_remembering([]);
+        let no_former_peers = [];
+        let mut agent = TestAgent::restarted_remembering(no_former_peers);
         let own_addr = agent.snapshot.about.advertised;
         agent.set_discovered_seeds(provider, vec![absent_seed, own_addr]);
         agent.snapshot.joined = false;
 
-        agent.advance_seconds(timeout_seconds - margin_seconds);
+        agent.advance_seconds(just_before_timeout);
         assert_eq!(agent.view_completeness(), Joining, "{provider}");
         assert_eq!(agent.view_members(), [THIS_AGENT], "{provider}");
 
-        agent.advance_seconds(2 * margin_seconds);
+        agent.advance_seconds(just_after_timeout - just_before_timeout);
         assert_eq!(agent.view_completeness(), after_timeout, "{provider}");
         assert_eq!(agent.view_members(), [THIS_AGENT], "{provider}");
     }

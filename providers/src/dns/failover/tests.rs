@@ -39,7 +39,7 @@ fn client_and_servers(behaviours: &[Behaviour]) -> (NameServerPool, Vec<NameServ
 }
 
 /// Returns the result of one query, and the number of queries that each server received, not counting retransmissions.
-/// Errors show each server's position instead of its port.
+/// Errors show each server's position instead of its address.
 async fn query_servers(
     behaviours: &[Behaviour],
 ) -> (Result<ConclusiveDnsAnswer, String>, Vec<usize>) {
@@ -52,10 +52,7 @@ async fn query_servers(
                 .iter()
                 .zip(1..)
                 .fold(error, |error, (server, position)| {
-                    error.replace(
-                        &format!("{} ", server.addr),
-                        &format!("127.0.0.1:{position} "),
-                    )
+                    error.replace(&format!("{} ", server.addr), &format!("server {position} "))
                 })
         });
     (
@@ -233,7 +230,7 @@ async fn returns_negative_answer_or_error_if_no_server_has_records() {
     let negative = |absence| Ok(ConclusiveDnsAnswer::Negative(absence));
     let failure = |message: &str| Err(format!("no name server answers for m.test.: {message}"));
 
-    // Each row has the servers' behaviours and the outcome. In an error, a server's port stands for its position. A
+    // Each row has the servers' behaviours and the outcome. In an error, `server N` replaces the Nth address. A
     // lame server returns an empty response that proves nothing.
     let rows = [
         (
@@ -248,41 +245,41 @@ async fn returns_negative_answer_or_error_if_no_server_has_records() {
         (vec![Lame, Lame], negative(NegativeAnswerKind::NoData)),
         (
             vec![Lame, Silent],
-            failure("127.0.0.1:1 returned an empty response, 127.0.0.1:2 did not respond"),
+            failure("server 1 returned an empty response, server 2 did not respond"),
         ),
         (
             vec![Code(Refused), Closed, Silent],
             failure(
-                "127.0.0.1:1 returned REFUSED, 127.0.0.1:2 is not a name server: the port is closed, \
-                 127.0.0.1:3 did not respond",
+                "server 1 returned REFUSED, server 2 is not a name server: the port is closed, \
+                 server 3 did not respond",
             ),
         ),
         (
             vec![Behaviour::WithoutQuestion(Refused)],
-            failure("127.0.0.1:1 returned REFUSED"),
+            failure("server 1 returned REFUSED"),
         ),
         // A response that cannot be matched to the query is ignored.
         (
             vec![Behaviour::WithoutQuestion(NXDomain)],
-            failure("127.0.0.1:1 did not respond"),
+            failure("server 1 did not respond"),
         ),
         (
             vec![Behaviour::WithoutQuestion(ResponseCode::NoError)],
-            failure("127.0.0.1:1 did not respond"),
+            failure("server 1 did not respond"),
         ),
         (
             vec![Behaviour::RefusalWithWrongId],
-            failure("127.0.0.1:1 did not respond"),
+            failure("server 1 did not respond"),
         ),
         (
             vec![Behaviour::WrongQuestion],
-            failure("127.0.0.1:1 did not respond"),
+            failure("server 1 did not respond"),
         ),
-        (vec![Code(BADVERS)], failure("127.0.0.1:1 returned BADVERS")),
+        (vec![Code(BADVERS)], failure("server 1 returned BADVERS")),
         (
             vec![TruncatedWithoutTcp],
             failure(
-                "127.0.0.1:1 sent a truncated response and the TCP retry failed (connection refused)",
+                "server 1 sent a truncated response and the TCP retry failed (connection refused)",
             ),
         ),
     ];
@@ -320,29 +317,30 @@ async fn a_dropped_query_leaves_no_tasks() {
         let before = tasks();
         let name = name();
 
-        // Drop the query once it has reached the server and spawned a task.
+        // `select!` drops the query once it has reached the server and spawned a task.
+        let is_in_flight = || !server.queries().is_empty() && tasks() > before;
         tokio::select! {
             answer = servers.query(&name, RecordType::A) => panic!("{transport:?}: {answer:?}"),
-            () = until(|| !server.queries().is_empty() && tasks() > before) => {}
+            was_in_flight = becomes_true(is_in_flight) => assert!(was_in_flight, "{transport:?}"),
         }
 
-        // The query's tasks must end. `until` panics before they would time out on their own.
-        until(|| tasks() == before).await;
+        // This wait ends before the query's tasks would time out on their own.
+        assert!(becomes_true(|| tasks() == before).await, "{transport:?}");
 
         // The server's own tasks must end before the next round counts them.
         drop(server);
-        until(|| tasks() == 0).await;
+        assert!(becomes_true(|| tasks() == 0).await, "{transport:?}");
     }
 }
 
 /// Waits for `condition`, for less time than hickory takes to give up on a query.
-async fn until(condition: impl Fn() -> bool) {
+async fn becomes_true(condition: impl Fn() -> bool) -> bool {
     let wait = async {
         while !condition() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(DEFAULT_TIMEOUTS.total, wait).await.unwrap();
+    timeout(DEFAULT_TIMEOUTS.total, wait).await.is_ok()
 }
 
 /// Shows why the provider has its own failover: the hickory library's resolver never reaches the working server.
@@ -448,8 +446,8 @@ async fn hickory_alone_loses_the_cause_of_a_failure() {
 /// first, unchanged, unlike the hickory library's resolver.
 #[tokio::test]
 async fn hickory_alone_returns_unrelated_records_and_caps_ttls() {
-    let ((ours, _), hickory) = tokio::join!(
-        query_servers(&[Behaviour::Unrelated]),
+    let (ours, hickory) = tokio::join!(
+        ask_our_client(&[Behaviour::Unrelated]),
         ask_hickory(&[Behaviour::Unrelated], ONE_AT_A_TIME)
     );
 

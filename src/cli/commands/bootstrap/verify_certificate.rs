@@ -214,10 +214,14 @@ mod tests {
         ] {
             assert_eq!(parse_ids(&text).unwrap(), both, "{text}");
         }
+    }
 
-        // A name is not an id, and the error points to its line.
+    #[test]
+    fn name_among_the_ids_is_rejected_with_its_line() {
+        let id = "0191b3a0-0000-7000-8000-000000000001";
+
         assert!(matches!(
-            parse_ids(&format!("{a}\ndb2")),
+            parse_ids(&format!("{id}\ndb2")),
             Err(VerifyInputError::Id { line: 2, .. })
         ));
     }
