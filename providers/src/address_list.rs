@@ -312,11 +312,12 @@ fn is_json(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Returns the addresses, each as `HOST` or `HOST PORT`, and the warnings.
+    /// Returns the addresses, each as `HOST` or `HOST:PORT`, and the warnings.
     fn parse_addrs_and_warnings(document: &str) -> Result<(Vec<String>, Vec<String>), String> {
         let listed = ParsedAddressList::read(document.as_bytes(), &str::to_owned)?;
         let shown = |addr: &Address| match addr.port {
-            Some(port) => format!("{} {port}", addr.host),
+            Some(port) if addr.host.to_string().contains(':') => format!("[{}]:{port}", addr.host),
+            Some(port) => format!("{}:{port}", addr.host),
             None => addr.host.to_string(),
         };
         Ok((listed.addrs.iter().map(shown).collect(), listed.warnings))

@@ -115,7 +115,8 @@ async fn absence_counts_only_in_the_recorded_account_and_region() {
 
         let what_may_remain = provider.remains("i-1", &recorded).await.unwrap();
 
-        assert_eq!(what_may_remain.is_none(), is_proven_gone, "{recorded:?}");
+        let nothing_remains = what_may_remain.is_none();
+        assert_eq!(nothing_remains, is_proven_gone, "{recorded:?}");
     }
 }
 

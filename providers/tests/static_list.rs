@@ -95,7 +95,7 @@ fn static_list_declares_its_poll_intervals_and_no_shared_quota() {
 }
 
 #[test]
-fn discover_example_prints_addresses_and_errors() {
+fn discover_example_prints_addresses_with_the_default_port() {
     let output = discover("10.0.0.1,10.0.0.2:1", ONE_POLL, &[]);
     assert_eq!(output.code, 0);
     assert_eq!(
@@ -103,10 +103,15 @@ fn discover_example_prints_addresses_and_errors() {
         vec!["10.0.0.1:7946".to_owned(), "10.0.0.2:1".to_owned()]
     );
     assert_eq!(output.stderr_lines.len(), 0);
+}
 
+#[test]
+fn discover_example_exits_with_a_usage_error_for_an_unknown_provider() {
     let output = discover("provider=satic addrs=a", ONE_POLL, &[]);
     let error = "error: unknown provider `satic`; did you mean `static`?: the providers are aws, azure, digitalocean, dns, exec, file, gce, hcloud, http, k8s, linode, mdns, srv, static";
     assert_eq!(output.code, EXIT_USAGE);
     assert_eq!(output.stderr_lines, [error]);
-    assert!(output.elapsed < Duration::from_secs(30));
+
+    let poll_timeout = Duration::from_secs(30);
+    assert!(output.elapsed < poll_timeout);
 }

@@ -75,8 +75,8 @@ fn environment_with_profiles(name: &str) -> AwsTestEnvironment {
     setup
 }
 
-/// Checks that the provider and boto3 pick the same credentials and region. botocore treats an empty `AWS_REGION` as a
-/// region, unlike the provider, the Go SDKs and tools built on them, so those cases are not compared with boto3.
+/// Checks that the provider and boto3 pick the same credentials and region. botocore treats some empty variables as
+/// set, unlike the provider and the Go SDKs, so those cases are not compared with boto3.
 #[test]
 #[ignore = "needs moto and openssl: tests/run --all"]
 fn selects_same_credentials_and_region_as_boto3() {
@@ -213,15 +213,6 @@ fn selects_same_credentials_and_region_as_boto3() {
 
     for (row, environment, expected_ip, comparison) in rows {
         let ours = setup.poll(NO_SPEC_KEYS, environment);
-        let boto = if comparison == Boto3::Agrees {
-            setup.run_boto3(environment)
-        } else {
-            "not asked".to_owned()
-        };
-        println!(
-            "{row:45} provider {:?} {:?}, boto3 {boto}",
-            ours.addrs, ours.stderr_lines
-        );
 
         assert_eq!(
             ours.addrs,
@@ -229,7 +220,8 @@ fn selects_same_credentials_and_region_as_boto3() {
             "{row}: {ours:?}"
         );
         if comparison == Boto3::Agrees {
-            assert_eq!(boto, format!("['{expected_ip}']"), "{row}");
+            let printed_by_boto3 = setup.run_boto3(environment);
+            assert_eq!(printed_by_boto3, format!("['{expected_ip}']"), "{row}");
         }
     }
 }

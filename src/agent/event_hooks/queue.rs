@@ -102,9 +102,9 @@ mod tests {
 
     #[test]
     fn full_queue_drops_joins_but_keeps_an_older_servers_changed_event() {
-        let oldest = 0;
+        let servers_changed_number = 0;
         let mut queue = EventQueue::default();
-        queue.push(numbered_event(oldest, &SERVERS_CHANGED));
+        queue.push(numbered_event(servers_changed_number, &SERVERS_CHANGED));
 
         let twice_the_capacity = u64::try_from(2 * MAX_QUEUED).unwrap();
         for number in 1..twice_the_capacity {
@@ -112,7 +112,7 @@ mod tests {
         }
 
         // A batch has events of one type. The joins fill all places but that of the oldest event.
-        assert_eq!(event_numbers(&queue.take_batch()), [oldest]);
+        assert_eq!(event_numbers(&queue.take_batch()), [servers_changed_number]);
         let joins = queue.take_batch();
         assert_eq!(joins.len(), MAX_QUEUED - 1);
     }

@@ -145,8 +145,9 @@ fn minority_is_cut_off_for_as_long_as_the_other_services_work() {
         agent.service_probe_result = Open;
 
         agent.set_peer_statuses(failed_peers, Failed);
-        // This is far beyond the 300 s after which a failed member is otherwise dropped.
-        agent.advance_seconds(1_000);
+        // A failed member is otherwise dropped after a grace period of 300 s.
+        let far_beyond_the_grace_period = 1_000;
+        agent.advance_seconds(far_beyond_the_grace_period);
 
         assert_eq!(agent.view_completeness(), CutOff, "{case}");
         assert_eq!(agent.view_members(), everyone, "{case}");

@@ -136,8 +136,9 @@ mod tests {
         let no_body = Bytes::new();
         let rejection = "unknown query key `look`: known here: index, wait";
 
-        let retry = strip_unsupported(full_path, &no_body, rejection);
-        assert_eq!(retry, Some((reduced_path.to_owned(), no_body.clone())));
+        let (retry_path, retry_body) = strip_unsupported(full_path, &no_body, rejection).unwrap();
+        assert_eq!(retry_path, reduced_path);
+        assert_eq!(retry_body, no_body);
 
         let second_retry = strip_unsupported(reduced_path, &no_body, rejection);
         assert_eq!(second_retry, None, "nothing is left to remove");
