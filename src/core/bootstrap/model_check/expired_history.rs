@@ -58,12 +58,16 @@ fn former_voter_cannot_start_without_a_key() {
     }
 }
 
-/// A replaced voter returns after its reports have expired. Only the checkpoint shows how old its data is.
+/// A replaced voter returns after its reports have expired. The checkpoint that stands in for them names the last
+/// expired voter list. Without that, the voter cannot tell how old its data is, and wrongly joins with it.
 #[test]
 fn mutant_that_forgets_how_far_the_history_has_expired_is_caught() {
     let deployment = deployment_with_expired_reports(WITH_GOSSIP_KEY, Turnover::Everyone);
 
-    let violation = find_violation_by_returning_voter(&deployment, Some(Mutant::NoExpiredVersion));
+    let violation = find_violation_by_returning_voter(
+        &deployment,
+        Some(Mutant::CheckpointOmitsLastExpiredList),
+    );
 
     assert!(violation.unwrap().starts_with("joins with its old data"));
 }
@@ -74,12 +78,13 @@ fn mutant_that_ignores_unverified_lists_is_caught() {
     let deployment = deployment_with_expired_reports(WITHOUT_GOSSIP_KEY, Turnover::Everyone);
 
     let violation =
-        find_violation_by_returning_voter(&deployment, Some(Mutant::IgnoresUnverifiedLists));
+        find_violation_by_returning_voter(&deployment, Some(Mutant::ReadsOnlyListsOfFounders));
 
     assert!(violation.unwrap().starts_with("starts as a voter"));
 }
 
-/// A replaced voter returns after the reports that lead from the founders to the current voters have expired.
+/// A replaced voter returns after the reports that lead from the founders to the current voters have expired. A
+/// checkpoint normally bridges that gap. Without it, the voter cannot trust the current voter list.
 #[test]
 fn mutant_without_a_checkpoint_is_caught() {
     let deployment = deployment_with_expired_reports(WITH_GOSSIP_KEY, Turnover::Everyone);
@@ -93,8 +98,8 @@ fn mutant_without_a_checkpoint_is_caught() {
 #[derive(Debug, Clone, Copy)]
 enum Mutant {
     NoCheckpoint,
-    NoExpiredVersion,
-    IgnoresUnverifiedLists,
+    CheckpointOmitsLastExpiredList,
+    ReadsOnlyListsOfFounders,
 }
 
 /// What a host has when it returns.
@@ -207,12 +212,12 @@ fn response_of(voter: &Agent, mutant: Option<Mutant>) -> ReplicatedState {
     match mutant {
         None => {}
         Some(Mutant::NoCheckpoint) => Checkpoint::remove(&mut state, CLUSTER.id()),
-        Some(Mutant::NoExpiredVersion) => {
+        Some(Mutant::CheckpointOmitsLastExpiredList) => {
             let mut checkpoint = Checkpoint::of(&state, CLUSTER.id()).unwrap();
             checkpoint.expired_through = ListVersion::default();
             checkpoint.store(&mut state, &name(), CLUSTER.id());
         }
-        Some(Mutant::IgnoresUnverifiedLists) => {
+        Some(Mutant::ReadsOnlyListsOfFounders) => {
             state
                 .reports
                 .retain(|reporter, _| CLUSTER.founder(*reporter).is_some());

@@ -60,9 +60,9 @@ const STEPS: [Step; 8] = {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mutant {
     /// The admission status outlives the data that it was given for.
-    KeepsAdmission,
+    KeepsAdmissionAfterDataLoss,
     /// An admission status is accepted although the data was lost after the survey.
-    AcceptsOutdatedStatus,
+    AcceptsAdmissionFromBeforeDataLoss,
     /// An empty log is not told from a restored one.
     TakesEmptyLogForRestore,
 }
@@ -232,7 +232,8 @@ impl World {
     fn send_status(&mut self) {
         let status = self.unsent_status.take().unwrap_or_else(|| self.survey());
         self.leader_rpc.tell(id(VOTERS), status);
-        let has_data = self.has_data() || self.mutant == Some(Mutant::AcceptsOutdatedStatus);
+        let has_data =
+            self.has_data() || self.mutant == Some(Mutant::AcceptsAdmissionFromBeforeDataLoss);
         if let RpcDispatch::Word(status) = self.deliver(has_data) {
             self.agent
                 .hear_admittance(id(0), (*status).clone(), self.now);
@@ -266,7 +267,7 @@ impl World {
     fn exec(&mut self, listed: Option<Member>) -> Result<(), Violation> {
         let report = self.data_report();
         self.attest(report.clone());
-        if self.mutant == Some(Mutant::KeepsAdmission)
+        if self.mutant == Some(Mutant::KeepsAdmissionAfterDataLoss)
             && let Some(status) = self.last_status.clone()
         {
             self.agent.hear_admittance(id(0), status, self.now);
@@ -362,14 +363,18 @@ fn learner_neither_starts_empty_as_an_old_member_nor_waits_for_an_operator() {
     assert!(found.is_none(), "{found:?}");
 }
 
-/// An etcd learner crashes, loses its data or is removed. Each broken rule must cause the violation that it
-/// prevents.
+/// An etcd learner that the leader has admitted crashes, loses its data or is removed, in every order. It must not
+/// start empty as a member that has run, or be reported as restored from a snapshot. Each injected bug causes one of
+/// the two.
 #[test]
 fn each_mutant_is_caught() {
     for (mutant, expected) in [
-        (Mutant::KeepsAdmission, Violation::StartedEmptyAsOldMember),
         (
-            Mutant::AcceptsOutdatedStatus,
+            Mutant::KeepsAdmissionAfterDataLoss,
+            Violation::StartedEmptyAsOldMember,
+        ),
+        (
+            Mutant::AcceptsAdmissionFromBeforeDataLoss,
             Violation::StartedEmptyAsOldMember,
         ),
         (
@@ -377,7 +382,7 @@ fn each_mutant_is_caught() {
             Violation::ReportedAsRestored,
         ),
     ] {
-        let violation = find_violation(Some(mutant)).map(|(violation, _)| violation);
+        let violation = find_violation(Some(mutant)).map(|(violation, _steps)| violation);
 
         assert_eq!(violation, Some(expected), "{mutant:?}");
     }

@@ -87,19 +87,19 @@ enum Naming {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mutant {
     /// The new agent does not compare its endpoints with the voters'.
-    IgnoresEndpoints,
+    IgnoresVoterAtOwnEndpoint,
     /// The new agent does not ask the voters for the current list.
     TrustsOutdatedList,
     /// A reported endpoint always stands for the live agent that announces it.
-    PrefersLiveAgent,
+    AlwaysMapsEndpointToLiveAgent,
     /// A voter without an id is always taken for a new one.
-    IgnoresEarlierAgents,
+    IgnoresEarlierAgentsAtEndpoint,
     /// The new agent ignores the reports of agents that gossip has not shown to it.
-    IgnoresUnknownReporters,
+    IgnoresReportsOfUnseenAgents,
     /// The report of a server that has run names another endpoint than its own.
-    ReportsOtherEndpoint,
+    OldServerReportsWrongEndpoint,
     /// A reported endpoint always stands for the first agent that announced it.
-    PrefersRemovedAgent,
+    AlwaysMapsEndpointToFirstAgent,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -263,7 +263,9 @@ impl World {
 
     fn hear_leader(&mut self) {
         let mut state = self.leader.paxos.replicated_state().clone();
-        if self.case.mutant == Some(Mutant::IgnoresUnknownReporters) && !self.truth.knows_failed {
+        if self.case.mutant == Some(Mutant::IgnoresReportsOfUnseenAgents)
+            && !self.truth.knows_failed
+        {
             for agent in &self.truth.failed {
                 state.reports.remove(&id(*agent));
             }
@@ -282,7 +284,7 @@ impl World {
         let mut config = config(self.case.address);
         config
             .endpoints
-            .retain(|_, _| self.case.mutant != Some(Mutant::IgnoresEndpoints));
+            .retain(|_, _| self.case.mutant != Some(Mutant::IgnoresVoterAtOwnEndpoint));
         let mut agent = agent(FOUNDERS + self.truth.installs, config, self.now);
         if self.case.mutant == Some(Mutant::TrustsOutdatedList) {
             agent.rollback_guard.waive(CERTIFICATE.id());
@@ -307,7 +309,7 @@ impl World {
                 Ok(())
             };
         }
-        if self.case.mutant == Some(Mutant::ReportsOtherEndpoint) {
+        if self.case.mutant == Some(Mutant::OldServerReportsWrongEndpoint) {
             agent
                 .paxos
                 .report_endpoints(&ReportedEndpoints(founder(9).endpoints));
@@ -335,8 +337,10 @@ impl World {
         let (name, endpoint) = founder(address).endpoints.pop_first().unwrap();
         let host = member.map(|member| {
             let voter = match (naming, mutant, self.live_agent()) {
-                (_, Some(Mutant::PrefersLiveAgent), Some(live)) => VoterRef::Id(id(live)),
-                (_, Some(Mutant::PrefersRemovedAgent), _) => VoterRef::Id(id(address)),
+                (_, Some(Mutant::AlwaysMapsEndpointToLiveAgent), Some(live)) => {
+                    VoterRef::Id(id(live))
+                }
+                (_, Some(Mutant::AlwaysMapsEndpointToFirstAgent), _) => VoterRef::Id(id(address)),
                 (Naming::Id, ..) => VoterRef::Id(id(member.agent.unwrap())),
                 (Naming::Number, ..) if !is_added => VoterRef::Ordinal(number),
                 (Naming::Number | Naming::Endpoint, ..) => VoterRef::Endpoint(name, endpoint),
@@ -375,7 +379,7 @@ impl World {
             ..peer_entry(address)
         };
         let mut failed = Vec::new();
-        if mutant != Some(Mutant::IgnoresEarlierAgents) {
+        if mutant != Some(Mutant::IgnoresEarlierAgentsAtEndpoint) {
             for agent in &self.truth.failed {
                 failed.push(on_host(*agent, Contact::Remembered));
             }
@@ -497,12 +501,14 @@ fn empty_server_never_takes_an_old_vote_and_new_member_starts() {
     }
 }
 
-/// A host is reinstalled at the same address. Each broken rule must cause the violation that it prevents.
+/// The host of a founder or of a later member is reinstalled at the same address, and the leader lists voters by
+/// endpoint only. The empty server must not start as the old member, and must start once it is added as a new one.
+/// With each injected bug, some order of events breaks one of the two rules.
 #[test]
 fn each_mutant_is_caught() {
     for (mutant, address, expected) in [
         (
-            Mutant::IgnoresEndpoints,
+            Mutant::IgnoresVoterAtOwnEndpoint,
             FOUNDER_ADDRESS,
             Violation::StartedEmptyAsOldMember,
         ),
@@ -512,27 +518,27 @@ fn each_mutant_is_caught() {
             Violation::StartedEmptyAsOldMember,
         ),
         (
-            Mutant::PrefersLiveAgent,
+            Mutant::AlwaysMapsEndpointToLiveAgent,
             FOUNDER_ADDRESS,
             Violation::StartedEmptyAsOldMember,
         ),
         (
-            Mutant::IgnoresEarlierAgents,
+            Mutant::IgnoresEarlierAgentsAtEndpoint,
             LATER_MEMBER_ADDRESS,
             Violation::StartedEmptyAsOldMember,
         ),
         (
-            Mutant::IgnoresUnknownReporters,
+            Mutant::IgnoresReportsOfUnseenAgents,
             LATER_MEMBER_ADDRESS,
             Violation::StartedEmptyAsOldMember,
         ),
         (
-            Mutant::ReportsOtherEndpoint,
+            Mutant::OldServerReportsWrongEndpoint,
             LATER_MEMBER_ADDRESS,
             Violation::StartedEmptyAsOldMember,
         ),
         (
-            Mutant::PrefersRemovedAgent,
+            Mutant::AlwaysMapsEndpointToFirstAgent,
             FOUNDER_ADDRESS,
             Violation::NewServerWaits,
         ),
@@ -544,7 +550,7 @@ fn each_mutant_is_caught() {
         });
 
         assert_eq!(
-            found.map(|(violation, _)| violation),
+            found.map(|(violation, _steps)| violation),
             Some(expected),
             "{mutant:?}"
         );

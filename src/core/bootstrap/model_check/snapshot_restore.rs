@@ -164,7 +164,7 @@ fn world_after(
 }
 
 /// Returns the first violation, with a description of the run that leads to it.
-fn check_every_event_order(
+fn check_restore_schedules(
     scope: DirectiveScope,
     mutant: Option<Mutant>,
 ) -> Result<(), (Violation, String)> {
@@ -197,7 +197,7 @@ fn check_every_event_order(
 fn restore_takes_one_command_with_a_gossip_key() {
     let no_mutant = None;
 
-    assert_eq!(check_every_event_order(WITH_GOSSIP_KEY, no_mutant), Ok(()));
+    assert_eq!(check_restore_schedules(WITH_GOSSIP_KEY, no_mutant), Ok(()));
 }
 
 /// Three hosts restore an etcd snapshot, with late messages and agent restarts. Without a key, `adopt` applies only
@@ -207,47 +207,54 @@ fn restore_takes_a_command_on_each_host_without_a_gossip_key() {
     let no_mutant = None;
 
     assert_eq!(
-        check_every_event_order(WITHOUT_GOSSIP_KEY, no_mutant),
+        check_restore_schedules(WITHOUT_GOSSIP_KEY, no_mutant),
         Ok(())
     );
 }
 
-/// Three hosts restore an etcd snapshot. Each broken rule must cause the violation that it prevents.
+/// Three hosts restore an etcd snapshot. The data may start only after the operator's `adopt` command, and all
+/// servers must then converge on one cluster. The model check must report each injected bug.
 #[test]
 fn each_mutant_is_caught() {
     for (mutant, scope, expected) in [
+        // The restore goes unnoticed if the log's length is not compared.
         (
             Mutant::IgnoresLogIndex,
             WITH_GOSSIP_KEY,
             Violation::StartedWithoutCommand,
         ),
+        // The `adopt` of an earlier restore also covers this one.
         (
             Mutant::KeepsConfirmation,
             WITH_GOSSIP_KEY,
             Violation::StartedWithoutCommand,
         ),
+        // Restored data passes for an outdated copy, which `exec` may move aside.
         (
             Mutant::TakesRestoreForBackup,
             WITH_GOSSIP_KEY,
             Violation::DataMayBeMoved,
         ),
+        // `adopt` is accepted while the old cluster still runs.
         (
             Mutant::IgnoresRunningVoters,
             WITH_GOSSIP_KEY,
             Violation::ClusterReplaced,
         ),
+        // `adopt` does not give up the old cluster.
         (
             Mutant::KeepsKnownCluster,
             WITH_GOSSIP_KEY,
             Violation::NotConverged,
         ),
+        // A host refuses `adopt` because other restored servers already run.
         (
             Mutant::CountsRestoredVoters,
             WITHOUT_GOSSIP_KEY,
             Violation::NotConverged,
         ),
     ] {
-        let (violation, trace) = check_every_event_order(scope, Some(mutant))
+        let (violation, trace) = check_restore_schedules(scope, Some(mutant))
             .expect_err(&format!("{mutant:?} was not caught"));
 
         assert_eq!(violation, expected, "{mutant:?}: {trace}");

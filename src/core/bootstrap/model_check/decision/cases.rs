@@ -89,7 +89,7 @@ fn no_disk_lost(end: &FinalOutcomeClass) -> bool {
     end.lost == 0
 }
 
-fn before_the_write(lost: u8) -> impl Fn(&FinalOutcomeClass) -> bool {
+fn before_first_write_with_lost_disks(lost: u8) -> impl Fn(&FinalOutcomeClass) -> bool {
     move |end| end.write == Write::None && end.lost == lost
 }
 
@@ -170,6 +170,7 @@ fn outcomes_before_first_write_match_reference_model() {
         (RunningServers { best: 3, worst: 2 }, [0, 6, 6]),
         (RunningServers { best: 3, worst: 3 }, [545, 493, 629]),
     ];
+    // The reference model has no two-round check, so these figures only pin the current behaviour.
     let recorded_for_two_rounds = [
         (RunningServers { best: 1, worst: 1 }, [147, 435, 643]),
         (RunningServers { best: 2, worst: 2 }, [560, 1130, 1408]),
@@ -189,31 +190,36 @@ fn outcomes_before_first_write_match_reference_model() {
     ] {
         let mut explorer =
             explore_and_assert_safe(kinds, |instance| instance.atomic_check = is_atomic);
-        for lost in 0..=2_u8 {
+        for lost_disks in 0..=2_u8 {
             let expected: BTreeMap<RunningServers, usize> = table
                 .into_iter()
-                .map(|(outcome, counts)| (outcome, counts[usize::from(lost)]))
+                .map(|(outcome, counts)| (outcome, counts[usize::from(lost_disks)]))
                 .filter(|(_, count)| *count > 0)
                 .collect();
-            let found = count_states_by_outcome(&mut explorer, before_the_write(lost));
+            let found = count_states_by_outcome(
+                &mut explorer,
+                before_first_write_with_lost_disks(lost_disks),
+            );
 
             assert_eq!(
                 found, expected,
-                "{kinds}, {lost} disks lost, atomic check {is_atomic}"
+                "{kinds}, {lost_disks} disks lost, atomic check {is_atomic}"
             );
         }
     }
 }
 
-/// A founder may retry a failed first start once a check finds all three founders empty. From any reachable state, the
-/// number of servers that end up running must not depend on the order of the remaining events.
+/// A founder may retry a failed first start once a check, modelled as one step, finds all three founders empty. From
+/// any state without a lost disk, as many servers end up running in the worst order of events as in the best.
 #[test]
 fn no_race_strands_server_unless_disk_is_lost() {
     let depends_on_order = |running: &RunningServers| running.best != running.worst;
+    let some_disk_lost = |end: &FinalOutcomeClass| end.lost > 0;
     let all_run = RunningServers { best: 3, worst: 3 };
 
     for kinds in [EXEC_SERVERS, POLLING_SERVERS, FIXED_ID_SERVERS] {
-        let mut explorer = explore_and_assert_safe(kinds, |instance| instance.atomic_check = true);
+        let mut explorer =
+            explore_and_assert_safe(kinds, |instance| instance.atomic_check = ATOMIC_EMPTY_CHECK);
 
         let outcomes = count_states_by_outcome(&mut explorer, no_disk_lost);
         assert!(outcomes.contains_key(&all_run), "{kinds}: {outcomes:?}");
@@ -224,7 +230,7 @@ fn no_race_strands_server_unless_disk_is_lost() {
 
         // One kind of server suffices to show the exception.
         if kinds == EXEC_SERVERS {
-            let after_disk_loss = count_states_by_outcome(&mut explorer, |end| end.lost > 0);
+            let after_disk_loss = count_states_by_outcome(&mut explorer, some_disk_lost);
             assert!(
                 after_disk_loss.keys().any(depends_on_order),
                 "{after_disk_loss:?}"
@@ -237,17 +243,20 @@ fn no_race_strands_server_unless_disk_is_lost() {
 /// see this of servers that poll for their decision, fewer states lead to a complete cluster.
 #[test]
 fn server_is_stranded_if_waiting_pollers_are_invisible() {
-    let all_run = RunningServers { best: 3, worst: 3 };
-    let states_in_which_all_start = |pollers_seen: bool| {
+    const POLLERS_VISIBLE: bool = true;
+    const POLLERS_INVISIBLE: bool = false;
+
+    let all_three_run_in_any_order = RunningServers { best: 3, worst: 3 };
+    let count_states_that_strand_no_server = |pollers_seen: bool| {
         let mut explorer = explore_and_assert_safe(POLLING_SERVERS, |instance| {
-            instance.atomic_check = true;
+            instance.atomic_check = ATOMIC_EMPTY_CHECK;
             instance.pollers_seen = pollers_seen;
         });
-        count_states_by_outcome(&mut explorer, no_disk_lost)[&all_run]
+        count_states_by_outcome(&mut explorer, no_disk_lost)[&all_three_run_in_any_order]
     };
 
-    let if_visible = states_in_which_all_start(true);
-    let if_invisible = states_in_which_all_start(false);
+    let if_visible = count_states_that_strand_no_server(POLLERS_VISIBLE);
+    let if_invisible = count_states_that_strand_no_server(POLLERS_INVISIBLE);
 
     assert!(if_invisible < if_visible, "{if_invisible} >= {if_visible}");
 }
@@ -277,15 +286,28 @@ fn anonymous_reads_lose_no_write_and_strand_no_founder() {
         ASK_FIRST_SERVERS,
         FIXED_ID_SERVERS,
     ] {
-        let explorer = explore_and_assert_safe(kinds, |instance| instance.readers = true);
+        let with_monitors = Instance {
+            readers: true,
+            ..Instance::of(kinds)
+        };
+        let mut explorer = DecisionExplorer::new(with_monitors);
+
+        let lost_write_or_second_leader = explorer.search().err();
 
         println!("{kinds} with readers: {} states", explorer.visited.len());
-        assert_eq!(founder_stranded_by_read(&explorer), None, "{kinds}");
+        assert_eq!(lost_write_or_second_leader, None, "{kinds}");
+        assert_eq!(
+            find_founder_that_cannot_bootstrap_after_read(&explorer),
+            None,
+            "{kinds}"
+        );
     }
 }
 
 /// Returns a founder whose empty server may bootstrap before an anonymous read but not after it, if there is one.
-fn founder_stranded_by_read(explorer: &DecisionExplorer) -> Option<FounderModelState> {
+fn find_founder_that_cannot_bootstrap_after_read(
+    explorer: &DecisionExplorer,
+) -> Option<FounderModelState> {
     let instance = &explorer.instance;
     let may_initialise = |founder: &FounderModelState| {
         let founder = FounderModelState {
@@ -303,21 +325,23 @@ fn founder_stranded_by_read(explorer: &DecisionExplorer) -> Option<FounderModelS
     })
 }
 
-/// If a monitor's request counted as a start, a founder that has never run could no longer bootstrap.
+/// A monitor reads the decision without giving a server id. If that counted as a start, no data would be at risk, but
+/// a founder that has never run could no longer bootstrap.
 #[test]
 fn catches_anonymous_read_counted_as_start() {
+    let counts_read_as_start = Mutant::ReadClaims;
+
     for kinds in [EXEC_SERVERS, POLLING_SERVERS] {
         let explorer = explore_and_assert_safe(kinds, |instance| {
             instance.readers = true;
-            instance.atomic_check = true;
-            instance.mutant = Some(Mutant::ReadClaims);
+            instance.atomic_check = ATOMIC_EMPTY_CHECK;
+            instance.mutant = Some(counts_read_as_start);
         });
 
-        assert_eq!(
-            founder_stranded_by_read(&explorer),
-            Some(FounderModelState::NEW),
-            "{kinds}"
-        );
+        let stranded = find_founder_that_cannot_bootstrap_after_read(&explorer);
+
+        let never_started = FounderModelState::NEW;
+        assert_eq!(stranded, Some(never_started), "{kinds}");
     }
 }
 
@@ -539,9 +563,9 @@ fn disk_loss_of_server_that_never_reports_is_undetectable() {
     assert!(violation.is_some(), "the model is unexpectedly safe");
 }
 
-/// To save states, the search treats "the server has started" and "an earlier server was told to bootstrap" as one
-/// state. This is sound only if a founder behaves the same in both: it has the same next steps, and gives the same
-/// answer to a peer that asks whether it is empty.
+/// To save states, the model check merges all histories after which a founder's server may have run: it has started,
+/// or the bootstrap decision went to an earlier server on the host, or to several. This is sound only if a founder
+/// has the same next steps in each, and gives the same answer to a peer that asks whether it is empty.
 #[test]
 fn equivalent_start_histories_have_same_transitions() {
     for kinds in [
@@ -551,9 +575,9 @@ fn equivalent_start_histories_have_same_transitions() {
         FIXED_ID_SERVERS,
         FIXED_ID_LATE_REPORTING_SERVERS,
     ] {
-        let explorer = search_ignoring_violations(kinds);
+        let explorer = explore_reachable_states(kinds);
         let instance = explorer.instance;
-        let kind = instance.kinds[0];
+        let [kind, ..] = instance.kinds;
 
         for started in reachable_started_founders(&explorer) {
             let told_earlier_server = FounderModelState {
@@ -620,13 +644,14 @@ fn tells_peer_it_is_empty(founder: &FounderModelState, kind: Kind) -> bool {
 }
 
 /// Explores an instance, ignoring any property violation.
-fn search_ignoring_violations(kinds: &str) -> DecisionExplorer {
+fn explore_reachable_states(kinds: &str) -> DecisionExplorer {
     let mut explorer = DecisionExplorer::new(Instance::of(kinds));
     explorer.search().ok();
     explorer
 }
 
-/// Translating a founder's model state into a state machine and back gives the same state.
+/// The model check builds a real agent from a founder's model state, and reads the state back from it. Without an
+/// input in between, every reachable state must come back unchanged.
 #[test]
 fn model_state_round_trips_through_state_machine() {
     const LOCAL: usize = 1;
@@ -645,13 +670,13 @@ fn model_state_round_trips_through_state_machine() {
         FIXED_ID_SERVERS,
         NEVER_REPORTING_SERVERS,
     ] {
-        let explorer = search_ignoring_violations(kinds);
-        // The search serves only to collect the states that a founder can reach.
-        for number in 0..explorer.founders() {
-            let founder = *explorer.founder(number);
+        let explorer = explore_reachable_states(kinds);
+
+        let reachable_states = (0..explorer.founders()).map(|number| *explorer.founder(number));
+        for founder in reachable_states {
             // A check that all founders are empty runs only while an empty server waits, so a restart would lose it.
-            let waits = founder.empty_check.is_some() && founder.disk.is_none();
-            let agent = if waits {
+            let is_mid_check = founder.empty_check.is_some() && founder.disk.is_none();
+            let agent = if is_mid_check {
                 Agent::with_waiting_server(LOCAL, explorer.instance.kinds[LOCAL], &founder)
             } else {
                 Agent::restarted(LOCAL, &founder)

@@ -85,21 +85,19 @@ fn long_lived_machine_matches_one_rebuilt_from_model_state() {
                 ..FounderModelState::NEW
             },
         ] {
-            for number in 0..INPUTS.len().pow(SEQUENCE_LENGTH) {
-                // Each digit of `number` selects one input.
-                let digit = |place| INPUTS[number / INPUTS.len().pow(place) % INPUTS.len()];
-                let inputs: Vec<Input> = (0..SEQUENCE_LENGTH).map(digit).collect();
+            for inputs in every_input_sequence() {
                 let mut long_lived = build_agent(kind, &start);
                 let mut model_state = start;
 
                 for (at, input) in inputs.iter().enumerate() {
                     let mut rebuilt = build_agent(kind, &model_state);
-                    let answers =
-                        [&mut long_lived, &mut rebuilt].map(|agent| input.apply(agent, kind));
+
+                    let long_lived_decision = input.apply(&mut long_lived, kind);
+                    let rebuilt_decision = input.apply(&mut rebuilt, kind);
 
                     assert_eq!(
-                        answers[0],
-                        answers[1],
+                        long_lived_decision,
+                        rebuilt_decision,
                         "{kind:?}, {start:?}: {:?}",
                         &inputs[..=at]
                     );
@@ -115,4 +113,12 @@ fn long_lived_machine_matches_one_rebuilt_from_model_state() {
             }
         }
     }
+}
+
+fn every_input_sequence() -> impl Iterator<Item = Vec<Input>> {
+    (0..INPUTS.len().pow(SEQUENCE_LENGTH)).map(|number| {
+        // Each digit of `number` selects one input.
+        let digit = |place| INPUTS[number / INPUTS.len().pow(place) % INPUTS.len()];
+        (0..SEQUENCE_LENGTH).map(digit).collect()
+    })
 }

@@ -25,19 +25,19 @@ enum Scenario {
     /// The host was rolled back.
     Rollback,
     /// The host was rolled back, and the last report used the driver's id.
-    RollbackWithDriver,
+    RollbackReportedUnderOtherServerId,
     /// As before, and another agent of the same host has reported the driver's id too.
-    RollbackWithFormerAgent,
+    RollbackWithIdClaimedByFormerAgent,
     /// The host was rolled back, and voter 2's data is a clone with the same server id.
-    RollbackWithClonedData,
+    RollbackWithIdClaimedByVoter,
     /// A copy of the agent's state ran on voter 2's host. The local data is current.
     CopiedState,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mutant {
-    AdoptsEveryCounter,
-    IgnoresOtherServerIds,
+    TakesEveryReportForLocalServer,
+    IgnoresReportUnderOtherServerId,
     IgnoresServersOfAnyOtherAgent,
     IgnoresOwnServerIfVoterClaimsIt,
 }
@@ -104,9 +104,9 @@ impl Model {
         node.save();
         let (reported, (other_agent, its_server)) = match scenario {
             Scenario::Rollback => (LOCAL, (2, OTHER)),
-            Scenario::RollbackWithDriver => (DRIVER, (2, OTHER)),
-            Scenario::RollbackWithFormerAgent => (DRIVER, (5, DRIVER)),
-            Scenario::RollbackWithClonedData => (LOCAL, (2, LOCAL)),
+            Scenario::RollbackReportedUnderOtherServerId => (DRIVER, (2, OTHER)),
+            Scenario::RollbackWithIdClaimedByFormerAgent => (DRIVER, (5, DRIVER)),
+            Scenario::RollbackWithIdClaimedByVoter => (LOCAL, (2, LOCAL)),
             Scenario::CopiedState => (OTHER, (2, OTHER)),
         };
         let remembered = claim(reported, cluster_id, 30);
@@ -184,16 +184,18 @@ impl Model {
             held.is_some_and(|held| held.is_same_server(&self.remembered))
         };
         let is_ignored = match self.mutant {
-            Some(Mutant::IgnoresOtherServerIds) => self.remembered.server_id != server_id(LOCAL),
+            Some(Mutant::IgnoresReportUnderOtherServerId) => {
+                self.remembered.server_id != server_id(LOCAL)
+            }
             Some(Mutant::IgnoresServersOfAnyOtherAgent) => is_claimed_by(5),
             Some(Mutant::IgnoresOwnServerIfVoterClaimsIt) => is_claimed_by(2),
-            Some(Mutant::AdoptsEveryCounter) | None => false,
+            Some(Mutant::TakesEveryReportForLocalServer) | None => false,
         };
         if is_ignored {
             state.reports.remove(&id(0));
         }
         node.receive(peer, &state, true);
-        if self.mutant == Some(Mutant::AdoptsEveryCounter) {
+        if self.mutant == Some(Mutant::TakesEveryReportForLocalServer) {
             node.machine
                 .paxos
                 .update_start_history(self.remembered.cluster_id, |history| {
@@ -215,9 +217,9 @@ fn rolled_back_server_never_starts() {
     // The variants make the report harder to attribute: it uses another server id, or another agent claims that id.
     for scenario in [
         Rollback,
-        RollbackWithDriver,
-        RollbackWithFormerAgent,
-        RollbackWithClonedData,
+        RollbackReportedUnderOtherServerId,
+        RollbackWithIdClaimedByFormerAgent,
+        RollbackWithIdClaimedByVoter,
     ] {
         let steps_that_start_server = Model::new(scenario, no_mutant).violation();
 
@@ -248,14 +250,25 @@ fn counter_of_another_voter_does_not_hold_back_the_server() {
 fn each_mutant_is_caught() {
     use {Mutant::*, Scenario::*};
     for (mutant, scenario) in [
-        (AdoptsEveryCounter, CopiedState),
-        (IgnoresOtherServerIds, RollbackWithDriver),
-        (IgnoresServersOfAnyOtherAgent, RollbackWithFormerAgent),
-        (IgnoresOwnServerIfVoterClaimsIt, RollbackWithClonedData),
+        (TakesEveryReportForLocalServer, CopiedState),
+        (
+            IgnoresReportUnderOtherServerId,
+            RollbackReportedUnderOtherServerId,
+        ),
+        (
+            IgnoresServersOfAnyOtherAgent,
+            RollbackWithIdClaimedByFormerAgent,
+        ),
+        (
+            IgnoresOwnServerIfVoterClaimsIt,
+            RollbackWithIdClaimedByVoter,
+        ),
     ] {
-        let trace = Model::new(scenario, Some(mutant)).violation();
+        let steps_to_wrong_decision = Model::new(scenario, Some(mutant)).violation();
 
-        let trace = trace.unwrap_or_else(|| panic!("{mutant:?} was not caught"));
-        println!("{mutant:?}: {trace:?}");
+        assert!(
+            steps_to_wrong_decision.is_some(),
+            "{mutant:?} was not caught"
+        );
     }
 }

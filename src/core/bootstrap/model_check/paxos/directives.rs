@@ -144,7 +144,7 @@ fn states(
 /// The result of delivering the same directives to two nodes, each in an order of its own.
 #[derive(Debug)]
 struct Run {
-    has_third: bool,
+    has_third_directive: bool,
     second_saw_first: bool,
     result_on_one_node: SurvivingCluster,
     result_on_other_node: SurvivingCluster,
@@ -158,14 +158,14 @@ fn deliver_in_every_pair_of_orders(
 ) -> Vec<Run> {
     let mut runs = Vec::new();
     for has_seen in [false, true] {
-        for has_third in [false, true] {
+        for has_third_directive in [false, true] {
             let first = issue_keep_directive(0, 0, &[]);
             let second = if has_seen {
                 issue_keep_directive(1, 1, &[&first])
             } else {
                 issue_keep_directive(1, 1, &[])
             };
-            let third = has_third.then(|| issue_keep_directive(2, 0, &[&first, &second]));
+            let third = has_third_directive.then(|| issue_keep_directive(2, 0, &[&first, &second]));
             let directives: Vec<Signed<Directive>> =
                 [first, second].into_iter().chain(third).collect();
             for one in permutations(&directives) {
@@ -179,7 +179,7 @@ fn deliver_in_every_pair_of_orders(
                         )
                     };
                     runs.push(Run {
-                        has_third,
+                        has_third_directive,
                         second_saw_first: has_seen,
                         result_on_one_node: *one.last().unwrap(),
                         result_on_other_node: *other.last().unwrap(),
@@ -201,7 +201,7 @@ fn every_delivery_order_converges_on_every_node() {
     let runs = deliver_in_every_pair_of_orders(|state, _| surviving_cluster(state));
 
     for run in &runs {
-        let expected = if run.has_third {
+        let expected = if run.has_third_directive {
             First
         } else if run.second_saw_first {
             Second
@@ -213,20 +213,27 @@ fn every_delivery_order_converges_on_every_node() {
     }
 
     // Two directives have two orders, and three have six.
-    for (has_third, orders) in [(false, 2), (true, 6)] {
+    for (has_third_directive, orders) in [(false, 2), (true, 6)] {
         for second_saw_first in [false, true] {
-            let case = (has_third, second_saw_first);
+            let case = (has_third_directive, second_saw_first);
             let runs_of_case = runs
                 .iter()
-                .filter(|run| (run.has_third, run.second_saw_first) == case);
+                .filter(|run| (run.has_third_directive, run.second_saw_first) == case);
             assert_eq!(runs_of_case.count(), orders * orders, "{case:?}");
         }
     }
+}
 
-    // Before the last directive arrives, a node may keep the other cluster. An independent model counted such runs.
-    let switches_in_reference_model = 26;
-    let switches = runs.iter().filter(|run| run.switches_cluster).count();
-    assert_eq!(switches, switches_in_reference_model);
+/// Two nodes receive contradictory directives on which cluster to keep, in every pair of orders. Only the final
+/// result is independent of the order: a node may keep one cluster, and switch when the next directive arrives.
+#[test]
+fn node_switches_cluster_in_as_many_runs_as_in_reference_model() {
+    let counted_by_independent_model = 26;
+
+    let runs = deliver_in_every_pair_of_orders(|state, _| surviving_cluster(state));
+
+    let runs_with_switch = runs.iter().filter(|run| run.switches_cluster).count();
+    assert_eq!(runs_with_switch, counted_by_independent_model);
 }
 
 /// Two nodes receive contradictory directives on which of two rival clusters to keep. If the last to arrive won, they
@@ -249,14 +256,17 @@ fn catches_directives_applied_in_arrival_order() {
     assert!(runs.iter().any(nodes_disagree), "{runs:?}");
 }
 
-/// Two directives keep rival clusters. A third settles the dispute only because it records that it has seen both.
+/// Two operator directives keep rival clusters. A third normally settles the dispute, because it records that it has
+/// seen both. With that record stripped, the dispute remains in every delivery order.
 #[test]
 fn catches_directives_without_causal_history() {
-    let runs = deliver_in_every_pair_of_orders(|state, _| {
+    let decide_without_history = |state: &ReplicatedState, _arrived: &[Signed<Directive>]| {
         surviving_cluster(&without_causal_history(state))
-    });
+    };
 
-    let runs_with_third: Vec<_> = runs.iter().filter(|run| run.has_third).collect();
+    let runs = deliver_in_every_pair_of_orders(decide_without_history);
+
+    let runs_with_third: Vec<_> = runs.iter().filter(|run| run.has_third_directive).collect();
     assert!(!runs_with_third.is_empty());
     for run in runs_with_third {
         assert_eq!(

@@ -32,13 +32,13 @@ enum Mutant {
     /// The report of a migrated node omits the cluster that it has decided on.
     OmitsDecision,
     /// A server that `exec` may have started counts as never started.
-    ForgetsStart,
+    ForgetsThatServerStarted,
     /// The migration drops the voter list.
-    DropsVoters,
+    DropsVoterList,
     /// The rollback guard waits for voters that have not migrated.
-    AwaitsUnmigrated,
+    WaitsForUnmigratedVoters,
     /// A second node with the same former id goes unnoticed.
-    IgnoresCopy,
+    IgnoresCopyOfOwnState,
 }
 
 fn legacy_founder(server: usize) -> Founder {
@@ -235,9 +235,9 @@ enum Stage {
     /// A founder that has decided, and whose server was never started.
     Decided,
     /// A founder whose server was started by `exec`, in a cluster not yet reported as established.
-    Launched,
+    FounderStarted,
     /// A voter of an established cluster that is not a founder.
-    Joined,
+    JoinedAsVoter,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -252,16 +252,16 @@ enum Step {
 /// Returns the cluster in the `record 1` of server `me`.
 fn legacy_cluster(stage: Stage, me: usize, mutant: Option<Mutant>) -> Cluster {
     let mut cluster = Cluster::founded(legacy_config(3));
-    if stage == Stage::Joined {
+    if stage == Stage::JoinedAsVoter {
         cluster.established = true;
         cluster.config_index = 7;
-        if mutant != Some(Mutant::DropsVoters) {
+        if mutant != Some(Mutant::DropsVoterList) {
             cluster.voters[2] = Voter {
                 ordinal: None,
                 ..Voter::founder(0, &legacy_founder(me))
             };
         }
-        if mutant == Some(Mutant::AwaitsUnmigrated) {
+        if mutant == Some(Mutant::WaitsForUnmigratedVoters) {
             cluster.voters[0].id = Some(id(7));
             cluster.voters[1].id = Some(id(8));
         }
@@ -278,18 +278,18 @@ fn find_wrong_start_decision(
     mutant: Option<Mutant>,
 ) -> Option<Vec<Step>> {
     const COPY: usize = 5;
-    let me = if stage == Stage::Joined { 3 } else { 0 };
+    let me = if stage == Stage::JoinedAsVoter { 3 } else { 0 };
     let cluster = legacy_cluster(stage, me, mutant);
     let shared = json!({"cluster": stored(cluster.clone())});
     let mut own = shared.clone();
-    if stage == Stage::Launched && mutant != Some(Mutant::ForgetsStart) {
+    if stage == Stage::FounderStarted && mutant != Some(Mutant::ForgetsThatServerStarted) {
         own["claim"] = json!({"cluster_id": cluster.id, "server_id": SERVER_ID});
     }
     let record = migrated(me, legacy_founder(me).id, own);
     let peer = migrated(1, legacy_founder(1).id, shared.clone());
     let copy = migrated(
         COPY,
-        legacy_founder(if mutant == Some(Mutant::IgnoresCopy) {
+        legacy_founder(if mutant == Some(Mutant::IgnoresCopyOfOwnState) {
             COPY
         } else {
             me
@@ -425,7 +425,7 @@ fn named_founders_agree_again_only_if_none_of_them_has_decided() {
 fn migrated_server_resumes_with_data_and_never_initialises_twice() {
     let no_mutant = None;
 
-    for stage in [Stage::Decided, Stage::Launched, Stage::Joined] {
+    for stage in [Stage::Decided, Stage::FounderStarted, Stage::JoinedAsVoter] {
         for scope in [WITHOUT_GOSSIP_KEY, WITH_GOSSIP_KEY] {
             let trace = find_wrong_start_decision(stage, scope, no_mutant);
 
@@ -459,10 +459,10 @@ fn catches_migration_that_loses_a_vote_or_decision() {
 #[test]
 fn catches_migration_that_leads_to_wrong_start_decision() {
     for (stage, mutant) in [
-        (Stage::Launched, Mutant::ForgetsStart),
-        (Stage::Joined, Mutant::DropsVoters),
-        (Stage::Joined, Mutant::AwaitsUnmigrated),
-        (Stage::Decided, Mutant::IgnoresCopy),
+        (Stage::FounderStarted, Mutant::ForgetsThatServerStarted),
+        (Stage::JoinedAsVoter, Mutant::DropsVoterList),
+        (Stage::JoinedAsVoter, Mutant::WaitsForUnmigratedVoters),
+        (Stage::Decided, Mutant::IgnoresCopyOfOwnState),
     ] {
         let trace = find_wrong_start_decision(stage, WITHOUT_GOSSIP_KEY, Some(mutant));
 

@@ -20,13 +20,13 @@ const CURRENT_AGENT: bool = false;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mutant {
     /// Data without a cluster id is attributed to the known cluster.
-    AssumesCluster,
+    AssumesDataIsOfKnownCluster,
     /// The agent does not remember that the server was empty when it was told to join.
-    ForgetsJoin,
+    ForgetsThatServerJoinedEmpty,
     /// A join-only agent accepts an override that names only itself.
-    AcceptsOverride,
+    JoinOnlyAgentAcceptsOverride,
     /// A founder treats the join-only member as a server that may bootstrap.
-    CountsOutsider,
+    FounderCountsJoinOnlyAgent,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,12 +67,12 @@ fn find_wrong_join_decision(mutant: Option<Mutant>) -> Option<Vec<DataStep>> {
                 Attest | Wipe | Join => {}
             }
             if matches!(step, Attest | Join) {
-                if mutant == Some(Mutant::ForgetsJoin) {
+                if mutant == Some(Mutant::ForgetsThatServerJoinedEmpty) {
                     node = Node::start(config(OUTSIDER), node.disk);
                 }
                 (0..OUTSIDER)
                     .for_each(|voter| node.machine.rollback_guard.record_response(id(voter)));
-                let assumed = if mutant == Some(Mutant::AssumesCluster) {
+                let assumed = if mutant == Some(Mutant::AssumesDataIsOfKnownCluster) {
                     node.machine.cluster()
                 } else {
                     None
@@ -122,10 +122,12 @@ fn find_takeover_by_join_only_agent(
         nodes: (0..=OUTSIDER)
             .map(|peer| (id(peer), live_peer(peer, None)))
             .collect(),
-        counted: electorate_of(OUTSIDER + usize::from(mutant == Some(Mutant::CountsOutsider))),
+        counted: electorate_of(
+            OUTSIDER + usize::from(mutant == Some(Mutant::FounderCountsJoinOnlyAgent)),
+        ),
         ..PeerView::default()
     };
-    let is_unchecked = is_old || mutant == Some(Mutant::AcceptsOverride);
+    let is_unchecked = is_old || mutant == Some(Mutant::JoinOnlyAgentAcceptsOverride);
     let admission = if is_unchecked {
         BootstrapPolicy::Found
     } else {
@@ -191,8 +193,9 @@ fn unidentified_data_never_joins() {
     assert_eq!(find_wrong_join_decision(no_mutant), None);
 }
 
-/// A join-only agent is given an override that names it as the sole founder. The real founder keeps its decision,
-/// even if the join-only agent is too old to refuse the override.
+/// An operator's override names a join-only agent as the sole founder. In no order of events may it take over: the
+/// real founder's decision must not change, and the join-only agent must not bootstrap unless it is too old to refuse
+/// the override.
 #[test]
 fn join_only_member_cannot_displace_founders() {
     let no_mutant = None;
@@ -202,20 +205,26 @@ fn join_only_member_cannot_displace_founders() {
         (WITH_GOSSIP_KEY, CURRENT_AGENT),
         (WITHOUT_GOSSIP_KEY, OLD_AGENT),
     ] {
-        let trace = find_takeover_by_join_only_agent(scope, is_old, no_mutant);
+        let steps_to_takeover = find_takeover_by_join_only_agent(scope, is_old, no_mutant);
 
-        assert!(trace.is_none(), "{scope:?}, old agent: {is_old}: {trace:?}");
+        assert!(
+            steps_to_takeover.is_none(),
+            "{scope:?}, old agent: {is_old}: {steps_to_takeover:?}"
+        );
     }
 }
 
 /// A non-founder's server reports data without a cluster id. It may join only if it got that data by joining earlier.
+/// With a bug injected on either side of this rule, the model check must find steps to a wrong decision.
 #[test]
 fn catches_misjudged_origin_of_unidentified_data() {
-    let joins_with_foreign_data = find_wrong_join_decision(Some(Mutant::AssumesCluster));
-    let waits_with_own_data = find_wrong_join_decision(Some(Mutant::ForgetsJoin));
+    let steps_to_join_with_foreign_data =
+        find_wrong_join_decision(Some(Mutant::AssumesDataIsOfKnownCluster));
+    let steps_to_wait_with_own_data =
+        find_wrong_join_decision(Some(Mutant::ForgetsThatServerJoinedEmpty));
 
-    assert!(joins_with_foreign_data.is_some());
-    assert!(waits_with_own_data.is_some());
+    assert!(steps_to_join_with_foreign_data.is_some());
+    assert!(steps_to_wait_with_own_data.is_some());
 }
 
 /// An override names a join-only agent as the sole founder. A current agent must refuse it. An old agent does not, so
@@ -223,8 +232,16 @@ fn catches_misjudged_origin_of_unidentified_data() {
 #[test]
 fn catches_override_that_makes_join_only_agent_the_founder() {
     for (scope, agent, mutant) in [
-        (WITH_GOSSIP_KEY, CURRENT_AGENT, Mutant::AcceptsOverride),
-        (WITHOUT_GOSSIP_KEY, OLD_AGENT, Mutant::CountsOutsider),
+        (
+            WITH_GOSSIP_KEY,
+            CURRENT_AGENT,
+            Mutant::JoinOnlyAgentAcceptsOverride,
+        ),
+        (
+            WITHOUT_GOSSIP_KEY,
+            OLD_AGENT,
+            Mutant::FounderCountsJoinOnlyAgent,
+        ),
     ] {
         let trace = find_takeover_by_join_only_agent(scope, agent, Some(mutant));
 

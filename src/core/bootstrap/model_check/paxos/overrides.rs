@@ -39,7 +39,7 @@ const OVERRIDES: [(usize, &[usize]); 2] = [(0, &[0, 1, 2]), (2, &[1, 2])];
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mutant {
     /// An override takes effect when only some of its founders have accepted it.
-    SomeFounders,
+    TakesEffectWithoutAllFounders,
     /// A founder accepts every override without checking its server's state or the clusters that it knows.
     AcceptsAll,
 }
@@ -107,12 +107,12 @@ impl Host {
                         .extend(ids.into_iter().map(|id| (id, OverrideReply::Accepted)))
                 });
             }
-            Some(Mutant::SomeFounders) | None => {
+            Some(Mutant::TakesEffectWithoutAllFounders) | None => {
                 _ = paxos.evaluate_overrides(self.server_data_state())
             }
         }
         self.record = paxos.record().clone();
-        if mutant == Some(Mutant::SomeFounders) {
+        if mutant == Some(Mutant::TakesEffectWithoutAllFounders) {
             let own = self
                 .record
                 .own_report()
@@ -371,7 +371,10 @@ fn overrides_stay_exclusive_when_one_agent_knows_agreed_config() {
 fn catches_override_taking_effect_before_all_founders_accept() {
     let agents_that_know_a_cluster = [];
 
-    let (states, violation) = explore(&agents_that_know_a_cluster, Some(Mutant::SomeFounders));
+    let (states, violation) = explore(
+        &agents_that_know_a_cluster,
+        Some(Mutant::TakesEffectWithoutAllFounders),
+    );
 
     let trace = violation.expect("the mutant was not caught");
     println!("caught after {states} states:\n{trace}");

@@ -15,14 +15,14 @@ use crate::bootstrap::{
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mutant {
-    OpensOnTimeout,
+    StartsAfterTimeout,
     CountsReplayedAnswer,
     OneAnswerSuffices,
-    IgnoresLiveVoters,
-    OpensBeforeSaving,
-    PublishesWhileWaiting,
+    DoesNotAwaitLiveVoters,
+    StartsBeforeSavingAnswers,
+    PublishesReportWhileWaiting,
     RepublishesOldProgress,
-    IgnoresReusedNumber,
+    IgnoresReportWithReusedNumber,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -126,7 +126,7 @@ impl Model {
         state.answered = BTreeSet::new();
         state.is_attested = false;
         let mut node = Node::start(config(0), disk.clone());
-        if self.are_live && self.mutant != Some(Mutant::IgnoresLiveVoters) {
+        if self.are_live && self.mutant != Some(Mutant::DoesNotAwaitLiveVoters) {
             let peers = (1..).zip(&state.peers);
             let nodes = peers.map(|(peer, knows)| {
                 (
@@ -192,7 +192,7 @@ impl Model {
             }
             Step::Answer(peer) => {
                 let mut knows = state.peers[peer - 1].clone();
-                if self.mutant == Some(Mutant::IgnoresReusedNumber) {
+                if self.mutant == Some(Mutant::IgnoresReportWithReusedNumber) {
                     knows.reports.retain(|_, report| {
                         report.number > node.disk.knowledge.last_report_number(id(0))
                     });
@@ -230,12 +230,12 @@ impl Model {
         let machine = &mut node.machine;
         let cluster = machine.cluster().unwrap().clone();
         match (mutant, step) {
-            (Mutant::OpensOnTimeout, Step::HourPasses)
+            (Mutant::StartsAfterTimeout, Step::HourPasses)
             | (Mutant::OneAnswerSuffices, Step::Answer(_)) => {
                 machine.rollback_guard.waive(cluster.id);
             }
-            (Mutant::OpensBeforeSaving, _) => machine.rollback_guard.mark_durable(),
-            (Mutant::PublishesWhileWaiting, _) => {
+            (Mutant::StartsBeforeSavingAnswers, _) => machine.rollback_guard.mark_durable(),
+            (Mutant::PublishesReportWhileWaiting, _) => {
                 data_progress::record_server_data(
                     &mut machine.paxos,
                     &mut machine.inputs,
@@ -258,7 +258,7 @@ impl Model {
 const PEERS_SEEN_ALIVE: bool = true;
 const PEERS_NOT_SEEN_ALIVE: bool = false;
 
-const EVERY_SNAPSHOT: [Snapshot; 3] = [
+const EVERY_SNAPSHOT_TIME: [Snapshot; 3] = [
     Snapshot::BeforeFirstStart,
     Snapshot::BeforeFirstReport,
     Snapshot::WhileRunning,
@@ -270,7 +270,7 @@ const NO_MUTANT: Option<Mutant> = None;
 fn rolled_back_voter_of_three_never_starts() {
     let later_reports_per_peer = [1, 2];
 
-    for snapshot in EVERY_SNAPSHOT {
+    for snapshot in EVERY_SNAPSHOT_TIME {
         let model = Model::new(
             snapshot,
             &later_reports_per_peer,
@@ -292,7 +292,7 @@ fn rolled_back_voter_of_three_never_starts() {
 fn rolled_back_voter_of_five_never_starts() {
     let later_reports_per_peer = [0, 1, 1, 1];
 
-    for snapshot in EVERY_SNAPSHOT {
+    for snapshot in EVERY_SNAPSHOT_TIME {
         let model = Model::new(
             snapshot,
             &later_reports_per_peer,
@@ -315,7 +315,7 @@ fn rolled_back_voter_of_five_never_starts() {
 fn one_live_witness_reveals_rollback() {
     let later_reports_per_peer = [0, 2];
 
-    for snapshot in EVERY_SNAPSHOT {
+    for snapshot in EVERY_SNAPSHOT_TIME {
         let model = Model::new(
             snapshot,
             &later_reports_per_peer,
@@ -339,7 +339,7 @@ fn intact_voter_starts_exactly_when_majority_has_responded() {
     for peers in 0..=4 {
         let later_reports_per_peer = vec![0; peers];
 
-        for snapshot in EVERY_SNAPSHOT {
+        for snapshot in EVERY_SNAPSHOT_TIME {
             let model = Model::new(
                 snapshot,
                 &later_reports_per_peer,
@@ -368,28 +368,32 @@ fn each_mutant_is_caught() {
     let three_of_four_know: &[usize] = &[0, 1, 1, 1];
     let one_of_two_knows: &[usize] = &[0, 2];
 
-    for (mutant, snapshot, later_reports_per_peer) in [
-        (OpensOnTimeout, WhileRunning, both_peers_know),
-        (OpensOnTimeout, BeforeFirstStart, both_peers_know),
+    for (mutant, snapshot_taken, later_reports_per_peer) in [
+        (StartsAfterTimeout, WhileRunning, both_peers_know),
+        (StartsAfterTimeout, BeforeFirstStart, both_peers_know),
         (CountsReplayedAnswer, WhileRunning, both_peers_know),
         (OneAnswerSuffices, WhileRunning, three_of_four_know),
-        (IgnoresLiveVoters, WhileRunning, one_of_two_knows),
-        (OpensBeforeSaving, WhileRunning, both_peers_know),
-        (PublishesWhileWaiting, WhileRunning, both_peers_know),
+        (DoesNotAwaitLiveVoters, WhileRunning, one_of_two_knows),
+        (StartsBeforeSavingAnswers, WhileRunning, both_peers_know),
+        (PublishesReportWhileWaiting, WhileRunning, both_peers_know),
         (RepublishesOldProgress, WhileRunning, both_peers_know),
-        (IgnoresReusedNumber, BeforeFirstReport, both_peers_know),
+        (
+            IgnoresReportWithReusedNumber,
+            BeforeFirstReport,
+            both_peers_know,
+        ),
     ] {
-        let peers_seen_alive = mutant == IgnoresLiveVoters;
+        // Waiting for every live voter would hide the bugs in the rule that a majority must respond.
+        let peers_seen_alive = mutant == DoesNotAwaitLiveVoters;
         let model = Model::new(
-            snapshot,
+            snapshot_taken,
             later_reports_per_peer,
             peers_seen_alive,
             Some(mutant),
         );
 
-        let trace = model.violation();
+        let steps_to_violation = model.violation();
 
-        let trace = trace.unwrap_or_else(|| panic!("{mutant:?} was not caught"));
-        println!("{mutant:?}: {trace:?}");
+        assert!(steps_to_violation.is_some(), "{mutant:?} was not caught");
     }
 }

@@ -15,29 +15,29 @@ const TWO_BALLOTS: Bounds = Bounds {
     mutant: None,
 };
 /// Older agents run no large ballots, which keeps the model small.
-const OLDER_AGENTS: Bounds = Bounds {
+const ALL_RUN_OLDER_AGENTS: Bounds = Bounds {
     older: ALL_SERVERS,
     ..TWO_BALLOTS
 };
 /// Each side of a partition runs a ballot.
-const PARTITION: Bounds = Bounds {
+const SPLIT_INTO_PAIRS: Bounds = Bounds {
     is_partitioned: true,
     ..TWO_BALLOTS
 };
 /// Each side of a partition runs a ballot, and one side runs another.
-const THREE_BALLOTS: Bounds = Bounds {
+const THREE_BALLOTS_IN_SPLIT_PAIRS: Bounds = Bounds {
     rounds: [&[1], &[2, 3]],
-    ..PARTITION
+    ..SPLIT_INTO_PAIRS
 };
-const RESETS: [Bounds; 2] = [
+const RESET_IN_BOTH_BALLOT_ORDERS: [Bounds; 2] = [
     Bounds {
         is_reset: true,
-        ..OLDER_AGENTS
+        ..ALL_RUN_OLDER_AGENTS
     },
     Bounds {
         is_reset: true,
         rounds: [&[2], &[1]],
-        ..OLDER_AGENTS
+        ..ALL_RUN_OLDER_AGENTS
     },
 ];
 
@@ -45,23 +45,39 @@ const RESETS: [Bounds; 2] = [
 /// that counts more than three servers. The search fails if two clusters form although one quorum knew of all four.
 #[test]
 fn split_brain_is_impossible_if_quorum_knows_of_excess_server() {
-    let bounds = OLDER_AGENTS;
+    let bounds = ALL_RUN_OLDER_AGENTS;
 
     let result = ElectorateModel::search(bounds);
 
-    assert_eq!(result.violation, None, "{bounds:?}");
-    assert_search_is_not_vacuous(&result, bounds);
+    let two_clusters_despite_knowing_all_four = result.violation;
+    assert_eq!(two_clusters_despite_knowing_all_four, None, "{bounds:?}");
+    assert!(
+        result.split_brains > 0,
+        "control: quorums that know of fewer do bootstrap twice: {bounds:?}"
+    );
+    assert_eq!(
+        result.large_ballots, 0,
+        "older agents conclude no ballot that counts all four: {bounds:?}"
+    );
 }
 
-/// One of three servers that expect two founders is reset and returns under a fourth id. A quorum that knows of all
-/// four ids creates no second cluster.
+/// Three servers with older agents expect two founders. One is reset and returns under a fourth id. A quorum that
+/// knows of all four ids creates no second cluster.
 #[test]
 fn server_limit_stays_safe_when_reset_adds_node_id() {
-    for bounds in RESETS {
+    for bounds in RESET_IN_BOTH_BALLOT_ORDERS {
         let result = ElectorateModel::search(bounds);
 
-        assert_eq!(result.violation, None, "{bounds:?}");
-        assert_search_is_not_vacuous(&result, bounds);
+        let two_clusters_despite_knowing_all_four = result.violation;
+        assert_eq!(two_clusters_despite_knowing_all_four, None, "{bounds:?}");
+        assert!(
+            result.split_brains > 0,
+            "control: quorums that know of fewer do bootstrap twice: {bounds:?}"
+        );
+        assert_eq!(
+            result.large_ballots, 0,
+            "older agents conclude no ballot that counts all four: {bounds:?}"
+        );
     }
 }
 
@@ -74,7 +90,7 @@ fn large_ballot_after_partition_creates_no_second_cluster() {
         large_ballots: states_with_concluded_large_ballot,
         split_brains: states_with_two_clusters,
         ..
-    } = ElectorateModel::search(THREE_BALLOTS);
+    } = ElectorateModel::search(THREE_BALLOTS_IN_SPLIT_PAIRS);
 
     assert_eq!(two_clusters_despite_large_ballot, None);
     assert!(states_with_concluded_large_ballot > 0);
@@ -90,11 +106,15 @@ fn large_ballot_after_partition_creates_no_second_cluster() {
 fn older_agents_on_either_side_of_partition_create_no_second_cluster() {
     // One bit per server: each server alone runs an older agent, then each side of the partition does.
     for older in [0b0001, 0b0010, 0b0100, 0b1000, 0b0011, 0b1100] {
-        let bounds = Bounds { older, ..PARTITION };
+        let bounds = Bounds {
+            older,
+            ..SPLIT_INTO_PAIRS
+        };
 
         let result = ElectorateModel::search(bounds);
 
-        assert_eq!(result.violation, None, "{bounds:?}");
+        let two_clusters_despite_knowing_all_four = result.violation;
+        assert_eq!(two_clusters_despite_knowing_all_four, None, "{bounds:?}");
         assert_search_is_not_vacuous(&result, bounds);
     }
 }
@@ -105,7 +125,7 @@ fn older_agents_on_either_side_of_partition_create_no_second_cluster() {
 #[ignore = "too slow without --release"]
 fn large_ballots_are_safe_whichever_servers_each_one_counts() {
     let without_reset = [TWO_BALLOTS];
-    let with_reset = RESETS.map(|bounds| Bounds {
+    let with_reset = RESET_IN_BOTH_BALLOT_ORDERS.map(|bounds| Bounds {
         older: NO_SERVERS,
         ..bounds
     });
@@ -113,8 +133,16 @@ fn large_ballots_are_safe_whichever_servers_each_one_counts() {
     for bounds in without_reset.into_iter().chain(with_reset) {
         let result = ElectorateModel::search(bounds);
 
-        assert_eq!(result.violation, None, "{bounds:?}");
-        assert_search_is_not_vacuous(&result, bounds);
+        let two_clusters_despite_knowing_all_four = result.violation;
+        assert_eq!(two_clusters_despite_knowing_all_four, None, "{bounds:?}");
+        assert!(
+            result.split_brains > 0,
+            "control: quorums that know of fewer do bootstrap twice: {bounds:?}"
+        );
+        assert!(
+            result.large_ballots > 0,
+            "control: a ballot that counts all four can conclude: {bounds:?}"
+        );
     }
 }
 
@@ -129,12 +157,13 @@ fn any_mix_of_versions_is_safe_in_three_ballots() {
     for older in non_empty_subsets {
         let bounds = Bounds {
             older,
-            ..THREE_BALLOTS
+            ..THREE_BALLOTS_IN_SPLIT_PAIRS
         };
 
         let result = ElectorateModel::search(bounds);
 
-        assert_eq!(result.violation, None, "{bounds:?}");
+        let two_clusters_despite_knowing_all_four = result.violation;
+        assert_eq!(two_clusters_despite_knowing_all_four, None, "{bounds:?}");
         assert_search_is_not_vacuous(&result, bounds);
     }
 }
@@ -151,13 +180,21 @@ fn three_relaxed_ballots_are_safe_in_any_order() {
         let bounds = Bounds {
             rounds,
             may_relax: true,
-            ..THREE_BALLOTS
+            ..THREE_BALLOTS_IN_SPLIT_PAIRS
         };
 
         let result = ElectorateModel::search(bounds);
 
-        assert_eq!(result.violation, None, "{bounds:?}");
-        assert_search_is_not_vacuous(&result, bounds);
+        let two_clusters_despite_knowing_all_four = result.violation;
+        assert_eq!(two_clusters_despite_knowing_all_four, None, "{bounds:?}");
+        assert!(
+            result.split_brains > 0,
+            "control: quorums that know of fewer do bootstrap twice: {bounds:?}"
+        );
+        assert!(
+            result.large_ballots > 0,
+            "control: a ballot that counts all four can conclude: {bounds:?}"
+        );
     }
 }
 
@@ -165,7 +202,7 @@ fn three_relaxed_ballots_are_safe_in_any_order() {
 /// overlook the excess server and create a second cluster.
 #[test]
 fn catches_ballot_without_electorate() {
-    for bounds in [OLDER_AGENTS, PARTITION] {
+    for bounds in [ALL_RUN_OLDER_AGENTS, SPLIT_INTO_PAIRS] {
         let mutated = Bounds {
             mutant: Some(Mutant::OmitsElectorate),
             ..bounds
@@ -181,7 +218,7 @@ fn catches_ballot_without_electorate() {
 /// allows a second cluster.
 #[test]
 fn catches_vote_for_proposer_with_incomplete_electorate() {
-    for bounds in [OLDER_AGENTS, PARTITION] {
+    for bounds in [ALL_RUN_OLDER_AGENTS, SPLIT_INTO_PAIRS] {
         let mutated = Bounds {
             mutant: Some(Mutant::VotesDespiteUnknownServers),
             ..bounds
@@ -197,7 +234,7 @@ fn catches_vote_for_proposer_with_incomplete_electorate() {
 /// second cluster.
 #[test]
 fn catches_proposer_that_counts_servers_only_at_ballot_start() {
-    for bounds in [OLDER_AGENTS, PARTITION] {
+    for bounds in [ALL_RUN_OLDER_AGENTS, SPLIT_INTO_PAIRS] {
         let mutated = Bounds {
             mutant: Some(Mutant::FreezesElectorate),
             ..bounds
@@ -212,45 +249,44 @@ fn catches_proposer_that_counts_servers_only_at_ballot_start() {
 /// A reset server may have voted under its old id. If only the new id counts, a second cluster can form.
 #[test]
 fn catches_reset_that_drops_old_id_from_electorate() {
-    let mutated = RESETS.map(|bounds| Bounds {
+    let mutated = RESET_IN_BOTH_BALLOT_ORDERS.map(|bounds| Bounds {
         mutant: Some(Mutant::ResetDropsOldId),
         ..bounds
     });
 
-    let violation = mutated
+    let split_brain = mutated
         .into_iter()
         .find_map(|bounds| ElectorateModel::search(bounds).violation);
 
-    let split_brain = violation.expect("the mutant was not caught");
-    println!("{split_brain:?}");
+    assert!(split_brain.is_some(), "the mutant was not caught");
 }
 
-/// In a large ballot, four servers expect N = 2 founders. Two promises can miss what the other pair has chosen.
+/// Four servers expect N = 2 founders. A ballot that counts all four is large, and needs three promises. The mutant
+/// proposes after two, so it can miss what the other pair has chosen and create a second cluster.
 #[test]
 fn catches_large_ballot_that_proposes_after_n_promises() {
     let mutated = Bounds {
         mutant: Some(Mutant::SmallPromiseQuorum),
-        ..PARTITION
+        ..SPLIT_INTO_PAIRS
     };
 
-    let violation = ElectorateModel::search(mutated).violation;
+    let split_brain = ElectorateModel::search(mutated).violation;
 
-    let split_brain = violation.expect("the mutant was not caught");
-    println!("{split_brain:?}");
+    assert!(split_brain.is_some(), "the mutant was not caught");
 }
 
-/// In a large ballot, four servers expect N = 2 founders. Two accepts leave the other pair free to bootstrap.
+/// Four servers expect N = 2 founders. A ballot that counts all four is large, and needs three accepts. The mutant
+/// concludes after two, which leaves the other pair free to create a second cluster.
 #[test]
 fn catches_large_ballot_that_concludes_after_n_accepts() {
     let mutated = Bounds {
         mutant: Some(Mutant::SmallAcceptQuorum),
-        ..PARTITION
+        ..SPLIT_INTO_PAIRS
     };
 
-    let violation = ElectorateModel::search(mutated).violation;
+    let split_brain = ElectorateModel::search(mutated).violation;
 
-    let split_brain = violation.expect("the mutant was not caught");
-    println!("{split_brain:?}");
+    assert!(split_brain.is_some(), "the mutant was not caught");
 }
 
 /// Four servers expect two founders. One pair chooses a configuration, and the other pair accepts another in a later
@@ -260,13 +296,12 @@ fn catches_large_ballot_that_concludes_after_n_accepts() {
 fn catches_large_ballot_that_adopts_config_without_all_promises() {
     let mutated = Bounds {
         mutant: Some(Mutant::AdoptsWithoutAllPromises),
-        ..THREE_BALLOTS
+        ..THREE_BALLOTS_IN_SPLIT_PAIRS
     };
 
-    let violation = ElectorateModel::search(mutated).violation;
+    let split_brain = ElectorateModel::search(mutated).violation;
 
-    let split_brain = violation.expect("the mutant was not caught");
-    println!("{split_brain:?}");
+    assert!(split_brain.is_some(), "the mutant was not caught");
 }
 
 /// A proposer that discovers a fourth server after collecting only two promises must stop. Otherwise it can create
@@ -275,13 +310,12 @@ fn catches_large_ballot_that_adopts_config_without_all_promises() {
 fn catches_ballot_that_becomes_large_in_phase_two() {
     let mutated = Bounds {
         mutant: Some(Mutant::GrowsWhileAccepting),
-        ..PARTITION
+        ..SPLIT_INTO_PAIRS
     };
 
-    let violation = ElectorateModel::search(mutated).violation;
+    let split_brain = ElectorateModel::search(mutated).violation;
 
-    let split_brain = violation.expect("the mutant was not caught");
-    println!("{split_brain:?}");
+    assert!(split_brain.is_some(), "the mutant was not caught");
 }
 
 /// Asserts that the search reached split brains that no quorum could detect, and large ballots where they can conclude.
