@@ -169,12 +169,17 @@ mod tests {
         assert!(!hook.matches_user_event("deploy-db"));
     }
 
+    /// A hook has the form `EVENT,EVENT=COMMAND`.
     #[test]
     fn invalid_list_is_refused() {
+        let with_serf_name = "user,member-reap=x";
+        let with_unnamed_user_event = "user:=x";
+        let with_empty_entry = "user,=x";
+
         for (text, expected) in [
-            ("user,member-reap=x", "write `member-removed`"),
-            ("user:=x", "not a valid event name"),
-            ("user,=x", "is not one of"),
+            (with_serf_name, "write `member-removed`"),
+            (with_unnamed_user_event, "not a valid event name"),
+            (with_empty_entry, "is not one of"),
         ] {
             let error = AnyEventHook::parse(text).unwrap_err();
 

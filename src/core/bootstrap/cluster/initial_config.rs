@@ -391,9 +391,9 @@ mod tests {
         assert!(!altered.is_genuine(&name()));
     }
 
-    /// The operator's name and the time are part of an override's id, so they cannot be altered afterwards.
+    /// The time at which an operator issued an override cannot be altered without changing the cluster id.
     #[test]
-    fn override_author_is_part_of_cluster_id() {
+    fn time_of_override_is_part_of_cluster_id() {
         let ballot = Ballot {
             round: 3,
             node: id(1),

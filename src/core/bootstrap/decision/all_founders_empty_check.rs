@@ -232,7 +232,7 @@ mod tests {
     const EMPTY: bool = true;
     const NOT_EMPTY: bool = false;
 
-    fn started_check() -> (EmptyDataCheck, Instant) {
+    fn started_check_of_b_and_c() -> (EmptyDataCheck, Instant) {
         #[expect(
             clippy::disallowed_methods,
             reason = "only differences between instants matter"
@@ -247,7 +247,7 @@ mod tests {
     /// round cannot show that both were empty at the same moment.
     #[test]
     fn check_passes_only_after_two_full_rounds() {
-        let (mut check, now) = started_check();
+        let (mut check, now) = started_check_of_b_and_c();
         let EmptyDataRequests { number, holds, to } = check.poll_requests(now).unwrap();
         assert!(!holds, "the first round asks no peer to delay its start");
         assert_eq!(to, [id(FOUNDER_B), id(FOUNDER_C)]);
@@ -281,7 +281,7 @@ mod tests {
     /// The check asks founders B and C whether their servers are empty. A restart discards all confirmations.
     #[test]
     fn negative_response_restarts_check() {
-        let (mut check, now) = started_check();
+        let (mut check, now) = started_check_of_b_and_c();
         let EmptyDataRequests { number, .. } = check.poll_requests(now).unwrap();
 
         // B confirms, C's response restarts the check, and B's response arrives a second time.
@@ -294,15 +294,18 @@ mod tests {
             [id(FOUNDER_B), id(FOUNDER_C)],
             "B's confirmation is discarded, and its duplicate is ignored"
         );
+    }
 
-        let EmptyDataRequests { number, .. } = check.poll_requests(now + REQUEST_INTERVAL).unwrap();
-        check.record_response(id(NON_FOUNDER), number, EMPTY);
+    #[test]
+    fn response_of_non_founder_confirms_nothing_after_restart() {
+        let (mut check, now) = started_check_of_b_and_c();
+        let aborted = check.poll_requests(now).unwrap();
+        check.record_response(id(FOUNDER_C), aborted.number, NOT_EMPTY);
+        let current = check.poll_requests(now + REQUEST_INTERVAL).unwrap();
 
-        assert_eq!(
-            check.unconfirmed().len(),
-            2,
-            "a non-founder's response is ignored"
-        );
+        check.record_response(id(NON_FOUNDER), current.number, EMPTY);
+
+        assert_eq!(check.unconfirmed(), [id(FOUNDER_B), id(FOUNDER_C)]);
     }
 
     #[test]
@@ -320,7 +323,7 @@ mod tests {
     /// responses to both rounds are still in flight.
     #[test]
     fn late_responses_are_ignored_after_negative_response() {
-        let (mut check, now) = started_check();
+        let (mut check, now) = started_check_of_b_and_c();
 
         let first = check.poll_requests(now).unwrap().number;
 
@@ -343,18 +346,21 @@ mod tests {
     /// A check numbers its requests from a random multiple of 2^31, so that responses to an earlier check do not match.
     #[test]
     fn request_numbers_start_far_from_zero() {
-        let (mut check, now) = started_check();
+        // This check draws a fixed, nonzero number in place of a random one.
+        let (mut check, now) = started_check_of_b_and_c();
+
+        let smallest_nonzero_multiple: u64 = 1 << 31;
 
         let first_number = check.poll_requests(now).unwrap().number;
 
-        assert!(first_number >= 1 << 31, "{first_number}");
+        assert!(first_number >= smallest_nonzero_multiple, "{first_number}");
     }
 
     /// While a peer checks that all founders are empty, the local server must not start.
     #[test]
     fn peer_check_delays_local_start_regardless_of_own_check() {
         let draw_random_number = || 7;
-        let (mut check, now) = started_check();
+        let (mut check, now) = started_check_of_b_and_c();
         assert!(!check.is_start_held(now));
 
         // A peer announces its check. Neither starting another local check nor ending it lifts the hold.

@@ -116,11 +116,15 @@ fn non_voter_that_misses_a_few_replacements_starts_again() {
     let start_counter = Some(1);
     let mut deployment = deployment_after_replacements(REPLACEMENTS_UNTIL_EXPIRY, WITH_KEY);
     let mut replica = Agent::new(OUTSIDER, WITH_KEY);
+
+    // Its server starts empty, learns of the cluster, and then reports data.
     replica.attest(empty_server(OUTSIDER));
     deployment.inform(&mut replica);
     replica.attest(server_with_data(OUTSIDER, start_counter));
 
-    deployment.replace_voters(6);
+    let missed_replacements = 6;
+    assert!(missed_replacements < KEPT_REPORTS);
+    deployment.replace_voters(missed_replacements);
     let mut replica = Agent::restart(OUTSIDER, WITH_KEY, replica.record().clone());
     replica.attest(server_with_data(OUTSIDER, start_counter));
     deployment.inform(&mut replica);
@@ -331,16 +335,17 @@ fn forgotten_author_of_a_wrong_list_stays_forgotten() {
 fn server_that_gossip_has_dropped_holds_back_only_a_newcomer_at_its_own_endpoint() {
     let start_counter = Some(1);
     let departed = 10;
-    let unused = 11;
+    let never_used_host = 11;
     let mut deployment = deployment_after_replacements(0, WITH_KEY);
-    let mut unlisted = Agent::new(departed, WITH_KEY);
-    deployment.inform(&mut unlisted);
-    unlisted.attest(server_with_data(departed, start_counter));
+    let mut departed_agent = Agent::new(departed, WITH_KEY);
+    deployment.inform(&mut departed_agent);
+    departed_agent.attest(server_with_data(departed, start_counter));
     // The leader stores the server's report, but no agent sees that host alive.
-    deployment.agents[0].pull(departed, unlisted.state());
+    let leader = &mut deployment.agents[0];
+    leader.pull(departed, departed_agent.state());
 
-    list_voter_by_endpoint_of(&mut deployment, unused);
-    let at_unused = decision_for_empty_newcomer_at(&deployment, unused);
+    list_voter_by_endpoint_of(&mut deployment, never_used_host);
+    let at_unused = decision_for_empty_newcomer_at(&deployment, never_used_host);
     assert!(matches!(at_unused, Decision::Join(_)));
 
     list_voter_by_endpoint_of(&mut deployment, departed);

@@ -484,6 +484,7 @@ mod tests {
         assert!(decode_message(&[]).is_err());
     }
 
+    /// Each report has one signature, and decoding keeps only the reports that it has verified.
     #[test]
     fn limits_signatures_verified_per_message() {
         let report = |by: usize| {
@@ -504,18 +505,11 @@ mod tests {
         };
         let record = empty_record();
 
-        assert_eq!(
-            decode_state(Body::state_push(&many), &record, SENDER_REACHABLE)
-                .reports
-                .len(),
-            MAX_VERIFIED_PER_PUSH
-        );
-        assert_eq!(
-            decode_state(state_response(AWAITED, many), &record, SENDER_REACHABLE)
-                .reports
-                .len(),
-            MAX_VERIFIED_PER_RESPONSE
-        );
+        let from_push = decode_state(Body::state_push(&many), &record, SENDER_REACHABLE);
+        let from_response = decode_state(state_response(AWAITED, many), &record, SENDER_REACHABLE);
+
+        assert_eq!(from_push.reports.len(), MAX_VERIFIED_PER_PUSH);
+        assert_eq!(from_response.reports.len(), MAX_VERIFIED_PER_RESPONSE);
     }
 
     #[test]
@@ -609,7 +603,7 @@ mod tests {
             .collect();
 
         let before_vote = decode_state(response.clone(), &record, SENDER_REACHABLE);
-        assert_eq!(before_vote.foundings.len(), 0);
+        assert_eq!(before_vote.foundings.len(), 0, "no certificate is decoded");
 
         record.accepted = Some(AcceptedProposal {
             ballot: config.ballot(),
@@ -623,11 +617,9 @@ mod tests {
         let own_name = name();
         let to_store = record.missing_certificate(&after_vote, &own_name);
         assert_eq!(to_store.unwrap().id(), config.id());
+
         let other_name: ClusterName = "other".parse().unwrap();
-        assert!(
-            record
-                .missing_certificate(&after_vote, &other_name)
-                .is_none()
-        );
+        let to_store = record.missing_certificate(&after_vote, &other_name);
+        assert!(to_store.is_none());
     }
 }

@@ -388,27 +388,30 @@ mod tests {
     /// A directive that declares a node gone is not superseded by later directives about other nodes or about clusters.
     #[test]
     fn gone_directive_is_never_superseded() {
+        let author = 1;
+        let [gone_first, gone_later] = [2, 3].map(id);
+        let cluster = ClusterId::from([1; 16]);
         let directive = |action, number, seen: &[&Directive]| {
             let seen = seen.iter().map(|directive| directive.id()).collect();
             Directive {
                 said: action,
-                node: id(1),
+                node: id(author),
                 number,
                 seen,
                 by: Author::default(),
             }
         };
-        let first = directive(DirectiveAction::GoneId(id(2)), 1, &[]);
-        let second = directive(DirectiveAction::GoneId(id(3)), 2, &[&first]);
-        let third = directive(DirectiveAction::Over([1; 16].into()), 3, &[&first, &second]);
-        let directives = [first, second, third]
-            .map(|directive| (directive.id(), signed(1, directive)))
+        let first = directive(DirectiveAction::GoneId(gone_first), 1, &[]);
+        let second = directive(DirectiveAction::GoneId(gone_later), 2, &[&first]);
+        let retires_cluster = directive(DirectiveAction::Over(cluster), 3, &[&first, &second]);
+        let directives = [first, second, retires_cluster]
+            .map(|directive| (directive.id(), signed(author, directive)))
             .into();
 
         let effects = DirectiveEffects::compute(&directives);
 
-        assert_eq!(effects.gone_nodes, [id(2), id(3)].into());
-        assert_eq!(effects.retired_clusters, [[1; 16].into()].into());
+        assert_eq!(effects.gone_nodes, [gone_first, gone_later].into());
+        assert_eq!(effects.retired_clusters, [cluster].into());
     }
 
     #[test]

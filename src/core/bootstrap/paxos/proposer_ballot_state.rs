@@ -466,27 +466,25 @@ mod tests {
         };
         let mut round = PaxosRound::new(ballot, electorate_of(3));
 
-        // Servers 0 and 1 promise in turn. The second promise completes the quorum, which leaves server 2 missing.
-        for (server, missing) in [(0, BTreeSet::new()), (1, [id(2)].into())] {
-            let promise = Promise {
-                ballot,
-                accepted: None,
-                founder: founder(server),
-                zone: None,
-            };
-            round.add_promise(id(server), promise, &three_named_founders());
+        let founders = three_named_founders();
+        let [first, second, silent] = [0, 1, 2];
+        let promise_of = |server: usize| Promise {
+            ballot,
+            accepted: None,
+            founder: founder(server),
+            zone: None,
+        };
 
-            assert_eq!(
-                round.missing_founders(&three_named_founders()),
-                missing,
-                "after server {server}"
-            );
-            assert_eq!(
-                round.can_propose(&three_named_founders()),
-                server == 1,
-                "after server {server}"
-            );
-        }
+        round.add_promise(id(first), promise_of(first), &founders);
+        assert!(!round.can_propose(&founders));
+        assert_eq!(round.missing_founders(&founders), BTreeSet::new());
+
+        round.add_promise(id(second), promise_of(second), &founders);
+        assert!(round.can_propose(&founders), "two of three are a quorum");
+        assert_eq!(
+            round.missing_founders(&founders),
+            BTreeSet::from([id(silent)])
+        );
 
         // The ballot still requires the missing founder, until it is explicitly relaxed to any quorum.
         assert!(!round.is_relaxed());

@@ -598,7 +598,7 @@ mod tests {
 
     #[test]
     fn merge_keeps_latest_report_of_each_node() {
-        let state_with = |number, starts| {
+        let state_with_report = |number, starts| {
             let holds = Some(crate::bootstrap::ServerDataClaim {
                 server_id: "a".to_owned().try_into().unwrap(),
                 cluster_id: [1; 16].into(),
@@ -621,18 +621,23 @@ mod tests {
                 ..ReplicatedState::default()
             }
         };
-        let mut ours = state_with(2, 1);
+        let [older_number, our_number, newer_number] = [1, 2, 3];
+        let [our_content, their_content] = [1, 2];
+        let mut ours = state_with_report(our_number, our_content);
 
-        // Only a report numbered above our 2 is news, whatever it contains.
-        for (number, starts, is_news) in [(1, 2, false), (2, 2, false), (3, 2, true)] {
-            let theirs = state_with(number, starts);
+        for (number, is_news) in [
+            (older_number, false),
+            (our_number, false),
+            (newer_number, true),
+        ] {
+            let theirs = state_with_report(number, their_content);
 
             let has_changed = ours.merge(&theirs, &name(), id(0), DirectiveScope::Everywhere);
 
             assert_eq!(has_changed, is_news, "report {number}");
         }
 
-        assert_eq!(ours, state_with(3, 2));
+        assert_eq!(ours, state_with_report(newer_number, their_content));
     }
 
     /// The only founder in each sample certificate.
@@ -676,17 +681,27 @@ mod tests {
 
     #[test]
     fn full_state_still_takes_newer_reports_of_known_nodes() {
-        let mut full = merged_into_empty_state(&STATE_EXCEEDING_EVERY_LIMIT);
+        let full = merged_into_empty_state(&STATE_EXCEEDING_EVERY_LIMIT);
+        assert_eq!(full.reports.len(), MAX_REPORTS);
+        let any_signer = SOLE_FOUNDER;
         let mut newer = ReplicatedState::default();
         for (node, known) in &full.reports {
             newer
                 .reports
-                .insert(*node, empty_report(SOLE_FOUNDER, known.number + 1));
+                .insert(*node, empty_report(any_signer, known.number + 1));
         }
 
-        let has_changed = full.merge(&newer, &name(), id(0), DirectiveScope::Everywhere);
+        // A founder's report is exempt from the limit, so a state can even exceed it.
+        let mut overfull = full.clone();
+        overfull
+            .reports
+            .insert(id(SOLE_FOUNDER), empty_report(SOLE_FOUNDER, 1));
 
-        assert!(has_changed);
+        for (case, mut state) in [("at the limit", full), ("above it", overfull)] {
+            let has_changed = state.merge(&newer, &name(), id(0), DirectiveScope::Everywhere);
+
+            assert!(has_changed, "{case}");
+        }
     }
 
     #[test]

@@ -574,7 +574,7 @@ mod tests {
             node: id(1),
         };
 
-        for (founders, is_refused) in [([1, 2, 3], false), ([me, 1, 2], true)] {
+        let copied_record_with_founders = |founders: [usize; 3]| {
             let initial_config =
                 InitialConfig::new(&name(), ballot, founders.map(founder).into(), None);
             let mut record = BootstrapRecord::blank(key(me))
@@ -585,19 +585,21 @@ mod tests {
                 .foundings
                 .insert(initial_config.id(), certify(&initial_config));
 
-            let next = record.afresh(key(new_me));
+            record
+        };
+        let of_non_founder = copied_record_with_founders([1, 2, 3]);
+        let of_founder = copied_record_with_founders([me, 1, 2]);
 
-            assert_eq!(next.is_none(), is_refused, "founders {founders:?}");
-            let kept = BootstrapRecord {
-                key: key(new_me),
-                doubt: None,
-                ..record
-            };
-            assert!(
-                next.is_none_or(|next| next == kept),
-                "founders {founders:?}"
-            );
-        }
+        let trusted_under_new_key = BootstrapRecord {
+            key: key(new_me),
+            doubt: None,
+            ..of_non_founder.clone()
+        };
+        assert_eq!(
+            of_non_founder.afresh(key(new_me)),
+            Some(trusted_under_new_key)
+        );
+        assert_eq!(of_founder.afresh(key(new_me)), None);
     }
 
     /// Peers rely on what a node has reported, so it may take a new key only if its report says nothing.

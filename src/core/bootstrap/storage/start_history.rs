@@ -247,14 +247,15 @@ mod tests {
         let counter_may_decrease = false;
         let [first_start, later_start] = [1, 4];
         let id_after_first_write: ServerId = "etcd:9/8".to_owned().try_into().unwrap();
-        let unwritten = ServerReport {
+        let reports_no_write = ServerReport {
             unwritten: true,
             ..empty_server("a")
         };
+        let merely_empty = empty_server("a");
 
         for (server, class_once_id_is_recorded) in [
-            (unwritten, EmptyServerClass::New),
-            (empty_server("a"), EmptyServerClass::PossibleDataLoss),
+            (reports_no_write, EmptyServerClass::New),
+            (merely_empty, EmptyServerClass::PossibleDataLoss),
         ] {
             let mut history = StartHistory::new([1; 16].into());
             history.record_recipient(Some(&server.server_id));
@@ -265,6 +266,7 @@ mod tests {
                 "the started server's id is not recorded"
             );
 
+            // Progress is stored with the id of the server that made it.
             history.record_progress(&server.server_id, first_start, counter_may_decrease);
             assert_eq!(
                 history.classify_empty_server(&server),

@@ -243,7 +243,7 @@ fn ballot_proceeds_without_unresponsive_founder_only_after_timeout() {
 fn founder_timeout_does_not_restart_with_each_ballot() {
     const DEAD_FOUNDER: usize = PEER_D;
 
-    // The host has accepted this configuration, so it must propose it again. Only B and C are ever seen alive.
+    // The host has accepted this configuration, so it must propose it again.
     let earlier = founded_by([PEER_B, PEER_C, DEAD_FOUNDER]);
     let expectation = three_founders();
     let accepted = Some(AcceptedProposal {
@@ -256,21 +256,23 @@ fn founder_timeout_does_not_restart_with_each_ballot() {
         accepted,
         ..BootstrapRecord::blank(key(LOCAL))
     };
+    let only_b_and_c_alive = || view_with_peers(2);
     let mut host = Host::restarted(config_expecting(3), disk);
 
     // A peer starts a competing ballot every second, for longer than the timeout. Each outbids any ballot of the host.
     let competing_rounds = (20..).step_by(10);
     let timeout_seconds = 10;
     for round in competing_rounds.take(timeout_seconds + 1) {
-        host.set_peer_view(view_with_peers(2));
+        host.set_peer_view(only_b_and_c_alive());
         host.wait(SECOND);
         let prepare = prepare(Round(round));
         host.receive(PEER_B, Body::Prepare(prepare));
     }
 
-    host.set_peer_view(view_with_peers(2));
+    host.set_peer_view(only_b_and_c_alive());
     // The competing ballots stop, and the host starts its own after its back-off.
-    let ballot = first_prepare_ballot(&host.wait(11 * SECOND));
+    let ample_for_backoff = 11 * SECOND;
+    let ballot = first_prepare_ballot(&host.wait(ample_for_backoff));
     host.receive(
         PEER_B,
         promise(PEER_B, ballot, Some((earlier.ballot(), &earlier))),
@@ -339,7 +341,8 @@ fn named_founders_bootstrap_after_one_of_them_times_out() {
     let founders = [LOCAL, PEER_B, PEER_C].map(id);
     let named = BTreeSet::from(founders);
     let expectation = FounderExpectation::Named(named.try_into().unwrap());
-    let view = view_with_named_founders(3, &expectation);
+    let peers = [PEER_B, PEER_C, UNNAMED_SERVER];
+    let view = view_with_named_founders(peers.len(), &expectation);
     let mut host = Host::new(Config {
         terms: Some(expectation.clone()),
         ..config_expecting(3)
@@ -347,21 +350,24 @@ fn named_founders_bootstrap_after_one_of_them_times_out() {
     host.set_peer_view(view);
     let ballot = first_prepare_ballot(&host.wait(SECOND));
 
-    // The third founder, `PEER_C`, never responds.
+    // The third founder, `PEER_C`, never responds, and the unnamed server cannot stand in for it.
     host.receive(UNNAMED_SERVER, promise(UNNAMED_SERVER, ballot, None));
     host.receive(PEER_B, promise(PEER_B, ballot, None));
     assert!(accept_requests(&host.wait(9 * SECOND)).is_empty());
 
     let requests = accept_requests(&host.wait(2 * SECOND));
+    assert!(!requests.is_empty(), "the ten seconds have passed");
     assert!(
         requests
             .iter()
             .all(|(_, initial_config)| initial_config.ids().eq(founders))
     );
 
+    // With the host's own vote, two of the three founders accept.
+    let (_, proposed) = &requests[0];
     host.receive(
         PEER_B,
-        Body::Accepted(acceptance(PEER_B, ballot, &expectation, &requests[0].1).into()),
+        Body::Accepted(acceptance(PEER_B, ballot, &expectation, proposed).into()),
     );
     assert_eq!(host.decision(), "bootstrap");
 }
@@ -765,6 +771,7 @@ fn acceptor_rejects_invalid_initial_configs() {
 /// An accepted configuration binds later ballots, which must propose it again, unless its cluster can never run.
 #[test]
 fn vote_for_retired_cluster_is_void() {
+    let is_bound_by_vote = |record: &BootstrapRecord| record.binding_accept().is_some();
     let initial_config = founded_by([LOCAL, PEER_B, PEER_C]);
     let mut voted = BootstrapRecord::blank(key(LOCAL));
     voted.accepted = Some(AcceptedProposal {
@@ -772,20 +779,20 @@ fn vote_for_retired_cluster_is_void() {
         terms: three_founders(),
         founding: initial_config.clone(),
     });
-    assert!(voted.binding_accept().is_some());
+    assert!(is_bound_by_vote(&voted));
 
     let mut one_founder_left = voted.clone();
     one_founder_left.knowledge.retired = retired_ids([LOCAL, PEER_B]);
-    assert!(one_founder_left.binding_accept().is_some());
+    assert!(is_bound_by_vote(&one_founder_left));
 
     let mut no_founder_left = voted.clone();
     no_founder_left.knowledge.retired = retired_ids([LOCAL, PEER_B, PEER_C]);
-    assert!(no_founder_left.binding_accept().is_none());
+    assert!(!is_bound_by_vote(&no_founder_left));
 
     // Ballots run only while no cluster is active, so one that has a certificate must have been abandoned.
     let mut abandoned = voted;
     abandoned.knowledge.foundings = [(initial_config.id(), certify(&initial_config))].into();
-    assert!(abandoned.binding_accept().is_none());
+    assert!(!is_bound_by_vote(&abandoned));
 }
 
 #[test]
@@ -1020,9 +1027,9 @@ fn refused_ballot_is_retried_once_surplus_seeds_no_longer_count() {
     let mut host = Host::new(config_expecting(3));
     let servers = 3;
     let silent_seeds = SERVER_LIMIT + 1 - servers;
-    let first_seed = 5;
-    let surplus = Electorate {
-        silent: (first_seed..first_seed + silent_seeds)
+    let first_unused_host = 5;
+    let one_over_limit = Electorate {
+        silent: (first_unused_host..first_unused_host + silent_seeds)
             .map(|seed| founder(seed).addr)
             .collect(),
         ..electorate_of(servers)
@@ -1034,7 +1041,7 @@ fn refused_ballot_is_retried_once_surplus_seeds_no_longer_count() {
         ballot,
         promised: None,
         refusal: Refusal::TooManyServers,
-        counted: Some(surplus.clone()),
+        counted: Some(one_over_limit.clone()),
     };
     host.receive(PEER_B, Body::Nack(refusal));
     // Time alone does not end the wait.
@@ -1045,25 +1052,28 @@ fn refused_ballot_is_retried_once_surplus_seeds_no_longer_count() {
         "the host cannot tell whether the peer's seeds are gone"
     );
 
-    // The host's own discovery lists the same seeds, and then drops them.
+    // The host's own discovery lists the same seeds.
     let listed = SeedListing {
         since: host.now,
         by: Default::default(),
     };
-    let unanswered_seeds = surplus
+    let unanswered_seeds = one_over_limit
         .silent
         .iter()
         .map(|addr| (*addr, listed.clone()))
         .collect();
     host.set_peer_view(PeerView {
-        counted: surplus,
+        counted: one_over_limit,
         unanswered_seeds,
         ..view_with_peers(2)
     });
-    host.set_peer_view(view_with_peers(2));
 
-    // The count is within the limit again, so the host starts a new, higher ballot.
-    assert!(first_prepare_ballot(&host.wait(60 * SECOND)) > ballot);
+    // It then drops them, which shows that they are gone.
+    let without_seeds = view_with_peers(2);
+    host.set_peer_view(without_seeds);
+
+    let retried_ballot = first_prepare_ballot(&host.wait(60 * SECOND));
+    assert!(retried_ballot > ballot);
 }
 
 /// A silent seed may be an agent with another protocol version, which could bootstrap a cluster of its own.

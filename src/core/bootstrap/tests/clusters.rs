@@ -180,10 +180,6 @@ fn reported_cluster_needs_live_reporter_and_ends_on_retraction() {
     let reported_cluster: ClusterId = foreign_cluster_id();
     let mut host = Host::new(config_expecting(3));
 
-    // The local server has shown no data of this cluster, so it cannot introduce it.
-    let refused = host.server_reports_cluster(&cluster_report(reported_cluster, Index(1), &[]));
-    assert_eq!(refused, Err(ReportRefused::Unknown(reported_cluster)));
-
     host.set_peer_view(view_with_peers(2));
     host.receive_voter_list(
         PEER_B,
@@ -194,22 +190,31 @@ fn reported_cluster_needs_live_reporter_and_ends_on_retraction() {
 
     // After a restart, the host is not in contact with the reporter.
     let mut host = Host::restarted(config_expecting(3), host.disk.clone());
-    assert_eq!(
-        host.reasons(),
-        ["claim_unconfirmed"],
-        "after a power failure, half of the site is up"
-    );
+    assert_eq!(host.reasons(), ["claim_unconfirmed"]);
 
     host.set_peer_view(view_with_peers(2));
     assert_eq!(host.decision(), "join");
 
+    // A newer report without a voter list retracts the first.
     let retraction = Report {
         number: 2,
         ..Report::default()
     };
     host.receive(PEER_B, report_push(PEER_B, retraction));
-    // No cluster is known any more, so the three servers prepare to bootstrap one.
+    assert_eq!(host.machine.cluster(), None);
+    // The three servers prepare to bootstrap a new cluster.
     assert_eq!(host.reasons(), ["settling"]);
+}
+
+#[test]
+fn server_that_has_shown_no_data_cannot_introduce_a_cluster() {
+    let unknown_cluster = foreign_cluster_id();
+    let mut host = Host::new(config_expecting(3));
+
+    let result = host.server_reports_cluster(&cluster_report(unknown_cluster, Index(1), &[]));
+
+    assert_eq!(result, Err(ReportRefused::Unknown(unknown_cluster)));
+    assert_eq!(host.machine.cluster(), None);
 }
 
 /// The agent knows no cluster. It takes the one that its server's data belongs to, and tells the first peer that
@@ -342,20 +347,30 @@ fn ignores_initial_config_with_mismatched_id() {
     assert_eq!(host.machine.cluster(), None);
 }
 
-/// `knowledge` returns a digest of the replicated state, which differs between hosts that know different clusters.
+/// The same founders form different clusters in different ballots.
 #[test]
-fn exposes_certificate_and_state_digest() {
-    let one = founded_by([LOCAL, PEER_B, PEER_C]);
+fn state_digest_depends_on_the_known_cluster() {
+    let one = founded_in(Round(1), [LOCAL, PEER_B, PEER_C]);
     let other = founded_in(Round(2), [LOCAL, PEER_B, PEER_C]);
     let blank = Host::new(config_expecting(3));
-    let one_host = Host::with_initial_config(config_expecting(3), &one);
-    let other_host = Host::with_initial_config(config_expecting(3), &other);
+    let knows_one = Host::with_initial_config(config_expecting(3), &one);
+    let knows_other = Host::with_initial_config(config_expecting(3), &other);
+    let digest_of = |host: &Host| host.machine.knowledge();
+
+    assert_eq!(digest_of(&blank), None);
+    assert!(digest_of(&knows_one).is_some());
+    assert_ne!(digest_of(&knows_one), digest_of(&knows_other));
+}
+
+#[test]
+fn exposes_certificate_once_cluster_is_known() {
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+
+    let blank = Host::new(config_expecting(3));
+    let informed = Host::with_initial_config(config_expecting(3), &cluster);
 
     assert_eq!(blank.machine.certificate(), None);
-    assert_eq!(blank.machine.knowledge(), None);
-    assert_eq!(one_host.machine.certificate(), Some(&certify(&one)));
-    assert_ne!(one_host.machine.knowledge(), other_host.machine.knowledge());
-    assert!(one_host.machine.knowledge().is_some());
+    assert_eq!(informed.machine.certificate(), Some(&certify(&cluster)));
 }
 
 /// Any node can get into the replicated state by publishing a report. That must not entitle it to publish the

@@ -23,11 +23,11 @@ const ORDERS: [[usize; 3]; 6] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mutant {
     /// Injected bug: copies of one member's data count as different members.
-    CountsCopies,
+    CountsCopiesAsDifferentMembers,
     /// Injected bug: the cluster that the data names is ignored.
-    IgnoresCluster,
+    IgnoresWhichClusterDataIsOf,
     /// Injected bug: a peer that advertises a cluster is ignored.
-    IgnoresKnownCluster,
+    IgnoresClusterKnownToPeer,
 }
 
 fn has_data(data: &str) -> bool {
@@ -84,7 +84,7 @@ fn send_state_to_all(hosts: &mut [Host; 3], from: usize) {
 /// Liveness: all servers with data resume if at least two have data, and all of it is of different members of one
 /// cluster.
 fn holds(data: [&str; 3], order: [usize; 3], is_known: bool, mutant: Option<Mutant>) -> bool {
-    let sees_known_cluster = is_known && mutant != Some(Mutant::IgnoresKnownCluster);
+    let sees_known_cluster = is_known && mutant != Some(Mutant::IgnoresClusterKnownToPeer);
     let known = if sees_known_cluster {
         Some(ClusterId::from([7; 16]))
     } else {
@@ -100,9 +100,9 @@ fn holds(data: [&str; 3], order: [usize; 3], is_known: bool, mutant: Option<Muta
 
     for me in order.into_iter().chain(order) {
         let reported = match mutant {
-            Some(Mutant::CountsCopies) => format!("{}{me}", data[me]),
-            Some(Mutant::IgnoresCluster) => data[me].replace(":b/", ":a/9"),
-            Some(Mutant::IgnoresKnownCluster) | None => data[me].to_owned(),
+            Some(Mutant::CountsCopiesAsDifferentMembers) => format!("{}{me}", data[me]),
+            Some(Mutant::IgnoresWhichClusterDataIsOf) => data[me].replace(":b/", ":a/9"),
+            Some(Mutant::IgnoresClusterKnownToPeer) | None => data[me].to_owned(),
         };
         report_data(&mut hosts[me], &reported);
         send_state_to_all(&mut hosts, me);
@@ -119,7 +119,9 @@ fn holds(data: [&str; 3], order: [usize; 3], is_known: bool, mutant: Option<Muta
     !must_resume || with_data.iter().all(|me| hosts[*me].decision() == "resume")
 }
 
-fn find_violation(mutant: Option<Mutant>) -> Option<([&'static str; 3], [usize; 3], bool)> {
+fn find_wrong_resume_decision(
+    mutant: Option<Mutant>,
+) -> Option<([&'static str; 3], [usize; 3], bool)> {
     // The hosts are symmetric, so sorted combinations in every order cover all cases.
     let triples = (0..5).flat_map(|a| (a..5).flat_map(move |b| (b..5).map(move |c| [a, b, c])));
     let runs = triples.flat_map(|triple| ORDERS.map(|order| (triple.map(|at| DATA[at]), order)));
@@ -134,7 +136,9 @@ fn find_violation(mutant: Option<Mutant>) -> Option<([&'static str; 3], [usize; 
 fn only_a_majority_of_one_cluster_resumes_from_its_data() {
     let no_mutant = None;
 
-    assert_eq!(find_violation(no_mutant), None);
+    let counterexample = find_wrong_resume_decision(no_mutant);
+
+    assert_eq!(counterexample, None);
 }
 
 /// Agents without state resume only if their servers hold the data of different members of one cluster, and no peer
@@ -142,11 +146,13 @@ fn only_a_majority_of_one_cluster_resumes_from_its_data() {
 #[test]
 fn each_mutant_is_caught() {
     for mutant in [
-        Mutant::CountsCopies,
-        Mutant::IgnoresCluster,
-        Mutant::IgnoresKnownCluster,
+        Mutant::CountsCopiesAsDifferentMembers,
+        Mutant::IgnoresWhichClusterDataIsOf,
+        Mutant::IgnoresClusterKnownToPeer,
     ] {
-        assert!(find_violation(Some(mutant)).is_some(), "{mutant:?}");
+        let counterexample = find_wrong_resume_decision(Some(mutant));
+
+        assert!(counterexample.is_some(), "{mutant:?} was not caught");
     }
 }
 
@@ -166,7 +172,8 @@ fn original_cluster_id_wins_when_an_agent_that_remembers_it_returns() {
 
     // Only one agent knows the original cluster, and that its server belongs to it.
     let original = founded_by([REMEMBERS, PEER_D, PEER_E]);
-    hosts[REMEMBERS].receive(ALSO_WIPED, config_push(&original));
+    let any_sender = ALSO_WIPED;
+    hosts[REMEMBERS].receive(any_sender, config_push(&original));
     let member_of_original = ServerReport {
         cluster_id: Some(original.id()),
         ..server_with_data(data[REMEMBERS])
@@ -185,6 +192,7 @@ fn original_cluster_id_wins_when_an_agent_that_remembers_it_returns() {
     let adopted_id = hosts[WIPED].machine.cluster().map(|cluster| cluster.id);
     assert_eq!(hosts[WIPED].decision(), "resume");
     assert_eq!(adopted_id, derived_id);
+    assert_ne!(derived_id, Some(original.id()));
 
     // The server has resumed, and a running server skips the check for data from an old snapshot.
     hosts[WIPED].machine.rollback_guard.waive(original.id());

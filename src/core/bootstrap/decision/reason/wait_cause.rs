@@ -203,16 +203,17 @@ mod tests {
     use super::*;
     use crate::bootstrap::AdmissionDelay;
 
-    /// The details can contain a node's name, and must not be able to turn one cause into another.
+    /// A cause is recognised by the words that precede the details (`{}`) in its sentence. They must match no other
+    /// cause, or details such as a node's name could turn one cause into another.
     #[test]
     fn no_cause_opens_with_the_words_of_another() {
         for cause in WaitCause::ALL {
-            let opening = cause.sentence.split("{}").next().unwrap();
-            let alike = WaitCause::ALL
+            let words_before_details = cause.sentence.split("{}").next().unwrap();
+            let matching_causes = WaitCause::ALL
                 .iter()
-                .filter(|it| it.sentence.starts_with(opening));
+                .filter(|it| it.sentence.starts_with(words_before_details));
 
-            assert_eq!(Vec::from_iter(alike), [cause]);
+            assert_eq!(Vec::from_iter(matching_causes), [cause]);
         }
     }
 
@@ -220,15 +221,18 @@ mod tests {
     /// free text as a reason, which must not be mistaken for one of them.
     #[test]
     fn each_cause_is_recognised_and_the_leader_cannot_imitate_it() {
-        let cluster_id = "62561a31-11e1-d629-f1b5-a5b7a7bc0a3b".parse().unwrap();
+        let any_cluster = "62561a31-11e1-d629-f1b5-a5b7a7bc0a3b".parse().unwrap();
+        let generic_code = "not_admitted";
+
         for cause in WaitCause::ALL {
             let reason = cause.reason("details", "fix");
-            assert_eq!(reason.code(), "not_admitted", "{cause:?}");
-            assert_eq!(reason.cause(), cause.code, "{cause:?}");
+            assert_eq!(reason.code(), generic_code, "{cause:?}");
+            let specific_code = cause.code;
+            assert_eq!(reason.cause(), specific_code, "{cause:?}");
 
             let same_text_from_leader =
-                AdmissionDelay::Other(reason.sentence(), reason.remedy()).reason(cluster_id);
-            assert_eq!(same_text_from_leader.cause(), "not_admitted", "{cause:?}");
+                AdmissionDelay::Other(reason.sentence(), reason.remedy()).reason(any_cluster);
+            assert_eq!(same_text_from_leader.cause(), generic_code, "{cause:?}");
         }
     }
 }

@@ -23,7 +23,7 @@ fn run_as_server_0<R>(
     let name = name();
     let counted = electorate_of(servers);
     let expectation = terms();
-    let part = Participation {
+    let participation = Participation {
         cluster_name: &name,
         terms: Ok(&expectation),
         founder: &founder,
@@ -31,7 +31,7 @@ fn run_as_server_0<R>(
         electorate: &counted,
         server_limit: Some(SERVER_LIMIT),
     };
-    act(paxos, &part)
+    act(paxos, &participation)
 }
 
 fn terms() -> FounderExpectation {
@@ -62,15 +62,15 @@ fn ignores_ballot_request_not_sent_by_its_proposer() {
     for body in [prepare, Body::Accept(Box::new(accept))] {
         let mut paxos = untouched();
 
-        let response = run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, part| {
-            paxos.receive(id(impostor), &body, part)
+        let response = run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, participation| {
+            paxos.receive(id(impostor), &body, participation)
         });
 
         assert_eq!(response, None, "{body:?}");
         assert_eq!(paxos, untouched(), "{body:?}");
 
-        let response = run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, part| {
-            paxos.receive(id(proposer), &body, part)
+        let response = run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, participation| {
+            paxos.receive(id(proposer), &body, participation)
         });
 
         assert!(response.is_some(), "{body:?}");
@@ -84,8 +84,8 @@ fn ballot_ends_when_proposer_exceeds_server_limit() {
     let highest_round_seen = 0;
 
     let mut paxos = PaxosInstance::new(BootstrapRecord::blank(key(0)));
-    run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, part| {
-        paxos.start_round(highest_round_seen, part)
+    run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, participation| {
+        paxos.start_round(highest_round_seen, participation)
     })
     .unwrap();
 
@@ -112,12 +112,12 @@ fn promise(server: usize, ballot: Ballot) -> Body {
 }
 
 /// Returns server 0 after it has started a ballot that counts `servers` participants, and that ballot.
-fn with_started_round(servers: usize) -> (PaxosInstance, Ballot) {
+fn server_0_with_running_ballot(servers: usize) -> (PaxosInstance, Ballot) {
     let mut paxos = PaxosInstance::new(
         BootstrapRecord::blank(key(0)).with_cluster_name(&name(), DirectiveScope::Everywhere),
     );
-    let ballot = run_as_server_0(&mut paxos, servers, |paxos, part| {
-        paxos.start_round(0, part)
+    let ballot = run_as_server_0(&mut paxos, servers, |paxos, participation| {
+        paxos.start_round(0, participation)
     })
     .unwrap();
     (paxos, ballot)
@@ -125,7 +125,8 @@ fn with_started_round(servers: usize) -> (PaxosInstance, Ballot) {
 
 #[test]
 fn ballot_ends_when_preempted_by_higher_ballot() {
-    let (mut paxos, _) = with_started_round(THREE_SERVERS);
+    let (mut paxos, own_ballot) = server_0_with_running_ballot(THREE_SERVERS);
+    assert!(paxos.round().is_some());
     let prepare = Prepare {
         ballot: Ballot {
             round: 9,
@@ -134,9 +135,10 @@ fn ballot_ends_when_preempted_by_higher_ballot() {
         terms: terms(),
         counted: electorate_of(3),
     };
+    assert!(prepare.ballot > own_ballot);
 
-    run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, part| {
-        paxos.receive(id(1), &Body::Prepare(prepare), part)
+    run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, participation| {
+        paxos.receive(id(1), &Body::Prepare(prepare), participation)
     });
 
     assert!(paxos.round().is_none());
@@ -144,7 +146,8 @@ fn ballot_ends_when_preempted_by_higher_ballot() {
 
 #[test]
 fn ballot_ends_when_cluster_is_known() {
-    let (mut paxos, ballot) = with_started_round(THREE_SERVERS);
+    let (mut paxos, ballot) = server_0_with_running_ballot(THREE_SERVERS);
+    assert!(paxos.round().is_some());
     let initial_config = InitialConfig::new(&name(), ballot, (0..3).map(founder).collect(), None);
     let certificates = [(initial_config.id(), certify(&initial_config))].into();
 
@@ -162,30 +165,32 @@ fn ballot_ends_when_cluster_is_known() {
 
 #[test]
 fn ballot_ends_when_abandoned() {
-    let (mut paxos, _) = with_started_round(THREE_SERVERS);
+    let (mut paxos, _) = server_0_with_running_ballot(THREE_SERVERS);
+    assert!(paxos.round().is_some());
 
     paxos.abandon_round();
 
     assert!(paxos.round().is_none());
 }
 
-/// Server 0 proposes the other three as founders. Its own vote counts only once any quorum may complete the ballot.
+/// Server 0 proposes the other three as founders. At first a ballot needs the votes of exactly those. Once it is
+/// relaxed, any quorum may complete it, so server 0 votes too.
 #[test]
 fn non_founder_proposer_accepts_only_in_relaxed_ballot() {
-    let (mut paxos, ballot) = with_started_round(FOUR_SERVERS);
+    let (mut paxos, ballot) = server_0_with_running_ballot(FOUR_SERVERS);
     for server in 1..4 {
-        run_as_server_0(&mut paxos, FOUR_SERVERS, |paxos, part| {
-            paxos.receive(id(server), &promise(server, ballot), part)
+        run_as_server_0(&mut paxos, FOUR_SERVERS, |paxos, participation| {
+            paxos.receive(id(server), &promise(server, ballot), participation)
         });
     }
 
-    let others = || Some((1..4).map(founder).collect());
-    let has_proposed = run_as_server_0(&mut paxos, FOUR_SERVERS, |paxos, part| {
-        paxos.propose(part, |_| others())
+    let other_three_as_founders = || Some((1..4).map(founder).collect());
+    let has_proposed = run_as_server_0(&mut paxos, FOUR_SERVERS, |paxos, participation| {
+        paxos.propose(participation, |_| other_three_as_founders())
     });
 
     assert!(has_proposed);
-    assert_eq!(paxos.record().accepted, None);
+    assert_eq!(paxos.record().accepted, None, "only founders vote so far");
 
     run_as_server_0(&mut paxos, FOUR_SERVERS, PaxosInstance::relax);
 
@@ -195,13 +200,17 @@ fn non_founder_proposer_accepts_only_in_relaxed_ballot() {
 #[test]
 fn ignores_promise_from_outside_electorate() {
     let [participant, outsider] = [2, 3];
-    let (mut paxos, ballot) = with_started_round(THREE_SERVERS);
+    let (mut paxos, ballot) = server_0_with_running_ballot(THREE_SERVERS);
 
-    run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, part| {
-        paxos.receive(id(outsider), &promise(outsider, ballot), part)
+    run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, participation| {
+        paxos.receive(id(outsider), &promise(outsider, ballot), participation)
     });
-    run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, part| {
-        paxos.receive(id(participant), &promise(participant, ballot), part)
+    run_as_server_0(&mut paxos, THREE_SERVERS, |paxos, participation| {
+        paxos.receive(
+            id(participant),
+            &promise(participant, ballot),
+            participation,
+        )
     });
 
     let round = paxos.round().unwrap();
