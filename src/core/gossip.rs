@@ -727,6 +727,19 @@ mod tests {
         to.handle_datagram(from, &packet, now);
     }
 
+    /// Sends `state` to a node in a state exchange. Returns whether the node answers.
+    fn answers_state_exchange(
+        node: &mut Gossip,
+        state: SharedState,
+        from: SocketAddr,
+        now: Instant,
+    ) -> bool {
+        let request = encoding::cbor::write(&Request::Exchange(state.encode()));
+        let request = wire::seal(&cluster(), Kind::Request, &request);
+        node.handle_request(from, &mut request.to_vec(), now)
+            .is_some()
+    }
+
     /// Encodes a gossip message from `from` to `to` in the SWIM engine's format.
     fn gossip_message(
         from: &Gossip,
@@ -1013,7 +1026,10 @@ mod tests {
         let now = start();
         let mut node = machine(1, now);
         let peer = machine(2, now);
-        let later = node.me().with_generation(Epoch(5), 0);
+        let own_epoch = Epoch(1);
+        let claimed_epoch = Epoch(5);
+        assert_eq!(node.me().epoch(), own_epoch);
+        let later = node.me().with_generation(claimed_epoch, 0);
         let epoch_after_claim = |node: &mut Gossip, signer: Option<LocalKey>| {
             let mut state = peer.parts.shared_state();
             state.members = vec![MemberState::alive(later)];
@@ -1024,28 +1040,24 @@ mod tests {
             state.records.extend(
                 signer.map(|signer| signer.record(later.addr(), stamp, metadata("n1")).unwrap()),
             );
-            let request = wire::seal(
-                &cluster(),
-                Kind::Request,
-                &encoding::cbor::write(&Request::Exchange(state.encode())),
-            );
-            node.handle_request(peer.me().addr(), &mut request.to_vec(), now)
-                .unwrap();
+            assert!(answers_state_exchange(node, state, peer.me().addr(), now));
             node.me().epoch()
         };
 
         // An unsigned claim changes nothing, either in a state exchange or in gossip.
-        assert_eq!(epoch_after_claim(&mut node, None), Epoch(1));
+        let unsigned = None;
+        assert_eq!(epoch_after_claim(&mut node, unsigned), own_epoch);
         let update = gossip_message(&peer, &node, vec![MemberState::alive(later)], vec![]);
         deliver_swim(&mut node, &update, peer.me().addr(), now);
-        assert_eq!(node.me().epoch(), Epoch(1));
+        assert_eq!(node.me().epoch(), own_epoch);
 
         // A signed claim makes the node move past the claimed epoch.
         let other_instance = 99;
-        let copy = LocalKey::new(key(1), cluster(), other_instance, None);
+        let own_key = key(1);
+        let copy = LocalKey::new(own_key, cluster(), other_instance, None);
         assert_eq!(
             epoch_after_claim(&mut node, Some(copy)),
-            Epoch(6),
+            Epoch(claimed_epoch.0 + 1),
             "signed by a copy, or by this node before a rollback"
         );
     }
@@ -1135,11 +1147,13 @@ mod tests {
         const OWN_INSTANCE: u64 = 1;
         const OTHER_INSTANCE: u64 = 7;
         const KNOWN_TO_RUN: bool = true;
+        const MAY_HAVE_EXITED: bool = false;
         let previous_run = Epoch(4);
         let now = start();
         let mut node = machine(1, now);
         node.parts.local_key = LocalKey::new(key(1), cluster(), OWN_INSTANCE, Some(previous_run));
         node.parts.advance_epoch_past(Epoch(9));
+        assert_eq!(node.me().epoch(), Epoch(10));
         drain_events(&mut node);
 
         // Another process signs an epoch with the node's key. The node reports such a process as `ForeignLife`.
@@ -1153,10 +1167,10 @@ mod tests {
             drain_events(node)
         };
 
-        // The node is at epoch 10, and keeps it if the other epoch is lower.
+        // The node keeps its epoch if the other is lower.
         assert_eq!(events_on_seeing(&mut node, previous_run), []);
         let first_unknown = events_on_seeing(&mut node, Epoch(5));
-        assert_eq!(first_unknown, [Event::ForeignLife(!KNOWN_TO_RUN)]);
+        assert_eq!(first_unknown, [Event::ForeignLife(MAY_HAVE_EXITED)]);
         let second_unknown = events_on_seeing(&mut node, Epoch(6));
         assert_eq!(second_unknown, []);
         assert_eq!(node.me().epoch(), Epoch(10));
@@ -1173,8 +1187,8 @@ mod tests {
         assert_eq!(node.me().epoch(), Epoch(13));
     }
 
-    /// An epoch beyond the maximum would wrap to zero on the wire, and peers would consider this node failed
-    /// permanently.
+    /// A node normally moves past an epoch that is claimed with its key. Beyond the maximum, its epoch would wrap to
+    /// zero on the wire, and peers would consider it failed permanently.
     #[test]
     fn claim_of_maximum_epoch_does_not_overflow_own_epoch() {
         let now = start();
@@ -1183,7 +1197,8 @@ mod tests {
 
         // The peer sends a state that lists the node at each epoch, signed with a copy of the node's key.
         for epoch in [Epoch(Epoch::LAST.0 - 1), Epoch::LAST] {
-            let claim = node.me().with_generation(epoch, u16::MAX);
+            let last_bump = u16::MAX;
+            let claim = node.me().with_generation(epoch, last_bump);
             let mut state = peer.parts.shared_state();
             state.members = vec![MemberState::alive(claim)];
             let other_instance = 99;
@@ -1193,10 +1208,12 @@ mod tests {
                 .records
                 .push(copy.record(claim.addr(), stamp, metadata("n1")).unwrap());
 
-            let request = encoding::cbor::write(&Request::Exchange(state.encode()));
-            let request = wire::seal(peer.parts.link.wire().cluster(), Kind::Request, &request);
-            node.handle_request(peer.me().addr(), &mut request.to_vec(), now)
-                .unwrap();
+            assert!(answers_state_exchange(
+                &mut node,
+                state,
+                peer.me().addr(),
+                now
+            ));
 
             assert!(node.me().epoch() <= Epoch::LAST, "after {epoch}");
         }
@@ -1209,27 +1226,25 @@ mod tests {
         let (mut node, hostile) = joined_pair(now);
         let record = |number| fake_node(number, hostile.me().addr()).1;
         let alive = |record: &Arc<Record>| MemberState::alive(record.life().peer());
-        let send_state = |node: &mut Gossip, records: Vec<Arc<Record>>| {
+        let accepts_state = |node: &mut Gossip, records: Vec<Arc<Record>>| {
             let members = records.iter().map(alive).collect();
             let state = SharedState {
                 records,
                 members,
                 ..hostile.parts.shared_state()
             };
-            let request = encoding::cbor::write(&Request::Exchange(state.encode()));
-            let request = wire::seal(node.parts.link.wire().cluster(), Kind::Request, &request);
-            node.handle_request(hostile.me().addr(), &mut request.to_vec(), now)
+            answers_state_exchange(node, state, hostile.me().addr(), now)
         };
 
         let all: Vec<_> = (0..MAX_MEMBERS + 1_000).map(record).collect();
         assert!(
-            send_state(&mut node, all.clone()).is_none(),
+            !accepts_state(&mut node, all.clone()),
             "the state exceeds the member limit"
         );
 
         // Smaller states are accepted, and fill the table up to the limit.
         for batch in all.chunks(MAX_VERIFIED) {
-            send_state(&mut node, batch.to_vec()).unwrap();
+            assert!(accepts_state(&mut node, batch.to_vec()));
         }
         assert_eq!(node.membership().members.len(), MAX_MEMBERS);
 
@@ -1245,9 +1260,8 @@ mod tests {
             items.collect(),
         );
         deliver_swim(&mut node, &gossip, hostile.me().addr(), now);
-        node.parts
-            .actions
-            .push_front(node.parts.add_if_new(&more[0].life().peer()));
+        let add_member = node.parts.add_if_new(&more[0].life().peer());
+        node.parts.actions.push_front(add_member);
         node.parts.dispatch(now);
         assert_eq!(node.membership().members.len(), MAX_MEMBERS);
 
@@ -1358,7 +1372,8 @@ mod tests {
     fn rejects_far_future_epochs_for_any_node() {
         let now = start();
         let mut node = machine(1, now);
-        let wall_clock = Epoch(1_790_000_000_000);
+        let unix_millis_in_2026 = 1_790_000_000_000;
+        let wall_clock = Epoch(unix_millis_in_2026);
         node.parts.epoch_limit = EpochLimit::new(wall_clock, now);
         let me = *node.me();
         let far_future = Epoch(Epoch::LAST.0 - 1);
@@ -1377,12 +1392,10 @@ mod tests {
         );
         let leave = LocalKey::new(key(2), cluster(), 0, None).sign_leave(other);
         node.parts.handle_rumour(Rumour::Left(leave.into()), now);
+        let current_generation = other.with_generation(wall_clock, 0);
         assert!(
-            !node
-                .parts
-                .members
-                .has_left(&other.with_generation(wall_clock, 0)),
-            "a far-future leave message must not apply to the current generation"
+            !node.parts.members.has_left(&current_generation),
+            "an accepted leave message would also cover all earlier generations"
         );
         assert!(node.poll_event().is_none());
     }
@@ -1396,22 +1409,23 @@ mod tests {
 
         node.forget(peer, now);
         assert_eq!(node.member(peer.id), None);
-        assert_eq!(node.membership().members.len(), 1);
+        assert_eq!(node.membership().members.len(), 1, "only the node itself");
 
         // Neither a third node's state nor a signed announcement brings the same generation back.
         for state in [SwimStatus::Alive, SwimStatus::Down] {
             let mut peer_state = machine(3, now).parts.shared_state();
             peer_state.members.push(MemberState::new(peer, 0, state));
-            let request = encoding::cbor::write(&Request::Exchange(peer_state.encode()));
-            let request = wire::seal(node.parts.link.wire().cluster(), Kind::Request, &request);
-            node.handle_request("10.0.0.3:7946".parse().unwrap(), &mut request.to_vec(), now)
-                .unwrap();
+            let third_node = "10.0.0.3:7946".parse().unwrap();
+            assert!(answers_state_exchange(
+                &mut node, peer_state, third_node, now
+            ));
 
             let stamp = Stamp {
                 epoch: peer.epoch(),
                 version: 9,
             };
-            let proof = *LocalKey::new(key(2), cluster(), 0, None)
+            let forgotten_key = LocalKey::new(key(2), cluster(), 0, None);
+            let proof = *forgotten_key
                 .record(peer.addr(), stamp, metadata("n2"))
                 .unwrap()
                 .life();
@@ -1422,6 +1436,7 @@ mod tests {
             assert_eq!(node.status(peer.id), None, "{state:?}");
         }
 
+        // The forgotten process joins by itself. `bump` counts its generations.
         forgotten.join([node.me().addr()], now);
         exchange_all(&mut node, &mut forgotten, now);
         assert!(
@@ -1432,6 +1447,7 @@ mod tests {
         assert_eq!(node.peer(peer.id), Some(*forgotten.me()));
     }
 
+    /// An agent stops gossiping, in the phase `Duplicate`, once another process proves that it has the same node id.
     #[test]
     fn join_on_stopped_agent_completes_with_error() {
         let now = start();

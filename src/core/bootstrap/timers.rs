@@ -510,21 +510,30 @@ mod tests {
     }
 
     #[test]
-    fn lowest_id_proposes_immediately_and_others_back_off_on_new_ballots() {
+    fn server_with_lowest_id_proposes_immediately_but_backs_off_on_retry() {
         let (mut lowest, now) = timers_of_server(0);
         assert_eq!(lowest.next_attempt(now), now);
 
         lowest.on_ballot_failed(now);
-        lowest.on_ballot_started(1, now);
+        let round = 1;
+        lowest.on_ballot_started(round, now);
         assert!(
             lowest.next_attempt(now) >= now + TIMING.wait_min,
             "a retry backs off"
         );
+    }
 
+    /// Server 0 has the lowest id and proposes first. The others wait, so that they do not disrupt a ballot.
+    #[test]
+    fn server_with_higher_id_waits_and_backs_off_on_new_ballots() {
         let (mut higher, now) = timers_of_server(1);
         let attempt = higher.next_attempt(now);
         assert!(attempt >= now + TIMING.wait_min);
-        assert_eq!(higher.next_attempt(now + ONE_MS), attempt);
+        assert_eq!(
+            higher.next_attempt(now + ONE_MS),
+            attempt,
+            "the random delay is drawn only once"
+        );
 
         // Another server's new ballot, in round 4, postpones the attempt.
         higher.on_message(id(2), &prepare(4), now + TIMING.wait_max);
@@ -540,8 +549,9 @@ mod tests {
         assert_eq!(higher.highest_round(), 4);
     }
 
+    /// A proposer waits up to `patience` for a peer to respond.
     #[test]
-    fn response_timeout_is_cleared_by_response_or_long_gap_between_ballots() {
+    fn response_timeout_is_cleared_by_refusal_unless_peer_is_faulty() {
         let (mut timers, now) = timers_of_server(0);
         let peer = id(1);
         let deadline = Some(now + TIMING.patience);
@@ -566,16 +576,26 @@ mod tests {
             "a refusal to take part is not a response"
         );
 
-        // The timeout carries over to a ballot that starts within `patience` of the failure, but no later.
-        timers.on_ballot_failed(now);
-        timers.on_ballot_started(1, now + TIMING.patience);
-        assert_eq!(timers.response_deadline(peer), deadline);
-        timers.on_ballot_started(2, now + TIMING.patience + ONE_MS);
-        assert_eq!(timers.response_deadline(peer), None);
-
         // A refusal because of a higher promise is a response.
-        timers.start_response_timeout(peer, now);
         timers.on_message(peer, &refuses(Refusal::Promised), now);
+        assert_eq!(timers.response_deadline(peer), None);
+    }
+
+    /// A proposer waits up to `patience` for a peer to respond, even across ballots.
+    #[test]
+    fn response_timeout_carries_over_only_to_ballot_that_starts_soon_after_failure() {
+        let (mut timers, now) = timers_of_server(0);
+        let peer = id(1);
+        let round = 1;
+        let deadline = now + TIMING.patience;
+        timers.start_response_timeout(peer, now);
+        timers.on_ballot_failed(now);
+
+        let longest_gap = TIMING.patience;
+        timers.on_ballot_started(round, now + longest_gap);
+        assert_eq!(timers.response_deadline(peer), Some(deadline));
+
+        timers.on_ballot_started(round + 1, now + longest_gap + ONE_MS);
         assert_eq!(timers.response_deadline(peer), None);
     }
 

@@ -219,6 +219,9 @@ fn live_local_and_unknown_nodes_cannot_be_forgotten() {
                 .forget(id(node), no_last_generation, anonymous_author(), host.now);
 
         assert_eq!(result, Err(refusal), "node {node}");
+        host.save_and_send();
+        let stored_directives = host.disk.knowledge.words.len();
+        assert_eq!(stored_directives, 0, "node {node}");
     }
 }
 
@@ -358,7 +361,7 @@ fn tombstone_without_gossip_key_is_removed_when_node_returns() {
 }
 
 #[test]
-fn gone_directive_is_shown_until_node_responds() {
+fn gone_directive_is_hidden_while_node_responds() {
     let mut host = Host::new(config_expecting(3));
     let peer_b_by_id = GoneTarget::Id(id(PEER_B));
     let peer_c_by_addr = GoneTarget::Addr(founder(PEER_C).addr);
@@ -374,8 +377,8 @@ fn gone_directive_is_shown_until_node_responds() {
             .unwrap();
     }
     let shown = |host: &Host| {
-        host.machine
-            .words()
+        let listed_directives = host.machine.words();
+        listed_directives
             .iter()
             .filter_map(|directive| directive.said.gone())
             .collect::<Vec<_>>()
@@ -389,7 +392,8 @@ fn gone_directive_is_shown_until_node_responds() {
     assert_eq!(shown(&host), [peer_b_by_id]);
 
     // Only `PEER_B` responds. The directive for `PEER_C` was hidden, not deleted, so it is shown again.
-    host.set_peer_view(view_with_peers(1));
+    let only_peer_b = view_with_peers(1);
+    host.set_peer_view(only_peer_b);
     assert_eq!(shown(&host), [peer_c_by_addr]);
 }
 

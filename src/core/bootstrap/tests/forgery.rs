@@ -509,8 +509,11 @@ fn cluster_is_replaced_once_majority_of_founders_accept_override() {
         ..Override::default()
     };
 
-    for (leavers, decision) in [(2, "conflict"), (3, "join")] {
-        let founders: Vec<Founder> = (1..=leavers).map(founder).collect();
+    for (leavers, decision) in [
+        (vec![PEER_B, PEER_C], "conflict"),
+        (vec![PEER_B, PEER_C, PEER_D], "join"),
+    ] {
+        let founders: Vec<Founder> = leavers.iter().copied().map(founder).collect();
         let replacement = InitialConfig::new(
             &name(),
             Ballot {
@@ -521,27 +524,27 @@ fn cluster_is_replaced_once_majority_of_founders_accept_override() {
             Some(operator.clone()),
         );
         let replies = [(replacement.id(), OverrideReply::Accepted)].into();
-        let report = Report {
+        let consent = Report {
             number: 1,
             consents: replies,
             ..Report::default()
         };
-        let reports = (1..=leavers)
-            .map(|by| (id(by), signed(by, report.clone())))
+        let reports = leavers
+            .iter()
+            .copied()
+            .map(|by| (id(by), signed(by, consent.clone())))
             .collect();
         let certificates = [(replacement.id(), certify(&replacement))].into();
         let mut host =
             Host::with_initial_config(without_gossip_key(config_expecting(5)), &original);
 
-        host.receive(
-            PEER_B,
-            Body::Known(Box::new(ReplicatedState {
-                reports,
-                foundings: certificates,
-                ..ReplicatedState::default()
-            })),
-        );
+        let override_accepted_by_leavers = ReplicatedState {
+            reports,
+            foundings: certificates,
+            ..ReplicatedState::default()
+        };
+        host.receive(PEER_B, Body::Known(Box::new(override_accepted_by_leavers)));
 
-        assert_eq!(host.decision(), decision, "{leavers} founders leave");
+        assert_eq!(host.decision(), decision, "founders {leavers:?} leave");
     }
 }

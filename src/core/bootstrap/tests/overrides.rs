@@ -131,6 +131,27 @@ fn founder_refuses_override_that_does_not_name_the_cluster_it_replaces() {
     );
 }
 
+/// The first override is refused, because it does not name the cluster that it replaces.
+#[test]
+fn refused_override_does_not_block_corrected_one_or_return_when_that_is_cancelled() {
+    let original = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &original);
+    let refused = override_replacing(&[], [LOCAL, PEER_E]);
+    host.receive(PEER_E, config_push(&refused));
+
+    let corrected = override_replacing(&[original.id(), refused.id()], [LOCAL, PEER_E]);
+    host.receive(PEER_E, config_push(&corrected));
+    assert_eq!(published_reply(&host, &corrected), OverrideReply::Accepted);
+    assert_eq!(host.reasons(), ["override_pending"]);
+
+    host.machine
+        .give_up(corrected.id(), anonymous_author(), host.now)
+        .unwrap();
+    host.save_and_send();
+    assert_eq!(host.decision(), "bootstrap");
+    assert_eq!(host.machine.cluster().unwrap().id, original.id());
+}
+
 /// A peer's override names the local server as a founder. The agent refuses it with the reply `Begun` as long as its
 /// server may have started in the original cluster.
 #[test]
@@ -376,20 +397,11 @@ fn superseded_override_is_no_longer_pending() {
         InitialConfig::new(&name(), ballot, servers.map(founder).into(), Some(operator))
     };
     let earlier = override_of([LOCAL, PEER_E], Round(5), &[]);
-    let later = override_of([PEER_E, PEER_F], Round(6), &[earlier.id()]);
+    let replaced = [earlier.id()];
+    let later = override_of([PEER_E, PEER_F], Round(6), &replaced);
     let consent = |server: usize, initial_config: &InitialConfig| {
-        let replies = [(initial_config.id(), OverrideReply::Accepted)].into();
-        (
-            id(server),
-            signed(
-                server,
-                Report {
-                    number: 1,
-                    consents: replies,
-                    ..Report::default()
-                },
-            ),
-        )
+        let report = report_accepting(initial_config.id());
+        (id(server), signed(server, report))
     };
 
     // The local node has accepted the earlier override, which still waits for `PEER_E`.
@@ -414,10 +426,17 @@ fn superseded_override_is_no_longer_pending() {
 #[test]
 fn override_supersedes_named_and_unestablished_clusters() {
     const NEW_FOUNDER: usize = PEER_E;
+    struct Original {
+        is_established: bool,
+        is_named: bool,
+    }
 
     let original = founded_by([LOCAL, PEER_B, PEER_C]);
 
-    for (is_established, is_named) in [(false, false), (false, true), (true, false), (true, true)] {
+    let original_stays_active = |Original {
+                                     is_established,
+                                     is_named,
+                                 }: Original| {
         let overrides = is_named.then(|| original.id()).into_iter().collect();
         let operator = Override {
             overrides,
@@ -429,31 +448,22 @@ fn override_supersedes_named_and_unestablished_clusters() {
         };
         let replacement =
             InitialConfig::new(&name(), ballot, vec![founder(NEW_FOUNDER)], Some(operator));
-        let replies = [(replacement.id(), OverrideReply::Accepted)].into();
-        let accepted = Report {
+        let accepted = report_accepting(replacement.id());
+
+        // A founder's voter list shows that the original cluster runs, which establishes it.
+        let founder_report = Report {
             number: 1,
-            consents: replies,
+            group: is_established
+                .then(|| voter_list(original.id(), Index(1), [LOCAL, PEER_B, PEER_C])),
             ..Report::default()
         };
-        let established =
-            is_established.then(|| voter_list(original.id(), Index(1), [LOCAL, PEER_B, PEER_C]));
         let state = ReplicatedState {
             foundings: [&original, &replacement]
                 .map(|initial_config| (initial_config.id(), certify(initial_config)))
                 .into(),
             reports: [
                 (id(NEW_FOUNDER), signed(NEW_FOUNDER, accepted)),
-                (
-                    id(PEER_B),
-                    signed(
-                        PEER_B,
-                        Report {
-                            number: 1,
-                            group: established,
-                            ..Report::default()
-                        },
-                    ),
-                ),
+                (id(PEER_B), signed(PEER_B, founder_report)),
             ]
             .into(),
             ..ReplicatedState::default()
@@ -462,14 +472,26 @@ fn override_supersedes_named_and_unestablished_clusters() {
         let clusters = fixture::active_clusters_of(&state).clusters;
 
         let case = format!("established: {is_established}, named: {is_named}");
-        let stays_active = is_established && !is_named;
-        assert_eq!(
-            clusters.contains_key(&original.id()),
-            stays_active,
-            "{case}"
-        );
         assert!(clusters.contains_key(&replacement.id()), "{case}");
-    }
+        clusters.contains_key(&original.id())
+    };
+
+    assert!(!original_stays_active(Original {
+        is_established: false,
+        is_named: false
+    }));
+    assert!(!original_stays_active(Original {
+        is_established: false,
+        is_named: true
+    }));
+    assert!(original_stays_active(Original {
+        is_established: true,
+        is_named: false
+    }));
+    assert!(!original_stays_active(Original {
+        is_established: true,
+        is_named: true
+    }));
 }
 
 /// Without a gossip key an override could be forged. The host follows it because a live peer is in the new cluster and

@@ -275,7 +275,9 @@ fn held_messages_are_bounded_during_long_disk_failure() {
     }
     host.machine.saved(failed_write, host.now);
 
-    assert!(host.save_and_send().len() <= MAX_HELD_MESSAGES);
+    let released_messages = host.save_and_send().len();
+    assert!(released_messages > 0);
+    assert!(released_messages <= MAX_HELD_MESSAGES);
 }
 
 #[test]
@@ -393,11 +395,12 @@ fn ignores_message_for_other_cluster_name() {
     };
     host.machine.handle_message(id(PEER_B), &other, host.now);
 
-    assert_eq!(
-        host.save_and_send(),
-        [],
-        "a `Prepare` with the host's own cluster name would be answered"
-    );
+    assert_eq!(host.save_and_send(), []);
+
+    let with_own_name = message_with(other.body);
+    host.machine
+        .handle_message(id(PEER_B), &with_own_name, host.now);
+    assert_ne!(host.save_and_send(), []);
 }
 
 #[test]
@@ -459,10 +462,7 @@ fn duplicate_id_takes_precedence_over_rival_cluster() {
 }
 
 #[test]
-fn duplicate_id_takes_precedence_over_pending_override() {
-    let own = founded_by([LOCAL, PEER_B, PEER_C]);
-    let rival = founded_in(Round(2), [PEER_D, PEER_E, PEER_F]);
-    let addr = "10.0.0.9:7946".parse().unwrap();
+fn pending_override_shows_which_founders_have_accepted() {
     let mut host = Host::new(config_expecting(3));
     host.set_peer_view(view_with_peers(4));
 
@@ -494,6 +494,26 @@ fn duplicate_id_takes_precedence_over_pending_override() {
         "only this host has accepted"
     );
     assert_eq!(missing.0.len(), 1, "the other founder has not accepted");
+}
+
+#[test]
+fn duplicate_id_takes_precedence_over_pending_override() {
+    let own = founded_by([LOCAL, PEER_B, PEER_C]);
+    let rival = founded_in(Round(2), [PEER_D, PEER_E, PEER_F]);
+    let addr = "10.0.0.9:7946".parse().unwrap();
+    let mut host = Host::new(config_expecting(3));
+    host.set_peer_view(view_with_peers(4));
+    let new_founders = [id(LOCAL), id(PEER_E)].into();
+    host.machine
+        .override_founders(
+            &new_founders,
+            DataLoss::Refused,
+            anonymous_author(),
+            host.now,
+        )
+        .unwrap();
+    host.save_and_send();
+    assert_eq!(host.reasons(), ["override_pending"]);
 
     // Two rival clusters would normally be a conflict.
     host.receive(PEER_E, config_push(&own));

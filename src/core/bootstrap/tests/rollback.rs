@@ -35,6 +35,8 @@ fn rebooted(disk: &BootstrapRecord) -> Host {
 fn guard_names_the_other_two_voters_and_needs_one_of_them() {
     let (before, _) = established_voter_of_three();
     let host = rebooted(&before.disk);
+
+    // The local voter is named "a". With "b" or "c", it has a majority.
     let message = host.machine.decision().reasons()[0].to_string();
     assert!(
         message.contains("1 more of these voters' agents (b, c) to confirm"),
@@ -47,13 +49,15 @@ fn guard_names_the_other_two_voters_and_needs_one_of_them() {
 fn guard_asks_voter_at_new_address_and_opens_on_its_answer() {
     let (before, _) = established_voter_of_three();
     let mut host = rebooted(&before.disk);
-    assert_eq!(host.decision(), "wait");
+    let held_by_guard = ["not_admitted"];
+    assert_eq!(host.reasons(), held_by_guard);
 
     // `PEER_B` appears with another machine's addresses. It advertises the same state digest (`knowledge`) as the host,
     // so only the guard has a reason to ask for its state.
     let mut view = view_with_peers(1);
     let peer = view.nodes.get_mut(&id(PEER_B)).unwrap();
-    let other_machine = founder(8);
+    let unused_host = 8;
+    let other_machine = founder(unused_host);
     peer.knowledge = host.machine.knowledge();
     peer.founder = Founder {
         id: id(PEER_B),
@@ -250,16 +254,18 @@ fn peers_keep_progress_counter_when_driver_report_omits_it() {
 /// a rollback, so the agent adopts the report's server and start counter, and waits. If that server is another voter's,
 /// however, the report came from a clone of this agent on that voter's host.
 #[test]
-fn counter_of_a_voter_that_joined_later_is_not_adopted() {
+fn unknown_own_report_means_rollback_unless_it_describes_another_voters_server() {
     const NEWCOMER: usize = PEER_D;
     let local_server = "s";
     let newcomer_server = "t";
     let newcomer_starts = 8;
     let published_server = |host: &Host| host.disk.own_data_claim().unwrap().server_id.to_string();
 
+    let newcomer_is_voter = [LOCAL, PEER_B, NEWCOMER];
+    let newcomer_is_no_voter = [LOCAL, PEER_B, PEER_C];
     for (voters, expected_decision, expected_server) in [
-        ([LOCAL, PEER_B, NEWCOMER], "resume", local_server),
-        ([LOCAL, PEER_B, PEER_C], "wait", newcomer_server),
+        (newcomer_is_voter, "resume", local_server),
+        (newcomer_is_no_voter, "wait", newcomer_server),
     ] {
         let (mut host, cluster_id) = established_voter_of_three();
         assert_eq!(published_server(&host), local_server);
@@ -280,7 +286,8 @@ fn counter_of_a_voter_that_joined_later_is_not_adopted() {
         let newcomer_report = report_of_newcomer_server(ReportNumber(1), newcomer_starts);
         host.receive(NEWCOMER, report_push(NEWCOMER, newcomer_report));
 
-        let unknown_report = report_of_newcomer_server(ReportNumber(100), newcomer_starts + 1);
+        let never_used_number = ReportNumber(100);
+        let unknown_report = report_of_newcomer_server(never_used_number, newcomer_starts + 1);
         let signed_by_this_agent = report_push(LOCAL, unknown_report.clone());
         host.receive(PEER_B, signed_by_this_agent);
 

@@ -5,7 +5,7 @@ use super::*;
 /// The server's report about its data: one dimension of the decision table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ServerReportCase {
-    Nothing,
+    NoReport,
     /// No data, with the server id that was told to bootstrap.
     Empty,
     /// No data, with a different server id.
@@ -16,7 +16,7 @@ enum ServerReportCase {
 /// The agent's record of earlier decisions and starts: one dimension of the decision table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StartHistoryCase {
-    Nothing,
+    NeverTold,
     ToldThisServer,
     ToldSeveralServers,
     Started,
@@ -204,15 +204,14 @@ fn ignores_empty_data_response_from_before_restart() {
     assert_eq!(host.decision(), "bootstrap");
 
     // After another restart, the same responses arrive again, once for each round.
-    let mut host = Host {
-        // Like a real restart, another random seed gives the new check other request numbers.
-        machine: restarted_with_other_seed(&host.disk, host.now),
-        ..host
-    };
+    // As in a real restart, another random seed gives the new probes other request numbers.
+    host.machine = restarted_with_other_seed(&host.disk, host.now);
     host.pass_rollback_guard();
     host.server_reports(still_empty);
-    for (from, blank) in responses.clone().into_iter().chain(responses) {
-        host.receive(from, blank);
+    for _round in 0..2 {
+        for (from, blank) in responses.clone() {
+            host.receive(from, blank);
+        }
     }
     assert_eq!(
         host.reasons(),
@@ -455,13 +454,13 @@ fn founder_that_did_not_vote_bootstraps_only_if_settings_match() {
 fn decision_table_is_correct_for_every_combination() {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     for data in [
-        ServerReportCase::Nothing,
+        ServerReportCase::NoReport,
         ServerReportCase::Empty,
         ServerReportCase::EmptyWithOtherId,
         ServerReportCase::Data,
     ] {
         for past in [
-            StartHistoryCase::Nothing,
+            StartHistoryCase::NeverTold,
             StartHistoryCase::ToldThisServer,
             StartHistoryCase::ToldSeveralServers,
             StartHistoryCase::Started,
@@ -471,11 +470,12 @@ fn decision_table_is_correct_for_every_combination() {
                 (true, [LOCAL, PEER_B, PEER_C]),
                 (true, [PEER_B, PEER_C, PEER_D]),
             ] {
+                // The agent restarts with this history of what it has told its server, whose id is "it".
                 let mut host = Host::with_initial_config(config_expecting(3), &cluster);
                 let mut disk = host.disk.clone();
                 let mut history = StartHistory::new(cluster.id());
                 match past {
-                    StartHistoryCase::Nothing => {}
+                    StartHistoryCase::NeverTold => {}
                     StartHistoryCase::ToldThisServer => {
                         history.told =
                             BootstrapRecipient::Server("it".to_owned().try_into().unwrap())
@@ -497,7 +497,7 @@ fn decision_table_is_correct_for_every_combination() {
                 }
 
                 match data {
-                    ServerReportCase::Nothing => {}
+                    ServerReportCase::NoReport => {}
                     ServerReportCase::Empty => host.server_reports(empty_server("it")),
                     ServerReportCase::EmptyWithOtherId => {
                         host.server_reports(empty_server("other"))
@@ -506,16 +506,10 @@ fn decision_table_is_correct_for_every_combination() {
                 }
                 host.save_and_send();
 
-                let has_never_run = match (data, past) {
-                    (_, StartHistoryCase::Nothing) => true,
-                    (ServerReportCase::Empty, StartHistoryCase::ToldThisServer) => true,
-                    (
-                        _,
-                        StartHistoryCase::ToldThisServer
-                        | StartHistoryCase::ToldSeveralServers
-                        | StartHistoryCase::Started,
-                    ) => false,
-                };
+                // A server that was told to bootstrap may have run, unless that same server is still empty.
+                let is_told_but_still_empty =
+                    past == StartHistoryCase::ToldThisServer && data == ServerReportCase::Empty;
+                let has_never_run = past == StartHistoryCase::NeverTold || is_told_but_still_empty;
                 let is_empty = matches!(
                     data,
                     ServerReportCase::Empty | ServerReportCase::EmptyWithOtherId
@@ -533,12 +527,12 @@ fn decision_table_is_correct_for_every_combination() {
                     "bootstrap"
                 };
 
-                let told = match host.decision() {
+                let decision_or_reason_to_wait = match host.decision() {
                     "wait" => host.reasons()[0],
                     decision => decision,
                 };
                 assert_eq!(
-                    told, expected,
+                    decision_or_reason_to_wait, expected,
                     "{data:?}, {past:?}, established: {established}, {voters:?}"
                 );
             }
@@ -546,31 +540,37 @@ fn decision_table_is_correct_for_every_combination() {
     }
 }
 
-#[test]
-fn reports_each_reason_to_wait() {
-    let reasons = |config: Config, peer_view: PeerView| {
-        let mut host = Host::new(config);
-        host.set_peer_view(peer_view);
-        host.wait(2 * SECOND);
-        host.reasons()
-    };
+/// Returns why a new host still waits after two seconds with this view of its peers.
+fn reasons_to_wait(config: Config, peer_view: PeerView) -> Vec<&'static str> {
+    let mut host = Host::new(config);
+    host.set_peer_view(peer_view);
+    host.wait(2 * SECOND);
+    host.reasons()
+}
 
+#[test]
+fn waits_without_bootstrap_expect() {
     assert_eq!(
-        reasons(config_without_expect(), view_with_peers(2)),
+        reasons_to_wait(config_without_expect(), view_with_peers(2)),
         ["expect_not_set"]
     );
+}
+
+/// The local server counts too, so there is one more server than there are peers.
+#[test]
+fn waits_with_too_few_or_too_many_servers() {
     assert_eq!(
-        reasons(config_expecting(3), view_with_peers(1)),
+        reasons_to_wait(config_expecting(3), view_with_peers(1)),
         ["too_few_servers"]
     );
     assert_eq!(
-        reasons(config_expecting(3), view_with_peers(SERVER_LIMIT)),
+        reasons_to_wait(config_expecting(3), view_with_peers(SERVER_LIMIT)),
         ["too_many_servers"]
     );
 
     // Three servers are out of contact, and could form a cluster of their own.
     assert_eq!(
-        reasons(
+        reasons_to_wait(
             config_expecting(3),
             PeerView {
                 counted: electorate_of(6),
@@ -579,9 +579,12 @@ fn reports_each_reason_to_wait() {
         ),
         ["too_many_servers"]
     );
+}
 
+#[test]
+fn host_without_peers_says_whether_it_has_seeds() {
     assert_eq!(
-        reasons(
+        reasons_to_wait(
             config_expecting(3),
             PeerView {
                 seeds: 2,
@@ -591,7 +594,7 @@ fn reports_each_reason_to_wait() {
         ["too_few_servers", "alone"]
     );
     assert_eq!(
-        reasons(
+        reasons_to_wait(
             config_expecting(3),
             PeerView {
                 seeds: 0,
@@ -600,9 +603,12 @@ fn reports_each_reason_to_wait() {
         ),
         ["too_few_servers", "no_seeds"]
     );
+}
 
+#[test]
+fn observer_and_join_only_server_wait_despite_enough_peers() {
     assert_eq!(
-        reasons(
+        reasons_to_wait(
             Config {
                 role: Role::Observer,
                 ..config_expecting(3)
@@ -615,47 +621,61 @@ fn reports_each_reason_to_wait() {
         admission: BootstrapPolicy::JoinOnly,
         ..config_expecting(3)
     };
-    assert_eq!(reasons(join_only, view_with_peers(2)), ["join_only"]);
+    assert_eq!(
+        reasons_to_wait(join_only, view_with_peers(2)),
+        ["join_only"]
+    );
+}
 
+#[test]
+fn waits_if_a_peer_expects_another_number_of_servers() {
     let mut view = view_with_peers(3);
     view.nodes.get_mut(&id(PEER_D)).unwrap().expect = Some(5);
-    assert_eq!(reasons(config_expecting(3), view), ["expect_mismatch"]);
+    assert_eq!(
+        reasons_to_wait(config_expecting(3), view),
+        ["expect_mismatch"]
+    );
+}
 
+#[test]
+fn peer_known_only_through_others_does_not_count_as_expected_server() {
     let mut view = view_with_peers(2);
     view.nodes.get_mut(&id(PEER_C)).unwrap().contact = Contact::Reported;
     assert_eq!(
-        reasons(config_expecting(3), view),
+        reasons_to_wait(config_expecting(3), view),
         ["too_few_servers"],
         "indirect contact is not enough"
     );
+}
 
-    // A peer advertises a cluster that the host has not learnt yet.
+#[test]
+fn waits_to_learn_cluster_that_a_peer_advertises() {
     let mut view = view_with_peers(3);
     view.nodes.get_mut(&id(PEER_C)).unwrap().cluster_id = Some([1; 16].into());
-    assert_eq!(reasons(config_expecting(3), view), ["learning"]);
+    assert_eq!(reasons_to_wait(config_expecting(3), view), ["learning"]);
+}
 
-    // `--founders` omits the local server. The peers first have the same list, and then none.
+#[test]
+fn server_omitted_from_named_founders_waits() {
     let named: BTreeSet<NodeId> = [id(PEER_B), id(PEER_C), id(PEER_D)].into();
     let expectation = FounderExpectation::Named(named.try_into().unwrap());
-    let view = view_with_named_founders(3, &expectation);
+    let config = || Config {
+        terms: Some(expectation.clone()),
+        ..config_expecting(3)
+    };
+
+    let peers_with_same_list = view_with_named_founders(3, &expectation);
     assert_eq!(
-        reasons(
-            Config {
-                terms: Some(expectation.clone()),
-                ..config_expecting(3)
-            },
-            view
-        ),
+        reasons_to_wait(config(), peers_with_same_list),
         ["not_named"]
     );
-    let differ = reasons(
-        Config {
-            terms: Some(expectation),
-            ..config_expecting(3)
-        },
-        view_with_peers(3),
+
+    // Peers with other settings do not count as founders.
+    let peers_without_list = view_with_peers(3);
+    assert_eq!(
+        reasons_to_wait(config(), peers_without_list),
+        ["not_named", "too_few_servers", "expect_mismatch"]
     );
-    assert_eq!(differ, ["not_named", "too_few_servers", "expect_mismatch"]);
 }
 
 #[test]
@@ -773,12 +793,34 @@ fn lower_start_counter_is_detected_as_restored_backup() {
     restarted.server_reports(with_counter(8));
     restarted.save_and_send();
     assert_eq!(restarted.decision(), "resume");
+}
 
-    // Both the agent's state and the server's data were restored from a backup, but a peer knows of a later start.
+/// The restored agent has no record of the later start, but a peer still has the report that announced it.
+#[test]
+fn peer_reveals_that_agent_and_server_were_both_restored_from_backup() {
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let with_counter = |number| ServerReport {
+        starts: Some(number),
+        ..one_off(server_with_data("s1"))
+    };
+    let mut before_restore = Host::with_initial_config(config_expecting(3), &cluster);
+    before_restore.server_requests_start(with_counter(7));
+    before_restore
+        .server_reports_cluster(&cluster_report(cluster.id(), Index(1), &[]))
+        .unwrap();
+    before_restore.server_requests_start(with_counter(8));
+    before_restore.save_and_send();
+    assert_eq!(
+        before_restore.disk.own_data_claim().unwrap().starts,
+        Some(8)
+    );
+
     let mut restored = Host::with_initial_config(config_expecting(3), &cluster);
     restored.server_reports(with_counter(6));
     restored.save_and_send();
-    let state_with_higher_counter = full_state_push(&restarted);
+    assert_eq!(restored.decision(), "bootstrap");
+
+    let state_with_higher_counter = full_state_push(&before_restore);
     restored.receive(PEER_B, state_with_higher_counter);
     assert_eq!(restored.reasons(), ["server_state_old"]);
 }
@@ -990,18 +1032,40 @@ fn server_maps_to_live_agent_that_reports_its_data() {
     host.set_peer_view(view);
     assert_eq!(agent_by_server(&host), [("a".to_owned(), id(PEER_C))]);
 
-    // A claim's start counter is likewise found only under its own server and cluster.
-    let authority = host.disk.authority();
-    let start_counter = |server_id: &str, cluster_id| {
-        authority.highest_progress(&server_id.to_owned().try_into().unwrap(), cluster_id)
-    };
-    assert_eq!(start_counter("a", cluster.id()), Some(5));
-    assert_eq!(start_counter("b", cluster.id()), None, "another cluster");
-    assert_eq!(start_counter("c", cluster.id()), None, "an unknown server");
-
     // Both claimants retire their ids, which another peer relays.
     host.receive(PEER_F, retirement_push(retired_ids([PEER_B, PEER_C])));
     assert!(agent_by_server(&host).is_empty());
+}
+
+#[test]
+fn start_counter_is_found_only_under_its_own_server_and_cluster() {
+    let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
+    let mut host = Host::with_initial_config(config_expecting(3), &cluster);
+    let server = |text: &str| ServerId::try_from(text.to_owned()).unwrap();
+
+    for (reporter, server_id, cluster_id) in [
+        (PEER_B, server("a"), cluster.id()),
+        (PEER_C, server("a"), cluster.id()),
+        (PEER_D, server("b"), foreign_cluster_id()),
+    ] {
+        let claim = ServerDataClaim {
+            server_id,
+            cluster_id,
+            starts: Some(5),
+        };
+        let report = Report {
+            number: 1,
+            holds: Some(claim),
+            ..Report::default()
+        };
+        host.receive(reporter, report_push(reporter, report));
+    }
+
+    let authority = host.disk.authority();
+    let start_counter = |text: &str| authority.highest_progress(&server(text), cluster.id());
+    assert_eq!(start_counter("a"), Some(5));
+    assert_eq!(start_counter("b"), None, "another cluster");
+    assert_eq!(start_counter("c"), None, "an unknown server");
 }
 
 /// A founder's member number is its position among the founders, counted from one.

@@ -304,62 +304,38 @@ fn warns_about_different_lists_with_same_version() {
 fn changed_unversioned_list_outranks_all_lists_known_to_reporter() {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C, PEER_D]);
     let mut host = Host::with_initial_config(config_expecting(4), &cluster);
-    let unversioned_list = |Index(index): Index, voters: &[usize]| {
-        let index = ListIndex {
-            is_given: false,
-            value: index,
-        };
-        GroupReport {
-            index,
-            ..voter_list(cluster.id(), Index(0), voters.to_vec())
-        }
+    let agent_assigned = |value| ListIndex {
+        is_given: false,
+        value,
     };
-    host.receive_voter_list(
-        PEER_B,
-        ReportNumber(1),
-        unversioned_list(Index(1), &[LOCAL, PEER_B, PEER_C]),
-    );
-    let unversioned_report = |voters: &[VoterRef]| EstablishedReport {
+    let peer_list = |index| GroupReport {
+        index,
+        ..voter_list(cluster.id(), Index(0), [LOCAL, PEER_B, PEER_C])
+    };
+    let other_voters = [VoterRef::Ordinal(1), VoterRef::Ordinal(4)];
+    let local_list = EstablishedReport {
         config_index: None,
-        ..cluster_report(cluster.id(), Index(0), voters)
+        ..cluster_report(cluster.id(), Index(0), &other_voters)
     };
+    let published_list = |host: &Host| host.disk.own_report().unwrap().group.clone().unwrap();
 
-    // The local server reports other voters. The agent gives them index 2, one above the peer's list.
-    host.server_reports_cluster(&unversioned_report(&[
-        VoterRef::Ordinal(1),
-        VoterRef::Ordinal(4),
-    ]))
-    .unwrap();
+    host.receive_voter_list(PEER_B, ReportNumber(1), peer_list(agent_assigned(1)));
+    host.server_reports_cluster(&local_list).unwrap();
     host.save_and_send();
-    let group = host.disk.knowledge.reports[&id(LOCAL)]
-        .group
-        .clone()
-        .unwrap();
     assert_eq!(
-        group.index,
-        ListIndex {
-            is_given: false,
-            value: 2
-        }
+        published_list(&host).index,
+        agent_assigned(2),
+        "one above the peer's list"
     );
 
-    // The peer moves on to index 3. Repeating the unchanged local list must not outrank that.
-    host.receive_voter_list(
-        PEER_B,
-        ReportNumber(2),
-        unversioned_list(Index(3), &[LOCAL, PEER_B, PEER_C]),
-    );
-    host.server_reports_cluster(&unversioned_report(&[
-        VoterRef::Ordinal(1),
-        VoterRef::Ordinal(4),
-    ]))
-    .unwrap();
+    host.receive_voter_list(PEER_B, ReportNumber(2), peer_list(agent_assigned(3)));
+    host.server_reports_cluster(&local_list).unwrap();
     host.save_and_send();
-    let group = host.disk.knowledge.reports[&id(LOCAL)]
-        .group
-        .clone()
-        .unwrap();
-    assert_eq!(group.index.value, 2, "the same list keeps its number");
+    assert_eq!(
+        published_list(&host).index,
+        agent_assigned(2),
+        "an unchanged list keeps its index"
+    );
 }
 
 #[test]
@@ -610,6 +586,11 @@ fn admission_delay_of_listed_server_is_at_most_a_warning() {
         assert_eq!(host.decision(), "join", "{case}");
         assert_eq!(host.warnings(), expected_warnings, "{case}");
     }
+
+    // The listing counts only until the status expires.
+    let status_lifetime = 10 * SECOND;
+    host.wait(status_lifetime + SECOND);
+    assert_eq!(host.reasons(), ["not_admitted"]);
 }
 
 #[test]
@@ -830,7 +811,7 @@ fn list_is_refuted_only_by_voters_that_saw_it_and_report_older_one() {
 /// (`ByItself`), it was interrupted before doing so, and must join. If it is added before it starts (`Admitted`),
 /// it must have been removed, and waits.
 #[test]
-fn self_joining_server_restarts_after_interrupted_first_start() {
+fn never_listed_server_with_data_joins_only_if_it_adds_itself() {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
     for (entry, expected) in [
         (ServerJoinMethod::ByItself, "join"),
@@ -850,6 +831,7 @@ fn self_joining_server_restarts_after_interrupted_first_start() {
                 voter_list(cluster.id(), Index(index), voters.to_vec()),
             )
         };
+
         // The first start writes data, but the cluster's voter list does not include the server.
         host.server_requests_start(empty_server("a"));
         host.save_and_send();
@@ -1011,19 +993,22 @@ fn next_index_follows_agent_assigned_indexes_of_same_cluster() {
 #[test]
 fn voter_kept_by_operator_propagates_list_generation() {
     let cluster = founded_by([LOCAL, PEER_B, PEER_C]);
-    for (voters, is_kept) in [([LOCAL, PEER_B], true), ([PEER_B, PEER_C], false)] {
+    let initial_generation = VoterListGeneration::default();
+
+    for voters in [[LOCAL, PEER_B], [PEER_B, PEER_C]] {
         let mut host = Host::with_initial_config(config_expecting(3), &cluster);
         let operator_list = voter_list(cluster.id(), Index(4), voters);
-        let generation = VoterListGeneration::default().next(&operator_list.voters);
+        let operator_generation = initial_generation.next(&operator_list.voters);
         host.receive_voter_list(
             PEER_B,
             ReportNumber(1),
             GroupReport {
-                generation,
+                generation: operator_generation,
                 ..operator_list
             },
         );
 
+        // Any later list from the local server makes the agent publish a report.
         host.server_reports_cluster(&cluster_report(
             cluster.id(),
             Index(5),
@@ -1032,23 +1017,13 @@ fn voter_kept_by_operator_propagates_list_generation() {
         .unwrap();
         host.save_and_send();
 
-        let published = host
-            .disk
-            .own_report()
-            .unwrap()
-            .group
-            .as_ref()
-            .unwrap()
-            .generation;
-        assert_eq!(
-            published,
-            if is_kept {
-                generation
-            } else {
-                VoterListGeneration::default()
-            },
-            "{voters:?}"
-        );
+        let published_list = host.disk.own_report().unwrap().group.as_ref().unwrap();
+        let expected = if voters.contains(&LOCAL) {
+            operator_generation
+        } else {
+            initial_generation
+        };
+        assert_eq!(published_list.generation, expected, "{voters:?}");
     }
 }
 

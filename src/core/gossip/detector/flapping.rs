@@ -393,28 +393,25 @@ mod tests {
         let after_recovery = start + FLAP_WINDOW;
 
         // Three suspicions degrade a member for one `FLAP_WINDOW`, and two do not. The member returns long after that.
-        // `expected` is the end of the new degraded period that then begins, if any.
-        for (suspicions, failed_at, expected) in [
-            (3, while_degraded, Some(returned_at + FLAP_WINDOW)),
-            (3, after_recovery, None),
-            (2, start, None),
+        for (suspicions, failed_at, is_degraded) in [
+            (3, while_degraded, true),
+            (3, after_recovery, false),
+            (2, start, false),
         ] {
             let mut detector = FlapDetector::default();
-            let has_rejoined = false;
             for _ in 0..suspicions {
                 detector.record_status(
                     id,
                     MemberStatus::Alive,
                     MemberStatus::Suspect,
-                    has_rejoined,
+                    SAME_GENERATION,
                     start,
                 );
             }
 
             let was_degraded_at_failure = detector.degraded_until(id, failed_at).is_some();
             assert_eq!(
-                was_degraded_at_failure,
-                expected.is_some(),
+                was_degraded_at_failure, is_degraded,
                 "{suspicions} suspicions"
             );
 
@@ -426,7 +423,12 @@ mod tests {
             let degraded_until =
                 detector.record_change(&change, unused_suspicion_timeout, returned_at);
 
-            assert_eq!(degraded_until, expected, "{suspicions} suspicions");
+            let end_of_new_window = returned_at + FLAP_WINDOW;
+            assert_eq!(
+                degraded_until,
+                is_degraded.then_some(end_of_new_window),
+                "{suspicions} suspicions"
+            );
         }
     }
 }

@@ -39,8 +39,9 @@ mod tests {
         let second = Duration::from_secs(1);
         assert_eq!(health.scale(second), second);
 
-        health.worsen(3);
-        assert_eq!(health.scale(second), 4 * second);
+        let signs_of_trouble = 3;
+        health.worsen(signs_of_trouble);
+        assert_eq!(health.scale(second), (1 + signs_of_trouble) * second);
 
         health.worsen(100);
         assert_eq!(health.scale(second), 8 * second);

@@ -604,6 +604,7 @@ mod tests {
         );
     }
 
+    /// A helper that cannot reach the target answers with a nack. A silent helper suggests that the fault is local.
     #[test]
     fn failed_probe_counts_missing_nacks() {
         const PROBE: u8 = 3;
@@ -615,21 +616,23 @@ mod tests {
         let mut probes = Probes::default();
         probes.record_sent(&ping(PROBE), &ClusterFixture::of([]).members, now);
 
-        // The unanswered probe is retried once over TCP, and through three other members.
+        // The unanswered probe is retried once over TCP, and through three helpers.
         let mut out = vec![];
         probes.retry(
             &ClusterFixture::of([2, 3, 4, 5]).context(),
             &mut rand::SeedableRng::seed_from_u64(1),
             &mut out,
         );
-        assert_eq!(out.len(), 1 + INDIRECT_PROBES);
+        let tcp_retries = 1;
+        assert_eq!(out.len(), tcp_retries + INDIRECT_PROBES);
+        assert_eq!(INDIRECT_PROBES, 3);
 
         // Only one of the three reports that it got no answer either.
         probes.record_nack(PROBE);
         assert_eq!(
             probes.end(),
             Some(SwimProbeOutcome::Failed {
-                silent_helpers: Some(2)
+                silent_helpers: Some(3 - 1)
             })
         );
     }

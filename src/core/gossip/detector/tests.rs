@@ -132,21 +132,29 @@ fn new_suspicion_is_gossiped_notifies_suspect_and_requests_confirmation() {
     assert_eq!(
         open_suspicion(&mut detector, &mut view, &suspect),
         NO_ACTIONS,
-        "foca still lists the member as alive"
+        "the member is still listed as alive"
     );
 
-    // The accusation is gossiped. The item for the witness is the request to confirm it.
+    let ask_witness_to_confirm = "send 0 updates and 1 items to WITNESS";
     view.suspect(SUSPECT, 0);
     let actions = open_suspicion(&mut detector, &mut view, &suspect);
     let expected = [
         "accuse Silent",
         "warn SUSPECT",
-        "send 0 updates and 1 items to WITNESS",
+        ask_witness_to_confirm,
         "schedule review",
     ];
     assert_eq!(actions, expected);
+}
 
-    // A suspicion that arises from checking on another node's behalf asks nobody to confirm.
+/// A `Check` is a probe that another node has requested. That node has already asked for confirmations.
+#[test]
+fn suspicion_from_requested_check_asks_nobody_to_confirm() {
+    let mut view = ClusterFixture::of([SUSPECT, WITNESS]);
+    let mut detector = detector_with_suspicion(&mut view);
+    assert_eq!(detector.suspicions(), 1);
+
+    // A check of a second member goes unanswered.
     let check = SuspicionReport {
         source: SuspicionSource::Check,
         ..suspicion(WITNESS, Evidence::Silent)
@@ -156,7 +164,7 @@ fn new_suspicion_is_gossiped_notifies_suspect_and_requests_confirmation() {
     assert_eq!(
         actions,
         ["accuse Silent", "warn WITNESS", "schedule review"],
-        "confirmations were already requested"
+        "only the accused member gets a message"
     );
     assert_eq!(detector.suspicions(), 2);
 }
@@ -164,7 +172,7 @@ fn new_suspicion_is_gossiped_notifies_suspect_and_requests_confirmation() {
 /// A refused connection indicates a crash. The node whose scheduled `Probe` finds it notifies members directly, first
 /// of the suspicion and then of the failure. A node that only ran a `Check` at another's request leaves that to gossip.
 #[test]
-fn only_refused_prober_notifies_directly_and_same_members_twice() {
+fn prober_that_finds_crash_notifies_same_members_of_suspicion_and_failure() {
     use Evidence::{Refused, Silent};
     const MAX_NOTIFIED: usize = 64;
 
@@ -180,9 +188,11 @@ fn only_refused_prober_notifies_directly_and_same_members_twice() {
                 .filter(|line| line.starts_with("send 1 updates"))
                 .collect()
         };
-        let mut view = ClusterFixture::of(2..=100);
+        let more_members_than_limit = 2..=100;
+        let mut view = ClusterFixture::of(more_members_than_limit);
         let mut detector = Detector::default();
-        view.suspect(SUSPECT, 0);
+        let incarnation = 0;
+        view.suspect(SUSPECT, incarnation);
 
         let report = SuspicionReport {
             source,
@@ -282,17 +292,19 @@ fn suspect_is_notified_repeatedly_until_timeout() {
     let mut view = ClusterFixture::of([SUSPECT, WITNESS, OTHER_WITNESS]);
     let mut detector = detector_with_suspicion(&mut view);
 
+    let run_millis = 3_000;
+    let review_every_millis = 100;
+    let warn_every_millis = 300;
     let mut notifications = 0;
-    for _ in 0..30 {
-        view.advance(Duration::from_millis(100));
+    for _ in 0..run_millis / review_every_millis {
+        view.advance(Duration::from_millis(review_every_millis));
         notifications += review_suspicion(&mut detector, &mut view)
             .iter()
             .filter(|action| action.starts_with("warn"))
-            .count();
+            .count() as u64;
     }
 
-    // That is one warning every 300 ms for three seconds.
-    assert_eq!(notifications, 10);
+    assert_eq!(notifications, run_millis / warn_every_millis);
 }
 
 #[test]
@@ -370,8 +382,8 @@ fn isolated_node_delays_declaration_then_marks_it_cut_off() {
     );
 }
 
-/// A node that stalls for eight seconds, runs for a millisecond and stalls again must not declare healthy members
-/// failed afterwards.
+/// A node that hears nobody may itself be at fault. When a suspicion times out, it declares the failure only if it was
+/// in contact both when the timeout started and since. Otherwise it warns the suspect and restarts the timeout.
 #[test]
 fn brief_contact_does_not_let_isolated_node_declare_failures() {
     const SILENCE: bool = false;
@@ -391,7 +403,7 @@ fn brief_contact_does_not_let_isolated_node_declare_failures() {
     }
     view.record_contact(WITNESS);
 
-    // Lets a second pass, and returns the first action of the next review.
+    // A confirmed suspicion times out within a second, so each call returns the reaction to one timeout.
     let mut after_second_of = |heard: bool| {
         view.advance(Duration::from_millis(500));
         if heard {
@@ -528,6 +540,13 @@ fn confirm_probe_uses_udp_and_tcp_and_reports_to_requesters() {
         );
         describe_actions(&out)
     };
+    let end_tcp_probe =
+        |detector: &mut Detector, view: &ClusterFixture, error: Option<&DialError>| {
+            let mut out = vec![];
+            let purpose = DialPurpose::Check(peer(SUSPECT));
+            detector.end_tcp_probe(purpose, error, &view.context(), &mut out);
+            describe_actions(&out)
+        };
 
     // The first request starts a UDP ping ("warn") and a TCP dial. The second shares them.
     let probe_actions = ["warn SUSPECT", "dial for Check", "schedule confirm timeout"];
@@ -545,35 +564,27 @@ fn confirm_probe_uses_udp_and_tcp_and_reports_to_requesters() {
     view.advance(Duration::from_millis(5));
     view.record_contact(SUSPECT);
     let no_error = None;
-    let mut out = vec![];
-    detector.end_tcp_probe(
-        DialPurpose::Check(peer(SUSPECT)),
-        no_error,
-        &view.context(),
-        &mut out,
-    );
+    let actions = end_tcp_probe(&mut detector, &view, no_error);
     let replies = [WITNESS, OTHER_WITNESS].map(send_suspect_state_to);
-    assert_eq!(describe_actions(&out), replies, "the suspect responded");
+    assert_eq!(actions, replies, "the suspect responded");
 
     // The next probe is refused, so this node suspects the member too and confirms to the requester.
     request_confirmation(&mut detector, &view, WITNESS);
-    let mut out = vec![];
-    detector.end_tcp_probe(
-        DialPurpose::Check(peer(SUSPECT)),
-        Some(&DialError::Refused),
-        &view.context(),
-        &mut out,
-    );
+    let actions = end_tcp_probe(&mut detector, &view, Some(&DialError::Refused));
     assert_eq!(
-        describe_actions(&out),
+        actions,
         [
             "suspect because of Check".to_owned(),
             send_accusation_to(WITNESS)
         ]
     );
 
-    // The suspect refutes with incarnation 1, so a request about incarnation 0 is answered without a probe.
-    view.apply(MemberState::new(peer(SUSPECT), 1, SwimStatus::Alive));
+    // The suspect refutes with a higher incarnation, so another request is answered without a probe.
+    view.apply(MemberState::new(
+        peer(SUSPECT),
+        suspected_incarnation + 1,
+        SwimStatus::Alive,
+    ));
     assert_eq!(
         request_confirmation(&mut detector, &view, WITNESS),
         [send_suspect_state_to(WITNESS)],

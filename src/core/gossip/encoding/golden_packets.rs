@@ -173,10 +173,9 @@ fn bootstrap_messages_of_protocol_2_decode() {
     assert!(is_expected, "{bodies:?}");
 }
 
-/// Two datagrams were recorded from an earlier release, both `plain` and encrypted (`sealed`): one agent's leave
-/// message, and a SWIM message to that agent from the address `SENDER`.
+/// The leave message was recorded from an earlier release, both `plain` and encrypted (`sealed`).
 #[test]
-fn datagrams_of_protocol_2_decode() {
+fn leave_message_of_protocol_2_decodes_with_valid_signature() {
     for envelope in ["plain", "sealed"] {
         let (kind, payload) = open_recorded(PROTOCOL_2, &format!("{envelope}-goodbye"));
         let (leaver, signature) = leave::read(&payload).unwrap();
@@ -190,10 +189,20 @@ fn datagrams_of_protocol_2_decode() {
                 .is_some(),
             "the {envelope} signature is valid"
         );
+    }
+}
 
-        // The wire format abbreviates the destination, so decoding needs the receiver's identity.
+/// The message was recorded from an agent of an earlier release at `SENDER`, both `plain` and encrypted
+/// (`sealed`).
+#[test]
+fn swim_message_of_protocol_2_decodes() {
+    for envelope in ["plain", "sealed"] {
+        // Decoding needs the receiver's identity, which its recorded leave message supplies.
+        let (_, leave_message) = open_recorded(PROTOCOL_2, &format!("{envelope}-goodbye"));
+        let (receiver, _) = leave::read(&leave_message).unwrap();
+
         let (kind, payload) = open_recorded(PROTOCOL_2, &format!("{envelope}-swim"));
-        let message = codec::restore(&payload, &leaver).unwrap();
+        let message = codec::restore(&payload, &receiver).unwrap();
         let header = SwimPacket::open(&message).unwrap().unwrap().header;
         assert_eq!(kind, Kind::Swim, "{envelope}");
         assert_eq!(
@@ -201,7 +210,7 @@ fn datagrams_of_protocol_2_decode() {
             SENDER.parse::<SocketAddr>().unwrap(),
             "{envelope}"
         );
-        assert_eq!(header.dst, leaver, "{envelope}");
+        assert_eq!(header.dst, receiver, "{envelope}");
         let sender_at_start_of_payload = get_generation(&mut &payload[..]).unwrap();
         assert_eq!(sender_at_start_of_payload, header.src, "{envelope}");
     }
@@ -257,6 +266,7 @@ fn protocol_1_caller_is_listed_as_incompatible_only_if_its_request_is_credible()
     );
 }
 
+/// The caller sends a recorded request of protocol 1, which this agent no longer supports.
 #[test]
 fn incompatible_non_seed_caller_is_forgotten_after_a_minute() {
     let mut agent = agent(NO_ENCRYPTION);
@@ -264,7 +274,7 @@ fn incompatible_non_seed_caller_is_forgotten_after_a_minute() {
     let mut request = packets(PROTOCOL_1).remove("plain-exchange").unwrap();
     agent.handle_request(SENDER.parse().unwrap(), &mut request, now);
 
-    for (seconds, remembered) in [(55, 1), (65, 0)] {
+    let mut incompatible_peers_after = |seconds: u64| {
         while let Some(due) = agent
             .poll_timeout()
             .filter(|due| due.duration_since(now).as_secs() < seconds)
@@ -272,12 +282,11 @@ fn incompatible_non_seed_caller_is_forgotten_after_a_minute() {
             agent.handle_timeout(due);
         }
 
-        assert_eq!(
-            incompatible(&mut agent).len(),
-            remembered,
-            "after {seconds} s"
-        );
-    }
+        incompatible(&mut agent).len()
+    };
+
+    assert_eq!(incompatible_peers_after(55), 1);
+    assert_eq!(incompatible_peers_after(65), 0);
 }
 
 #[test]
