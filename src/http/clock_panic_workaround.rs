@@ -155,7 +155,8 @@ mod tests {
     #[tokio::test]
     async fn rejects_a_malformed_or_oversized_request() {
         let body = "abc";
-        let oversized_body = format!("Content-Length: {}", MAX_BODY_BYTES + 1);
+        let body_limit = 64 * 1024;
+        let oversized_body = format!("Content-Length: {}", body_limit + 1);
         let oversized_header = format!("Cookie: {}", "x".repeat(MAX_HEAD_BYTES));
 
         for (case, headers, status) in [

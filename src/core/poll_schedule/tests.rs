@@ -230,6 +230,7 @@ fn thousand_agents_stay_within_the_rate_limit_of_ec2() {
 fn agent_takes_over_from_members_that_cannot_poll_for_it() {
     const STANDBY: u16 = 9;
     const GROUP_SIZE: u32 = 4;
+    const JITTER_PER_MEMBER: Duration = Duration::from_millis(100);
     let others_with = |change: &dyn Fn(u16) -> Member| {
         fleet(
             (1..4)
@@ -260,7 +261,7 @@ fn agent_takes_over_from_members_that_cannot_poll_for_it() {
         let mut agent = Agent::new(STANDBY);
         let first_wait = agent.poll(EC2, LISTED, &working);
         assert!(
-            first_wait <= EC2.floor + FIRST_POLL_SPREAD * GROUP_SIZE,
+            first_wait <= EC2.floor + JITTER_PER_MEMBER * GROUP_SIZE,
             "{case}"
         );
 
