@@ -603,6 +603,9 @@ mod tests {
         let survey = requester.survey(recipients, &subjects, now);
         let (to, request) = requester.poll_talk().unwrap();
         assert_eq!(to, id(RESPONDER));
+        let (to, _lost_request) = requester.poll_talk().unwrap();
+        assert_eq!(to, id(SILENT));
+
         assert_eq!(
             responder.handle(id(REQUESTER), &request, &view(), now),
             RpcDispatch::Here,
@@ -611,12 +614,10 @@ mod tests {
         let (to, answer) = responder.poll_talk().unwrap();
         assert_eq!(to, id(REQUESTER));
 
-        // A copy of the answer from a third node does not count. The first request to `SILENT` is lost, so the survey
-        // stays open.
+        // A copy of the answer from a third node does not count.
         requester.handle(id(NOT_ASKED), &answer, &view(), now);
         requester.handle(id(RESPONDER), &answer, &view(), now);
-        assert_eq!(requester.poll_talk().map(|(to, _)| to), Some(id(SILENT)));
-        assert_eq!(requester.poll_event(), None);
+        assert_eq!(requester.poll_event(), None, "the survey is still open");
         assert_eq!(requester.poll_talk(), None);
 
         requester.handle_timeout(now + RESEND_DELAY);
@@ -679,18 +680,17 @@ mod tests {
         assert_eq!(requester.poll_timeout(), None);
     }
 
+    /// Bootstrap and RPC messages share a channel, and only the former are CBOR maps. `Foreign` tells the caller that a
+    /// message is not for the RPC.
     #[test]
     fn bootstrap_message_is_left_to_the_caller() {
         let sender = id(3);
         let empty_cbor_map = [0xa0];
+        let mut receiver = new_rpc(RESPONDER);
 
-        let dispatch = new_rpc(REQUESTER).handle(sender, &empty_cbor_map, &view(), now());
+        let dispatch = receiver.handle(sender, &empty_cbor_map, &view(), now());
 
-        assert_eq!(
-            dispatch,
-            RpcDispatch::Foreign,
-            "a top-level CBOR map is a bootstrap message"
-        );
+        assert_eq!(dispatch, RpcDispatch::Foreign);
     }
 
     #[test]

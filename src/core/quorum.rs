@@ -557,16 +557,20 @@ mod tests {
                     let voters = servers.len();
                     let bootstrap_expect = 2;
 
+                    let bootstrap_status = founding(Some(voters), established);
                     let quorum = Quorum::assess(
                         &membership,
-                        &founding(Some(voters), established),
+                        &bootstrap_status,
                         NonZeroU16::new(bootstrap_expect),
                         is_stale.then_some(&without_recent_contact),
                         NO_DUPLICATE,
                     );
 
                     let count_of = |wanted: &[SimulatedVoterState]| {
-                        servers.iter().filter(|is| wanted.contains(is)).count()
+                        servers
+                            .iter()
+                            .filter(|state| wanted.contains(state))
+                            .count()
                     };
                     // Recent contact matters only when the view is stale.
                     let presumed_alive = if is_stale {
@@ -583,11 +587,13 @@ mod tests {
                     };
                     let has_majority = alive * 2 > voters;
                     let may_get_majority = (alive + starting) * 2 > voters;
-                    let expected_status = match (has_majority, may_get_majority) {
-                        (true, _) if is_stale && voters > 1 => QuorumStatus::Lost,
-                        (true, _) => QuorumStatus::Quorate,
-                        (false, true) => QuorumStatus::Forming,
-                        (false, false) => QuorumStatus::Lost,
+                    let is_view_trusted = !is_stale || voters == 1;
+                    let expected_status = if has_majority && is_view_trusted {
+                        QuorumStatus::Quorate
+                    } else if !has_majority && may_get_majority {
+                        QuorumStatus::Forming
+                    } else {
+                        QuorumStatus::Lost
                     };
 
                     let case = format!(

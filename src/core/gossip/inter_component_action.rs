@@ -330,13 +330,13 @@ mod tests {
     #[test]
     fn actions_run_depth_first_and_deferred_actions_run_last() {
         let mut queue = ActionQueue::default();
-        queue.defer([numbered(8), numbered(9)]);
-        queue.push_front([numbered(1), numbered(5)]);
+        queue.defer([numbered(6), numbered(7)]);
+        queue.push_front([numbered(1), numbered(4)]);
 
         // The first action runs and produces three more.
         let mut order = vec![number_of(&queue.pop().unwrap())];
         queue.push_front([numbered(2), numbered(3)]);
-        queue.defer_first(numbered(7));
+        queue.defer_first(numbered(5));
         assert!(
             queue.pop_deferred().is_none(),
             "immediate actions are still pending"
@@ -344,6 +344,6 @@ mod tests {
 
         order.extend(std::iter::from_fn(|| queue.pop()).map(|action| number_of(&action)));
         order.extend(std::iter::from_fn(|| queue.pop_deferred()).map(|action| number_of(&action)));
-        assert_eq!(order, [1, 2, 3, 5, 7, 8, 9]);
+        assert_eq!(order, [1, 2, 3, 4, 5, 6, 7]);
     }
 }

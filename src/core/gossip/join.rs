@@ -780,29 +780,29 @@ mod tests {
         ([10, 0, 0, 1], port).into()
     }
 
-    /// The node is at `addr(1)`, which is also one of its 51 seeds.
+    /// A node has itself and 50 others as seeds. None of them responds in its first join round.
     #[test]
     fn round_doubles_batches_until_three_seeds_respond() {
         let mut rng = StdRng::seed_from_u64(1);
-        let mut joining = JoinState::new(addr(1), vec![]);
+        let own_addr = addr(1);
+        let no_failed_members = std::iter::empty::<SocketAddr>;
+        let mut joining = JoinState::new(own_addr, vec![]);
         joining.set_seeds((1..=51).map(addr));
 
-        joining.try_begin_round(std::iter::empty(), &mut rng);
+        joining.try_begin_round(no_failed_members(), &mut rng);
         let first = joining.next_batch().unwrap();
         assert_eq!(first.len(), 3);
-        assert!(!first.contains(&addr(1)), "a node never dials itself");
+        assert!(!first.contains(&own_addr), "a node never dials itself");
 
         let sizes: Vec<_> = (0..4)
             .map(|_| joining.next_batch().unwrap().len())
             .collect();
-        assert_eq!(
-            sizes,
-            [6, 12, 24, 5],
-            "fifty addresses are dialled in five steps"
-        );
+        let remainder = 50 - (3 + 6 + 12 + 24);
+        assert_eq!(sizes, [6, 12, 24, remainder]);
 
-        joining.try_begin_round(std::iter::empty(), &mut rng);
-        joining.next_batch();
+        // In the next round, the whole first batch responds.
+        joining.try_begin_round(no_failed_members(), &mut rng);
+        assert_eq!(joining.next_batch().unwrap().len(), 3);
         for _ in 0..3 {
             joining.record_dial_result(JoinDialResult::Reached);
         }
@@ -916,7 +916,7 @@ mod tests {
     }
 
     #[test]
-    fn scheduled_rounds_are_limited() {
+    fn at_most_four_join_rounds_are_scheduled_at_a_time() {
         let view = ClusterFixture::of([]);
         let mut joining = JoinState::new(addr(1), vec![]);
         let timers_added = |joining: &mut JoinState| {
@@ -925,13 +925,13 @@ mod tests {
             out.len()
         };
 
-        // At most four rounds can be scheduled at a time.
-        let planned: Vec<_> = (0..5).map(|_| timers_added(&mut joining)).collect();
-        assert_eq!(
-            planned,
-            [1, 1, 1, 0, 0],
-            "one round is scheduled at startup"
-        );
+        assert_eq!(joining.scheduled_rounds, 1, "the round at startup");
+        for round in 2..=4 {
+            assert_eq!(timers_added(&mut joining), 1, "round {round}");
+        }
+        for round in 5..=6 {
+            assert_eq!(timers_added(&mut joining), 0, "round {round}");
+        }
 
         // A timer that fires makes room for another.
         joining.on_round_timer();
@@ -939,15 +939,15 @@ mod tests {
     }
 
     #[test]
-    fn failed_members_do_not_delay_the_next_round() {
+    fn every_join_round_dials_the_seed_despite_200_failed_members() {
         let view = view_with_failed_members(2..=201);
         let mut joining = JoinState::new(peer(1).addr(), vec![]);
         let seed = addr(9);
         joining.set_seeds([seed]);
         let mut rng = StdRng::seed_from_u64(1);
 
-        // Four batches dial at most 3 + 6 + 12 + 24 addresses. A round that covered all 200 failed members would still
-        // be running when the next is due, and the seed would not be dialled again.
+        // The first batch and four more dial at most 3 + 6 + 12 + 24 + 48 addresses. A round that covered all failed
+        // members would still be running when the next is due, and the seed would not be dialled again.
         for round in 1..=3 {
             let mut out = Vec::new();
             joining.begin_round(&view.context(), &mut rng, &mut out);
@@ -959,12 +959,16 @@ mod tests {
         }
     }
 
+    /// Each call of `heal` dials one of 17 preferred addresses (the seed and 16 failed members, voters first), and one
+    /// of the other failed members.
     #[test]
     fn heal_prefers_seeds_and_voters_but_reaches_every_failed_member() {
         let failed_members = 2..=201;
         let mut view = view_with_failed_members(failed_members.clone());
-        let voter = peer(2);
-        view.members.retention().set_voters([voter.id].into());
+        let failed_voter = peer(2);
+        view.members
+            .retention()
+            .set_voters([failed_voter.id].into());
         let mut joining = JoinState::new(peer(1).addr(), vec![]);
         let seed = addr(9);
         joining.set_seeds([seed]);
@@ -975,9 +979,10 @@ mod tests {
             joining.heal(&view.context(), &mut rng, &mut out);
         }
 
-        let even_share = 1_000 / 200;
-        assert!(dials_of(seed, &out) > 8 * even_share);
-        assert!(dials_of(voter.addr(), &out) > 8 * even_share);
+        // A preferred address gets about 1,000 / 17 = 59 dials. Without preference, it would get 1,000 / 200 = 5.
+        let preferred_minimum = 40;
+        assert!(dials_of(seed, &out) > preferred_minimum);
+        assert!(dials_of(failed_voter.addr(), &out) > preferred_minimum);
         let non_voter = peer(3);
         assert!(dials_of(non_voter.addr(), &out) > 0);
 

@@ -251,10 +251,12 @@ mod tests {
     fn keyring_error_is_reported_until_next_change() {
         let mut keyrings = KeyringRpc::default();
         let own = keyring();
+        let reported_error = |keyrings: &KeyringRpc| keyrings.state(&own).trouble;
 
         keyrings.set_error("read-only".to_owned());
-        assert_eq!(keyrings.state(&own).trouble.as_deref(), Some("read-only"));
+        assert_eq!(reported_error(&keyrings).as_deref(), Some("read-only"));
 
+        // Any change that a peer requests clears the error, as soon as it is passed on to be applied.
         let mut out = vec![];
         let change = KeyRequest::new(Some(&KeyChange::Remove(own.sending().id())));
         keyrings.answer(&change, &own, &mut out);
@@ -262,6 +264,6 @@ mod tests {
             out[..],
             [Action::Emit(Event::ChangeKeys(KeyChange::Remove(_)))]
         ));
-        assert_eq!(keyrings.state(&own).trouble, None);
+        assert_eq!(reported_error(&keyrings), None);
     }
 }

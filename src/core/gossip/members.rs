@@ -837,10 +837,13 @@ mod tests {
         let mut view = ClusterFixture::of([FAILED, SUSPECT, LEFT]);
 
         // Time passes first, so that the start of the suspicion differs from the time at which the members joined.
-        let begin = view.now;
-
+        let joined_at = view.now;
         view.advance(Duration::from_secs(1));
-        view.suspect(SUSPECT, 0);
+        let suspected_at = view.now;
+        assert!(joined_at < suspected_at);
+
+        let incarnation = 0;
+        view.suspect(SUSPECT, incarnation);
         view.members.record_leave(signed_leave(LEFT));
         view.apply(MemberState::down(peer(LEFT)));
         view.apply(MemberState::down(peer(FAILED)));
@@ -853,19 +856,16 @@ mod tests {
         );
         assert_eq!(state(peer(FAILED)), MemberLiveness::Failed);
 
-        // The failure does not apply to the generation in which that node would rejoin.
-        assert_eq!(
-            state(peer(FAILED).with_generation(Epoch(1), 1)),
-            MemberLiveness::OtherGeneration
-        );
+        let after_rejoining = peer(FAILED).with_generation(Epoch(1), 1);
+        assert_eq!(state(after_rejoining), MemberLiveness::OtherGeneration);
         assert_eq!(
             state(peer(SUSPECT)),
             MemberLiveness::Suspect {
-                incarnation: 0,
-                since: view.now
+                incarnation,
+                since: suspected_at
             }
         );
-        assert!(begin < view.now);
+
         assert_eq!(state(peer(LEFT)), MemberLiveness::Left);
         assert_eq!(state(peer(UNKNOWN)), MemberLiveness::Unknown);
         assert_eq!(
@@ -970,33 +970,41 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_reported_once_and_audit_finds_stale_entries() {
+    fn status_change_is_reported_once_and_raises_the_index() {
         let mut view = ClusterFixture::of([2]);
+        // Discard the changes from setting up the table.
         while view.members.poll_change().is_some() {}
         let index = view.members.index();
 
-        view.suspect(2, 0);
+        let incarnation = 0;
+        view.suspect(2, incarnation);
+
         assert_eq!(view.members.poll_change(), Some(peer(2).id));
         assert_eq!(view.members.poll_change(), None);
         assert!(view.members.index() > index);
+    }
 
-        // Compares the table with the SWIM engine, and returns the total of stale entries found so far.
-        let audit = |view: &mut ClusterFixture| {
-            view.members
-                .audit(&view.swim, MemberStatus::Alive, view.now);
+    #[test]
+    fn audit_repairs_an_entry_that_differs_from_the_swim_engine() {
+        let mut view = ClusterFixture::of([2]);
+        let incarnation = 0;
+        view.suspect(2, incarnation);
+        let own_status = MemberStatus::Alive;
+        let total_repairs_after_audit = |view: &mut ClusterFixture| {
+            view.members.audit(&view.swim, own_status, view.now);
             view.members.stale_entries()
         };
-        assert_eq!(audit(&mut view), 0);
+        assert_eq!(total_repairs_after_audit(&mut view), 0);
 
         // The SWIM engine learns of a member, but the table misses the notification.
         view.swim.apply(
             MemberState::alive(peer(3)),
             crate::gossip::inter_component_action::Dissemination::LocalOnly,
         );
-        let _unread = view.swim.take_touched();
-        assert_eq!(audit(&mut view), 1);
+        let _lost_notification = view.swim.take_touched();
+        assert_eq!(total_repairs_after_audit(&mut view), 1);
         assert_eq!(
-            audit(&mut view),
+            total_repairs_after_audit(&mut view),
             1,
             "the repaired entry is not counted again"
         );

@@ -369,7 +369,9 @@ fn each_mutant_is_caught() {
         Mutant::ForgetsWhenDown,
         Mutant::TrustsUnauthenticatedPeer,
     ] {
-        assert!(find_violation(Some(mutant)).is_some(), "{mutant:?}");
+        let counterexample = find_violation(Some(mutant));
+
+        assert!(counterexample.is_some(), "{mutant:?}");
     }
 }
 

@@ -301,13 +301,13 @@ mod tests {
 
         for (case, second, once, counter, expected_to_store) in [
             ("first report", 0, ONE_OFF, 5, vec![5]),
-            ("no save is due", 1, HEARTBEAT, 6, vec![5]),
+            ("not due, so unchanged", 1, HEARTBEAT, 6, vec![5]),
             ("due after 2 s", 2, HEARTBEAT, 9, vec![9]),
-            ("no save is due", 5, HEARTBEAT, 12, vec![9]),
+            ("not due, so unchanged", 5, HEARTBEAT, 12, vec![9]),
             ("due after 4 s more", 6, HEARTBEAT, 13, vec![13]),
-            ("no save is due", 7, HEARTBEAT, 15, vec![13]),
+            ("not due, so unchanged", 7, HEARTBEAT, 15, vec![13]),
             ("goes back at a restart", 8, ONE_OFF, 7, vec![15, 7]),
-            ("no save is due", 9, HEARTBEAT, 8, vec![7]),
+            ("not due, so unchanged", 9, HEARTBEAT, 8, vec![7]),
             ("goes back while running", 10, HEARTBEAT, 3, vec![8, 3]),
         ] {
             let report = ServerReport {
@@ -316,12 +316,39 @@ mod tests {
             };
             let at = start + Duration::from_secs(second);
 
-            let (unsaved, current) = server.record_report(report, at);
+            let (before_regression, current) = server.record_report(report, at);
 
-            let reports = unsaved.into_iter().chain([current]);
+            let reports = before_regression.into_iter().chain([current]);
             let to_store: Vec<u64> = reports.filter_map(|report| report.starts).collect();
             assert_eq!(to_store, expected_to_store, "second {second}: {case}");
         }
+    }
+
+    /// The interval between saves of a server's progress counter (`starts`) doubles from two seconds to a minute.
+    #[test]
+    fn interval_between_saves_starts_again_after_progress_goes_back() {
+        let start = now();
+        let at = |second| start + Duration::from_secs(second);
+        let mut server = LocalServerTracker::default();
+
+        // Saves after two and four seconds raise the interval to eight. Then the counter goes back.
+        for (second, counter) in [(0, 5), (2, 9), (6, 13)] {
+            server.record_report(heartbeat_with_progress(counter), at(second));
+        }
+        server.record_report(heartbeat_with_progress(3), at(10));
+
+        // Later, the counter rises every second. The first save is overdue, and ends the new two-second interval.
+        let mut saved_at = Vec::new();
+        for second in 100..700 {
+            let counter = second;
+            let (_, to_store) = server.record_report(heartbeat_with_progress(counter), at(second));
+            if to_store.starts == Some(counter) {
+                saved_at.push(second);
+            }
+        }
+
+        let intervals: Vec<u64> = saved_at.windows(2).map(|pair| pair[1] - pair[0]).collect();
+        assert_eq!(intervals, [4, 8, 16, 32, 60, 60, 60, 60, 60, 60, 60, 60]);
     }
 
     #[test]

@@ -263,8 +263,8 @@ fn contact_with_a_peer_that_was_never_heard_directly_follows_its_status() {
     }
 }
 
-/// No seed has answered. Bootstrap counts such a seed as silent, unless its address belongs to a member or to a node
-/// that an operator has removed with `forget`.
+/// No seed has answered this node, which uses IPv4. Bootstrap counts such a seed as silent, unless its address
+/// belongs to this node, to a member, or to a node that an operator has removed with `forget`.
 #[test]
 fn seed_of_no_known_member_counts_as_unresponsive() {
     const MEMBER: u8 = 1;
@@ -274,6 +274,7 @@ fn seed_of_no_known_member_counts_as_unresponsive() {
     const BOTH_FAMILIES: bool = true;
     let now = now();
     let gossip = gossip(now);
+    assert_eq!(gossip.me().addr(), addr(THIS_NODE));
     let known = member(MEMBER, MemberStatus::Alive, HAS_VOTED, now);
     let membership = Membership {
         index: 1,
@@ -288,13 +289,13 @@ fn seed_of_no_known_member_counts_as_unresponsive() {
         },
     )]
     .into();
-    let v6: SocketAddr = "[fd00::4]:7946".parse().unwrap();
+    let unknown_ipv6: SocketAddr = "[fd00::4]:7946".parse().unwrap();
     let listed = [
         addr(THIS_NODE),
         addr(MEMBER),
         addr(FORGOTTEN),
         addr(UNKNOWN),
-        v6,
+        unknown_ipv6,
     ];
     let seeds = peer_view::build_seed_list(&Seeds::new(), listed.map(Seed::from), now);
 
@@ -317,16 +318,11 @@ fn seed_of_no_known_member_counts_as_unresponsive() {
             listed.len() - 1,
             "this node's own address is not counted"
         );
-        peer_view
-            .counted
-            .silent
-            .into_iter()
-            .filter(|silent| *silent != addr(THIS_NODE))
-            .collect::<Vec<_>>()
+        peer_view.counted.silent.into_iter().collect::<Vec<_>>()
     };
 
     assert_eq!(silent_seeds(IPV4_ONLY), [addr(UNKNOWN)]);
-    assert_eq!(silent_seeds(BOTH_FAMILIES), [addr(UNKNOWN), v6]);
+    assert_eq!(silent_seeds(BOTH_FAMILIES), [addr(UNKNOWN), unknown_ipv6]);
 }
 
 #[test]
@@ -443,6 +439,7 @@ fn failed_write_is_a_fault_until_retry_succeeds() {
     assert!(machine.is_durable());
     assert!(!machine.awaits_save());
 
+    // A new epoch has to be written to disk, and gossip waits for that.
     machine.epoch_state.begin(Epoch(2));
     assert!(machine.awaits_save(), "the new epoch is not on disk");
     let save = machine.poll_save().unwrap();
@@ -450,12 +447,14 @@ fn failed_write_is_a_fault_until_retry_succeeds() {
 
     machine.save_failed("disk full".to_owned(), now);
     assert!(machine.fault().is_some());
-    assert!(machine.founding().fault.is_some());
+    let published_status = machine.founding();
+    assert!(published_status.fault.is_some());
     assert!(
         !machine.awaits_save(),
         "a failed write must not block gossip"
     );
 
+    // The same write is retried, and succeeds.
     machine.saved(save, now);
     assert!(machine.fault().is_none());
     assert!(!machine.awaits_save());
@@ -656,9 +655,11 @@ fn machine_with_running_server(now: Instant) -> Machine {
 
 /// `has_aged` is true when the status needs a refresh although the membership has not changed.
 #[test]
-fn missed_heartbeats_are_detected_without_input() {
+fn server_is_shown_as_down_once_its_last_heartbeat_expires() {
     let now = now();
     let mut machine = machine_with_running_server(now);
+    let is_shown_up = |machine: &Machine| machine.founding().server.as_ref().unwrap().up;
+    assert_eq!(is_shown_up(&machine), Some(true));
     assert!(!machine.has_aged(now));
 
     let heartbeat_timeout = 30 * SECOND;
@@ -669,7 +670,7 @@ fn missed_heartbeats_are_detected_without_input() {
     // cause the refresh.
     machine.quorum.stale = machine.gossip.is_stale(later);
     machine.finish_input(later);
-    assert_eq!(machine.founding().server.as_ref().unwrap().up, Some(false));
+    assert_eq!(is_shown_up(&machine), Some(false));
 }
 
 #[test]
@@ -710,18 +711,25 @@ fn rolled_back_server_is_down_unless_it_answers_polls() {
             starts: Some(counter),
             ..running.clone()
         };
+
+        // The agent receives the report, polls the server, and writes its state to disk.
         machine.server_attests(report, now);
         machine.server_was_polled(poll_result);
         save(&mut machine, now);
         machine.finish_input(now);
 
-        let announced = machine.gossip.own_metadata().founding.server_up;
-        assert_eq!(announced, expected, "{step}: {:?}", reasons(&machine));
+        let announced_to_peers = machine.gossip.own_metadata().founding.server_up;
+        assert_eq!(
+            announced_to_peers,
+            expected,
+            "{step}: {:?}",
+            reasons(&machine)
+        );
     }
 }
 
 #[test]
-fn metadata_and_status_report_reflect_cluster_and_server_state() {
+fn agent_tells_its_peers_that_its_server_has_cluster_data() {
     let now = now();
 
     let mut machine = machine(now);
@@ -737,9 +745,9 @@ fn metadata_and_status_report_reflect_cluster_and_server_state() {
     machine.server_attests(report, now);
     save(&mut machine, now);
 
-    let summary = machine.gossip.own_metadata().founding;
-    assert_eq!(summary.cluster_id, cluster_id);
-    assert_eq!(summary.attestation, Attestation::HoldsData);
+    let gossiped = machine.gossip.own_metadata().founding;
+    assert_eq!(gossiped.cluster_id, cluster_id);
+    assert_eq!(gossiped.attestation, Attestation::HoldsData);
 
     let status_report = machine.account(now);
     assert_eq!(
@@ -829,8 +837,11 @@ fn reachability_is_reported_only_for_active_members() {
     let alive = member(1, MemberStatus::Alive, HAS_VOTED, now);
     let failed = member(1, MemberStatus::Failed, HAS_VOTED, now);
 
-    assert_eq!(way_to(&alive).map(|way| way.to), Some(alive.id));
-    assert_eq!(way_to(&failed).map(|way| way.to), None);
+    let path_to_alive = way_to(&alive);
+    let path_to_failed = way_to(&failed);
+
+    assert_eq!(path_to_alive.unwrap().to, alive.id);
+    assert!(path_to_failed.is_none());
 }
 
 fn add_member(machine: &mut Machine, number: u8, status: MemberStatus, now: Instant) {
@@ -909,18 +920,26 @@ fn accepts_change_requests_only_from_voters() {
     use membership_rpc::ChangeOperation::Remove;
     const VOTER: u8 = 1;
     const NON_VOTER: u8 = 2;
+    const FAILED_NON_VOTER: u8 = 3;
     let now = now();
     let mut this_node = machine_with_running_server(now);
     add_member(&mut this_node, VOTER, MemberStatus::Alive, now);
     add_member(&mut this_node, NON_VOTER, MemberStatus::Alive, now);
+    add_member(&mut this_node, FAILED_NON_VOTER, MemberStatus::Failed, now);
     establish_cluster_with_only_voter(&mut this_node, VOTER, now);
+
+    // This machine only encodes the requests, which are then delivered in the name of each peer.
     let mut requester = machine(now);
+    let server_to_remove = "c";
     let no_ticket = None;
 
-    for (from, expected) in [(VOTER, true), (NON_VOTER, false)] {
-        requester
-            .rpc
-            .wish(id(THIS_NODE), Remove, "c".to_owned(), no_ticket);
+    for (from, expected) in [(VOTER, true), (NON_VOTER, false), (FAILED_NON_VOTER, false)] {
+        requester.rpc.wish(
+            id(THIS_NODE),
+            Remove,
+            server_to_remove.to_owned(),
+            no_ticket,
+        );
         let (_, removal_request) = requester.rpc.poll_talk().unwrap();
 
         receive_rpc_from(&mut this_node, id(from), &removal_request, now);
@@ -930,47 +949,51 @@ fn accepts_change_requests_only_from_voters() {
     }
 }
 
+/// To reap a member is to remove it from the member list. The bootstrap may depend on any member that takes part.
 #[test]
-fn member_is_reaped_only_if_no_vote_depends_on_it() {
+fn failed_member_is_reaped_before_bootstrap_only_if_it_never_votes() {
     const PEER: u8 = 2;
     let now = now();
     let failed = |votes| member(PEER, MemberStatus::Failed, votes, now);
 
-    // Before a cluster is known, the bootstrap may depend on any member that takes part.
-    assert!(may_reap(&failed(NEVER_VOTES), None));
-    assert!(!may_reap(&failed(MAY_VOTE), None));
-    assert!(!may_reap(&failed(NO_LONGER_VOTES), None));
+    let no_cluster = None;
 
-    // In an established cluster, a non-voter is reaped once it has failed.
-    let running = Cluster {
-        established: true,
-        ..machine_with_running_server(now)
-            .founding()
-            .cluster
-            .clone()
-            .unwrap()
+    assert!(may_reap(&failed(NEVER_VOTES), no_cluster));
+    assert!(!may_reap(&failed(MAY_VOTE), no_cluster));
+    assert!(
+        !may_reap(&failed(NO_LONGER_VOTES), no_cluster),
+        "its earlier vote still counts"
+    );
+}
+
+/// To reap a member is to remove it from the member list. Once a cluster is known, its voter list decides, whatever
+/// the member's part in the bootstrap was.
+#[test]
+fn only_a_failed_non_voter_of_an_established_cluster_is_reaped() {
+    const PEER: u8 = 2;
+    let now = now();
+    let failed = member(PEER, MemberStatus::Failed, NEVER_VOTES, now);
+    let failed_after_bootstrap_vote = member(PEER, MemberStatus::Failed, HAS_VOTED, now);
+    let suspect = member(PEER, MemberStatus::Suspect, NEVER_VOTES, now);
+    let mut cluster = Cluster {
+        id: [7; 16].into(),
+        founding: None,
+        voters: vec![],
+        config_index: 1,
+        established: false,
     };
-    assert!(may_reap(&failed(HAS_VOTED), Some(&running)));
-    assert!(!may_reap(
-        &member(PEER, MemberStatus::Suspect, NEVER_VOTES, now),
-        Some(&running)
-    ));
+    assert!(!may_reap(&failed, Some(&cluster)));
 
-    // It is kept if the cluster is not established yet, or lists it as a voter.
-    let voter = bootstrap::Voter {
-        id: Some(id(PEER)),
+    cluster.established = true;
+    assert!(may_reap(&failed, Some(&cluster)));
+    assert!(may_reap(&failed_after_bootstrap_vote, Some(&cluster)));
+    assert!(!may_reap(&suspect, Some(&cluster)));
+
+    cluster.voters.push(bootstrap::Voter {
+        id: Some(failed.id),
         ordinal: None,
         name: None,
         endpoints: Endpoints::new(),
-    };
-    let starting = Cluster {
-        established: false,
-        ..running.clone()
-    };
-    let with_voter = Cluster {
-        voters: vec![voter],
-        ..running
-    };
-    assert!(!may_reap(&failed(NEVER_VOTES), Some(&starting)));
-    assert!(!may_reap(&failed(NEVER_VOTES), Some(&with_voter)));
+    });
+    assert!(!may_reap(&failed, Some(&cluster)));
 }

@@ -148,7 +148,7 @@ impl Contest {
 }
 
 /// Returns true if two different lists can be chosen for one index.
-fn chooses_two_lists(mutant: Option<Mutant>) -> bool {
+fn search_finds_two_chosen_lists(mutant: Option<Mutant>) -> bool {
     let mut search = StateSearch::new(Contest {
         nodes: start(),
         requests: BTreeSet::new(),
@@ -279,7 +279,7 @@ fn has_quorum(nodes: &[Consensus], side: &[usize], mutant: Option<Mutant>) -> bo
 }
 
 /// Returns true if some history and some partition give both sides a quorum.
-fn has_disjoint_quorums(order: Order, mutant: Option<Mutant>) -> bool {
+fn search_finds_two_quorums(order: Order, mutant: Option<Mutant>) -> bool {
     let mut search = StateSearch::new(start());
     let mut latest_index = 0;
 
@@ -313,7 +313,7 @@ fn has_disjoint_quorums(order: Order, mutant: Option<Mutant>) -> bool {
 fn competing_ballots_choose_one_list() {
     let no_mutant = None;
 
-    assert!(!chooses_two_lists(no_mutant));
+    assert!(!search_finds_two_chosen_lists(no_mutant));
 }
 
 /// Two voters are replaced in turn, each removed before its successor is added. Whichever nodes have learned of each
@@ -322,7 +322,7 @@ fn competing_ballots_choose_one_list() {
 fn no_partition_has_two_quorums() {
     let no_mutant = None;
 
-    assert!(!has_disjoint_quorums(Order::RemoveFirst, no_mutant));
+    assert!(!search_finds_two_quorums(Order::RemoveFirst, no_mutant));
 }
 
 /// Two voters hand over in turn, each removed after its successor is added. Whichever nodes have learned of each
@@ -331,7 +331,7 @@ fn no_partition_has_two_quorums() {
 fn no_partition_has_two_quorums_during_a_handover() {
     let no_mutant = None;
 
-    assert!(!has_disjoint_quorums(Order::AddFirst, no_mutant));
+    assert!(!search_finds_two_quorums(Order::AddFirst, no_mutant));
 }
 
 /// Shows that the model check of competing ballots can fail: with each injected bug, it finds a run in which two
@@ -339,7 +339,7 @@ fn no_partition_has_two_quorums_during_a_handover() {
 #[test]
 fn ballot_check_catches_lost_votes() {
     for mutant in [Mutant::ForgetsVotes, Mutant::HidesAcceptedVote] {
-        assert!(chooses_two_lists(Some(mutant)), "{mutant:?}");
+        assert!(search_finds_two_chosen_lists(Some(mutant)), "{mutant:?}");
     }
 }
 
@@ -349,7 +349,7 @@ fn ballot_check_catches_lost_votes() {
 fn partition_check_catches_unsafe_replacements() {
     for mutant in [Mutant::ReplacesInOneStep, Mutant::SilentFormerVoter] {
         assert!(
-            has_disjoint_quorums(Order::RemoveFirst, Some(mutant)),
+            search_finds_two_quorums(Order::RemoveFirst, Some(mutant)),
             "{mutant:?}"
         );
     }

@@ -520,15 +520,12 @@ mod tests {
         );
     }
 
-    /// A long frame has an extra tag after its header, so that the gate can reject it before the rest is read.
+    /// A long frame has an extra authentication tag after its header, so that a forgery is rejected early.
     #[test]
-    fn long_frame_is_authenticated_from_its_first_bytes() {
+    fn frames_round_trip_and_only_long_ones_have_a_header_tag() {
         let mut sender = sealer(SENDER, SHARED_KEY);
         let name = cluster("chronik");
-        let gate = |key_number, name: &str| Gate {
-            cluster: cluster(name),
-            keyring: Some(Keyring::single(key(key_number))),
-        };
+
         let request = sender
             .seal(&name, PRIMARY_KEY, Kind::Request, &[b"?"], NO_REQUEST)
             .id;
@@ -564,34 +561,53 @@ mod tests {
                 vec![7; payload_len],
                 "{payload_len} bytes"
             );
+        }
+    }
 
-            // With the wrong key, cluster or request, only a short frame passes the gate.
-            let first_bytes = &sealed[..sealed.len().min(HEADER_LEN + TAG_LEN)];
-            let is_short = payload_len <= longest_short;
+    /// The gate decides from the first bytes and the announced length of a frame whether to read the rest. A short
+    /// frame always passes, and is authenticated once it has been read.
+    #[test]
+    fn long_frame_is_authenticated_from_its_first_bytes() {
+        let mut sender = sealer(SENDER, SHARED_KEY);
+        let name = cluster("chronik");
+        let gate = |key_number, name: &str| Gate {
+            cluster: cluster(name),
+            keyring: Some(Keyring::single(key(key_number))),
+        };
+        let request = Some(
+            sender
+                .seal(&name, PRIMARY_KEY, Kind::Request, &[b"?"], NO_REQUEST)
+                .id,
+        );
+        let longest_short = LONG_FRAME - OVERHEAD - 1;
+
+        for payload_len in [0, longest_short, longest_short + 1, 100_000] {
+            let payload = vec![7; payload_len];
+            let reply = sender
+                .seal(&name, PRIMARY_KEY, Kind::Reply, &[&payload], request)
+                .packet;
+            let first_bytes = &reply[..reply.len().min(HEADER_LEN + TAG_LEN)];
+
+            let right_gate = gate(SHARED_KEY, "chronik");
             let forged_len = 8 << 20;
             assert!(
-                gate(SHARED_KEY, "chronik").admits(first_bytes, sealed.len(), Some(request)),
-                "{payload_len} bytes"
-            );
-            assert_eq!(
-                gate(OTHER_KEY, "chronik").admits(first_bytes, sealed.len(), Some(request)),
-                is_short,
-                "{payload_len} bytes"
-            );
-            assert_eq!(
-                gate(SHARED_KEY, "other").admits(first_bytes, sealed.len(), Some(request)),
-                is_short,
-                "{payload_len} bytes"
-            );
-            assert_eq!(
-                gate(SHARED_KEY, "chronik").admits(first_bytes, sealed.len(), NO_REQUEST),
-                is_short,
+                right_gate.admits(first_bytes, reply.len(), request),
                 "{payload_len} bytes"
             );
             assert!(
-                !gate(SHARED_KEY, "chronik").admits(first_bytes, forged_len, Some(request)),
-                "the header tag covers the frame length"
+                !right_gate.admits(first_bytes, forged_len, request),
+                "{payload_len} bytes"
             );
+
+            let is_short = payload_len <= longest_short;
+            for (case, gate, awaited_request) in [
+                ("wrong key", gate(OTHER_KEY, "chronik"), request),
+                ("wrong cluster", gate(SHARED_KEY, "other"), request),
+                ("unrequested reply", right_gate, NO_REQUEST),
+            ] {
+                let is_admitted = gate.admits(first_bytes, reply.len(), awaited_request);
+                assert_eq!(is_admitted, is_short, "{case}, {payload_len} bytes");
+            }
         }
     }
 
@@ -616,6 +632,7 @@ mod tests {
 
     #[test]
     fn long_frame_from_older_agent_is_a_version_error() {
+        const OLDER_VERSION: u8 = 2;
         let mut sender = sealer(SENDER, SHARED_KEY);
         let name = cluster("chronik");
 
@@ -631,8 +648,8 @@ mod tests {
             .packet
             .to_vec();
         let version_offset = 1;
-        assert_ne!(frame[version_offset], SEALED_VERSION);
-        frame[version_offset] = SEALED_VERSION;
+        assert_ne!(frame[version_offset], OLDER_VERSION);
+        frame[version_offset] = OLDER_VERSION;
         let gate = Gate {
             cluster: name.clone(),
             keyring: Some(Keyring::single(key(SHARED_KEY))),
@@ -644,7 +661,7 @@ mod tests {
         let error = sealer(RECEIVER, SHARED_KEY)
             .open(&name, &mut first_bytes.to_vec(), NO_REQUEST)
             .unwrap_err();
-        assert_eq!(error, WireError::Version(SEALED_VERSION));
+        assert_eq!(error, WireError::Version(OLDER_VERSION));
         assert!(error.to_string().contains("upgrade the older"), "{error}");
     }
 

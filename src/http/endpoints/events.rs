@@ -299,8 +299,6 @@ mod tests {
     use crate::{http::fixture, notice};
     use chronik_core::membership::MemberStatus;
 
-    /// The id after the sample's full state: its epoch, then the indexes of the members, the quorum and the bootstrap.
-    const UP_TO_DATE: &str = "5-7-0-1";
     const NO_LAST_EVENT_ID: Option<&str> = None;
 
     #[derive(Debug)]
@@ -456,12 +454,14 @@ mod tests {
 
     #[tokio::test]
     async fn sends_each_new_notice_once_and_each_new_verdict() {
-        // The sample's event id is 5-7-0-1: its epoch, then the indexes of the members, quorum and bootstrap.
+        // An event id holds the agent's epoch, then the indexes of the members, quorum and bootstrap.
         let (api, snapshots, _stop) = fixture::api();
-        let mut body = subscribe(&api, Some(UP_TO_DATE)).await;
+        let current_id = "5-7-0-1";
+        let mut body = subscribe(&api, Some(current_id)).await;
 
         // Notices are numbered from 1, and that number ends their event id. A notice about the past is not sent.
-        let mut next = fixture::snapshot(7);
+        let unchanged_members_index = 7;
+        let mut next = fixture::snapshot(unchanged_members_index);
         let lost = notice::Event::new(
             &notice::VOTER_DATA_LOST,
             (next.taken, next.taken),
@@ -495,6 +495,7 @@ mod tests {
             "{events:?}"
         );
 
+        // A client that reconnects gets only the notice that it has missed.
         let after_notice_2 = events[0].id.as_str();
         let mut body = subscribe(&api, Some(after_notice_2)).await;
         assert_eq!(

@@ -88,7 +88,7 @@ fn coverage_table() -> Vec<(&'static str, MessageCoverage)> {
         ),
         (
             "declined an agent of release 0.4.0",
-            Test("older_agent_rejoins_seeds_that_were_reinstalled_at_their_addresses"),
+            Test("reinstalled_seed_accepts_an_older_agent_depending_on_its_other_seeds"),
         ),
         (
             "run `chronik-agent config reload` to reload",

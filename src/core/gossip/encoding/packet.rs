@@ -325,19 +325,21 @@ mod tests {
 
     #[test]
     fn message_without_updates_is_unchanged_even_if_its_count_is_cut_off() {
-        let bare = message(&[], b"");
+        let without_updates = message(&[], b"");
 
         // The last two bytes are the number of updates.
-        for length in [bare.len(), bare.len() - 1, bare.len() - 2] {
-            assert_eq!(
-                SwimPacket::decode(&bare[..length])
-                    .unwrap()
-                    .filter_updates(keep_only_suspicions)
-                    .0
-                    .bytes,
-                bare[..length],
-                "cut to {length} bytes"
-            );
+        for length in [
+            without_updates.len(),
+            without_updates.len() - 1,
+            without_updates.len() - 2,
+        ] {
+            let received = &without_updates[..length];
+
+            let (filtered, _declarations) = SwimPacket::decode(received)
+                .unwrap()
+                .filter_updates(keep_only_suspicions);
+
+            assert_eq!(filtered.bytes[..], *received, "cut to {length} bytes");
         }
     }
 }

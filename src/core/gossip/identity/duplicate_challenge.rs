@@ -326,44 +326,38 @@ mod tests {
         let mut rng = StdRng::seed_from_u64(1);
         let mut challenges = PendingChallenges::default();
 
-        // Challenges host 3 and returns the outcome. The host alters the challenge with `seen`, then signs it as
-        // `signer`.
-        let mut answer = |signer: u8, seen: &dyn Fn(Challenge, &mut StdRng) -> Challenge| {
-            let challenge = begin(&mut challenges, to, INSTANCE, &mut rng).unwrap();
-            let seen = seen(challenge, &mut rng);
-            let proof =
-                ChallengeProof::sign(&key(signer), &cluster(), &seen, &duplicate_process(3));
-            challenges.end(to, Some(proof), &key(OWN_KEY), &cluster())
+        let responder = duplicate_process(3);
+        let proof_for = |challenge: &Challenge, signing_key| {
+            Some(ChallengeProof::sign(
+                &key(signing_key),
+                &cluster(),
+                challenge,
+                &responder,
+            ))
         };
 
-        assert_eq!(
-            answer(OWN_KEY, &|challenge, _| challenge),
-            ChallengeOutcome::Duplicate(duplicate_process(3))
-        );
-        assert_eq!(
-            answer(OTHER_KEY, &|challenge, _| challenge),
-            ChallengeOutcome::Unproven,
-            "another key"
-        );
+        let sent = begin(&mut challenges, to, INSTANCE, &mut rng).unwrap();
+        let valid = proof_for(&sent, OWN_KEY);
+        let outcome = challenges.end(to, valid, &key(OWN_KEY), &cluster());
+        assert_eq!(outcome, ChallengeOutcome::Duplicate(responder));
 
-        let other_nonce = |_, rng: &mut StdRng| {
-            begin(&mut PendingChallenges::default(), to, INSTANCE, rng).unwrap()
-        };
-        assert_eq!(
-            answer(OWN_KEY, &other_nonce),
-            ChallengeOutcome::Unproven,
-            "a proof for another nonce"
-        );
+        let sent = begin(&mut challenges, to, INSTANCE, &mut rng).unwrap();
+        let with_other_key = proof_for(&sent, OTHER_KEY);
+        let outcome = challenges.end(to, with_other_key, &key(OWN_KEY), &cluster());
+        assert_eq!(outcome, ChallengeOutcome::Unproven);
 
-        let other_address = |challenge, _: &mut StdRng| Challenge {
-            dialled: socket_bytes(elsewhere).into(),
-            ..challenge
-        };
-        assert_eq!(
-            answer(OWN_KEY, &other_address),
-            ChallengeOutcome::Unproven,
-            "a proof relayed from a duplicate at another address"
-        );
+        let sent = begin(&mut challenges, to, INSTANCE, &mut rng).unwrap();
+        let unrelated = begin(&mut PendingChallenges::default(), to, INSTANCE, &mut rng).unwrap();
+        assert_ne!(unrelated.nonce, sent.nonce);
+        let for_other_nonce = proof_for(&unrelated, OWN_KEY);
+        let outcome = challenges.end(to, for_other_nonce, &key(OWN_KEY), &cluster());
+        assert_eq!(outcome, ChallengeOutcome::Unproven);
+
+        let mut relayed = begin(&mut challenges, to, INSTANCE, &mut rng).unwrap();
+        relayed.dialled = socket_bytes(elsewhere).into();
+        let for_other_address = proof_for(&relayed, OWN_KEY);
+        let outcome = challenges.end(to, for_other_address, &key(OWN_KEY), &cluster());
+        assert_eq!(outcome, ChallengeOutcome::Unproven);
 
         assert_eq!(
             challenges.end(to, None, &key(OWN_KEY), &cluster()),
@@ -373,21 +367,23 @@ mod tests {
     }
 
     #[test]
-    fn ignores_challenge_signed_with_another_key() {
+    fn challenger_is_recognised_only_with_the_signing_key_and_unaltered_fields() {
         let to = peer(3).addr();
 
-        // Node 1 creates a challenge, and signs it with `OWN_KEY`.
-        let challenge = begin(
-            &mut PendingChallenges::default(),
-            to,
-            INSTANCE,
-            &mut StdRng::seed_from_u64(1),
-        )
-        .unwrap();
+        let sender = duplicate_process(1).peer;
+        let mut rng = StdRng::seed_from_u64(1);
+        let challenge = PendingChallenges::default()
+            .begin(
+                to,
+                (sender, INSTANCE),
+                (&key(OWN_KEY), &cluster()),
+                &mut rng,
+            )
+            .unwrap();
 
         assert_eq!(
             challenge.challenger(&key(OWN_KEY), &cluster()),
-            Some(duplicate_process(1).peer)
+            Some(sender)
         );
         assert_eq!(challenge.challenger(&key(OTHER_KEY), &cluster()), None);
 

@@ -369,7 +369,8 @@ mod tests {
 
     #[test]
     fn reply_goes_only_to_source_of_request_and_uses_up_its_budget() {
-        let mut validator = AddressValidator::new(1, ENVELOPE);
+        let cookie_secret = 1;
+        let mut validator = AddressValidator::new(cookie_secret, ENVELOPE);
         let to = peer(2).addr();
         let other_source = peer(3).addr();
 
@@ -403,27 +404,28 @@ mod tests {
         let small_message = padded_ping(0);
         let large_message = padded_ping(300);
 
+        let receive = |receiver: &mut AddressValidator, from, message: &[u8]| {
+            for cookie_or_echo in items(message) {
+                receiver.handle_item(from, &cookie_or_echo);
+            }
+        };
+
         // `limit` also appends a cookie to the first message, and its echo to the reply.
         let with_cookie = local.limit(remote_addr, &small_message).unwrap();
-        for item in items(&with_cookie) {
-            remote.handle_item(local_addr, &item);
-        }
+        receive(&mut remote, local_addr, &with_cookie);
         remote.begin(local_addr, with_cookie.len() + OVERHEAD);
         let with_echo = remote.limit(local_addr, &small_message).unwrap();
         assert!(with_echo.len() <= with_cookie.len());
 
         // The echo proves nothing if it comes from another address.
-        for item in items(&with_echo) {
-            local.handle_item(impostor_addr, &item);
-        }
+        receive(&mut local, impostor_addr, &with_echo);
         assert!(!local.is_validated(impostor_addr));
         let empty_request_len = 0;
         local.begin(remote_addr, empty_request_len);
         assert_eq!(local.limit(remote_addr, &large_message), None);
 
-        for item in items(&with_echo) {
-            local.handle_item(remote_addr, &item);
-        }
+        // From the right address it does, and even an empty request gets a full reply.
+        receive(&mut local, remote_addr, &with_echo);
         assert!(local.is_validated(remote_addr));
         local.begin(remote_addr, empty_request_len);
         assert_eq!(

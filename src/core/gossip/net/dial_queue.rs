@@ -337,6 +337,10 @@ mod tests {
 
     #[test]
     fn dial_flood_is_limited_and_leaves_slots_for_members() {
+        const PING: u64 = 10_001;
+        const MEMBER_PORT: u16 = 1;
+        const SEED_DIAL: u64 = 10_002;
+        const SEED_PORT: u16 = 20_000;
         let mut dials = DialQueue::default();
 
         // An operator joins 10,000 addresses, and no dial ends.
@@ -368,22 +372,22 @@ mod tests {
         );
 
         // A ping to a member still starts at once.
-        dials.push(queued_dial(10_001, 1, DialPurpose::Ping(peer(2))));
-        assert_eq!(dials.next().unwrap().exchange, ExchangeId(10_001));
+        dials.push(queued_dial(PING, MEMBER_PORT, DialPurpose::Ping(peer(2))));
+        assert_eq!(dials.next().unwrap().exchange, ExchangeId(PING));
         assert!(dials.next().is_none());
 
         // When a slot becomes free, a dial to a seed overtakes the flood.
         dials.end(ExchangeId(0));
-        dials.push(queued_dial(10_002, 20_000, DialPurpose::JoinRound));
+        dials.push(queued_dial(SEED_DIAL, SEED_PORT, DialPurpose::JoinRound));
         assert_eq!(
             dials.next().unwrap().exchange,
-            ExchangeId(10_002),
-            "seeds have the fewest dials in flight"
+            ExchangeId(SEED_DIAL),
+            "the category with the fewest dials in flight goes first"
         );
     }
 
     #[test]
-    fn limits_state_transfers_per_address_and_untrusted_dials() {
+    fn only_one_state_transfer_per_address_runs_at_a_time() {
         const PORT: u16 = 7;
         const EXCHANGE: u64 = 1;
         const SYNC: u64 = 2;
@@ -400,15 +404,22 @@ mod tests {
 
         dials.end(ExchangeId(EXCHANGE));
         assert_eq!(dials.next().unwrap().exchange, ExchangeId(SYNC));
+    }
 
-        // Duplicate checks are untrusted dials, which have a limit of their own.
+    #[test]
+    fn untrusted_dials_have_a_limit_of_their_own() {
+        let mut dials = DialQueue::default();
+        let trusted = queued_dial(1, 7946, DialPurpose::SyncDigest);
+        dials.push(trusted);
+        assert!(dials.next().is_some());
+
+        // Duplicate checks are untrusted dials. Ten are queued, each for another address.
         for port in 10..20_u16 {
             dials.push(queued_dial(port.into(), port, DialPurpose::DuplicateCheck));
         }
-        assert_eq!(
-            std::iter::from_fn(|| dials.next()).count(),
-            MAX_UNTRUSTED_DIALS
-        );
+
+        let started = std::iter::from_fn(|| dials.next()).count();
+        assert_eq!(started, MAX_UNTRUSTED_DIALS);
     }
 
     #[test]

@@ -774,7 +774,7 @@ mod tests {
         link.queue_request(
             to,
             DialPurpose::SyncDigest,
-            DialContent::Payload(cbor::write(&Request::SyncDigest(7))),
+            DialContent::Payload(cbor::write(&Request::SyncDigest(SENT_DIGEST))),
         );
         assert!(link.is_pending(to, DialPurpose::SyncDigest));
         assert!(link.is_syncing());
@@ -797,16 +797,20 @@ mod tests {
         assert_eq!(ended.response.unwrap_err(), WRONG_KEY);
         assert!(!link.is_syncing());
         assert!(poll_dial(&mut link).is_none());
+    }
+
+    #[test]
+    fn request_is_not_retried_with_another_key_if_the_connection_is_refused() {
+        let mut link = link_with_keys(Some(&[1, 2]));
+        let to = peer(2).addr();
+        let now = start();
 
         let refused = start_sync_request(&mut link, to);
         let ended = link
             .end(refused.exchange, Err(DialError::Refused), now)
             .unwrap();
-        assert_eq!(
-            ended.failure,
-            Some(DialError::Refused),
-            "a refused connection is not retried"
-        );
+        assert_eq!(ended.failure, Some(DialError::Refused));
+        assert!(poll_dial(&mut link).is_none());
     }
 
     const SENT_DIGEST: u64 = 7;
@@ -884,33 +888,34 @@ mod tests {
 
     #[test]
     fn wrong_cluster_and_key_are_counted_separately() {
-        let mut link = link_with_keys(None);
+        let mut keyless = link_with_keys(None);
         let now = start();
+        let [other_cluster_addr, encrypting_addr] = [2, 3].map(|host| peer(host).addr());
 
-        // One packet comes from another cluster.
-        let foreign = crate::wire::seal(&"other".parse().unwrap(), Kind::Swim, b"");
-        assert!(link.open_datagram(peer(2).addr(), &foreign, now).is_none());
+        let of_other_cluster = crate::wire::seal(&"other".parse().unwrap(), Kind::Swim, b"");
+        let opened = keyless.open_datagram(other_cluster_addr, &of_other_cluster, now);
+        assert!(opened.is_none());
+        assert_eq!(keyless.counters().foreign, 1);
+        assert_eq!(keyless.counters().undecryptable, 0);
 
-        // Another is encrypted, but this node has no key.
-        let mut foreign_sender = link_with_keys(Some(&[1]));
-        let sealed = foreign_sender.wire.seal(peer(2).addr(), Kind::Swim, b"");
-        assert!(link.open_datagram(peer(3).addr(), &sealed, now).is_none());
+        let mut sender_with_key = link_with_keys(Some(&[1]));
+        let encrypted = sender_with_key.wire.seal(peer(1).addr(), Kind::Swim, b"");
+        let opened = keyless.open_datagram(encrypting_addr, &encrypted, now);
+        assert!(opened.is_none());
 
-        let counters = link.counters();
-        assert_eq!(counters.datagrams_in, 2);
-        assert_eq!(counters.refused, 2);
+        let counters = keyless.counters();
         assert_eq!(counters.foreign, 1);
         assert_eq!(counters.undecryptable, 1);
-        assert_eq!(
-            link.foreign_sender()
-                .map(|foreign_sender| foreign_sender.from),
-            Some(peer(3).addr())
-        );
+        assert_eq!(counters.datagrams_in, 2);
+        assert_eq!(counters.refused, 2);
+        let last_sender_with_wrong_key = keyless.foreign_sender().unwrap();
+        assert_eq!(last_sender_with_wrong_key.from, encrypting_addr);
     }
 
     #[test]
     fn undecryptable_packets_cause_one_warning_per_interval() {
-        let mut link = link_with_keys(None);
+        let no_keys = None;
+        let mut link = link_with_keys(no_keys);
         let now = start();
         let mut sender_with_key = link_with_keys(Some(&[1]));
         let encrypted = sender_with_key.wire.seal(peer(2).addr(), Kind::Swim, b"");
@@ -921,7 +926,7 @@ mod tests {
         );
         assert_eq!(link.last_warning, Some(now));
 
-        // More such packets follow.
+        // `open_datagram` calls this for each such packet, and logs a warning if it returns true.
         let mut should_warn =
             |after| link.record_foreign_sender(peer(3).addr(), &WireError::Encrypted, now + after);
         assert!(!should_warn(WARNING_INTERVAL / 2));

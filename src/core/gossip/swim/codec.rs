@@ -270,14 +270,19 @@ mod tests {
         }
     }
 
-    /// Shortening saves 20 bytes of the destination's identity, which the receiver fills in from its own.
+    /// Shortening replaces the destination's identity with a checksum. The receiver fills in its own if that matches.
     #[test]
     fn shortened_message_is_restored_only_by_its_destination() {
+        const IDENTITY_LEN: usize = 24;
+        const CHECKSUM_LEN: usize = 4;
         let destination = peer(2);
+        let next_generation =
+            destination.with_generation(destination.epoch(), destination.bump() + 1);
 
         // The sender's address precedes the destination in the header, so both address lengths are tried.
         let v6 = peer(1);
-        let v4 = Peer::new(peer(1).id, ([10, 0, 0, 1], 7946).into(), peer(1).epoch(), 3);
+        assert!(v6.addr().is_ipv6());
+        let v4 = Peer::new(v6.id, ([10, 0, 0, 1], 7946).into(), v6.epoch(), v6.bump());
 
         for src in [v6, v4] {
             let header = SwimHeader {
@@ -290,12 +295,16 @@ mod tests {
             put_header(&header, &mut whole);
 
             let short = shorten(&whole);
-            assert_eq!(short.len(), whole.len() - 20, "from {src:?}");
+            assert_eq!(
+                short.len(),
+                whole.len() - IDENTITY_LEN + CHECKSUM_LEN,
+                "from {src:?}"
+            );
             assert_eq!(restore(&short, &destination), Some(whole), "from {src:?}");
 
             // A receiver that is not the destination gets an empty message.
             assert_eq!(
-                restore(&short, &destination.with_generation(destination.epoch(), 4)),
+                restore(&short, &next_generation),
                 Some(vec![]),
                 "another generation of the destination"
             );

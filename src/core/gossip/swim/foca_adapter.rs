@@ -671,6 +671,7 @@ mod tests {
     #[test]
     fn ping_goes_to_scheduled_target_and_foca_raises_no_suspicion() {
         let mut swim = ClusterFixture::of([2, 3, 4]).swim;
+        // A timer without the current token would be ignored as outdated.
         let token = swim.token;
 
         for target in [2, 3, 4] {
@@ -693,9 +694,9 @@ mod tests {
                             matches!(sent.header.message, MessageType::Ping(_)),
                             "{sent:?}"
                         );
-                        let written = get_header(&mut &sent.bytes[..]).unwrap();
+                        let header_on_wire = get_header(&mut &sent.bytes[..]).unwrap();
                         assert_eq!(sent.to, peer(target));
-                        assert_eq!(written.dst, peer(target));
+                        assert_eq!(header_on_wire.dst, peer(target));
                         has_pinged = true;
                     }
                     FocaOutput::Timer(timer, _) => {
@@ -719,22 +720,23 @@ mod tests {
             );
         }
 
-        assert!(
-            swim.states()
-                .all(|member| member.status == SwimStatus::Alive)
-        );
+        for member in swim.states() {
+            assert_eq!(member.status, SwimStatus::Alive, "{member:?}");
+        }
     }
 
+    /// `resume_gossip` returns the suspended timer, for rescheduling, if there is something to gossip.
     #[test]
     fn gossip_timer_is_suspended_while_backlog_is_empty() {
         let mut swim = ClusterFixture::of([2]).swim;
 
+        assert!(swim.is_backlog_empty());
+
         swim.run_timer(SwimTimer::Gossip { token: swim.token });
-        assert!(
-            drain(&mut swim)
-                .iter()
-                .all(|output| !matches!(output, FocaOutput::Timer(..)))
-        );
+        let is_rescheduled = drain(&mut swim)
+            .iter()
+            .any(|output| matches!(output, FocaOutput::Timer(..)));
+        assert!(!is_rescheduled);
         assert_eq!(swim.resume_gossip(), None);
 
         // A new rumour resumes the timer, once.
@@ -746,7 +748,8 @@ mod tests {
             Backlog {
                 updates: 0,
                 items: 1
-            }
+            },
+            "the rumour is queued until that timer fires"
         );
     }
 
@@ -759,9 +762,11 @@ mod tests {
         const UNKNOWN_ALIVE: u8 = 5;
         const UNKNOWN_FAILED: u8 = 6;
         let mut view = ClusterFixture::of([SUSPECT_HERE, FAILED_THERE, FAILED_HERE]);
-        view.suspect(SUSPECT_HERE, 3);
+        let incarnation = 3;
+        view.suspect(SUSPECT_HERE, incarnation);
         view.apply(MemberState::down(peer(FAILED_HERE)));
-        let me = peer(1).with_generation(Epoch(1), 1);
+        let next_generation = 1;
+        let me = peer(1).with_generation(Epoch(1), next_generation);
         let other_side = vec![
             MemberState::alive(peer(UNKNOWN_ALIVE)),
             MemberState::down(peer(FAILED_THERE)),
@@ -798,7 +803,7 @@ mod tests {
         );
         assert_eq!(view.swim.me(), me);
 
-        // Every member is marked as possibly changed.
-        assert!(view.swim.take_touched().is_some_and(|touched| touched.all));
+        let possibly_changed = view.swim.take_touched().unwrap();
+        assert!(possibly_changed.all, "every member must be read again");
     }
 }

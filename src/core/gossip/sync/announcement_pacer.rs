@@ -62,9 +62,10 @@ mod tests {
     use crate::gossip::fixture::{peer, start};
 
     /// A change to this node's metadata is minor if it affects only tags or the `knowledge` digest. `delay` returns the
-    /// time until which its announcement waits, or `None` to announce it at once.
+    /// time until which its announcement waits.
     #[test]
     fn only_minor_changes_in_quick_succession_wait() {
+        const AT_ONCE: Option<Instant> = None;
         let now = start();
         let before = Metadata::placeholder(peer(1).id);
         let with = |founding| Metadata {
@@ -82,17 +83,16 @@ mod tests {
         let mut pacer = AnnouncementPacer::default();
 
         // The first minor change is announced at once, and the second waits. A major change never waits.
-        assert_eq!(pacer.delay(&before, &minor, now), None);
+        assert_eq!(pacer.delay(&before, &minor, now), AT_ONCE);
         assert_eq!(pacer.delay(&before, &minor, now), Some(now + INTERVAL));
-        assert_eq!(pacer.delay(&before, &major, now), None);
-        assert!(
-            !pacer.take_waiting(now),
-            "the major change has carried the minor one"
-        );
+        assert_eq!(pacer.delay(&before, &major, now), AT_ONCE);
+        let is_still_waiting = pacer.take_waiting(now);
+        assert!(!is_still_waiting, "it was announced with the major change");
 
         // A waiting change is released after the interval. After another quiet interval, the next need not wait.
         assert_eq!(pacer.delay(&before, &minor, now), Some(now + INTERVAL));
-        assert!(pacer.take_waiting(now + INTERVAL));
-        assert_eq!(pacer.delay(&before, &minor, now + 2 * INTERVAL), None);
+        let is_released = pacer.take_waiting(now + INTERVAL);
+        assert!(is_released);
+        assert_eq!(pacer.delay(&before, &minor, now + 2 * INTERVAL), AT_ONCE);
     }
 }

@@ -441,23 +441,29 @@ mod tests {
         let view = ClusterFixture::of([]);
 
         // The peer has 2,000 entries, spread over the hash range. A node's id decides where its first batch begins.
-        let theirs: Vec<EntryHash> = (0..2_000).map(|number| number << 53).collect();
+        let spacing = EntryHash::MAX / 2_048 + 1;
+        let theirs: Vec<EntryHash> = (0..2_000).map(|number| number * spacing).collect();
         let first_batch_of = |id_byte: u8| {
             let me = [id_byte; NodeId::LEN].try_into().unwrap();
             let mut wanted = difference(&theirs, view.context().members, me).wanted;
-            assert_eq!(wanted.len(), theirs.len());
+            assert_eq!(wanted.len(), theirs.len(), "this node lacks them all");
             BTreeSet::from_iter(take_batch(&mut wanted))
         };
 
-        assert!(first_batch_of(1).is_disjoint(&first_batch_of(100)));
-        // The order wraps around to the lowest hashes.
-        assert!(first_batch_of(255).contains(&0));
+        let [low_id, middle_id, highest_id] = [1, 100, 255];
+        assert!(first_batch_of(low_id).is_disjoint(&first_batch_of(middle_id)));
+
+        let lowest_hash = theirs[0];
+        assert!(
+            first_batch_of(highest_id).contains(&lowest_hash),
+            "the order wraps around"
+        );
     }
 
+    /// `next_step` is called after each response of a peer, and returns `None` if nothing is left to do.
     #[test]
     fn large_difference_is_fetched_in_batches_then_compared_again() {
         const PROGRESS: bool = true;
-        const NO_PROGRESS: bool = false;
         let mut anti_entropy = AntiEntropy::new(&Timing::LAN);
         let [to, other] = [2, 3].map(|host| SocketAddr::from(([10, 0, 0, host], 7946)));
         let all: Vec<EntryHash> = (0..).take(MAX_BATCH_ENTRIES + 5).collect();
@@ -478,18 +484,36 @@ mod tests {
             Some(SyncStep::CompareAgain)
         );
         assert_eq!(anti_entropy.next_step(to, PROGRESS), None);
+    }
 
-        // A response that brings no progress ends the sync for good.
-        anti_entropy.first_batch(to, all.clone());
+    #[test]
+    fn response_without_progress_ends_the_sync_for_good() {
+        const PROGRESS: bool = true;
+        const NO_PROGRESS: bool = false;
+        let mut anti_entropy = AntiEntropy::new(&Timing::LAN);
+        let to = SocketAddr::from(([10, 0, 0, 2], 7946));
+        let two_batches: Vec<EntryHash> = (0..).take(MAX_BATCH_ENTRIES + 5).collect();
+        anti_entropy.first_batch(to, two_batches);
+
         assert_eq!(anti_entropy.next_step(to, NO_PROGRESS), None);
-        assert_eq!(anti_entropy.next_step(to, PROGRESS), None);
-
-        anti_entropy.first_batch(to, first.into());
         assert_eq!(
             anti_entropy.next_step(to, PROGRESS),
             None,
-            "one exchange was enough"
+            "the second batch is abandoned"
         );
+    }
+
+    #[test]
+    fn difference_that_fits_in_one_batch_needs_no_further_step() {
+        let mut anti_entropy = AntiEntropy::new(&Timing::LAN);
+        let to = SocketAddr::from(([10, 0, 0, 2], 7946));
+        let one_batch: Vec<EntryHash> = (0..).take(MAX_BATCH_ENTRIES).collect();
+
+        let requested = anti_entropy.first_batch(to, one_batch.clone());
+
+        assert_eq!(requested, one_batch);
+        let response_made_progress = true;
+        assert_eq!(anti_entropy.next_step(to, response_made_progress), None);
     }
 
     #[test]
@@ -519,6 +543,7 @@ mod tests {
         let mut syncs_at_backlog = |items| {
             let mut out = vec![];
             anti_entropy.check_backlog(Backlog { updates: 0, items }, &mut out);
+            assert!(matches!(out[..], [] | [Action::SyncSoon]), "{out:?}");
             out.len()
         };
         let full = FULL_BACKLOG.items;

@@ -131,17 +131,19 @@ mod tests {
     use super::*;
     use crate::gossip::fixture::{ClusterFixture, peer};
 
+    /// This node ("here") merges the member list of a peer ("there"). Either list may be outdated, so neither decides
+    /// alone that a member has failed or recovered. A member that rejoins does so in a new generation.
     #[test]
-    fn merge_neither_fails_nor_revives_a_generation_directly() {
+    fn disputed_failures_are_checked_instead_of_merged() {
         const UNCHANGED: u8 = 2;
         const FAILED_THERE: u8 = 3;
         const FAILED_HERE: u8 = 4;
-        const RENEWED: u8 = 5;
+        const REJOINED: u8 = 5;
         const NEWCOMER: u8 = 6;
-        let mut view = ClusterFixture::of([UNCHANGED, FAILED_THERE, FAILED_HERE, RENEWED]);
+        let mut view = ClusterFixture::of([UNCHANGED, FAILED_THERE, FAILED_HERE, REJOINED]);
         view.apply(MemberState::down(peer(FAILED_HERE)));
-        let next_generation = peer(RENEWED).with_generation(peer(RENEWED).epoch(), 1);
-        let theirs = vec![
+        let next_generation = peer(REJOINED).with_generation(peer(REJOINED).epoch(), 1);
+        let remote_list = vec![
             MemberState::alive(peer(UNCHANGED)),
             MemberState::down(peer(FAILED_THERE)),
             MemberState::alive(peer(FAILED_HERE)),
@@ -150,7 +152,12 @@ mod tests {
         ];
 
         let mut out = vec![];
-        merge_members(theirs, Dissemination::Gossiped, &view.context(), &mut out);
+        merge_members(
+            remote_list,
+            Dissemination::Gossiped,
+            &view.context(),
+            &mut out,
+        );
 
         // Only the new generation and the newcomer are applied directly.
         let [
@@ -173,13 +180,13 @@ mod tests {
         // Where the two sides disagree about a failure, the member is suspected or contacted instead.
         let [
             Action::SuspectDeclared(suspect),
-            Action::ScheduleAfter(_, TimerEvent::Exchange(reached)),
+            Action::ScheduleAfter(_, TimerEvent::Exchange(contacted)),
         ] = rest
         else {
             panic!("{rest:?}")
         };
         assert_eq!(suspect.peer, peer(FAILED_THERE));
-        assert_eq!(*reached, peer(FAILED_HERE).addr());
+        assert_eq!(*contacted, peer(FAILED_HERE).addr());
     }
 
     /// A peer's member list has a suspect for which this node has no entry.

@@ -381,7 +381,7 @@ mod tests {
     }
 
     /// Returns how often a node has started a new generation.
-    fn renewals(node: &Gossip) -> u16 {
+    fn times_rejoined(node: &Gossip) -> u16 {
         node.me().bump()
     }
 
@@ -400,8 +400,8 @@ mod tests {
 
         // Exactly one side must yield, by starting a new generation. They are equally strong, so their fixed ids decide
         // which.
-        assert_eq!(renewals(&caller), 0);
-        assert_eq!(renewals(&callee), 1);
+        assert_eq!(times_rejoined(&caller), 0);
+        assert_eq!(times_rejoined(&callee), 1);
     }
 
     /// After a partition, the side without a quorum yields. The isolated node still lists the third of three voters as
@@ -416,30 +416,37 @@ mod tests {
             .partition
             .record_declaration(LocalConnectivity::CutOff);
 
-        // It has just heard from `connected`, yet counts only itself towards the strength of its side.
-        let recent_contacts = isolated
-            .parts
-            .partition
-            .side_strength(
-                isolated.me(),
-                &isolated.parts.members,
-                Timing::LAN.isolation_timeout(),
-                now,
-            )
-            .recent_contacts;
-        assert_eq!(
-            recent_contacts, 1,
-            "contacts since the isolation belong to the other side"
-        );
-
         dial_and_exchange_states(&mut connected, &mut isolated, now);
 
         assert!(connected.parts.members.liveness(isolated.me()).is_active());
         assert!(isolated.parts.members.liveness(connected.me()).is_active());
 
         // To yield is to rejoin in a new generation.
-        assert_eq!(renewals(&connected), 0);
-        assert_eq!(renewals(&isolated), 1);
+        assert_eq!(times_rejoined(&connected), 0);
+        assert_eq!(times_rejoined(&isolated), 1);
+    }
+
+    /// After a partition, the two sides compare their strength. A peer that an isolated node has heard from belongs to
+    /// the other side.
+    #[test]
+    fn node_that_declared_failures_while_isolated_counts_only_itself_on_its_side() {
+        let now = start();
+        let (just_heard, mut isolated) = pair_with_third_voter(now);
+        apply(&mut isolated, MemberState::down(*just_heard.me()), now);
+        isolated
+            .parts
+            .partition
+            .record_declaration(LocalConnectivity::CutOff);
+        let contact_window = Timing::LAN.isolation_timeout();
+
+        let strength = isolated.parts.partition.side_strength(
+            isolated.me(),
+            &isolated.parts.members,
+            contact_window,
+            now,
+        );
+
+        assert_eq!(strength.recent_contacts, 1, "only the node itself");
     }
 
     /// `GenerationStatus::of` compares a generation with the entry that a member list has for the same node.
@@ -496,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn declarations_made_in_isolation_are_discarded_on_first_contact() {
+    fn node_that_declared_a_failure_in_isolation_rejoins_once_on_contact() {
         let view = ClusterFixture::of([2]);
         let mut partition = PartitionHealer::default();
         let actions_on_contact = |partition: &PartitionHealer| {
@@ -510,14 +517,15 @@ mod tests {
         assert!(actions_on_contact(&partition).is_empty());
 
         // After a declaration in isolation, contact causes `Renew`. That restarts the node in its next generation
-        // without its failed members, and here adds no members from the peer.
+        // without its failed members.
         partition.record_declaration(LocalConnectivity::CutOff);
         let out = actions_on_contact(&partition);
         let [Action::Renew { me, other_side }] = &out[..] else {
             panic!("{out:?}")
         };
-        assert_eq!(me.bump(), 1);
-        assert_eq!(other_side.len(), 0);
+        let generation = me.bump();
+        assert_eq!(generation, view.context().me().bump() + 1);
+        assert!(other_side.is_empty(), "no members are adopted");
 
         // Once renewed, it does not renew again, and is in the settling period in which failure reports may be
         // outdated.
@@ -526,14 +534,19 @@ mod tests {
         assert!(partition.is_settling(view.now));
     }
 
+    /// A quorum is `Possible` if enough voters are listed as alive, as all are at first. It is `Certain` if they have
+    /// also been heard from recently.
     #[test]
     fn majority_needs_recent_contact_and_no_isolated_declarations() {
-        let mut view = ClusterFixture::of([2, 3]);
+        const LOCAL: u8 = 1;
+        const PEER: u8 = 2;
+        const NEVER_HEARD: u8 = 3;
+        let mut view = ClusterFixture::of([PEER, NEVER_HEARD]);
         let mut partition = PartitionHealer::default();
         let contact_window = Duration::from_secs(2);
         let majority = |partition: &PartitionHealer, view: &ClusterFixture| {
             partition
-                .side_strength(&peer(1), &view.members, contact_window, view.now)
+                .side_strength(&peer(LOCAL), &view.members, contact_window, view.now)
                 .majority
         };
 
@@ -545,27 +558,34 @@ mod tests {
 
         // This node is one of three voters, so contact with one other makes a quorum.
         let quorum = 2;
-        partition.set_voters([1, 2, 3].map(|number| peer(number).id).into(), quorum);
+        partition.set_voters(
+            [LOCAL, PEER, NEVER_HEARD]
+                .map(|number| peer(number).id)
+                .into(),
+            quorum,
+        );
         assert_eq!(majority(&partition, &view), QuorumConfidence::Possible);
 
-        view.record_contact(2);
+        view.record_contact(PEER);
         assert_eq!(majority(&partition, &view), QuorumConfidence::Certain);
 
-        view.advance(Duration::from_secs(3));
+        view.advance(contact_window + Duration::from_secs(1));
         assert_eq!(
             majority(&partition, &view),
             QuorumConfidence::Possible,
             "no recent contact"
         );
 
-        view.record_contact(2);
-        view.suspect(2, 0);
+        view.record_contact(PEER);
+        let incarnation = 0;
+        view.suspect(PEER, incarnation);
         assert_eq!(
             majority(&partition, &view),
             QuorumConfidence::Possible,
-            "a suspect does not count"
+            "contact with a suspect does not count, but `NEVER_HEARD` is still listed as alive"
         );
 
+        // A node that declares a member failed while it is cut off cannot trust its member list.
         partition.record_declaration(LocalConnectivity::CutOff);
         assert_eq!(majority(&partition, &view), QuorumConfidence::No);
     }

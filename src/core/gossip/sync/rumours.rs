@@ -526,21 +526,26 @@ mod tests {
     use super::*;
     use crate::gossip::fixture::{cluster, peer, record, signed_leave};
 
+    /// To drop repeats, the handler remembers the newest rumours about each member. Here each member announces its
+    /// metadata, leaves, and is removed from the member table.
     #[test]
     fn rumours_about_removed_members_are_forgotten() {
         let verifier = RecordVerifier::new(cluster(), Record::read);
         let (mut handler, channels) = RumourHandler::new(verifier);
 
+        let no_sender = None;
         for number in 2..=20 {
             let metadata = Rumour::Metadata(peer(number), record(number, 1));
             let leave = Rumour::Left(signed_leave(number).into());
-            handler.receive(&metadata.encode(), None).unwrap();
-            handler.receive(&leave.encode(), None).unwrap();
+            handler.receive(&metadata.encode(), no_sender).unwrap();
+            handler.receive(&leave.encode(), no_sender).unwrap();
             channels.removed.send(peer(number).id).unwrap();
         }
 
         // Removals take effect when the next rumour arrives, so only the last member's entries remain.
-        assert_eq!(handler.newest_metadata.len(), 1);
-        assert_eq!(handler.newest.len(), 1);
+        let with_metadata: Vec<_> = handler.newest_metadata.keys().copied().collect();
+        let with_leave: Vec<_> = handler.newest.keys().map(|(id, _)| *id).collect();
+        assert_eq!(with_metadata, [peer(20).id]);
+        assert_eq!(with_leave, [peer(20).id]);
     }
 }
