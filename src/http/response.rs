@@ -111,16 +111,20 @@ mod tests {
 
     #[test]
     fn matching_etag_returns_304() {
-        // The ETag consists of the agent's epoch, which is 5 in the sample, and the index.
-        let snapshot = fixture::snapshot(7);
-        let answer = IndexedResponse::new(&snapshot, 7, Bytes::from_static(b"{}"));
+        // The ETag is `EPOCH-INDEX`, where the epoch identifies the agent's run.
+        let index = 7;
+        let snapshot = fixture::snapshot(index);
+        assert_eq!(snapshot.about.epoch.to_string(), "5");
+        let answer = IndexedResponse::new(&snapshot, index, Bytes::from_static(b"{}"));
 
+        let older_index = r#"W/"5-6""#;
+        let earlier_run = r#"W/"4-7""#;
         for (sent, status) in [
             (r#"W/"5-7""#, StatusCode::NOT_MODIFIED),
             (r#""1-1", "5-7""#, StatusCode::NOT_MODIFIED),
             ("*", StatusCode::NOT_MODIFIED),
-            (r#"W/"5-6""#, StatusCode::OK),
-            (r#"W/"4-7""#, StatusCode::OK),
+            (older_index, StatusCode::OK),
+            (earlier_run, StatusCode::OK),
         ] {
             let mut request = HeaderMap::new();
             request.insert(IF_NONE_MATCH, HeaderValue::try_from(sent).unwrap());

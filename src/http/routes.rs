@@ -739,20 +739,20 @@ mod tests {
     #[test]
     fn api_reference_lists_every_route() {
         let routes = routes();
-        let mut expected: Vec<_> = routes
+        let mut served: Vec<_> = routes
             .iter()
             .map(|route| (format!("{} {}", route.method, route.path), route.summary))
             .collect();
-        let found = rows(include_str!("../../docs/reference/api.md"));
-        let mut found: Vec<_> = found
+        let table_rows = rows(include_str!("../../docs/reference/api.md"));
+        let mut documented: Vec<_> = table_rows
             .into_iter()
             .map(|(route, summary)| (route.to_owned(), summary))
             .collect();
 
         // The page groups the routes by their use.
-        expected.sort_unstable();
-        found.sort_unstable();
-        assert_eq!(found, expected);
+        served.sort_unstable();
+        documented.sort_unstable();
+        assert_eq!(documented, served);
     }
 
     #[test]

@@ -138,12 +138,14 @@ mod tests {
         Query::parse(&format!("/?{text}").parse().unwrap(), &[]).unwrap()
     }
 
-    /// The sample API is at index 7, so a poll for that index waits. It holds a permit until it returns.
+    /// A poll for the current index waits. It holds a permit until it returns.
     #[tokio::test]
     async fn long_poll_returns_when_index_changes() {
         let (api, snapshots, _stop) = fixture::api();
         let limit = api.shared.limits.long_polls;
-        let query = query("index=7&wait=10m");
+        let current_index = api.handle.snapshot().membership.index;
+        let next_index = current_index + 1;
+        let query = query(&format!("index={current_index}&wait=10m"));
 
         let polled = api.snapshot(&query, membership_index);
         let changed = async {
@@ -151,23 +153,31 @@ mod tests {
             while api.shared.long_poll_permits.available_permits() == limit {
                 tokio::task::yield_now().await;
             }
-            snapshots.send_replace(Arc::new(fixture::snapshot(7)));
-            snapshots.send_replace(Arc::new(fixture::snapshot(8)));
+            snapshots.send_replace(Arc::new(fixture::snapshot(current_index)));
+            snapshots.send_replace(Arc::new(fixture::snapshot(next_index)));
         };
         let (polled, ()) = tokio::join!(polled, changed);
 
-        assert_eq!(polled.unwrap().membership.index, 8);
+        assert_eq!(polled.unwrap().membership.index, next_index);
         assert_eq!(api.shared.long_poll_permits.available_permits(), limit);
     }
 
-    /// The sample API stays at index 7, so a request that waited for a change would hang for ten minutes.
+    /// A request waits for a change only if it names the current index.
     #[tokio::test]
     async fn non_current_index_returns_immediately() {
         let (api, _snapshots, _stop) = fixture::api();
-        let current_index = 7;
+        let current_index = api.handle.snapshot().membership.index;
+        let older = format!("index={}&wait=10m", current_index - 1);
+        let newer = "index=900&wait=10m";
+        let without_index = "";
+        assert!(current_index < 900);
 
-        for text in ["index=6&wait=10m", "index=900&wait=10m", ""] {
-            let snapshot = api.snapshot(&query(text), membership_index).await.unwrap();
+        for text in [older.as_str(), newer, without_index] {
+            let request = query(text);
+            let poll = api.snapshot(&request, membership_index);
+            let ended = tokio::time::timeout(Duration::from_secs(60), poll).await;
+
+            let snapshot = ended.expect("the request must not wait").unwrap();
 
             assert_eq!(snapshot.membership.index, current_index, "{text}");
         }
@@ -199,18 +209,22 @@ mod tests {
         assert_eq!(snapshot.membership.index, current_index);
     }
 
-    /// Each waiting poll holds one of 512 permits. Index 7 is the current one, so this poll needs a permit too.
+    /// A poll for the current index has to wait, and each waiting poll holds a permit.
     #[tokio::test]
     async fn rejects_long_polls_above_limit() {
         let (api, _snapshots, _stop) = fixture::api();
+        let current_index = api.handle.snapshot().membership.index;
+        let long_poll = query(&format!("index={current_index}&wait=10m"));
         let limit = api.shared.limits.long_polls;
+        assert_eq!(limit, 512);
+
         let all_permits = api
             .shared
             .long_poll_permits
             .try_acquire_many(u32::try_from(limit).unwrap());
 
         let refused = api
-            .snapshot(&query("index=7&wait=10m"), membership_index)
+            .snapshot(&long_poll, membership_index)
             .await
             .unwrap_err();
 

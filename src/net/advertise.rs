@@ -554,6 +554,8 @@ mod tests {
         );
     }
 
+    /// `bound_for` turns the value of `--bind` into the address to listen on. On a host whose only IPv4 address is
+    /// loopback, no peer could reach `0.0.0.0`.
     #[test]
     fn ipv6_only_host_binds_dual_stack() {
         let addr = |text: &str| text.parse::<SocketAddr>().unwrap();
@@ -575,11 +577,9 @@ mod tests {
         );
 
         // A host that has IPv4, only loopback or no address at all keeps the IPv4 wildcard.
-        for interfaces in [
-            typical_interfaces(),
-            host(&[("lo", "127.0.0.1"), ("lo", "::1")]),
-            vec![],
-        ] {
+        let with_ipv4 = typical_interfaces();
+        let only_loopback = host(&[("lo", "127.0.0.1"), ("lo", "::1")]);
+        for interfaces in [with_ipv4, only_loopback, vec![]] {
             assert_eq!(
                 bound_for(addr("0.0.0.0:7946"), &interfaces),
                 addr("0.0.0.0:7946"),
@@ -593,7 +593,7 @@ mod tests {
         let bound = "0.0.0.0:7946".parse().unwrap();
         let lo = ("lo", "127.0.0.1");
         // Returns the address to switch to, given `--advertise`, the current address and the host's interfaces.
-        let next = |asked: Option<&Advertise>, current: &str, interfaces: &[(&str, &str)]| {
+        let switch_to = |asked: Option<&Advertise>, current: &str, interfaces: &[(&str, &str)]| {
             moved(asked, bound, current.parse().unwrap(), &host(interfaces))
                 .map(|next| next.addr.to_string())
         };
@@ -602,42 +602,46 @@ mod tests {
         let at = |addr: &str| Some(addr.to_owned());
 
         assert_eq!(
-            next(None, "127.0.0.1:7946", &[lo]),
+            switch_to(NO_ADVERTISE_FLAG, "127.0.0.1:7946", &[lo]),
             None,
             "no other address exists yet"
         );
         assert_eq!(
-            next(None, "127.0.0.1:7946", &[lo, first]),
+            switch_to(NO_ADVERTISE_FLAG, "127.0.0.1:7946", &[lo, first]),
             at("10.1.2.3:7946")
         );
         assert_eq!(
-            next(None, "127.0.0.1:7946", &[lo, ("eth0", "fd00::3")]),
+            switch_to(
+                NO_ADVERTISE_FLAG,
+                "127.0.0.1:7946",
+                &[lo, ("eth0", "fd00::3")]
+            ),
             at("[fd00::3]:7946")
         );
 
         assert_eq!(
-            next(None, "10.1.2.3:7946", &[lo, first, second]),
+            switch_to(NO_ADVERTISE_FLAG, "10.1.2.3:7946", &[lo, first, second]),
             None,
             "the current address still exists"
         );
         assert_eq!(
-            next(None, "10.1.2.3:7946", &[lo, second]),
+            switch_to(NO_ADVERTISE_FLAG, "10.1.2.3:7946", &[lo, second]),
             at("10.9.9.9:7946")
         );
         assert_eq!(
-            next(None, "10.1.2.3:7946", &[lo]),
+            switch_to(NO_ADVERTISE_FLAG, "10.1.2.3:7946", &[lo]),
             None,
             "there is no replacement yet"
         );
 
         let eth0 = Advertise::Interface("eth0".to_owned(), None);
         assert_eq!(
-            next(Some(&eth0), "10.1.2.3:7946", &[lo, second]),
+            switch_to(Some(&eth0), "10.1.2.3:7946", &[lo, second]),
             None,
             "other interfaces are ignored"
         );
         assert_eq!(
-            next(
+            switch_to(
                 Some(&eth0),
                 "10.1.2.3:7946",
                 &[lo, second, ("eth0", "10.1.2.4")]
@@ -647,9 +651,9 @@ mod tests {
 
         let fixed = Advertise::Addr("10.1.2.3".parse().unwrap(), None);
         assert_eq!(
-            next(Some(&fixed), "10.1.2.3:7946", &[lo, second]),
+            switch_to(Some(&fixed), "10.1.2.3:7946", &[lo, second]),
             None,
-            "selected by --advertise"
+            "an address given with --advertise stays even if it vanishes"
         );
     }
 

@@ -129,7 +129,9 @@ mod tests {
     fn failures_are_logged_once_a_minute_with_suppressed_count() {
         let begin = now();
         let mut failures = AcceptFailures::default();
-        let per_minute: u64 = 600;
+        // The loop retries after each failure, ten times a second.
+        assert_eq!(ACCEPT_ERROR_DELAY, Duration::from_millis(100));
+        let per_minute: u64 = 10 * 60;
 
         // `record` returns the number of suppressed failures if this one is to be logged.
         let mut logged = Vec::new();

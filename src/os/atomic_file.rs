@@ -270,42 +270,39 @@ mod tests {
         }
     }
 
-    const STEPS: usize = 5;
-
-    /// Simulates a power failure after `steps` operations of a second write. Returns every content that the file could
-    /// have, and whether that write reported success.
-    fn crash_after(steps: usize, skips_sync: bool) -> (BTreeSet<Option<Vec<u8>>>, bool) {
-        let disk = CrashableDisk {
-            skips_sync,
-            ..CrashableDisk::default()
-        };
-        let path = Path::new("/state/node.json");
-        disk.steps_left.set(STEPS);
-        replace_in(&disk, path, b"the old one").unwrap();
-        disk.steps_left.set(steps);
-        let done = replace_in(&disk, path, b"the new one").is_ok();
-        (disk.possible_contents(path), done)
-    }
-
-    /// The five steps of a replacement are: create, write, sync, rename, and sync the directory.
+    /// The simulated disk loses power when it has no steps left, and may then lose whatever was not synced.
     #[test]
     fn crash_at_any_step_leaves_old_or_new_file_intact() {
         let old = Some(b"the old one".to_vec());
         let new = Some(b"the new one".to_vec());
-        let skips_sync = false;
+        let steps = ["create", "write", "sync", "rename", "sync the directory"];
+        let path = Path::new("/state/node.json");
 
-        for steps in 0..=STEPS {
-            // The power fails while `new` replaces `old`. `done` is true if the replacement reported success.
-            let (possible_contents, done) = crash_after(steps, skips_sync);
+        for completed in 0..=steps.len() {
+            let disk = CrashableDisk::default();
+            disk.steps_left.set(steps.len());
+            replace_in(&disk, path, b"the old one").unwrap();
 
-            let expected: BTreeSet<_> = match steps {
-                0..=3 => [old.clone()].into(),
+            disk.steps_left.set(completed);
+            let replaced = replace_in(&disk, path, b"the new one");
+
+            let failed_step = steps.get(completed).copied();
+            let expected: BTreeSet<_> = match failed_step {
                 // The rename may be lost until the directory is synced.
-                4 => [old.clone(), new.clone()].into(),
-                _ => [new.clone()].into(),
+                Some("sync the directory") => [old.clone(), new.clone()].into(),
+                Some(_) => [old.clone()].into(),
+                None => [new.clone()].into(),
             };
-            assert_eq!(possible_contents, expected, "crash before step {steps}");
-            assert_eq!(done, steps == STEPS, "crash before step {steps}");
+            assert_eq!(
+                disk.possible_contents(path),
+                expected,
+                "crash at {failed_step:?}"
+            );
+            assert_eq!(
+                replaced.is_ok(),
+                failed_step.is_none(),
+                "crash at {failed_step:?}"
+            );
         }
     }
 
@@ -313,10 +310,19 @@ mod tests {
     /// a prefix of it.
     #[test]
     fn skipping_sync_is_detected_as_torn_file() {
-        let steps_through_rename = 4;
-        let skips_sync = true;
+        let steps = ["create", "write", "sync", "rename", "sync the directory"];
+        let path = Path::new("/state/node.json");
+        let disk = CrashableDisk {
+            skips_sync: true,
+            ..CrashableDisk::default()
+        };
+        disk.steps_left.set(steps.len());
+        replace_in(&disk, path, b"the old one").unwrap();
 
-        let (possible_contents, _) = crash_after(steps_through_rename, skips_sync);
+        // The power fails before the last step.
+        disk.steps_left.set(steps.len() - 1);
+        replace_in(&disk, path, b"the new one").unwrap_err();
+        let possible_contents = disk.possible_contents(path);
 
         assert!(
             possible_contents.contains(&Some(b"the new".to_vec())),
@@ -346,8 +352,14 @@ mod tests {
             fs::read(dir.join("secret.new")).unwrap(),
             b"an operator's own"
         );
+    }
 
-        let new = dir.join("secret.new");
+    #[test]
+    fn file_whose_name_looks_temporary_can_be_replaced() {
+        let temp = tempfile::tempdir().unwrap();
+        let new = temp.path().join("secret.new");
+        fs::write(&new, "the old one").unwrap();
+
         replace(&new, b"the next one", 0o600).unwrap();
         assert_eq!(
             fs::read(&new).unwrap(),

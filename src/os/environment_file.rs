@@ -138,19 +138,39 @@ mod tests {
     /// Each text sets only `A`. Comments and lines that are not valid assignments are skipped.
     #[test]
     fn values_are_read_as_systemd_reads_them() {
-        for (text, expected) in [
-            ("A=x/y+z==\r\n", "x/y+z=="),
-            ("# B='\n; C=1\nexport D=1\nE\n1F=1\n  A = $x y  \n", "$x y"),
-            ("A=old\nA=it's # kept", "it's # kept"),
-            ("A='{\n\"k\": \"\\n\"}'\n", "{\n\"k\": \"\\n\"}"),
-            (r#"A="a\"b\\c\n " "#, r#"a"b\c\n "#),
-            ("A=a\\\nb\\ ", "ab "),
-            ("A=", ""),
+        for (rule, text, expected) in [
+            ("the line ending is dropped", "A=x/y+z==\r\n", "x/y+z=="),
+            (
+                "other lines are skipped, spaces are trimmed, and `$` is literal",
+                "# B='\n; C=1\nexport D=1\nE\n1F=1\n  A = $x y  \n",
+                "$x y",
+            ),
+            (
+                "the last assignment wins, and an inner quote or `#` is literal",
+                "A=old\nA=it's # kept",
+                "it's # kept",
+            ),
+            (
+                "single quotes keep newlines and backslashes",
+                "A='{\n\"k\": \"\\n\"}'\n",
+                "{\n\"k\": \"\\n\"}",
+            ),
+            (
+                "double quotes unescape a quote and a backslash, but not `n`",
+                r#"A="a\"b\\c\n " "#,
+                r#"a"b\c\n "#,
+            ),
+            (
+                "a backslash joins lines or keeps a trailing space",
+                "A=a\\\nb\\ ",
+                "ab ",
+            ),
+            ("a value may be empty", "A=", ""),
         ] {
             assert_eq!(
                 parse(text),
                 [("A".to_owned(), expected.to_owned())].into(),
-                "{text}"
+                "{rule}: {text}"
             );
         }
     }

@@ -306,9 +306,11 @@ mod tests {
 
     #[test]
     fn failing_sink_counts_dropped_lines_without_panicking() {
-        let (sink, read) = sync_channel(0);
-        drop(read);
-        let log = plain_log(BlockingSink(sink));
+        // The sink forwards each write to a channel, so every write fails once the receiver is gone.
+        let (sender, receiver) = sync_channel(0);
+        drop(receiver);
+        let failing_sink = BlockingSink(sender);
+        let log = plain_log(failing_sink);
 
         for _ in 0..3 {
             log.enqueue(b"a line\n".to_vec());

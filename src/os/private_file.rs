@@ -215,32 +215,20 @@ mod tests {
         const USER: u32 = 7;
         const OTHER_USER: u32 = 8;
 
-        assert!(check_owner(USER, USER).is_ok());
-        assert!(check_owner(ROOT, USER).is_ok());
+        for (file_owner, current_user) in [(USER, USER), (ROOT, USER)] {
+            let checked = check_owner(file_owner, current_user);
+            assert!(checked.is_ok(), "owner {file_owner}: {checked:?}");
+        }
 
-        let read_by_user = check_owner(OTHER_USER, USER);
-        assert!(
-            matches!(
-                read_by_user,
-                Err(PrivateFileError::WrongOwner {
-                    owner: OTHER_USER,
-                    user: USER
-                })
-            ),
-            "{read_by_user:?}"
-        );
+        for (file_owner, current_user) in [(OTHER_USER, USER), (OTHER_USER, ROOT)] {
+            let checked = check_owner(file_owner, current_user);
 
-        let read_by_root = check_owner(OTHER_USER, ROOT);
-        assert!(
-            matches!(
-                read_by_root,
-                Err(PrivateFileError::WrongOwner {
-                    owner: OTHER_USER,
-                    user: ROOT
-                })
-            ),
-            "{read_by_root:?}"
-        );
+            let Err(PrivateFileError::WrongOwner { owner, user }) = checked else {
+                panic!("user {current_user}: {checked:?}");
+            };
+            assert_eq!(owner, file_owner, "user {current_user}");
+            assert_eq!(user, current_user);
+        }
     }
 
     #[test]

@@ -225,27 +225,35 @@ mod tests {
         let from = |last: u8| IpAddr::from([10, 0, 0, last]);
 
         // One source can reach its own limit, but not exceed it.
-        let mut first = quota.reserve(from(1), 30).unwrap();
+        let mut first = quota.reserve(from(1), source_limit - 10).unwrap();
         assert_eq!(
             quota.reserve(from(1), 11).unwrap_err(),
             QuotaRejection::Source
         );
         first.grow(from(1), 10).unwrap();
 
-        // The remaining 60 are enough for three of the 98 other sources.
-        let others: Vec<_> = (2..100)
-            .filter_map(|last| quota.reserve(from(last), 20).ok())
+        // Many other sources compete for the rest of the total.
+        let amount = 20;
+        let other_sources = 2..100_u8;
+        let attempts = other_sources.len();
+        let others: Vec<_> = other_sources
+            .filter_map(|last| quota.reserve(from(last), amount).ok())
             .collect();
-        assert_eq!(others.len(), 3);
-        assert_eq!(quota.usage().used, 100);
+        assert_eq!(others.len(), (total_limit - source_limit) / amount);
+        assert_eq!(quota.usage().used, total_limit);
+        let refused_others = (attempts - others.len()) as u64;
+
+        // Sources that hash to the same bucket share a limit, so pick one whose bucket is unused.
+        let is_unused = |ip: &IpAddr| quota.buckets[quota.bucket(*ip)].load(Ordering::Relaxed) == 0;
+        let new_source = (200..=255).map(from).find(is_unused).unwrap();
         assert_eq!(
-            quota.reserve(from(200), 1).unwrap_err(),
+            quota.reserve(new_source, 1).unwrap_err(),
             QuotaRejection::All
         );
 
         drop(others);
-        assert_eq!(quota.usage().used, 40);
-        assert!(quota.usage().refused > 90);
+        assert_eq!(quota.usage().used, source_limit);
+        assert!(quota.usage().refused > refused_others);
 
         drop(first);
         assert_eq!(quota.usage().used, 0);

@@ -133,29 +133,41 @@ fn log_and_exit(log: Log) {
 mod tests {
     use super::*;
 
+    /// Each check is given the total number of heartbeats so far. It counts as a miss if that total has not grown.
     #[test]
     fn detects_stall_only_after_consecutive_missed_heartbeats() {
         let mut detector = StallDetector::default();
 
-        for beats in 1..100 {
+        let last_punctual_beat = 99;
+        let late_beat = last_punctual_beat + 1;
+
+        for beats in 1..=last_punctual_beat {
             assert_eq!(detector.check(beats), StallCheck::Alive, "beat {beats}");
         }
 
-        // The count of heartbeats stays at 99 for one check less than the limit.
+        // The heartbeats pause for one check less than the limit.
         for missed in 1..MAX_MISSED_CHECKS {
-            assert_eq!(detector.check(99), StallCheck::Alive, "miss {missed}");
+            assert_eq!(
+                detector.check(last_punctual_beat),
+                StallCheck::Alive,
+                "miss {missed}"
+            );
         }
         assert_eq!(
-            detector.check(100),
+            detector.check(late_beat),
             StallCheck::Alive,
             "a late heartbeat resets the count"
         );
 
-        // It then stays at 100 until the limit is reached.
+        // They pause again until the limit is reached.
         for missed in 1..MAX_MISSED_CHECKS {
-            assert_eq!(detector.check(100), StallCheck::Alive, "miss {missed}");
+            assert_eq!(
+                detector.check(late_beat),
+                StallCheck::Alive,
+                "miss {missed}"
+            );
         }
-        assert_eq!(detector.check(100), StallCheck::Stalled);
+        assert_eq!(detector.check(late_beat), StallCheck::Stalled);
     }
 
     #[test]

@@ -24,11 +24,13 @@ mod tests {
 
     use super::*;
 
+    /// Each golden record is of a cluster that has been recovered before, and is closed for another recovery. Release
+    /// 0.3.0 did not record the deployment.
     #[test]
     fn version_1_loads_and_is_written_back_unchanged() {
         assert_eq!(STORE_RECORD.version(), ClusterRecord::VERSION);
 
-        for (fixture, has_owner) in [
+        for (fixture, names_deployment) in [
             ("recovery-1", false),
             ("recovery-1-owned", true),
             ("recovery-1-extended", true),
@@ -39,9 +41,12 @@ mod tests {
             let temp = tempfile::tempdir().unwrap();
 
             let record = read(&golden).unwrap();
-            assert!(record.order.is_some(), "{fixture}");
+            assert!(record.order.is_some(), "{fixture}: the pending recovery");
             assert!(record.last_recovery.is_some(), "{fixture}");
-            assert!(!record.replaced().is_empty(), "{fixture}");
+            assert!(
+                !record.replaced().is_empty(),
+                "{fixture}: the earlier cluster ids"
+            );
 
             write(temp.path(), Some(&record)).unwrap();
             assert_eq!(
@@ -49,7 +54,7 @@ mod tests {
                 fs::read(STORE_RECORD.path(&golden)).unwrap(),
                 "{fixture}"
             );
-            assert_eq!(record.deployment.is_some(), has_owner, "{fixture}");
+            assert_eq!(record.deployment.is_some(), names_deployment, "{fixture}");
         }
     }
 }

@@ -37,6 +37,10 @@ mod tests {
         let fixture = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("tests/golden/state/auxiliary-files/drain-1");
 
-        assert!(exists(&fixture));
+        let never_drained = tempfile::tempdir().unwrap();
+        let is_drain_recorded_in = exists;
+
+        assert!(is_drain_recorded_in(&fixture));
+        assert!(!is_drain_recorded_in(never_drained.path()));
     }
 }

@@ -235,11 +235,11 @@ mod tests {
     }
 
     #[test]
-    fn read_requires_private_mode_and_write_preserves_it() {
+    fn read_refuses_a_file_that_others_can_access_or_the_group_can_write() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path();
         let path = dir.join("keys");
-        let mut keyring = Keyring::single(Key::new(Zeroizing::new([1; 32])));
+        let keyring = Keyring::single(Key::new(Zeroizing::new([1; 32])));
         fs::write(&path, keyring.to_text().as_bytes()).unwrap();
 
         for mode in [0o644, 0o660, 0o620, 0o601] {
@@ -253,7 +253,14 @@ mod tests {
                 "{error}"
             );
         }
+    }
 
+    #[test]
+    fn write_changes_the_keys_and_version_but_preserves_the_mode() {
+        let temp = tempfile::tempdir().unwrap();
+        let path = temp.path().join("keys");
+        let mut keyring = Keyring::single(Key::new(Zeroizing::new([1; 32])));
+        fs::write(&path, keyring.to_text().as_bytes()).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o440)).unwrap();
         assert_eq!(read(&path).unwrap(), keyring);
         // The version is a fingerprint of the file's metadata, which reveals that the file has been rewritten.

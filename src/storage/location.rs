@@ -217,7 +217,7 @@ impl fmt::Display for Location {
 mod tests {
     use super::*;
 
-    fn fixture() -> LocationRecord {
+    fn golden_record_of_version_1() -> LocationRecord {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("tests/golden/state/auxiliary-files/location-1");
         let record = LocationRecord::read(&dir).unwrap();
@@ -228,13 +228,18 @@ mod tests {
         record
     }
 
+    /// `home` is the location at which the state was recorded, and where it may normally be used.
     #[test]
     fn copy_in_a_record_of_version_1_stays_a_copy_even_at_home() {
         // The agent that wrote this record had seen its original running, which proved its state to be a copy.
-        let record = fixture();
+        let record = golden_record_of_version_1();
 
         assert!(record.findings.saw_original);
         assert!(!record.belongs_at(&record.home));
+
+        let pending_step = None;
+        let without_findings = LocationRecord::new(record.home.clone(), pending_step);
+        assert!(without_findings.belongs_at(&record.home));
     }
 
     /// State is at home in the very same directory, or on the same machine with the same address. It never is in
@@ -245,9 +250,13 @@ mod tests {
         let home = Location {
             namespace: text("a"),
             statefulset: text("a"),
-            ..fixture().home
+            machine: text("a"),
+            has_addr: true,
+            ..golden_record_of_version_1().home
         };
-        let record = LocationRecord::new(home.clone(), None);
+        assert!(home.directory.is_some());
+        let pending_step = None;
+        let record = LocationRecord::new(home.clone(), pending_step);
         let other_addr = "10.9.9.9:7946".parse().unwrap();
 
         let same_directory_at_other_address = Location {

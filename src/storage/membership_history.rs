@@ -41,8 +41,9 @@ mod tests {
 
     use super::*;
 
+    /// The golden file is from a cluster with `--voters 3`, to which an operator added a fourth voter.
     #[test]
-    fn version_1_opens_whole() {
+    fn version_1_is_read_and_written_unchanged() {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/membership-1");
 
         let history = load(&dir);

@@ -55,6 +55,8 @@ mod tests {
     use super::*;
     use crate::config::{ConfigBuilder, Host};
 
+    /// An earlier release wrote these records. A removed server does not rejoin by itself, unless the operator asks for
+    /// more voters than at the time of the removal.
     #[test]
     fn released_record_keeps_server_out_until_voters_is_raised() {
         let fixtures = Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -83,10 +85,10 @@ mod tests {
             .unwrap();
             config.flags.voters = voters.map(|count: u16| count.try_into().unwrap());
 
-            assert!(exists(&config), "{case}");
+            assert!(exists(&config), "{case} must record a removal");
+            let keeps_server_out = is_in_effect(&config);
             assert_eq!(
-                is_in_effect(&config),
-                stays_out,
+                keeps_server_out, stays_out,
                 "{case} with --voters {voters:?}"
             );
         }

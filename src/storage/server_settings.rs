@@ -41,8 +41,9 @@ mod tests {
 
     use super::*;
 
+    /// The golden file has one setting that all servers share, and one that is specific to this server.
     #[test]
-    fn version_1_opens_whole() {
+    fn version_1_is_read_and_written_unchanged() {
         let dir =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/state/server-settings-1");
         let expected = RunningSettings::default()

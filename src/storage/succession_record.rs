@@ -114,17 +114,25 @@ mod tests {
 
         let record = load(dir.path()).unwrap().unwrap();
 
-        // Damage the file, so that only the save below can restore it.
-        std::fs::write(SUCCESSION.path(dir.path()), "{").unwrap();
-        assert!(
-            matches!(load(dir.path()), Err(StateError::Damaged { .. })),
-            "a damaged file may have held a vote, so it must not count as absent"
-        );
+        let empty_dir = tempfile::tempdir().unwrap();
+        save(empty_dir.path(), record).unwrap();
 
-        save(dir.path(), record).unwrap();
-        assert_eq!(
-            std::fs::read_to_string(SUCCESSION.path(dir.path())).unwrap(),
-            golden.trim_end()
-        );
+        let written = std::fs::read_to_string(SUCCESSION.path(empty_dir.path())).unwrap();
+        assert_eq!(written, golden.trim_end());
+    }
+
+    /// A damaged file may have held a vote, so it must not count as absent.
+    #[test]
+    fn damaged_file_is_an_error_until_it_is_saved_again() {
+        let golden = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("tests/golden/state/auxiliary-files/succession-1");
+        let valid_record = load(&golden).unwrap().unwrap();
+        let dir = tempfile::tempdir().unwrap();
+
+        std::fs::write(SUCCESSION.path(dir.path()), "{").unwrap();
+        assert!(matches!(load(dir.path()), Err(StateError::Damaged { .. })));
+
+        save(dir.path(), valid_record.clone()).unwrap();
+        assert_eq!(load(dir.path()).unwrap(), Some(valid_record));
     }
 }

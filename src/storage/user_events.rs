@@ -78,15 +78,18 @@ mod tests {
         );
     }
 
+    /// `announce` returns the gossip tag with the events that are due at the given time, or `None` if there are none.
     #[test]
     fn new_identity_does_not_repeat_the_events_of_the_old_one() {
-        // The file belongs to `NODE`, and has one event in its outbox.
-        let sent_ms = 7;
+        let stored: serde_json::Value = serde_json::from_str(GOLDEN).unwrap();
+        assert_eq!(stored["node"], NODE);
+        let sent_ms = stored["outbox"]["events"][0]["sent_ms"].as_u64().unwrap();
+        let new_id = PEER.parse().unwrap();
         let dir = tempfile::tempdir().unwrap();
         fs::write(EVENTS.path(dir.path()), GOLDEN).unwrap();
 
         let mut with_same_id = UserEventRecord::load(dir.path(), NODE.parse().unwrap());
-        let mut with_new_id = UserEventRecord::load(dir.path(), PEER.parse().unwrap());
+        let mut with_new_id = UserEventRecord::load(dir.path(), new_id);
 
         assert!(with_same_id.outbox.announce(sent_ms).is_some());
         assert!(with_new_id.outbox.announce(sent_ms).is_none());

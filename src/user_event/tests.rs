@@ -23,11 +23,12 @@ const CLOCK_BEHIND: u64 = 0;
 const CLOCK_AHEAD: u64 = 2 * DAY_MS;
 const NOTHING: [&str; 0] = [];
 
-/// The sender's gossip record repeats an event for minutes, so the second read sees `v1` again and must skip it. The
-/// sender's clock is behind the receiver's (`DAY_MS`), equal to it, or ahead of it.
+/// The sender's gossip record repeats an event for minutes, so the second read sees `v1` again and must skip it.
 #[test]
 fn event_arrives_once_whatever_the_senders_clock_shows() {
-    for clock_ms in [CLOCK_BEHIND, DAY_MS, CLOCK_AHEAD] {
+    let same_clock_as_receiver = DAY_MS;
+
+    for clock_ms in [CLOCK_BEHIND, same_clock_as_receiver, CLOCK_AHEAD] {
         let mut sender = Sender::new(SENDER, clock_ms);
         let mut receiver = Receiver::knowing(&mut sender);
 
@@ -81,10 +82,10 @@ fn new_member_that_meets_the_sender_late_gets_only_the_events_after_its_join() {
     );
 }
 
-/// A new receiver skips events from before its join, but only in the first record that it sees of each sender. A
-/// placeholder (no tags, and the id as its name) must not count as that record, or `before` would be delivered.
+/// Until a member's metadata arrives, it is listed with no tags and with its id as its name. That placeholder does not
+/// show that the member had sent no events, so an event in its full record is not necessarily new.
 #[test]
-fn placeholder_does_not_count_as_a_record_without_events() {
+fn event_from_before_the_join_is_skipped_although_the_senders_metadata_arrives_late() {
     let mut sender = Sender::new(SENDER, CLOCK_BEHIND);
     let mut placeholder = sender.record_at_second(0);
     Arc::make_mut(&mut placeholder.metadata).name = sender.id.to_string().parse().unwrap();
@@ -94,23 +95,26 @@ fn placeholder_does_not_count_as_a_record_without_events() {
     // The receiver joins with this first read, after the event was sent.
     receiver.read_new_events_at_second([placeholder], 1);
 
-    assert_eq!(
-        receiver.read_new_events_at_second([sender.record_at_second(2)], 2),
-        NOTHING
-    );
+    let full_record = sender.record_at_second(2);
+    let delivered = receiver.read_new_events_at_second([full_record], 2);
+
+    assert_eq!(delivered, NOTHING);
 }
 
-/// A sender that has left cannot withdraw its events, so the receiver ignores them after about five minutes.
+/// A sender that has left cannot withdraw its events, so the receiver ignores them once they are well past retention.
 #[test]
 fn events_of_a_departed_sender_expire() {
-    for (second, expected) in [(300, vec!["v1"]), (400, vec![])] {
+    let retention_s = RETENTION_MS / 1000;
+
+    for (second, expected) in [(retention_s, vec!["v1"]), (retention_s + 100, vec![])] {
         let mut sender = Sender::new(SENDER, CLOCK_BEHIND);
         let mut receiver = Receiver::knowing(&mut sender);
 
         sender.send_at_second("v1", 0);
+        let second_zero = receiver.start;
         let departed = Member {
             status: MemberStatus::Left,
-            since: receiver.start,
+            since: second_zero,
             ..sender.record_at_second(0)
         };
 
@@ -127,25 +131,28 @@ fn fresh_event_arrives_after_a_long_partition() {
     let mut sender = Sender::new(SENDER, CLOCK_BEHIND);
     let mut receiver = Receiver::knowing(&mut sender);
 
-    sender.send_at_second("v1", 900);
+    let partition_began = receiver.start;
+    let sent_s = 3 * RETENTION_MS / 1000;
+    sender.send_at_second("v1", sent_s);
 
     // The time since a sender failed is added to its events' age, so this event looks expired at first.
     let still_failed = Member {
         status: MemberStatus::Failed,
-        since: receiver.start,
-        ..sender.record_at_second(901)
+        since: partition_began,
+        ..sender.record_at_second(sent_s + 1)
     };
-    let while_failed = receiver.read_new_events_at_second([still_failed], 901);
+    let while_failed = receiver.read_new_events_at_second([still_failed], sent_s + 1);
     assert_eq!(while_failed, NOTHING);
 
     let alive_again = Member {
         status: MemberStatus::Alive,
-        ..sender.record_at_second(902)
+        ..sender.record_at_second(sent_s + 2)
     };
-    let once_alive = receiver.read_new_events_at_second([alive_again], 902);
+    let once_alive = receiver.read_new_events_at_second([alive_again], sent_s + 2);
     assert_eq!(once_alive, ["v1"]);
 }
 
+/// Events are ordered by their logical time (`ltime`), which exceeds that of every event their sender has seen.
 #[test]
 fn missed_events_of_two_senders_arrive_in_causal_order() {
     let mut behind = Sender::new(SENDER, CLOCK_BEHIND);
@@ -153,8 +160,10 @@ fn missed_events_of_two_senders_arrive_in_causal_order() {
     let mut receiver = Receiver::knowing(&mut behind);
 
     // `behind` sends v2 after it has seen v1, although its clock shows an earlier time.
-    behind.seen_ltime = ahead.send_at_second("v1", 100).ltime;
-    behind.send_at_second("v2", 101);
+    let v1 = ahead.send_at_second("v1", 100);
+    behind.seen_ltime = v1.ltime;
+    let v2 = behind.send_at_second("v2", 101);
+    assert!(v2.ltime > v1.ltime);
 
     let records = [behind.record_at_second(102), ahead.record_at_second(102)];
     assert_eq!(
@@ -163,6 +172,7 @@ fn missed_events_of_two_senders_arrive_in_causal_order() {
     );
 }
 
+/// A sender announces its events in a gossip tag, whose JSON other releases must be able to read.
 #[test]
 fn tag_keeps_its_format_and_expires() {
     let mut outbox = Outbox::default();
@@ -173,10 +183,14 @@ fn tag_keeps_its_format_and_expires() {
         .add("deploy".to_owned(), "a\nb".to_owned(), seen_ltime, sent_ms)
         .unwrap();
 
-    // The logical time is `sent_ms` plus one. `max_age_s` is the event's age when the tag is renewed, five seconds on.
+    let logical_time = sent_ms + 1;
+    // The sender first renews the tag after five seconds, and states the age that the event will have then.
+    let age_at_renewal_s = 5;
     assert_eq!(
         outbox.announce(sent_ms).unwrap().tag,
-        r#"[{"name":"deploy","payload":"a\nb","ltime":1001,"max_age_s":5}]"#
+        format!(
+            r#"[{{"name":"deploy","payload":"a\nb","ltime":{logical_time},"max_age_s":{age_at_renewal_s}}}]"#
+        )
     );
     assert!(outbox.announce(sent_ms + RETENTION_MS).is_none());
 }
@@ -184,7 +198,7 @@ fn tag_keeps_its_format_and_expires() {
 /// The outbox limits both the number and the size of its events. It has room when the oldest expires.
 #[test]
 fn full_outbox_says_when_it_has_room() {
-    // It holds 32 events or 4096 bytes, which is enough for seven of the large events.
+    // It holds 32 events or 4096 bytes, so with their names and JSON syntax only seven payloads of 512 bytes fit.
     for (payload, capacity) in [(String::new(), 32), ("x".repeat(512), 7)] {
         let mut outbox = Outbox::default();
         let seen_ltime = 0;
@@ -194,8 +208,8 @@ fn full_outbox_says_when_it_has_room() {
             add(second * 1000).unwrap();
         }
 
-        // The oldest event was added at time 0.
-        let oldest_expires_ms = RETENTION_MS;
+        // The oldest event was added at time 0, and is kept for five minutes.
+        let oldest_expires_ms = 5 * 60 * 1000;
         assert_eq!(
             add(oldest_expires_ms - 200_000),
             Err(OutboxFull { retry_after_s: 200 }),

@@ -339,18 +339,15 @@ mod tests {
         assert!(!logs_debug(filter, "chronik_agent::http::server"));
     }
 
+    /// A log filter that names the reconciler by either of its former paths still applies to it.
     #[test]
     fn module_that_moved_twice_has_both_former_paths() {
+        let current_path = "chronik_agent::operator::repair::reconciler::apply";
+
         for former in ["host::reporter", "reconciler"] {
             let filter = format!("chronik_agent=info,chronik_agent::{former}=debug");
 
-            assert!(
-                logs_debug(
-                    &filter,
-                    "chronik_agent::operator::repair::reconciler::apply"
-                ),
-                "{former}"
-            );
+            assert!(logs_debug(&filter, current_path), "{former}");
         }
     }
 
@@ -380,9 +377,11 @@ mod tests {
         assert!(!logs_debug(&filter, formerly_in_host_but_turned_off));
     }
 
+    /// `MOVED` maps former module paths to current ones, so that old log filters keep working. Each current path must
+    /// have a source file.
     #[test]
     fn every_current_path_is_a_module() {
-        for (_, current) in MOVED {
+        for (_former, current) in MOVED {
             let file = current
                 .replace("chronik_agent", "src")
                 .replace("chronik_core", "src/core")

@@ -75,7 +75,7 @@ fn situations(hosts: &[OldHost]) -> impl Iterator<Item = (OldHost, bool, bool)> 
 }
 
 /// Returns a case in which a copy starts although its original is, or has been, within sight.
-fn copy_that_starts(rule: Rule) -> Option<String> {
+fn find_copy_that_wrongly_starts(rule: Rule) -> Option<String> {
     use OldHost::{Down, Firewalled, JustStopped, OnlyServerRuns, Relocated, Running};
     for bits in 0..8 {
         let [has_same_key, has_own_seeds, is_other_workload] = [1, 2, 4].map(|bit| bits & bit != 0);
@@ -119,7 +119,7 @@ fn copy_that_starts(rule: Rule) -> Option<String> {
 }
 
 /// Returns a case in which a moved volume still waits after its old host has reached its last state.
-fn move_that_waits(rule: Rule) -> Option<String> {
+fn find_move_that_wrongly_waits(rule: Rule) -> Option<String> {
     use OldHost::{Down, JustStopped, Successor, SuccessorStarting};
     let deployment = Deployment {
         has_same_key: true,
@@ -150,13 +150,13 @@ fn move_that_waits(rule: Rule) -> Option<String> {
     None
 }
 
-/// `judge` decides whether state found at a new location was copied or moved. The searches try every sequence of
-/// observations, for a copy that starts although its original was seen, and for a moved volume that still waits after
-/// its old host is gone. `None` means that there is no such counterexample.
+/// `judge` decides whether a state directory found on another host is a copy, whose agent must wait so that two nodes
+/// do not share an identity, or was moved, and may start. Each search tries every sequence of observations of the old
+/// host, and returns a counterexample if there is one.
 #[test]
 fn copy_waits_and_move_resumes() {
-    assert_eq!(copy_that_starts(judge), None);
-    assert_eq!(move_that_waits(judge), None);
+    assert_eq!(find_copy_that_wrongly_starts(judge), None);
+    assert_eq!(find_move_that_wrongly_waits(judge), None);
 }
 
 /// Each mutant is a broken variant of `judge`, the rule that tells a copied volume from a moved one. It is caught if
@@ -164,83 +164,55 @@ fn copy_waits_and_move_resumes() {
 #[test]
 fn every_mutant_is_caught() {
     // Each of these rules ignores one earlier finding or one piece of evidence, and so lets a copied volume start.
-    let careless: [Rule; 8] = [
-        |earlier, now| {
-            judge(
-                Findings {
-                    saw_original: false,
-                    ..earlier
-                },
-                now,
-            )
-        },
-        |earlier, now| {
-            judge(
-                Findings {
-                    address_in_use: false,
-                    ..earlier
-                },
-                now,
-            )
-        },
-        |earlier, now| {
-            judge(
-                Findings {
-                    cluster_elsewhere: false,
-                    ..earlier
-                },
-                now,
-            )
-        },
-        |earlier, now| {
-            judge(
-                earlier,
-                Evidence {
-                    occupant: Occupant::Nobody,
-                    ..now
-                },
-            )
-        },
-        |earlier, now| {
-            judge(
-                earlier,
-                Evidence {
-                    cluster: ClusterSighting::Nowhere,
-                    ..now
-                },
-            )
-        },
-        |earlier, now| {
-            judge(
-                earlier,
-                Evidence {
-                    has_run_since: false,
-                    ..now
-                },
-            )
-        },
-        |earlier, now| {
-            judge(
-                earlier,
-                Evidence {
-                    listed_alive_for: None,
-                    ..now
-                },
-            )
-        },
-        |earlier, now| {
-            judge(
-                earlier,
-                Evidence {
-                    is_other_workload: false,
-                    ..now
-                },
-            )
-        },
+    let careless: [(&str, Rule); 8] = [
+        ("forgets that the original was seen", |mut earlier, now| {
+            earlier.saw_original = false;
+            judge(earlier, now)
+        }),
+        (
+            "forgets that the old address was in use",
+            |mut earlier, now| {
+                earlier.address_in_use = false;
+                judge(earlier, now)
+            },
+        ),
+        (
+            "forgets that the cluster runs elsewhere",
+            |mut earlier, now| {
+                earlier.cluster_elsewhere = false;
+                judge(earlier, now)
+            },
+        ),
+        ("ignores who holds the old address", |earlier, mut now| {
+            now.occupant = Occupant::Nobody;
+            judge(earlier, now)
+        }),
+        ("ignores where the cluster answers", |earlier, mut now| {
+            now.cluster = ClusterSighting::Nowhere;
+            judge(earlier, now)
+        }),
+        (
+            "ignores that the original has run since",
+            |earlier, mut now| {
+                now.has_run_since = false;
+                judge(earlier, now)
+            },
+        ),
+        (
+            "ignores that peers list the original as alive",
+            |earlier, mut now| {
+                now.listed_alive_for = None;
+                judge(earlier, now)
+            },
+        ),
+        ("ignores the Kubernetes workload", |earlier, mut now| {
+            now.is_other_workload = false;
+            judge(earlier, now)
+        }),
     ];
 
-    for (number, mutant) in careless.into_iter().enumerate() {
-        assert!(copy_that_starts(mutant).is_some(), "mutant {number}");
+    for (flaw, mutant) in careless {
+        assert!(find_copy_that_wrongly_starts(mutant).is_some(), "{flaw}");
     }
 
     // This rule takes any occupant of the old address for the original, and so keeps a moved volume waiting.
@@ -253,5 +225,5 @@ fn every_mutant_is_caught() {
             now,
         )
     };
-    assert!(move_that_waits(stubborn).is_some());
+    assert!(find_move_that_wrongly_waits(stubborn).is_some());
 }

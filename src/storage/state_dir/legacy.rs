@@ -40,7 +40,8 @@ mod tests {
         )
     }
 
-    /// Each text holds the fields of the `founding` object, the bootstrap state, in one of two legacy formats.
+    /// Earlier releases kept the bootstrap state in the `founding` object of `node.json`, in one of two formats. Each
+    /// text holds the fields of that object. The record is empty if the node has neither voted nor learnt of a cluster.
     #[test]
     fn legacy_record_is_empty_without_vote_or_cluster() {
         let first_format =
@@ -53,15 +54,17 @@ mod tests {
         // A vote, a report on a cluster, or a vote kept from another `--cluster` name makes the record non-empty.
         let voted = format!(r#""promised":{{"round":3,"node":"{ID}"}}"#);
         let reported = second_format.replace(r#""reports":{}"#, r#""reports":{"a":{"number":1}}"#);
-        let shelved = second_format.replace(
+        let voted_under_other_name = second_format.replace(
             r#""shelved":{}"#,
             r#""shelved":{"other":{"promised":{"round":1}}}"#,
         );
-        for founding in [&voted, &reported, &shelved] {
+        for founding in [&voted, &reported, &voted_under_other_name] {
             assert!(!is_record_empty_with_founding(founding), "{founding}");
         }
+    }
 
-        // What cannot be read as a record does not count as empty.
+    #[test]
+    fn unreadable_record_does_not_count_as_empty() {
         assert!(!is_empty_record(b"{}"));
         assert!(!is_empty_record(b"no JSON"));
     }

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn request_keeps_its_first_time_and_expires() {
+    fn repeating_a_request_does_not_postpone_its_expiry() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("recovery");
         let dir = StateDir::open(&path).unwrap();
@@ -84,6 +84,7 @@ mod tests {
         let request: RecoveryRequest = serde_json::from_value(request).unwrap();
         let at = |minutes: u64| SystemTime::UNIX_EPOCH + Duration::from_secs(60 * minutes);
 
+        assert_eq!(LIFETIME, Duration::from_secs(60 * 60));
         let first = 100;
         let repeated = first + 50;
         store(&dir, Some(request), at(first)).unwrap();
@@ -104,15 +105,17 @@ mod tests {
         assert_eq!(load(&dir, at(repeated)), None);
     }
 
+    /// An earlier release stored this `voters recover` request. It expires `LIFETIME` after it was made.
     #[test]
     fn released_request_loads_and_is_written_back_unchanged() {
         let fixture = "/tests/golden/state/auxiliary-files/d1215ab/recovering/recovery.json";
-        let released = fs::read(env!("CARGO_MANIFEST_DIR").to_owned() + fixture).unwrap();
+        let golden_bytes = fs::read(env!("CARGO_MANIFEST_DIR").to_owned() + fixture).unwrap();
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("released-recovery");
         let dir = StateDir::open(&path).unwrap();
-        fs::write(path.join("recovery.json"), &released).unwrap();
+        fs::write(path.join("recovery.json"), &golden_bytes).unwrap();
 
+        // These are the request and the time in that file.
         let request = json!({
             "node_id": "37425e7e-8a38-8f1e-bca6-e9c7fb67fdb0",
             "cluster_id": "9fc1c6f9-f167-f14e-5874-80de15122b52",
@@ -130,6 +133,6 @@ mod tests {
         // Clear the request first, so that the file is written anew.
         store(&dir, None, requested_at).unwrap();
         store(&dir, Some(request), requested_at).unwrap();
-        assert_eq!(fs::read(path.join("recovery.json")).unwrap(), released);
+        assert_eq!(fs::read(path.join("recovery.json")).unwrap(), golden_bytes);
     }
 }
