@@ -355,6 +355,7 @@ fn invalid_body_error_describes_expected_format() {
         )
     };
 
+    // Each case is a response with its expected status and detail.
     let cases: Vec<(RawHttpResponse, u16, String)> = vec![
         (
             agent.post("/v1/join", r#"{"addr":[]}"#),
@@ -586,8 +587,9 @@ fn unix_socket_is_private_and_removed_on_exit() {
     assert!(!std::path::Path::new(&path).exists());
 }
 
+/// `start` replaces `DIR` with the agent's directory.
 #[test]
-fn stale_socket_is_replaced_but_live_socket_is_not() {
+fn unix_socket_of_a_running_agent_is_not_replaced() {
     let agent = AgentProcess::start(&["--http", "unix:DIR/api.sock"]);
     let path = agent.dir.0.join("api.sock");
     let flag = format!("unix:{}", path.display());
@@ -605,13 +607,17 @@ fn stale_socket_is_replaced_but_live_socket_is_not() {
         "--http {flag}: address in use: another agent is listening there; choose another --http"
     );
     assert!(log.contains(&expected), "{log}");
+}
 
+#[test]
+fn stale_unix_socket_is_replaced() {
+    let dir = TestDir::new();
     // A crash leaves a socket without a listener behind.
-    let stale = agent.dir.0.join("stale.sock");
+    let stale = dir.0.join("stale.sock");
     drop(std::os::unix::net::UnixListener::bind(&stale).unwrap());
-    let third = AgentProcess::start(&["--http", &format!("unix:{}", stale.display())]);
+    let agent = AgentProcess::start(&["--http", &format!("unix:{}", stale.display())]);
 
-    assert_eq!(third.get("/livez").status(), 200);
+    assert_eq!(agent.get("/livez").status(), 200);
     assert_eq!(
         request_over_unix(
             stale.to_str().unwrap(),

@@ -87,8 +87,8 @@ async fn stopped_agent_returns_no_decision() {
     );
 }
 
-/// An agent's other tasks exit when its event loop ends. If one of them finishes first on another thread, the shutdown
-/// must not be reported as a bug in that task.
+/// An agent's provider task exits when its event loop ends. If it finishes first on another thread, `run` must still
+/// report a normal leave, and not a failed task. Many agents are stopped to make that race likely.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopped_agents_shut_down_cleanly() {
     const AGENTS: usize = 16;
@@ -119,8 +119,7 @@ async fn stopped_agents_shut_down_cleanly() {
             .unwrap()
             .unwrap();
 
-        // Wait until the provider task is idle, waiting for the agent to become isolated or stop. An isolated agent
-        // polls sooner.
+        // Wait until the next poll for seeds is far off, so that only the shutdown wakes the provider task.
         let provider_is_idle = handle.wait_for(|snapshot| {
             let provider = &snapshot.discovery.providers[0];
             provider
@@ -132,15 +131,15 @@ async fn stopped_agents_shut_down_cleanly() {
     }
 
     for (handle, stop, mut tasks, dir) in agents {
-        // Add several waiters, like API clients. The last one woken runs on the event loop's thread, the others on any
-        // free thread.
+        // The shutdown also wakes these tasks. Tokio keeps only the last one woken on the event loop's thread, so they
+        // let the provider task move to the other thread.
         let mut waiting = JoinSet::new();
         for _ in 0..8 {
             let handle = handle.clone();
             waiting.spawn(async move { drop(handle.wait_for(|_| false).await) });
         }
 
-        drop(stop);
+        stop.send(()).unwrap();
         let ended = timeout(TIMEOUT, tasks.join_next())
             .await
             .unwrap()
@@ -167,18 +166,26 @@ async fn example_bootstraps_raft_group_and_replaces_dead_leader() {
     ended.unwrap();
 
     let lines_with = |what: &str| output.lines().filter(|line| line.contains(what)).count();
-    assert_eq!(lines_with(": `bootstrap` cluster "), 3);
+    let founders = 3;
+    let survivors = founders - 1;
+    let final_voters = survivors + 1;
+
+    assert_eq!(lines_with(": `bootstrap` cluster "), founders);
+    assert_eq!(lines_with("reads colour=blue"), founders);
+
+    assert_eq!(lines_with("crashed without a leave message"), 1);
     assert_eq!(lines_with("n4: `join` cluster "), 1);
     assert_eq!(lines_with("Raft id 4"), 1);
 
-    // Three servers print the voters' names before the crash, and three afterwards, when the list includes `n4`.
-    assert_eq!(lines_with("all 3 voters are alive"), 6);
-    assert_eq!(lines_with(", n4"), 3);
+    // Each server prints `all 3 voters are alive: NAME, NAME, NAME` before the crash and after the replacement.
+    assert_eq!(
+        lines_with("all 3 voters are alive"),
+        founders + final_voters
+    );
+    let voter_lists_with_n4 = lines_with(", n4");
+    assert_eq!(voter_lists_with_n4, final_voters);
 
-    // Green is read by the two survivors, and again by all three after the replacement.
-    assert_eq!(lines_with("reads colour=blue"), 3);
-    assert_eq!(lines_with("reads colour=green"), 5);
-
-    assert_eq!(lines_with("crashed without a leave message"), 1);
-    assert_eq!(lines_with("left the cluster"), 3);
+    // Green is read both before and after the replacement.
+    assert_eq!(lines_with("reads colour=green"), survivors + final_voters);
+    assert_eq!(lines_with("left the cluster"), final_voters);
 }

@@ -398,8 +398,12 @@ fn keys_endpoint_explains_how_to_enable_encryption() {
         detail,
         "this agent was started without gossip keys: give every agent --encrypt-key-file first"
     );
+}
 
-    // A malformed request is rejected without echoing the key.
+#[test]
+fn malformed_key_request_is_rejected_without_echoing_the_key() {
+    let agent = AgentProcess::start(&[]);
+
     for (path, body, wanted) in [
         (
             "/v1/keys/install",
@@ -413,8 +417,16 @@ fn keys_endpoint_explains_how_to_enable_encryption() {
         assert!(detail.starts_with(wanted), "{path}: {detail}");
         assert!(!detail.contains("c2VjcmV0"), "{path}: {detail}");
     }
+}
 
-    // An agent that binds to loopback alone needs no warning.
+#[test]
+fn agent_on_loopback_does_not_warn_of_unencrypted_gossip() {
+    let mut agent = AgentProcess::launch(TestDir::new(), &["--bind", "127.0.0.1:0"]);
+
+    // The log is complete once the agent has exited.
+    agent.post("/v1/leave", "");
+    agent.wait_for_exit();
+
     assert!(
         !agent.log().contains("gossip is not encrypted"),
         "{}",

@@ -124,8 +124,12 @@ fn forget_rejects_unknown_node() {
     let error =
         "no member is called \"nobody\": `chronik-agent members` lists their names and ids\n";
     assert_eq!(unknown, CliOutput::failed(1, error));
+}
 
-    // The API refuses an unknown id, a name in place of an id, and the agent's own id.
+#[test]
+fn api_refuses_to_forget_an_unknown_id_a_name_or_its_own_id() {
+    let agent = AgentProcess::start(&[]);
+
     let delete = |path: &str| {
         agent
             .send(
@@ -142,7 +146,8 @@ fn forget_rejects_unknown_node() {
         "{detail}"
     );
 
-    let (status, detail) = delete("/v1/members/box");
+    let name_instead_of_id = "box";
+    let (status, detail) = delete(&format!("/v1/members/{name_instead_of_id}"));
     assert_eq!(status, 400);
     assert!(
         detail.ends_with("`chronik-agent members` lists the ids"),

@@ -94,19 +94,21 @@ fn files_accept_common_encodings_and_line_endings() {
 
 #[test]
 fn api_accepts_token_and_body_with_byte_order_mark() {
+    const BYTE_ORDER_MARK: char = '\u{feff}';
     let dir = TestDir::new();
     let agent = AgentProcess::start(&[
         "--http-token-file",
-        &dir.private_file("token", &format!("\u{feff}{TOKEN}\r\n\r\n")),
+        &dir.private_file("token", &format!("{BYTE_ORDER_MARK}{TOKEN}\r\n\r\n")),
     ]);
 
     let head = format!(
         "POST /v1/config/set HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nAuthorization: Bearer {TOKEN}\r\n"
     );
-    let response = agent.send(&head, "\u{feff}{\"tags\": {\"zone\": \"a\"}}\r\n");
+    let body = r#"{"tags": {"zone": "a"}}"#;
+    let response = agent.send(&head, &format!("{BYTE_ORDER_MARK}{body}\r\n"));
     assert_eq!(response.status(), 200);
 
-    // A client whose file holds the same token without the mark is accepted too.
+    // A client whose file holds the same token without the mark is accepted too. A flag may have a single dash.
     dir.private_file("client", TOKEN);
     let mut client = agent_command();
     client
@@ -175,13 +177,14 @@ fn check_opens_every_file() {
     }
 }
 
+/// `--check` runs with the test's directory as both its working directory and `~`.
 #[test]
-fn check_rejects_unusable_files_and_oversized_values() {
+fn check_rejects_unusable_files() {
     let dir = TestDir::new();
     dir.file("public", "password");
     fs::set_permissions(dir.0.join("public"), fs::Permissions::from_mode(0o644)).unwrap();
-    dir.private_file("password", "password");
-    // A hook without permission to execute. `~` is the test's directory.
+    dir.private_file("password-without-user", "password");
+    // A hook without permission to execute.
     dir.file("members", "#!/bin/sh\n");
 
     for (args, cause) in [
@@ -189,22 +192,10 @@ fn check_rejects_unusable_files_and_oversized_values() {
         ("--encrypt-key-file /dev/zero", "a device, not a file"),
         ("--server redis --server-secret-file public", "mode 0644"),
         (
-            "--server etcd --server-secret-file password",
+            "--server etcd --server-secret-file password-without-user",
             "USER:PASSWORD",
         ),
         ("--server hooks=~/", "members is not executable"),
-        (
-            &format!("--cluster {}", "a".repeat(50_000)),
-            "is not a valid cluster name",
-        ),
-        (
-            &format!("--retry-join {}", "a".repeat(50_000)),
-            "is not a valid host name",
-        ),
-        (
-            &format!("--tag a={}", "a".repeat(50_000)),
-            "shorten the tags",
-        ),
     ] {
         assert_usage_error(&mut check_command(&dir, args), cause);
     }
@@ -218,16 +209,38 @@ fn check_rejects_unusable_files_and_oversized_values() {
 }
 
 #[test]
+fn check_rejects_oversized_values() {
+    let dir = TestDir::new();
+    let oversized = "a".repeat(50_000);
+
+    for (args, cause) in [
+        (
+            format!("--cluster {oversized}"),
+            "is not a valid cluster name",
+        ),
+        (
+            format!("--retry-join {oversized}"),
+            "is not a valid host name",
+        ),
+        (format!("--tag a={oversized}"), "shorten the tags"),
+    ] {
+        assert_usage_error(&mut check_command(&dir, &args), cause);
+    }
+}
+
+/// The plan is the summary of the effective settings that `--check` prints.
+#[test]
 fn alternative_flag_and_variable_spellings_give_same_plan() {
     let dir = TestDir::new();
-    let clean = "--join 10.0.0.1,10.0.0.2 --join-only --profile wan --tag a=1 --tag b=2";
+    let clean =
+        "--join 10.0.0.1,10.0.0.2 --join-only --profile wan --tag a=1 --tag b=2 --state-dir state";
     let expected = accepted_plan(&mut check_command(&dir, clean));
 
-    let one_dash = "-join=10.0.0.1,10.0.0.2, -join-only=YES -profile WAN -tag a=1 -tag=b=2";
+    let one_dash =
+        "-join=10.0.0.1,10.0.0.2, -join-only=YES -profile WAN -tag a=1 -tag=b=2 -state-dir state";
     assert_eq!(accepted_plan(&mut check_command(&dir, one_dash)), expected);
 
-    // Quotes, spaces and a carriage return are ignored. `check_command` has set the state directory to `state` above
-    // too.
+    // Quotes, spaces and a carriage return are ignored.
     let variables = [
         ("CHRONIK_AGENT_JOIN", "\"10.0.0.1, 10.0.0.2\"\r"),
         ("CHRONIK_AGENT_JOIN_ONLY", "True"),

@@ -269,14 +269,14 @@ fn endpoints_and_tags_propagate_to_peers() {
 
 #[test]
 fn long_poll_wakes_when_member_fails() {
-    let [a, mut b, c] = start_trio(&[]);
-    // The first change is the suspicion, the last the failure.
+    let [a, mut b, _c] = start_trio(&[]);
     let mut index = a.get("/v1/members").header("x-chronik-index").to_owned();
 
     b.kill();
     let killed = now();
 
     let wait = 10 * SECOND;
+    // Each poll waits for a change after `index`. `b` becomes suspect before it fails, so it takes several polls.
     let statuses = loop {
         let response = a.get(&format!(
             "/v1/members?index={index}&wait={}s",
@@ -309,7 +309,6 @@ fn long_poll_wakes_when_member_fails() {
     };
 
     assert_eq!(statuses, ["alive", "failed", "alive"]);
-    drop(c);
 }
 
 #[test]

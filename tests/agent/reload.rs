@@ -49,12 +49,14 @@ fn setting(agent: &AgentProcess, flag: &str) -> Value {
 
 /// A separate task updates the status, so the reload can respond first.
 #[track_caller]
-fn await_rejection_note(agent: &AgentProcess, is_shown: bool) {
+fn await_status(agent: &AgentProcess, is_expected: impl Fn(&str) -> bool) {
     poll_until(TIMEOUT, || {
         let body = agent.get("/v1/status").body;
-        (body.contains("config_rejected") == is_shown)
-            .then_some(())
-            .ok_or(body)
+        if is_expected(&body) {
+            Ok(())
+        } else {
+            Err(body)
+        }
     });
 }
 
@@ -185,8 +187,6 @@ fn settings_name_their_origin_after_a_reload() {
 /// Each invalid file also holds a valid change of `zone`, which must not be applied either.
 #[test]
 fn invalid_config_file_changes_nothing() {
-    const SHOWN: bool = true;
-    const HIDDEN: bool = false;
     let (agent, dir) = start_with_config("[tag]\nzone = 'a'\n");
 
     for (invalid_config, cause) in [
@@ -213,7 +213,7 @@ fn invalid_config_file_changes_nothing() {
             &agent,
             "cannot apply the new configuration; keeping the current one: ",
         );
-        await_rejection_note(&agent, SHOWN);
+        await_status(&agent, |status| status.contains("config_rejected"));
         assert_eq!(own_tags(&agent), json!({"zone": "a"}), "{cause}");
     }
 
@@ -226,7 +226,7 @@ fn invalid_config_file_changes_nothing() {
         CliOutput::succeeded("--tag is zone=b, and was zone=a\n")
     );
     assert_eq!(own_tags(&agent), json!({"zone": "b"}));
-    await_rejection_note(&agent, HIDDEN);
+    await_status(&agent, |status| !status.contains("config_rejected"));
     assert_eq!(
         run(["config", "reload", &agent.http_flag()]),
         CliOutput::succeeded("nothing has changed\n")
@@ -295,22 +295,29 @@ fn runtime_tags_override_config_file() {
 
     assert_eq!(run(["tags", "unset", "rack", &agent.http_flag()]).code, 0);
     assert_eq!(own_tags(&agent), json!({"draining": "true", "zone": "b"}));
-    assert_eq!(
-        setting(&agent, "tag")["origin"],
-        "said to the running agent"
-    );
+    let origin_of_runtime_changes = "said to the running agent";
+    assert_eq!(setting(&agent, "tag")["origin"], origin_of_runtime_changes);
 }
 
 #[test]
 fn log_level_can_be_changed_at_runtime_and_restored() {
-    let (agent, _dir) = start_with_config("");
+    let dir = TestDir::new();
+    let config = dir.file("agent.toml", "");
+    let agent = AgentProcess::launch_wrapped(
+        &["env", "CHRONIK_AGENT_LOG_LEVEL=info"],
+        dir,
+        &["--bind", "127.0.0.1:0", "--config", &config],
+    );
     assert_eq!(
         setting(&agent, "log-level")["origin"],
         "CHRONIK_AGENT_LOG_LEVEL"
     );
+    // The command must also work while the file has a change that has not been reloaded.
+    agent.dir.file("agent.toml", "profile = 'wan'\n");
     let set_level = |level: &str| run(["config", "set", "--log-level", level, &agent.http_flag()]);
 
     assert_eq!(set_level("info,chronik_agent::http=trace").code, 0);
+    // The agent prints the most specific directive first.
     await_log_line(
         &agent,
         "--log-level is chronik_agent::http=trace,info, and was ",

@@ -61,7 +61,7 @@ fn agent_and_exec_run_on_variables_alone_and_show_none() {
 
     // The three references come from a variable, the configuration file and a flag.
     let assignments = variables.map(|(name, value)| format!("{name}={value}"));
-    let wrapper = [
+    let env_command = [
         &["env", "CHRONIK_AGENT_ENCRYPT_KEY_FILE='env:KEY'"][..],
         &assignments.each_ref().map(String::as_str),
     ];
@@ -75,9 +75,12 @@ fn agent_and_exec_run_on_variables_alone_and_show_none() {
         "--http-token-file",
         "env:CHRONIK_AGENT_TOKEN",
     ];
-    // `CHRONIK` holds the flags for an agent with a Chronik server.
-    let agent =
-        AgentProcess::launch_wrapped(&wrapper.concat(), dir, &[&CHRONIK[..], &flags].concat());
+    let chronik_server_flags = &CHRONIK[..];
+    let agent = AgentProcess::launch_wrapped(
+        &env_command.concat(),
+        dir,
+        &[chronik_server_flags, &flags].concat(),
+    );
     let client_flags = format!(
         "{} --http-token-file env:CHRONIK_AGENT_TOKEN",
         agent.http_flag()
@@ -139,8 +142,10 @@ fn agent_and_exec_run_on_variables_alone_and_show_none() {
     assert!(!shown.contains("unknown environment variable"), "{shown}");
 }
 
+/// Two agents have the same gossip key, one in a variable and one in a file. `keys install` asks an agent to add a new
+/// key to its own source, and then to those of its peers.
 #[test]
-fn keys_in_a_variable_join_those_in_a_file_and_cannot_be_changed() {
+fn gossip_key_from_a_variable_works_but_cannot_be_rotated() {
     const KEY_IN_VARIABLE: usize = 0;
     const KEY_IN_FILE: usize = 1;
     let (addrs, seeds) = addrs(2);

@@ -51,7 +51,7 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
     let peer_addr = peer(place);
     stub.set_members(SERVER_CONFIG_INDEX, &[&peer_addr]);
     let agent = place.start(&["--server", &stub.flag()]);
-    let wait_for_trouble = |expected_error: &str| {
+    let wait_for_driver_error = |expected_error: &str| {
         wait_until(&agent, "/v1/self", |answer| {
             answer["driver"]["troubles"]
                 .to_string()
@@ -91,7 +91,8 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
     );
 
     // Each invalid response is reported with its cause.
-    let huge = "x".repeat(300_000);
+    // The agent reads at most 256 KiB, or 262144 bytes.
+    let oversized_body = "x".repeat(300_000);
     for (response, expected_error) in [
         (
             "HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\n\r\n",
@@ -102,7 +103,7 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
             "redirects to \\\"http://127.0.0.1:1/\\\": set --server",
         ),
         (&ok("nonsense"), "gave no usable reply"),
-        (&ok(&huge), "answered with more than 262144 bytes"),
+        (&ok(&oversized_body), "answered with more than 262144 bytes"),
         ("what", "invalid HTTP version"),
         ("", "connection closed before message completed"),
         // The stub's member list is that of cluster 42 (hex 2a), but this status is from cluster 43 (hex 2b).
@@ -114,7 +115,7 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
         ),
     ] {
         stub.set_status_response(response);
-        let report = wait_for_trouble(expected_error);
+        let report = wait_for_driver_error(expected_error);
         assert!(
             report["driver"]["troubles"][0]
                 .as_str()
@@ -127,7 +128,7 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
 
     // A timeout that follows errors leaves the server's state at `down`. The member list shows it as `silent`.
     stub.stop_responding();
-    wait_for_trouble("gave no answer within");
+    wait_for_driver_error("gave no answer within");
     assert_eq!(
         agent.get("/v1/voters").json()["state"],
         "down",
@@ -171,7 +172,7 @@ fn invalid_server_responses_change_nothing_and_suggest_fix() {
 
     // A timeout with no error before it does not show that the server is down.
     stub.stop_responding();
-    wait_for_trouble("gave no answer within");
+    wait_for_driver_error("gave no answer within");
     assert_eq!(agent.get("/v1/voters").json()["state"], "unknown");
 }
 
@@ -329,18 +330,21 @@ fn history_that_cannot_be_saved_is_reported() {
     });
 }
 
+/// Each agent reads its server's member list from a `members` hook, a script that the test rewrites. The servers are
+/// called `m1` to `m3`, and `m1` leads.
 #[test]
 fn follower_with_stale_member_list_is_reported() {
     const LEADER: usize = 0;
     const FOLLOWER: usize = 1;
     const NEWCOMER: usize = 2;
     let places = agent_slots(3);
-    let seed_list = seeds(&places[..2]);
+    let seed_list = seeds(&places[LEADER..=FOLLOWER]);
     let set_member_list = |host: usize, members: &[&str]| {
         let member = |(number, address): (usize, &&str)| json!({"member": format!("m{number}"), "address": address});
         let members: Vec<Value> = (1..).zip(members).map(member).collect();
-        // A member list without an index cannot be ordered against another list.
-        let list = json!({"member": format!("m{}", host + 1), "leader": "m1", "members": members});
+        // The list has no `index`, so the agents see that two lists differ, but not which is newer.
+        let own_name = ["m1", "m2", "m3"][host];
+        let list = json!({"member": own_name, "leader": "m1", "members": members});
         write_hook(&places[host].dir.0, "members", &format!("echo '{list}'"));
     };
     let [leader, follower, newcomer] = [LEADER, FOLLOWER, NEWCOMER].map(|host| peer(&places[host]));
@@ -349,7 +353,7 @@ fn follower_with_stale_member_list_is_reported() {
     for place in &places {
         write_hook(&place.dir.0, "members", "exit 1");
     }
-    let agents = places[..2].iter().map(|place| {
+    let agents = places[LEADER..=FOLLOWER].iter().map(|place| {
         let server = format!("hooks={}", place.dir.0.display());
         let flags = [
             "--bootstrap-expect",

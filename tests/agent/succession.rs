@@ -22,14 +22,17 @@ fn routes_and_commands_show_the_voters_after_a_handover() {
     let [mut founder_a, ..] = founders;
     let [successor_x, _y, _z] = successors;
 
-    assert_eq!(names(&decision(&successor_x)["voters"]), SUCCESSORS);
     assert_eq!(
-        decision(&successor_x)["decision"],
+        sorted_names(&bootstrap_response(&successor_x)["voters"]),
+        SUCCESSORS
+    );
+    assert_eq!(
+        bootstrap_response(&successor_x)["decision"],
         "join",
         "a voter that is not a founder joins"
     );
     assert_eq!(
-        names(&successor_x.get("/v1/voters").json()["members"]),
+        sorted_names(&successor_x.get("/v1/voters").json()["members"]),
         SUCCESSORS
     );
     assert_eq!(successor_x.get("/readyz?for=vote").status(), 200);
@@ -39,8 +42,8 @@ fn routes_and_commands_show_the_voters_after_a_handover() {
 
     // Founder `a` returns without a vote.
     founder_a.restart();
-    assert_eq!(decision(&founder_a)["decision"], "join");
-    assert_eq!(command(&founder_a, "health --for vote").code, 1);
+    assert_eq!(bootstrap_response(&founder_a)["decision"], "join");
+    assert_eq!(run_cli_on(&founder_a, "health --for vote").code, 1);
 
     // It gets one back when successor `x` leaves for good.
     wait_for_voters(&founder_a, SUCCESSORS);
@@ -57,7 +60,7 @@ fn cluster_continues_after_all_founders_are_forgotten() {
     let (_, successors) =
         hand_votes_over_and_stop_founders(&["--encrypt-key-file", &dir.gossip_key_file()]);
     let [successor, ..] = &successors;
-    let cluster_id = decision(successor)["cluster_id"].clone();
+    let cluster_id = bootstrap_response(successor)["cluster_id"].clone();
 
     for founder in FOUNDERS {
         assert_succeeds(successor, &format!("forget {founder} --yes"));
@@ -65,7 +68,7 @@ fn cluster_continues_after_all_founders_are_forgotten() {
 
     let only_successors = SUCCESSORS.map(|name| (name, "alive"));
     poll_until(TIMEOUT, || all_list_members(&successors, &only_successors));
-    assert_eq!(decision(successor)["cluster_id"], cluster_id);
+    assert_eq!(bootstrap_response(successor)["cluster_id"], cluster_id);
 }
 
 /// The founders of a cluster without servers have handed their votes over. Empty servers on the successors can
@@ -91,14 +94,14 @@ fn servers_that_are_added_later_bootstrap_as_status_says() {
     let advised_override = override_command_in_status(&successors[0]);
     for agent in &successors {
         // The override stays pending until the last agent has accepted it.
-        command(agent, &format!("{advised_override} --yes"));
+        run_cli_on(agent, &format!("{advised_override} --yes"));
     }
 
     for agent in &successors {
         // The reports are heartbeats, which a waiting server keeps sending.
         poll_until(TIMEOUT, || {
             report_empty_servers();
-            let answer = decision(agent);
+            let answer = bootstrap_response(agent);
             if answer["decision"] == "bootstrap" {
                 Ok(())
             } else {
@@ -106,7 +109,7 @@ fn servers_that_are_added_later_bootstrap_as_status_says() {
             }
         });
         assert_eq!(
-            names(&decision(agent)["founders"]),
+            sorted_names(&bootstrap_response(agent)["founders"]),
             SUCCESSORS,
             "on {}",
             agent.http
@@ -119,12 +122,12 @@ fn servers_that_are_added_later_bootstrap_as_status_says() {
 fn leave_for_good_warns_only_if_it_ends_the_quorum() {
     let [_remaining, second, mut first] = start_founders(&[]);
 
-    let harmless = command(&first, "leave --for-good");
+    let harmless = run_cli_on(&first, "leave --for-good");
     assert_eq!(harmless.stderr, "");
     assert_eq!(first.wait_for_exit(), 0);
     wait_for_status(&second, "2 of 3 voters");
 
-    let harmful = command(&second, "leave --for-good");
+    let harmful = run_cli_on(&second, "leave --for-good");
     assert_eq!(
         harmful.stderr,
         "warning: a quorum needs 2 hosts, and this leaves 1: start another host\n"
@@ -137,7 +140,7 @@ fn leave_for_good_warns_only_if_it_ends_the_quorum() {
 #[test]
 fn status_does_not_advise_an_override_that_names_silent_voters() {
     let founders = start_founders(&[]);
-    let spare = join("x", &founders[0], &[]);
+    let spare = start_spare("x", &founders[0], &[]);
 
     for founder in &founders {
         founder.signal("STOP");
@@ -152,7 +155,7 @@ fn status_does_not_advise_an_override_that_names_silent_voters() {
 #[test]
 fn crashed_founders_are_replaced_by_an_override_without_data_warnings() {
     let mut founders = start_founders(&[]);
-    let successors = SUCCESSORS.map(|name| join(name, &founders[0], &[]));
+    let successors = SUCCESSORS.map(|name| start_spare(name, &founders[0], &[]));
 
     founders.iter_mut().for_each(AgentProcess::kill);
 
@@ -167,7 +170,7 @@ fn crashed_founders_are_replaced_by_an_override_without_data_warnings() {
     let advised_override = override_command_in_status(&successors[0]);
     for agent in &successors {
         // The override stays pending until the last agent has accepted it.
-        command(agent, &format!("{advised_override} --yes"));
+        run_cli_on(agent, &format!("{advised_override} --yes"));
     }
 
     wait_for_voters(&successors[0], SUCCESSORS);
@@ -178,7 +181,7 @@ fn crashed_founders_are_replaced_by_an_override_without_data_warnings() {
 #[test]
 fn voter_keeps_its_vote_during_maintenance() {
     let [mut stopped, other, _c] = start_founders(&[]);
-    let spare = join("x", &other, &[]);
+    let spare = start_spare("x", &other, &[]);
     assert_succeeds(&other, "maintenance on --for 1h");
     for agent in [&stopped, &spare] {
         wait_for_status(agent, "maintenance mode is on until");
@@ -191,7 +194,7 @@ fn voter_keeps_its_vote_during_maintenance() {
     assert!(!status.contains("--replace-voters"), "{status}");
     assert!(!status.contains("holds data"), "{status}");
     // The spare's wait for a vote times out.
-    assert_ne!(command(&spare, "wait --for vote --timeout 2s").code, 0);
+    assert_ne!(run_cli_on(&spare, "wait --for vote --timeout 2s").code, 0);
 
     assert_succeeds(&other, "maintenance off");
     wait_for_voters(&other, ["b", "c", "x"]);
@@ -223,7 +226,7 @@ fn start_founders(flags: &[&str]) -> [AgentProcess; 3] {
     founders
 }
 
-fn join(name: &str, seed: &AgentProcess, flags: &[&str]) -> AgentProcess {
+fn start_spare(name: &str, seed: &AgentProcess, flags: &[&str]) -> AgentProcess {
     let seed = seed.get("/v1/self").json();
     let common = [
         "--join",
@@ -240,7 +243,7 @@ fn join(name: &str, seed: &AgentProcess, flags: &[&str]) -> AgentProcess {
 /// Starts three successors, and stops all founders at once. Returns the founders and the successors.
 fn hand_votes_over_and_stop_founders(flags: &[&str]) -> ([AgentProcess; 3], [AgentProcess; 3]) {
     let mut founders = start_founders(flags);
-    let successors = SUCCESSORS.map(|name| join(name, &founders[0], flags));
+    let successors = SUCCESSORS.map(|name| start_spare(name, &founders[0], flags));
     for founder in &founders {
         wait_for_ready_hosts(founder, 6);
     }
@@ -269,21 +272,21 @@ fn override_command_in_status(agent: &AgentProcess) -> String {
     advised.to_owned()
 }
 
-fn command(agent: &AgentProcess, line: &str) -> CliOutput {
+fn run_cli_on(agent: &AgentProcess, line: &str) -> CliOutput {
     run(line.split(' ').chain([agent.http_flag().as_str()]))
 }
 
 #[track_caller]
 fn assert_succeeds(agent: &AgentProcess, line: &str) {
-    let output = command(agent, line);
+    let output = run_cli_on(agent, line);
     assert_eq!(output.code, 0, "{line}: {output:?}");
 }
 
-fn decision(agent: &AgentProcess) -> Value {
+fn bootstrap_response(agent: &AgentProcess) -> Value {
     agent.get("/v1/bootstrap").json()
 }
 
-fn names(list: &Value) -> Vec<&str> {
+fn sorted_names(list: &Value) -> Vec<&str> {
     let entries = list.as_array().unwrap().iter();
     let mut names: Vec<_> = entries
         .map(|entry| entry["name"].as_str().unwrap())
@@ -296,7 +299,8 @@ fn names(list: &Value) -> Vec<&str> {
 fn wait_for_voters(agent: &AgentProcess, expected: [&str; 3]) {
     poll_until(TIMEOUT, || {
         let quorum = agent.get("/v1/quorum").json();
-        let is_whole = quorum["voters_alive"] == 3 && names(&quorum["voter_list"]) == expected;
+        let is_whole =
+            quorum["voters_alive"] == 3 && sorted_names(&quorum["voter_list"]) == expected;
         is_whole.then_some(()).ok_or(quorum.to_string())
     });
 }
@@ -308,7 +312,7 @@ fn wait_for_ready_hosts(agent: &AgentProcess, count: usize) {
         let ready = agent
             .get("/v1/members?status=alive&tag=chronik.successor=ready")
             .json();
-        (names(&ready["members"]).len() == count)
+        (sorted_names(&ready["members"]).len() == count)
             .then_some(())
             .ok_or(ready.to_string())
     });
@@ -317,7 +321,7 @@ fn wait_for_ready_hosts(agent: &AgentProcess, count: usize) {
 #[track_caller]
 fn wait_for_status(agent: &AgentProcess, text: &str) -> String {
     let (status, _) = poll_until(TIMEOUT, || {
-        let status = command(agent, "status").stdout;
+        let status = run_cli_on(agent, "status").stdout;
         if status.contains(text) {
             Ok(status)
         } else {
