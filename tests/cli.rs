@@ -495,30 +495,34 @@ fn troubleshooting_commands_pass_on_healthy_cluster() {
     let slots = agent_slots(3);
     let (agents, _) = establish_cluster(&slots);
     let dir = TestDir::new();
-    let file = dir.0.join("agent.json").display().to_string();
-    let page = include_str!("../docs/how-to/troubleshooting.md").replace("agent.json", &file);
+    let bundle_file = dir.0.join("agent.json").display().to_string();
+    let page =
+        include_str!("../docs/how-to/troubleshooting.md").replace("agent.json", &bundle_file);
     let commands = page
         .lines()
         .filter_map(|line| line.strip_prefix("chronik-agent "));
-    let commands = commands.filter(|line| !line.starts_with("--"));
+    // A line that begins with a flag runs the agent itself.
+    let subcommands = commands.filter(|line| !line.starts_with("--"));
 
-    for line in commands {
-        let words = line.split('#').next().unwrap().split_whitespace();
+    for line in subcommands {
+        let without_comment = line.split('#').next().unwrap();
+        let words = without_comment.split_whitespace();
         let at = agents[0].http_flag();
         let words: Vec<&str> = words.chain([at.as_str()]).collect();
-        poll_until(TIMEOUT, || match run(&words) {
-            ended
-                if ended.code == 0
-                    || ended.stderr.contains("this agent does not manage a server") =>
-            {
+        poll_until(TIMEOUT, || {
+            let ended = run(&words);
+            let needs_server = ended.stderr.contains("this agent does not manage a server");
+            if ended.code == 0 || needs_server {
                 Ok(())
+            } else {
+                Err(format!("{line}: {ended:?}"))
             }
-            ended => Err(format!("{line}: {ended:?}")),
         });
     }
 
-    // One of the commands wrote a debug bundle.
-    let bundle: serde_json::Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+    // The page's `debug bundle` command saved the API's responses by path.
+    let bundle: serde_json::Value =
+        serde_json::from_slice(&fs::read(&bundle_file).unwrap()).unwrap();
     assert_eq!(bundle["/v1/quorum"]["has_quorum"], true);
 }
 

@@ -193,18 +193,24 @@ fn polling_servers_retry_failed_first_start_once_all_are_empty() {
     }
 }
 
-/// A stale response must not carry the index of a newer one, or the next long poll would miss the change.
+/// Three agents bootstrap while a client long-polls each, passing the index of its last response. Every client must be
+/// woken by the decision, instead of seeing it only when its poll times out.
 #[test]
 fn long_polling_servers_get_decision_immediately() {
+    const POLL_TIMEOUT_S: u64 = 20;
+
     let (addrs, seeds) = cluster::addrs(3);
     let all_decided = Barrier::new(addrs.len());
     let start_and_time_decision = |addr: &String| {
-        let agent = cluster::start(addr, addr, &["--join", &seeds, "--bootstrap-expect", "3"]);
+        let name = addr;
+        let agent = cluster::start(name, addr, &["--join", &seeds, "--bootstrap-expect", "3"]);
         let began = now();
         let mut index = 0;
         loop {
             let answer = agent
-                .get(&format!("/v1/bootstrap?index={index}&wait=20s"))
+                .get(&format!(
+                    "/v1/bootstrap?index={index}&wait={POLL_TIMEOUT_S}s"
+                ))
                 .json();
             if answer["decision"] == "bootstrap" {
                 break;
@@ -228,9 +234,9 @@ fn long_polling_servers_get_decision_immediately() {
             .collect()
     });
 
-    // A poll that missed the change would have taken its full 20 s.
+    let well_before_timeout = Duration::from_secs(POLL_TIMEOUT_S - 5);
     assert!(
-        took.iter().all(|took| *took < Duration::from_secs(15)),
+        took.iter().all(|took| *took < well_before_timeout),
         "{took:?}"
     );
 }
@@ -524,8 +530,8 @@ fn cluster_restarts_after_permanent_founder_loss() {
     }
 }
 
-/// An operator replaces three founders with two of them. Once that cluster has formed, another override or a
-/// reset needs consent to data loss.
+/// Three agents have agreed on a cluster, but no server has started. An override replaces it with a cluster of two.
+/// Once that has formed, another override or a reset needs consent to data loss.
 #[test]
 fn operator_can_override_and_reset() {
     const NODE_1: usize = 0;
@@ -542,7 +548,7 @@ fn operator_can_override_and_reset() {
         .collect();
     let id = |at: usize| ids[at].as_str().unwrap();
     let new_founders = format!("{},{}", id(NODE_1), id(NODE_2));
-    let run_override = |at: usize| {
+    let run_override_on = |at: usize| {
         run([
             "bootstrap",
             "override",
@@ -554,7 +560,7 @@ fn operator_can_override_and_reset() {
     };
 
     // Without a gossip key, the override has no effect until it has been run on both new founders.
-    let first_override = run_override(NODE_1);
+    let first_override = run_override_on(NODE_1);
 
     assert_eq!(first_override.code, 0, "{first_override:?}");
     assert!(
@@ -578,9 +584,12 @@ fn operator_can_override_and_reset() {
     let pending = wait_until(&agents[NODE_2], PEEK_DECISION_PATH, |answer| {
         answer["overrides"] != json!([])
     });
-    assert_eq!(pending["cluster_id"], before["cluster_id"]);
+    assert_eq!(
+        pending["cluster_id"], before["cluster_id"],
+        "node-2 knows of the override, but must not apply it yet"
+    );
 
-    let second_override = run_override(NODE_2);
+    let second_override = run_override_on(NODE_2);
 
     assert_eq!(second_override.code, 0, "{second_override:?}");
     assert!(
@@ -597,10 +606,8 @@ fn operator_can_override_and_reset() {
     assert_eq!(answers[LEFT_OUT]["decision"], "join");
 
     // Once the new cluster has formed, both commands are refused without consent.
-    assert_eq!(
-        run(["bootstrap", "complete", &agents[NODE_1].http_flag()]).code,
-        0
-    );
+    let formed = run(["bootstrap", "complete", &agents[NODE_1].http_flag()]);
+    assert_eq!(formed.code, 0, "{formed:?}");
     let cluster = answers[NODE_1]["cluster_id"].as_str().unwrap();
 
     let refused = agents[NODE_1].post(
@@ -624,7 +631,7 @@ fn operator_can_override_and_reset() {
     assert!(refused.stderr.contains("has already formed"), "{refused:?}");
 
     // With consent, the agent is reset, and then joins as a new node.
-    let old_id = agents[NODE_1].get("/v1/self").json()["id"].clone();
+    let old_id = id(NODE_1);
     let reset = run([
         "bootstrap",
         "reset",

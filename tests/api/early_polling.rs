@@ -27,9 +27,8 @@ const NO_DATA: bool = false;
 fn anonymous_read_does_not_block_founder() {
     const WITH_HEARTBEATS: usize = 0;
     const WITH_EXEC: usize = 1;
-    const WITH_WAIT: usize = 2;
 
-    let (mut agents, _) = bootstrap_without_polling(&agent_slots(3));
+    let (agents, _) = bootstrap_without_polling(&agent_slots(3));
     for agent in &agents {
         read_anonymously_until(agent, "bootstrap");
     }
@@ -43,74 +42,88 @@ fn anonymous_read_does_not_block_founder() {
         exec_with_data_dir(&agents[WITH_EXEC], "data", "echo {{ decision }}").stdout,
         "bootstrap\n"
     );
+}
 
-    // A restarted agent has no server's report. A read at that time must not block the returning server either.
-    agents[WITH_HEARTBEATS].kill();
-    agents[WITH_HEARTBEATS].restart();
-    read_anonymously_until(&agents[WITH_HEARTBEATS], "bootstrap");
-    send_heartbeat(&agents[WITH_HEARTBEATS], "server-a", NO_DATA);
-    read_anonymously_until(&agents[WITH_HEARTBEATS], "bootstrap");
+/// A restarted agent has no report of its server. A read without a server id at that time is not recorded as a start,
+/// so an empty server still gets `bootstrap` instead of waiting for lost data.
+#[test]
+fn anonymous_read_after_agent_restart_does_not_block_founder() {
+    let (mut agents, _) = bootstrap_without_polling(&agent_slots(3));
+    for agent in &agents {
+        read_anonymously_until(agent, "bootstrap");
+    }
 
-    // The same holds on a restarted agent whose anonymous reader is the `wait` command.
-    agents[WITH_WAIT].kill();
-    agents[WITH_WAIT].restart();
+    // This founder's server had reported before the restart, and returns under the same id.
+    let founder = &mut agents[0];
+    assert_eq!(send_heartbeat(founder, "server-a", NO_DATA), "bootstrap");
+    founder.kill();
+    founder.restart();
+
+    read_anonymously_until(founder, "bootstrap");
+    send_heartbeat(founder, "server-a", NO_DATA);
+
+    wait_until(founder, "/v1/bootstrap", |answer| {
+        answer["decision"] == "bootstrap"
+    });
+
+    // This founder's server has never reported, and the reader is the `wait` command.
+    let founder = &mut agents[2];
+    founder.kill();
+    founder.restart();
+
+    let anonymous_read = run(["wait", &founder.http_flag(), "--for", "bootstrap"]);
+    assert_eq!(anonymous_read.code, 0, "{anonymous_read:?}");
+    let empty_server = exec_with_data_dir(founder, "data", "echo {{ decision }}");
+
+    assert_eq!(empty_server.stdout, "bootstrap\n", "{empty_server:?}");
+}
+
+/// The cluster is established, but this founder's server has never run. A reader without a server id sees `resume`,
+/// which is not a start. The first empty server must still initialise as a founder, so it gets `bootstrap`.
+#[test]
+fn late_founder_lets_only_its_first_empty_server_start() {
+    let (agents, _) = establish_cluster(&agent_slots(3));
+    let late_founder = &agents[1];
+    read_anonymously_until(late_founder, "resume");
+
+    let first_answer = send_heartbeat(late_founder, "first-server", NO_DATA);
+    let second_answer = send_heartbeat(late_founder, "second-server", NO_DATA);
+
+    assert_eq!(first_answer, "bootstrap");
     assert_eq!(
-        run(["wait", &agents[WITH_WAIT].http_flag(), "--for", "bootstrap"]).code,
-        0
-    );
-    assert_eq!(
-        exec_with_data_dir(&agents[WITH_WAIT], "data", "echo {{ decision }}").stdout,
-        "bootstrap\n"
+        second_answer, "server_state_lost",
+        "the first server may have written data, which the second lacks"
     );
 }
 
-/// A cluster of three is established, but two founders' servers have never run. Reading their decisions without a
-/// server id is not a start, so each may start empty once. An empty server after that has lost its data.
+/// A founder's server first runs after the cluster is established. Its agent remembers that start across a restart,
+/// and so recognises a later empty server as a loss of data.
 #[test]
-fn late_founder_starts_after_read_but_never_after_data_loss() {
-    const WITH_HEARTBEATS: usize = 1;
-    const WITH_EXEC: usize = 2;
-
+fn late_founder_detects_data_loss_after_agent_restart() {
     let (mut agents, _) = establish_cluster(&agent_slots(3));
-
-    for founder in [WITH_HEARTBEATS, WITH_EXEC] {
-        read_anonymously_until(&agents[founder], "resume");
-    }
-
-    // One late founder's server starts, and then returns empty under a new id.
-    assert_eq!(
-        send_heartbeat(&agents[WITH_HEARTBEATS], "first-server", NO_DATA),
-        "bootstrap"
-    );
-    assert_eq!(
-        send_heartbeat(&agents[WITH_HEARTBEATS], "second-server", NO_DATA),
-        "server_state_lost",
-        "the first server may have written data, which the second lacks"
-    );
-
-    // The other late founder starts through `exec`, and writes data.
-    let data = agents[WITH_EXEC].dir.0.join("data");
+    let late_founder = &mut agents[2];
+    read_anonymously_until(late_founder, "resume");
+    let data = late_founder.dir.0.join("data");
     let write_data = format!("touch {}/log", data.display());
-    let started = exec_with_data_dir(&agents[WITH_EXEC], "data", &write_data);
-    assert_eq!(started.code, 0, "{started:?}");
+    let first_start = exec_with_data_dir(late_founder, "data", &write_data);
+    assert_eq!(first_start.code, 0, "{first_start:?}");
 
-    // The server's data is lost, and its agent restarts.
     fs::remove_dir_all(data).unwrap();
-    agents[WITH_EXEC].kill();
-    agents[WITH_EXEC].restart();
+    late_founder.kill();
+    late_founder.restart();
 
     // The agent answers `resume` until the report of an empty server reveals the loss.
-    read_anonymously_until(&agents[WITH_EXEC], "resume");
-    send_heartbeat(&agents[WITH_EXEC], "wiped-server", NO_DATA);
-    wait_until(&agents[WITH_EXEC], "/v1/bootstrap", |answer| {
+    read_anonymously_until(late_founder, "resume");
+    send_heartbeat(late_founder, "wiped-server", NO_DATA);
+    wait_until(late_founder, "/v1/bootstrap", |answer| {
         decision_or_reason(answer) == "server_state_lost"
     });
 }
 
-/// A server starts on a decision that it read without its id. Once it has reported data, a report without data is
-/// a loss.
+/// A read without a server id is not recorded as a start. The agent learns that the server has run only from its
+/// report of data, after which an empty server must wait.
 #[test]
-fn first_report_protects_server_started_on_anonymous_read() {
+fn data_loss_is_detected_for_server_started_on_anonymous_read() {
     let (agents, _) = bootstrap_without_polling(&agent_slots(3));
     let agent = &agents[0];
     read_anonymously_until(agent, "bootstrap");
@@ -190,9 +203,9 @@ fn single_heartbeat_does_not_exclude_another_server() {
     // The one-off report does not count, so this is the first heartbeat.
     send_heartbeat(&agent, "server-a", NO_DATA);
 
-    let answer_to_b = send_heartbeat(&agent, "server-b", NO_DATA);
+    let decision_or_reason_for_b = send_heartbeat(&agent, "server-b", NO_DATA);
 
-    assert_ne!(answer_to_b, "another_server");
+    assert_ne!(decision_or_reason_for_b, "another_server");
 }
 
 #[test]
@@ -211,8 +224,12 @@ fn reset_reports_what_was_discarded() {
         )
         .json();
 
-    // The API reports any single forgotten cluster as `rival`, even the agent's own.
-    assert_eq!(partial_reset, json!({"forgotten": "rival", "new_id": null}));
+    // The API has one value for any single forgotten cluster, even the agent's own.
+    let one_cluster = "rival";
+    assert_eq!(
+        partial_reset,
+        json!({"forgotten": one_cluster, "new_id": null})
+    );
 
     // A reset that names none forgets everything.
     let old_id = agent.get("/v1/self").json()["id"].clone();
@@ -223,7 +240,8 @@ fn reset_reports_what_was_discarded() {
     assert_ne!(full_reset["new_id"], old_id);
 }
 
-/// Without `--attest DIR`, `exec` cannot see whether the server has data.
+/// Without `--attest DIR`, `exec` cannot see whether the server has data. It warns, but starts the server, here an
+/// `echo` of the decision. The agent records that start, so a later report without data counts as a loss.
 #[test]
 fn exec_without_data_directory_warns_and_records_the_start() {
     let agent = start_alone(&[]);
@@ -248,16 +266,15 @@ fn exec_without_data_directory_warns_and_records_the_start() {
         "{first:?}"
     );
 
-    // `exec` also works once the cluster is established. It records its starts even without `--attest`, so an empty
-    // server now counts as having lost data.
-    assert_eq!(run(["bootstrap", "complete", &agent.http_flag()]).code, 0);
+    let established = run(["bootstrap", "complete", &agent.http_flag()]);
+    assert_eq!(established.code, 0, "{established:?}");
+    let second = exec_waiting_for("established");
 
-    assert_eq!(exec_waiting_for("established").stdout, "resume\n");
-    assert_eq!(
-        send_heartbeat(&agent, "server-a", NO_DATA),
-        "server_state_lost",
-        "the start was recorded"
-    );
+    assert_eq!(second.stdout, "resume\n", "{second:?}");
+
+    let reason_to_wait = send_heartbeat(&agent, "server-a", NO_DATA);
+
+    assert_eq!(reason_to_wait, "server_state_lost");
 }
 
 #[test]

@@ -40,17 +40,17 @@ fn reinstalled_host_waits_until_its_old_voter_is_removed() {
 
     // A newer voter list that still has the endpoint changes nothing.
     let config_index = INITIAL_CONFIG_INDEX + 1;
-    cluster.publish_voters(config_index, &[NODE_1, NODE_2, NODE_3]);
+    cluster.publish_voter_endpoints(config_index, &[NODE_1, NODE_2, NODE_3]);
     cluster.await_config_index(NODE_3, config_index);
     cluster.report_until_answer_is(NODE_3, &new_server, "endpoint_in_use");
 
     // Once the old voter is removed, the empty server may join.
-    cluster.publish_voters(config_index + 1, &[NODE_1, NODE_2]);
+    cluster.publish_voter_endpoints(config_index + 1, &[NODE_1, NODE_2]);
     cluster.report_until_answer_is(NODE_3, &new_server, "join");
 
     // The leader adds the endpoint again before the server's first start. That entry means the new server, although
     // the old agent is still listed as failed, so the answer stays `join`.
-    cluster.publish_voters(config_index + 2, &[NODE_1, NODE_2, NODE_3]);
+    cluster.publish_voter_endpoints(config_index + 2, &[NODE_1, NODE_2, NODE_3]);
     wait_until(&cluster.agents[NODE_3], PEEK_DECISION_PATH, |answer| {
         answer["me"]["voter"] == true
     });
@@ -63,53 +63,38 @@ fn reinstalled_host_waits_until_its_old_voter_is_removed() {
 fn voter_added_before_its_agent_exists_starts_empty_only_once() {
     let mut cluster = Cluster::three_voters_with_data(&[]);
     let config_index = INITIAL_CONFIG_INDEX + 1;
-    cluster.publish_voters(config_index, &[NODE_1, NODE_2, NODE_3, NEWCOMER]);
+    cluster.publish_voter_endpoints(config_index, &[NODE_1, NODE_2, NODE_3, NEWCOMER]);
 
     cluster
         .agents
         .push(start_agent(&cluster.slots, NEWCOMER, &[]));
     cluster.await_config_index(NEWCOMER, config_index);
 
-    // Its server joins empty, and then reports data.
-    cluster.report_until_answer_is(
-        NEWCOMER,
-        &empty_server(&original_server_id(NEWCOMER)),
-        "join",
-    );
-    cluster.report_until_answer_is(
-        NEWCOMER,
-        &server_with_data(NEWCOMER, CURRENT_START_COUNT),
-        "resume",
-    );
+    let before_first_start = empty_server(&original_server_id(NEWCOMER));
+    cluster.report_until_answer_is(NEWCOMER, &before_first_start, "join");
+
+    let after_joining = server_with_data(NEWCOMER, CURRENT_START_COUNT);
+    cluster.report_until_answer_is(NEWCOMER, &after_joining, "resume");
     for agent in &cluster.agents {
         wait_until(agent, "/v1/quorum", |quorum| quorum["voters_alive"] == 4);
     }
 
-    // After the reinstallation, only the founders can know of that data. Wait until each has saved the report, which
-    // is stored under the newcomer's node id.
-    let newcomer_id = cluster.agents[NEWCOMER].get("/v1/self").json()["id"].to_string();
+    // After the reinstallation, only the founders can know of that data.
     for founder in [NODE_1, NODE_2, NODE_3] {
-        let state_file = cluster.slots[founder].dir.0.join("state/node.json");
-        poll_until(TIMEOUT, || {
-            let saved = fs::read_to_string(&state_file).unwrap();
-            if saved.contains(&newcomer_id) {
-                Ok(())
-            } else {
-                Err(saved)
-            }
-        });
+        cluster.await_saved_report_of_newcomer(founder);
     }
 
     // The voter has held data, so it may not start empty a second time.
     cluster.wipe_and_restart_agent(NEWCOMER);
-    cluster.report_until_answer_is(NEWCOMER, &empty_server("new"), "endpoint_in_use");
+    let reason_to_wait = "endpoint_in_use";
+    cluster.report_until_answer_is(NEWCOMER, &empty_server("new"), reason_to_wait);
 }
 
 /// Two of three servers that held data now report none. The result is the same with and without `--server`.
 #[test]
 fn every_agent_reports_servers_that_lost_their_data() {
     let unmanaged: &[&str] = &[];
-    // These hooks always fail, so in both cases the agents learn of the loss only from the servers' reports.
+    // Each agent's `DIR/hooks` holds only `/bin/false`, so it still learns of the loss only from the servers' reports.
     let managed_by_hooks: &[&str] = &["--server", "hooks=DIR/hooks"];
 
     for flags in [unmanaged, managed_by_hooks] {
@@ -118,14 +103,16 @@ fn every_agent_reports_servers_that_lost_their_data() {
         // Both servers keep reporting under their old ids, until every agent's status and notices show both losses.
         poll_until(TIMEOUT, || {
             for host in [NODE_2, NODE_3] {
+                let same_server_without_data = empty_server(&original_server_id(host));
                 cluster.report_until_answer_is(
                     host,
-                    &empty_server(&original_server_id(host)),
+                    &same_server_without_data,
                     "server_state_lost",
                 );
             }
-            cluster.check_all_agents_show("the server of node-2 has lost its data")?;
-            cluster.check_all_agents_show("the server of node-3 has lost its data")
+            cluster
+                .check_every_status_and_notices_contain("the server of node-2 has lost its data")?;
+            cluster.check_every_status_and_notices_contain("the server of node-3 has lost its data")
         });
 
         // Two of three voters have no data, so quorum is lost.
@@ -218,7 +205,7 @@ impl Cluster {
                 it["reasons"].to_string().contains("no server reports")
             });
         }
-        cluster.publish_voters(INITIAL_CONFIG_INDEX, &[NODE_1, NODE_2, NODE_3]);
+        cluster.publish_voter_endpoints(INITIAL_CONFIG_INDEX, &[NODE_1, NODE_2, NODE_3]);
         (0..3).for_each(|at| {
             cluster.report_until_answer_is(at, &server_with_data(at, CURRENT_START_COUNT), "resume")
         });
@@ -232,7 +219,7 @@ impl Cluster {
     }
 
     /// Reports the voters by endpoint on the first host.
-    fn publish_voters(&self, index: u64, voters: &[usize]) {
+    fn publish_voter_endpoints(&self, index: u64, voters: &[usize]) {
         let index = format!("--config-index={index}");
         let at = self.agents[NODE_1].http_flag();
         let voters = voters
@@ -242,6 +229,20 @@ impl Cluster {
             .into_iter()
             .chain(voters));
         assert_eq!(ended.code, 0, "{ended:?}");
+    }
+
+    /// Waits until a host's state file has the newcomer's report of data, which is stored under its node id.
+    fn await_saved_report_of_newcomer(&self, at: usize) {
+        let newcomer_id = self.agents[NEWCOMER].get("/v1/self").json()["id"].to_string();
+        let state_file = self.slots[at].dir.0.join("state/node.json");
+        poll_until(TIMEOUT, || {
+            let saved = fs::read_to_string(&state_file).unwrap();
+            if saved.contains(&newcomer_id) {
+                Ok(())
+            } else {
+                Err(saved)
+            }
+        });
     }
 
     fn await_config_index(&self, at: usize, index: u64) {
@@ -277,7 +278,7 @@ impl Cluster {
     }
 
     /// Checks that every agent has the problem in its status and its notices.
-    fn check_all_agents_show(&self, text: &str) -> Result<(), String> {
+    fn check_every_status_and_notices_contain(&self, text: &str) -> Result<(), String> {
         let mut bodies = self
             .agents
             .iter()
@@ -286,7 +287,9 @@ impl Cluster {
     }
 
     fn await_problem_on_all_agents(&self, text: &str) {
-        poll_until(TIMEOUT, || self.check_all_agents_show(text));
+        poll_until(TIMEOUT, || {
+            self.check_every_status_and_notices_contain(text)
+        });
     }
 
     fn await_voters_alive(&self, voters_alive: usize) {

@@ -208,7 +208,8 @@ fn server_that_failed_before_writing_data_is_restarted() {
     );
 }
 
-/// Models ZooKeeper: one file is in the data directory, and the server writes membership updates to the other.
+/// `exec` renders two files, as for ZooKeeper: `myid` in the data directory, and `server.cfg`, which the server later
+/// edits itself. Once the server has data, only `--rewrite` overwrites those edits.
 #[test]
 fn exec_renders_files_only_until_server_has_data() {
     let agent = start_alone(&[]);
@@ -220,21 +221,21 @@ fn exec_renders_files_only_until_server_has_data() {
     );
     fs::create_dir(path("data")).unwrap();
 
-    let exec = |more: &[&str], script: &str| {
+    let exec_server = |extra_flags: &[&str], script: &str| {
         let data = path("data");
         let myid = path("data/myid");
         let config = path("server.cfg");
-        let ours = [
+        let exec_flags = [
             "exec",
             &agent.http_flag(),
             "--timeout",
             "30s",
             "--attest",
             &data,
-            "--template",
-            &id_template,
         ];
         let files = [
+            "--template",
+            &id_template,
             "--output",
             &myid,
             "--template",
@@ -253,13 +254,13 @@ fn exec_renders_files_only_until_server_has_data() {
             "{% if decision == 'join' %}--join{% endif %}",
             "{{ decision }}",
         ];
-        run([&ours[..], &files, more, &command].concat())
+        run([&exec_flags[..], &files, extra_flags, &command].concat())
     };
     let read = |name: &str| fs::read_to_string(path(name)).unwrap();
     let print_inputs = "echo argc=$# decision=$1 id=$ID";
 
     // The `--join` argument renders as empty and is dropped. The only founder is `box`, with ordinal 1.
-    let first_start = exec(&[], print_inputs);
+    let first_start = exec_server(&[], print_inputs);
 
     assert_eq!(
         first_start,
@@ -274,7 +275,7 @@ fn exec_renders_files_only_until_server_has_data() {
     );
 
     // Without data, the server bootstraps again.
-    assert_eq!(exec(&[], print_inputs).stdout, first_start.stdout);
+    assert_eq!(exec_server(&[], print_inputs).stdout, first_start.stdout);
     assert_eq!(read("data/myid"), "1");
     assert_eq!(read("server.cfg"), "box ");
 
@@ -284,8 +285,8 @@ fn exec_renders_files_only_until_server_has_data() {
         path("data/log"),
         path("server.cfg")
     );
-    assert_eq!(exec(&[], &write_data_and_config).code, 0);
-    let kept = exec(&[], print_inputs);
+    assert_eq!(exec_server(&[], &write_data_and_config).code, 0);
+    let kept = exec_server(&[], print_inputs);
 
     assert_eq!(kept.code, 0, "{kept:?}");
     assert_eq!(read("data/myid"), "1");
@@ -296,7 +297,7 @@ fn exec_renders_files_only_until_server_has_data() {
     );
     assert_eq!(kept.stderr, expected);
 
-    let rewritten = exec(&["--rewrite"], print_inputs);
+    let rewritten = exec_server(&["--rewrite"], print_inputs);
 
     assert_eq!(rewritten.code, 0, "{rewritten:?}");
     assert_eq!(read("data/myid"), "1");

@@ -35,18 +35,21 @@ pub(super) fn breaking_changes(released: &InterfaceFacts, current: &InterfaceFac
         .collect()
 }
 
-/// An interface has one fact per line. `b ! requires x` is a demand that the subject `b` makes on clients.
+/// An interface is a list of what it offers, one fact per line. After ` ! ` comes a demand on the clients.
 #[test]
 fn facts_may_only_be_added_and_requirements_only_dropped() {
-    let released = parse("a\nb\nb ! requires x");
+    let released = parse("leave\njoin\njoin ! requires addr");
 
-    // `b` drops its demand. `c` may make one, because no released client uses it.
-    let compatible = parse("a\nb\nc\nc ! requires y");
-    assert_eq!(breaking_changes(&released, &compatible), [""; 0]);
+    // `join` drops its demand. The new `forget` may make one, because no released client uses it.
+    let compatible = parse("leave\njoin\nforget\nforget ! requires token");
+    assert_eq!(
+        breaking_changes(&released, &compatible),
+        Vec::<String>::new()
+    );
 
-    let incompatible = parse("b\nb ! requires y");
+    let incompatible = parse("join\njoin ! requires token");
     assert_eq!(
         breaking_changes(&released, &incompatible),
-        ["removed: a", "new: b ! requires y"]
+        ["removed: leave", "new: join ! requires token"]
     );
 }

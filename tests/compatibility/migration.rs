@@ -19,10 +19,8 @@ use crate::{
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 const BACKUP: &str = "state/node.record-1.json";
-const EXPECT_THREE: &[&str] = &["--bootstrap-expect", "3"];
+const BOOTSTRAP_EXPECT_3: &[&str] = &["--bootstrap-expect", "3"];
 const OBSERVER: &[&str] = &["--role", "observer"];
-/// The case of a host that has no state directory to migrate.
-const NEW_HOST: &str = "";
 
 fn fixture(case: &str, node: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -48,13 +46,10 @@ fn former_id(case: &str, node: &str) -> String {
         .to_owned()
 }
 
-/// A directory with a copy of a fixture, or with no state for [`NEW_HOST`].
+/// A directory with a copy of a fixture.
 fn legacy_state_dir(case: &str, node: &str) -> TestDir {
     let dir = TestDir::new();
     fs::create_dir(dir.0.join("state")).unwrap();
-    if case == NEW_HOST {
-        return dir;
-    }
 
     for file in fs::read_dir(fixture(case, node)).into_iter().flatten() {
         let file = file.unwrap();
@@ -73,8 +68,14 @@ impl LegacyHosts {
         Self { addrs: addrs(6).0 }
     }
 
-    fn start(&self, case: &str, node: &str, flags: &[&str]) -> AgentProcess {
+    fn start_from_legacy_record(&self, case: &str, node: &str, flags: &[&str]) -> AgentProcess {
         self.start_in(legacy_state_dir(case, node), node, flags)
+    }
+
+    fn start_without_state(&self, node: &str, flags: &[&str]) -> AgentProcess {
+        let dir = TestDir::new();
+        fs::create_dir(dir.0.join("state")).unwrap();
+        self.start_in(dir, node, flags)
     }
 
     fn start_in(&self, dir: TestDir, node: &str, flags: &[&str]) -> AgentProcess {
@@ -94,7 +95,7 @@ impl LegacyHosts {
     }
 }
 
-fn id(agent: &AgentProcess) -> Value {
+fn current_id(agent: &AgentProcess) -> Value {
     agent.get("/v1/self").json()["id"].take()
 }
 
@@ -135,7 +136,7 @@ fn decision_after_server_report(agent: &AgentProcess, server_id: &str, has_state
         .join(" ")
 }
 
-fn column(list: &Value, field: &str) -> Vec<Value> {
+fn field_of_each(list: &Value, field: &str) -> Vec<Value> {
     list.as_array()
         .into_iter()
         .flatten()
@@ -143,7 +144,8 @@ fn column(list: &Value, field: &str) -> Vec<Value> {
         .collect()
 }
 
-/// Each case is a state directory in the legacy format, named after the stage that its node had reached.
+/// Each case is a state directory in the legacy format, named after the stage that its node had reached. An agent that
+/// starts on it must keep its Paxos votes, and reach the decision for that stage with the same cluster and members.
 #[test]
 fn every_legacy_record_keeps_votes_cluster_and_decision() {
     for (case, node, decision) in [
@@ -168,11 +170,15 @@ fn every_legacy_record_keeps_votes_cluster_and_decision() {
         let label = format!("{case}/{node}");
         let legacy = legacy_state(case, node);
         let is_observer = node == "e";
-        let flags = if is_observer { OBSERVER } else { EXPECT_THREE };
+        let flags = if is_observer {
+            OBSERVER
+        } else {
+            BOOTSTRAP_EXPECT_3
+        };
 
         // The first start migrates the record and gives the node a new id, which survives a restart.
-        let mut agent = LegacyHosts::new().start(case, node, flags);
-        let new_id = id(&agent);
+        let mut agent = LegacyHosts::new().start_from_legacy_record(case, node, flags);
+        let new_id = current_id(&agent);
         agent.kill();
         agent.restart();
         let myself = agent.get("/v1/self").json();
@@ -192,64 +198,66 @@ fn every_legacy_record_keeps_votes_cluster_and_decision() {
 
         // The decision names the same clusters as the old record. A `wait` names none.
         let response = await_decision(&agent, decision);
-        let cluster = &legacy["cluster"];
+        let legacy_cluster = &legacy["cluster"];
         if decision == "conflict" {
+            let cluster_reported_by_server = &legacy["rival"];
             assert_eq!(
                 response["clusters"],
-                json!([cluster["id"], legacy["rival"]]),
+                json!([legacy_cluster["id"], cluster_reported_by_server]),
                 "{label}"
             );
         } else if decision != "wait" {
-            assert_eq!(response["cluster_id"], cluster["id"], "{label}");
+            assert_eq!(response["cluster_id"], legacy_cluster["id"], "{label}");
             for field in ["established", "config_index"] {
-                assert_eq!(response[field], cluster[field], "{label}: {field}");
+                assert_eq!(response[field], legacy_cluster[field], "{label}: {field}");
             }
             for field in ["name", "addr", "endpoints"] {
                 assert_eq!(
-                    column(&response["founders"], field),
-                    column(&cluster["founding"]["founders"], field),
+                    field_of_each(&response["founders"], field),
+                    field_of_each(&legacy_cluster["founding"]["founders"], field),
                     "{label}: {field}"
                 );
             }
 
             // In the voter list, only this node's own id has changed.
-            let rename = |id: Value| {
-                if id == legacy["node_id"] {
-                    new_id.clone()
-                } else {
-                    id
+            let mut expected_ids = field_of_each(&legacy_cluster["voters"], "id");
+            for voter_id in &mut expected_ids {
+                if *voter_id == legacy["node_id"] {
+                    voter_id.clone_from(&new_id);
                 }
-            };
-            let voters: Vec<Value> = column(&cluster["voters"], "id")
-                .into_iter()
-                .map(rename)
-                .collect();
-            assert_eq!(column(&response["voters"], "id"), voters, "{label}");
+            }
             assert_eq!(
-                column(&response["voters"], "ordinal"),
-                column(&cluster["voters"], "ordinal"),
+                field_of_each(&response["voters"], "id"),
+                expected_ids,
+                "{label}"
+            );
+            assert_eq!(
+                field_of_each(&response["voters"], "ordinal"),
+                field_of_each(&legacy_cluster["voters"], "ordinal"),
                 "{label}"
             );
         }
     }
 }
 
-/// The etcd of a migrated cluster may have been initialised with any token, so its own cluster id (`group`) need not
-/// be the one that the agent would derive.
+/// etcd derives its cluster id from its initial token, so an agent that chose the token can recognise foreign data.
+/// A migrated cluster may have used any token, so the agent must accept whichever id its etcd reports.
 #[test]
 fn etcd_initialised_with_other_token_is_not_treated_as_foreign() {
     let hosts = LegacyHosts::new();
-    // Nothing listens at this spare address. The request below reports in the server's place.
-    let server = format!("--server=etcd=http://{}:2379", hosts.addrs[5]);
-    let agent = hosts.start("established", "a", &["--bootstrap-expect=3", &server]);
+    // No etcd runs. The request below reports in its place.
+    let unused_addr = hosts.addrs.last().unwrap();
+    let server = format!("--server=etcd=http://{unused_addr}:2379");
+    let agent =
+        hosts.start_from_legacy_record("established", "a", &["--bootstrap-expect=3", &server]);
 
-    let request =
-        json!({"server_id": "etcd-a", "has_state": true, "once": true, "group": "1234abcd"});
+    let arbitrary_etcd_cluster_id = "1234abcd";
+    let request = json!({"server_id": "etcd-a", "has_state": true, "once": true, "group": arbitrary_etcd_cluster_id});
     let response = agent.put("/v1/server", &request.to_string()).json();
 
     assert_eq!(response["decision"], "resume", "{response}");
     assert!(
-        !column(&response["reasons"], "code").contains(&json!("server_disagrees")),
+        !field_of_each(&response["reasons"], "code").contains(&json!("server_disagrees")),
         "{response}"
     );
 }
@@ -310,25 +318,28 @@ fn interrupted_migration_is_retried() {
     // The next start succeeds, even with the half-written temporary file that a crash would leave.
     fs::remove_dir(&obstacle).unwrap();
     fs::write(&obstacle, "chronik-agent keyed rec").unwrap();
-    let agent = LegacyHosts::new().start_in(dir, "a", EXPECT_THREE);
+    let agent = LegacyHosts::new().start_in(dir, "a", BOOTSTRAP_EXPECT_3);
     await_decision(&agent, "resume");
 }
 
-/// If the legacy record shows that the server was ever launched, an empty server has lost its data and must wait.
+/// If the legacy record shows that the server was launched, or votes in a running cluster, an empty server has lost
+/// its data and must wait.
 #[test]
 fn migrated_server_starts_only_with_its_data() {
     const HAS_DATA: bool = true;
     const EMPTY: bool = false;
     const DATA_LOST: &str = "wait server_state_lost";
 
+    // The ids under which the legacy records know the server of `a`.
+    let unlaunched_id = "s1";
     let launched_id = legacy_state("launched", "a")["claim"]["server_id"].take();
     let launched_id = launched_id.as_str().unwrap();
 
     // Each case names the stage at which a node's legacy record was saved.
     for (case, node, server_id, has_state, expected) in [
-        // No server has been launched, so an empty one has lost nothing. The second record knows its server as "s1".
+        // No server has been launched, so an empty one has lost nothing.
         ("decided", "a", "new", EMPTY, "bootstrap"),
-        ("override", "a", "s1", EMPTY, "bootstrap"),
+        ("override", "a", unlaunched_id, EMPTY, "bootstrap"),
         // The server was launched, but the bootstrap is not complete.
         ("launched", "a", launched_id, HAS_DATA, "bootstrap"),
         ("launched", "a", launched_id, EMPTY, DATA_LOST),
@@ -338,7 +349,7 @@ fn migrated_server_starts_only_with_its_data() {
         ("established", "d", "d", HAS_DATA, "resume"),
         ("established", "d", "d", EMPTY, DATA_LOST),
     ] {
-        let agent = LegacyHosts::new().start(case, node, EXPECT_THREE);
+        let agent = LegacyHosts::new().start_from_legacy_record(case, node, BOOTSTRAP_EXPECT_3);
 
         let decision_and_reasons = decision_after_server_report(&agent, server_id, has_state);
 
@@ -353,17 +364,21 @@ fn migrated_server_starts_only_with_its_data() {
 /// agents must complete that bootstrap instead of starting another.
 #[test]
 fn accepted_config_completes_with_same_cluster_id() {
-    let hosts = LegacyHosts::new();
-    let agents = [("accepted", "a"), ("blank", "b"), ("blank", "c")];
-    let agents = agents.map(|(case, node)| hosts.start(case, node, EXPECT_THREE));
+    let accepted = legacy_state("accepted", "a")["accepted"]["founding"].take();
+    assert_eq!(
+        field_of_each(&accepted["founders"], "name"),
+        ["a", "b", "c"]
+    );
 
-    for (ordinal, agent) in (1..).zip(&agents) {
+    // The `blank` records of `b` and `c` hold no vote.
+    let hosts = LegacyHosts::new();
+    let a = hosts.start_from_legacy_record("accepted", "a", BOOTSTRAP_EXPECT_3);
+    let b = hosts.start_from_legacy_record("blank", "b", BOOTSTRAP_EXPECT_3);
+    let c = hosts.start_from_legacy_record("blank", "c", BOOTSTRAP_EXPECT_3);
+
+    for (ordinal, agent) in [(1, &a), (2, &b), (3, &c)] {
         let response = await_decision(agent, "bootstrap");
-        assert_eq!(
-            response["cluster_id"],
-            legacy_state("accepted", "a")["accepted"]["founding"]["id"],
-            "founder {ordinal}"
-        );
+        assert_eq!(response["cluster_id"], accepted["id"], "founder {ordinal}");
         assert_eq!(response["me"]["ordinal"], ordinal);
     }
 }
@@ -371,36 +386,37 @@ fn accepted_config_completes_with_same_cluster_id() {
 /// Migration gives each node a new id, but a `--founders` list with the old ids keeps working.
 #[test]
 fn founders_can_be_named_by_former_ids() {
+    let before_any_vote = "blank";
     let hosts = LegacyHosts::new();
     let nodes = ["a", "b", "c"];
     let flags = [
         "--founders",
-        &nodes.map(|node| former_id("blank", node)).join(","),
+        &nodes.map(|node| former_id(before_any_vote, node)).join(","),
     ];
 
     // With two of three founders upgraded, the reason for waiting names the third.
     let mut agents = vec![
-        hosts.start("blank", "a", &flags),
-        hosts.start("blank", "b", &flags),
+        hosts.start_from_legacy_record(before_any_vote, "a", &flags),
+        hosts.start_from_legacy_record(before_any_vote, "b", &flags),
     ];
-    let missing = format!(
+    let c_is_missing = format!(
         "match no upgraded agent, or more than one ({})",
-        former_id("blank", "c")
+        former_id(before_any_vote, "c")
     );
     wait_for_response(&agents[0], PEEK_DECISION_PATH, |response| {
-        response["reasons"].to_string().contains(&missing)
+        response["reasons"].to_string().contains(&c_is_missing)
     });
 
     // Once it is upgraded too, all agree on the founders, under their new ids.
-    agents.push(hosts.start("blank", "c", &flags));
-    let founders = column(&await_decision(&agents[0], "bootstrap")["founders"], "id");
+    agents.push(hosts.start_from_legacy_record(before_any_vote, "c", &flags));
+    let founders = field_of_each(&await_decision(&agents[0], "bootstrap")["founders"], "id");
     for (node, agent) in nodes.iter().zip(&agents) {
         assert_eq!(
-            column(&await_decision(agent, "bootstrap")["founders"], "id"),
+            field_of_each(&await_decision(agent, "bootstrap")["founders"], "id"),
             founders,
             "{node}"
         );
-        assert!(founders.contains(&id(agent)), "{node}");
+        assert!(founders.contains(&current_id(agent)), "{node}");
     }
 }
 
@@ -410,7 +426,8 @@ fn founders_can_be_named_by_former_ids() {
 fn launched_founders_restart_once_all_are_empty() {
     const EMPTY: bool = false;
     let hosts = LegacyHosts::new();
-    let agents = ["a", "b", "c"].map(|node| hosts.start("launched", node, EXPECT_THREE));
+    let agents = ["a", "b", "c"]
+        .map(|node| hosts.start_from_legacy_record("launched", node, BOOTSTRAP_EXPECT_3));
 
     // The other two servers have not reported yet, and may still have data.
     let alone = decision_after_server_report(&agents[0], "emptied", EMPTY);
@@ -440,39 +457,44 @@ fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
     let key = keys.gossip_key_file();
 
     for key_flags in [vec![], vec!["--encrypt-key-file", key.as_str()]] {
-        let flags = [EXPECT_THREE, key_flags.as_slice()].concat();
+        let flags = [BOOTSTRAP_EXPECT_3, key_flags.as_slice()].concat();
         let hosts = LegacyHosts::new();
-        let [former_a, former_b, former_d, former_e] =
+        let [former_a, former_b, former_d, former_observer] =
             ["a", "b", "d", "e"].map(|it| former_id("established", it));
-        let [a, d] = ["a", "d"].map(|node| hosts.start("established", node, &flags));
-        let observer = hosts.start(
+        let [a, d] =
+            ["a", "d"].map(|node| hosts.start_from_legacy_record("established", node, &flags));
+        let observer = hosts.start_from_legacy_record(
             "established",
             "e",
             &[OBSERVER, key_flags.as_slice()].concat(),
         );
-        let joiner = hosts.start(NEW_HOST, "f", &flags);
+        let joiner = hosts.start_without_state("f", &flags);
 
-        // Everyone learns the new ids of the two migrated voters, which are a quorum.
+        // Everyone learns the new ids of the two migrated voters, which are a quorum. `b` keeps its former id.
         let agents = [&a, &d, &observer, &joiner];
         for agent in agents {
-            let voters = [id(&a), json!(former_b), id(&d)];
+            let voters = [current_id(&a), json!(former_b), current_id(&d)];
             let response = wait_for_response(agent, PEEK_DECISION_PATH, |response| {
-                column(&response["voters"], "id") == voters
+                field_of_each(&response["voters"], "id") == voters
             });
-            assert_eq!(column(&response["founders"], "name"), ["a", "b", "c"]);
+            assert_eq!(
+                field_of_each(&response["founders"], "name"),
+                ["a", "b", "c"]
+            );
             wait_for_response(agent, "/v1/quorum", |quorum| quorum["status"] == "quorate");
         }
         assert_eq!(
             await_decision(&joiner, "join")["cluster_id"],
             legacy_state("established", "a")["cluster"]["id"]
         );
-        // The API finds the observer by its former id.
-        wait_for_response(&a, &format!("/v1/rtt?to={former_e}"), |rtt| {
-            rtt["to"]["id"] == id(&observer)
+
+        // `/v1/rtt` resolves a former id to the current one.
+        wait_for_response(&a, &format!("/v1/rtt?to={former_observer}"), |rtt| {
+            rtt["to"]["id"] == current_id(&observer)
         });
 
         // `bootstrap complete` takes a voter's ordinal, endpoint or former id.
-        let report_voters_at_index = |agent: &AgentProcess, index: &str, voters: &[&str]| {
+        let report_voters_at_index = |agent: &AgentProcess, index: u64, voters: &[&str]| {
             let mut arguments = vec![
                 "bootstrap".to_owned(),
                 "complete".to_owned(),
@@ -485,7 +507,9 @@ fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
         };
         let ordinal_of_a = "1";
         let endpoint_of_b = "peer=10.0.0.2:2380";
-        report_voters_at_index(&a, "7", &[ordinal_of_a, endpoint_of_b, &former_d]);
+        let migrated_index = 7;
+        let unchanged_voters = [ordinal_of_a, endpoint_of_b, former_d.as_str()];
+        report_voters_at_index(&a, migrated_index, &unchanged_voters);
         assert_eq!(
             a.get(PEEK_DECISION_PATH).json()["reasons"],
             json!([]),
@@ -495,12 +519,13 @@ fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
         // The joiner replaces `b` at the next index.
         report_voters_at_index(
             &d,
-            "8",
-            &[&former_a, &former_d, id(&joiner).as_str().unwrap()],
+            migrated_index + 1,
+            &[&former_a, &former_d, current_id(&joiner).as_str().unwrap()],
         );
         for agent in agents {
             wait_for_response(agent, PEEK_DECISION_PATH, |response| {
-                column(&response["voters"], "id") == [id(&a), id(&d), id(&joiner)]
+                field_of_each(&response["voters"], "id")
+                    == [current_id(&a), current_id(&d), current_id(&joiner)]
             });
         }
 
@@ -526,7 +551,7 @@ fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
         ]);
         assert_eq!(adopted.code, 0, "{}", adopted.stderr);
         wait_for_response(&d, PEEK_DECISION_PATH, |response| {
-            column(&response["voters"], "id").len() == 2
+            field_of_each(&response["voters"], "id").len() == 2
         });
     }
 }
@@ -534,9 +559,11 @@ fn cluster_regains_quorum_without_one_voter_and_accepts_former_ids() {
 #[test]
 fn empty_report_keeps_migrated_voters() {
     const MIGRATED_INDEX: u64 = 7;
-    // The legacy record of `d` holds a voter list with that index.
-    let agent = LegacyHosts::new().start("established", "d", EXPECT_THREE);
+
+    let agent = LegacyHosts::new().start_from_legacy_record("established", "d", BOOTSTRAP_EXPECT_3);
     let before = await_decision(&agent, "resume");
+    assert_eq!(before["config_index"], MIGRATED_INDEX);
+    assert_eq!(before["voters"].as_array().unwrap().len(), 3);
 
     // The server reports its cluster as established, but lists no voters. That replaces neither the list nor its index.
     let report = json!({"cluster_id": before["cluster_id"], "config_index": 1, "voters": []});
@@ -554,12 +581,12 @@ fn restored_backup_is_migrated_again_and_rejoins() {
     const RESTORED: usize = 1;
 
     let hosts = LegacyHosts::new();
-    let [peer, mut restored] =
-        ["a", "b"].map(|node| hosts.start("established", node, EXPECT_THREE));
+    let [peer, mut restored] = ["a", "b"]
+        .map(|node| hosts.start_from_legacy_record("established", node, BOOTSTRAP_EXPECT_3));
     wait_for_response(&peer, PEEK_DECISION_PATH, |response| {
-        response["voters"][RESTORED]["id"] == id(&restored)
+        response["voters"][RESTORED]["id"] == current_id(&restored)
     });
-    let first_id = id(&restored);
+    let first_id = current_id(&restored);
 
     // The operator puts back the legacy record that the migration had saved.
     restored.kill();
@@ -571,10 +598,11 @@ fn restored_backup_is_migrated_again_and_rejoins() {
     restored.restart();
 
     // The second migration gives the node another id, which takes the same place in the voter list.
-    assert_ne!(id(&restored), first_id);
+    assert_ne!(current_id(&restored), first_id);
     for agent in [&peer, &restored] {
         wait_for_response(agent, PEEK_DECISION_PATH, |response| {
-            response["voters"][RESTORED]["id"] == id(&restored) && response["decision"] == "resume"
+            response["voters"][RESTORED]["id"] == current_id(&restored)
+                && response["decision"] == "resume"
         });
         wait_for_response(agent, "/v1/quorum", |quorum| quorum["status"] == "quorate");
     }
@@ -589,7 +617,8 @@ fn migrated_conflict_is_cleared_by_resolve_or_retract() {
         &["resolve", "--keep", kept.as_str().unwrap(), "--yes"][..],
         &["retract"],
     ] {
-        let agent = LegacyHosts::new().start("conflict", "a", EXPECT_THREE);
+        let agent =
+            LegacyHosts::new().start_from_legacy_record("conflict", "a", BOOTSTRAP_EXPECT_3);
         await_decision(&agent, "conflict");
 
         let ended = run([&["bootstrap"], remedy, &[&agent.http_flag()]].concat());
@@ -605,22 +634,33 @@ fn migrated_conflict_is_cleared_by_resolve_or_retract() {
 
 /// In the legacy record, `bootstrap override` had made `a` the only founder.
 #[test]
-fn override_accepts_former_ids_and_migrated_override_reaches_new_hosts() {
+fn migrated_override_reaches_new_hosts() {
     let hosts = LegacyHosts::new();
-    let founder = hosts.start("override", "a", EXPECT_THREE);
+    let founder = hosts.start_from_legacy_record("override", "a", BOOTSTRAP_EXPECT_3);
 
-    let joiner = hosts.start(NEW_HOST, "b", EXPECT_THREE);
+    let joiner = hosts.start_without_state("b", BOOTSTRAP_EXPECT_3);
     // The new host has no record of its own, so it can know the sole founder only from the migrated override.
     assert_eq!(
-        column(&await_decision(&joiner, "join")["founders"], "id"),
-        [id(&founder)]
+        field_of_each(&await_decision(&joiner, "join")["founders"], "id"),
+        [current_id(&founder)]
     );
+}
 
-    // Another override names the founder by its id from before the migration.
-    let request = json!({"founders": [former_id("override", "a")], "i_will_lose_data": true});
+/// Migration gives `a`, the only founder, a new node id. An override that names it by its former id is `complete`,
+/// which means that every named founder has accepted it.
+#[test]
+fn override_accepts_former_ids() {
+    let hosts = LegacyHosts::new();
+    let founder = hosts.start_from_legacy_record("override", "a", BOOTSTRAP_EXPECT_3);
+    let other_member = hosts.start_without_state("b", BOOTSTRAP_EXPECT_3);
+    await_decision(&other_member, "join");
+    let id_before_migration = former_id("override", "a");
+    assert_ne!(current_id(&founder), id_before_migration);
+
+    let request = json!({"founders": [id_before_migration], "i_will_lose_data": true});
     let response = founder
         .post("/v1/bootstrap/override", &request.to_string())
         .json();
-    // `complete` means that every named founder has accepted, so the former id was recognised.
+
     assert_eq!(response["complete"], true, "{response}");
 }

@@ -166,33 +166,38 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap()
 }
 
+/// A breaking change names the route, then `body` for the request or `200` for the response, and then a JSON path, in
+/// which `$` is the whole message. After ` ! ` comes a new demand on the clients.
 #[test]
 fn schema_compatibility_differs_for_requests_and_responses() {
     // The API has one route, whose request and response share a schema.
-    let document = |schema: Value| {
+    let api_with_schema = |schema: Value| {
         let message = json!({"content": {"json": {"schema": {"$ref": "#/components/schemas/S"}}}});
         let operation = json!({"requestBody": message, "responses": {"200": message}});
         facts(
             &json!({"paths": {"/x": {"put": operation}}, "components": {"schemas": {"S": schema}}}),
         )
     };
-    let with_a = |a: Value| document(json!({"properties": {"a": a}}));
-    let released = with_a(json!({"type": "string", "enum": ["on"]}));
+    let api_with_field_a = |a: Value| api_with_schema(json!({"properties": {"a": a}}));
+    let released = api_with_field_a(json!({"type": "string", "enum": ["on"]}));
 
     // A new value or optional field breaks nothing.
     let grown = json!({"properties": {"a": {"type": "string", "enum": ["on", "off"]}, "b": {}}});
-    assert_eq!(breaking_changes(&released, &document(grown)), [""; 0]);
+    assert_eq!(
+        breaking_changes(&released, &api_with_schema(grown)),
+        Vec::<String>::new()
+    );
 
     // A newly required field breaks only requests.
     let required =
         json!({"properties": {"a": {"type": "string", "const": "on"}}, "required": ["a"]});
     assert_eq!(
-        breaking_changes(&released, &document(required)),
+        breaking_changes(&released, &api_with_schema(required)),
         ["new: PUT /x body json $ ! requires a"]
     );
 
     // A newly nullable field breaks only responses.
-    let nullable = with_a(json!({"type": ["string", "null"], "enum": ["on"]}));
+    let nullable = api_with_field_a(json!({"type": ["string", "null"], "enum": ["on"]}));
     assert_eq!(
         breaking_changes(&released, &nullable),
         ["new: PUT /x 200 json $.a ! may be null"]
@@ -202,7 +207,7 @@ fn schema_compatibility_differs_for_requests_and_responses() {
     assert_eq!(
         breaking_changes(
             &released,
-            &with_a(json!({"type": "string", "enum": ["off"]}))
+            &api_with_field_a(json!({"type": "string", "enum": ["off"]}))
         ),
         [
             r#"removed: PUT /x 200 json $.a can be "on""#,

@@ -375,7 +375,7 @@ fn advice_table() -> Vec<(&'static str, AdviceCoverage)> {
 }
 
 /// Returns the longest part of a message fragment without placeholders, which appears verbatim in the output.
-fn longest_literal_part(fragment: &str) -> &str {
+fn longest_text_without_placeholders(fragment: &str) -> &str {
     let parts = fragment.split(['{', '}']).step_by(2);
     parts.max_by_key(|part| part.len()).unwrap()
 }
@@ -388,12 +388,13 @@ fn suggested_flags_are_accepted() {
 
     // The rows refer to a token file and a hook in `DIR`.
     dir.private_file("token", "0123456789abcdef0123456789abcdef");
-    std::os::unix::fs::symlink("/bin/true", dir.0.join("members")).unwrap();
+    let members_hook = dir.0.join("members");
+    std::os::unix::fs::symlink("/bin/true", members_hook).unwrap();
 
     // Use a running agent's state directory, so that the check treats the ports as that agent's own: another test may
     // be using the ports that a message suggests.
-    let agent = start_alone(&[]);
-    let state = agent.dir.0.join("state").display().to_string();
+    let port_owner = start_alone(&[]);
+    let state = port_owner.dir.0.join("state").display().to_string();
     let check = |flags: &str| {
         let flags = flags
             .replace("ID", OTHER_NODE_ID)
@@ -410,11 +411,12 @@ fn suggested_flags_are_accepted() {
         let AdviceCoverage::Flags(invalid_flags, corrections) = row else {
             continue;
         };
+        let expected_error = longest_text_without_placeholders(error_format);
 
         let refused = check(invalid_flags);
         assert_eq!(refused.code, EXIT_USAGE, "{invalid_flags}: {refused:?}");
         assert!(
-            refused.stderr.contains(longest_literal_part(error_format)),
+            refused.stderr.contains(expected_error),
             "{invalid_flags}: {refused:?}"
         );
 
@@ -450,6 +452,7 @@ fn start_single_founder() -> (AgentProcess, impl Fn(&str) -> String) {
 /// `GET /v1/members?tag=zone=a` then succeeds. The table's requests have the form `METHOD PATH [BODY]`.
 #[test]
 fn suggested_requests_are_accepted() {
+    // The agent's node id and cluster id replace `ME` and `CLUSTER` in the requests.
     let (agent, fill_placeholders) = start_single_founder();
     let send = |request: &str| {
         let request = fill_placeholders(request);
@@ -472,10 +475,11 @@ fn suggested_requests_are_accepted() {
         let AdviceCoverage::Request(invalid_request, corrected_request) = row else {
             continue;
         };
+        let expected_error = longest_text_without_placeholders(error_format);
 
-        let (_, detail) = send(invalid_request).problem();
+        let (_status, detail) = send(invalid_request).problem();
         assert!(
-            detail.contains(longest_literal_part(error_format)),
+            detail.contains(expected_error),
             "{invalid_request}: {detail}"
         );
 
@@ -497,6 +501,7 @@ fn suggested_commands_succeed() {
         let AdviceCoverage::Command(invalid_command, corrections) = row else {
             continue;
         };
+        let expected_error = longest_text_without_placeholders(error_format);
 
         // Each row gets its own agent, whose node id and directory replace the row's `ME` and `DIR`.
         let (agent, fill_placeholders) = start_single_founder();
@@ -507,7 +512,7 @@ fn suggested_commands_succeed() {
         let refused = run_on_agent(invalid_command);
         assert_ne!(refused.code, 0, "{invalid_command}: {refused:?}");
         assert!(
-            refused.stderr.contains(longest_literal_part(error_format)),
+            refused.stderr.contains(expected_error),
             "{invalid_command}: {refused:?}"
         );
 

@@ -33,7 +33,7 @@ fn log_lines(agent: &AgentProcess, event: &str) -> Vec<String> {
 
 /// Waits for a log line with this event, asserts that there is only one, and returns it.
 #[track_caller]
-fn await_single_log_line(agent: &AgentProcess, event: &str) -> String {
+fn await_exactly_one_log_line(agent: &AgentProcess, event: &str) -> String {
     let (lines, _) = poll_until(TIMEOUT, || match log_lines(agent, event) {
         lines if lines.is_empty() => Err(format!("no {event}:\n{}", agent.log())),
         lines => Ok(lines),
@@ -43,7 +43,7 @@ fn await_single_log_line(agent: &AgentProcess, event: &str) -> String {
 }
 
 /// Returns the hosts named in the log line's suggested fix.
-fn hosts_in_fix(line: &str) -> Vec<&str> {
+fn hosts_named_by_advice(line: &str) -> Vec<&str> {
     let remedies = [
         (
             "run `systemctl start chronik-agent` on ",
@@ -70,7 +70,8 @@ fn await_first_line(file: &str) -> String {
     line
 }
 
-/// node-1 watches the two other voters fail. `await_single_log_line` asserts that its log has the event exactly once.
+/// node-1 watches the two other voters fail. It logs each event on one line, whose advice names the hosts to bring
+/// back. Restarting exactly those hosts restores quorum.
 #[test]
 fn quorum_loss_is_logged_once_and_suggested_fix_works() {
     let slots = agent_slots(3);
@@ -81,13 +82,13 @@ fn quorum_loss_is_logged_once_and_suggested_fix_works() {
     let node_2 = &mut others[0];
     node_2.kill();
 
-    let missing = await_single_log_line(watcher, "voter-failed");
+    let missing = await_exactly_one_log_line(watcher, "voter-failed");
     assert!(missing.contains(" WARN "), "{missing}");
     assert!(
         missing.contains("voter unavailable: node-2; 2 of 3"),
         "{missing}"
     );
-    assert_eq!(hosts_in_fix(&missing), ["node-2"]);
+    assert_eq!(hosts_named_by_advice(&missing), ["node-2"]);
 
     node_2.restart();
     poll_until(TIMEOUT, || {
@@ -100,27 +101,30 @@ fn quorum_loss_is_logged_once_and_suggested_fix_works() {
     // The loss of both is an error.
     others.iter_mut().for_each(AgentProcess::kill);
 
-    let lost = await_single_log_line(watcher, "quorum-lost");
+    let lost = await_exactly_one_log_line(watcher, "quorum-lost");
     // An agent that cannot reach any peer cannot tell whether they have failed or it is cut off.
-    let message = [
+    let either_diagnosis = [
         "quorum is lost without node-2, node-3: 1 of 3",
         "this agent has no contact with node-2, node-3",
     ];
     assert!(lost.contains("ERROR"), "{lost}");
     assert!(
-        message.iter().any(|message| lost.contains(message)),
+        either_diagnosis
+            .iter()
+            .any(|diagnosis| lost.contains(diagnosis)),
         "{lost}"
     );
     let start_of_timestamp = " since=\"20";
     assert!(lost.contains(start_of_timestamp), "{lost}");
     assert!(lost.contains(" voters=3 voters_alive=1"), "{lost}");
+    let lines_about_single_members = log_lines(watcher, "member-failed");
     assert!(
-        log_lines(watcher, "member-failed").len() <= 1,
+        lines_about_single_members.len() < others.len(),
         "expected no separate line for each member: {}",
         watcher.log()
     );
 
-    let hosts_to_restart = hosts_in_fix(&lost);
+    let hosts_to_restart = hosts_named_by_advice(&lost);
     for host in hosts_to_restart {
         match host {
             "node-2" => others[0].restart(),
@@ -129,7 +133,8 @@ fn quorum_loss_is_logged_once_and_suggested_fix_works() {
         }
     }
 
-    assert!(await_single_log_line(watcher, "quorum-back").contains("quorum is back after "));
+    let recovered = await_exactly_one_log_line(watcher, "quorum-back");
+    assert!(recovered.contains("quorum is back after "), "{recovered}");
 }
 
 #[test]

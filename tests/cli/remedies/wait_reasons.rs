@@ -114,16 +114,11 @@ fn resolution_by_reason_code() -> Vec<(&'static str, ReasonResolution)> {
 /// either named in its row or called `CODE_ends_…`. One that resolves automatically must advise doing nothing.
 #[test]
 fn every_reason_has_table_row_and_test() {
-    let known: BTreeSet<&str> = Reason::TABLE.iter().map(|entry| entry.code).collect();
+    let product_codes: BTreeSet<&str> = Reason::TABLE.iter().map(|entry| entry.code).collect();
     let resolutions = resolution_by_reason_code();
 
-    assert_eq!(
-        resolutions
-            .iter()
-            .map(|(code, _)| *code)
-            .collect::<BTreeSet<_>>(),
-        known
-    );
+    let codes_with_row: BTreeSet<&str> = resolutions.iter().map(|(code, _)| *code).collect();
+    assert_eq!(codes_with_row, product_codes);
 
     let tests = all_test_names();
     for (code, resolution) in resolutions {
@@ -153,7 +148,7 @@ fn every_reason_has_table_row_and_test() {
 
 /// Waits until the agent reports the given reason, and returns its message.
 #[track_caller]
-fn await_reason(agent: &AgentProcess, code: &str) -> String {
+fn await_reason_message(agent: &AgentProcess, code: &str) -> String {
     let reason = |answer: &Value| {
         let reasons = answer["reasons"].as_array().unwrap();
         reasons
@@ -179,47 +174,23 @@ fn await_decision(agent: &AgentProcess, decision: &str) -> Value {
 /// Runs the first command quoted in a message.
 #[track_caller]
 fn run_suggested_command(agent: &AgentProcess, message: &str) {
-    run_named_command(agent, "", message, None);
-}
-
-/// Runs the first command quoted in a message, substituting a value for a placeholder.
-#[track_caller]
-fn run_suggested_command_with(agent: &AgentProcess, message: &str, given: (&str, &str)) {
-    run_named_command(agent, "", message, Some(given));
+    run_suggested_subcommand(agent, "", message);
 }
 
 /// Runs the subcommand `name` as a message quotes it.
 #[track_caller]
 fn run_suggested_subcommand(agent: &AgentProcess, name: &str, message: &str) {
-    run_named_command(agent, name, message, None);
-}
-
-/// Runs the subcommand `name` as a message quotes it, substituting a value for a placeholder.
-#[track_caller]
-fn run_suggested_subcommand_with(
-    agent: &AgentProcess,
-    name: &str,
-    message: &str,
-    given: (&str, &str),
-) {
-    run_named_command(agent, name, message, Some(given));
-}
-
-/// Runs the command with the given name that is quoted in a message.
-#[track_caller]
-fn run_named_command(agent: &AgentProcess, name: &str, message: &str, given: Option<(&str, &str)>) {
     let (_, command) = message
         .split_once(&format!("`chronik-agent {name}"))
         .unwrap_or_else(|| panic!("no command {name} in {message}"));
     let (command, _) = command.split_once('`').unwrap();
-    let command = format!("{name}{command}");
-    let mut arguments: Vec<&str> = command.split(' ').collect();
-    if let Some((placeholder, value)) = given {
-        arguments
-            .iter_mut()
-            .filter(|argument| **argument == placeholder)
-            .for_each(|argument| *argument = value);
-    }
+    assert_command_succeeds(agent, &format!("{name}{command}"));
+}
+
+/// Runs a command against an agent, with `--yes`.
+#[track_caller]
+fn assert_command_succeeds(agent: &AgentProcess, command: &str) {
+    let arguments: Vec<&str> = command.split(' ').collect();
     let at = agent.http_flag();
     let ended = run([arguments.as_slice(), &[&at, "--yes"]].concat());
     assert_eq!(
@@ -269,7 +240,7 @@ fn too_many_servers_ends_once_the_dead_are_vouched_for() {
         .collect();
 
     for agent in &agents {
-        let message = await_reason(agent, "too_many_servers");
+        let message = await_reason_message(agent, "too_many_servers");
         let dead: Vec<&str> = slots[3..].iter().map(|slot| slot.gossip.as_str()).collect();
         for addr in &dead {
             assert!(
@@ -277,12 +248,17 @@ fn too_many_servers_ends_once_the_dead_are_vouched_for() {
                 "{addr}: {message}"
             );
         }
+        // The message also says where the addresses came from: `--join` is the first discovery provider.
         let source = "listed by provider static, number 1 of `chronik-agent discovery`), which never answered";
         assert!(message.contains(source), "{message}");
 
         // With one of them declared gone, the two silent hosts are too few to bootstrap a second cluster.
-        let placeholder = "ADDR|ID";
-        run_suggested_subcommand_with(agent, "bootstrap vouch", &message, (placeholder, dead[0]));
+        let gone = dead[0];
+        assert!(
+            message.contains("`chronik-agent bootstrap vouch --gone ADDR|ID`"),
+            "{message}"
+        );
+        assert_command_succeeds(agent, &format!("bootstrap vouch --gone {gone}"));
     }
 
     for agent in &agents {
@@ -312,14 +288,15 @@ fn unheard_seeds_ends_once_the_dead_are_vouched_for() {
         let others_have_answered =
             |answer: &Value| answer["reasons"].to_string().contains(&only_dead_host);
         wait_until(agent, PEEK_DECISION_PATH, others_have_answered);
-        let message = await_reason(agent, "unheard_seeds");
+        let message = await_reason_message(agent, "unheard_seeds");
+        let source_of_address = "listed by provider static, number 1 of `chronik-agent discovery`";
+        assert!(message.contains(source_of_address), "{message}");
+
         assert!(
-            message.contains("listed by provider static, number 1 of `chronik-agent discovery`"),
+            message.contains("`chronik-agent bootstrap vouch --gone ADDR`"),
             "{message}"
         );
-
-        let placeholder = "ADDR";
-        run_suggested_subcommand_with(agent, "bootstrap vouch", &message, (placeholder, dead));
+        assert_command_succeeds(agent, &format!("bootstrap vouch --gone {dead}"));
 
         // The agent lists the declaration, with the agent at which it was made.
         let agent_id = agent.get("/v1/self").json()["id"].clone();
@@ -349,7 +326,7 @@ fn fault_ends_by_a_reset() {
     fs::write(slot.dir.0.join("state/node.json"), "torn").unwrap();
     let agent = slot.start(&["--bootstrap-expect", "1"]);
 
-    run_suggested_command(&agent, &await_reason(&agent, "fault"));
+    run_suggested_command(&agent, &await_reason_message(&agent, "fault"));
 
     // A new start reads the state from disk, which shows that the corrupt file is gone.
     drop(agent);
@@ -368,19 +345,16 @@ fn old_record_ends_by_a_reset() {
     let json =
         json!({"epoch": 7, "founding": {"node_id": id, "promised": {"round": 3, "node": id}}})
             .to_string();
-    let sum: String = Sha256::digest(&json)
+    let checksum: String = Sha256::digest(&json)
         .iter()
         .map(|byte| format!("{byte:02x}"))
         .collect();
-    let record = format!("chronik-agent record 2 sha256 {sum}\n{json}\n");
+    let record = format!("chronik-agent record 2 sha256 {checksum}\n{json}\n");
     fs::write(slot.dir.0.join("state/node.json"), record).unwrap();
     let agent = slot.start(&["--bootstrap-expect", "1"]);
 
-    run_suggested_subcommand(
-        &agent,
-        "bootstrap reset",
-        &await_reason(&agent, "old_record"),
-    );
+    let advice = await_reason_message(&agent, "old_record");
+    run_suggested_subcommand(&agent, "bootstrap reset", &advice);
 
     // A new start reads the state from disk, which shows that the old file is gone.
     drop(agent);
@@ -389,7 +363,7 @@ fn old_record_ends_by_a_reset() {
 }
 
 /// Creates a state directory for an agent that has made a Paxos promise.
-fn create_state_with_promise(slot: &AgentSlot) {
+fn create_state_of_agent_that_has_voted(slot: &AgentSlot) {
     drop(slot.start(&["--bootstrap-expect", "3"]));
     let path = slot.dir.0.join("state/node.json");
     let text = fs::read_to_string(&path).unwrap();
@@ -435,8 +409,9 @@ pub(crate) fn has_new_id(agent: &AgentProcess, former: &str) -> Result<(), Strin
     }
 }
 
-/// The state of an agent that has voted is copied to a second host. The copy may have voted differently, so the
-/// original neither votes nor accepts an override until it is reset, even once the copy is gone.
+/// The state file of an agent that has voted is copied to a second host, and with it the key that signs its votes. The
+/// copy may have voted differently, so the original waits and refuses an override until it is reset, even once the
+/// copy is gone.
 #[test]
 fn key_was_copied_ends_by_a_reset() {
     const ORIGINAL: usize = 0;
@@ -445,7 +420,7 @@ fn key_was_copied_ends_by_a_reset() {
     let slots = agent_slots(4);
     let all_seeds = seeds(&slots);
     let flags = ["--bootstrap-expect", "3", "--join", &all_seeds];
-    create_state_with_promise(&slots[ORIGINAL]);
+    create_state_of_agent_that_has_voted(&slots[ORIGINAL]);
     fs::create_dir(slots[COPY].dir.0.join("state")).unwrap();
     fs::copy(
         slots[ORIGINAL].dir.0.join("state/node.json"),
@@ -453,19 +428,19 @@ fn key_was_copied_ends_by_a_reset() {
     )
     .unwrap();
 
-    let agent = slots[ORIGINAL].start(&flags);
+    let original = slots[ORIGINAL].start(&flags);
     let mut copy = slots[COPY].start(&flags);
-    await_reason(&copy, "duplicate_id");
-    await_reason(&agent, "key_was_copied");
+    await_reason_message(&copy, "duplicate_id");
+    await_reason_message(&original, "key_was_copied");
 
-    // The decision changes from `conflict` to `wait` once the original notices that the copy is gone.
+    // The decision is `conflict` until the original notices that the copy is gone.
     copy.kill();
-    wait_until(&agent, PEEK_DECISION_PATH, |answer| {
+    wait_until(&original, PEEK_DECISION_PATH, |answer| {
         answer["decision"] == "wait"
     });
     // Two more servers start. The three would be enough to bootstrap if the original still voted.
     let others = [slots[2].start(&flags), slots[3].start(&flags)];
-    wait_until(&agent, "/v1/members", |answer| {
+    wait_until(&original, "/v1/members", |answer| {
         let members = answer["members"].as_array().unwrap();
         members
             .iter()
@@ -474,16 +449,16 @@ fn key_was_copied_ends_by_a_reset() {
             == 3
     });
 
-    let me = agent.get("/v1/self").json()["id"]
+    let original_id = original.get("/v1/self").json()["id"]
         .as_str()
         .unwrap()
         .to_owned();
     let refused = run([
         "bootstrap",
         "override",
-        &agent.http_flag(),
+        &original.http_flag(),
         "--founders",
-        &me,
+        &original_id,
         "--yes",
     ]);
     assert!(
@@ -493,9 +468,10 @@ fn key_was_copied_ends_by_a_reset() {
         "{refused:?}"
     );
 
-    run_suggested_reset(&agent, &await_reason(&agent, "key_was_copied"));
+    let advice = await_reason_message(&original, "key_was_copied");
+    run_suggested_reset(&original, &advice);
 
-    assert_bootstrap_together(&[&agent, &others[0], &others[1]]);
+    assert_bootstrap_together(&[&original, &others[0], &others[1]]);
 }
 
 /// An agent's state file is restored from a backup, which shows because a peer remembers a later start. The agent may
@@ -508,24 +484,25 @@ fn record_rolled_back_ends_by_a_reset() {
     let all_seeds = seeds(&slots);
     let flags = ["--bootstrap-expect", "3", "--join", &all_seeds];
     // Back up the state of an agent that has voted, and let a peer see its next start.
-    create_state_with_promise(&slots[RESTORED]);
+    create_state_of_agent_that_has_voted(&slots[RESTORED]);
     let path = slots[RESTORED].dir.0.join("state/node.json");
     let backup = fs::read(&path).unwrap();
-    let other = slots[1].start(&flags);
+    let witness = slots[1].start(&flags);
     let agent = slots[RESTORED].start(&flags);
-    wait_until(&other, "/v1/members", |answer| {
+    wait_until(&witness, "/v1/members", |answer| {
         answer["members"].as_array().unwrap().len() == 2
     });
 
     drop(agent);
     fs::write(&path, backup).unwrap();
     let agent = slots[RESTORED].start(&flags);
-    let text = await_reason(&agent, "record_rolled_back");
+    let advice = await_reason_message(&agent, "record_rolled_back");
 
+    // A third server makes up the expected number.
     let third = slots[2].start(&flags);
-    run_suggested_reset(&agent, &text);
+    run_suggested_reset(&agent, &advice);
 
-    assert_bootstrap_together(&[&agent, &other, &third]);
+    assert_bootstrap_together(&[&agent, &witness, &third]);
 }
 
 /// The founders agree on a cluster, and restart with another Raft port before any server has run. The suggested
@@ -559,7 +536,7 @@ fn founder_moved_ends_by_an_override() {
 
     let moved: Vec<String> = agents
         .iter()
-        .map(|agent| await_reason(agent, "founder_moved"))
+        .map(|agent| await_reason_message(agent, "founder_moved"))
         .collect();
     // The override names all three founders, so wait until they have met again.
     wait_until(&agents[0], "/v1/members", |answer| {
@@ -584,12 +561,13 @@ fn founder_moved_ends_by_an_override() {
     }
 }
 
-/// One of the founders in an operator's override is permanently gone.
+/// An override needs the consent of every founder that it names, so it stays pending while node-3 is down. The
+/// suggested override leaves node-3 out, which can then only join.
 #[test]
 fn override_pending_ends_by_an_override_of_those_that_live() {
     const OPERATOR: usize = 0;
     const SURVIVOR: usize = 1;
-    const LOST: usize = 2;
+    const NODE_3: usize = 2;
 
     let slots = agent_slots(3);
     let (mut agents, before) = bootstrap_with_key(&slots);
@@ -597,7 +575,7 @@ fn override_pending_ends_by_an_override_of_those_that_live() {
         .map(|at| before["founders"][at]["id"].as_str().unwrap().to_owned())
         .collect();
 
-    agents[LOST].kill();
+    agents[NODE_3].kill();
     let founders = ids.join(",");
     let ended = run([
         "bootstrap",
@@ -613,20 +591,20 @@ fn override_pending_ends_by_an_override_of_those_that_live() {
         ended.stderr.contains("node-3 has not answered"),
         "{ended:?}"
     );
-    let text = await_reason(&agents[OPERATOR], "override_pending");
-    await_reason(&agents[SURVIVOR], "override_pending");
+    let text = await_reason_message(&agents[OPERATOR], "override_pending");
+    await_reason_message(&agents[SURVIVOR], "override_pending");
     assert!(text.contains("node-3 has not answered"), "{text}");
 
     // The suggested override names only the two live founders.
     run_suggested_command(&agents[OPERATOR], &text);
 
-    for agent in &agents[..2] {
+    for agent in [&agents[OPERATOR], &agents[SURVIVOR]] {
         let answer = await_decision(agent, "bootstrap");
         assert_eq!(answer["founders"].as_array().unwrap().len(), 2, "{answer}");
     }
 
-    agents[LOST].restart();
-    await_decision(&agents[LOST], "join");
+    agents[NODE_3].restart();
+    await_decision(&agents[NODE_3], "join");
 }
 
 /// A server's directory is restored from a backup of an earlier start, so `exec` does not start it. After the advised
@@ -687,7 +665,7 @@ fn server_state_old_ends_with_an_empty_directory_and_a_new_server() {
     let waits = exec(&format!("echo 3 >> {wal}"));
     assert_eq!(waits.code, EXIT_TIMED_OUT, "{waits:?}");
     assert!(waits.stderr.contains("from a backup"), "{waits:?}");
-    let text = await_reason(&agents[RESTORED], "server_state_old");
+    let text = await_reason_message(&agents[RESTORED], "server_state_old");
     assert!(text.contains("move its data directory aside"), "{text}");
 
     // Follow the advice: move the data aside and run `bootstrap reset`, which gives the agent a new node id.
@@ -742,7 +720,7 @@ fn server_state_old_ends_where_the_count_is_deleted() {
     assert_eq!(exec().code, EXIT_TIMED_OUT);
 
     // Delete the file that the message names.
-    let text = await_reason(&agent, "server_state_old");
+    let text = await_reason_message(&agent, "server_state_old");
     let file = text
         .split(' ')
         .find(|token| token.starts_with(".chronik-"))
@@ -763,7 +741,7 @@ fn server_unknown_ends_once_it_is_attested() {
     let slots = agent_slots(3);
     let (agents, _) = bootstrap_without_polling(&slots);
     let agent = &agents[0];
-    assert!(await_reason(agent, "server_unknown").contains("PUT /v1/server"));
+    assert!(await_reason_message(agent, "server_unknown").contains("PUT /v1/server"));
 
     let answer = report_empty_server(agent, "s1");
 
@@ -789,7 +767,7 @@ fn server_holds_data_ends_by_adopting_its_cluster() {
         answer["members"].as_array().unwrap().len() == 3
     });
 
-    let message = await_reason(&agents[0], "server_holds_data");
+    let message = await_reason_message(&agents[0], "server_holds_data");
     run_suggested_command(&agents[0], &message);
 
     for agent in &agents {
@@ -819,7 +797,7 @@ fn claim_unconfirmed_ends_by_giving_the_cluster_up() {
         run_suggested_subcommand(
             agent,
             "bootstrap reset",
-            &await_reason(agent, "claim_unconfirmed"),
+            &await_reason_message(agent, "claim_unconfirmed"),
         );
     }
 
@@ -835,9 +813,9 @@ fn claim_unconfirmed_ends_by_forgetting_who_made_it() {
     let slots = agent_slots(4);
     let all_seeds = seeds(&slots[..3]);
     let key = slots[0].dir.gossip_key_file();
-    let flags = ["--encrypt-key-file", key.as_str()];
+    let key_flags = ["--encrypt-key-file", key.as_str()];
     let mut reporter =
-        slots[3].start(&[&["--join-only", "--join", &all_seeds][..], &flags].concat());
+        slots[3].start(&[&["--join-only", "--join", &all_seeds][..], &key_flags].concat());
     let claimed_cluster = json!("11111111-2222-3333-4444-555555555555");
     report_server_with_data(&reporter, "server-4", &claimed_cluster);
     let reporter_id = reporter.get("/v1/self").json()["id"].take();
@@ -845,7 +823,7 @@ fn claim_unconfirmed_ends_by_forgetting_who_made_it() {
         slot.start(
             &[
                 &["--bootstrap-expect", "3", "--join", &all_seeds][..],
-                &flags,
+                &key_flags,
             ]
             .concat(),
         )
@@ -856,13 +834,16 @@ fn claim_unconfirmed_ends_by_forgetting_who_made_it() {
     }
 
     reporter.kill();
-    let text = await_reason(&agents[0], "claim_unconfirmed");
-    let named = text.split(' ').next().unwrap().to_owned();
+    let text = await_reason_message(&agents[0], "claim_unconfirmed");
+    let name_or_id = text.split(' ').next().unwrap().to_owned();
     // The message begins with the reporter's name, or its id if it failed before its metadata arrived.
-    assert!(named == "node-4" || reporter_id == named, "{text}");
+    assert!(
+        name_or_id == "node-4" || reporter_id == name_or_id,
+        "{text}"
+    );
 
-    let placeholder = "NODE";
-    run_suggested_subcommand_with(&agents[0], "forget", &text, (placeholder, &named));
+    assert!(text.contains("`chronik-agent forget NODE`"), "{text}");
+    assert_command_succeeds(&agents[0], &format!("forget {name_or_id}"));
     for agent in &agents {
         await_decision(agent, "bootstrap");
     }
@@ -897,7 +878,10 @@ fn server_disagrees_ends_with_the_right_report() {
             .contains("use the cluster id "),
         "{problem}"
     );
-    assert!(await_reason(&agents[REPORTER], "server_disagrees").contains("correct the cluster id"));
+    assert!(
+        await_reason_message(&agents[REPORTER], "server_disagrees")
+            .contains("correct the cluster id")
+    );
 
     // The right report has the real cluster id and the ordinals of all three voters.
     let config_index = 1;
@@ -923,7 +907,7 @@ fn server_disagrees_ends_with_the_right_report() {
     );
 }
 
-/// etcd lists two members, but an operator publishes a wrong list of one with a higher index. The reason
+/// etcd lists two members, but an operator on node-2 adopts a wrong list of one with a higher index. The reason
 /// `members_differ` ends when that report is retracted, and etcd's list then applies.
 #[test]
 fn members_differ_ends_with_the_wrong_report() {
@@ -932,15 +916,17 @@ fn members_differ_ends_with_the_wrong_report() {
     let slots = agent_slots(2);
     let all_seeds = seeds(&slots);
     let stub = EtcdStub::start();
-    let peers = [peer(&slots[0]), peer(&slots[1])];
-    stub.set_members(ETCD_INDEX, &[&peers[0], &peers[1]]);
+    let node_1_addr = peer(&slots[0]);
+    let node_2_addr = peer(&slots[1]);
+    stub.set_members(ETCD_INDEX, &[&node_1_addr, &node_2_addr]);
     let etcd_agent = slots[0].start(&["--join", &all_seeds, "--server", &stub.flag()]);
     let publisher = slots[1].start(&["--join", &all_seeds, "--endpoint", "peer=:2380"]);
 
     let higher_index = 1000;
-    adopt(&publisher, higher_index, &peers[1..]);
+    let wrong_voter_list = [node_2_addr];
+    adopt(&publisher, higher_index, &wrong_voter_list);
 
-    let message = await_reason(&etcd_agent, "members_differ");
+    let message = await_reason_message(&etcd_agent, "members_differ");
     assert!(
         message.contains("only in the server's list: node-1; only in the agent's list: none"),
         "{message}"
@@ -965,12 +951,15 @@ fn members_differ_ends_with_the_wrong_report() {
 /// A voter that was removed still has its data, so it waits. With an empty directory, it may join again.
 #[test]
 fn removed_voter_ends_with_an_empty_directory() {
+    const REMOVED_ORDINAL: u32 = 2;
+    const REMAINING_ORDINALS: [u32; 2] = [1, 3];
+
     let slots = agent_slots(3);
     let (agents, answer) = establish_cluster(&slots);
     let cluster = &answer["cluster_id"];
     let removed = agents
         .iter()
-        .find(|agent| await_decision(agent, "resume")["me"]["ordinal"] == 2)
+        .find(|agent| await_decision(agent, "resume")["me"]["ordinal"] == REMOVED_ORDINAL)
         .unwrap();
     report_server_with_data(removed, "s2", cluster);
     let other = agents
@@ -978,11 +967,13 @@ fn removed_voter_ends_with_an_empty_directory() {
         .find(|agent| agent.http != removed.http)
         .unwrap();
 
-    // Another server reports a voter list without ordinal 2.
-    let config_index = 5;
-    assert_eq!(report_voters(other, cluster, config_index, &[1, 3]).0, 200);
+    let newer_config_index = 5;
+    let (status, _) = report_voters(other, cluster, newer_config_index, &REMAINING_ORDINALS);
+    assert_eq!(status, 200);
 
-    assert!(await_reason(removed, "removed_voter").contains("move its data directory aside"));
+    assert!(
+        await_reason_message(removed, "removed_voter").contains("move its data directory aside")
+    );
 
     report_empty_server(removed, "s2-new");
 
@@ -1004,7 +995,7 @@ fn voters_differ_ends_with_the_next_report() {
     report_voters(dissenter, cluster, config_index, &[2, 3]);
 
     for agent in &agents {
-        await_reason(agent, "voters_differ");
+        await_reason_message(agent, "voters_differ");
         wait_until(agent, "/v1/quorum", |quorum| quorum["has_quorum"] == false);
     }
 
@@ -1018,9 +1009,17 @@ fn voters_differ_ends_with_the_next_report() {
     }
 }
 
+/// Two clusters that have met, and an agent that belongs to neither.
+struct SplitBrain {
+    first_cluster: Vec<AgentProcess>,
+    first_cluster_id: String,
+    second_cluster: Vec<AgentProcess>,
+    outsider: AgentProcess,
+}
+
 /// Starts two three-node clusters, and one agent that belongs to neither. With a gossip key, an operator command on one
 /// agent reaches all.
-fn start_two_clusters_and_outsider() -> (Vec<AgentSlot>, Vec<AgentProcess>, [Value; 2]) {
+fn start_two_clusters_and_outsider() -> SplitBrain {
     let slots = agent_slots(7);
     let key = slots[0].dir.gossip_key_file();
     let start = |slot: &AgentSlot, flags: &[&str], seeds: &str| {
@@ -1032,7 +1031,7 @@ fn start_two_clusters_and_outsider() -> (Vec<AgentSlot>, Vec<AgentProcess>, [Val
         .iter()
         .flat_map(|half| half.iter().map(|slot| start(slot, &expect, &seeds(half))))
         .collect();
-    let clusters = [0, 3].map(|at| await_decision(&agents[at], "bootstrap")["cluster_id"].clone());
+    let first_decision = await_decision(&agents[0], "bootstrap");
     for agent in &agents {
         await_decision(agent, "bootstrap");
     }
@@ -1041,7 +1040,7 @@ fn start_two_clusters_and_outsider() -> (Vec<AgentSlot>, Vec<AgentProcess>, [Val
         assert_eq!(agent.get("/v1/bootstrap").status(), 200);
     }
     let both = format!("{},{}", slots[0].gossip, slots[3].gossip);
-    agents.push(start(&slots[6], &["--join-only"], &both));
+    let outsider = start(&slots[6], &["--join-only"], &both);
     poll_until(Duration::from_secs(10), || {
         let joined = run(["join", &agents[0].http_flag(), &slots[3].gossip]);
         if joined.code == 0 {
@@ -1050,32 +1049,38 @@ fn start_two_clusters_and_outsider() -> (Vec<AgentSlot>, Vec<AgentProcess>, [Val
             Err(joined.stdout)
         }
     });
-    (slots, agents, clusters)
+
+    let second_cluster = agents.split_off(3);
+    SplitBrain {
+        first_cluster: agents,
+        first_cluster_id: first_decision["cluster_id"].as_str().unwrap().to_owned(),
+        second_cluster,
+        outsider,
+    }
 }
 
-/// An agent that belongs to neither of two clusters logs the conflict. The suggested command keeps the cluster of
-/// the first three agents, which the outsider then joins.
+/// An agent that belongs to neither of two clusters logs the conflict. The suggested command keeps the first
+/// cluster, which the outsider then joins.
 #[test]
 fn two_clusters_ends_by_resolving_them() {
-    const OUTSIDER: usize = 6;
+    let split = start_two_clusters_and_outsider();
+    let kept = split.first_cluster_id.as_str();
 
-    let (_slots, agents, [kept, _]) = start_two_clusters_and_outsider();
-
-    let message = await_reason(&agents[OUTSIDER], "two_clusters");
-    await_decision(&agents[OUTSIDER], "conflict");
-    assert!(agents[OUTSIDER].log().contains(&format!(
+    let message = await_reason_message(&split.outsider, "two_clusters");
+    await_decision(&split.outsider, "conflict");
+    assert!(split.outsider.log().contains(&format!(
         "ERROR chronik_agent::notice: {message} event=\"conflict\""
     )));
 
-    // Replace the placeholder `ID` in the command with the cluster to keep.
-    run_suggested_command_with(&agents[OUTSIDER], &message, ("ID", kept.as_str().unwrap()));
-
-    assert_eq!(
-        await_decision(&agents[OUTSIDER], "join")["cluster_id"],
-        kept
+    assert!(
+        message.contains("`chronik-agent bootstrap resolve --keep ID`"),
+        "{message}"
     );
+    assert_command_succeeds(&split.outsider, &format!("bootstrap resolve --keep {kept}"));
+
+    assert_eq!(await_decision(&split.outsider, "join")["cluster_id"], kept);
     let is_settled = |answer: &Value| !answer["reasons"].to_string().contains("two_clusters");
-    for agent in &agents[..3] {
+    for agent in &split.first_cluster {
         wait_until(agent, PEEK_DECISION_PATH, is_settled);
     }
 }
@@ -1084,26 +1089,25 @@ fn two_clusters_ends_by_resolving_them() {
 /// empty.
 #[test]
 fn cluster_given_up_ends_with_an_empty_directory() {
-    const IN_ABANDONED_CLUSTER: usize = 3;
-    const OUTSIDER: usize = 6;
+    let split = start_two_clusters_and_outsider();
+    let kept = split.first_cluster_id.as_str();
+    let abandoned = &split.second_cluster[0];
+    let conflict = await_reason_message(&split.outsider, "two_clusters");
 
-    // Agents 0 to 2 form the kept cluster, and 3 to 5 the other. A gossip key carries a command on one to all.
-    let (_slots, agents, [kept, _]) = start_two_clusters_and_outsider();
-    let conflict = await_reason(&agents[OUTSIDER], "two_clusters");
+    // The agents share a gossip key, so a command on one applies to all.
+    assert!(
+        conflict.contains("`chronik-agent bootstrap resolve --keep ID`"),
+        "{conflict}"
+    );
+    assert_command_succeeds(&split.outsider, &format!("bootstrap resolve --keep {kept}"));
 
-    // Replace the placeholder `ID` in the command with the cluster to keep.
-    run_suggested_command_with(&agents[OUTSIDER], &conflict, ("ID", kept.as_str().unwrap()));
-
-    let given_up = await_reason(&agents[IN_ABANDONED_CLUSTER], "cluster_given_up");
+    let given_up = await_reason_message(abandoned, "cluster_given_up");
     assert!(
         given_up.contains("move its data directory aside"),
         "{given_up}"
     );
 
-    report_empty_server(&agents[IN_ABANDONED_CLUSTER], "new");
+    report_empty_server(abandoned, "new-server");
 
-    assert_eq!(
-        await_decision(&agents[IN_ABANDONED_CLUSTER], "join")["cluster_id"],
-        kept
-    );
+    assert_eq!(await_decision(abandoned, "join")["cluster_id"], kept);
 }
