@@ -35,20 +35,20 @@ impl Deployments {
             world.start_all(hosts);
         }
 
-        let mut both = Self {
+        let mut deployments = Self {
             world,
             production,
             staging,
             seed,
         };
-        both.world.run_for(20 * SECOND);
+        deployments.world.run_for(20 * SECOND);
 
-        both.assert_each_lists_its_own_hosts_as_alive();
-        both.assert_neither_knows_a_host_of_the_other();
+        deployments.assert_each_lists_its_own_hosts_as_alive();
+        deployments.assert_neither_knows_a_host_of_the_other();
         for host in 0..6 {
-            both.world.save_peers(host);
+            deployments.world.save_peers(host);
         }
-        both
+        deployments
     }
 
     /// Terminates a production host, and gives its address to a new staging host, which does not run yet.
@@ -110,16 +110,16 @@ fn with_running_production_and_staging(scenario: impl Fn(&mut Deployments)) {
 /// gets the address of a terminated production host, which production's last poll still has.
 #[test]
 fn address_of_failed_member_does_not_merge_deployments() {
-    with_running_production_and_staging(|both| {
-        let terminated = both.production[2];
-        let new_staging_host = both.terminate_and_give_address_to_staging(terminated);
-        both.world.run_for(5 * SECOND);
+    with_running_production_and_staging(|deployments| {
+        let terminated = deployments.production[2];
+        let new_staging_host = deployments.terminate_and_give_address_to_staging(terminated);
+        deployments.world.run_for(5 * SECOND);
 
-        both.world.start(new_staging_host);
-        both.world.run_for(2 * MINUTE);
+        deployments.world.start(new_staging_host);
+        deployments.world.run_for(2 * MINUTE);
 
-        both.assert_each_lists_its_own_hosts_as_alive();
-        both.assert_neither_knows_a_host_of_the_other();
+        deployments.assert_each_lists_its_own_hosts_as_alive();
+        deployments.assert_neither_knows_a_host_of_the_other();
     });
 }
 
@@ -127,19 +127,22 @@ fn address_of_failed_member_does_not_merge_deployments() {
 /// address that now belongs to a staging host. Agents trust a listed address, so the two merge: a known limit.
 #[test]
 fn stale_static_list_merges_deployments() {
-    with_running_production_and_staging(|both| {
-        let outdated_seeds = addrs(&both.world, &both.production);
-        let terminated = both.production[2];
-        let new_staging_host = both.terminate_and_give_address_to_staging(terminated);
-        both.world
-            .list_in_provider(&both.production, outdated_seeds);
+    with_running_production_and_staging(|deployments| {
+        let outdated_seeds = addrs(&deployments.world, &deployments.production);
+        let terminated = deployments.production[2];
+        let new_staging_host = deployments.terminate_and_give_address_to_staging(terminated);
+        deployments
+            .world
+            .list_in_provider(&deployments.production, outdated_seeds);
 
-        both.world.start(new_staging_host);
+        deployments.world.start(new_staging_host);
 
-        let all = [&both.production[..], &both.staging].concat();
+        let all = [&deployments.production[..], &deployments.staging].concat();
         // They have merged once every host lists the hosts of both deployments as alive.
-        let merged = both.world.run_until(MINUTE, |world| world.all_agree(&all));
-        assert!(merged.is_some(), "seed {}", both.seed);
+        let merged = deployments
+            .world
+            .run_until(MINUTE, |world| world.all_agree(&all));
+        assert!(merged.is_some(), "seed {}", deployments.seed);
     });
 }
 
@@ -147,23 +150,23 @@ fn stale_static_list_merges_deployments() {
 /// paused, so they still list the member as alive when they next probe it and sync with it.
 #[test]
 fn address_of_member_that_is_still_listed_alive_does_not_merge_deployments() {
-    with_running_production_and_staging(|both| {
-        for host in &both.production {
-            both.world.pause(*host);
+    with_running_production_and_staging(|deployments| {
+        for host in &deployments.production {
+            deployments.world.pause(*host);
         }
-        let terminated = both.production[2];
-        let new_staging_host = both.terminate_and_give_address_to_staging(terminated);
-        both.world.start(new_staging_host);
+        let terminated = deployments.production[2];
+        let new_staging_host = deployments.terminate_and_give_address_to_staging(terminated);
+        deployments.world.start(new_staging_host);
         // The new host joins staging while production is still paused.
-        both.world.run_for(MINUTE);
+        deployments.world.run_for(MINUTE);
 
-        for host in &both.production {
-            both.world.resume(*host);
+        for host in &deployments.production {
+            deployments.world.resume(*host);
         }
-        both.world.run_for(MINUTE);
+        deployments.world.run_for(MINUTE);
 
-        both.assert_each_lists_its_own_hosts_as_alive();
-        both.assert_neither_knows_a_host_of_the_other();
+        deployments.assert_each_lists_its_own_hosts_as_alive();
+        deployments.assert_neither_knows_a_host_of_the_other();
     });
 }
 
@@ -171,18 +174,18 @@ fn address_of_member_that_is_still_listed_alive_does_not_merge_deployments() {
 /// refresh its seeds, one of which now leads to a staging host.
 #[test]
 fn outdated_seed_introduces_nobody_while_the_provider_is_down() {
-    with_running_production_and_staging(|both| {
-        for host in &both.production {
-            both.world.set_provider_down(*host, true);
+    with_running_production_and_staging(|deployments| {
+        for host in &deployments.production {
+            deployments.world.set_provider_down(*host, true);
         }
 
-        let terminated = both.production[2];
-        let new_staging_host = both.terminate_and_give_address_to_staging(terminated);
-        both.world.start(new_staging_host);
-        both.world.run_for(2 * MINUTE);
+        let terminated = deployments.production[2];
+        let new_staging_host = deployments.terminate_and_give_address_to_staging(terminated);
+        deployments.world.start(new_staging_host);
+        deployments.world.run_for(2 * MINUTE);
 
-        both.assert_each_lists_its_own_hosts_as_alive();
-        both.assert_neither_knows_a_host_of_the_other();
+        deployments.assert_each_lists_its_own_hosts_as_alive();
+        deployments.assert_neither_knows_a_host_of_the_other();
     });
 }
 
@@ -190,24 +193,24 @@ fn outdated_seed_introduces_nobody_while_the_provider_is_down() {
 /// from its peer caches, in which one address now belongs to a staging host.
 #[test]
 fn full_restart_without_a_provider_finds_only_the_remembered_members() {
-    with_running_production_and_staging(|both| {
-        for host in &both.production {
-            both.world.crash(*host);
+    with_running_production_and_staging(|deployments| {
+        for host in &deployments.production {
+            deployments.world.crash(*host);
         }
-        let terminated = both.production[2];
-        let new_staging_host = both.terminate_and_give_address_to_staging(terminated);
-        both.world.start(new_staging_host);
+        let terminated = deployments.production[2];
+        let new_staging_host = deployments.terminate_and_give_address_to_staging(terminated);
+        deployments.world.start(new_staging_host);
 
         // The survivors start one at a time, so the first finds only the staging host at its cached addresses.
-        for host in &both.production {
-            both.world.set_provider_down(*host, true);
-            both.world.start(*host);
-            both.world.run_for(15 * SECOND);
+        for host in &deployments.production {
+            deployments.world.set_provider_down(*host, true);
+            deployments.world.start(*host);
+            deployments.world.run_for(15 * SECOND);
         }
-        both.world.run_for(MINUTE);
+        deployments.world.run_for(MINUTE);
 
-        both.assert_each_lists_its_own_hosts_as_alive();
-        both.assert_neither_knows_a_host_of_the_other();
+        deployments.assert_each_lists_its_own_hosts_as_alive();
+        deployments.assert_neither_knows_a_host_of_the_other();
     });
 }
 
@@ -215,25 +218,28 @@ fn full_restart_without_a_provider_finds_only_the_remembered_members() {
 /// production through a manual `join`. That command does not admit the next holder of its address.
 #[test]
 fn manual_join_does_not_admit_the_next_host_at_that_address() {
-    with_running_production_and_staging(|both| {
-        let joined = both.world.add_host("chronik", vec![]);
-        both.world.start(joined);
+    with_running_production_and_staging(|deployments| {
+        let manually_joined = deployments.world.add_host("chronik", vec![]);
+        deployments.world.start(manually_joined);
 
-        both.world.drive_gossip(both.production[0], |gossip, now| {
-            gossip.join([Simulation::addr_of(joined)], now)
-        });
-        both.production.push(joined);
-        both.world.run_for(10 * SECOND);
+        deployments
+            .world
+            .drive_gossip(deployments.production[0], |gossip, now| {
+                gossip.join([Simulation::addr_of(manually_joined)], now)
+            });
+        // From here on, the checks expect it among the production hosts.
+        deployments.production.push(manually_joined);
+        deployments.world.run_for(10 * SECOND);
 
-        both.assert_each_lists_its_own_hosts_as_alive();
-        both.assert_neither_knows_a_host_of_the_other();
+        deployments.assert_each_lists_its_own_hosts_as_alive();
+        deployments.assert_neither_knows_a_host_of_the_other();
 
-        let new_staging_host = both.terminate_and_give_address_to_staging(joined);
-        both.world.start(new_staging_host);
-        both.world.run_for(MINUTE);
+        let new_staging_host = deployments.terminate_and_give_address_to_staging(manually_joined);
+        deployments.world.start(new_staging_host);
+        deployments.world.run_for(MINUTE);
 
-        both.assert_each_lists_its_own_hosts_as_alive();
-        both.assert_neither_knows_a_host_of_the_other();
+        deployments.assert_each_lists_its_own_hosts_as_alive();
+        deployments.assert_neither_knows_a_host_of_the_other();
     });
 }
 
@@ -241,19 +247,19 @@ fn manual_join_does_not_admit_the_next_host_at_that_address() {
 /// caches. Each of those now leads to another member. Staging shares the network, and must stay separate.
 #[test]
 fn members_that_swap_addresses_in_a_full_restart_find_each_other() {
-    with_running_production_and_staging(|both| {
-        for host in &both.production {
-            both.world.crash(*host);
-            both.world.set_provider_down(*host, true);
+    with_running_production_and_staging(|deployments| {
+        for host in &deployments.production {
+            deployments.world.crash(*host);
+            deployments.world.set_provider_down(*host, true);
             let next_hosts_addr = Simulation::addr_of((host + 1) % 3);
-            both.world.move_to_address(*host, next_hosts_addr);
+            deployments.world.move_to_address(*host, next_hosts_addr);
         }
 
-        both.world.start_all(&both.production);
-        both.world.run_for(20 * SECOND);
+        deployments.world.start_all(&deployments.production);
+        deployments.world.run_for(20 * SECOND);
 
-        both.assert_each_lists_its_own_hosts_as_alive();
-        both.assert_neither_knows_a_host_of_the_other();
+        deployments.assert_each_lists_its_own_hosts_as_alive();
+        deployments.assert_neither_knows_a_host_of_the_other();
     });
 }
 
@@ -261,26 +267,26 @@ fn members_that_swap_addresses_in_a_full_restart_find_each_other() {
 /// address, and admit it once their seed provider confirms that address. Staging only shares the network.
 #[test]
 fn replacement_at_the_same_address_is_found_by_the_others() {
-    with_running_production_and_staging(|both| {
-        let survivor = both.production[0];
-        let replaced = both.production[2];
-        let old_id = both.world.id(replaced);
+    with_running_production_and_staging(|deployments| {
+        let survivor = deployments.production[0];
+        let replaced = deployments.production[2];
+        let old_id = deployments.world.id(replaced);
 
         // Wiping the disk makes the host a new member, with a new id, at the same address.
-        both.world.crash(replaced);
-        both.world.wipe(replaced);
+        deployments.world.crash(replaced);
+        deployments.world.wipe(replaced);
         let no_seeds = vec![];
-        both.world.list_in_provider(&[replaced], no_seeds);
-        both.world.start(replaced);
-        assert_ne!(both.world.id(replaced), old_id);
+        deployments.world.list_in_provider(&[replaced], no_seeds);
+        deployments.world.start(replaced);
+        assert_ne!(deployments.world.id(replaced), old_id);
 
         // An agent polls its provider at most once in 15 seconds.
-        both.world.run_for(20 * SECOND);
+        deployments.world.run_for(20 * SECOND);
 
-        both.assert_each_lists_its_own_hosts_as_alive();
-        both.assert_neither_knows_a_host_of_the_other();
+        deployments.assert_each_lists_its_own_hosts_as_alive();
+        deployments.assert_neither_knows_a_host_of_the_other();
         assert_eq!(
-            both.world.gossip(survivor).status(old_id),
+            deployments.world.gossip(survivor).status(old_id),
             Some(MemberStatus::Failed)
         );
     });
@@ -289,25 +295,25 @@ fn replacement_at_the_same_address_is_found_by_the_others() {
 /// Production hosts that already know each other need no seed provider to reconnect. Staging only shares the network.
 #[test]
 fn partition_heals_while_the_provider_is_down() {
-    with_running_production_and_staging(|both| {
-        let [first, second, isolated] = both.production[..] else {
+    with_running_production_and_staging(|deployments| {
+        let [first, second, isolated] = deployments.production[..] else {
             unreachable!()
         };
-        for host in &both.production {
-            both.world.set_provider_down(*host, true);
+        for host in &deployments.production {
+            deployments.world.set_provider_down(*host, true);
         }
 
-        both.world.cut(&[first, second], &[isolated]);
-        both.world.run_for(MINUTE);
+        deployments.world.cut(&[first, second], &[isolated]);
+        deployments.world.run_for(MINUTE);
         assert_eq!(
-            both.world.status(first, isolated),
+            deployments.world.status(first, isolated),
             Some(MemberStatus::Failed)
         );
 
-        both.world.heal();
-        both.world.run_for(10 * SECOND);
+        deployments.world.heal();
+        deployments.world.run_for(10 * SECOND);
 
-        both.assert_each_lists_its_own_hosts_as_alive();
-        both.assert_neither_knows_a_host_of_the_other();
+        deployments.assert_each_lists_its_own_hosts_as_alive();
+        deployments.assert_neither_knows_a_host_of_the_other();
     });
 }

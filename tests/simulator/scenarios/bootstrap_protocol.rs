@@ -10,9 +10,6 @@ use crate::{
     world::{HostIndex, Simulation},
 };
 
-const SEEDS: u64 = 1_000;
-const BOOTSTRAP_EXPECT: u16 = 3;
-
 /// Runs `scenario` under each of `seeds` seeds, or the share of them that this run takes.
 fn run_on_lossy_network(seeds: u64, scenario: impl Fn(&mut Simulation, &mut StdRng)) {
     for seed in 0..seed_count::scaled(seeds) {
@@ -75,8 +72,10 @@ fn assert_one_cluster_and_nobody_waits(world: &Simulation, nodes: &[HostIndex]) 
 /// Three servers expect three, so each is a founder and gets the decision `bootstrap`.
 #[test]
 fn three_servers_bootstrap_one_cluster() {
-    run_on_lossy_network(SEEDS, |world, _| {
-        let nodes = start_servers(world, &[BOOTSTRAP_EXPECT; 3]);
+    let runs = 1_000;
+    run_on_lossy_network(runs, |world, _| {
+        let bootstrap_expect = 3;
+        let nodes = start_servers(world, &[bootstrap_expect; 3]);
 
         world.run_for(seconds(8));
 
@@ -88,8 +87,10 @@ fn three_servers_bootstrap_one_cluster() {
 /// Five servers expect three. They are named n0 to n4, and alternate between the zones "a" and "b".
 #[test]
 fn surplus_servers_join_single_bootstrapped_cluster() {
-    run_on_lossy_network(SEEDS / 4, |world, _| {
-        let nodes = start_servers(world, &[BOOTSTRAP_EXPECT; 5]);
+    let runs = 250;
+    run_on_lossy_network(runs, |world, _| {
+        let bootstrap_expect = 3;
+        let nodes = start_servers(world, &[bootstrap_expect; 5]);
 
         world.run_for(seconds(30));
 
@@ -109,7 +110,8 @@ fn surplus_servers_join_single_bootstrapped_cluster() {
 /// Between N and 2N − 1 servers run with `--bootstrap-expect N`, which is too few for two clusters.
 #[test]
 fn one_cluster_bootstraps_within_30_seconds_after_faults() {
-    run_on_lossy_network(SEEDS, |world, rng| {
+    let runs = 1_000;
+    run_on_lossy_network(runs, |world, rng| {
         let expect: u16 = rng.random_range(2..=3);
         let max_ids = 2 * expect - 1;
         let count = usize::from(rng.random_range(expect..=max_ids));
@@ -161,8 +163,10 @@ fn one_cluster_bootstraps_within_30_seconds_after_faults() {
 /// reach a decision.
 #[test]
 fn crash_of_any_server_around_the_ballot_does_not_block_others() {
-    run_on_lossy_network(SEEDS, |world, rng| {
-        let nodes = start_servers(world, &[BOOTSTRAP_EXPECT; 4]);
+    let runs = 1_000;
+    run_on_lossy_network(runs, |world, rng| {
+        let bootstrap_expect = 3;
+        let nodes = start_servers(world, &[bootstrap_expect; 4]);
 
         // The ballot takes place around this time.
         let moment = rng.random_range(900..1_800);
@@ -179,8 +183,10 @@ fn crash_of_any_server_around_the_ballot_does_not_block_others() {
 /// proposal. It stays down, and only the running servers must reach a decision.
 #[test]
 fn founder_crash_during_bootstrap_does_not_block_others() {
-    run_on_lossy_network(SEEDS / 20, |world, _| {
-        let nodes = start_servers(world, &[BOOTSTRAP_EXPECT; 4]);
+    let runs = 50;
+    run_on_lossy_network(runs, |world, _| {
+        let bootstrap_expect = 3;
+        let nodes = start_servers(world, &[bootstrap_expect; 4]);
         let proposal = loop {
             assert!(world.elapsed() < seconds(30), "no proposal was accepted");
             world.run_for(Duration::from_millis(1));
@@ -204,8 +210,10 @@ fn founder_crash_during_bootstrap_does_not_block_others() {
 /// Six servers that each expect three would be enough for two clusters, but they discover each other and form one.
 #[test]
 fn twice_the_expected_servers_bootstrap_one_cluster() {
-    run_on_lossy_network(SEEDS / 4, |world, _| {
-        let nodes = start_servers(world, &[BOOTSTRAP_EXPECT; 6]);
+    let runs = 250;
+    run_on_lossy_network(runs, |world, _| {
+        let bootstrap_expect = 3;
+        let nodes = start_servers(world, &[bootstrap_expect; 6]);
 
         world.run_for(seconds(30));
 
@@ -216,9 +224,11 @@ fn twice_the_expected_servers_bootstrap_one_cluster() {
 /// Six to nine servers expect three, so each side of a partition could have enough for a cluster of its own.
 #[test]
 fn many_servers_that_know_each_other_bootstrap_one_cluster_despite_faults() {
-    run_on_lossy_network(SEEDS / 40, |world, rng| {
+    let runs = 25;
+    run_on_lossy_network(runs, |world, rng| {
         let count = rng.random_range(6..=9);
-        let nodes = start_servers(world, &vec![BOOTSTRAP_EXPECT; count]);
+        let bootstrap_expect = 3;
+        let nodes = start_servers(world, &vec![bootstrap_expect; count]);
         // Long enough to discover every server, but no ballot starts until the set of servers has been stable for a
         // second.
         world.run_for(Duration::from_millis(900));
@@ -249,7 +259,8 @@ fn many_servers_that_know_each_other_bootstrap_one_cluster_despite_faults() {
 
 #[test]
 fn differing_bootstrap_expect_waits_until_fixed() {
-    run_on_lossy_network(SEEDS / 4, |world, _| {
+    let runs = 250;
+    run_on_lossy_network(runs, |world, _| {
         let bootstrap_expects = [3, 3, 2];
         let nodes = start_servers(world, &bootstrap_expects);
         let misconfigured = nodes[2];
@@ -267,6 +278,7 @@ fn differing_bootstrap_expect_waits_until_fixed() {
         world.change_settings(misconfigured, |settings| {
             settings.expect = NonZeroU16::new(3)
         });
+        // Starting a running host restarts it, with the corrected setting.
         world.start(misconfigured);
         world.run_for(seconds(30));
         assert_one_cluster_and_nobody_waits(world, &nodes);
@@ -274,18 +286,26 @@ fn differing_bootstrap_expect_waits_until_fixed() {
 }
 
 /// Two groups of three servers each expect three, and do not know of each other. `--bootstrap-expect` cannot prevent
-/// two clusters then, but every agent must report the conflict once the groups meet.
+/// two clusters then, but every agent must report the conflict once the groups meet. Named founders, or a provider that
+/// lists all six, would prevent it.
 #[test]
 fn isolated_halves_bootstrap_twice_and_report_split_brain() {
-    run_on_lossy_network(SEEDS / 10, |world, _| {
+    let runs = 100;
+    run_on_lossy_network(runs, |world, _| {
+        let bootstrap_expect = 3;
         // Each half has only its own hosts as seeds.
-        let one_half = start_servers(world, &[BOOTSTRAP_EXPECT; 3]);
-        let other_half = start_servers(world, &[BOOTSTRAP_EXPECT; 3]);
+        let one_half = start_servers(world, &[bootstrap_expect; 3]);
+        let other_half = start_servers(world, &[bootstrap_expect; 3]);
         let nodes = [one_half, other_half].concat();
 
         world.run_for(seconds(20));
-        let founder_lists: Vec<_> = world.invariants.founders.values().collect();
-        assert_eq!(founder_lists.len(), 2);
+        let founders_by_cluster = &world.invariants.founders;
+        assert_eq!(
+            founders_by_cluster.len(),
+            2,
+            "each half must form a cluster"
+        );
+        let founder_lists: Vec<_> = founders_by_cluster.values().collect();
         let share_a_founder = founder_lists[0]
             .iter()
             .any(|founder| founder_lists[1].contains(founder));

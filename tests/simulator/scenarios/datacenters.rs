@@ -190,7 +190,8 @@ fn lossy_links_cause_no_false_failure_in_half_an_hour() {
 fn one_broken_link_causes_no_failure_while_a_third_datacenter_reaches_both() {
     for size in [1, 3] {
         let datacenters = 3;
-        let (mut world, sites) = settled_datacenters(datacenters, size, 0);
+        let seed = 0;
+        let (mut world, sites) = settled_datacenters(datacenters, size, seed);
 
         world.cut(&sites[0], &sites[1]);
         world.run_for(300 * SECOND);
@@ -241,6 +242,7 @@ fn datacenter_outage_is_detected_together_and_heals_within_five_seconds() {
     }
 }
 
+/// Three datacenters have `size` servers each. Three servers become founders, which get the decision `Bootstrap`.
 #[test]
 fn bootstrap_takes_under_five_seconds_and_puts_a_founder_in_each_datacenter() {
     for size in [1, 3] {
@@ -278,7 +280,8 @@ fn bootstrap_takes_under_five_seconds_and_puts_a_founder_in_each_datacenter() {
 fn at_most_a_fifth_of_the_idle_traffic_crosses_datacenters() {
     let datacenters = 10;
     let members_each = 10;
-    let (mut world, _) = settled_datacenters(datacenters, members_each, 0);
+    let seed = 0;
+    let (mut world, _) = settled_datacenters(datacenters, members_each, seed);
 
     let share = cross_site_share(&mut world, 60 * SECOND);
 
@@ -305,18 +308,22 @@ fn rumours_end_soon_after_a_mass_join() {
     }
 }
 
-/// Measures the idle traffic between datacenters, and how long the news of a crash takes.
+/// Prints how long the news of a crash takes, in its own datacenter and in all. Before the crash, nobody may be
+/// declared failed, and at most a fifth of the traffic may cross between datacenters.
 #[test]
 #[ignore = "benchmark; takes minutes"]
 fn ten_datacenters_of_200_members() {
-    let (mut world, sites) = settled_datacenters(10, 200, 0);
+    let datacenters = 10;
+    let members_each = 200;
+    let seed = 0;
+    let (mut world, sites) = settled_datacenters(datacenters, members_each, seed);
     world.run_for(10 * SECOND);
 
     let share = cross_site_share(&mut world, 10 * SECOND);
     let mut false_failures = world.history.changes.clone();
     false_failures.retain(|change| change.status == Failed);
 
-    let victim = 1_999;
+    let victim = datacenters * members_each - 1;
     world.crash(victim);
     let [local, all] =
         local_and_global_detection_times(&mut world, &sites, victim).map(|time| time.as_secs_f64());

@@ -224,7 +224,8 @@ fn side_that_has_dropped_the_other_meets_it_again() {
     assert!(healed.is_some());
 }
 
-/// An agent of an older release keeps all 240 departed members, whereas current ones keep about a hundred.
+/// An agent of an older release keeps all 240 departed members, whereas current ones keep about a hundred. Their lists
+/// thus differ for good. Current agents must not take the surplus over, even one that joins through the older agent.
 #[test]
 fn older_agent_neither_brings_members_back_nor_syncs_without_end() {
     let seed = 0;
@@ -253,7 +254,11 @@ fn older_agent_neither_brings_members_back_nor_syncs_without_end() {
     assert!(count_listed_members(&world, newcomer) <= MAX_LISTED_MEMBERS);
     assert_eq!(world.gossip(current).index(), index_before);
     // Endless syncs over the differing member lists would show as high traffic.
-    assert!(bytes_per_second < 20_000, "{bytes_per_second} B/s");
+    let max_idle_bytes_per_second = 20_000;
+    assert!(
+        bytes_per_second < max_idle_bytes_per_second,
+        "{bytes_per_second} B/s"
+    );
 }
 
 /// One agent forgets a departed member that its peer still lists, as when only one learns that an instance is

@@ -297,18 +297,24 @@ fn key_rotation_reaches_all_members() {
     let (mut world, nodes) = encrypted_cluster(seed, 10);
     let coordinator = nodes[0];
     let absent = nodes[9];
+    // All members start with this key.
     let old = key(FIRST_KEY).id();
     let new = key(SECOND_KEY);
     world.network.loss = 0.1;
     world.crash(absent);
     world.run_for(30 * SECOND);
 
+    // The coordinator asks every member to install the new key.
     let answers = world.query_keys(coordinator, Some(KeyChange::Install(new.clone())));
     let missing: Vec<_> = answers
         .iter()
         .filter(|answer| answer.state.is_err())
         .collect();
-    assert_eq!(missing.len(), 1, "{missing:?}");
+    assert_eq!(
+        missing.len(),
+        1,
+        "only the absent member may fail to answer: {missing:?}"
+    );
 
     // The absent member restarts with only the old key.
     world.keyring = Some(keyring(FIRST_KEY, &[]));

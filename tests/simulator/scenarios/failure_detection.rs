@@ -154,7 +154,11 @@ fn detection_time_recovers_soon_after_overload() {
 }
 
 /// Disconnects the last member for `lasts`, reconnects it, and runs for another 5 s.
-pub(crate) fn outage(world: &mut Simulation, nodes: &[HostIndex], lasts: Duration) {
+pub(crate) fn disconnect_last_member_for(
+    world: &mut Simulation,
+    nodes: &[HostIndex],
+    lasts: Duration,
+) {
     let (away, others) = nodes.split_last().unwrap();
     world.cut(others, &[*away]);
     world.run_for(lasts);
@@ -172,10 +176,10 @@ fn short_outage_is_tolerated_and_longer_under_packet_loss() {
             world.run_for(Duration::from_millis(seed * 37));
 
             let short_outage = Duration::from_millis(500);
-            outage(&mut world, &nodes, short_outage);
+            disconnect_last_member_for(&mut world, &nodes, short_outage);
             assert_eq!(failures(&world), [], "{count} members, seed {seed}");
 
-            // Every member sees packet loss for five seconds.
+            // For five seconds, each member's datagrams to the next one are dropped, so all of them see packet loss.
             for &node in &nodes {
                 let next = (node + 1) % count;
                 world.network.udp_cuts.insert((node, next));
@@ -184,7 +188,7 @@ fn short_outage_is_tolerated_and_longer_under_packet_loss() {
             world.heal();
 
             let longer_outage = Duration::from_millis(800);
-            outage(&mut world, &nodes, longer_outage);
+            disconnect_last_member_for(&mut world, &nodes, longer_outage);
             assert_eq!(
                 failures(&world),
                 [],
@@ -515,32 +519,6 @@ fn round_trip_times_are_measured() {
     }
 }
 
-/// Returns the percentage of samples in which a member is marked degraded, over a minute of uniform packet `loss`.
-fn degraded_percent(count: usize, loss: f64) -> f64 {
-    let mut marks = 0.0;
-    let mut samples = 0.0;
-    for seed in 0..4 {
-        let (mut world, nodes) = settled_cluster(seed, count);
-        world.network.loss = loss;
-        for _ in 0..60 {
-            world.run_for(SECOND);
-            for (by, of) in nodes
-                .iter()
-                .flat_map(|by| nodes.iter().map(move |of| (*by, *of)))
-            {
-                samples += f64::from(by != of);
-                marks += f64::from(
-                    by != of && world.member(by, of).is_some_and(|member| member.degraded),
-                );
-            }
-        }
-    }
-
-    let percent = marks * 100.0 / samples;
-    eprintln!("{count} members, {loss} lost: marked degraded in {percent:.1} % of samples");
-    percent
-}
-
 /// When all links lose packets equally, no member is worse than the rest, so few should be marked degraded. Clusters of
 /// three are excluded, because there a single peer makes half of the reports about a member.
 #[test]
@@ -551,8 +529,28 @@ fn uniform_loss_rarely_marks_members_degraded() {
         (10, 0.25, 6.0),
         (40, 0.25, 7.0),
     ] {
-        // The share of samples with the mark, from each member's view of each other one, every second for a minute.
-        let percent = degraded_percent(count, loss);
+        let mut samples = 0_u32;
+        let mut degraded_samples = 0_u32;
+        for seed in 0..4 {
+            let (mut world, nodes) = settled_cluster(seed, count);
+            world.network.loss = loss;
+
+            // Every second for a minute, sample each member's view of each other member.
+            for _ in 0..60 {
+                world.run_for(SECOND);
+                for &observer in &nodes {
+                    for &subject in nodes.iter().filter(|node| **node != observer) {
+                        samples += 1;
+                        let view = world.member(observer, subject);
+                        if view.is_some_and(|member| member.degraded) {
+                            degraded_samples += 1;
+                        }
+                    }
+                }
+            }
+        }
+
+        let percent = f64::from(degraded_samples) * 100.0 / f64::from(samples);
         assert!(
             percent <= max_percent,
             "{count} members, {loss} lost: {percent} %"

@@ -43,18 +43,18 @@ use chronik_core::{
 use crate::{
     scenarios::convergence::cluster,
     support::seed_count,
-    world::{HostIndex, Simulation, history::ObservedStatusChange, network::DatagramDuplication},
+    world::{HostIndex, Simulation, network::DatagramDuplication},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
 const DAY_MS: u64 = 86_400_000;
 
-/// With foca alone, a refuted suspicion still makes the healthy node renew its identity: dozens of times an hour at
-/// 20 % loss, and three-node clusters never settle.
+/// A node that believes it was declared failed rejoins under a renewed identity. With foca alone, that also happens
+/// after a suspicion that it has refuted: dozens of times an hour at 20 % loss, and three-node clusters never settle.
 #[test]
 fn refuted_suspicion_causes_no_renewal() {
     let mut suspicions = 0;
-    let mut renewals = 0;
+    let mut needless_renewals = 0;
     for seed in 0..seed_count::scaled(10) {
         let (mut world, nodes) = cluster(seed, 5);
 
@@ -75,7 +75,7 @@ fn refuted_suspicion_causes_no_renewal() {
             .sum();
         // A member that was declared failed must renew its identity; no other member may.
         if failures == 0 {
-            renewals += renewed;
+            needless_renewals += renewed;
         }
 
         let calm = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
@@ -87,7 +87,7 @@ fn refuted_suspicion_causes_no_renewal() {
         "too little packet loss to test anything: {suspicions} suspicions"
     );
     assert_eq!(
-        renewals, 0,
+        needless_renewals, 0,
         "renewals without any failure, after {suspicions} suspicions"
     );
 }
@@ -295,8 +295,8 @@ fn version_seen_by(world: &Simulation, node: HostIndex) -> u32 {
     tag.map_or(0, |tag| tag.parse().unwrap())
 }
 
-/// Duplicates every third datagram up to ten seconds late, so stale rumours arrive in any order. One member is
-/// partitioned meanwhile, and brings back stale metadata of the first node when it returns.
+/// The first node counts a tag up, while 30 % of the datagrams are duplicated up to ten seconds late. One member is
+/// partitioned for a while, and returns with a stale value. No member may ever see the tag go back.
 #[test]
 fn newest_rumour_wins_over_delayed_duplicates() {
     for seed in 0..5 {
@@ -306,7 +306,7 @@ fn newest_rumour_wins_over_delayed_duplicates() {
             fraction: 0.3,
             max_delay: 10 * SECOND,
         });
-        let from = world.history.changes.len();
+        let changes_before = world.history.changes.len();
 
         let mut versions_seen = vec![0; nodes.len()];
         let mut run_and_assert_no_rollback = |world: &mut Simulation, time: Duration| {
@@ -324,7 +324,8 @@ fn newest_rumour_wins_over_delayed_duplicates() {
             }
         };
 
-        for version in 1..=40 {
+        let last_version = 40;
+        for version in 1..=last_version {
             if version == 10 {
                 world.cut(&[partitioned], others);
             }
@@ -339,21 +340,19 @@ fn newest_rumour_wins_over_delayed_duplicates() {
         assert!(
             nodes
                 .iter()
-                .all(|node| version_seen_by(&world, *node) == 40),
+                .all(|node| version_seen_by(&world, *node) == last_version),
             "seed {seed}: a member missed the last version"
         );
         // Failures across the partition are expected, but none within a side.
-        let own_side = |change: &&ObservedStatusChange| {
-            change.status == Failed
-                && (change.observer == partitioned) == (change.subject == partitioned)
-                && change.observer != change.subject
-        };
-        assert_eq!(
-            world.history.changes[from..].iter().find(own_side),
-            None,
-            "seed {seed}: failure caused by a stale rumour"
-        );
+        for change in &world.history.changes[changes_before..] {
+            let is_among_connected =
+                change.observer != partitioned && change.subject != partitioned;
+            if is_among_connected && change.observer != change.subject {
+                assert_ne!(change.status, Failed, "seed {seed}: {change:?}");
+            }
+        }
 
+        // Once the duplicates stop, the rumours must die out and leave only idle traffic.
         world.network.duplication = None;
         world.run_for(20 * SECOND);
         let before = world.traffic.datagrams;
@@ -383,17 +382,21 @@ fn node_does_not_join_itself_via_own_seed() {
     assert!(world.gossip(alone).is_own(own_addr));
     assert!(world.gossip(alone).is_own(alias));
 
-    let exchanges = world.gossip(alone).counters().exchanges_out;
+    let dials_before = world.gossip(alone).counters().exchanges_out;
     world.run_for(600 * SECOND);
-    // The alias may be a load balancer, so it is dialled about once a second.
-    let dials = world.gossip(alone).counters().exchanges_out - exchanges;
-    assert!((400..=700).contains(&dials), "{dials}");
+    // The alias may be a load balancer that later leads to a peer, so the node keeps dialling it.
+    let dials = world.gossip(alone).counters().exchanges_out - dials_before;
+    let about_one_per_second = 400..=700;
+    assert!(about_one_per_second.contains(&dials), "{dials}");
     assert_eq!(
         world.gossip(alone).membership().members.len(),
         1,
         "the node must list only itself"
     );
-    assert!(!world.gossip(alone).is_duplicate());
+    assert!(
+        !world.gossip(alone).is_duplicate(),
+        "it mistakes itself for another process with its id"
+    );
     assert!(
         world.history.events.is_empty(),
         "{:?}",
@@ -402,6 +405,8 @@ fn node_does_not_join_itself_via_own_seed() {
     assert_eq!(world.traffic.datagrams, 0, "it probes itself");
 }
 
+/// For over ten minutes, a node's only seeds are its own address and an alias that leads back to it. Two peers that
+/// start afterwards must still form a stable cluster with it.
 #[test]
 fn peers_join_a_node_that_has_long_dialled_only_itself() {
     let mut world = Simulation::new(1);
@@ -445,7 +450,7 @@ fn timers_of_discarded_foca_instance_are_dropped() {
             let healed = world.run_until(15 * SECOND, |world| world.all_agree(&nodes));
             assert!(healed.is_some(), "seed {seed}");
         }
-        // Each renewal discards an engine.
+        // `renewals` counts these restarts of the engine.
         assert!(
             nodes
                 .iter()
@@ -454,14 +459,15 @@ fn timers_of_discarded_foca_instance_are_dropped() {
         );
 
         world.run_for(30 * SECOND);
-        let refused = |world: &Simulation| {
+        // An engine refuses inputs that it does not expect, such as the timer of a probe that it never started.
+        let count_refused_inputs = |world: &Simulation| {
             nodes
                 .iter()
                 .map(|node| world.gossip(*node).counters().refused)
                 .sum::<u64>()
         };
         let sent_before = world.traffic.datagrams;
-        let refused_before = refused(&world);
+        let refused_before = count_refused_inputs(&world);
         world.run_for(60 * SECOND);
 
         // An idle node sends one probe every 300 ms, which gets one ack.
@@ -473,7 +479,7 @@ fn timers_of_discarded_foca_instance_are_dropped() {
             "seed {seed}: {sent} datagrams in an idle minute"
         );
         assert_eq!(
-            refused(&world),
+            count_refused_inputs(&world),
             refused_before,
             "seed {seed}: the engine refused a timer"
         );
@@ -634,16 +640,23 @@ fn additional_tests_listed_for_each_workaround_exist() {
     let listed_tests: Vec<_> = header
         .filter_map(|line| line.trim_start().strip_prefix("- "))
         .collect();
-    assert_eq!(listed_tests.len(), 20);
+    let bullets_in_header = 20;
+    assert_eq!(
+        listed_tests.len(),
+        bullets_in_header,
+        "every bullet must be parsed"
+    );
 
     for name in listed_tests {
-        let (file, test) = name.rsplit_once("::").unwrap();
-        let folder = if file.starts_with("agent::") {
-            ""
+        let (module, test) = name.rsplit_once("::").unwrap();
+        // Tests of real agents are named from `tests`, and all others from the directory of this file.
+        let directory = if module.starts_with("agent::") {
+            "tests"
         } else {
-            "simulator/scenarios/"
+            "tests/simulator/scenarios"
         };
-        let path = format!("../../tests/{folder}{}.rs", file.replace("::", "/"));
+        let repository = "../..";
+        let path = format!("{repository}/{directory}/{}.rs", module.replace("::", "/"));
         let text = std::fs::read_to_string(path).unwrap();
 
         assert!(

@@ -79,14 +79,18 @@ fn dial_rate_stays_bounded_as_seeds_are_added() {
     world.traffic.recording = Some(Vec::new());
     world.run_for(Duration::from_secs(60));
 
-    let dials_by_four_loops = 4 * 60_000 / 1_500;
+    let dials_per_loop = 60_000 / 1_500;
     // Apart from the loops, the agent dials one missing address a second.
     let background_dials = 60;
     let margin = 100;
     let dials = world.dialled().count();
     assert!(
-        dials <= dials_by_four_loops + background_dials + margin,
+        dials <= 4 * dials_per_loop + background_dials + margin,
         "{dials} in a minute"
     );
-    assert!(dials >= 20, "the agent must keep trying: {dials}");
+    let half_of_one_loop = dials_per_loop / 2;
+    assert!(
+        dials >= half_of_one_loop,
+        "the agent must keep trying: {dials}"
+    );
 }

@@ -98,7 +98,8 @@ fn run_egress_loss(seed: u64, count: usize, faulty: usize, seconds: u32) -> Asym
 #[test]
 fn only_members_with_ingress_loss_are_declared_failed() {
     let faulty_members = 1;
-    // A member that receives nothing may be declared failed twice before its suspicion timeout is long enough.
+    // Peers extend the suspicion timeout of a member that has returned from two failures, so each of them may
+    // declare it failed once, and repeat that once.
     let max_repeated_failures = 1;
 
     for &(seed, count, rounds) in seed_count::scaled_prefix(&[(0, 32, 5), (1, 32, 5), (2, 100, 3)])
@@ -126,7 +127,8 @@ fn only_members_with_ingress_loss_are_declared_failed() {
 fn only_members_with_egress_loss_are_declared_failed() {
     let faulty_members = 1;
     let seconds = 60;
-    // It may be declared failed a second time before its suspicion timeout is long enough.
+    // Peers extend the suspicion timeout of a member that has returned from two failures, so each of them may
+    // declare it failed once, and repeat that once.
     let max_repeated_failures = 1;
 
     for &(seed, count) in seed_count::scaled_prefix(&[(0, 32), (1, 32), (2, 100)]) {
@@ -283,8 +285,10 @@ fn benchmark_1000_members_with_10_faulty() {
     let faulty = 10;
 
     let rounds = 5;
-    print_benchmark_result("deaf", &run_ingress_loss(seed, members, faulty, rounds));
+    let receiving_nothing = run_ingress_loss(seed, members, faulty, rounds);
+    print_benchmark_result("deaf", &receiving_nothing);
 
     let seconds = 400;
-    print_benchmark_result("mute", &run_egress_loss(seed, members, faulty, seconds));
+    let losing_most_sent_packets = run_egress_loss(seed, members, faulty, seconds);
+    print_benchmark_result("mute", &losing_most_sent_packets);
 }

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::{SECOND, print_result};
 use crate::{
-    scenarios::failure_detection::outage,
+    scenarios::failure_detection::disconnect_last_member_for,
     world::{HostIndex, Simulation},
 };
 
@@ -122,7 +122,7 @@ fn measure_and_print(suspicion: f64, period: f64) {
         "crash_s": crash.median_s, "crash_worst_s": crash.worst_s,
         "silent_s": silent.median_s, "silent_worst_s": silent.worst_s,
         "pause_ms": longest_tolerated_absence(timing, pause).as_millis() as u64,
-        "outage_ms": longest_tolerated_absence(timing, outage).as_millis() as u64,
+        "outage_ms": longest_tolerated_absence(timing, disconnect_last_member_for).as_millis() as u64,
         "false_25": quarter, "false_40": two_fifths, "false_50": half,
     }));
 }

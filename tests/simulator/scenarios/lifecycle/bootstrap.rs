@@ -36,8 +36,9 @@ fn three_servers_start_in_any_order() {
             let bootstrap_expect = 3;
             let nodes = world.add_servers(3, bootstrap_expect);
 
-            let pauses = [5, 17 * (seed + 1), 0];
-            for (node, pause) in order.into_iter().zip(pauses) {
+            // The last server is between 17 and 102 s late, depending on the seed.
+            let seconds_after_each_start = [5, 17 * (seed + 1), 0];
+            for (node, pause) in order.into_iter().zip(seconds_after_each_start) {
                 world.start(node);
                 world.run_for(Duration::from_secs(pause));
             }
@@ -68,8 +69,8 @@ fn three_servers_start_in_any_order() {
     }
 }
 
-/// The last server may first be known only by rumour. Its first direct message changes no membership, but must still be
-/// evaluated.
+/// Servers may hear of the last one through gossip before it contacts them. That contact then changes no member list,
+/// but must still make them check at once whether they can bootstrap.
 #[test]
 fn three_servers_decide_within_two_seconds_of_last_start() {
     for seed in 0..100 {
@@ -77,8 +78,10 @@ fn three_servers_decide_within_two_seconds_of_last_start() {
         let bootstrap_expect = 3;
         let nodes = world.add_servers(3, bootstrap_expect);
 
+        // Each seed starts the servers at another phase of their timers.
+        let gap_between_starts = Duration::from_millis(200 + 7 * seed);
         for node in &nodes {
-            world.run_for(Duration::from_millis(200 + 7 * seed));
+            world.run_for(gap_between_starts);
             world.start(*node);
         }
 
@@ -87,12 +90,14 @@ fn three_servers_decide_within_two_seconds_of_last_start() {
     }
 }
 
+/// Three founders run an established cluster. A fourth server, whose only seed is one of them, must get the decision
+/// `join` with the founders as voters. Their own view of the cluster (`group`) must not change.
 #[test]
 fn fourth_server_joins_via_one_seed() {
     for (seed, known_founder) in [(1, 0), (2, 1), (3, 2)] {
-        let (mut world, nodes) = three_founders(seed, ServerBehaviour::Attached);
+        let (mut world, founders) = three_founders(seed, ServerBehaviour::Attached);
         world.run_for(5 * SECOND);
-        let before: Vec<_> = nodes
+        let before: Vec<_> = founders
             .iter()
             .map(|node| group(&world, *node).clone())
             .collect();
@@ -103,8 +108,9 @@ fn fourth_server_joins_via_one_seed() {
         );
         world.start(fourth);
 
+        let all = [founders[0], founders[1], founders[2], fourth];
         let joined = world.run_until(SECOND, |world| {
-            world.decision_name(fourth) == "join" && world.all_know_each_other(&[0, 1, 2, fourth])
+            world.decision_name(fourth) == "join" && world.all_know_each_other(&all)
         });
         assert!(
             joined.is_some(),
@@ -119,12 +125,12 @@ fn fourth_server_joins_via_one_seed() {
             .collect();
         assert_eq!(
             voters,
-            nodes.iter().map(|node| Some(world.id(*node))).collect(),
+            founders.iter().map(|node| Some(world.id(*node))).collect(),
             "seed {seed}: only the founders vote"
         );
 
         world.run_for(10 * SECOND);
-        let after: Vec<_> = nodes
+        let after: Vec<_> = founders
             .iter()
             .map(|node| group(&world, *node).clone())
             .collect();
@@ -328,11 +334,14 @@ fn crash_loop_with_new_ids_does_not_block_bootstrap() {
     assert_no_split_brain_or_reversed_decision(&world);
 }
 
+/// Each agent has an attached server, which reports the cluster id in its data. From those reports, agents that have
+/// lost their own state must resume the same cluster instead of bootstrapping a new one.
 #[test]
 fn server_with_data_restores_cluster_to_agents_without_state() {
-    let (mut world, nodes) = three_founders(1, ServerBehaviour::Attached);
+    let seed = 1;
+    let (mut world, nodes) = three_founders(seed, ServerBehaviour::Attached);
     world.run_for(5 * SECOND);
-    let cluster = group(&world, 0).cluster_id;
+    let cluster = group(&world, nodes[0]).cluster_id;
 
     // The agents lose their state directories, but the servers keep their data.
     for node in &nodes {
@@ -415,16 +424,17 @@ fn wan_profile_bootstraps_in_first_ballot_over_slow_links() {
     let fast_round_trip_ms = 0.0;
     let slow_round_trip_ms = 300.0;
 
-    // Each run bootstraps once, so a total of 40 means that every first ballot succeeds.
+    let one_ballot_per_run = 40;
     let on_lan = ballots_in_40_runs(fast_round_trip_ms, Timing::LAN, BallotTiming::LAN);
-    assert_eq!(on_lan, 40);
+    assert_eq!(on_lan, one_ballot_per_run);
 
     let on_wan = ballots_in_40_runs(slow_round_trip_ms, Timing::WAN, BallotTiming::WAN);
-    assert_eq!(on_wan, 40);
+    assert_eq!(on_wan, one_ballot_per_run);
 
-    let overtaken = ballots_in_40_runs(slow_round_trip_ms, Timing::WAN, BallotTiming::LAN);
+    // As a control, `lan` ballot timeouts on the slow links need over a quarter more ballots.
+    let with_lan_timeouts = ballots_in_40_runs(slow_round_trip_ms, Timing::WAN, BallotTiming::LAN);
     assert!(
-        overtaken > 50,
-        "{overtaken}: the ballot count no longer distinguishes the profiles"
+        with_lan_timeouts > one_ballot_per_run * 5 / 4,
+        "{with_lan_timeouts}: the ballot count no longer distinguishes the profiles"
     );
 }

@@ -5,35 +5,37 @@ use chronik_core::bootstrap::Reason;
 use super::{SECOND, all_decided, assert_no_split_brain_or_reversed_decision};
 use crate::world::{HostIndex, Simulation};
 
-const BOOTSTRAP_EXPECT: u16 = 3;
-
 /// In each run, exactly three servers must become the founders, and all others must join them.
 #[test]
 fn servers_that_start_at_once_bootstrap_one_cluster() {
+    let bootstrap_expect = 3;
     for (count, runs) in [(6, 8), (7, 8), (20, 3), (50, 2)] {
         for seed in 0..runs {
             let mut world = Simulation::new(seed);
             world.network.loss = if seed % 2 == 0 { 0.0 } else { 0.05 };
-            let nodes = world.add_servers(count, BOOTSTRAP_EXPECT);
+            let nodes = world.add_servers(count, bootstrap_expect);
 
             world.start_all(&nodes);
 
-            assert_one_cluster_forms(&mut world, &nodes, seed);
+            assert_three_bootstrap_and_the_rest_join(&mut world, &nodes, seed);
         }
     }
 }
 
+/// All servers are each other's seeds. Two silent ones are too few for a cluster of their own, so the others may go
+/// ahead.
 #[test]
 fn two_servers_that_never_start_do_not_block_bootstrap() {
+    let bootstrap_expect = 3;
     for count in [6, 7, 20] {
         for seed in 0..3 {
             let mut world = Simulation::new(seed);
-            let nodes = world.add_servers(count, BOOTSTRAP_EXPECT);
+            let nodes = world.add_servers(count, bootstrap_expect);
 
-            let started = &nodes[2..];
+            let (_never_started, started) = nodes.split_at(2);
             world.start_all(started);
 
-            assert_one_cluster_forms(&mut world, started, seed);
+            assert_three_bootstrap_and_the_rest_join(&mut world, started, seed);
         }
     }
 }
@@ -41,10 +43,11 @@ fn two_servers_that_never_start_do_not_block_bootstrap() {
 /// Either side is large enough to bootstrap, so neither may.
 #[test]
 fn partition_with_three_servers_on_each_side_delays_bootstrap_until_healed() {
+    let bootstrap_expect = 3;
     for (count, minority, runs) in [(6, 3, 3), (7, 3, 3), (20, 3, 1), (20, 10, 1), (50, 25, 1)] {
         for seed in 0..runs {
             let mut world = Simulation::new(seed);
-            let nodes = world.add_servers(count, BOOTSTRAP_EXPECT);
+            let nodes = world.add_servers(count, bootstrap_expect);
             world.cut(&nodes[..minority], &nodes[minority..]);
 
             world.start_all(&nodes);
@@ -63,22 +66,24 @@ fn partition_with_three_servers_on_each_side_delays_bootstrap_until_healed() {
             );
 
             world.heal();
-            assert_one_cluster_forms(&mut world, &nodes, seed);
+            assert_three_bootstrap_and_the_rest_join(&mut world, &nodes, seed);
         }
     }
 }
 
+/// Two servers are too few for a cluster of their own, so they wait, while the others may bootstrap without them.
 #[test]
 fn two_isolated_servers_join_cluster_of_majority() {
+    let bootstrap_expect = 3;
     for count in [6, 7, 20] {
         for seed in 0..2 {
             let mut world = Simulation::new(seed);
-            let nodes = world.add_servers(count, BOOTSTRAP_EXPECT);
+            let nodes = world.add_servers(count, bootstrap_expect);
             let (minority, majority) = nodes.split_at(2);
             world.cut(minority, majority);
 
             world.start_all(&nodes);
-            assert_one_cluster_forms(&mut world, majority, seed);
+            assert_three_bootstrap_and_the_rest_join(&mut world, majority, seed);
             assert!(
                 all_decided(&world, minority, "wait"),
                 "{count} servers, seed {seed}\n{}",
@@ -86,7 +91,7 @@ fn two_isolated_servers_join_cluster_of_majority() {
             );
 
             world.heal();
-            assert_one_cluster_forms(&mut world, &nodes, seed);
+            assert_three_bootstrap_and_the_rest_join(&mut world, &nodes, seed);
         }
     }
 }
@@ -94,12 +99,13 @@ fn two_isolated_servers_join_cluster_of_majority() {
 /// Ten new servers would be enough for a second cluster. They must wait, because their three silent seeds may have one.
 #[test]
 fn new_servers_wait_for_listed_cluster_that_is_unreachable() {
+    let bootstrap_expect = 3;
     let seed = 1;
     let mut world = Simulation::new(seed);
-    let founders = world.add_servers(3, BOOTSTRAP_EXPECT);
+    let founders = world.add_servers(3, bootstrap_expect);
     world.bootstrap(&founders, 10 * SECOND);
 
-    let fresh = world.add_servers(10, BOOTSTRAP_EXPECT);
+    let fresh = world.add_servers(10, bootstrap_expect);
     let nodes = [&founders[..], &fresh[..]].concat();
     let seeds: Vec<_> = nodes.iter().copied().map(Simulation::addr_of).collect();
     for node in &fresh {
@@ -112,12 +118,16 @@ fn new_servers_wait_for_listed_cluster_that_is_unreachable() {
     assert!(all_decided(&world, &fresh, "wait"), "{}", world.describe());
 
     world.heal();
-    assert_one_cluster_forms(&mut world, &nodes, seed);
+    assert_three_bootstrap_and_the_rest_join(&mut world, &nodes, seed);
 }
 
 /// Waits until three of `nodes` are founders and the others join them.
 #[track_caller]
-fn assert_one_cluster_forms(world: &mut Simulation, nodes: &[HostIndex], seed: u64) {
+fn assert_three_bootstrap_and_the_rest_join(
+    world: &mut Simulation,
+    nodes: &[HostIndex],
+    seed: u64,
+) {
     let count = |world: &Simulation, name| {
         nodes
             .iter()
