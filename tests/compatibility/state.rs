@@ -54,11 +54,8 @@ fn released_state_loads_and_is_written_back_unchanged() {
         let (responses, written) = run_agent_on(&current_binary, &files, cluster);
 
         // The current agent still returns every value that the release did.
-        let root_path = "";
-        let mut released_values = InterfaceFacts::new();
-        let mut current_values = InterfaceFacts::new();
-        leaves(root_path, &expected, &mut released_values);
-        leaves(root_path, &responses, &mut current_values);
+        let released_values = values_with_paths(&expected);
+        let current_values = values_with_paths(&responses);
         let lost: Vec<_> = released_values.difference(&current_values).collect();
         assert!(
             lost.is_empty(),
@@ -66,9 +63,10 @@ fn released_state_loads_and_is_written_back_unchanged() {
             fixture.display()
         );
 
-        // It rewrites the record with a later epoch, and with the same bootstrap state, fields and types.
-        let before = body(&files["node.json"]);
-        let after = body(&written["node.json"]);
+        // Each start increases `epoch`, which proves that the file was rewritten. The bootstrap state (`founding`) and
+        // the format must be as before.
+        let before = record_json(&files["node.json"]);
+        let after = record_json(&written["node.json"]);
         assert!(
             after["epoch"].as_u64() > before["epoch"].as_u64(),
             "{}: not rewritten",
@@ -81,8 +79,8 @@ fn released_state_loads_and_is_written_back_unchanged() {
             fixture.display()
         );
         assert_eq!(
-            layout([&written]),
-            layout([&files]),
+            fields_and_types([&written]),
+            fields_and_types([&files]),
             "{}",
             fixture.display()
         );
@@ -90,18 +88,18 @@ fn released_state_loads_and_is_written_back_unchanged() {
 }
 
 /// The release to which users may roll back refuses unknown fields. The current agent may therefore write only the
-/// fields, types and enum values (the layout) that occur in the recorded state files of that release.
+/// fields, types and enum values that occur in the recorded state files of that release.
 #[test]
 fn new_state_is_readable_by_rollback_release() {
     let fixtures = directories(&golden(FIXTURES).join(ROLLBACK_RELEASE));
     let released_files: Vec<_> = fixtures.iter().map(|fixture| read_files(fixture)).collect();
-    let released = layout(&released_files);
+    let released = fields_and_types(&released_files);
 
     // Current agents take a cluster through its life, and their files are collected at each stage.
     let current_binary = ReleaseBinary::default();
     let (agent_addrs, _) = addrs(4);
-    let files_by_stage = life_cycle(&current_binary, &agent_addrs);
-    let current = layout(files_by_stage.values());
+    let files_by_stage = state_files_at_each_stage(&current_binary, &agent_addrs);
+    let current = fields_and_types(files_by_stage.values());
     // This field appears only after a server has started, which shows that the stages got that far.
     assert!(
         current.contains("node.json.founding.notes.last_start.number is a number"),
@@ -120,8 +118,8 @@ fn new_state_is_readable_by_rollback_release() {
 }
 
 pub(super) fn record(program: &ReleaseBinary, release: &str) {
-    for (stage, files) in life_cycle(program, &RECORDED_ADDRS.map(str::to_owned)) {
-        let cluster = body(&files["node.json"])["founding"]["cluster_name"].clone();
+    for (stage, files) in state_files_at_each_stage(program, &RECORDED_ADDRS.map(str::to_owned)) {
+        let cluster = record_json(&files["node.json"])["founding"]["cluster_name"].clone();
         let (responses, _) = run_agent_on(program, &files, cluster.as_str().unwrap_or("chronik"));
         let dir = golden(FIXTURES).join(release).join(stage);
         fs::create_dir_all(&dir).unwrap();
@@ -151,7 +149,9 @@ fn run_agent_on(
             text,
         );
     }
-    let peers = files.get("peers.json").map_or(json!([]), |file| body(file));
+    let peers = files
+        .get("peers.json")
+        .map_or(json!([]), |file| record_json(file));
     let listen = |peer: &Value| {
         let addr = peer.as_str().unwrap();
         // A process that another test is spawning holds the previous fixture's sockets until it has called exec.
@@ -184,7 +184,7 @@ fn run_agent_on(
         });
     }
     // The heartbeat of a running server. Without it, the rollback guard would wait for the peers' answers.
-    let notes = &body(&files["node.json"])["founding"]["notes"];
+    let notes = &record_json(&files["node.json"])["founding"]["notes"];
     if let Some(start) = notes["last_start"].as_object() {
         let heartbeat = json!({
             "server_id": start["server_id"],
@@ -208,7 +208,10 @@ fn run_agent_on(
 }
 
 /// Takes agents through the stages that add something to a record, and returns the files of node `n3` after each stage.
-fn life_cycle(program: &ReleaseBinary, addrs: &[String]) -> BTreeMap<&'static str, StateDirFiles> {
+fn state_files_at_each_stage(
+    program: &ReleaseBinary,
+    addrs: &[String],
+) -> BTreeMap<&'static str, StateDirFiles> {
     let key = program.run(&["keygen"]).stdout + &program.run(&["keygen"]).stdout;
     let new_dir = || {
         let dir = TestDir::new();
@@ -245,7 +248,7 @@ fn life_cycle(program: &ReleaseBinary, addrs: &[String]) -> BTreeMap<&'static st
         await_bootstrap(agent);
     }
     let has_voted =
-        |files: &StateDirFiles| !body(&files["node.json"])["founding"]["accepted"].is_null();
+        |files: &StateDirFiles| !record_json(&files["node.json"])["founding"]["accepted"].is_null();
     stages.insert(
         "bootstrapped",
         await_files(&dir, |files| {
@@ -279,8 +282,9 @@ fn life_cycle(program: &ReleaseBinary, addrs: &[String]) -> BTreeMap<&'static st
         &addrs[2],
         &["--cluster", "other"],
     ));
-    let is_shelved =
-        |files: &StateDirFiles| body(&files["node.json"])["founding"]["shelved"] != json!({});
+    let is_shelved = |files: &StateDirFiles| {
+        record_json(&files["node.json"])["founding"]["shelved"] != json!({})
+    };
     stages.insert("renamed", await_files(&dir, is_shelved));
     stages
 }
@@ -381,7 +385,7 @@ fn await_files(dir: &TestDir, is_ready: impl Fn(&StateDirFiles) -> bool) -> Stat
 }
 
 fn has_replicated_state(files: &StateDirFiles, part: &str) -> bool {
-    body(&files["node.json"])["founding"]["knowledge"][part] != json!({})
+    record_json(&files["node.json"])["founding"]["knowledge"][part] != json!({})
 }
 
 fn saved(dir: &TestDir) -> StateDirFiles {
@@ -408,7 +412,7 @@ fn read_files(fixture: &Path) -> StateDirFiles {
 }
 
 /// Returns the JSON of a record, whose format must be the one that the rollback release reads.
-fn body(record: &str) -> Value {
+fn record_json(record: &str) -> Value {
     let (header, json) = record.split_once('\n').unwrap();
     assert!(
         header.starts_with(HEADER),
@@ -434,8 +438,16 @@ fn leaves(path: &str, value: &Value, found: &mut InterfaceFacts) {
     }
 }
 
+fn values_with_paths(json: &Value) -> InterfaceFacts {
+    let mut found = InterfaceFacts::new();
+    leaves("", json, &mut found);
+    found
+}
+
 /// Returns the fields, types and enum values in the records of these directories, without ids, keys and numbers.
-fn layout<'a>(directories: impl IntoIterator<Item = &'a StateDirFiles>) -> InterfaceFacts {
+fn fields_and_types<'a>(
+    directories: impl IntoIterator<Item = &'a StateDirFiles>,
+) -> InterfaceFacts {
     fn add(path: &str, value: &Value, found: &mut InterfaceFacts) {
         let is_word = |text: &str| text.chars().all(|c| c.is_ascii_lowercase() || c == '_');
         let is_id = |text: &str| text.parse::<uuid::Uuid>().is_ok();
@@ -461,7 +473,7 @@ fn layout<'a>(directories: impl IntoIterator<Item = &'a StateDirFiles>) -> Inter
     let mut found = InterfaceFacts::new();
     for (name, text) in directories.into_iter().flatten() {
         if ["node.json", "peers.json"].contains(&name.as_str()) {
-            add(name, &body(text), &mut found);
+            add(name, &record_json(text), &mut found);
         }
     }
     found

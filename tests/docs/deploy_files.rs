@@ -57,14 +57,18 @@ fn compose_environment_is_accepted() {
     let settings = settings.map(|(name, value)| (name, value.trim_matches('"')));
 
     // The three agents set the same variables, so `--check` sees the values of the last one.
-    assert_check_prints(
-        settings,
-        &[
-            "seeds       provider=static addrs=agent-1,agent-2,agent-3",
-            "server      etcd, queried at http://etcd-3:2379",
-            "endpoints   peer=etcd-3:2380, client=etcd-3:2379",
-        ],
-    );
+    let printed = run_check_with_env(settings);
+
+    for expected in [
+        "seeds       provider=static addrs=agent-1,agent-2,agent-3",
+        "server      etcd, queried at http://etcd-3:2379",
+        "endpoints   peer=etcd-3:2380, client=etcd-3:2379",
+    ] {
+        assert!(
+            printed.iter().any(|line| line == expected),
+            "{expected} is not in {printed:#?}"
+        );
+    }
 }
 
 /// A deployment that sets no version of Chronik runs 2.10.4. Newer versions cannot use its data, so that default must
@@ -206,9 +210,8 @@ fn ecs_task_keeps_its_data_and_outlives_its_agent() {
     assert_eq!(essential[0]["healthCheck"], Value::Null);
 }
 
-/// Asserts that `--check` prints all of `lines` when run with these environment variables.
-#[track_caller]
-fn assert_check_prints<S: AsRef<OsStr>>(settings: impl Iterator<Item = (S, S)>, lines: &[&str]) {
+/// Runs `--check` with these environment variables, and returns the lines that it prints.
+fn run_check_with_env<S: AsRef<OsStr>>(settings: impl Iterator<Item = (S, S)>) -> Vec<String> {
     let mut agent = agent_command();
     let arguments = [
         "--check",
@@ -221,13 +224,8 @@ fn assert_check_prints<S: AsRef<OsStr>>(settings: impl Iterator<Item = (S, S)>, 
     ];
     let output = agent.args(arguments).envs(settings).output().unwrap();
     let plan = String::from_utf8(output.stdout).unwrap();
-    for line in lines {
-        assert!(
-            plan.lines().any(|found| found == *line),
-            "{line} is not in\n{plan}{:?}",
-            output.stderr
-        );
-    }
+    eprint!("{}", String::from_utf8_lossy(&output.stderr));
+    plan.lines().map(str::to_owned).collect()
 }
 
 /// This only checks the settings; `tests/kubernetes` runs the manifest with real pods.
@@ -255,13 +253,17 @@ fn kubernetes_environment_is_accepted() {
         Some((format!("CHRONIK_AGENT_{name}"), value))
     });
 
-    assert_check_prints(
-        settings,
-        &[
-            "seeds       provider=k8s label_selector=\"app=etcd\"",
-            "endpoints   peer=etcd-1.etcd:2380, client=etcd-1.etcd.shop.svc:2379",
-        ],
-    );
+    let printed = run_check_with_env(settings);
+
+    for expected in [
+        "seeds       provider=k8s label_selector=\"app=etcd\"",
+        "endpoints   peer=etcd-1.etcd:2380, client=etcd-1.etcd.shop.svc:2379",
+    ] {
+        assert!(
+            printed.iter().any(|line| line == expected),
+            "{expected} is not in {printed:#?}"
+        );
+    }
 }
 
 /// By default systemd gives up after five failed starts, although the cause may be temporary. `StartLimitIntervalSec=0`

@@ -50,14 +50,14 @@ fn require_disk_fault_tools() {
 }
 
 /// The state directory in the agent's mount namespace.
-fn state(agent: &AgentProcess) -> PathBuf {
+fn state_dir(agent: &AgentProcess) -> PathBuf {
     let dir = agent.dir.0.join("state");
     PathBuf::from(format!("/proc/{}/root{}", agent.pid(), dir.display()))
 }
 
 /// Fills the disk with one file and returns its path; removing the file frees the space.
 fn fill_disk(agent: &AgentProcess) -> PathBuf {
-    let path = state(agent).join("filler");
+    let path = state_dir(agent).join("filler");
     let mut file = fs::File::create(&path).unwrap();
     let full = (0..10_000)
         .find_map(|_| file.write_all(&[7; 512]).err())
@@ -171,7 +171,7 @@ fn config_index(agent: &AgentProcess) -> u64 {
 }
 
 /// Starts `c` through `wrapper`; returns the addresses and the seeds of all three agents, too.
-fn start_faulty_host(wrapper: &[&str]) -> (AgentProcess, Vec<String>, String) {
+fn start_first_of_three(wrapper: &[&str]) -> (AgentProcess, Vec<String>, String) {
     let (addrs, seeds) = addrs(3);
     let flags = [
         "--node-name",
@@ -191,7 +191,7 @@ fn start_faulty_host(wrapper: &[&str]) -> (AgentProcess, Vec<String>, String) {
 }
 
 /// Starts `a` and `b`, with healthy disks.
-fn start_healthy_hosts(addrs: &[String], seeds: &str) -> [AgentProcess; 2] {
+fn start_other_two(addrs: &[String], seeds: &str) -> [AgentProcess; 2] {
     let flags = ["--join", seeds, "--bootstrap-expect", "3"];
     [start("a", &addrs[0], &flags), start("b", &addrs[1], &flags)]
 }
@@ -201,13 +201,13 @@ fn start_healthy_hosts(addrs: &[String], seeds: &str) -> [AgentProcess; 2] {
 fn full_disk_is_reported_and_blocks_voting_until_freed() {
     require_disk_fault_tools();
     // The first of three expected agents starts alone, and the disk of its state directory fills up.
-    let (faulty, addrs, seeds) = start_faulty_host(&SMALL_DISK);
+    let (faulty, addrs, seeds) = start_first_of_three(&SMALL_DISK);
     let filler = fill_disk(&faulty);
-    let read_state_file = || fs::read(state(&faulty).join("node.json")).unwrap();
+    let read_state_file = || fs::read(state_dir(&faulty).join("node.json")).unwrap();
     let before = read_state_file();
 
     // When its peers arrive, the agent cannot store its vote. It reports that, and keeps running.
-    let [a, b] = start_healthy_hosts(&addrs, &seeds);
+    let [a, b] = start_other_two(&addrs, &seeds);
     let (message, _) = poll_until(TIMEOUT, || reported_fault(&faulty));
     let path = faulty.dir.0.join("state/node.json");
     let expected = format!(
@@ -286,8 +286,8 @@ fn full_disk_is_reported_and_blocks_voting_until_freed() {
 #[ignore = "needs root and strace: tests/run --all"]
 fn reset_takes_effect_only_if_it_is_written() {
     require_disk_fault_tools();
-    let (faulty, addrs, seeds) = start_faulty_host(&SMALL_DISK);
-    let [a, b] = start_healthy_hosts(&addrs, &seeds);
+    let (faulty, addrs, seeds) = start_first_of_three(&SMALL_DISK);
+    let [a, b] = start_other_two(&addrs, &seeds);
     let (cluster, _) = poll_until(TIMEOUT, || agreed_cluster_id(&[&a, &b, &faulty]));
     let first_index = 1;
     let (status, detail) = report_established(faulty.http, &cluster, first_index);
@@ -302,7 +302,7 @@ fn reset_takes_effect_only_if_it_is_written() {
     let reset = || faulty.post("/v1/bootstrap/reset", r#"{"i_will_lose_data":true}"#);
 
     let filler = fill_disk(&faulty);
-    let before = id();
+    let old_id = id();
     let (status, detail) = reset().problem();
     assert_eq!(status, 503, "{detail}");
     assert!(
@@ -312,13 +312,19 @@ fn reset_takes_effect_only_if_it_is_written() {
     assert!(detail.contains("free some disk space"), "{detail}");
 
     fs::remove_file(filler).unwrap();
-    assert_eq!(id(), before);
-    assert_eq!(get_decision(&faulty)["decision"], "resume");
+    assert_eq!(id(), old_id);
+    assert_eq!(
+        get_decision(&faulty)["decision"],
+        "resume",
+        "the agent must still belong to its cluster"
+    );
 
+    // With free space, the reset succeeds, and the new id is on disk when it returns.
     let done = reset();
     assert_eq!(done.status(), 200);
     let new_id = done.json()["new_id"].as_str().unwrap().to_owned();
-    let record = fs::read_to_string(state(&faulty).join("node.json")).unwrap();
+    assert_ne!(new_id, old_id);
+    let record = fs::read_to_string(state_dir(&faulty).join("node.json")).unwrap();
     let (_checksum_line, json) = record.split_once('\n').unwrap();
     let record: NodeRecord = serde_json::from_str(json).unwrap();
     assert_eq!(record.founding.node_id().to_string(), new_id);
@@ -336,8 +342,8 @@ fn read_only_broken_or_slow_disk_loses_no_acknowledged_write() {
     const INDEX_WHILE_SLOW: u32 = 5;
 
     require_disk_fault_tools();
-    let (mut faulty, addrs, seeds) = start_faulty_host(&MOUNT_NAMESPACE);
-    let [a, b] = start_healthy_hosts(&addrs, &seeds);
+    let (mut faulty, addrs, seeds) = start_first_of_three(&MOUNT_NAMESPACE);
+    let [a, b] = start_other_two(&addrs, &seeds);
     let (cluster, _) = poll_until(TIMEOUT, || agreed_cluster_id(&[&a, &b, &faulty]));
     let id = faulty.get("/v1/self").json()["id"].clone();
     assert_eq!(
@@ -454,11 +460,12 @@ fn assert_report_refused(agent: &AgentProcess, cluster: &str, index: u32, why: &
 #[ignore = "needs root and strace: tests/run --all"]
 fn cluster_bootstraps_on_slow_disk_without_failures() {
     require_disk_fault_tools();
-    let (faulty, addrs, seeds) = start_faulty_host(&[]);
+    let no_wrapper = [];
+    let (faulty, addrs, seeds) = start_first_of_three(&no_wrapper);
     let sync_ms = environment::number("DISK_SYNC_MS", 1_000);
     let _slow = FsyncFaultInjector::new(&faulty, &format!("delay_exit={sync_ms}ms"));
 
-    let [a, b] = start_healthy_hosts(&addrs, &seeds);
+    let [a, b] = start_other_two(&addrs, &seeds);
     let (_, took) = poll_until(Duration::from_secs(240), || {
         agreed_cluster_id(&[&a, &b, &faulty])
     });

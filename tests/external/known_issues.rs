@@ -28,7 +28,7 @@ fn network_namespace_wrapper(script: &str) -> Vec<String> {
         .to_vec()
 }
 
-fn await_line(agent: &AgentProcess, line: &str) {
+fn wait_until_logged(agent: &AgentProcess, line: &str) {
     poll_until(TIMEOUT, || {
         let log = agent.log();
         log.contains(line).then_some(()).ok_or(log)
@@ -71,7 +71,7 @@ fn late_address_is_picked_up() {
         TestDir::new(),
         &["--node-name", "late", "--http", "unix:DIR/api"],
     );
-    await_line(
+    wait_until_logged(
         &agent,
         "this host has no address that others could reach: assign one",
     );
@@ -91,8 +91,8 @@ fn late_address_is_picked_up() {
     let configured = Command::new("nsenter").args(nsenter).status().unwrap();
     assert!(configured.success());
 
-    // When this line is logged, the next generation's sockets are bound.
-    await_line(&agent, "advertised=203.0.113.9:7946");
+    // The agent logs this once it has reopened its sockets with the new address.
+    wait_until_logged(&agent, "advertised=203.0.113.9:7946");
     let api = agent.dir.0.join("api").display().to_string();
     let myself = request_over_unix(&api, "GET /v1/self HTTP/1.1\r\nHost: x\r\n").body;
     assert!(myself.contains("\"203.0.113.9:7946\""), "{myself}");
@@ -144,7 +144,7 @@ fn blocked_egress_is_diagnosed() {
     nft(
         "add table t; add chain t out { type filter hook output priority 0; }; add rule t out udp dport 7946 drop",
     );
-    await_line(&first, "a rule of this host's firewall forbids it");
+    wait_until_logged(&first, "a rule of this host's firewall forbids it");
 
     let await_reachability = |exit_code: i32, wanted: &str| {
         poll_until(TIMEOUT, || {
@@ -156,13 +156,18 @@ fn blocked_egress_is_diagnosed() {
             }
         });
     };
+    let exit_failure = 1;
     await_reachability(
-        1,
+        exit_failure,
         "first reaches second only over TCP: open the port for UDP in both directions.",
     );
 
     nft("delete table t");
-    await_reachability(0, "All 2 agents can reach each other over UDP and TCP.");
+    let exit_success = 0;
+    await_reachability(
+        exit_success,
+        "All 2 agents can reach each other over UDP and TCP.",
+    );
 }
 
 /// Reported in <https://github.com/envoyproxy/envoy/issues/44747>: the host runs out of ports for connections from its
@@ -185,5 +190,5 @@ fn ephemeral_port_exhaustion_is_diagnosed() {
     ];
     let agent = AgentProcess::launch_wrapped(&network, TestDir::new(), &flags);
 
-    await_line(&agent, "this host has no free port");
+    wait_until_logged(&agent, "this host has no free port");
 }

@@ -47,12 +47,12 @@ fn curl(url: &str, more: &[&str]) -> Result<String, String> {
     }
 }
 
-/// Asserts that the web UI, API responses and events pass through the proxy.
-fn assert_ui_api_and_events_pass_through(port: u16) {
-    let at = format!("http://127.0.0.1:{port}/agent/");
-    let (page, _) = poll_until(TIMEOUT, || curl(&at, &[]));
+fn assert_web_ui_loads(at: &str) {
+    let (page, _) = poll_until(TIMEOUT, || curl(at, &[]));
     assert!(page.contains("<title>"), "{page}");
+}
 
+fn assert_member_list_loads_plain_and_gzipped(at: &str) {
     let members: Value =
         serde_json::from_str(&curl(&format!("{at}v1/members"), &[]).unwrap()).unwrap();
     assert_eq!(members["members"][0]["name"], "box");
@@ -62,7 +62,9 @@ fn assert_ui_api_and_events_pass_through(port: u16) {
         .to_lowercase();
     assert!(packed.contains("content-encoding: gzip"), "{packed}");
     assert!(packed.contains("\"box\""), "{packed}");
+}
 
+fn assert_events_arrive_while_stream_is_open(at: &str) {
     let mut listening = Command::new("curl");
     let listening = listening
         .args(["-sN", "-m", "20", &format!("{at}v1/events")])
@@ -117,7 +119,10 @@ fn api_and_ui_work_under_nginx_path_prefix() {
         "epoll",
     );
 
-    assert_ui_api_and_events_pass_through(port);
+    let proxied_agent = format!("http://127.0.0.1:{port}/agent/");
+    assert_web_ui_loads(&proxied_agent);
+    assert_member_list_loads_plain_and_gzipped(&proxied_agent);
+    assert_events_arrive_while_stream_is_open(&proxied_agent);
 }
 
 /// Runs HAProxy with the configuration from the docs, which serves the agent under `/agent/`. Through that prefix, the
@@ -141,7 +146,10 @@ fn api_and_ui_work_under_haproxy_path_prefix() {
         "epoll",
     );
 
-    assert_ui_api_and_events_pass_through(port);
+    let proxied_agent = format!("http://127.0.0.1:{port}/agent/");
+    assert_web_ui_loads(&proxied_agent);
+    assert_member_list_loads_plain_and_gzipped(&proxied_agent);
+    assert_events_arrive_while_stream_is_open(&proxied_agent);
 }
 
 /// Runs Envoy with the configuration from the docs, which serves the agent under `/agent/`. Through that prefix, the
@@ -168,10 +176,11 @@ fn api_and_ui_work_under_envoy_path_prefix() {
         ("port_value: 8082", format!("port_value: {port}")),
     ];
     let file = dir.file("envoy.yaml", &documented_config("yaml", substitutions));
-    let _envoy = Daemon::start(
-        Command::new(program).args(["-c", &file]),
-        "starting main dispatch loop",
-    );
+    let ready_message = "starting main dispatch loop";
+    let _envoy = Daemon::start(Command::new(program).args(["-c", &file]), ready_message);
 
-    assert_ui_api_and_events_pass_through(port);
+    let proxied_agent = format!("http://127.0.0.1:{port}/agent/");
+    assert_web_ui_loads(&proxied_agent);
+    assert_member_list_loads_plain_and_gzipped(&proxied_agent);
+    assert_events_arrive_while_stream_is_open(&proxied_agent);
 }

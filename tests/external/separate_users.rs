@@ -11,6 +11,8 @@ use crate::{
     support::process::{AgentProcess, CliOutput, TestDir, agent_command},
 };
 
+/// The agent and `chronik-agent exec`, which launches the server, run as different users. `exec` must read the agent's
+/// API token and the server's admin key, which works only while its group may read those files.
 #[test]
 #[ignore = "needs root and other programs: tests/run --all"]
 fn agent_and_server_share_files_as_different_users() {
@@ -37,6 +39,7 @@ fn agent_and_server_share_files_as_different_users() {
     dir.file("server", "echo \"$CHRONIK_ADMIN_API_KEY\" \"$@\"");
     set_access("server", ROOT, ROOT, 0o644);
 
+    // `shift` drops the path of the original binary, and `DIR` stands for the test's directory.
     let run_as_agent = format!(
         "shift; exec setpriv --reuid={AGENT} --regid={AGENT} --clear-groups DIR/program \"$@\""
     );
@@ -46,10 +49,11 @@ fn agent_and_server_share_files_as_different_users() {
         "--http-token-file",
         "DIR/token",
     ];
+    let single_chronik_server_flags = CHRONIK;
     let agent = AgentProcess::launch_wrapped(
         &["sh", "-c", &run_as_agent, "sh"],
         dir,
-        &[&CHRONIK[..], &flags].concat(),
+        &[&single_chronik_server_flags[..], &flags].concat(),
     );
     let launch_server_as = |user: u32| -> CliOutput {
         let mut command = Command::new(&program);

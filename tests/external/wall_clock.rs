@@ -38,7 +38,7 @@ fn set_clock(agent: &AgentProcess, shift: &str) {
 }
 
 /// Hours by which the agent's wall clock is ahead, by the last line of its log.
-fn log_hours_ahead(agent: &AgentProcess) -> i64 {
+fn last_log_line_hours_ahead(agent: &AgentProcess) -> i64 {
     let log = agent.log();
     let last = log
         .lines()
@@ -82,7 +82,7 @@ fn assert_api_shows_real_time(agent: &AgentProcess) {
     }
 }
 
-fn start_time_hours_off(agent: &AgentProcess) -> i64 {
+fn reported_start_hours_ahead(agent: &AgentProcess) -> i64 {
     hours_off(
         agent.get("/v1/self").json()["started"]
             .as_str()
@@ -97,7 +97,7 @@ fn epoch(agent: &AgentProcess) -> u64 {
 }
 
 /// The wall clock of agent `c` jumps a day back, and later a year ahead. A running agent derives its times from the
-/// monotonic clock, so only its log shows the jump. Offsets are rounded to whole hours, and may be off by one.
+/// monotonic clock, so only its log shows the jump. Offsets are truncated to whole hours, and may be off by one.
 #[test]
 #[ignore = "needs faketime: tests/run --all"]
 fn wall_clock_jumps_change_neither_membership_nor_decision() {
@@ -126,16 +126,16 @@ fn wall_clock_jumps_change_neither_membership_nor_decision() {
             all_list_members([&shifted], &[("a", "alive"), ("b", "left"), ("c", "alive")])
         });
         assert!(
-            (log_hours_ahead(&shifted) - hours).abs() <= 1,
+            (last_log_line_hours_ahead(&shifted) - hours).abs() <= 1,
             "the agent did not see the jump: {} h",
-            log_hours_ahead(&shifted)
+            last_log_line_hours_ahead(&shifted)
         );
         leaver.restart();
         poll_until(Duration::from_secs(10), || {
             all_list_members([&steady, &leaver, &shifted], &ALL_ALIVE)
         });
         assert_eq!(
-            start_time_hours_off(&shifted),
+            reported_start_hours_ahead(&shifted),
             0,
             "the start time must not change: {shift}"
         );
@@ -145,12 +145,12 @@ fn wall_clock_jumps_change_neither_membership_nor_decision() {
         shifted.kill();
         shifted.restart();
         assert!(
-            (log_hours_ahead(&shifted) - hours).abs() <= 1,
+            (last_log_line_hours_ahead(&shifted) - hours).abs() <= 1,
             "the clock was not shifted: {} h",
-            log_hours_ahead(&shifted)
+            last_log_line_hours_ahead(&shifted)
         );
         assert!(
-            (start_time_hours_off(&shifted) - hours).abs() <= 1,
+            (reported_start_hours_ahead(&shifted) - hours).abs() <= 1,
             "{shift}"
         );
         assert!(

@@ -9,17 +9,17 @@ use crate::{
 /// Duration of each attack.
 const ATTACK_SECONDS: u64 = 6;
 
-/// Prints all measurements, and returns those that exceed a limit that does not depend on machine load.
-fn measurements_over_their_limit(rows: &[LimitMeasurement]) -> Vec<&LimitMeasurement> {
-    rows.iter().for_each(|row| eprintln!("{row}"));
+fn is_latency(measurement: &LimitMeasurement) -> bool {
+    measurement.unit == "ms"
+}
 
-    // Only the benchmark checks latency. A debug build uses more memory.
-    let holds = |row: &LimitMeasurement| match row.unit {
-        "ms" => true,
-        "MiB" => !limits::enforced() || row.measured <= 1.5 * row.limit,
-        _ => row.holds(),
-    };
-    rows.iter().filter(|row| !holds(row)).collect()
+/// Returns the limit for this run. A debug build uses more memory, and not every run enforces that limit.
+fn limit_in_tests(measurement: &LimitMeasurement) -> f64 {
+    match measurement.unit {
+        "MiB" if limits::enforced() => 1.5 * measurement.limit,
+        "MiB" => f64::INFINITY,
+        _ => measurement.limit,
+    }
 }
 
 /// Five agents without encryption face floods, oversized frames and stalled connections at once. They must keep
@@ -32,8 +32,12 @@ fn limits_hold_without_gossip_key() {
     let measurements = run_attacks(ATTACK_SECONDS, gossip_key);
 
     // Latency is left to the benchmark, because it depends on the load of the machine.
-    let exceeded = measurements_over_their_limit(&measurements);
-    assert!(exceeded.is_empty(), "{exceeded:?}");
+    for measurement in measurements.iter().filter(|it| !is_latency(it)) {
+        assert!(
+            measurement.measured <= limit_in_tests(measurement),
+            "{measurement}, among {measurements:#?}"
+        );
+    }
 }
 
 /// Five agents face floods, oversized frames and stalled connections from senders that lack the gossip key. They must
@@ -46,8 +50,12 @@ fn limits_hold_with_gossip_key() {
     let measurements = run_attacks(ATTACK_SECONDS, gossip_key);
 
     // Latency is left to the benchmark, because it depends on the load of the machine.
-    let exceeded = measurements_over_their_limit(&measurements);
-    assert!(exceeded.is_empty(), "{exceeded:?}");
+    for measurement in measurements.iter().filter(|it| !is_latency(it)) {
+        assert!(
+            measurement.measured <= limit_in_tests(measurement),
+            "{measurement}, among {measurements:#?}"
+        );
+    }
 }
 
 /// Five agents face floods, oversized frames and stalled connections from senders that know the gossip key. They must
@@ -61,6 +69,10 @@ fn limits_hold_with_stolen_gossip_key() {
     let measurements = run_attacks(ATTACK_SECONDS, gossip_key);
 
     // Latency is left to the benchmark, because it depends on the load of the machine.
-    let exceeded = measurements_over_their_limit(&measurements);
-    assert!(exceeded.is_empty(), "{exceeded:?}");
+    for measurement in measurements.iter().filter(|it| !is_latency(it)) {
+        assert!(
+            measurement.measured <= limit_in_tests(measurement),
+            "{measurement}, among {measurements:#?}"
+        );
+    }
 }

@@ -33,7 +33,7 @@ const SECONDS: u64 = 4;
 const DATAGRAMS_PER_SECOND: u64 = 100_000;
 const SENDERS: u64 = 2;
 /// Maximum p99 API latency, allowing for the senders and agents sharing the CPUs.
-const MAX_LATENCY: Duration = Duration::from_secs(1);
+const MAX_API_LATENCY: Duration = Duration::from_secs(1);
 
 /// Sends one sender's share of the flood until `stop` is set; returns how many datagrams came back.
 fn send_flood(
@@ -76,13 +76,21 @@ fn datagrams_received(agent: &AgentProcess) -> u64 {
 #[test]
 fn datagram_flood_causes_no_failures() {
     let no_flags = [];
+    // A relay in front of the first agent captures real gossip, for the flood to corrupt and replay.
     let ([flooded, peer, other_peer], captured_datagrams) = tapped_trio(&no_flags);
 
     let flood = flood_while_polling_api(&flooded, &captured_datagrams);
 
-    assert_flood_reached_agent(&flood);
+    // The test proves something only if the flood has reached the agent.
+    let received = flood.datagrams_received;
+    assert!(received > 1_000, "no flood: {received} datagrams");
+    limits::check(
+        received > 10_000 * flood.seconds,
+        &format!("only {received} datagrams were received"),
+    );
+
     let latency = flood.api_latency_p99;
-    limits::check(latency < MAX_LATENCY, &format!("p99 {latency:?}"));
+    limits::check(latency < MAX_API_LATENCY, &format!("p99 {latency:?}"));
     check_peak_memory(&flooded);
 
     let agents = [&flooded, &peer, &other_peer];
@@ -90,18 +98,27 @@ fn datagram_flood_causes_no_failures() {
     assert_none_declared_failed(&agents);
 }
 
-/// One of three agents is flooded with corrupt and replayed datagrams by senders that lack the gossip key.
+/// One of three agents is flooded with corrupt and replayed datagrams by senders that lack the gossip key. It must send
+/// them no reply, keep within its limits on API latency and memory, and stay a member.
 #[test]
 fn encrypted_agent_does_not_answer_flood() {
     let dir = TestDir::new();
+    // A relay in front of the first agent captures real gossip, for the flood to corrupt and replay.
     let ([flooded, peer, other_peer], captured_datagrams) =
         tapped_trio(&["--encrypt-key-file", &dir.gossip_key_file()]);
 
     let flood = flood_while_polling_api(&flooded, &captured_datagrams);
 
-    assert_flood_reached_agent(&flood);
+    // The test proves something only if the flood has reached the agent.
+    let received = flood.datagrams_received;
+    assert!(received > 1_000, "no flood: {received} datagrams");
+    limits::check(
+        received > 10_000 * flood.seconds,
+        &format!("only {received} datagrams were received"),
+    );
+
     let latency = flood.api_latency_p99;
-    limits::check(latency < MAX_LATENCY, &format!("p99 {latency:?}"));
+    limits::check(latency < MAX_API_LATENCY, &format!("p99 {latency:?}"));
     check_peak_memory(&flooded);
 
     let agents = [&flooded, &peer, &other_peer];
@@ -184,15 +201,6 @@ fn flood_while_polling_api(flooded: &AgentProcess, packets: &[Vec<u8>]) -> Flood
         replies_to_senders: answered,
         api_latency_p99: percentile(0.99),
     }
-}
-
-fn assert_flood_reached_agent(flood: &Flood) {
-    let received = flood.datagrams_received;
-    assert!(received > 1_000, "no flood: {received} datagrams");
-    limits::check(
-        received > 10_000 * flood.seconds,
-        &format!("only {received} datagrams were received"),
-    );
 }
 
 fn wait_until_all_list_each_other_alive(agents: [&AgentProcess; 3]) {

@@ -149,15 +149,19 @@ fn rebuilt_host_reuses_its_name_immediately() {
             .count()
     };
 
-    // Two hosts called `web` start and crash in turn, each with a new node id.
-    for earlier_failures in 0..2 {
-        let web = start("web", &addrs[1], &flags);
+    let wait_for_one_live_web = || {
         poll_until(TIMEOUT, || {
             (count("alive") == 1)
                 .then_some(())
                 .ok_or_else(|| format!("{:?}", web_members()))
         });
-        drop(web);
+    };
+
+    // Two hosts called `web` start and crash in turn, each with a new node id.
+    for earlier_failures in 0..2 {
+        let mut web = start("web", &addrs[1], &flags);
+        wait_for_one_live_web();
+        web.kill();
         poll_until(TIMEOUT, || {
             (count("failed") > earlier_failures)
                 .then_some(())
@@ -167,16 +171,11 @@ fn rebuilt_host_reuses_its_name_immediately() {
 
     // The third is admitted at once, and the name refers to it.
     let _web = start("web", &addrs[1], &flags);
-    poll_until(TIMEOUT, || {
-        (count("alive") == 1)
-            .then_some(())
-            .ok_or_else(|| format!("{:?}", web_members()))
-    });
-    let alive_id = web_members()
+    wait_for_one_live_web();
+    let (_, alive_id) = web_members()
         .into_iter()
         .find(|(status, _)| status == "alive")
-        .unwrap()
-        .1;
+        .unwrap();
     // This route looks a member up by name, and must pick the live one of the three.
     let rtt = watcher.get("/v1/rtt?to=web");
     assert_eq!(rtt.status(), 200);
@@ -198,20 +197,22 @@ fn rebuilt_host_reuses_its_name_immediately() {
 /// assigned yet.
 #[test]
 fn not_yet_assigned_address_is_diagnosed() {
+    let unassigned_addr = "192.0.2.9";
     let dir = TestDir::new();
     let state = dir.0.join("state").display().to_string();
 
     let ended = run([
         "--bind",
-        "192.0.2.9",
+        unassigned_addr,
         "--http",
         "127.0.0.1:0",
         "--state-dir",
         &state,
     ]);
 
-    // Not exit code 64, so that the systemd unit restarts the agent.
-    assert_eq!(ended.code, 1);
+    // The systemd unit restarts the agent after a general failure, but not after a usage error (64).
+    let general_failure = 1;
+    assert_eq!(ended.code, general_failure);
     assert!(
         ended.stderr.contains("this host has no such address"),
         "{}",
@@ -256,18 +257,19 @@ fn address_reused_by_other_cluster_does_not_merge_clusters() {
     let (addrs, seeds) = addrs(2);
     let flags = ["--join", &seeds, "--profile", "local"];
     let ours = start("ours", &addrs[0], &flags);
-    let gone = start("gone", &addrs[1], &flags);
+    let mut gone = start("gone", &addrs[1], &flags);
     poll_until(TIMEOUT, || {
         all_list_members([&ours, &gone], &[("ours", "alive"), ("gone", "alive")])
     });
 
-    drop(gone);
+    gone.kill();
     let theirs = start(
         "theirs",
         &addrs[1],
         &["--cluster", "theirs", "--profile", "local"],
     );
 
+    // Our agent keeps probing that address. The new agent counts those packets as foreign.
     poll_until(TIMEOUT, || {
         let metrics = theirs.get("/metrics").body;
         let has_foreign_packet = !metrics.contains("\nchronik_agent_foreign_total 0\n");

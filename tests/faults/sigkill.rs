@@ -57,7 +57,7 @@ impl KillTarget {
     }
 
     /// Checks that the agent has lost no state, and returns its cluster id.
-    fn check(&mut self) -> Option<String> {
+    fn assert_keeps_cluster_and_reports(&mut self) -> Option<String> {
         let response = self.agent.get("/v1/bootstrap").json();
         let cluster = response["cluster_id"].as_str().map(str::to_owned);
         if let Some(known) = &self.cluster {
@@ -79,7 +79,7 @@ impl KillTarget {
     }
 
     /// Reports new voters, as the server would; remembers the index that is acknowledged.
-    fn establish(&mut self, index: u64) {
+    fn report_voters(&mut self, index: u64) {
         let Some(cluster) = &self.cluster else { return };
         let body = format!(
             r#"{{"cluster_id":"{cluster}","config_index":{index},"voters":[{{"ordinal":1}},{{"ordinal":2}},{{"ordinal":3}}]}}"#
@@ -90,7 +90,7 @@ impl KillTarget {
         self.acknowledged = self.acknowledged.max(voted);
     }
 
-    fn kill_and_restart(&mut self) {
+    fn kill_restart_and_assert_state_kept(&mut self) {
         self.agent.kill();
         let record = record(&self.agent);
         let promised = &record["founding"]["promised"];
@@ -109,7 +109,7 @@ impl KillTarget {
         }
         self.agent.restart();
         assert_eq!(own_id(&self.agent), self.id, "the node id changed");
-        self.check();
+        self.assert_keeps_cluster_and_reports();
     }
 }
 
@@ -126,33 +126,12 @@ fn record(agent: &AgentProcess) -> Value {
     serde_json::from_str(text.split_once('\n').unwrap().1).unwrap()
 }
 
-/// Kills and restarts random agents for one round, with voter reports in between. Returns the number of kills.
-fn kill_at_random_and_assert_no_state_lost(victims: &mut [KillTarget], rng: &mut StdRng) -> u32 {
-    let begin = now();
-    let mut kills = 0;
-    let mut index = 0;
-    while begin.elapsed() < ROUND_DURATION {
-        let turn = now();
-        let pause = Duration::from_millis(rng.random_range(0..400));
-        while turn.elapsed() < pause {
-            for victim in victims.iter_mut() {
-                victim.check();
-            }
-            index += 1;
-            let server = rng.random_range(0..3);
-            victims[server].establish(index);
-        }
-        let chosen = rng.random_range(0..3);
-        victims[chosen].kill_and_restart();
-        kills += 1;
-    }
-
-    kills
-}
-
 fn await_one_common_cluster(victims: &mut [KillTarget]) {
     poll_until(RECOVERY_TIMEOUT, || {
-        let clusters: Vec<_> = victims.iter_mut().map(KillTarget::check).collect();
+        let clusters: Vec<_> = victims
+            .iter_mut()
+            .map(KillTarget::assert_keeps_cluster_and_reports)
+            .collect();
         match &clusters[..] {
             [Some(one), Some(two), Some(three)] => {
                 assert_eq!(one, two, "split brain: {clusters:?}");
@@ -196,12 +175,30 @@ fn random_sigkill_loses_no_state() {
     let mut kills = 0;
     let mut rounds = 0;
     while begin.elapsed() < Duration::from_secs(seconds) {
-        let mut victims = Vec::new();
+        let mut victims: Vec<KillTarget> = Vec::new();
         for (name, addr) in ["a", "b", "c"].into_iter().zip(&addrs) {
             victims.push(KillTarget::start(name, addr, &seeds));
         }
 
-        kills += kill_at_random_and_assert_no_state_lost(&mut victims, &mut rng);
+        let round_start = now();
+        let mut config_index = 0;
+        while round_start.elapsed() < ROUND_DURATION {
+            // Between kills, reports with a rising index keep the agents writing to disk.
+            let last_kill = now();
+            let time_to_next_kill = Duration::from_millis(rng.random_range(0..400));
+            while last_kill.elapsed() < time_to_next_kill {
+                for victim in &mut victims {
+                    victim.assert_keeps_cluster_and_reports();
+                }
+                config_index += 1;
+                let reporter: usize = rng.random_range(0..3);
+                victims[reporter].report_voters(config_index);
+            }
+
+            let killed: usize = rng.random_range(0..3);
+            victims[killed].kill_restart_and_assert_state_kept();
+            kills += 1;
+        }
         rounds += 1;
 
         await_one_common_cluster(&mut victims);
